@@ -109,9 +109,9 @@ async fn a_batch_is_of_one_shard_and_all_or_nothing() {
     assert_eq!((a.value, a.version), (Bytes::from("3"), version));
 
     let mut across = WriteBatch::new();
-    across.put("a", "4").put("z", "5");
+    across.put("a", "4").put("z", "5").require("b", Expect::Absent);
     let error = db.write(across).await.unwrap_err();
-    assert_eq!(error, Error::CrossShard);
+    assert_eq!(error, Error::Unmet { key: "b".into() });
     assert!(!error.is_retryable() && !error.maybe_committed());
     assert_eq!(db.write(WriteBatch::new()).await, Err(Error::EmptyBatch));
     let mut invalid = WriteBatch::new();

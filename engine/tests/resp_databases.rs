@@ -11,28 +11,23 @@ fn connect(served: &Served) -> Connection {
 }
 
 #[test]
-fn all_keys_of_a_database_lie_in_one_shard() {
+fn keys_move_between_databases_in_any_shards() {
     // Shards begin at "", c, k and n.
     let served = Served::start(10);
     let mut client = connect(&served);
-    assert_eq!(
-        client.ask("MSET a 1 z 2"),
-        "-CROSSSLOT Keys in request don't hash to the same slot\r\n"
-    );
     assert_eq!(client.ask("SELECT 7"), "+OK\r\n");
     assert_eq!(client.ask("MSET a 1 z 2"), "+OK\r\n");
     assert_eq!(client.ask("EVAL \"return redis.call('dbsize')\" 0"), ":2\r\n");
-    // From another shard there is no way: nothing is done.
-    assert_eq!(
-        client.ask("MOVE a 0"),
-        "-CROSSSLOT the key lies in another shard in that database: read it and write it there\r\n"
-    );
+    assert_eq!(client.ask("COPY a a DB 0"), ":1\r\n");
+    assert_eq!(client.ask("MOVE a 0"), ":0\r\n");
+    assert_eq!(client.ask("SET d 3"), "+OK\r\n");
+    assert_eq!(client.ask("MOVE d 0"), ":1\r\n");
     assert_eq!(client.ask("MOVE z 0"), ":1\r\n");
     assert_eq!(client.ask("DBSIZE"), ":1\r\n");
     // An embedding program sees all keys, each behind its database's prefix.
     let value = |key: &[u8]| served.runtime.block_on(served.engine.get(key)).expect("a read");
     assert_eq!(value(b"\xff\xffredis\x07a"), Some("1".into()));
-    assert_eq!(value(b"z"), Some("2".into()));
+    assert_eq!([b"a", b"d", b"z"].map(|key| value(key)), ["1", "3", "2"].map(|it| Some(it.into())));
     drop(client);
     served.stop();
 }

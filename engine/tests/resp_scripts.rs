@@ -61,7 +61,7 @@ fn a_loaded_script_is_known_at_every_node() {
 }
 
 #[test]
-fn a_script_finds_its_shard() {
+fn a_script_finds_its_shards() {
     // Shards begin at "", c, k and n.
     let served = Served::start(10);
     let mut client = connect(&served);
@@ -72,18 +72,25 @@ fn a_script_finds_its_shard() {
     assert_eq!(client.ask("EVAL \"return redis.call('get', 'd')\" 0"), "$1\r\n2\r\n");
     assert_eq!(client.ask("EVAL \"return redis.call('get', ARGV[1])\" 1 a z"), "$1\r\n3\r\n");
     assert_eq!(client.ask("EVAL \"return redis.call('keys', 'z*')\" 0"), "*1\r\n$1\r\nz\r\n");
-    // One script cannot use two shards, and then writes to none.
-    for request in [
-        "EVAL \"return 1\" 2 a z",
-        "EVAL \"redis.call('set', 'a', 0) return redis.call('get', 'z')\" 1 a",
-        "EVAL \"redis.call('set', 'a', 0) return redis.call('dbsize')\" 1 a",
+    // Keys of several shards: declared, found on the way, named by the value of another one, or listed.
+    for (script, keys, reply) in [
+        ("return redis.call('incr', KEYS[1]) + redis.call('incr', KEYS[2])", "2 a z", ":6"),
+        ("redis.call('set', 'a', 'z') return redis.call('incr', 'z')", "1 a", ":5"),
+        ("return redis.call('incr', redis.call('get', 'a'))", "0", ":6"),
+        (
+            "redis.call('set', 'n' .. redis.call('incr', 'd'), 1) return redis.call('dbsize')",
+            "1 a",
+            ":4",
+        ),
+        ("return redis.call('del', unpack(redis.call('keys', '*')))", "0", ":4"),
     ] {
         assert_eq!(
-            client.ask(request),
-            "-CROSSSLOT Keys in request don't hash to the same slot\r\n"
+            client.ask(&format!("EVAL \"{script}\" {keys}")),
+            format!("{reply}\r\n"),
+            "{script}"
         );
     }
-    assert_eq!(client.ask("GET a"), "$1\r\n1\r\n");
+    assert_eq!(client.ask("DBSIZE"), ":0\r\n");
     drop(client);
     served.stop();
 }

@@ -16,6 +16,7 @@ use crate::route::leaders::LeaderHints;
 use crate::route::map::RangeMap;
 use crate::route::session::Sessions;
 use crate::shards::LocalShards;
+use crate::transaction::state::Transactions;
 use crate::upgrade::Report;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
@@ -24,7 +25,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// When a node was removed from its cluster. It never returns.
@@ -52,6 +53,7 @@ pub(crate) struct RouterCore {
     learning: Mutex<()>,
     pub(crate) hints: LeaderHints,
     pub(crate) sessions: Sessions,
+    pub(crate) transactions: Transactions,
     /// The latest format report of each node, until [`Router::take_reports`](crate::Router::take_reports).
     pub(crate) reports: Mutex<BTreeMap<NodeId, Report>>,
     /// The nodes and shards of the cluster, as other nodes describe them.
@@ -102,6 +104,7 @@ impl RouterCore {
             learning: Mutex::new(()),
             hints: LeaderHints::new(),
             sessions: Sessions::new(&*environment),
+            transactions: Transactions::new(&*environment),
             environment,
             reports: Mutex::default(),
             cluster: Arc::default(),
@@ -126,6 +129,7 @@ impl RouterCore {
         self.budget.end_waiting();
         self.forwards.lose_all();
         self.questions.lose_all();
+        self.transactions.latches.close();
     }
 
     /// True if the node accepts no requests of its callers.
@@ -139,12 +143,24 @@ impl RouterCore {
         unfit.as_ref().map_or(RouteError::Shutdown, |why| RouteError::Unfit(String::clone(why)))
     }
 
-    pub(crate) fn sweep(&self) {
+    /// Runs `task` on the threads of the shards.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.lanes.spawn(Box::pin(task));
+    }
+
+    /// From half of `pause` to one and a half, so that requests that were refused together do not return together.
+    pub(crate) fn jittered(&self, pause: Duration) -> Duration {
+        let millionths = 500_000 + self.environment.random() % 1_000_000;
+        pause.mul_f64(millionths as f64 / 1e6)
+    }
+
+    pub(crate) fn sweep(self: &Arc<Self>) {
         let now = self.environment.now();
         self.budget.tend(now);
         self.forwards.sweep(now);
         self.questions.sweep(now);
         self.forwards.lose_overtaken(now, |group| self.lanes.leader(group));
+        self.sweep_transactions(now);
     }
 
     /// True if `node` is another node of this process.

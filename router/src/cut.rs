@@ -13,8 +13,8 @@ use crate::route::attempt::{Prepared, Terms};
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::{
-    Answer, Consistency, CutAnswer, CutStep, Descriptor, FORMAT_10, GroupId, NodeId, Operation,
-    Origin, PinnedChunk, PinnedShard, Refusal,
+    Answer, Consistency, CutAnswer, CutStep, Descriptor, FORMAT_10, FORMAT_WITH_TRANSACTIONS,
+    GroupId, KeyRange, NodeId, Operation, Origin, PinnedChunk, PinnedShard, Refusal,
 };
 use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeSet;
@@ -23,6 +23,9 @@ use std::time::{Duration, Instant};
 
 /// Longest time for the first step: leaders hold writes back for a little longer.
 const PIN_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// Longest time for the present locks to end: leaders refuse new ones for a little longer.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// How often the shards learn that their rows will be needed. They let them go after a minute.
 const KEEP_INTERVAL: Duration = Duration::from_secs(15);
@@ -87,7 +90,17 @@ impl Router {
         self.take_cut_of(None, deadline).await
     }
 
-    /// As [`Router::take_cut`], without the shards that are not among the `remaining` ones. `None`: there are all.
+    /// As [`Router::take_cut`], only of the shards with keys of `range`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Router::take_cut`].
+    pub async fn take_cut_in(&self, range: &KeyRange, deadline: Instant) -> Result<Cut, CutError> {
+        self.repeat_cut(|shard| shard.range.clip(range).is_some(), false, deadline).await
+    }
+
+    /// As [`Router::take_cut`], without the shards that are not among the `remaining` ones. `None`: there are all. Of a
+    /// transaction whose anchor is one of the others, the cut may have a part.
     ///
     /// # Errors
     ///
@@ -97,9 +110,19 @@ impl Router {
         remaining: Option<&BTreeSet<GroupId>>,
         deadline: Instant,
     ) -> Result<Cut, CutError> {
+        let is_there = |shard: &Descriptor| remaining.is_none_or(|it| it.contains(&shard.group));
+        self.repeat_cut(is_there, true, deadline).await
+    }
+
+    async fn repeat_cut(
+        &self,
+        is_wanted: impl Fn(&Descriptor) -> bool,
+        others_are_lost: bool,
+        deadline: Instant,
+    ) -> Result<Cut, CutError> {
         let (core, mut pause) = (&self.core, PAUSE_MIN);
         loop {
-            let error = match self.try_cut(remaining, deadline).await {
+            let error = match self.try_cut(&is_wanted, others_are_lost, deadline).await {
                 Err(CutError::Void(why)) => CutError::Void(why),
                 settled => return settled,
             };
@@ -127,36 +150,87 @@ impl Router {
     /// Reads a key of each shard. All requests must be polled together, here and below: one that is not polled loses
     /// its turn, and is not repeated.
     fn read_each(&self, shards: &[Descriptor], deadline: Instant) -> Vec<Pending> {
-        let reads = shards.iter().map(|it| Operation::Get { key: it.range.start.clone() });
+        // No lock holds up a read of no keys, but older releases only have the other one.
+        let has_locks = self.core.cluster.risen() >= FORMAT_WITH_TRANSACTIONS;
+        let reads = shards.iter().map(|it| match has_locks {
+            true => Operation::Restoring { range: it.range.clone() },
+            false => Operation::Get { key: it.range.start.clone() },
+        });
         self.start_all(reads.collect(), deadline)
+    }
+
+    /// Has `shards` refuse new locks for the cut `id`, and waits until they have none.
+    async fn drain(
+        &self,
+        (id, shards): (u64, &[Descriptor]),
+        lost: Vec<KeyRange>,
+        deadline: Instant,
+    ) -> Result<(), CutError> {
+        if self.core.cluster.risen() < FORMAT_WITH_TRANSACTIONS {
+            return Ok(());
+        }
+        let until = deadline.min(self.core.environment.now() + DRAIN_TIMEOUT);
+        let drained =
+            join_all(self.start_steps((id, shards), &CutStep::Drain { lost }, until)).await;
+        match shards.iter().zip(drained).find_map(|(shard, it)| Some((shard, it.err()?))) {
+            Some((shard, error)) => {
+                Err(void_by(shard, format!("transactions have not ended: {error}")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn start_steps(
+        &self,
+        (cut, shards): (u64, &[Descriptor]),
+        step: &CutStep,
+        deadline: Instant,
+    ) -> Vec<Pending> {
+        let operation =
+            |it: &Descriptor| Operation::Cut { cut, range: it.range.clone(), step: step.clone() };
+        self.start_all(shards.iter().map(operation).collect(), deadline)
     }
 
     async fn try_cut(
         &self,
-        remaining: Option<&BTreeSet<GroupId>>,
+        is_wanted: impl Fn(&Descriptor) -> bool,
+        others_are_lost: bool,
         deadline: Instant,
     ) -> Result<Cut, CutError> {
         let core = &self.core;
-        let is_there = |shard: &Descriptor| remaining.is_none_or(|it| it.contains(&shard.group));
         let (descriptors, missing): (Vec<_>, Vec<_>) =
-            self.all_shards()?.into_iter().partition(is_there);
+            self.all_shards()?.into_iter().partition(is_wanted);
         // Each shard has a majority, or the others need not wait.
         try_join_all(self.read_each(&descriptors, deadline)).await?;
         let id = core.environment.random();
-        let mut shards = Vec::new();
-        let step = |step: CutStep| {
-            let operation = |it: &Descriptor| Operation::Cut {
-                cut: id,
-                range: it.range.clone(),
-                step: step.clone(),
-            };
-            descriptors.iter().map(operation).collect::<Vec<_>>()
-        };
+        let lost = missing.iter().filter(|_| others_are_lost).map(|it| it.range.clone()).collect();
+        let drained = self.drain((id, &descriptors), lost, deadline).await;
         let begun = core.environment.now();
-        let until = deadline.min(begun + PIN_TIMEOUT);
-        let mut void = None;
-        let pins = join_all(self.start_all(step(CutStep::Pin), until)).await;
-        for (descriptor, pin) in descriptors.iter().zip(pins) {
+        let pinned = match drained {
+            Ok(()) => self.pin((id, &descriptors), deadline).await,
+            Err(error) => Err(error),
+        };
+        if pinned.is_err() {
+            // The other shards need not hold writes any longer.
+            let until = core.environment.now() + STEP_TIMEOUT;
+            join_all(self.start_steps((id, &descriptors), &CutStep::Release, until)).await;
+        }
+        let held = core.environment.now() - begun;
+        let cut = Cut { core: core.clone(), id, shards: Arc::new(pinned?), missing, held };
+        cut.keep();
+        Ok(cut)
+    }
+
+    /// Has all shards keep their rows, and confirm that they did so at one moment.
+    async fn pin(
+        &self,
+        cut: (u64, &[Descriptor]),
+        deadline: Instant,
+    ) -> Result<Vec<(Descriptor, PinnedShard)>, CutError> {
+        let until = deadline.min(self.core.environment.now() + PIN_TIMEOUT);
+        let (mut shards, mut void) = (Vec::new(), None);
+        let pins = join_all(self.start_steps(cut, &CutStep::Pin, until)).await;
+        for (descriptor, pin) in cut.1.iter().zip(pins) {
             match pin {
                 Ok(Answer::Cut(CutAnswer::Pinned(pinned))) => {
                     shards.push((descriptor.clone(), pinned));
@@ -169,9 +243,8 @@ impl Router {
             }
         }
         if void.is_none() {
-            let confirmations = self.start_all(step(CutStep::Confirm), deadline);
-            let confirmations = join_all(confirmations).await;
-            for (descriptor, confirmation) in descriptors.iter().zip(confirmations) {
+            let confirmations = join_all(self.start_steps(cut, &CutStep::Confirm, deadline)).await;
+            for (descriptor, confirmation) in cut.1.iter().zip(confirmations) {
                 match confirmation {
                     Ok(Answer::Cut(CutAnswer::Done)) => {}
                     Ok(_) => void = Some(void_by(descriptor, "went on too early")),
@@ -179,16 +252,7 @@ impl Router {
                 }
             }
         }
-        if let Some(error) = void {
-            // The other shards need not hold writes any longer.
-            let until = core.environment.now() + STEP_TIMEOUT;
-            join_all(self.start_all(step(CutStep::Release), until)).await;
-            return Err(error);
-        }
-        let held = core.environment.now() - begun;
-        let cut = Cut { core: core.clone(), id, shards: Arc::new(shards), missing, held };
-        cut.keep();
-        Ok(cut)
+        void.map_or(Ok(shards), Err)
     }
 
     /// The shards of the whole key space, if all nodes that hold them read the frames of `format`.

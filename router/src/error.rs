@@ -35,8 +35,11 @@ pub enum RouteError {
         /// A suggested pause before the next attempt.
         retry_after: Duration,
     },
-    /// The keys of one operation lie in several shards. Without effect.
-    #[error("the keys of an atomic batch lie in more than one shard")]
+    /// The keys of one operation lie in several shards: of a read, or of a write while the cluster has the format of an
+    /// older release. Without effect.
+    #[error(
+        "the keys of an atomic batch lie in more than one shard, which needs a complete upgrade: `flotilla upgrade finish`"
+    )]
     CrossShard,
     /// A write over several shards took effect in some of them, and not or perhaps not in others.
     #[error("done in part of the shards only; in another: {cause}")]
@@ -89,6 +92,13 @@ pub enum RouteError {
 }
 
 impl RouteError {
+    /// For a request that the cluster's format does not have.
+    pub(crate) fn older_format() -> RouteError {
+        let text = "transactions and batches with conditions need a complete upgrade: `flotilla upgrade finish`, or \
+                    `Engine::upgrade`";
+        RouteError::Unfit(text.to_owned())
+    }
+
     /// True if the request may have taken effect, or still may.
     pub fn maybe_committed(&self) -> bool {
         matches!(

@@ -3,6 +3,7 @@
 //! * [`Router`] is the entry point: it finds the shard and its leader, sends the request, and retries until
 //!   the deadline. Scans, counts and deletions may span several shards.
 //! * [`RangeMap`] and [`LeaderHints`] are its caches. Both may be stale: the shards check each request.
+//! * [`transaction`] makes writes over several shards atomic.
 //! * [`cursors`] resolves scan cursors that another node issued.
 //! * [`peer`] connects the nodes.
 //! * [`questions`] are those of one node's servers to the other nodes'.
@@ -46,6 +47,7 @@ mod scan;
 mod shards;
 pub mod sockets;
 pub mod tls;
+pub mod transaction;
 pub mod upgrade;
 pub mod users;
 

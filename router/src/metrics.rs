@@ -79,10 +79,12 @@ pub(crate) enum Cause {
     Unable,
     TimedOut,
     Busy,
+    Locked,
+    Rising,
 }
 
 impl Cause {
-    const NAMES: [&'static str; 15] = [
+    const NAMES: [&'static str; 17] = [
         "not_leader",
         "no_leader",
         "no_route",
@@ -98,7 +100,24 @@ impl Cause {
         "unable",
         "timed_out",
         "busy",
+        "locked",
+        "rising",
     ];
+}
+
+/// How a transaction ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TransactionEnd {
+    Committed,
+    Conflict,
+    /// A shard did not lock in time, or the locks were over before the commit.
+    Slow,
+    /// A leader on this node has reported it.
+    Overdue,
+}
+
+impl TransactionEnd {
+    const NAMES: [&'static str; 4] = ["committed", "conflict", "slow", "overdue"];
 }
 
 /// Counters and histograms of one router.
@@ -107,6 +126,7 @@ pub struct RouterMetrics {
     requests: [[IntCounter; Outcome::NAMES.len()]; OperationKind::NAMES.len()],
     durations: [Histogram; OperationKind::NAMES.len()],
     retries: [IntCounter; Cause::NAMES.len()],
+    transactions: [IntCounter; TransactionEnd::NAMES.len()],
     pub(crate) forwarded: IntCounter,
     pub(crate) served_forwards: IntCounter,
     pub(crate) in_doubt: IntCounter,
@@ -143,7 +163,15 @@ impl RouterMetrics {
             ),
             &["cause"],
         )?;
+        let transactions = IntCounterVec::new(
+            Opts::new(
+                "flotilla_router_transactions_total",
+                "Transactions with locks, by their end.",
+            ),
+            &["end"],
+        )?;
         let metrics = RouterMetrics {
+            transactions: TransactionEnd::NAMES.map(|end| transactions.with_label_values(&[end])),
             requests: OperationKind::NAMES.map(|operation| {
                 Outcome::NAMES.map(|outcome| requests.with_label_values(&[operation, outcome]))
             }),
@@ -183,7 +211,8 @@ impl RouterMetrics {
                 "Times the map from keys to shards was replaced by a newer one.",
             )?,
         };
-        let all: [Box<dyn Collector>; 11] = [
+        let all: [Box<dyn Collector>; 12] = [
+            Box::new(transactions),
             Box::new(requests),
             Box::new(durations),
             Box::new(retries),
@@ -205,9 +234,14 @@ impl RouterMetrics {
     pub(crate) fn ended(&self, kind: OperationKind, outcome: Outcome, took: Duration) {
         self.requests[kind as usize][outcome as usize].inc();
         self.durations[kind as usize].observe(took.as_secs_f64());
-        if outcome == Outcome::InDoubt {
+        // The write of a step has an outcome of its own.
+        if outcome == Outcome::InDoubt && kind != OperationKind::Transaction {
             self.in_doubt.inc();
         }
+    }
+
+    pub(crate) fn transaction_ended(&self, end: TransactionEnd) {
+        self.transactions[end as usize].inc();
     }
 
     pub(crate) fn retried(&self, cause: Cause) {

@@ -81,8 +81,8 @@ impl Router {
     /// their shard in that order. Retries happen while the future is polled. Dropping the future does not
     /// cancel what was sent.
     ///
-    /// All keys must lie in one shard, else the result is [`RouteError::CrossShard`]. See
-    /// [`Router::get_many`] and its neighbours for requests over several shards.
+    /// A write whose keys lie in several shards becomes a [transaction](crate::transaction). For reads, deletions and
+    /// ranges the result is [`RouteError::CrossShard`] then: see [`Router::get_many`] and its neighbours.
     pub fn start(&self, operation: Operation, deadline: Instant) -> Pending {
         let now = self.core.environment.now();
         let mut pending = Pending::new(self.core.clone(), operation, deadline, now);

@@ -8,19 +8,29 @@
 //!
 //! * The parts of a request for several keys, a count or a deletion run in parallel; results come in the
 //!   order of the keys.
+//! * A linearizable read of single keys never sees half of a transaction.
 //! * A write that took effect in some shards only ends in [`RouteError::Partial`], never in an error that
 //!   promises "no effect".
 //!
-//! What is absent: snapshots and atomicity over several shards.
+//! What is absent: snapshots (`cut`), and atomic writes (`transaction`).
 
 use crate::error::RouteError;
 use crate::route::pending::Pending;
 use crate::router::Router;
 use bytes::Bytes;
-use flotilla_shard::{Answer, Consistency, Entry, KeyRange, Operation, Write, WriteOutcome};
+use flotilla_mutation::{Mutation, planted};
+use flotilla_shard::{
+    Answer, Consistency, Entry, GroupId, KeyRange, Operation, Step, StepOutcome, Write,
+    WriteOutcome,
+};
+use futures_util::future::Either;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
+
+/// After so many looks in vain a read of several shards locks its keys.
+const LOOKS_MAX: u64 = 3;
 
 /// Limits and direction of one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,7 +169,8 @@ impl Router {
         }
     }
 
-    /// Reads the values of `keys`, in their order. The keys of one shard are read at one applied index.
+    /// Reads the values of `keys`, in their order. The keys of one shard are read at one applied index, and of a
+    /// write over several shards all or nothing is seen.
     ///
     /// # Errors
     ///
@@ -183,7 +194,13 @@ impl Router {
         consistency: Consistency,
         deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static {
-        self.read_keys(keys, |keys| Operation::GetMany { keys }, consistency, deadline)
+        match consistency == Consistency::Linearizable && !self.is_in_one_shard(&keys) {
+            true => Either::Left(self.read_together(keys, u64::MAX, false, deadline)),
+            false => {
+                let operation = |keys| Operation::GetMany { keys };
+                Either::Right(self.read_keys(keys, operation, consistency, deadline))
+            }
+        }
     }
 
     /// As [`Router::get_many`], but the values of no shard may have more than `bytes_max` bytes together. With
@@ -201,8 +218,98 @@ impl Router {
         keys_only: bool,
         deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static {
+        if !self.is_in_one_shard(&keys) {
+            return Either::Left(self.read_together(keys, bytes_max, keys_only, deadline));
+        }
         let operation = move |keys| Operation::GetWithin { keys, bytes_max, keys_only };
-        self.read_keys(keys, operation, Consistency::Linearizable, deadline)
+        Either::Right(self.read_keys(keys, operation, Consistency::Linearizable, deadline))
+    }
+
+    /// True if the map has one shard for all `keys`.
+    pub fn is_in_one_shard<'a>(&self, keys: impl IntoIterator<Item = &'a Bytes>) -> bool {
+        let (map, mut keys) = (self.core.map.load(), keys.into_iter());
+        let Some(first) = keys.next() else { return true };
+        map.lookup(first).is_some_and(|piece| keys.all(|key| piece.range.contains(key)))
+    }
+
+    /// Reads keys of several shards until their [`Marks`](flotilla_shard::Marks) show that no transaction came between. If
+    /// they do so again and again, it locks the keys.
+    fn read_together(
+        &self,
+        keys: Vec<Bytes>,
+        bytes_max: u64,
+        keys_only: bool,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static {
+        let (router, keys): (_, Arc<[Bytes]>) = (self.clone(), keys.into());
+        let mut look = self.look(keys.clone(), bytes_max, keys_only, deadline);
+        async move {
+            for looks in 1.. {
+                if let Some(values) = look.await? {
+                    return Ok(values);
+                }
+                if looks == LOOKS_MAX
+                    && let Some(values) = router.read_locked(&keys, deadline).await?
+                {
+                    return Ok(values);
+                }
+                look = router.look(keys.clone(), bytes_max, keys_only, deadline);
+            }
+            unreachable!("the deadline ends it")
+        }
+    }
+
+    /// `None`: the values may have half of a transaction.
+    fn look(
+        &self,
+        keys: Arc<[Bytes]>,
+        bytes_max: u64,
+        keys_only: bool,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Option<Vec<Option<Entry>>>, RouteError>> + Send + use<> {
+        let (core, map) = (self.core.clone(), self.map());
+        let groups = keys.iter().filter_map(|key| Some(map.lookup(key)?.descriptor.group));
+        let groups: BTreeSet<GroupId> = groups.collect();
+        let versions = core.transactions.versions.lock();
+        let before: BTreeMap<GroupId, u64> =
+            groups.into_iter().filter_map(|group| Some((group, *versions.get(&group)?))).collect();
+        drop(versions);
+        let operation = move |keys| Operation::GetMarked { keys, bytes_max, keys_only };
+        let parts = self.fan_out_keys(keys.clone(), operation, Consistency::Linearizable, deadline);
+        async move {
+            let (parts, mut is_whole) = (parts.await?, true);
+            let mut versions = core.transactions.versions.lock();
+            for (_, answer) in &parts {
+                let Answer::Marked { marks, .. } = answer else { continue };
+                is_whole &= marks.written_at <= before.get(&marks.group).copied().unwrap_or(0);
+                let known = versions.entry(marks.group).or_default();
+                *known = marks.version.max(*known);
+            }
+            drop(versions);
+            Ok((is_whole || planted(Mutation::IgnoreMarks)).then(|| in_order(parts, keys.len())))
+        }
+    }
+
+    /// `None`: the values are too large for that.
+    async fn read_locked(
+        &self,
+        keys: &[Bytes],
+        deadline: Instant,
+    ) -> Result<Option<Vec<Option<Entry>>>, RouteError> {
+        let steps = keys.iter().map(|key| Step::Get { key: key.clone() }).collect();
+        let reads = Operation::Write(Write::Atomic { guards: Vec::new(), steps });
+        let value = |outcome| match outcome {
+            StepOutcome::Value(entry) => entry,
+            StepOutcome::Written(_) => unreachable!("the router has checked the types"),
+        };
+        match self.start(reads, deadline).await {
+            Ok(Answer::Written(WriteOutcome::Atomic { outcomes, .. })) => {
+                Ok(outcomes.map(|all| all.into_iter().map(value).collect()))
+            }
+            Ok(_) | Err(RouteError::TooLarge { .. } | RouteError::CrossShard) => Ok(None),
+            Err(RouteError::Timeout { .. }) => Err(RouteError::Timeout { maybe_committed: false }),
+            Err(error) => Err(error),
+        }
     }
 
     /// Reads the versions of `keys`, by which a transaction detects changes. The entries may lack their
@@ -232,17 +339,7 @@ impl Router {
     ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static {
         let keys: Arc<[Bytes]> = keys.into();
         let parts = self.fan_out_keys(keys.clone(), operation, consistency, deadline);
-        async move {
-            let mut values = vec![None; keys.len()];
-            for (indexes, answer) in parts.await? {
-                let Answer::Values(found) = answer else { unexpected(&answer) };
-                assert_eq!(found.len(), indexes.len(), "a shard returns one value per key");
-                for (index, value) in indexes.into_iter().zip(found) {
-                    values[index] = value;
-                }
-            }
-            Ok(values)
-        }
+        async move { Ok(in_order(parts.await?, keys.len())) }
     }
 
     /// Deletes `keys` and returns the number of those that existed; a key listed twice counts once. Atomic
@@ -292,13 +389,13 @@ impl Router {
 
     /// Runs an operation on all shards of `keys` in parallel; each answer comes with the indexes of its
     /// keys.
-    fn fan_out_keys(
+    fn fan_out_keys<F: Fn(Vec<Bytes>) -> Operation + Send + 'static>(
         &self,
         keys: Arc<[Bytes]>,
-        operation: impl Fn(Vec<Bytes>) -> Operation + Send + 'static,
+        operation: F,
         consistency: Consistency,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Vec<(Vec<usize>, Answer)>, RouteError>> + Send + 'static {
+    ) -> impl Future<Output = Result<Vec<(Vec<usize>, Answer)>, RouteError>> + Send + use<F> {
         let router = self.clone();
         let all: Vec<usize> = (0..keys.len()).collect();
         let cut = move |parts: &[Vec<usize>]| -> Vec<(Vec<usize>, Pending)> {
@@ -315,6 +412,21 @@ impl Router {
         let started = cut(&[all]);
         gather(started, cut)
     }
+}
+
+/// The values of `count` keys, from the answers of their shards.
+fn in_order(parts: Vec<(Vec<usize>, Answer)>, count: usize) -> Vec<Option<Entry>> {
+    let mut values = vec![None; count];
+    for (indexes, answer) in parts {
+        let (Answer::Values(found) | Answer::Marked { values: found, .. }) = answer else {
+            unexpected(&answer)
+        };
+        assert_eq!(found.len(), indexes.len(), "a shard returns one value per key");
+        for (index, value) in indexes.into_iter().zip(found) {
+            values[index] = value;
+        }
+    }
+    values
 }
 
 /// Awaits all parts. A part whose shard was split meanwhile is divided again and repeated.
@@ -359,7 +471,7 @@ async fn gather<P: Send>(
 }
 
 /// The part of `range` that is left after `part` was read up to `rest`.
-fn remaining(
+pub(crate) fn remaining(
     range: &KeyRange,
     part: &KeyRange,
     rest: Option<KeyRange>,

@@ -4,8 +4,10 @@
 
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
-    Descriptor, GroupId, GroupMessage, LaneHeartbeat, Lanes, NodeId, Request, SnapshotMessage,
+    Descriptor, GroupId, GroupMessage, LaneHeartbeat, Lanes, NodeId, Overdue, Request,
+    SnapshotMessage,
 };
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
 /// The replicas on this node.
@@ -39,6 +41,14 @@ pub trait LocalShards: Send + Sync + 'static {
     fn mark_old_copy(&self, reason: &str);
     /// A runtime that lives as long as the shards. Timers run there, because callers may have none.
     fn handle(&self) -> Handle;
+    /// Runs a task of the router.
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.handle().spawn(task);
+    }
+    /// Takes the transactions that leaders here have reported since the last call.
+    fn take_overdue(&self) -> Vec<Overdue> {
+        Vec::new()
+    }
 }
 
 impl LocalShards for Lanes {
@@ -96,5 +106,16 @@ impl LocalShards for Lanes {
 
     fn handle(&self) -> Handle {
         self.handles()[0].clone()
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        // On a lane it stays there, which wakes no other thread.
+        let (handles, current) = (self.handles(), Handle::try_current().map(|it| it.id()).ok());
+        let own = handles.iter().find(|handle| Some(handle.id()) == current);
+        own.unwrap_or(&handles[crate::environment::thread_slot() % handles.len()]).spawn(task);
+    }
+
+    fn take_overdue(&self) -> Vec<Overdue> {
+        Lanes::take_overdue(self)
     }
 }

@@ -6,7 +6,7 @@
 //! What is absent: when a batch is run, and what becomes of it (`replica::calls`).
 
 use crate::command::{Call, Called};
-use crate::machine::{Trial, TrialClock};
+use crate::machine::{Locks, Trial, TrialClock};
 use bytes::Bytes;
 use flotilla_storage::store::PinnedRows;
 use flotilla_storage::{GroupId, KeyRange};
@@ -45,6 +45,8 @@ pub enum CallEnd {
     Failed(Bytes),
     /// It needs a key of another shard. It has written nothing.
     Elsewhere(Bytes),
+    /// It needs a key that a transaction has locked. It has written nothing.
+    Locked,
     /// The rows cannot be read.
     Unread(String),
     /// A backup is being restored there.
@@ -61,6 +63,8 @@ pub struct CallBatch {
     pub serial: u64,
     /// The rows, those of the range at a version.
     pub rows: Arc<PinnedRows>,
+    /// The locks at that version.
+    pub locks: Arc<Locks>,
     /// The keys of the shard.
     pub range: KeyRange,
     /// A backup is being restored there.
@@ -97,10 +101,10 @@ pub struct CallsRan {
 impl CallBatch {
     /// Runs the calls. May take long.
     pub fn run(self, runner: &dyn RunCalls) -> CallsRan {
-        let CallBatch { rows, range, closed, version, clock, calls, is_long, .. } = self;
+        let CallBatch { rows, locks, range, closed, version, clock, calls, is_long, .. } = self;
         let shard = (range, closed, version);
         let mut trial =
-            Trial::new(rows, shard, clock, (self.value_bytes_max, self.entry_bytes_max));
+            Trial::new((rows, locks), shard, clock, (self.value_bytes_max, self.entry_bytes_max));
         let (begun, mut ends) = (runner.now(), Vec::with_capacity(calls.len()));
         let mut reply_bytes = 0;
         for call in &calls {

@@ -67,8 +67,18 @@ impl<'a> Writer<'a> {
 
     /// Appends a number of keys, and the keys.
     pub fn keys(&mut self, keys: &[Bytes]) {
-        self.u32(keys.len() as u32);
-        keys.iter().for_each(|key| self.bytes(key));
+        self.list(keys, |key, out| out.bytes(key));
+    }
+
+    /// Appends a number of items, and the items.
+    pub fn list<T>(&mut self, items: &[T], encode: impl Fn(&T, &mut Writer<'_>)) {
+        self.u32(items.len() as u32);
+        items.iter().for_each(|item| encode(item, self));
+    }
+
+    /// Appends a number of key ranges, and the ranges.
+    pub fn ranges(&mut self, ranges: &[KeyRange]) {
+        self.list(ranges, |range, out| out.range(range));
     }
 
     /// Appends a key range.
@@ -147,14 +157,28 @@ impl Reader {
         Ok(count)
     }
 
+    /// Takes what [`Writer::list`] wrote: see [`Reader::count`].
+    pub fn list<T>(
+        &mut self,
+        item_bytes_min: usize,
+        decode: impl Fn(&mut Reader) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        let count = self.count(item_bytes_min)?;
+        let mut items = Vec::with_capacity(count);
+        for _ in 0..count {
+            items.push(decode(self)?);
+        }
+        Ok(items)
+    }
+
     /// Takes keys, without copying them.
     pub fn keys(&mut self) -> Result<Vec<Bytes>, DecodeError> {
-        let count = self.count(4)?;
-        let mut keys = Vec::with_capacity(count);
-        for _ in 0..count {
-            keys.push(self.bytes()?);
-        }
-        Ok(keys)
+        self.list(4, Reader::bytes)
+    }
+
+    /// Takes key ranges.
+    pub fn ranges(&mut self) -> Result<Vec<KeyRange>, DecodeError> {
+        self.list(5, Reader::range)
     }
 
     /// Takes a key range.

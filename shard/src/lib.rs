@@ -57,9 +57,10 @@ pub use admission::{Account, Budget, Pace, Part, Permit, Rule};
 pub use birth::Birth;
 pub use codec::{DecodeError, Reader, Writer};
 pub use command::{
-    BatchChange, Call, Called, CalledRow, Command, CommandFailure, Condition, Entry, Expect,
-    ExpireCondition, Expiry, Guard, Origin, RestoreStep, Restores, Restoring, Step, StepOutcome,
-    Write, WriteOutcome,
+    BatchChange, Call, Called, CalledRow, Command, CommandFailure, Condition, Decision, Entry,
+    Expect, ExpireCondition, Expiry, Guard, Lock, Locked, NewRow, Origin, Requirement, RestoreStep,
+    Restores, Restoring, Step, StepOutcome, Transaction, TransactionId, TransactionOutcome,
+    TransactionStep, Write, WriteOutcome,
 };
 pub use descriptor::{Descriptor, Epoch, META_GROUP, NodeId, ReplicaDescriptor};
 pub use flotilla_raft as raft;
@@ -68,8 +69,8 @@ pub use flotilla_storage::store::{PinnedChunk, Row};
 pub use flotilla_storage::{GroupId, KeyRange};
 pub use format::{
     FORMAT_10, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_INQUIRIES,
-    FORMAT_WITH_LIMITS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_USERS, FRAMES_NEWEST, Format,
-    frames_format, is_readable, stored_format,
+    FORMAT_WITH_LIMITS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS,
+    FRAMES_NEWEST, Format, frames_format, is_readable, stored_format,
 };
 pub use heartbeats::{LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness, LivenessOptions};
 pub use inventory::{Found, Inventory, LatestReplica, Presence, Present};
@@ -84,10 +85,10 @@ pub use outbox::{GroupMessage, OutboundMessage, Outbox, Piggyback};
 pub use postponed::Postponed;
 pub use replica::effects;
 pub use replica::reads::{ColdRead, ColdReadOutcome};
-pub use replica::{ENTRY_OVERHEAD_BYTES, Replica, ReplicaOptions, ReplicaStart};
+pub use replica::{ENTRY_OVERHEAD_BYTES, Overdue, Replica, ReplicaOptions, ReplicaStart};
 pub use request::{
-    Answer, Consistency, CutAnswer, CutStep, Operation, PinnedShard, Refusal, Reply, Request,
-    SharedReply,
+    Answer, Consistency, CutAnswer, CutStep, Marks, Operation, PinnedShard, Refusal, Reply,
+    Request, SharedReply,
 };
 pub use snapshot::{
     SnapshotEvent, SnapshotHandle, SnapshotMessage, SnapshotMetrics, SnapshotOptions, SnapshotSink,

@@ -7,10 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_shard::{Answer, Operation, WriteOutcome};
 
-use super::client::{Call, Outcome};
+use futures_util::TryFutureExt;
+
+use super::client::{Call, Outcome, ResponseFuture};
 use super::clock::MILLISECOND;
 use super::scene::{Happening, Phase};
 use super::world::World;
+use crate::judge::ledger;
 
 /// The longest pause before a client repeats a request under the same name.
 const AGAIN_MAX: Duration = Duration::from_millis(500);
@@ -38,7 +41,7 @@ impl World {
     /// A client reads a key after the load has ended.
     pub(super) fn read_last(&mut self, number: usize, key: Bytes) {
         let request = self.number_request();
-        let call = self.clients[number].last_read(key, request);
+        let call = self.clients[number].last_read(key, &self.keys, request);
         self.call(number, call);
     }
 
@@ -50,8 +53,8 @@ impl World {
     fn call(&mut self, number: usize, mut call: Call) {
         call.called = self.history_clock.stamp(self.scene.now);
         self.scene.judges.request_began(call.request, self.scene.now / MILLISECOND);
-        if let Some(counter) = &call.counter {
-            self.scene.judges.increment_asked(counter);
+        for counter in call.counted(&self.keys) {
+            self.scene.judges.increment_asked(&counter);
         }
         self.scene.count("operations");
         self.clients[number].call = Some(call);
@@ -79,10 +82,15 @@ impl World {
         let mut asked = None;
         self.with_life(at, None, |life, _, now| {
             let deadline = now.instant + patience;
-            asked = Some(Box::pin(match origin {
-                Some(origin) => life.router.start_as(origin, operation, deadline),
-                None => life.router.start(operation, deadline),
-            }));
+            asked = Some::<ResponseFuture>(match (origin, operation) {
+                (Some(origin), operation) => {
+                    Box::pin(life.router.start_as(origin, operation, deadline))
+                }
+                (None, Operation::GetMany { keys }) => {
+                    Box::pin(life.router.get_many(keys, deadline).map_ok(Answer::Values))
+                }
+                (None, operation) => Box::pin(life.router.start(operation, deadline)),
+            });
             true
         });
         // The node may crash in this step; then the request was not sent.
@@ -162,6 +170,7 @@ impl World {
             let sum = u64::try_from(*sum).unwrap_or(u64::MAX);
             self.scene.judges.increment_lasted(counter, sum, call.called, returned);
         }
+        self.report_business(&call, outcome, returned);
         for line in call.history_lines(outcome, &mut self.keys, returned) {
             self.history.push((self.history.len() + 1, line));
         }
@@ -170,6 +179,32 @@ impl World {
         }
         let think = self.scene.delay(self.scene.options.think_max);
         self.scene.after(think, Happening::Client(number));
+    }
+
+    fn report_business(&mut self, call: &Call, outcome: &Outcome, returned: u64) {
+        let Some(business) = &call.business else { return };
+        let (judges, bank) = (&mut self.scene.judges, &self.keys.bank);
+        let answer = match outcome {
+            Outcome::Done(answer) => answer,
+            Outcome::NoEffect => {
+                return call
+                    .counted(&self.keys)
+                    .iter()
+                    .for_each(|key| judges.increment_refused(key));
+            }
+            _ => return,
+        };
+        let (seen, is_transfer) = (bank.seen(business, answer), business.is_transfer);
+        for (account, value) in &seen {
+            let (key, count) = (&bank.keys()[*account], ledger::count(*value));
+            if is_transfer {
+                judges.increment_answered(key, count);
+            } else if self.phase == Phase::Reading {
+                judges.counter_ended_at(key, count);
+            }
+        }
+        self.scene.count(if is_transfer { "transfers" } else { "reads of accounts" });
+        self.ledger.push(ledger::Transaction { called: call.called, returned, is_transfer, seen });
     }
 
     fn report_counter(&mut self, call: &Call, outcome: &Outcome) {

@@ -9,9 +9,11 @@ use flotilla_router::Router;
 use flotilla_router::cut::CutError;
 use flotilla_storage::store::rows_of;
 
+use super::bank;
 use super::errand::{BACKUP, BackingUp, Progress, Rows};
 use super::scene::{Happening, Phase};
 use super::world::World;
+use crate::judge::ledger::Transaction;
 
 /// How long a backup looks for a cut.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,8 +49,18 @@ impl World {
                 let ended = self.history_clock.stamp(self.scene.now);
                 let counters = self.keys.all().0;
                 let shown = rows.iter().filter(|(key, _)| counters.contains(key));
-                let shown: BTreeMap<Vec<u8>, u64> =
-                    shown.map(|(key, stored)| (key.to_vec(), number(stored))).collect();
+                let shown: BTreeMap<Vec<u8>, u64> = shown
+                    .map(|(key, stored)| (key.to_vec(), number(stored).unsigned_abs()))
+                    .collect();
+                let value =
+                    |key| rows.iter().find(|row| row.0 == key).map_or(0, |row| number(&row.1));
+                let seen = self.keys.bank.keys().iter().map(value).enumerate().collect();
+                self.ledger.push(Transaction {
+                    called: began,
+                    returned: ended,
+                    is_transfer: false,
+                    seen,
+                });
                 self.scene.judges.backed_up((began, ended), &shown);
                 self.restore(&rows);
             }
@@ -83,7 +95,6 @@ async fn read(router: Router, deadline: std::time::Instant) -> Result<Rows, CutE
 }
 
 /// The number in a stored row; `docs/store-format.md` has the layout.
-fn number(stored: &[u8]) -> u64 {
-    let value = if stored[4] == 0 { &stored[14..] } else { &stored[22..] };
-    std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()).unwrap_or(u64::MAX)
+fn number(stored: &[u8]) -> i64 {
+    bank::number(if stored[4] == 0 { &stored[14..] } else { &stored[22..] })
 }

@@ -13,15 +13,16 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_router::{Pending, RouteError};
+use flotilla_router::RouteError;
 use flotilla_shard::{
     Answer, BatchChange, Call as Program, CommandFailure, Condition, Expect, ExpireCondition,
-    Expiry, KeyRange, Operation, Origin, Write, WriteOutcome,
+    Expiry, KeyRange, NewRow, Operation, Origin, Write, WriteOutcome,
 };
 use serde_json::Value;
 
 use crate::judge::history::{Line, text};
 
+use super::bank::{Bank, Business};
 use super::clock::{Nanos, nanos};
 use super::options::Options;
 use super::random::Random;
@@ -80,6 +81,8 @@ pub struct Call {
     pub origin: Option<Origin>,
     /// The counter that it increments.
     pub counter: Option<Bytes>,
+    /// What it does with accounts.
+    pub business: Option<Business>,
     /// An earlier attempt may have taken effect.
     pub in_doubt: bool,
     /// When it was first sent, by the history's clock.
@@ -87,7 +90,7 @@ pub struct Call {
 }
 
 /// The future of a response.
-pub type ResponseFuture = Pin<Box<Pending>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Answer, RouteError>>>>;
 
 /// The outcome of a call.
 #[derive(Debug)]
@@ -129,6 +132,8 @@ pub struct Keys {
     /// All shards have a format that keeps their clocks across restarts: from now on keys may
     /// expire.
     pub keep_time: bool,
+    /// The accounts; used from then on, too.
+    pub bank: Bank,
 }
 
 impl Keys {
@@ -136,7 +141,8 @@ impl Keys {
     pub fn new(options: &Options) -> Keys {
         // The last of several groups has the keys of restores only.
         let groups = if options.groups > 2 { options.groups - 1 } else { options.groups };
-        Keys { groups, keys: options.keys, seen: BTreeMap::new(), keep_time: false }
+        let bank = Bank::new(groups);
+        Keys { groups, keys: options.keys, seen: BTreeMap::new(), keep_time: false, bank }
     }
 
     /// The bytes of a key, which begin with the number of its group.
@@ -180,6 +186,25 @@ impl Client {
 
     /// Chooses the next operation.
     pub fn choose(&mut self, keys: &Keys, options: &Options, request: u64, wall_ms: u64) -> Call {
+        if keys.keep_time && self.random.permille(options.transactions) {
+            let (operation, business) = keys.bank.choose(&mut self.random);
+            let origin = if business.is_transfer { self.name(wall_ms) } else { None };
+            return Call {
+                origin,
+                business: Some(business),
+                ..Call::new(operation, Vec::new(), request)
+            };
+        }
+        self.choose_for_key(keys, options, request, wall_ms)
+    }
+
+    fn choose_for_key(
+        &mut self,
+        keys: &Keys,
+        options: &Options,
+        request: u64,
+        wall_ms: u64,
+    ) -> Call {
         let number = self.random.below(keys.keys);
         let kind = self.random.below(100);
         let mut counter = None;
@@ -210,7 +235,7 @@ impl Client {
                     true => Write::Call(Box::new(Program {
                         keys: vec![key.clone()],
                         guards: Vec::new(),
-                        body: key,
+                        body: [&key[..], b"=1"].concat().into(),
                     })),
                     false => Write::Add { key, delta: 1 },
                 };
@@ -231,14 +256,17 @@ impl Client {
             }
         };
         let origin = if operation.is_write() { self.name(wall_ms) } else { None };
-        Call { operation, lines, request, origin, counter, in_doubt: false, called: 0 }
+        Call { origin, counter, ..Call::new(operation, lines, request) }
     }
 
-    /// A read of `key` after the load.
-    pub fn last_read(&self, key: Bytes, request: u64) -> Call {
+    /// A read of `key` after the load; for an account, of all accounts.
+    pub fn last_read(&self, key: Bytes, keys: &Keys, request: u64) -> Call {
+        if keys.bank.keys().contains(&key) {
+            let (operation, business) = keys.bank.audit();
+            return Call { business: Some(business), ..Call::new(operation, Vec::new(), request) };
+        }
         let lines = vec![line("get", &key, self.number)];
-        let operation = Operation::Get { key };
-        Call { operation, lines, request, origin: None, counter: None, in_doubt: false, called: 0 }
+        Call::new(Operation::Get { key }, lines, request)
     }
 
     fn value(&mut self, options: &Options) -> Bytes {
@@ -280,21 +308,31 @@ impl Client {
         (Operation::Write(renew), vec![line])
     }
 
-    /// Writes two keys of one shard in one batch; the history judges each key by itself.
+    /// Writes two keys in one batch, of two shards once all have risen; the history judges each key by itself.
     fn batch(&mut self, keys: &Keys, number: u64, options: &Options) -> (Operation, Vec<Line>) {
-        let other = (number + keys.groups) % keys.keys;
+        let other = (number + if keys.keep_time { 1 } else { keys.groups }) % keys.keys;
         let mut numbers = vec![number];
-        if other % keys.groups == number % keys.groups && other != number {
+        if (keys.keep_time || other % keys.groups == number % keys.groups) && other != number {
             numbers.push(other);
         }
-        let (mut changes, mut lines) = (Vec::new(), Vec::new());
+        let (mut rows, mut lines) = (Vec::new(), Vec::new());
         for number in numbers {
-            let (key, value) = (keys.key("k", number), self.value(options));
-            let mut line = line("put", &key, self.number);
-            line.v = Some(text_of(Some(&value)));
-            lines.push(line);
-            changes.push(BatchChange::Put { key, value });
+            let (put, line) = self.put(keys, number, options);
+            let Operation::Write(Write::Put { key, value, expiry, .. }) = put else {
+                unreachable!("it is a put")
+            };
+            lines.extend(line);
+            rows.push(NewRow { key, value: Some(value), expiry });
         }
+        if rows.iter().any(|row| row.expiry != Expiry::Never) {
+            return (
+                Operation::Write(Write::Conditional { requirements: Vec::new(), rows }),
+                lines,
+            );
+        }
+        let change =
+            |row: NewRow| BatchChange::Put { key: row.key, value: row.value.unwrap_or_default() };
+        let changes = rows.into_iter().map(change).collect();
         (Operation::Write(Write::Batch { changes, if_all_absent: false }), lines)
     }
 
@@ -349,7 +387,7 @@ impl Client {
                 if call.in_doubt { Outcome::Unknown } else { Outcome::NoEffect }
             }
             // The program returns the sum.
-            Ok(Answer::Written(WriteOutcome::Called { reply })) => {
+            Ok(Answer::Written(WriteOutcome::Called { reply })) if call.business.is_none() => {
                 let sum = std::str::from_utf8(&reply).ok().and_then(|text| text.parse().ok());
                 let sum = sum.expect("a program that increments returns a number");
                 Outcome::Done(Answer::Written(WriteOutcome::Number(sum)))
@@ -378,6 +416,18 @@ impl Client {
 }
 
 impl Call {
+    fn new(operation: Operation, lines: Vec<Line>, request: u64) -> Call {
+        let (origin, counter, business) = (None, None, None);
+        Call { operation, lines, request, origin, counter, business, in_doubt: false, called: 0 }
+    }
+
+    /// The counters and accounts whose changes it counts.
+    pub fn counted(&self, keys: &Keys) -> Vec<Bytes> {
+        let transfer = self.business.iter().filter(|business| business.is_transfer);
+        let accounts = transfer.flat_map(|it| &it.accounts).map(|it| &keys.bank.keys()[*it]);
+        accounts.chain(&self.counter).cloned().collect()
+    }
+
     /// The lines of the history for this call; none if it proves nothing.
     pub fn history_lines(mut self, outcome: &Outcome, keys: &mut Keys, returned: u64) -> Vec<Line> {
         let mut lines = std::mem::take(&mut self.lines);

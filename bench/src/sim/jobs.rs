@@ -13,6 +13,7 @@ use flotilla_shard::outbox::Outbox;
 use flotilla_shard::{Call, ColdRead, Step, StepOutcome, Write, WriteOutcome};
 use flotilla_storage::journal::JournalReader;
 
+use super::bank::number;
 use super::mailbox::Mailbox;
 
 /// The most rows that one search for expired rows reads.
@@ -51,7 +52,7 @@ impl Job {
             Job::Log(read) => (read.group, read.perform(reader)),
             Job::Rows(read) => (read.group, read.perform()),
             Job::Expired(scan) => (scan.group, scan.perform(SCANNED_ROWS_MAX)),
-            Job::Calls(batch) => (batch.group, batch.perform(&Increment)),
+            Job::Calls(batch) => (batch.group, batch.perform(&Additions)),
             Job::Cold(read) => {
                 let (group, outcome, mut replies) = (read.group, read.run(), Effects::default());
                 let event = read.end(outcome, &mut replies);
@@ -66,12 +67,12 @@ impl Job {
     }
 }
 
-/// The program of the clients: it increments the counter that its body names.
-struct Increment;
+/// The program of the clients. Its body is a list of `key=summand`, its reply that of the sums. 0 only reads.
+pub struct Additions;
 
-impl RunCalls for Increment {
-    fn spawn(&self, _: Box<dyn FnOnce() + Send>) {
-        unreachable!("the simulation has no threads")
+impl RunCalls for Additions {
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        work();
     }
 
     fn now(&self) -> Instant {
@@ -79,17 +80,25 @@ impl RunCalls for Increment {
     }
 
     fn run(&self, call: &Call, trial: &mut Trial, _: Option<Instant>) -> CallEnd {
-        let add = Write::Add { key: call.body.clone(), delta: 1 };
-        match trial.execute(Step::Write(add)) {
-            Ok(StepOutcome::Written(WriteOutcome::Number(sum))) => {
-                CallEnd::Done(sum.to_string().into())
-            }
-            Ok(other) => unreachable!("{other:?} is no sum"),
-            Err(TrialError::Unread(error)) => CallEnd::Unread(error),
-            Err(TrialError::Elsewhere(key)) => CallEnd::Elsewhere(key),
-            Err(TrialError::Restoring) => CallEnd::Restoring,
-            Err(TrialError::TooLarge) => unreachable!("a counter is short"),
+        let mut sums = Vec::new();
+        for addition in String::from_utf8_lossy(&call.body).split(' ') {
+            let (key, delta) = addition.split_once('=').expect("clients write it so");
+            let (key, delta) = (key.to_owned().into(), number(delta.as_bytes()));
+            let step =
+                if delta == 0 { Step::Get { key } } else { Step::Write(Write::Add { key, delta }) };
+            let sum = match trial.execute(step) {
+                Ok(StepOutcome::Written(WriteOutcome::Number(sum))) => sum,
+                Ok(StepOutcome::Value(entry)) => entry.map_or(0, |entry| number(&entry.value)),
+                Ok(other) => unreachable!("{other:?} is no sum"),
+                Err(TrialError::Unread(error)) => return CallEnd::Unread(error),
+                Err(TrialError::Elsewhere(key)) => return CallEnd::Elsewhere(key),
+                Err(TrialError::Locked) => return CallEnd::Locked,
+                Err(TrialError::Restoring) => return CallEnd::Restoring,
+                Err(TrialError::TooLarge) => unreachable!("a counter is short"),
+            };
+            sums.push(sum.to_string());
         }
+        CallEnd::Done(sums.join(" ").into())
     }
 }
 

@@ -18,10 +18,11 @@ use flotilla_shard::raft::{self, Position, Ticket};
 use flotilla_shard::status::PublishedStatus;
 use flotilla_shard::{
     Descriptor, Format, GroupId, GroupMessage, LaneHeartbeat, NodeId, OutboundMessage, Outbox,
-    ReplicaId, ReplicaNote, ReplicaStart, Request, SnapshotEvent, SnapshotHandle, SnapshotMessage,
-    SnapshotSink,
+    Overdue, ReplicaId, ReplicaNote, ReplicaStart, Request, SnapshotEvent, SnapshotHandle,
+    SnapshotMessage, SnapshotSink,
 };
 use flotilla_storage::store::{CheckpointCompletion, Checkpointed, StoreError};
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -69,6 +70,8 @@ struct Inner {
     heartbeats: Vec<(NodeId, LaneHeartbeat)>,
     outgoing: Vec<(NodeId, PeerMessage)>,
     timers: Vec<(Duration, oneshot::Sender<()>)>,
+    tasks: Vec<BoxFuture<'static, ()>>,
+    overdue: Vec<Overdue>,
     connected: BTreeSet<NodeId>,
     /// By node: the newest format that its release reads, according to its last greeting.
     reads: BTreeMap<NodeId, Format>,
@@ -194,6 +197,16 @@ impl Mailbox {
         std::mem::take(&mut self.lock().timers)
     }
 
+    /// Removes and returns the tasks that the router has spawned.
+    pub fn take_tasks(&self) -> Vec<BoxFuture<'static, ()>> {
+        std::mem::take(&mut self.lock().tasks)
+    }
+
+    /// Reports transactions to the router.
+    pub fn report_overdue(&self, mut overdue: Vec<Overdue>) {
+        self.lock().overdue.append(&mut overdue);
+    }
+
     /// Whether requests to `node` are accepted from now on.
     pub fn set_connected(&self, node: NodeId, is_connected: bool) {
         let mut inner = self.lock();
@@ -283,6 +296,14 @@ impl LocalShards for Mailbox {
 
     fn handle(&self) -> Handle {
         self.handle.clone()
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.lock().tasks.push(task);
+    }
+
+    fn take_overdue(&self) -> Vec<Overdue> {
+        std::mem::take(&mut self.lock().overdue)
     }
 }
 

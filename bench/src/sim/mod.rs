@@ -7,14 +7,14 @@
 //! * `options` derives all parameters from the seed; `random` is the only source of randomness.
 //! * `world` processes one event after the other from the queue of `scene`; `phases` ends the
 //!   faults and defines what must hold then; `lifecycle` restarts nodes.
-//! * `node` assembles a running node; `lane`, `perform`, `jobs`, `journaling` and `mailbox` replace
+//! * `node` assembles a running node; `lane`, `perform`, `jobs`, `journaling`, `tasks` and `mailbox` replace
 //!   its threads; `clock`, `network` and `disk` its environment; `faults` injects faults.
 //! * `checkpointing` checks that every node can write its store at the end.
 //! * `planner` moves replicas to the places in `plans`, between nodes that come and go;
 //!   `lifecycle_steps` starts and ends them.
 //! * `operator` has nodes do the errands in `errand`: `backing_up` and `restoring`.
 //! * `worst_day` loses most nodes at the end.
-//! * `client` and `asking` are the clients; `watch` and `overheard` report observations to the
+//! * `client` and `asking` are the clients, and `bank` their transactions; `watch` and `overheard` report observations to the
 //!   [`judges`].
 //! * `upgrading` mixes two releases; `mutations` plants bugs to test the judges.
 //! * `trace` makes two runs comparable; `report` is the output, `command` the command.
@@ -23,6 +23,7 @@
 
 mod asking;
 mod backing_up;
+mod bank;
 mod checkpointing;
 mod client;
 mod clock;
@@ -51,6 +52,7 @@ mod random;
 mod report;
 mod restoring;
 mod scene;
+mod tasks;
 mod trace;
 mod upgrading;
 mod watch;

@@ -36,12 +36,14 @@ use tokio::runtime::Handle;
 
 use super::clock::{Nanos, NodeClock, Reading};
 use super::disk::{self, JOURNAL};
+use super::jobs::Additions;
 use super::journaling::Journaling;
 use super::judges::Group;
 use super::lifecycle_steps::ResidentsWork;
 use super::mailbox::Mailbox;
 use super::options::Options;
 use super::scene::{Scene, name};
+use super::tasks::Tasks;
 use super::watch::Book;
 
 /// Memory budget for requests: more than any life needs.
@@ -150,6 +152,8 @@ pub struct Life {
     pub upgrade: Upgrade,
     /// Its scheduled steps.
     pub due: Due,
+    /// Those of its router.
+    pub tasks: Tasks,
 }
 
 /// Scheduled steps of a life.
@@ -251,6 +255,8 @@ impl Node {
         life.upgrade = Upgrade::new(release, UPGRADE_AFTER, self.marks, self.lives, is_new, others);
         life.router.learn(descriptors.to_vec());
         life.router.cluster().note_risen(self.marks.risen);
+        // Clients use transactions only when all shards have risen: a node that does not know it yet will soon.
+        life.router.cluster().note_rising(true);
         life.frozen_at = now.time.0;
         self.life = Some(life);
         Ok(())
@@ -466,14 +472,15 @@ fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<L
         RouterMetrics::register(&Registry::new()).map_err(not_opened)?,
         Arc::new(mailbox.clone()),
     );
-    let sink = router.sink();
+    router.run_calls_with(Arc::new(Additions));
     Ok(Life {
+        tasks: Tasks::new(mailbox.clone()),
+        sink: router.sink(),
         at,
         number,
         mailbox,
         reading,
         router,
-        sink,
         journal: Journaling::new(journal),
         reader,
         checkpoint_handle,

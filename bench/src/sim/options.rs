@@ -92,6 +92,8 @@ pub struct Options {
     pub life: Duration,
     /// The longest pause of a client between two operations.
     pub think_max: Duration,
+    /// So many of a thousand operations are on accounts, once all shards have risen.
+    pub transactions: u64,
     /// A client's timeout.
     pub patience: Duration,
     /// The longest time until the next chance for a fault.
@@ -197,6 +199,7 @@ impl Options {
             ttl_max: [None, Some(ms(500)), Some(ms(3000)), Some(ms(10_000))]
                 [random.below(4) as usize],
             changes: Changes::of(&mut random),
+            transactions: random.pick(&[0, 200, 400, 700]),
             backup_interval_max: ms(random.pick(&[1000, 10_000, 30_000])),
             // A sequence of its own, so that the rest of each life stays as it is.
             has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
@@ -297,8 +300,8 @@ impl fmt::Display for Options {
         )?;
         writeln!(
             f,
-            "faults for {:?}, up to {:?} apart; clients pause up to {:?}, wait {:?}",
-            self.life, self.fault_interval_max, self.think_max, self.patience
+            "faults for {:?}, up to {:?} apart; clients pause up to {:?}, wait {:?}; of 1000 operations {} on accounts",
+            self.life, self.fault_interval_max, self.think_max, self.patience, self.transactions
         )?;
         writeln!(
             f,

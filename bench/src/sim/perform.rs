@@ -34,6 +34,8 @@ impl Life {
     pub fn perform(&mut self, scene: &mut Scene, id: ReplicaId, mut effects: Effects) -> bool {
         let (at, number) = (self.at, self.number);
         let jobs = Job::take_from(&mut effects);
+        scene.add("overdue transactions reported", effects.overdue.len() as u64);
+        self.mailbox.report_overdue(effects.overdue);
         for (group, replica) in effects.died {
             self.mailbox.notify(Notice::Removed(group, replica));
         }

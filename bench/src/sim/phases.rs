@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use flotilla_shard::{Descriptor, Role, ShardStatus};
 
+use super::bank::ACCOUNTS;
 use super::clock::nanos;
 use super::judges::{Group, Replica, Rule, Violation};
 use super::node::Hosted;
@@ -15,6 +16,7 @@ use super::report::Report;
 use super::scene::{Happening, Phase};
 use super::trace::Trace;
 use super::world::World;
+use crate::judge::ledger;
 use crate::judge::linearizable::{self, Limits, diagram, reason};
 
 /// How long clients continue after the faults.
@@ -152,6 +154,12 @@ impl World {
             return Some(misplaced);
         }
         let hosted = self.hosted(group);
+        if hosted
+            .iter()
+            .any(|(_, it)| it.status.role() == Role::Leader && it.replica.has_transactions())
+        {
+            return Some(format!("group {group} has unfinished transactions"));
+        }
         let statuses: Vec<_> = hosted
             .iter()
             .map(|(_, hosted)| hosted.status.snapshot(hosted.replica.descriptor()))
@@ -179,7 +187,8 @@ impl World {
         self.compare_versions();
         self.phase = Phase::Reading;
         let (counters, values) = self.keys.all();
-        self.unread = counters.into_iter().chain(values).collect();
+        self.unread =
+            counters.into_iter().chain(values).chain([self.keys.bank.keys()[0].clone()]).collect();
     }
 
     /// Lets idle clients read the remaining keys. True if there are none.
@@ -195,6 +204,8 @@ impl World {
     }
 
     fn judge_history(&mut self) -> Result<(), Violation> {
+        let judged = ledger::judge(&self.ledger, ACCOUNTS);
+        judged.map_err(|text| Violation::new(Rule::Serializability, text))?;
         let limits = Limits { memory_bytes: 256 << 20, ..Limits::default() };
         let options = linearizable::Options { limits, ..linearizable::Options::default() };
         let broken = |text: String| Violation::new(Rule::Linearizability, text);

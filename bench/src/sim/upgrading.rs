@@ -67,6 +67,7 @@ impl World {
         }
         let risen = node.marks.risen;
         let is_there = self.with_life(at, Some(number), |life, _, _| {
+            life.router.cluster().note_risen(risen);
             for (group, hosted) in &life.replicas {
                 if hosted.replica.format() < risen {
                     life.mailbox.put(*group, Event::RaiseFormat(risen));

@@ -31,9 +31,11 @@ use super::overheard;
 use super::perform::CHECKPOINT_MAX;
 use super::plans::{PLAN_INTERVAL, Planner};
 use super::scene::{Happening, Phase, Scene, name};
+use super::tasks::TASKS;
 use super::trace::Trace;
 use super::watch;
 use crate::judge::history::Line;
+use crate::judge::ledger;
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +55,7 @@ pub struct World {
     pub(super) keys: Keys,
     pub(super) woken: Woken,
     pub(super) history: Vec<(usize, Line)>,
+    pub(super) ledger: Vec<ledger::Transaction>,
     pub(super) history_clock: HistoryClock,
     pub(super) requests: u64,
     pub(super) backup: Option<BackingUp>,
@@ -99,6 +102,7 @@ impl World {
             clients,
             woken,
             history: Vec::new(),
+            ledger: Vec::new(),
             history_clock: HistoryClock::default(),
             requests: 0,
             backup: None,
@@ -151,6 +155,10 @@ impl World {
                 match client {
                     BACKUP => self.go_on_with_backup(),
                     LOOK => self.go_on_looking(),
+                    tasks if (TASKS..TASKS + self.nodes.len()).contains(&tasks) => {
+                        self.run_tasks(tasks - TASKS, true);
+                        self.settle(tasks - TASKS);
+                    }
                     client => {
                         let at = |numbers: [usize; 2]| numbers.iter().position(|it| *it == client);
                         match (at(RESTORES), at(RECOVERIES)) {
@@ -396,8 +404,17 @@ impl World {
         });
     }
 
+    fn run_tasks(&mut self, at: usize, is_woken: bool) {
+        let node = &mut self.nodes[at];
+        if let Some(life) = &mut node.life {
+            life.reading.set(&node.clock, self.scene.now);
+            life.tasks.run(&self.woken, at, is_woken);
+        }
+    }
+
     /// Schedules the consequences of a node's step.
     pub(super) fn settle(&mut self, at: usize) {
+        self.run_tasks(at, false);
         if self.nodes[at].life.is_none() {
             return;
         }

@@ -21,6 +21,7 @@ const PLACES: [(&str, &str, Arrows); 6] = [
             ("forward", &["peer"]),
             ("nodes", &["bootstrap"]),
             ("route", &["forward", "peer"]),
+            ("transaction", &["route"]),
             ("recovering", &["forward", "nodes", "peer"]),
         ],
     ),

@@ -12,6 +12,7 @@ use crate::nodes::{ClusterNodes, NodeOrder};
 use crate::options::{PutOptions, ReadOptions};
 use crate::scan::Scan;
 use crate::session::{Session, SessionName, WriteName};
+use crate::snapshot::{Snapshot, SnapshotScan};
 use crate::status::Status;
 use crate::{Builder, Consistency, Engine, Transaction};
 use bytes::Bytes;
@@ -221,6 +222,11 @@ impl BlockingEngine {
         BlockingScan { scan: self.engine.scan_prefix(prefix) }
     }
 
+    /// As [`Engine::snapshot`].
+    pub fn snapshot(&self, range: impl RangeBounds<Vec<u8>>) -> Result<BlockingSnapshot, Error> {
+        Ok(BlockingSnapshot { snapshot: wait(self.engine.snapshot(range))? })
+    }
+
     /// As [`Engine::status`].
     pub fn status(&self) -> Status {
         self.engine.status()
@@ -252,6 +258,51 @@ impl BlockingEngine {
     }
 }
 
+/// A [`Snapshot`] with blocking calls.
+#[derive(Clone, Debug)]
+pub struct BlockingSnapshot {
+    snapshot: Snapshot,
+}
+
+impl BlockingSnapshot {
+    /// As [`Snapshot::get`].
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
+        wait(self.snapshot.get(key))
+    }
+
+    /// As [`Snapshot::get_many`].
+    pub fn get_many<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<Bytes>>, Error> {
+        wait(self.snapshot.get_many(keys))
+    }
+
+    /// As [`Snapshot::scan`], as an iterator.
+    pub fn scan(&self, range: impl RangeBounds<Vec<u8>>) -> BlockingSnapshotScan {
+        BlockingSnapshotScan { scan: self.snapshot.scan(range) }
+    }
+
+    /// As [`Snapshot::scan_prefix`], as an iterator.
+    pub fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> BlockingSnapshotScan {
+        BlockingSnapshotScan { scan: self.snapshot.scan_prefix(prefix) }
+    }
+}
+
+/// A [`SnapshotScan`] as an iterator.
+#[derive(Debug)]
+pub struct BlockingSnapshotScan {
+    scan: SnapshotScan,
+}
+
+impl Iterator for BlockingSnapshotScan {
+    type Item = Result<KeyValue, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        wait(self.scan.next())
+    }
+}
+
 /// A [`Transaction`] with blocking calls.
 #[derive(Clone, Debug)]
 pub struct BlockingTransaction {
@@ -270,6 +321,24 @@ impl BlockingTransaction {
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<Bytes>>, Error> {
         wait(self.transaction.get_many(keys))
+    }
+
+    /// As [`Transaction::scan`].
+    pub fn scan(
+        &self,
+        range: impl RangeBounds<Vec<u8>>,
+        rows_max: u32,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        wait(self.transaction.scan(range, rows_max))
+    }
+
+    /// As [`Transaction::scan_prefix`].
+    pub fn scan_prefix(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        rows_max: u32,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        wait(self.transaction.scan_prefix(prefix, rows_max))
     }
 
     /// As [`Transaction::put`].
@@ -314,6 +383,11 @@ impl BlockingSession {
         options: &PutOptions,
     ) -> Result<Option<Version>, Error> {
         wait(self.session.put_with(name, key, value, options))
+    }
+
+    /// As [`Session::write`].
+    pub fn write(&self, name: WriteName, batch: WriteBatch) -> Result<Version, Error> {
+        wait(self.session.write(name, batch))
     }
 
     /// As [`Session::delete`].

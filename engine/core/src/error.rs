@@ -33,7 +33,9 @@ pub enum Error {
         /// A suggested pause before the next attempt.
         retry_after: Duration,
     },
-    /// The keys of one atomic batch lie in several shards. Without effect.
+    /// The keys of one atomic batch lie in several shards, and the cluster still has the data format of an earlier
+    /// release. Without effect.
+    #[deprecated(note = "batches are atomic over any keys once an upgrade is complete")]
     CrossShard,
     /// A write over several shards took effect in some of them, and not or perhaps not in others.
     Partial {
@@ -56,6 +58,15 @@ pub enum Error {
     },
     /// The batch contains no writes, so that there is no version to return.
     EmptyBatch,
+    /// A condition of the batch does not hold. Without effect.
+    Unmet {
+        /// The key of the first such condition.
+        key: bytes::Bytes,
+    },
+    /// The key is not in the range of the snapshot.
+    OutsideSnapshot,
+    /// A node does not keep the rows of the snapshot any more: it has ended, or had no room for them. Take a new one.
+    SnapshotOver,
     /// Concurrent writes changed the value during every attempt to replace it. Without effect.
     Conflict {
         /// Number of attempts.
@@ -143,6 +154,7 @@ impl Error {
             }
             Error::NoLeader { shard } => RouteError::NoLeader { group: *shard },
             Error::Busy { retry_after } => RouteError::Busy { retry_after: *retry_after },
+            #[allow(deprecated)]
             Error::CrossShard => RouteError::CrossShard,
             Error::TooLarge { bytes, bytes_max } => {
                 RouteError::TooLarge { bytes: *bytes, bytes_max: *bytes_max }
@@ -157,6 +169,9 @@ impl Error {
             Error::Partial { .. } // Its cause may be the engine's own.
             | Error::InvalidKey { .. }
             | Error::EmptyBatch
+            | Error::Unmet { .. }
+            | Error::OutsideSnapshot
+            | Error::SnapshotOver
             | Error::Conflict { .. }
             | Error::Forgotten { .. }
             | Error::BadSequence { .. }
@@ -236,6 +251,14 @@ impl fmt::Display for Error {
                 write!(f, "a key must have 1 to {bytes_max} bytes, this one has {bytes}")
             }
             Error::EmptyBatch => f.write_str("the batch is empty"),
+            Error::Unmet { key } => {
+                write!(f, "nothing was written: the condition on the key `{}` does not hold", key.escape_ascii())
+            }
+            Error::OutsideSnapshot => f.write_str("the key is not in the range of the snapshot"),
+            Error::SnapshotOver => f.write_str(
+                "a node does not keep the rows of the snapshot any more: it has ended, or had no room for them. Take a \
+                 new one",
+            ),
             Error::Conflict { attempts } => {
                 write!(
                     f,
@@ -300,6 +323,7 @@ impl From<RouteError> for Error {
             RouteError::Timeout { maybe_committed } => Error::Timeout { maybe_committed },
             RouteError::NoLeader { group } => Error::NoLeader { shard: group },
             RouteError::Busy { retry_after } => Error::Busy { retry_after },
+            #[allow(deprecated)]
             RouteError::CrossShard => Error::CrossShard,
             RouteError::Partial { cause } => {
                 Error::Partial { cause: Box::new(Error::from(*cause)) }
@@ -339,7 +363,7 @@ mod tests {
 
     #[test]
     fn errors_of_unknown_outcome_are_not_retryable() {
-        let partial = Error::Partial { cause: Box::new(Error::CrossShard) };
+        let partial = Error::Partial { cause: Box::new(Error::DiskFull) };
         for error in [Error::Timeout { maybe_committed: true }, partial] {
             assert!(error.maybe_committed() && !error.is_retryable(), "{error}");
         }

@@ -35,13 +35,17 @@ mod scripts;
 #[cfg(feature = "redis")]
 mod served;
 mod session;
+mod snapshot;
 pub mod splits;
 mod start;
 mod status;
 mod upgrade;
 
 pub use batch::WriteBatch;
-pub use blocking::{BlockingEngine, BlockingScan, BlockingSession, BlockingTransaction};
+pub use blocking::{
+    BlockingEngine, BlockingScan, BlockingSession, BlockingSnapshot, BlockingSnapshotScan,
+    BlockingTransaction,
+};
 pub use builder::Builder;
 pub use bytes::Bytes;
 pub use engine::{Engine, EngineCollector, Transaction};
@@ -59,5 +63,6 @@ pub use options::{
 pub use prometheus::Registry;
 pub use scan::Scan;
 pub use session::{Session, SessionName, WriteName};
+pub use snapshot::{Snapshot, SnapshotScan};
 pub use status::{NodeState, Status};
 pub use upgrade::{FORMATS, UpgradeOrder, UpgradeStatus};

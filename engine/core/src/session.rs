@@ -8,7 +8,8 @@
 //!
 //! What is absent: choosing and storing the names.
 
-use crate::engine::{Engine, outcome_of};
+use crate::batch::WriteBatch;
+use crate::engine::{Engine, outcome_of, version_of};
 use crate::entry::{Cas, Expect, Version, ms_of};
 use crate::error::{Error, unexpected};
 use crate::options::{PutCondition, PutOptions};
@@ -178,6 +179,15 @@ impl Session {
         let expect = expect.to_shard();
         let write = Write::CompareAndSwap { key, expect, new, expiry: Expiry::Never };
         Cas::of(self.change(name, write, &PutOptions::default()).await?)
+    }
+
+    /// As [`Engine::write`]. Dropping the future does not cancel the write; repeat it under the same name.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::write`], and those of [`Session::put`].
+    pub async fn write(&self, name: WriteName, batch: WriteBatch) -> Result<Version, Error> {
+        version_of(self.change(name, self.engine.write_of(batch)?, &PutOptions::default()).await?)
     }
 
     async fn change(

@@ -22,7 +22,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// The future of one operation's result.
     type Pending: Future<Output = Result<Answer, RouteError>> + Send + Unpin + 'static;
 
-    /// Starts one operation on keys of one shard.
+    /// Starts one operation: a read of keys of one shard, or a write.
     fn start(&self, operation: Operation, deadline: Instant) -> Self::Pending;
 
     /// Starts one write with an id from the client: a write with the same id takes effect at most

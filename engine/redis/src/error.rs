@@ -174,6 +174,7 @@ impl CommandError {
             }
             RouteError::NoLeader { .. } | RouteError::Shutdown => (ErrorKind::TryAgain, "TRYAGAIN"),
             RouteError::TooLarge { .. } | RouteError::NameTaken => (ErrorKind::Request, "ERR"),
+            // Only until an upgrade is complete, and as the earlier releases say it.
             RouteError::CrossShard => {
                 return CommandError::fixed(
                     "CROSSSLOT Keys in request don't hash to the same slot",
@@ -205,6 +206,10 @@ impl CommandError {
             CommandFailure::Acknowledged | CommandFailure::SessionExpired { .. } => CommandError {
                 kind: ErrorKind::InDoubt,
                 text: Cow::Owned(format!("INDOUBT {failure}").into_bytes()),
+            },
+            CommandFailure::Locked => CommandError {
+                kind: ErrorKind::TryAgain,
+                text: Cow::Owned(format!("TRYAGAIN {failure}").into_bytes()),
             },
             CommandFailure::Restoring | CommandFailure::RestoreOver => CommandError {
                 kind: ErrorKind::TryAgain,

@@ -158,11 +158,14 @@ fn writes<K: AsRef<[u8]> + Copy + Send + Sync>(
     future::<Result<Vec<Option<Bytes>>, Error>>(db.transaction(|tx: Transaction| async move {
         future::<Result<Option<Bytes>, Error>>(tx.get(key));
         future::<Result<Vec<Option<Bytes>>, Error>>(tx.get_many([key]));
+        future::<Result<Vec<(Bytes, Bytes)>, Error>>(tx.scan(.., 1));
+        future::<Result<Vec<(Bytes, Bytes)>, Error>>(tx.scan_prefix(key, 1));
         tx.put(key, key);
         tx.delete(key);
         tx.write(WriteBatch::new());
         tx.get_many([key]).await
     }));
+    future::<Result<flotilla::Snapshot, Error>>(db.snapshot(..));
 }
 
 fn sessions<K: AsRef<[u8]> + Copy + Send + Sync>(session: &Session, key: K, options: &PutOptions) {
@@ -173,6 +176,7 @@ fn sessions<K: AsRef<[u8]> + Copy + Send + Sync>(session: &Session, key: K, opti
     future::<Result<Version, Error>>(session.put(name, key, key));
     future::<Result<Option<Version>, Error>>(session.put_with(name, key, key, options));
     future::<Result<bool, Error>>(session.delete(name, key));
+    future::<Result<Version, Error>>(session.write(name, WriteBatch::new()));
     future::<Result<Cas, Error>>(session.compare_and_swap(name, key, Expect::Absent, None));
 }
 
@@ -225,6 +229,7 @@ fn blocking<K: AsRef<[u8]> + Copy>(
     let _: Version = session.put(name, key, key)?;
     let _: Option<Version> = session.put_with(name, key, key, writing)?;
     let _: bool = session.delete(name, key)?;
+    let _: Version = session.write(name, WriteBatch::new())?;
     let _: Cas = session.compare_and_swap(name, key, Expect::Absent, None)?;
     Ok(())
 }
@@ -439,7 +444,10 @@ fn errors(error: Error) {
         Error::DataLost { losses } => is::<Vec<String>>(losses),
         Error::DirectoryInUse { directory } => is::<PathBuf>(directory),
         Error::Directory { directory, problem } => is::<(PathBuf, String)>((directory, problem)),
-        Error::CrossShard | Error::EmptyBatch | Error::NameTaken => {}
+        #[allow(deprecated)]
+        Error::CrossShard => {}
+        Error::Unmet { key } => is::<Bytes>(key),
+        Error::OutsideSnapshot | Error::SnapshotOver | Error::EmptyBatch | Error::NameTaken => {}
         Error::DiskFull | Error::Shutdown => {}
         _ => {}
     }

@@ -6,7 +6,7 @@ use crate::forward::questions::Topic;
 use crate::peer::{Inbound, PeerMessage};
 use crate::users::UserList;
 use flotilla_shard::effects::Event;
-use flotilla_shard::{NodeId, Operation, Part, Refusal, Reply, Request, charge_response};
+use flotilla_shard::{NodeId, Part, Refusal, Reply, Request, charge_response};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -80,11 +80,10 @@ impl Inbound for RouterInbound {
                 }
                 PeerMessage::Request { id, body } => {
                     let bytes = body.operation.payload_bytes() + FORWARD_OVERHEAD_BYTES;
-                    // Its node has admitted it, and repeats it if there is no memory here. Steps of a backup are
-                    // never refused: the writes that they hold back keep the memory.
-                    let permit = match &body.operation {
-                        Operation::Cut { .. } => Some(core.budget.carry_on(None, bytes)),
-                        _ => core.budget.acquire_forwarded(bytes),
+                    // Its node has admitted it, and repeats it if there is no memory here.
+                    let permit = match body.operation.passes_admission() {
+                        true => Some(core.budget.carry_on(None, bytes)),
+                        false => core.budget.acquire_forwarded(bytes),
                     };
                     let Some(permit) = permit else {
                         let retry_after = core.options.busy_retry_after;

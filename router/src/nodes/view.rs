@@ -9,7 +9,7 @@ use flotilla_shard::{Descriptor, Epoch, Format, GroupId, NodeId, ShardReport};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 
 /// The nodes and shards of the cluster, as known to this node.
 #[derive(Debug, Default)]
@@ -18,6 +18,7 @@ pub struct ClusterView {
     /// The version of the list in the data directory.
     stored: AtomicU64,
     risen: AtomicU8,
+    is_rising: AtomicBool,
     shards: Mutex<BTreeMap<GroupId, ShardReport>>,
     /// The nodes that were the last to report each shard. Only leaders do.
     leaders: Mutex<BTreeMap<GroupId, NodeId>>,
@@ -55,12 +56,22 @@ impl ClusterView {
 
     /// The cluster has risen to this format.
     pub fn note_risen(&self, format: Format) {
-        self.risen.store(format, Relaxed);
+        self.risen.fetch_max(format, Relaxed);
     }
 
     /// The format to which the cluster has risen; 0: unknown.
     pub fn risen(&self) -> Format {
         self.risen.load(Relaxed)
+    }
+
+    /// Whether the cluster is about to rise, or this node about to learn that it has.
+    pub fn note_rising(&self, is_rising: bool) {
+        self.is_rising.store(is_rising, Relaxed);
+    }
+
+    /// True if a request that needs a newer format should wait for it.
+    pub(crate) fn is_rising(&self) -> bool {
+        self.is_rising.load(Relaxed)
     }
 
     /// The users of the cluster.

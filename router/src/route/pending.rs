@@ -12,6 +12,7 @@
 //! | an outcome                                    | the result            | the result          |
 //! | outcome `OutOfRange` (never recorded)         | retry, map refreshed  | the same            |
 //! | outcome `Restoring` (never recorded)          | that error            | retry               |
+//! | outcome `Locked` (never recorded)             | retry; a program as a transaction | the same |
 //! | outcome `SessionExpired`                      | retry, new session    | maybe committed     |
 //! | outcome `Acknowledged`                        | retry, new sequence   | maybe committed     |
 //! | the last two, if the caller chose the name    | the result            | maybe committed     |
@@ -22,9 +23,11 @@
 //! | not sent; refused by a stopping node          | retry                 | retry               |
 //! | `Busy`                                        | retry                 | retry               |
 //! | disk full, storage unreadable                 | that error            | retry               |
-//! | too large, keys in several shards             | that error            | maybe committed     |
+//! | too large                                     | that error            | maybe committed     |
 //! | this node stops                               | that error            | maybe committed     |
 //! | the deadline                                  | timeout, or no leader | maybe committed     |
+//!
+//! If the keys of a write lie in several shards, its attempt is a [transaction](crate::transaction).
 //!
 //! A read is never in doubt: a lost read is repeated.
 //!
@@ -55,8 +58,8 @@ use crate::route::session::Ticket;
 use crate::route::target::{Target, Tries};
 use bytes::Bytes;
 use flotilla_shard::{
-    Admission, Answer, CommandFailure, Consistency, GroupId, NodeId, Operation, Origin, Permit,
-    Refusal, Waiting, WriteOutcome,
+    Admission, Answer, CommandFailure, Consistency, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP,
+    NodeId, Operation, Origin, Permit, Refusal, Waiting, Write, WriteOutcome,
 };
 use std::future::Future;
 use std::pin::Pin;
@@ -83,6 +86,10 @@ pub struct Pending {
     tries: Tries,
     /// The outcome of an attempt is unknown; see the table above.
     in_doubt: bool,
+    /// It is a part of a transaction that was admitted.
+    is_admitted: bool,
+    /// A program has met a lock in its shard.
+    needs_locks: bool,
     state: State,
 }
 
@@ -93,6 +100,8 @@ enum State {
     Waiting(Waiting),
     /// An attempt was sent to `node`. `forward` is its id if that is another node.
     Sent { node: NodeId, group: GroupId, forward: Option<u64>, reply: ReplyReceiver },
+    /// A transaction does the write.
+    Coordinated(oneshot::Receiver<Result<Answer, RouteError>>),
     /// A pause before the next attempt.
     Pausing(oneshot::Receiver<()>),
     /// No further attempt follows; the error was not returned yet.
@@ -108,20 +117,52 @@ impl Pending {
         deadline: Instant,
         now: Instant,
     ) -> Pending {
-        let names = operation.is_write() && core.options.names_writes();
+        let mut pending = Pending::due(core, operation, None, deadline, now);
+        if pending.core.refuses_new() {
+            pending.state = State::Failed(pending.core.refusal());
+        }
+        pending
+    }
+
+    /// A request of a transaction, under `name` or a new one. It goes on while the node stops, and never waits for room.
+    pub(crate) fn step(
+        core: Arc<RouterCore>,
+        operation: Operation,
+        name: Option<Origin>,
+        deadline: Instant,
+    ) -> Pending {
+        let now = core.environment.now();
+        let mut pending = Pending::due(core, operation, name, deadline, now);
+        pending.is_admitted = true;
+        pending
+    }
+
+    fn due(
+        core: Arc<RouterCore>,
+        operation: Operation,
+        name: Option<Origin>,
+        deadline: Instant,
+        now: Instant,
+    ) -> Pending {
+        let names = name.is_none() && operation.is_write() && core.options.names_writes();
         let ticket = names.then(|| core.sessions.begin(core.environment.thread_slot()));
-        let origin = ticket.as_ref().map_or_else(Origin::default, Ticket::origin);
+        let origin = ticket.as_ref().map(Ticket::origin).or(name).unwrap_or_default();
         let kind = operation.kind();
         let consistency = Consistency::Linearizable;
         let terms = Terms { kind, origin, consistency, entered: now, deadline, is_meta: false };
-        let tries = Tries::default();
-        let in_doubt = false;
-        let mut state = State::Due;
-        if core.refuses_new() {
-            state = State::Failed(core.refusal());
-        }
         core.in_flight.enter();
-        Pending { core, operation, terms, permit: None, ticket, tries, in_doubt, state }
+        Pending {
+            core,
+            operation,
+            terms,
+            permit: None,
+            ticket,
+            tries: Tries::default(),
+            in_doubt: false,
+            is_admitted: false,
+            needs_locks: false,
+            state: State::Due,
+        }
     }
 
     /// Sets a name that the caller chose, instead of a generated one.
@@ -171,6 +212,16 @@ impl Pending {
             self.fail(self.out_of_time());
             return None;
         }
+        if let Operation::Write(write @ Write::Conditional { .. }) = &self.operation
+            && self.core.cluster.risen() < write.format()
+        {
+            self.await_format(RouteError::older_format());
+            return None;
+        }
+        if self.needs_locks {
+            self.coordinate();
+            return None;
+        }
         match self.core.choose_target(&self.operation, &self.terms, &mut self.tries) {
             Target::Replica { node, group, epoch } => {
                 if self.permit.is_none() && !self.admit(Some(group)) {
@@ -192,6 +243,13 @@ impl Pending {
                 self.pause(cause);
                 None
             }
+            Target::Never(RouteError::CrossShard) if self.may_span_shards() => {
+                match self.core.cluster.risen() < FORMAT_WITH_TRANSACTIONS {
+                    true => self.await_format(RouteError::CrossShard),
+                    false => self.coordinate(),
+                }
+                None
+            }
             Target::Never(error) => {
                 self.fail(error);
                 None
@@ -199,11 +257,57 @@ impl Pending {
         }
     }
 
+    /// True for writes that are atomic over several shards. Unnamed deletions are divided by their callers.
+    fn may_span_shards(&self) -> bool {
+        match &self.operation {
+            Operation::Write(Write::Delete { .. }) => self.is_named_by_caller(),
+            Operation::Write(write) => matches!(
+                write,
+                Write::Batch { .. }
+                    | Write::Conditional { .. }
+                    | Write::Rename { .. }
+                    | Write::Copy { .. }
+                    | Write::Atomic { .. }
+                    | Write::Call(_)
+            ),
+            _ => false,
+        }
+    }
+
+    /// A new cluster rises in its first moments. An upgrade may take days: then the request fails with `error`.
+    fn await_format(&mut self, error: RouteError) {
+        if self.core.cluster.is_rising() { self.pause(Cause::Rising) } else { self.fail(error) }
+    }
+
+    /// Makes the next attempt as a transaction.
+    fn coordinate(&mut self) {
+        // Its time goes to waiting for keys, and says nothing about one shard.
+        if self.permit.is_none() && !self.admit(None) {
+            return;
+        }
+        let (Some(permit), Operation::Write(write)) = (self.permit.take(), &self.operation) else {
+            unreachable!("only admitted writes are coordinated")
+        };
+        let name = (self.terms.origin, self.in_doubt || self.is_named_by_caller());
+        let result = self.core.transact(write.clone(), name, self.terms.deadline, permit);
+        self.state = State::Coordinated(result);
+    }
+
+    /// Evaluates the result of a transaction; `None` if its task was lost.
+    fn judge_coordinated(&mut self, result: Option<Result<Answer, RouteError>>) -> Option<Answer> {
+        match result.unwrap_or(Err(RouteError::Timeout { maybe_committed: true })) {
+            // Node and shard matter for refusals only.
+            Ok(answer) => return self.judge(self.core.options.node, META_GROUP, Ok(answer)),
+            Err(error) => self.fail(error),
+        }
+        None
+    }
+
     /// Reserves memory for the request. False: it waits for its turn, or has failed. A write in doubt was
     /// admitted before and is always admitted again: a refusal would leave its outcome unknown, although a
     /// retry can settle it. So is a step of a backup, because the writes that hold the room may wait for it.
     fn admit(&mut self, group: Option<GroupId>) -> bool {
-        if self.in_doubt || self.is_step() {
+        if self.in_doubt || self.is_admitted || self.is_step() {
             self.permit = Some(self.core.readmit(&self.operation, group));
             return true;
         }
@@ -298,9 +402,7 @@ impl Pending {
     fn pause_length(&self) -> Duration {
         let options = &self.core.options;
         let doubled = options.backoff_min.saturating_mul(1 << self.tries.attempt.min(16));
-        // A factor from 0.5 to 1.5, in steps of a millionth.
-        let millionths = 500_000 + self.core.environment.random() % 1_000_000;
-        doubled.min(options.backoff_max).mul_f64(millionths as f64 / 1e6)
+        self.core.jittered(doubled.min(options.backoff_max))
     }
 
     /// The error if the deadline passes between attempts: nothing was proposed.
@@ -322,6 +424,8 @@ impl Pending {
                 | Cause::LostWrite
                 | Cause::Session
                 | Cause::Unable
+                | Cause::Locked
+                | Cause::Rising
                 | Cause::TimedOut,
             )
             | None => RouteError::Timeout { maybe_committed: false },
@@ -345,6 +449,12 @@ impl Pending {
             }
             Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::Restoring))) => {
                 Refusal::Restoring
+            }
+            Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::Locked))) => {
+                // Others wait for the lock at their next attempt.
+                self.needs_locks = matches!(self.operation, Operation::Write(Write::Call(_)));
+                self.follow(Cause::Locked);
+                return None;
             }
             // Either not applied under this name, or applied by an earlier attempt whose result the shard
             // has dropped.
@@ -431,7 +541,10 @@ impl Pending {
     /// Handles an attempt of unknown outcome: its reply was lost, or the node that replied does not know
     /// it.
     fn lost(&mut self, node: NodeId, group: GroupId) {
-        if self.operation.is_write() && !self.in_doubt {
+        // All other steps of a transaction may be repeated at will.
+        let is_harmless = self.is_admitted
+            && !matches!(&self.operation, Operation::Write(write) if write.is_commit());
+        if self.operation.is_write() && !is_harmless && !self.in_doubt {
             self.in_doubt = true;
             self.core.metrics.doubts.inc();
         }
@@ -531,6 +644,12 @@ impl Future for Pending {
                             }
                         }
                         Poll::Ready(Err(_)) => this.lost(node, group),
+                    }
+                }
+                State::Coordinated(result) => {
+                    let result = std::task::ready!(Pin::new(result).poll(context));
+                    if let Some(answer) = this.judge_coordinated(result.ok()) {
+                        return this.end(Ok(answer));
                     }
                 }
                 State::Pausing(woken) => match Pin::new(woken).poll(context) {

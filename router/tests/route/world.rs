@@ -289,7 +289,9 @@ impl MockShards {
         }
         let range = shard.range.clone();
         Ok(match &request.operation {
-            Operation::Cut { .. } => unreachable!("the simulation makes backups"),
+            Operation::Cut { .. } | Operation::LockedPage { .. } => {
+                unreachable!("the simulation has backups and transactions")
+            }
             Operation::HasKeys { range: asked } => {
                 Answer::HasKeys(!self.rows_of(&range, asked).is_empty())
             }
@@ -299,6 +301,7 @@ impl MockShards {
             Operation::Get { key } => Answer::Value(self.get(key)),
             Operation::GetMany { keys }
             | Operation::GetWithin { keys, .. }
+            | Operation::GetMarked { keys, .. }
             | Operation::Watch { keys } => {
                 Answer::Values(keys.iter().map(|key| self.get(key)).collect())
             }

@@ -152,6 +152,20 @@ mutations! {
     AdmitRivals "admit another start of a living node",
     /// A replica that was started from an old copy needs no more votes than others.
     ElectOldCopies "let a majority of old copies elect a leader",
+    /// A lock that arrives again after its transaction has ended locks again.
+    LockAfterEnd "lock keys for a transaction that has ended",
+    /// A router that does not know whether it has committed unlocks the other shards.
+    UnlockBeforeAnchor "unlock without the answer of the anchor",
+    /// The anchor does not keep the rows of the other shards.
+    ForgetOwedRows "let the anchor forget what it owes",
+    /// Reads and scans return the rows below a lock.
+    ReadPastLock "read a key that a transaction has locked",
+    /// Programs read the rows below a lock.
+    CallPastLock "let a program read a key that a transaction has locked",
+    /// A backup keeps the rows of a shard that has locks.
+    PinBesideLock "back up a shard with locks",
+    /// A read of several shards counts although a transaction has written its keys meanwhile.
+    IgnoreMarks "read several shards without a second look",
 }
 
 impl Mutation {

@@ -70,7 +70,9 @@ pub(crate) fn is_large(answer: &Answer) -> bool {
     let counts = |entry: &Entry| is_counted(&entry.value);
     match answer {
         Answer::Value(entry) => entry.as_ref().is_some_and(counts),
-        Answer::Values(entries) => entries.iter().flatten().any(counts),
+        Answer::Values(entries) | Answer::Marked { values: entries, .. } => {
+            entries.iter().flatten().any(counts)
+        }
         Answer::Page { rows, .. } => rows.iter().any(|(_, entry)| counts(entry)),
         Answer::Cut(CutAnswer::Chunk(chunk)) => is_counted(&chunk.rows),
         Answer::Written(_)
@@ -115,7 +117,7 @@ pub fn charge_response(mut answer: Answer, account: &Account) -> Answer {
     };
     match &mut answer {
         Answer::Value(entry) => entry.iter_mut().for_each(|entry| charge(&mut entry.value)),
-        Answer::Values(entries) => {
+        Answer::Values(entries) | Answer::Marked { values: entries, .. } => {
             entries.iter_mut().flatten().for_each(|entry| charge(&mut entry.value));
         }
         Answer::Page { rows, .. } => {

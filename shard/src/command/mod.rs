@@ -11,6 +11,7 @@
 //! | `bundle` | several writes in one log entry |
 //! | `members` | changes of the shard's members |
 //! | `call` | programs of clients |
+//! | `transaction`, `rows` | writes over several shards; the rows that they, and conditional batches, write |
 //! | `restore` | bringing back the rows of a backup |
 //! | `wire` | the encoding |
 //!
@@ -29,7 +30,9 @@ mod members;
 mod outcome;
 mod properties;
 mod restore;
+mod rows;
 mod times;
+mod transaction;
 mod wire;
 
 pub use bundle::{BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Commands};
@@ -37,7 +40,14 @@ pub use call::{Call, Called, CalledRow};
 pub use members::{MembersChange, configuration_in};
 pub(crate) use outcome::CLOSED;
 pub use outcome::{CommandFailure, StepOutcome, WriteOutcome};
+pub(crate) use properties::Claim;
 pub use restore::{RestoreStep, Restores, Restoring};
+pub(crate) use rows::rows_bytes;
+pub use rows::{NewRow, Requirement};
+pub(crate) use transaction::range_bytes;
+pub use transaction::{
+    Decision, Lock, Locked, Transaction, TransactionId, TransactionOutcome, TransactionStep,
+};
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::format::{FORMAT_NEWEST, Format};
@@ -214,7 +224,7 @@ impl BatchChange {
     }
 }
 
-/// A change to one shard. All keys of one write lie in one shard.
+/// A change. In a log all its keys lie in one shard; the router makes a transaction of one that needs several.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
     /// Stores a value, under a condition.
@@ -349,6 +359,20 @@ pub enum Write {
         range: KeyRange,
         /// The step. Boxed, because it is rare and long.
         step: Box<RestoreStep>,
+    },
+    /// Writes rows, in order, if all requirements hold before. From format 15 on.
+    Conditional {
+        /// Conditions on keys.
+        requirements: Vec<Requirement>,
+        /// The changes.
+        rows: Vec<NewRow>,
+    },
+    /// A step of a write over several shards. From format 15 on.
+    Transaction {
+        /// Determines the shard.
+        range: KeyRange,
+        /// The step.
+        step: Box<TransactionStep>,
     },
 }
 

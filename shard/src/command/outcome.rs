@@ -4,7 +4,7 @@
 //! their encoding is a stable format. What is absent: versions and checksums; the containers have
 //! those.
 
-use super::Entry;
+use super::{Entry, TransactionOutcome};
 use crate::codec::{DecodeError, Reader, Writer};
 use bytes::Bytes;
 
@@ -57,6 +57,9 @@ pub enum CommandFailure {
     /// A step of a restore that has ended, or that another one has replaced.
     #[error("the restore has ended: it was cancelled, or another one has begun in its place")]
     RestoreOver,
+    /// A transaction has locked a key. Not recorded: the write may be repeated.
+    #[error("a transaction has locked a key")]
+    Locked,
 }
 
 /// What is said about keys to which a backup is being restored.
@@ -162,6 +165,14 @@ pub enum WriteOutcome {
         /// The key.
         key: Bytes,
     },
+    /// Of [`Write::Conditional`](super::Write::Conditional): a requirement does not hold. Else its outcome is that of
+    /// a batch.
+    Unmet {
+        /// The key of the first such requirement.
+        key: Bytes,
+    },
+    /// Of [`Write::Transaction`](super::Write::Transaction).
+    Transaction(TransactionOutcome),
 }
 
 /// The result of a [`Step`](super::Step).
@@ -197,7 +208,9 @@ impl WriteOutcome {
             | WriteOutcome::Taken(entry) => value_bytes(entry),
             WriteOutcome::Float(text)
             | WriteOutcome::Called { reply: text }
-            | WriteOutcome::Elsewhere { key: text } => text.len() as u64,
+            | WriteOutcome::Elsewhere { key: text }
+            | WriteOutcome::Unmet { key: text } => text.len() as u64,
+            WriteOutcome::Transaction(outcome) => outcome.payload_bytes() as u64,
             WriteOutcome::Atomic { outcomes, .. } => {
                 outcomes.iter().flatten().map(StepOutcome::payload_bytes).sum()
             }
@@ -297,6 +310,15 @@ impl WriteOutcome {
                 out.u8(18);
                 out.bytes(key);
             }
+            WriteOutcome::Unmet { key } => {
+                out.u8(MORE);
+                out.u8(UNMET);
+                out.bytes(key);
+            }
+            WriteOutcome::Transaction(outcome) => {
+                out.u8(MORE);
+                outcome.encode(out);
+            }
         }
     }
 
@@ -339,12 +361,21 @@ impl WriteOutcome {
             16 => WriteOutcome::Restored,
             17 => WriteOutcome::Called { reply: input.bytes()? },
             18 => WriteOutcome::Elsewhere { key: input.bytes()? },
+            MORE if input.peek() == Some(UNMET) => {
+                input.u8()?;
+                WriteOutcome::Unmet { key: input.bytes()? }
+            }
+            MORE => WriteOutcome::Transaction(TransactionOutcome::decode(input)?),
             _ => return Err(DecodeError("unknown outcome of a write")),
         })
     }
 }
 
 const ATOMIC: u8 = 14;
+
+/// The last kind below those of other answers: a second byte follows.
+const MORE: u8 = 19;
+const UNMET: u8 = 0;
 
 fn encode_steps(outcomes: Option<&[StepOutcome]>, out: &mut Writer<'_>) {
     out.bool(outcomes.is_some());
@@ -398,6 +429,7 @@ fn encode_failure(failure: &CommandFailure, out: &mut Writer<'_>) {
         CommandFailure::RowDamaged => 10,
         CommandFailure::Restoring => 11,
         CommandFailure::RestoreOver => 12,
+        CommandFailure::Locked => 13,
     });
     if let CommandFailure::SessionExpired { watermark_ms } = failure {
         out.u64(*watermark_ms);
@@ -418,6 +450,7 @@ fn decode_failure(input: &mut Reader) -> Result<CommandFailure, DecodeError> {
         10 => CommandFailure::RowDamaged,
         11 => CommandFailure::Restoring,
         12 => CommandFailure::RestoreOver,
+        13 => CommandFailure::Locked,
         _ => return Err(DecodeError("unknown failure of a command")),
     })
 }

@@ -1,12 +1,86 @@
 //! Properties of a write for the layers above: its keys, its size, and the type of its outcome.
 
 use super::{
-    BatchChange, CalledRow, Condition, Expect, Expiry, Guard, RestoreStep, Step, StepOutcome,
-    Write, WriteOutcome,
+    BatchChange, CalledRow, Condition, Expect, Expiry, Guard, Lock, NewRow, Requirement,
+    RestoreStep, Step, StepOutcome, TransactionStep, Write, WriteOutcome, range_bytes, rows_bytes,
 };
+use crate::format::{FORMAT_OLDEST, FORMAT_WITH_TRANSACTIONS, Format};
 use bytes::Bytes;
+use flotilla_storage::KeyRange;
+
+/// Keys that a request needs, and that no other transaction may have locked.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Claim<'a> {
+    Key(&'a Bytes),
+    Range(&'a KeyRange),
+}
+
+impl Claim<'_> {
+    /// True if one of the keys lies in `range`.
+    pub(crate) fn touches(self, range: &KeyRange) -> bool {
+        match self {
+            Claim::Key(key) => range.contains(key),
+            Claim::Range(own) => own.clip(range).is_some(),
+        }
+    }
+
+    /// True if both have a key in common.
+    pub(crate) fn overlaps(self, other: Claim<'_>) -> bool {
+        match (self, other) {
+            (Claim::Key(own), Claim::Key(other)) => own == other,
+            (claim, Claim::Range(range)) | (Claim::Range(range), claim) => claim.touches(range),
+        }
+    }
+}
 
 impl Write {
+    /// The locks that the write takes, if it is that step of a transaction.
+    pub fn as_lock(&self) -> Option<&Lock> {
+        match self {
+            Write::Transaction { step, .. } => match &**step {
+                TransactionStep::Lock(lock) => Some(lock),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// True for the step that decides a transaction.
+    pub fn is_commit(&self) -> bool {
+        matches!(self, Write::Transaction { step, .. } if matches!(**step, TransactionStep::Commit { .. }))
+    }
+
+    /// True for the steps that end a transaction. Nothing holds them back, since others wait for them.
+    pub fn ends_transaction(&self) -> bool {
+        matches!(self, Write::Transaction { .. }) && self.as_lock().is_none()
+    }
+
+    /// The format that a shard needs for writes that wait until it has risen.
+    pub fn format(&self) -> Format {
+        match self {
+            Write::Conditional { .. } | Write::Transaction { .. } => FORMAT_WITH_TRANSACTIONS,
+            _ => FORMAT_OLDEST,
+        }
+    }
+
+    /// The first result of `find` for what the write claims.
+    pub(crate) fn find_claim<T>(&self, mut find: impl FnMut(Claim<'_>) -> Option<T>) -> Option<T> {
+        let ranges = match (self, self.as_lock()) {
+            (_, Some(lock)) => &lock.ranges[..],
+            (Write::DeleteRange { range }, _) => std::slice::from_ref(range),
+            (Write::Restore { step, .. }, _) => match &**step {
+                RestoreStep::Begin { range, .. } => std::slice::from_ref(range),
+                _ => return None,
+            },
+            // The first changes nothing that a reader sees; the second has its locks.
+            (Write::Reap { .. } | Write::Transaction { .. }, _) => return None,
+            _ => &[],
+        };
+        let mut found = ranges.iter().find_map(|range| find(Claim::Range(range)));
+        self.for_each_key(|key| found = found.take().or_else(|| find(Claim::Key(key))));
+        found
+    }
+
     /// True if applying the write needs the current values of its keys.
     pub fn needs_previous(&self) -> bool {
         match self {
@@ -16,6 +90,12 @@ impl Write {
             Write::Batch { if_all_absent, .. } => *if_all_absent,
             Write::DeleteRange { .. } | Write::Restore { .. } | Write::Call(_) => false,
             Write::Called(called) => !called.guards.is_empty(),
+            Write::Conditional { requirements, rows } => {
+                !requirements.is_empty() || rows.iter().any(|row| row.expiry == Expiry::Keep)
+            }
+            Write::Transaction { .. } => {
+                self.as_lock().is_some_and(|lock| lock.read_keys().next().is_some())
+            }
             Write::Delete { .. }
             | Write::CompareAndSwap { .. }
             | Write::Add { .. }
@@ -40,6 +120,9 @@ impl Write {
             | Write::DeleteRange { .. }
             | Write::Reap { .. }
             | Write::CompareAndSwap { new: None, .. } => true,
+            Write::Conditional { rows, .. } => rows.iter().all(|row| row.value.is_none()),
+            // The lock has asked for the room that the later steps need.
+            Write::Transaction { .. } => self.as_lock().is_none_or(|lock| !lock.stores),
             Write::Restore { step, .. } => !matches!(**step, RestoreStep::Rows(_)),
             Write::Batch { changes, .. } => {
                 changes.iter().all(|change| matches!(change, BatchChange::Delete { .. }))
@@ -72,7 +155,12 @@ impl Write {
             | (Write::Rename { .. }, WriteOutcome::Renamed { .. })
             | (Write::Copy { .. }, WriteOutcome::Copied { .. })
             | (Write::Atomic { .. }, WriteOutcome::Atomic { outcomes: None, .. })
+            | (
+                Write::Conditional { .. },
+                WriteOutcome::Batch { .. } | WriteOutcome::Unmet { .. },
+            )
             | (Write::Reap { .. }, WriteOutcome::Reaped { .. }) => true,
+            (Write::Transaction { step, .. }, outcome) => step.is_answered_by(outcome),
             (
                 Write::Atomic { steps, .. },
                 WriteOutcome::Atomic { outcomes: Some(outcomes), .. },
@@ -132,12 +220,20 @@ impl Write {
                 let read = called.guards.iter().map(|guard| &guard.key);
                 read.chain(called.rows.iter().map(|(key, _)| key)).for_each(visit);
             }
+            Write::Conditional { requirements, rows } => {
+                let required = requirements.iter().map(|requirement| &requirement.key);
+                required.chain(rows.iter().map(|row| &row.key)).for_each(visit);
+            }
+            Write::Transaction { step, .. } => {
+                let locked = self.as_lock().into_iter().flat_map(Lock::all_keys);
+                locked.chain(step.rows().iter().map(|row| &row.key)).for_each(visit);
+            }
             Write::DeleteRange { .. } => {}
         }
     }
 
     /// Visits the keys whose present rows the write may need.
-    pub(crate) fn for_each_read(&self, visit: &mut dyn FnMut(&Bytes)) {
+    pub fn for_each_read(&self, visit: &mut dyn FnMut(&Bytes)) {
         match self {
             Write::Atomic { guards, steps } => {
                 guards.iter().for_each(|guard| visit(&guard.key));
@@ -147,6 +243,14 @@ impl Write {
                         Step::Get { key } => visit(key),
                     }
                 }
+            }
+            Write::Conditional { requirements, rows } => {
+                requirements.iter().for_each(|requirement| visit(&requirement.key));
+                let keeping = rows.iter().filter(|row| row.expiry == Expiry::Keep);
+                keeping.for_each(|row| visit(&row.key));
+            }
+            Write::Transaction { .. } => {
+                self.as_lock().into_iter().flat_map(Lock::read_keys).for_each(visit);
             }
             write if write.needs_previous() => write.visit_keys(visit),
             _ => {}
@@ -166,6 +270,8 @@ impl Write {
             | Write::DeleteRange { .. } => {}
             Write::Restore { .. } => self.visit_keys(visit),
             Write::Call(_) => {}
+            Write::Conditional { rows, .. } => visit_stored(rows, visit),
+            Write::Transaction { step, .. } => visit_stored(step.rows(), visit),
             Write::Called(called) => {
                 for (key, row) in &called.rows {
                     if *row != CalledRow::Deleted {
@@ -234,10 +340,17 @@ impl Write {
             Write::Restore { step, .. } => step.payload_bytes(),
             Write::Call(call) => call.payload_bytes(),
             Write::Called(called) => called.payload_bytes(),
-            Write::DeleteRange { range } => {
-                range.start.len() + range.end.as_ref().map_or(0, Bytes::len)
+            Write::Conditional { requirements, rows } => {
+                requirements.iter().map(Requirement::payload_bytes).sum::<usize>()
+                    + rows_bytes(rows)
             }
+            Write::Transaction { step, .. } => step.payload_bytes(),
+            Write::DeleteRange { range } => range_bytes(range),
         };
         bytes as u64
     }
+}
+
+fn visit_stored(rows: &[NewRow], visit: &mut dyn FnMut(&Bytes)) {
+    rows.iter().filter(|row| row.value.is_some()).for_each(|row| visit(&row.key));
 }

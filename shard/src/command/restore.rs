@@ -187,9 +187,4 @@ impl Restoring {
     pub(crate) fn is_birth(&self) -> bool {
         self.restore == self.backup
     }
-
-    /// True if some keys of `range` are closed.
-    pub(crate) fn touches(&self, range: &KeyRange) -> bool {
-        self.range.clip(range).is_some()
-    }
 }

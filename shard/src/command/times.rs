@@ -3,68 +3,66 @@
 //!
 //! What is absent: the offset (`replica::expiry`).
 
-use super::{Entry, Expiry, RestoreStep, Step, StepOutcome, Write, WriteOutcome};
+use super::{
+    Entry, Expiry, RestoreStep, Step, StepOutcome, TransactionOutcome, TransactionStep, Write,
+    WriteOutcome,
+};
 
 impl Write {
-    /// Shifts the absolute expiry times of a write.
-    pub(crate) fn shift_times(&mut self, by_ms: i64) {
-        match self {
-            Write::Put { expiry: Expiry::At(at_ms), .. }
-            | Write::CompareAndSwap { expiry: Expiry::At(at_ms), .. }
-            | Write::Expire { expiry: Expiry::At(at_ms), .. } => {
-                *at_ms = at_ms.saturating_add_signed(by_ms);
-            }
-            Write::Restore { step, .. } => {
-                let RestoreStep::Rows(rows) = &mut **step else { return };
-                for at_ms in rows.iter_mut().filter_map(|(_, row)| row.expires_at_ms.as_mut()) {
-                    *at_ms = at_ms.saturating_add_signed(by_ms);
-                }
-            }
+    /// Visits the expiries that the write gives to values.
+    pub(crate) fn for_each_expiry(&mut self, visit: &mut dyn FnMut(&mut Expiry)) {
+        let rows = match self {
+            Write::Put { expiry, .. }
+            | Write::CompareAndSwap { expiry, .. }
+            | Write::Expire { expiry, .. } => return visit(expiry),
             Write::Atomic { steps, .. } => {
                 for step in steps {
                     if let Step::Write(write) = step {
-                        write.shift_times(by_ms);
+                        write.for_each_expiry(visit);
                     }
                 }
+                return;
             }
-            _ => {}
-        }
+            Write::Conditional { rows, .. } => rows,
+            Write::Transaction { step, .. } => match &mut **step {
+                // The rows of other shards are converted when they are sent there.
+                TransactionStep::Release { decision, .. } => &mut decision.rows,
+                TransactionStep::Commit { rows, .. } => rows,
+                _ => return,
+            },
+            _ => return,
+        };
+        rows.iter_mut().for_each(|row| visit(&mut row.expiry));
     }
-}
 
-impl Write {
-    /// True if a value gets a time to live.
-    pub(crate) fn sets_time_to_live(&self) -> bool {
-        match self {
-            Write::Put { expiry, .. }
-            | Write::CompareAndSwap { expiry, .. }
-            | Write::Expire { expiry, .. } => matches!(expiry, Expiry::After(1..)),
-            Write::Atomic { steps, .. } => steps.iter().any(|step| match step {
-                Step::Write(write) => write.sets_time_to_live(),
-                Step::Get { .. } => false,
-            }),
-            _ => false,
+    /// Shifts the absolute expiry times of a write.
+    pub(crate) fn shift_times(&mut self, by_ms: i64) {
+        let shift = |at_ms: &mut u64| *at_ms = at_ms.saturating_add_signed(by_ms);
+        self.for_each_expiry(&mut |expiry| {
+            if let Expiry::At(at_ms) = expiry {
+                shift(at_ms);
+            }
+        });
+        if let Write::Restore { step, .. } = self
+            && let RestoreStep::Rows(rows) = &mut **step
+        {
+            rows.iter_mut().filter_map(|(_, row)| row.expires_at_ms.as_mut()).for_each(shift);
+        }
+        if let Write::Transaction { step, .. } = self
+            && let TransactionStep::Commit { reply, .. } = &mut **step
+        {
+            reply.for_each_entry(&mut |entry| entry.expires_at_ms.iter_mut().for_each(shift));
         }
     }
 
     /// Adds `by_ms` to all times to live. They count from a stamp, which may be a fraction of a millisecond
     /// old, and no value may end early.
     pub(crate) fn prolong(&mut self, by_ms: u64) {
-        match self {
-            Write::Put { expiry: Expiry::After(after_ms @ 1..), .. }
-            | Write::CompareAndSwap { expiry: Expiry::After(after_ms @ 1..), .. }
-            | Write::Expire { expiry: Expiry::After(after_ms @ 1..), .. } => {
+        self.for_each_expiry(&mut |expiry| {
+            if let Expiry::After(after_ms @ 1..) = expiry {
                 *after_ms = after_ms.saturating_add(by_ms);
             }
-            Write::Atomic { steps, .. } => {
-                for step in steps {
-                    if let Step::Write(write) = step {
-                        write.prolong(by_ms);
-                    }
-                }
-            }
-            _ => {}
-        }
+        });
     }
 }
 
@@ -94,6 +92,9 @@ impl WriteOutcome {
                         StepOutcome::Value(entry) => entry.iter_mut().for_each(&mut *visit),
                     }
                 }
+            }
+            WriteOutcome::Transaction(TransactionOutcome::Locked(locked)) => {
+                locked.rows.iter_mut().flatten().for_each(visit);
             }
             _ => {}
         }

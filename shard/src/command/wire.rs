@@ -8,8 +8,10 @@
 //! * Steps of an atomic write do not nest.
 
 use super::call::{decode_guards, encode_guards};
+use super::rows::{decode_rows, encode_rows};
 use super::{
-    BatchChange, Call, Called, Condition, Expect, ExpireCondition, Expiry, RestoreStep, Step, Write,
+    BatchChange, Call, Called, Condition, Expect, ExpireCondition, Expiry, Requirement,
+    RestoreStep, Step, TransactionStep, Write,
 };
 use crate::codec::{DecodeError, Reader, Writer};
 use bytes::Bytes;
@@ -35,6 +37,8 @@ const REAP: u8 = 18;
 const RESTORE: u8 = 19;
 const CALL: u8 = 20;
 const CALLED: u8 = 21;
+const CONDITIONAL: u8 = 22;
+const TRANSACTION: u8 = 23;
 
 impl Write {
     /// Appends the write's bytes to `out`.
@@ -135,19 +139,7 @@ impl Write {
             Write::Atomic { guards, steps } => {
                 out.u8(ATOMIC);
                 encode_guards(guards, out);
-                out.u32(steps.len() as u32);
-                for step in steps {
-                    match step {
-                        Step::Write(write) => {
-                            out.u8(1);
-                            write.encode(out);
-                        }
-                        Step::Get { key } => {
-                            out.u8(2);
-                            out.bytes(key);
-                        }
-                    }
-                }
+                out.list(steps, encode_step);
             }
             Write::Reap { keys } => {
                 out.u8(REAP);
@@ -164,6 +156,16 @@ impl Write {
             Write::Restore { restore, range, step } => {
                 out.u8(RESTORE);
                 out.u64(*restore);
+                out.range(range);
+                step.encode(out);
+            }
+            Write::Conditional { requirements, rows } => {
+                out.u8(CONDITIONAL);
+                out.list(requirements, Requirement::encode);
+                encode_rows(rows, out);
+            }
+            Write::Transaction { range, step } => {
+                out.u8(TRANSACTION);
                 out.range(range);
                 step.encode(out);
             }
@@ -237,12 +239,33 @@ impl Write {
                 range: input.range()?,
                 step: Box::new(RestoreStep::decode(input)?),
             },
+            CONDITIONAL => Write::Conditional {
+                requirements: input.list(5, Requirement::decode)?,
+                rows: decode_rows(input)?,
+            },
+            TRANSACTION => Write::Transaction {
+                range: input.range()?,
+                step: Box::new(TransactionStep::decode(input)?),
+            },
             _ => return Err(DecodeError("unknown kind of write")),
         })
     }
 }
 
-fn encode_expiry(expiry: &Expiry, out: &mut Writer<'_>) {
+fn encode_step(step: &Step, out: &mut Writer<'_>) {
+    match step {
+        Step::Write(write) => {
+            out.u8(1);
+            write.encode(out);
+        }
+        Step::Get { key } => {
+            out.u8(2);
+            out.bytes(key);
+        }
+    }
+}
+
+pub(super) fn encode_expiry(expiry: &Expiry, out: &mut Writer<'_>) {
     match expiry {
         Expiry::Keep => out.u8(0),
         Expiry::Never => out.u8(1),
@@ -257,7 +280,7 @@ fn encode_expiry(expiry: &Expiry, out: &mut Writer<'_>) {
     }
 }
 
-fn decode_expiry(input: &mut Reader) -> Result<Expiry, DecodeError> {
+pub(super) fn decode_expiry(input: &mut Reader) -> Result<Expiry, DecodeError> {
     Ok(match input.u8()? {
         0 => Expiry::Keep,
         1 => Expiry::Never,
@@ -279,8 +302,7 @@ fn decode_expire_condition(input: &mut Reader) -> Result<ExpireCondition, Decode
     })
 }
 
-fn encode_swap(key: &Bytes, expect: &Expect, new: Option<&Bytes>, out: &mut Writer<'_>) {
-    out.bytes(key);
+pub(super) fn encode_expect(expect: &Expect, out: &mut Writer<'_>) {
     match expect {
         Expect::Absent => out.u8(0),
         Expect::Value(value) => {
@@ -292,6 +314,20 @@ fn encode_swap(key: &Bytes, expect: &Expect, new: Option<&Bytes>, out: &mut Writ
             out.u64(*version);
         }
     }
+}
+
+pub(super) fn decode_expect(input: &mut Reader) -> Result<Expect, DecodeError> {
+    Ok(match input.u8()? {
+        0 => Expect::Absent,
+        1 => Expect::Value(input.bytes()?),
+        2 => Expect::Version(input.u64()?),
+        _ => return Err(DecodeError("unknown expectation of a compare-and-swap")),
+    })
+}
+
+fn encode_swap(key: &Bytes, expect: &Expect, new: Option<&Bytes>, out: &mut Writer<'_>) {
+    out.bytes(key);
+    encode_expect(expect, out);
     out.bool(new.is_some());
     if let Some(new) = new {
         out.bytes(new);
@@ -299,13 +335,7 @@ fn encode_swap(key: &Bytes, expect: &Expect, new: Option<&Bytes>, out: &mut Writ
 }
 
 fn decode_swap(expiry: Expiry, input: &mut Reader) -> Result<Write, DecodeError> {
-    let key = input.bytes()?;
-    let expect = match input.u8()? {
-        0 => Expect::Absent,
-        1 => Expect::Value(input.bytes()?),
-        2 => Expect::Version(input.u64()?),
-        _ => return Err(DecodeError("unknown expectation of a compare-and-swap")),
-    };
+    let (key, expect) = (input.bytes()?, decode_expect(input)?);
     let new = if input.bool()? { Some(input.bytes()?) } else { None };
     Ok(Write::CompareAndSwap { key, expect, new, expiry })
 }
@@ -346,7 +376,7 @@ fn decode_atomic(input: &mut Reader) -> Result<Write, DecodeError> {
     let mut steps = Vec::with_capacity(count);
     for _ in 0..count {
         steps.push(match input.u8()? {
-            1 if matches!(input.peek(), Some(ATOMIC | DELETE_RANGE | RESTORE | CALL | CALLED)) => {
+            1 if matches!(input.peek(), Some(ATOMIC | DELETE_RANGE | RESTORE..)) => {
                 return Err(DecodeError("a step of an atomic write that cannot be one"));
             }
             1 => Step::Write(Write::decode(input)?),

@@ -392,6 +392,9 @@ impl Lane {
             return;
         }
         let mut effects = self.effects.borrow_mut().take();
+        if !effects.overdue.is_empty() {
+            self.shared.overdue.lock().append(&mut effects.overdue);
+        }
         if effects.is_old_copy {
             self.shared.mark_old_copy("a replica has acknowledged more than its log holds");
         }

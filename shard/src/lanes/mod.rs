@@ -183,6 +183,11 @@ impl Lanes {
         self.inner.inboxes[self.lane_of(group)].put(LaneEvent::Death(group));
     }
 
+    /// Takes the transactions that leaders here have reported since the last call.
+    pub fn take_overdue(&self) -> Vec<crate::replica::Overdue> {
+        std::mem::take(&mut self.inner.shared.overdue.lock())
+    }
+
     /// The groups that are led here, with the epochs of their descriptors.
     pub fn led(&self) -> BTreeMap<GroupId, Epoch> {
         let statuses = self.inner.shared.statuses.load();

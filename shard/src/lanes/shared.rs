@@ -16,6 +16,7 @@ use crate::clock;
 use crate::lane::lifecycle_events::LifecycleEvents;
 use crate::members::ShardReport;
 use crate::metrics::ShardMetrics;
+use crate::replica::Overdue;
 use crate::replica::effects::Conditions;
 use crate::status::{PublishedStatus, SharedStatus};
 use crate::throttle::{Filling, Throttle, WriteAccount, full_bytes};
@@ -94,6 +95,8 @@ impl Accounts {
 pub(crate) struct LanesShared {
     pub(crate) options: LaneOptions,
     pub(super) statuses: ArcSwap<BTreeMap<GroupId, SharedStatus>>,
+    /// Until the router takes them.
+    pub(crate) overdue: Mutex<Vec<Overdue>>,
     halted: AtomicBool,
     on_halt: Mutex<OnHalt>,
     /// By lane: the need for a checkpoint, as last reported.
@@ -145,6 +148,7 @@ impl LanesShared {
         LanesShared {
             options,
             statuses: ArcSwap::default(),
+            overdue: Mutex::default(),
             halted: AtomicBool::new(false),
             on_halt: Mutex::default(),
             pressure_bytes: (0..options.lanes).map(|_| AtomicU64::new(0)).collect(),

@@ -312,13 +312,11 @@ impl ApplyQueue {
         }
         let look_ahead = if self.alone { 0 } else { LOOK_AHEAD_COMMANDS };
         for write in self.queue.iter().take(look_ahead).filter_map(Queued::write) {
-            if write.needs_previous() {
-                write.for_each_key(|key| {
-                    if matches!(machine.shard().lookup(key), Lookup::Below) {
-                        keys.push(key.clone());
-                    }
-                });
-            }
+            write.for_each_read(&mut |key| {
+                if matches!(machine.shard().lookup(key), Lookup::Below) {
+                    keys.push(key.clone());
+                }
+            });
         }
         keys.sort_unstable();
         keys.dedup();

@@ -7,7 +7,10 @@
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{Restores, Restoring};
 use crate::descriptor::Descriptor;
-use crate::format::{FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, Format, is_readable};
+use crate::format::{
+    FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_TRANSACTIONS, Format, is_readable,
+};
+use crate::machine::Transactions;
 use crate::machine::sessions::SessionTable;
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
@@ -35,6 +38,8 @@ pub struct ShardMeta {
     pub restores: Restores,
     /// The writes of sessions.
     pub sessions: SessionTable,
+    /// Locks, and rows that are owed to other shards. Kept from format 15 on.
+    pub transactions: Transactions,
 }
 
 /// The version with the shard's format, of shards that have risen.
@@ -54,6 +59,7 @@ impl ShardMeta {
             members: None,
             restores: Restores::default(),
             sessions: SessionTable::default(),
+            transactions: Transactions::default(),
         }
     }
 
@@ -124,6 +130,9 @@ impl ShardMeta {
             self.restores.encode(&mut out);
         }
         self.sessions.encode(&mut out);
+        if self.format >= FORMAT_WITH_TRANSACTIONS {
+            self.transactions.encode(&mut out);
+        }
         buffer.freeze()
     }
 
@@ -178,6 +187,9 @@ impl ShardMeta {
             meta.restores = Restores::decode(&mut input)?;
         }
         meta.sessions = SessionTable::decode(&mut input)?;
+        if format >= FORMAT_WITH_TRANSACTIONS {
+            meta.transactions = Transactions::decode(&mut input)?;
+        }
         input.finish()?;
         Ok(meta)
     }

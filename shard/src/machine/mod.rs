@@ -14,6 +14,7 @@
 //! | `sessions` | recognizing retries |
 //! | `lost_rows` | damaged rows that no other replica has |
 //! | `restoring` | a backup that is being restored |
+//! | `transactions`, `locks` | writes over several shards, and the keys that they have locked |
 //! | `trial` | what writes would do, for programs of clients |
 //! | `meta` | the shard's record in a checkpoint |
 //!
@@ -28,6 +29,7 @@
 pub mod apply_queue;
 mod float;
 mod keys;
+mod locks;
 mod lost_rows;
 mod meta;
 mod natural;
@@ -35,13 +37,16 @@ mod restoring;
 mod run;
 pub mod sessions;
 mod strings;
+mod transactions;
 mod trial;
 
 pub use float::Float;
+pub use locks::Locks;
 pub(crate) use lost_rows::{is_lost, lost_row};
 pub use meta::ShardMeta;
 pub use strings::parse_integer;
-pub use trial::{Trial, TrialClock, TrialError};
+pub use transactions::Transactions;
+pub use trial::{LockedRows, Trial, TrialClock, TrialError, Unlocked};
 
 use crate::command::{
     Called, Change, Command, CommandFailure, MembersChange, Origin, Restores, Write, WriteOutcome,
@@ -57,6 +62,7 @@ use flotilla_storage::KeyRange;
 use flotilla_storage::store::{Row, RowChange, Shard};
 use run::{Missing, Run};
 use std::collections::BTreeMap;
+use transactions::RecentWrites;
 
 /// Rows that were read from below the memtables for waiting commands.
 pub type Fetched = BTreeMap<Bytes, Option<Row>>;
@@ -93,6 +99,8 @@ pub struct Machine {
     members: Option<(Index, Members)>,
     restores: Restores,
     sessions: SessionTable,
+    transactions: Transactions,
+    recent_writes: RecentWrites,
 }
 
 impl Machine {
@@ -110,6 +118,8 @@ impl Machine {
             members: meta.members,
             restores: meta.restores,
             sessions: meta.sessions,
+            transactions: meta.transactions,
+            recent_writes: RecentWrites::default(),
         }
     }
 
@@ -171,6 +181,7 @@ impl Machine {
             members: self.members.clone(),
             restores: self.restores.clone(),
             sessions: self.sessions.clone(),
+            transactions: self.transactions.clone(),
         }
     }
 
@@ -269,26 +280,16 @@ impl Machine {
         stamp_ms: u64,
         fetched: &Fetched,
     ) -> Result<WriteOutcome, Missing> {
+        self.expect_format(write.format());
+        if let Write::Transaction { step, .. } = write {
+            return self.transaction_step(command, (write, step), stamp_ms, fetched);
+        }
         // Checked first: a retry gets the first reply even if the range has changed since.
-        match self.sessions.look_up(&command.origin) {
-            SessionLookup::Never => {}
-            SessionLookup::Answered(outcome) => {
-                let outcome = outcome.clone();
-                self.sessions.touch(&command.origin, stamp_ms);
-                return Ok(outcome);
-            }
-            SessionLookup::Refused(failure) => return Ok(WriteOutcome::Failed(failure)),
+        if let Some(outcome) = self.repetition(&command.origin, stamp_ms) {
+            return Ok(outcome);
         }
-        let mut outside = false;
-        write.for_each_key(|key| outside |= !self.descriptor.range.contains(key));
-        if outside {
-            // Not recorded: the same write may still take effect in the shard that holds its key
-            // now.
-            return Ok(WriteOutcome::Failed(CommandFailure::OutOfRange));
-        }
-        if self.is_closed_for(write) {
-            // Not recorded either: it may be repeated when the restore has ended.
-            return Ok(WriteOutcome::Failed(CommandFailure::Restoring));
+        if let Some(failure) = self.obstacle(write) {
+            return Ok(WriteOutcome::Failed(failure));
         }
         let outcome = self.carry_out(write, stamp_ms, command.value_bytes_max, fetched)?;
         // Steps of a restore may come again, and must not make a session known.
@@ -296,6 +297,33 @@ impl Machine {
             self.sessions.record(&command.origin, stamp_ms, &outcome);
         }
         Ok(outcome)
+    }
+
+    /// The outcome of a write whose name is not new.
+    fn repetition(&mut self, origin: &Origin, stamp_ms: u64) -> Option<WriteOutcome> {
+        match self.sessions.look_up(origin) {
+            SessionLookup::Never => None,
+            SessionLookup::Answered(outcome) => {
+                let outcome = outcome.clone();
+                self.sessions.touch(origin, stamp_ms);
+                Some(outcome)
+            }
+            SessionLookup::Refused(failure) => Some(WriteOutcome::Failed(failure)),
+        }
+    }
+
+    /// Why a write cannot take effect here and now. That is never recorded: the same write may still do so later, or
+    /// in the shard that holds its key now.
+    fn obstacle(&self, write: &Write) -> Option<CommandFailure> {
+        let mut outside = false;
+        write.for_each_key(|key| outside |= !self.descriptor.range.contains(key));
+        if outside {
+            Some(CommandFailure::OutOfRange)
+        } else if self.is_closed_for(write) {
+            Some(CommandFailure::Restoring)
+        } else {
+            self.is_locked_for(write).then_some(CommandFailure::Locked)
+        }
     }
 
     /// Does a write that is new, and about rows of this shard.

@@ -32,15 +32,8 @@ impl Machine {
     /// True if the write has to fail, because a backup is being restored there.
     pub(crate) fn is_closed_for(&self, write: &Write) -> bool {
         let Some(restoring) = &self.restores.current else { return false };
-        match write {
-            Write::Restore { .. } | Write::Reap { .. } => false,
-            Write::DeleteRange { range } => restoring.touches(range),
-            write => {
-                let mut is_inside = false;
-                write.for_each_key(|key| is_inside |= restoring.range.contains(key));
-                is_inside
-            }
-        }
+        !matches!(write, Write::Restore { .. })
+            && write.find_claim(|claim| claim.touches(&restoring.range).then_some(())).is_some()
     }
 
     /// Applies a step. Each may come again, after it had its effect.

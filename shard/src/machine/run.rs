@@ -16,8 +16,8 @@
 use super::Fetched;
 use super::trial::Trial;
 use crate::command::{
-    BatchChange, Called, CalledRow, CommandFailure, Condition, Entry, Expect, Expiry, Guard, Step,
-    StepOutcome, Write, WriteOutcome,
+    BatchChange, Called, CalledRow, CommandFailure, Condition, Entry, Expect, Expiry, Guard,
+    NewRow, Requirement, Step, StepOutcome, Write, WriteOutcome,
 };
 use bytes::Bytes;
 use flotilla_storage::store::{Lookup, RowChange, Shard};
@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 
 /// The most bytes that the steps of one atomic write may store and return together. Part of the
 /// format: the limit must be the same on all replicas.
-const ATOMIC_BYTES_MAX: u64 = 48 << 20;
+pub(super) const ATOMIC_BYTES_MAX: u64 = 48 << 20;
 
 /// Rows of these keys must be read first.
 #[derive(Debug)]
@@ -39,6 +39,22 @@ pub(super) enum Expires {
     At(u64),
     /// The time has passed already: the key is removed instead.
     Passed,
+}
+
+impl Expires {
+    /// That of a value which is written with `expiry` at `stamp_ms`, and replaces `current`.
+    pub(super) fn of(expiry: Expiry, current: Option<&Entry>, stamp_ms: u64) -> Expires {
+        let at_ms = match expiry {
+            Expiry::Never => return Expires::Never,
+            Expiry::Keep => match current.and_then(|entry| entry.expires_at_ms) {
+                None => return Expires::Never,
+                Some(at_ms) => at_ms,
+            },
+            Expiry::At(at_ms) => at_ms,
+            Expiry::After(after_ms) => stamp_ms.saturating_add(after_ms),
+        };
+        if at_ms <= stamp_ms { Expires::Passed } else { Expires::At(at_ms) }
+    }
 }
 
 /// Where a write finds the rows before it.
@@ -147,6 +163,10 @@ impl<'a> Run<'a> {
             Write::Reap { keys } => self.reap(keys),
             Write::Atomic { guards, steps } => self.atomic(guards, steps),
             Write::Called(called) => self.called(called),
+            Write::Conditional { requirements, rows } => self.conditional(requirements, rows),
+            Write::Transaction { .. } => {
+                self.read_locked(write.as_lock().expect("the machine applies the other steps"))
+            }
             Write::DeleteRange { .. } | Write::Restore { .. } | Write::Call(_) => {
                 unreachable!("the machine applies it")
             }
@@ -185,17 +205,7 @@ impl<'a> Run<'a> {
         expiry: Expiry,
     ) -> Result<WriteOutcome, Missing> {
         let current = self.present(key)?;
-        let holds = match expect {
-            Expect::Absent => current.is_none(),
-            Expect::Value(_) | Expect::Version(_)
-                if current.as_ref().is_some_and(Entry::is_lost) =>
-            {
-                true
-            }
-            Expect::Value(value) => current.as_ref().is_some_and(|e| e.value == *value),
-            Expect::Version(version) => current.as_ref().is_some_and(|e| e.version == *version),
-        };
-        if !holds {
+        if !is_as_expected(current.as_ref(), expect) {
             let version = current.as_ref().map_or(0, |entry| entry.version);
             return Ok(WriteOutcome::Swap { version, swapped: false, current });
         }
@@ -236,6 +246,35 @@ impl<'a> Run<'a> {
         Ok(WriteOutcome::Batch { version: self.version, written: true })
     }
 
+    fn conditional(
+        &mut self,
+        requirements: &[Requirement],
+        rows: &[NewRow],
+    ) -> Result<WriteOutcome, Missing> {
+        for Requirement { key, expect } in requirements {
+            let current = self.present(key)?;
+            let holds = match expect {
+                Some(expect) => is_as_expected(current.as_ref(), expect),
+                None => current.is_some(),
+            };
+            if !holds {
+                // A copy: the session table keeps it, and must not keep the entry of the log.
+                return Ok(WriteOutcome::Unmet { key: Bytes::copy_from_slice(key) });
+            }
+        }
+        self.latest = Some(BTreeMap::new());
+        for NewRow { key, value, expiry } in rows {
+            let Some(value) = value else {
+                self.delete(key);
+                continue;
+            };
+            let current = if *expiry == Expiry::Keep { self.present(key)? } else { None };
+            self.put(key, value.clone(), self.expires(*expiry, current.as_ref()));
+        }
+        let version = if rows.is_empty() { self.version_before() } else { self.version };
+        Ok(WriteOutcome::Batch { version, written: true })
+    }
+
     fn atomic(&mut self, guards: &[Guard], steps: &[Step]) -> Result<WriteOutcome, Missing> {
         if !self.hold(guards)? {
             let version = self.version_before();
@@ -251,7 +290,9 @@ impl<'a> Run<'a> {
                     | Write::DeleteRange { .. }
                     | Write::Restore { .. }
                     | Write::Call(_)
-                    | Write::Called(_),
+                    | Write::Called(_)
+                    | Write::Conditional { .. }
+                    | Write::Transaction { .. },
                 ) => {
                     unreachable!("refused when the request was built and when it was decoded")
                 }
@@ -289,7 +330,7 @@ impl<'a> Run<'a> {
     }
 
     /// True if all guards hold.
-    fn hold(&self, guards: &[Guard]) -> Result<bool, Missing> {
+    pub(super) fn hold(&self, guards: &[Guard]) -> Result<bool, Missing> {
         for guard in guards {
             // Versions start at 1, so that 0 stands for an absent key. A key that existed and has
             // expired is absent now: it has changed.
@@ -336,16 +377,7 @@ impl<'a> Run<'a> {
 
     /// The expiry of a value that is written with `expiry` and replaces `current`.
     pub(super) fn expires(&self, expiry: Expiry, current: Option<&Entry>) -> Expires {
-        let at_ms = match expiry {
-            Expiry::Never => return Expires::Never,
-            Expiry::Keep => match current.and_then(|entry| entry.expires_at_ms) {
-                None => return Expires::Never,
-                Some(at_ms) => at_ms,
-            },
-            Expiry::At(at_ms) => at_ms,
-            Expiry::After(after_ms) => self.stamp_ms.saturating_add(after_ms),
-        };
-        if at_ms <= self.stamp_ms { Expires::Passed } else { Expires::At(at_ms) }
+        Expires::of(expiry, current, self.stamp_ms)
     }
 
     /// Adds a put to the changes.
@@ -377,6 +409,16 @@ impl<'a> Run<'a> {
             latest.insert(key.clone(), self.changes.len());
         }
         self.changes.push(change);
+    }
+}
+
+fn is_as_expected(current: Option<&Entry>, expect: &Expect) -> bool {
+    match (current, expect) {
+        (current, Expect::Absent) => current.is_none(),
+        (None, _) => false,
+        (Some(current), _) if current.is_lost() => true,
+        (Some(current), Expect::Value(value)) => current.value == *value,
+        (Some(current), Expect::Version(version)) => current.version == *version,
     }
 }
 

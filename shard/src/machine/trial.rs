@@ -3,20 +3,24 @@
 //! Programs of clients run here, one after the other, each on the rows that those before it have left. The
 //! result is one write, with guards for everything that was read.
 //!
+//! The router of a transaction runs its write here too, over the rows that it has locked in several shards.
+//!
 //! Invariants:
 //!
-//! * A trial sees one version of the shard, and nothing of other writes.
+//! * A trial sees one version of the shard, and nothing of other writes. It reads no key that another transaction has
+//!   locked.
 //! * What a program has written counts only after [`Trial::keep`].
 //!
 //! What is absent: the programs, and when a trial is proposed (`replica::calls`).
 
+use super::locks::Locks;
 use super::run::{Missing, Rows, Run};
-use crate::command::{Called, CalledRow, Entry, Guard, Step, StepOutcome};
+use crate::command::{Called, CalledRow, Claim, Entry, Expiry, Guard, NewRow, Step, StepOutcome};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::store::{PinnedRows, Row, RowChange, StoreError};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Rows that were written; `None`: deleted.
@@ -30,6 +34,8 @@ const KEYS_MAX: usize = 1024;
 pub enum TrialError {
     /// Another shard has this key.
     Elsewhere(Bytes),
+    /// A transaction has locked a key.
+    Locked,
     /// The rows cannot be read.
     Unread(String),
     /// A backup is being restored there.
@@ -57,9 +63,96 @@ impl TrialClock {
     }
 }
 
+/// What a transaction has locked and read, with the times that clients see.
+#[derive(Clone, Debug, Default)]
+pub struct LockedRows {
+    /// `None`: the key is absent.
+    pub rows: BTreeMap<Bytes, Option<Entry>>,
+    /// Ranges with all their keys.
+    pub ranges: Vec<(KeyRange, BTreeSet<Bytes>)>,
+    /// The version of what the transaction writes.
+    pub version: u64,
+    /// The clock of its anchor, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// The longest value.
+    pub value_bytes_max: u64,
+}
+
+/// What a trial has read beyond its [`LockedRows`]. It took these keys for absent, to find more of them: its result
+/// does not count.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Unlocked {
+    /// Single keys.
+    pub keys: BTreeSet<Bytes>,
+    /// Ranges whose keys were listed.
+    pub ranges: Vec<KeyRange>,
+}
+
+/// The rows before a trial.
+enum Source {
+    /// Those of a shard, and the locks that it had.
+    Pinned(Arc<PinnedRows>, Arc<Locks>),
+    Locked(Arc<LockedRows>, RefCell<Unlocked>),
+}
+
+impl LockedRows {
+    /// For its transaction a locked row stays, even if it expires.
+    fn row(&self, entry: &Entry) -> Row {
+        let expires_at_ms = entry.expires_at_ms.map(|at_ms| at_ms.max(self.now_ms + 1));
+        Row { version: entry.version, flags: 0, expires_at_ms, value: entry.value.clone() }
+    }
+}
+
+impl Source {
+    fn get(&self, key: &Bytes) -> Result<Option<Row>, StoreError> {
+        match self {
+            Source::Pinned(rows, _) => rows.get(key),
+            Source::Locked(locked, unlocked) => {
+                let known = locked.rows.get(key);
+                if known.is_none() {
+                    unlocked.borrow_mut().keys.insert(key.clone());
+                }
+                Ok(known.and_then(Option::as_ref).map(|entry| locked.row(entry)))
+            }
+        }
+    }
+
+    /// The first [`KEYS_MAX`] rows of `range`, without their values.
+    fn keys(&self, range: &KeyRange) -> Result<Vec<(Bytes, Row)>, StoreError> {
+        let (locked, unlocked) = match self {
+            Source::Pinned(rows, _) => return rows.keys(range.clone(), KEYS_MAX),
+            Source::Locked(locked, unlocked) => (locked, unlocked),
+        };
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let Some((_, keys)) = locked.ranges.iter().find(|(known, _)| known.covers(range)) else {
+            let ranges = &mut unlocked.borrow_mut().ranges;
+            if !ranges.contains(range) {
+                ranges.push(range.clone());
+            }
+            return Ok(Vec::new());
+        };
+        let row = Row { version: 0, flags: 0, expires_at_ms: None, value: Bytes::new() };
+        let keys = keys.range::<[u8], _>(range.bounds()).take(KEYS_MAX);
+        Ok(keys.map(|key| (key.clone(), row.clone())).collect())
+    }
+
+    fn check_unlocked(&self, claim: Claim<'_>) -> Result<(), TrialError> {
+        match self {
+            Source::Pinned(_, locks) if locks.holder(claim, |_| true).is_some() => {
+                Err(TrialError::Locked)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 /// See the module's documentation.
 pub struct Trial {
-    rows: Arc<PinnedRows>,
+    rows: Source,
+    /// The expiry times that came from a time to live.
+    relative: BTreeSet<u64>,
     range: KeyRange,
     /// A backup is being restored there.
     closed: Option<KeyRange>,
@@ -88,13 +181,36 @@ pub struct Trial {
 impl Trial {
     /// A trial over `rows`, which are those of `range` at `version`.
     pub(crate) fn new(
-        rows: Arc<PinnedRows>,
+        (rows, locks): (Arc<PinnedRows>, Arc<Locks>),
+        shard: (KeyRange, Option<KeyRange>, u64),
+        clock: TrialClock,
+        limits: (u64, usize),
+    ) -> Trial {
+        Trial::over(Source::Pinned(rows, locks), shard, clock, limits)
+    }
+
+    /// A trial over the rows of a transaction, which may write `bytes_max` bytes.
+    pub fn over_locked(rows: Arc<LockedRows>, bytes_max: usize) -> Trial {
+        let LockedRows { version, now_ms, value_bytes_max, .. } = *rows;
+        let clock = TrialClock { now_ms, begun_nanos: 0, revealed_ms: now_ms, shift_ms: 0 };
+        let all = (KeyRange::whole(), None, version.saturating_sub(1));
+        Trial::over(
+            Source::Locked(rows, RefCell::default()),
+            all,
+            clock,
+            (value_bytes_max, bytes_max),
+        )
+    }
+
+    fn over(
+        rows: Source,
         (range, closed, version): (KeyRange, Option<KeyRange>, u64),
         clock: TrialClock,
         (value_bytes_max, entry_bytes_max): (u64, usize),
     ) -> Trial {
         Trial {
             rows,
+            relative: BTreeSet::new(),
             range,
             closed,
             version,
@@ -149,6 +265,13 @@ impl Trial {
                 checked?;
                 write.shift_times(self.clock.shift_ms);
                 write.prolong(self.clock.begun_ms());
+                if let Source::Locked(..) = self.rows {
+                    write.for_each_expiry(&mut |expiry| {
+                        if let Expiry::After(after_ms) = expiry {
+                            self.relative.insert(self.clock.now_ms.saturating_add(*after_ms));
+                        }
+                    });
+                }
                 let mut run = self.run();
                 let mut outcome = run.write(&write).map_err(|_| self.unread())?;
                 outcome.for_each_entry(&mut |entry| self.convert(entry));
@@ -197,11 +320,12 @@ impl Trial {
         if self.closed.as_ref().is_some_and(|closed| closed.clip(range).is_some()) {
             return Err(TrialError::Restoring);
         }
+        self.rows.check_unlocked(Claim::Range(range))?;
         self.reads_ranges.set(true);
         let now_ms = self.now_ms();
         let mut left = range.clone();
         loop {
-            let stored = self.rows.keys(left.clone(), KEYS_MAX);
+            let stored = self.rows.keys(&left);
             let stored = stored.map_err(|error| self.note_failure(&error))?;
             let is_unlogged =
                 |row: &Row| row.is_expired(now_ms) && !row.is_expired(self.clock.revealed_ms);
@@ -264,6 +388,26 @@ impl Trial {
         }
     }
 
+    /// What a transaction has written and kept, in key order, and what it has read without a lock. Times to live stay
+    /// such: the clocks of its shards may differ.
+    pub fn into_rows(self) -> (Vec<NewRow>, Unlocked) {
+        let now_ms = self.now_ms();
+        let expiry = |row: &Row| match row.expires_at_ms {
+            None => Expiry::Never,
+            Some(at_ms) if self.relative.contains(&at_ms) => Expiry::After(at_ms - now_ms),
+            Some(at_ms) => Expiry::At(at_ms),
+        };
+        let new_row = |(key, row): (Bytes, Option<Row>)| {
+            let expiry = row.as_ref().map_or(Expiry::Never, expiry);
+            NewRow { key, value: row.map(|row| row.value), expiry }
+        };
+        let unlocked = match self.rows {
+            Source::Pinned(..) => Unlocked::default(),
+            Source::Locked(_, unlocked) => unlocked.into_inner(),
+        };
+        (self.kept.into_iter().map(new_row).collect(), unlocked)
+    }
+
     /// True if the log must say first what has expired.
     pub(crate) fn meets_unlogged(&self) -> bool {
         self.meets_unlogged.get()
@@ -290,7 +434,7 @@ impl Trial {
         }
         match self.closed.as_ref().is_some_and(|closed| closed.contains(key)) {
             true => Err(TrialError::Restoring),
-            false => Ok(()),
+            false => self.rows.check_unlocked(Claim::Key(key)),
         }
     }
 

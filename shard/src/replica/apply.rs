@@ -118,13 +118,14 @@ impl Replica {
                     if let Some(waiting) = waiting {
                         let mut outcome = outcome.expect("only writes of clients are pending");
                         let clock = self.read_clock(now, true);
-                        outcome.for_each_entry(&mut |entry| clock.convert_times(entry));
+                        clock.convert_outcome(&mut outcome);
                         effects.observed.push(Observed::Write {
                             queued: waiting.proposed - waiting.entered.min(waiting.proposed),
                             committed: now.instant - waiting.proposed.min(now.instant),
                         });
                         answer(waiting.reply, Ok(Answer::Written(outcome)), effects);
                     }
+                    self.step_applied(now, position.index, effects);
                 }
                 ApplyStep::Reconfigured { before } => {
                     proposed |= self.reconfigured(now, &before, effects);

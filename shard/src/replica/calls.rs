@@ -214,6 +214,10 @@ impl Replica {
             group: self.group,
             serial,
             rows: Arc::new(shard.view().pin_rows()),
+            locks: match planted(Mutation::CallPastLock) {
+                true => Arc::default(),
+                false => self.machine.transactions().locks().clone(),
+            },
             range: self.machine.descriptor().range.clone(),
             closed: self.machine.restoring().map(|it| it.range.clone()),
             version: shard.version(),
@@ -317,6 +321,12 @@ impl Replica {
                 }
                 CallEnd::Restoring => {
                     refuse(request.reply, request.permit, Refusal::Restoring, effects);
+                    continue;
+                }
+                // Its router runs it as a transaction, which waits for its turn. That is not remembered: a repetition may
+                // find the key free, and the name counts once in any case.
+                CallEnd::Locked => {
+                    answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
                     continue;
                 }
                 CallEnd::Failed(reply) => WriteOutcome::Called { reply },

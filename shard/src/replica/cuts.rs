@@ -6,6 +6,7 @@
 //!   no other one has led; else the answer is `Over`.
 //! * The rows of a cut never change once they were answered, even if `Pin` arrives again: the router
 //!   repeats it after a lost connection, and the first one may be late.
+//! * No rows are kept beside a lock, unless its transaction cannot end.
 //! * Writes are held back for [`HOLD_MAX`] at most, whatever becomes of the backup.
 //! * Rows are kept only while they are asked for, and while disk and memory have room: they delay
 //!   the reuse of both. They are let go before the disk's reserve is touched.
@@ -13,16 +14,24 @@
 //! What is absent: the steps over all shards (see [`request::cut`](crate::request::cut)).
 
 use super::Replica;
+use crate::command::{Transaction, TransactionId};
+use crate::machine::{ShardMeta, Transactions};
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::{ColdRead, ReadRequest};
-use crate::replica::state::cuts::{CHECK_INTERVAL, Hold, Pin};
+use crate::replica::state::cuts::{CHECK_INTERVAL, Drain, Hold, Pin};
+use crate::replica::state::locking::Waiter;
 use crate::request::{Answer, Consistency, CutAnswer, CutStep, Operation, PinnedShard, Refusal};
+use flotilla_mutation::{Mutation, planted};
+use flotilla_storage::KeyRange;
 use flotilla_storage::store::PinnedRows;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long writes may be held back. All shards of a large cluster answer within a fraction of it.
 const HOLD_MAX: Duration = Duration::from_millis(500);
+
+/// How long new locks may be refused: longer than those of a dead router stay.
+const DRAIN_MAX: Duration = Duration::from_secs(2);
 
 /// Rows for which no request came in this time are let go: the backup has ended without saying so.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -36,6 +45,44 @@ impl Replica {
         self.cuts.hold.as_ref().is_some_and(|hold| {
             now.time < hold.until && self.leads() && self.raft.term() == hold.term
         })
+    }
+
+    /// True while new locks are refused for a backup.
+    pub(super) fn is_draining(&self, now: &Now) -> bool {
+        self.cuts.drain.as_ref().is_some_and(|drain| now.time < drain.until)
+    }
+
+    /// A transaction whose locks keep `cut` from pinning.
+    fn unfinished(&self, cut: u64) -> Option<TransactionId> {
+        let drain = self.cuts.drain.as_ref().filter(|drain| drain.cut == cut);
+        let lost = drain.map_or(&[][..], |drain| &drain.lost);
+        let can_end = |it: &&Transaction| !lost.iter().any(|shard| shard.contains(&it.anchor));
+        let applied = self.machine.transactions().locks().transactions();
+        let found = applied.chain(self.locking.proposed.transactions()).find(can_end);
+        found.map(Transaction::id).filter(|_| !planted(Mutation::PinBesideLock))
+    }
+
+    fn drain(
+        &mut self,
+        now: &Now,
+        (cut, lost): (u64, Vec<KeyRange>),
+        read: ReadRequest,
+        effects: &mut Effects,
+    ) {
+        if !self.leads() {
+            return refuse(read.reply, read.permit, self.not_leader(self.raft.leader()), effects);
+        }
+        if !self.is_draining(now) {
+            self.cuts.drain = Some(Drain { cut, until: now.time + DRAIN_MAX, lost });
+        }
+        if self.cuts.drain.as_ref().is_some_and(|drain| drain.cut != cut) {
+            let refusal = Refusal::Busy { retry_after: self.options.retry_after };
+            return refuse(read.reply, read.permit, refusal, effects);
+        }
+        match self.unfinished(cut) {
+            Some(id) => self.wait_for_lock(id, Waiter::Read(read)),
+            None => answer(read.reply, Ok(Answer::Cut(CutAnswer::Done)), effects),
+        }
     }
 
     /// Handles a step that has just arrived.
@@ -71,9 +118,12 @@ impl Replica {
                 self.needs_turn = true;
             }
             CutStep::Confirm => self.read(now, Consistency::Linearizable, read, effects),
-            CutStep::Record | CutStep::Chunk { .. } | CutStep::Keep | CutStep::Release => {
-                self.serve_cut(now, read, effects)
-            }
+            // At once, so that a `Release` behind it ends it. `Pin` finds locks that a new leader has not applied yet.
+            CutStep::Drain { .. }
+            | CutStep::Record
+            | CutStep::Chunk { .. }
+            | CutStep::Keep
+            | CutStep::Release => self.serve_cut(now, read, effects),
         }
     }
 
@@ -90,6 +140,13 @@ impl Replica {
             unreachable!("only steps of a moment come here")
         };
         let cut = *cut;
+        if let CutStep::Drain { lost } = step {
+            return self.drain(now, (cut, lost.clone()), read, effects);
+        }
+        let is_whole = self.machine.restoring().is_none() && self.unfinished(cut).is_none();
+        if matches!(step, CutStep::Confirm | CutStep::Release) {
+            self.cuts.drain.take_if(|drain| drain.cut == cut);
+        }
         let hold = self.cuts.hold.as_ref().filter(|hold| hold.cut == cut);
         let is_held = hold.is_some() && self.holds_writes(now);
         let is_applied = hold.is_some_and(|hold| hold.index <= self.apply_queue.applied().index);
@@ -99,7 +156,7 @@ impl Replica {
         let pin = self.cuts.pins.get(&cut);
         let found = match (step, pin) {
             (CutStep::Pin, Some(pin)) if is_held => CutAnswer::Pinned(pin.pinned.clone()),
-            (CutStep::Pin, None) if is_held && is_applied && self.machine.restoring().is_none() => {
+            (CutStep::Pin, None) if is_held && is_applied && is_whole => {
                 CutAnswer::Pinned(self.pin(now, cut))
             }
             // Late: the rows may be read already.
@@ -138,7 +195,9 @@ impl Replica {
             version: shard.version(),
             keys_estimate: shard.keys_estimate(),
         };
-        let record = self.machine.meta().encode();
+        // All shards have the rows that this one still owes.
+        let record =
+            ShardMeta { transactions: Transactions::default(), ..self.machine.meta() }.encode();
         let pin = Pin { rows, record, pinned: pinned.clone(), asked_at: now.time };
         self.cuts.pins.insert(cut, pin);
         pinned

@@ -16,6 +16,7 @@ pub use crate::metrics::Observed;
 use crate::outbox::{GroupMessage, OutboundMessage};
 use crate::replica::reads::queue::ReadRequest;
 use crate::replica::reads::serve::ColdRead;
+use crate::replica::state::locking::Overdue;
 use crate::request::{Answer, Refusal, Reply, Request};
 use crate::snapshot::{SnapshotEvent, TransferId};
 use crate::survivors::{GoOnAlone, Survivor};
@@ -304,6 +305,8 @@ pub struct Effects {
     pub expired_scans: Vec<ExpiredScan>,
     /// Calls to run; answered by [`Event::CallsRan`].
     pub calls: Vec<CallBatch>,
+    /// Transactions for the router of this node to resolve. May be lost: they are repeated.
+    pub overdue: Vec<Overdue>,
     /// Frozen memtables, for the checkpoint.
     pub frozen: Vec<Frozen>,
     /// Requests to the snapshot service, to be sent after `frozen`.

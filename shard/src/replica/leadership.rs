@@ -25,6 +25,8 @@ impl Replica {
         self.expiring.restart();
         self.absent_keys = AbsentKeys::default();
         self.proposals.orphan();
+        self.cuts.drain = None;
+        self.reset_locking(&self.not_leader(change.leader), effects);
         for read in self.reads.take_timed() {
             refuse(read.reply, read.permit, self.not_leader(change.leader), effects);
         }

@@ -10,6 +10,7 @@
 //! | `start`, `state` | what a replica starts from, and what it keeps for each subject below |
 //! | `apply` | handling Raft's output, and applying committed entries |
 //! | `writes`, `reads`, `calls` | from a request to its reply |
+//! | `locks` | waiting for transactions over several shards |
 //! | `expiry` | the shard's clock, and rows that expire |
 //! | `leadership`, `messages`, `quiescence` | the replica in its group |
 //! | `compact`, `log_size`, `snapshots` | freezing memtables, compacting the log, replacing rows |
@@ -41,6 +42,7 @@ mod expiry;
 mod jobs;
 mod lag;
 mod leadership;
+mod locks;
 mod log_size;
 mod membership;
 mod messages;
@@ -71,7 +73,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+pub use expiry::shift_ms;
 pub use start::{ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
+pub use state::locking::Overdue;
 
 use lag::Lag;
 use log_size::LogSize;
@@ -79,6 +83,7 @@ use state::calls::Calls;
 use state::cuts::Cuts;
 use state::expiring::Expiring;
 use state::freshness::{Freshness, Unconfirmed};
+use state::locking::Locking;
 use state::membership::Membership;
 use state::quiescence::Quiescence;
 use state::raising::Raising;
@@ -130,6 +135,7 @@ pub struct Replica {
     membership: Membership,
     cuts: Cuts,
     calls: Calls,
+    locking: Locking,
     /// The node may lead, as last reported: a sole voter leads in any case.
     may_lead: bool,
     suspect: bool,
@@ -188,6 +194,7 @@ impl Replica {
             membership,
             cuts: Cuts::default(),
             calls: Calls::default(),
+            locking: Locking::default(),
             may_lead: true,
             suspect,
             rows_lost,
@@ -227,7 +234,8 @@ impl Replica {
     /// [`Replica::waiting_until`].
     pub fn next_tick(&self) -> Time {
         let membership = if self.suspect { Time::NEVER } else { self.membership.next_tick() };
-        let own = self.raft.next_tick().min(self.clock_tick()).min(membership);
+        let own =
+            self.raft.next_tick().min(self.clock_tick()).min(membership).min(self.locks_tick());
         self.cuts.next_tick().map_or(own, |moments| own.min(moments))
     }
 
@@ -296,6 +304,7 @@ impl Replica {
         let had_waiting = self.has_waiting();
         self.apply_queue.tick();
         self.check_cuts(now);
+        self.check_locks(now, effects);
         self.expire(now, effects);
         self.needs_turn |= self.raft.has_ready()
             || had_waiting
@@ -351,7 +360,7 @@ impl Replica {
             Event::ReadDamaged { generation, reply, error } => {
                 self.read_damaged(now, generation, reply, error, effects);
             }
-            Event::ReadUnresolved(read) => self.read_unresolved(now, *read, effects),
+            Event::ReadUnresolved(read) => self.cold_read_returned(now, *read, effects),
             Event::Unreachable(node) => {
                 if let Some(replica) = self.member_on(node) {
                     self.raft.step(now.time, raft::Event::Unreachable(replica));
@@ -421,7 +430,8 @@ impl Replica {
             let bytes_max = usize::try_from(self.log_cache_bytes_max).unwrap_or(usize::MAX);
             self.raft.limit_cache(bytes_max);
         }
-        if !self.queued_writes.is_empty() || self.calls.has_waiting() {
+        if !self.queued_writes.is_empty() || self.calls.has_waiting() || self.locking.has_waiting()
+        {
             self.share.renew();
         }
         self.propose_queued(now, effects);
@@ -489,6 +499,7 @@ impl Replica {
             refuse(request.reply, request.permit, refusal.clone(), effects);
         }
         self.refuse_calls(refusal, effects);
+        self.reset_locking(refusal, effects);
     }
 
     /// Makes this replica suspect: it may have forgotten a vote or an entry that it acknowledged,
@@ -548,7 +559,8 @@ impl Replica {
         self.status.publish_pending(
             !self.proposals.is_empty()
                 || !self.queued_writes.is_empty()
-                || self.calls.has_waiting(),
+                || self.calls.has_waiting()
+                || self.locking.has_waiting(),
         );
     }
 
@@ -573,6 +585,7 @@ impl Replica {
         let needs_ticks = !self.reads.is_empty()
             || !self.queued_writes.is_empty()
             || self.calls.has_waiting()
+            || self.locking.has_waiting()
             || (self.apply_queue.is_pausing() || self.holds_apply) && !self.suspect;
         if needs_ticks { Some(now) } else { self.proposals.deadline_min() }
     }
@@ -584,6 +597,7 @@ impl Replica {
             || !self.reads.is_empty()
             || !self.queued_writes.is_empty()
             || self.calls.has_waiting()
+            || self.locking.has_waiting()
             || (self.apply_queue.is_pausing() || self.holds_apply) && !self.suspect
     }
 }

@@ -9,7 +9,7 @@ use crate::command::{Entry, Restores, WriteOutcome};
 use crate::descriptor::{Descriptor, NodeId};
 use crate::format::Format;
 use bytes::Bytes;
-use flotilla_storage::KeyRange;
+use flotilla_storage::{GroupId, KeyRange};
 use std::time::Duration;
 
 /// The result of an operation that was carried out.
@@ -21,6 +21,13 @@ pub enum Answer {
     Value(Option<Entry>),
     /// Of [`Operation::GetMany`](super::Operation::GetMany), [`Operation::GetWithin`](super::Operation::GetWithin) and [`Operation::Watch`](super::Operation::Watch), in the order of the keys.
     Values(Vec<Option<Entry>>),
+    /// Of [`Operation::GetMarked`](super::Operation::GetMarked).
+    Marked {
+        /// In the order of the keys.
+        values: Vec<Option<Entry>>,
+        /// Whether they fit those of other shards.
+        marks: Marks,
+    },
     /// Of [`Operation::Page`](super::Operation::Page).
     Page {
         /// In key order, or in reverse order if requested.
@@ -44,13 +51,29 @@ pub enum Answer {
     },
 }
 
+/// What shows a reader of several shards that it has not seen half of a transaction.
+///
+/// If the shard had the version `written_at` before the read began, all transactions in these values had committed by
+/// then. So other shards had their rows or their locks, for which reads wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Marks {
+    /// The shard.
+    pub group: GroupId,
+    /// Its version at the read.
+    pub version: u64,
+    /// No transaction has written one of the keys since it had this version.
+    pub written_at: u64,
+}
+
 impl Answer {
     /// Visits all entries in the answer.
     pub fn for_each_entry(&mut self, visit: &mut dyn FnMut(&mut Entry)) {
         match self {
             Answer::Written(outcome) => outcome.for_each_entry(visit),
             Answer::Value(entry) => entry.iter_mut().for_each(visit),
-            Answer::Values(entries) => entries.iter_mut().flatten().for_each(visit),
+            Answer::Values(entries) | Answer::Marked { values: entries, .. } => {
+                entries.iter_mut().flatten().for_each(visit)
+            }
             Answer::Page { rows, .. } => rows.iter_mut().map(|(_, entry)| entry).for_each(visit),
             Answer::Count(_) | Answer::Cut(_) | Answer::HasKeys(_) | Answer::Restoring { .. } => {}
         }
@@ -183,8 +206,12 @@ fn encode_answer(answer: &Answer, out: &mut Writer<'_>) {
         }
         Answer::Values(entries) => {
             out.u8(21);
-            out.u32(entries.len() as u32);
-            entries.iter().for_each(|entry| Entry::encode(entry.as_ref(), out));
+            out.list(entries, |entry, out| Entry::encode(entry.as_ref(), out));
+        }
+        Answer::Marked { values, marks } => {
+            out.u8(27);
+            out.list(values, |entry, out| Entry::encode(entry.as_ref(), out));
+            [marks.group.0, marks.version, marks.written_at].into_iter().for_each(|it| out.u64(it));
         }
         Answer::Page { rows, rest } => {
             out.u8(22);
@@ -221,14 +248,15 @@ fn encode_answer(answer: &Answer, out: &mut Writer<'_>) {
 fn decode_answer(input: &mut Reader) -> Result<Answer, DecodeError> {
     Ok(match input.u8()? {
         20 => Answer::Value(Entry::decode(input)?),
-        21 => {
-            let count = input.count(1)?;
-            let mut entries = Vec::with_capacity(count);
-            for _ in 0..count {
-                entries.push(Entry::decode(input)?);
-            }
-            Answer::Values(entries)
-        }
+        21 => Answer::Values(input.list(1, Entry::decode)?),
+        27 => Answer::Marked {
+            values: input.list(1, Entry::decode)?,
+            marks: Marks {
+                group: GroupId(input.u64()?),
+                version: input.u64()?,
+                written_at: input.u64()?,
+            },
+        },
         22 => {
             let count = input.count(16)?;
             let mut rows = Vec::with_capacity(count);

@@ -14,16 +14,25 @@
 //! read in chunks from the same replicas, whether or not they still lead, and kept while they are
 //! asked for.
 //!
+//! A shard with locks may have half of a transaction, so it does not pin. [`CutStep::Drain`] comes first, and sees to it
+//! that there are none.
+//!
 //! What is absent: who asks all shards (the router), and holding writes back (`replica::cuts`).
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::descriptor::NodeId;
 use bytes::Bytes;
+use flotilla_storage::KeyRange;
 use flotilla_storage::store::PinnedChunk;
 
 /// One step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CutStep {
+    /// Refuse new locks, and answer when the present ones have ended. From format 15 on.
+    Drain {
+        /// The shards that have no majority. Transactions with their anchors there cannot end, and do not count.
+        lost: Vec<KeyRange>,
+    },
     /// Hold new writes back, and keep the rows once those under way have ended.
     Pin,
     /// Were writes held back here ever since, under one leadership? They go on afterwards.
@@ -51,7 +60,7 @@ pub enum CutStep {
 pub enum CutAnswer {
     /// The rows are kept.
     Pinned(PinnedShard),
-    /// To [`CutStep::Confirm`], [`CutStep::Keep`] and [`CutStep::Release`].
+    /// To [`CutStep::Drain`], [`CutStep::Confirm`], [`CutStep::Keep`] and [`CutStep::Release`].
     Done,
     /// To [`CutStep::Record`].
     Record(Bytes),
@@ -86,6 +95,10 @@ impl CutStep {
             }
             CutStep::Keep => out.u8(5),
             CutStep::Release => out.u8(6),
+            CutStep::Drain { lost } => {
+                out.u8(7);
+                out.ranges(lost);
+            }
         }
     }
 
@@ -101,6 +114,7 @@ impl CutStep {
             },
             5 => CutStep::Keep,
             6 => CutStep::Release,
+            7 => CutStep::Drain { lost: input.ranges()? },
             _ => return Err(DecodeError("unknown step of a moment")),
         })
     }
@@ -111,7 +125,10 @@ impl CutStep {
             (self, answer),
             (_, CutAnswer::Over)
                 | (CutStep::Pin, CutAnswer::Pinned(_))
-                | (CutStep::Confirm | CutStep::Keep | CutStep::Release, CutAnswer::Done)
+                | (
+                    CutStep::Drain { .. } | CutStep::Confirm | CutStep::Keep | CutStep::Release,
+                    CutAnswer::Done
+                )
                 | (CutStep::Record, CutAnswer::Record(_))
                 | (CutStep::Chunk { .. }, CutAnswer::Chunk(_))
         )

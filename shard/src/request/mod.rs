@@ -16,7 +16,7 @@ mod answer;
 mod cut;
 mod operation;
 
-pub use answer::{Answer, Refusal, decode_result, encode_result};
+pub use answer::{Answer, Marks, Refusal, decode_result, encode_result};
 pub use cut::{CutAnswer, CutStep, PinnedShard};
 pub use operation::{Operation, OperationKind, Target};
 

@@ -6,7 +6,7 @@
 use super::answer::Answer;
 use super::cut::CutStep;
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::command::Write;
+use crate::command::{Claim, Write, range_bytes};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
@@ -32,6 +32,26 @@ pub enum Operation {
         /// The limit.
         bytes_max: u64,
         /// Leave the values empty: then they count nothing.
+        keys_only: bool,
+    },
+    /// As [`Operation::GetWithin`], as a part of a read of several shards: the answer has [`Marks`](super::Marks).
+    GetMarked {
+        /// The keys.
+        keys: Vec<Bytes>,
+        /// The limit.
+        bytes_max: u64,
+        /// Leave the values empty.
+        keys_only: bool,
+    },
+    /// As [`Operation::Page`], forwards, for the transaction that has locked the range.
+    LockedPage {
+        /// Clipped to the shard.
+        range: KeyRange,
+        /// The most rows to return.
+        rows_max: u32,
+        /// Stop after the row with which keys and values reach this many bytes.
+        bytes_max: u64,
+        /// Leave the values empty.
         keys_only: bool,
     },
     /// The versions of keys for the guards of a transaction, read at one applied index: entries
@@ -117,11 +137,12 @@ pub enum OperationKind {
     Cut,
     Restore,
     Call,
+    Transaction,
 }
 
 impl OperationKind {
     /// Their names in metrics, in this order.
-    pub const NAMES: [&'static str; 22] = [
+    pub const NAMES: [&'static str; 23] = [
         "get",
         "get_many",
         "page",
@@ -144,6 +165,7 @@ impl OperationKind {
         "moment",
         "restore",
         "call",
+        "transaction_step",
     ];
 }
 
@@ -161,11 +183,14 @@ impl Operation {
             (
                 Operation::GetMany { keys }
                 | Operation::GetWithin { keys, .. }
+                // From a leader of an earlier release.
+                | Operation::GetMarked { keys, .. }
                 | Operation::Watch { keys },
                 Answer::Values(values),
-            ) => keys.len() == values.len(),
+            )
+            | (Operation::GetMarked { keys, .. }, Answer::Marked { values, .. }) => keys.len() == values.len(),
             (Operation::Get { .. }, Answer::Value(_))
-            | (Operation::Page { .. }, Answer::Page { .. })
+            | (Operation::Page { .. } | Operation::LockedPage { .. }, Answer::Page { .. })
             | (Operation::Count { .. }, Answer::Count(_))
             | (Operation::HasKeys { .. }, Answer::HasKeys(_))
             | (Operation::Restoring { .. }, Answer::Restoring { .. }) => true,
@@ -179,10 +204,11 @@ impl Operation {
         use OperationKind as Kind;
         match self {
             Operation::Get { .. } => Kind::Get,
-            Operation::GetMany { .. } | Operation::GetWithin { .. } | Operation::Watch { .. } => {
-                Kind::GetMany
-            }
-            Operation::Page { .. } => Kind::Page,
+            Operation::GetMany { .. }
+            | Operation::GetWithin { .. }
+            | Operation::GetMarked { .. }
+            | Operation::Watch { .. } => Kind::GetMany,
+            Operation::Page { .. } | Operation::LockedPage { .. } => Kind::Page,
             Operation::Count { .. } => Kind::Count,
             Operation::Cut { .. } => Kind::Cut,
             Operation::HasKeys { .. }
@@ -193,7 +219,8 @@ impl Operation {
             Operation::Write(Write::CompareAndSwap { .. }) => Kind::CompareAndSwap,
             Operation::Write(Write::Add { .. }) => Kind::Add,
             Operation::Write(Write::Append { .. }) => Kind::Append,
-            Operation::Write(Write::Batch { .. }) => Kind::Batch,
+            Operation::Write(Write::Batch { .. } | Write::Conditional { .. }) => Kind::Batch,
+            Operation::Write(Write::Transaction { .. }) => Kind::Transaction,
             Operation::Write(Write::DeleteRange { .. }) => Kind::DeleteRange,
             Operation::Write(Write::AddFloat { .. }) => Kind::AddFloat,
             Operation::Write(Write::SetRange { .. }) => Kind::SetRange,
@@ -210,8 +237,13 @@ impl Operation {
     /// What the operation concerns: all that finding its shard and counting its bytes need.
     pub fn target(&self) -> Target<'_> {
         match self {
-            Operation::Write(Write::DeleteRange { range } | Write::Restore { range, .. })
+            Operation::Write(
+                Write::DeleteRange { range }
+                | Write::Restore { range, .. }
+                | Write::Transaction { range, .. },
+            )
             | Operation::Page { range, .. }
+            | Operation::LockedPage { range, .. }
             | Operation::Count { range }
             | Operation::Cut { range, .. }
             | Operation::HasKeys { range }
@@ -220,7 +252,28 @@ impl Operation {
             Operation::Get { key } => Target::Keys(std::slice::from_ref(key)),
             Operation::GetMany { keys }
             | Operation::GetWithin { keys, .. }
+            | Operation::GetMarked { keys, .. }
             | Operation::Watch { keys } => Target::Keys(keys),
+        }
+    }
+
+    /// The first result of `find` for what the operation claims.
+    pub(crate) fn find_claim<T>(&self, mut find: impl FnMut(Claim<'_>) -> Option<T>) -> Option<T> {
+        match (self, self.target()) {
+            (Operation::Write(write), _) | (_, Target::Write(write)) => write.find_claim(find),
+            (Operation::Page { range, .. } | Operation::Count { range }, _) => {
+                find(Claim::Range(range))
+            }
+            (_, Target::Keys(keys)) => keys.iter().find_map(|key| find(Claim::Key(key))),
+            (_, Target::Range(_)) => None,
+        }
+    }
+
+    /// True for requests that are never refused for lack of memory: those that hold it may be waiting for them.
+    pub fn passes_admission(&self) -> bool {
+        match self {
+            Operation::Write(write) => write.ends_transaction(),
+            other => matches!(other, Operation::Cut { .. }),
         }
     }
 
@@ -242,9 +295,7 @@ impl Operation {
         match (self, self.target()) {
             (Operation::Write(write), _) | (_, Target::Write(write)) => write.payload_bytes(),
             (_, Target::Keys(keys)) => keys.iter().map(|key| key.len() as u64).sum(),
-            (_, Target::Range(range)) => {
-                (range.start.len() + range.end.as_ref().map_or(0, Bytes::len)) as u64
-            }
+            (_, Target::Range(range)) => range_bytes(range) as u64,
         }
     }
 
@@ -267,8 +318,9 @@ impl Operation {
                 out.u8(6);
                 out.keys(keys);
             }
-            Operation::GetWithin { keys, bytes_max, keys_only } => {
-                out.u8(10);
+            Operation::GetWithin { keys, bytes_max, keys_only }
+            | Operation::GetMarked { keys, bytes_max, keys_only } => {
+                out.u8(if matches!(self, Operation::GetWithin { .. }) { 10 } else { 11 });
                 out.keys(keys);
                 out.u64(*bytes_max);
                 out.bool(*keys_only);
@@ -279,6 +331,13 @@ impl Operation {
                 out.u32(*rows_max);
                 out.u64(*bytes_max);
                 out.bool(*reverse);
+                out.bool(*keys_only);
+            }
+            Operation::LockedPage { range, rows_max, bytes_max, keys_only } => {
+                out.u8(12);
+                out.range(range);
+                out.u32(*rows_max);
+                out.u64(*bytes_max);
                 out.bool(*keys_only);
             }
             Operation::Count { range } => {
@@ -330,6 +389,17 @@ impl Operation {
             9 => Operation::Restoring { range: input.range()? },
             10 => Operation::GetWithin {
                 keys: input.keys()?,
+                bytes_max: input.u64()?,
+                keys_only: input.bool()?,
+            },
+            11 => Operation::GetMarked {
+                keys: input.keys()?,
+                bytes_max: input.u64()?,
+                keys_only: input.bool()?,
+            },
+            12 => Operation::LockedPage {
+                range: input.range()?,
+                rows_max: input.u32()?,
                 bytes_max: input.u64()?,
                 keys_only: input.bool()?,
             },

@@ -50,6 +50,8 @@ pub enum Rule {
     WholeRestores,
     /// One order of operations explains all responses.
     Linearizability,
+    /// One order of whole transactions explains what they and their readers saw.
+    Serializability,
     /// Every request ends, and every replica catches up.
     Liveness,
 }
@@ -76,6 +78,7 @@ impl Rule {
             Rule::OneMoment => "one moment",
             Rule::WholeRestores => "whole restores",
             Rule::Linearizability => "linearizability",
+            Rule::Serializability => "serializability",
             Rule::Liveness => "liveness",
         }
     }

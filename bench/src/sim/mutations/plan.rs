@@ -98,8 +98,16 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::ExpireByClock => lives(renewals),
         Mutation::StampByWallClock => lives(wrong_clocks),
         Mutation::SuspectVotes => lives(rot),
+        Mutation::LockAfterEnd | Mutation::UnlockBeforeAnchor | Mutation::ForgetOwedRows => {
+            lives(lost_routers)
+        }
+        Mutation::ReadPastLock | Mutation::CallPastLock | Mutation::IgnoreMarks => {
+            lives(transactions)
+        }
         Mutation::ReuseVersions | Mutation::TrustLongestLog => after_losses(mutation),
-        Mutation::WriteInCut | Mutation::ReadHalfRestored => lives(backups),
+        Mutation::WriteInCut | Mutation::ReadHalfRestored | Mutation::PinBesideLock => {
+            lives(backups)
+        }
     }
 }
 
@@ -118,7 +126,7 @@ fn busy(options: &mut Options) {
     options.replicas = 3;
     options.groups = options.groups.min(2);
     options.clients = 8;
-    options.keys = 6;
+    (options.keys, options.transactions) = (6, 0);
     options.think_max = ms(20);
     options.patience = ms(1000);
     options.fault_interval_max = ms(300);
@@ -142,11 +150,27 @@ fn elections(options: &mut Options) {
     (options.lost, options.doubled) = (20, 20);
 }
 
+/// Transactions over three shards that meet all the time.
+fn transactions(options: &mut Options) {
+    busy(options);
+    (options.groups, options.transactions) = (4, 900);
+    options.think_max = Duration::from_millis(10);
+    options.changes.starts_newest = true;
+}
+
+/// The same while routers and leaders die or pause, and messages are late.
+fn lost_routers(options: &mut Options) {
+    elections(options);
+    (options.groups, options.transactions) = (4, 900);
+    options.faults.pause = 20;
+    options.changes.starts_newest = true;
+}
+
 /// Backups all the time, over many shards.
 fn backups(options: &mut Options) {
     busy(options);
     options.groups = 4;
-    options.keys = 8;
+    (options.keys, options.transactions) = (8, 300);
     options.think_max = Duration::from_millis(1);
     options.backup_interval_max = Duration::from_millis(100);
 }

@@ -5,7 +5,7 @@
 //!
 //! | file or folder | subject |
 //! | --- | --- |
-//! | `reads`, `writes`, `update` | the calls of the public API |
+//! | `reads`, `writes`, `update`, `transaction` | the calls of the public API |
 //! | `nodes`, `lifecycle` | the nodes of an engine; status and shutdown |
 //! | `cluster` | the nodes of the cluster |
 //! | `subscribers`, `collector` | status changes and metrics for the program |
@@ -14,7 +14,7 @@
 //!
 //! * The sizes of keys and values are checked here, before anything is sent.
 //! * Retries happen in the router: a call returns what the router reports. Only
-//!   [`Engine::read_modify_write`] makes further attempts itself, when other writes interfere.
+//!   [`Engine::read_modify_write`] and [`Engine::transaction`] make further attempts, when other writes interfere.
 //!
 //! What is absent: routing, and the parts of a node.
 
@@ -29,16 +29,19 @@ mod transaction;
 mod update;
 mod writes;
 
+use crate::batch::WriteBatch;
 use crate::data::takeover::Ending;
+use crate::entry::Version;
 use crate::error::{Error, unexpected};
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};
 use bytes::Bytes;
 pub use collector::EngineCollector;
 use flotilla_router::Router;
-use flotilla_shard::{Answer, BatchChange, NodeId, Operation, Write, WriteOutcome};
+use flotilla_shard::{Answer, Expect, NodeId, Operation, Requirement, Write, WriteOutcome};
 pub(crate) use nodes::Member;
 use nodes::Nodes;
+pub(crate) use reads::key_range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub use transaction::Transaction;
@@ -159,10 +162,23 @@ impl Engine {
         Ok(())
     }
 
-    fn check_changes(&self, changes: &[BatchChange]) -> Result<(), Error> {
-        for change in changes {
-            self.check_key(change.key())?;
-            if let BatchChange::Put { value, .. } = change {
+    /// The write for a batch, if it is valid.
+    pub(crate) fn write_of(&self, batch: WriteBatch) -> Result<Write, Error> {
+        if batch.is_empty() {
+            return Err(Error::EmptyBatch);
+        }
+        self.check_batch(&batch)?;
+        Ok(batch.into_write())
+    }
+
+    fn check_batch(&self, batch: &WriteBatch) -> Result<(), Error> {
+        for row in &batch.rows {
+            self.check_key(&row.key)?;
+            row.value.iter().try_for_each(|value| self.check_value(value))?;
+        }
+        for Requirement { key, expect } in &batch.requirements {
+            self.check_key(key)?;
+            if let Some(Expect::Value(value)) = expect {
                 self.check_value(value)?;
             }
         }
@@ -194,6 +210,15 @@ pub(crate) fn outcome_of(answer: Answer) -> Result<WriteOutcome, Error> {
     match answer {
         Answer::Written(WriteOutcome::Failed(failure)) => Err(Error::of_failure(&failure)),
         Answer::Written(outcome) => Ok(outcome),
+        other => unexpected(&other),
+    }
+}
+
+/// The version of a batch, from its outcome.
+pub(crate) fn version_of(outcome: WriteOutcome) -> Result<Version, Error> {
+    match outcome {
+        WriteOutcome::Batch { version, .. } => Ok(Version(version)),
+        WriteOutcome::Unmet { key } => Err(Error::Unmet { key }),
         other => unexpected(&other),
     }
 }

@@ -60,7 +60,7 @@ impl Engine {
     }
 
     /// Reads the values of `keys`, in their order; `None` for absent keys. Sends one request per shard. The
-    /// keys of one shard are read at the same time, those of several shards are not.
+    /// keys of one shard are read at the same time, and of a batch or a transaction over several it sees all or nothing.
     ///
     /// # Errors
     ///
@@ -147,7 +147,7 @@ impl Engine {
 }
 
 /// Converts a range to the store's form: start inclusive, end exclusive.
-pub(super) fn key_range(range: impl RangeBounds<Vec<u8>>) -> KeyRange {
+pub(crate) fn key_range(range: impl RangeBounds<Vec<u8>>) -> KeyRange {
     let start = match range.start_bound() {
         Bound::Included(start) => Bytes::copy_from_slice(start),
         Bound::Excluded(start) => KeyRange::successor(start),

@@ -1,7 +1,8 @@
-//! Transactions: a closure reads and writes keys of one shard as if nothing else happened meanwhile.
+//! Transactions: a closure reads and writes any keys as if nothing else happened meanwhile.
 //!
-//! It runs without locks, and its writes are kept back until it has ended. Then one entry of the log has all of them,
-//! and the versions of all that was read. If one of these has changed, nothing is written, and the closure runs again.
+//! Its first run takes no locks, and its writes are kept back until it has ended. They are applied if nothing that it
+//! read has changed. Else, or if it read a range, it runs again with locks on all that it needed: so no key is too busy
+//! for it, and none appears in a range.
 //!
 //! Invariants:
 //!
@@ -9,35 +10,54 @@
 //!   panic.
 //! * Within a run a key stays as it was read first, until the run writes it.
 //!
-//! What is absent: locks, by which a transaction over several shards, or one that loses again and again, would go on.
+//! What is absent: locking and committing (the router's `transaction`).
 
-use super::Engine;
+use super::reads::key_range;
+use super::{Engine, version_of};
 use crate::batch::WriteBatch;
-use crate::entry::Entry;
-use crate::error::{Error, unexpected};
+use crate::error::Error;
 use bytes::Bytes;
-use flotilla_shard::{Answer, BatchChange, Guard, Operation, Step, Write, WriteOutcome};
+use flotilla_router::transaction::{Coordinator, Footprint};
+use flotilla_router::{Page, PageOptions, RouteError};
+use flotilla_shard::{Entry, Expect, Expiry, KeyRange, NewRow, Requirement, detach_value};
 use futures_util::FutureExt;
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::ops::RangeBounds;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
 use std::time::Instant;
 
+/// Keys and values that a scan reads at once.
+const PAGE_BYTES: u64 = 1 << 20;
+
 /// One run of the closure of [`Engine::transaction`].
 #[derive(Clone, Debug)]
 pub struct Transaction {
-    engine: Engine,
-    deadline: Instant,
-    run: Arc<Mutex<Run>>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    /// Batches whose conditions were not looked at yet: that needs reads.
+    batches: parking_lot::Mutex<Vec<WriteBatch>>,
+    /// `None` when the run has ended.
+    run: tokio::sync::Mutex<Option<Run>>,
 }
 
 /// What a run has done so far.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Run {
+    engine: Engine,
+    deadline: Instant,
+    /// The number of this run, from 1.
+    number: u32,
+    /// `None` in the first run.
+    locks: Option<Coordinator>,
     read: BTreeMap<Bytes, Option<Entry>>,
-    /// New values; `None` deletes a key.
-    written: BTreeMap<Bytes, Option<Bytes>>,
+    ranges: Vec<KeyRange>,
+    written: BTreeMap<Bytes, NewRow>,
+    /// A batch was refused: the run fails with this, even if the closure goes on.
+    refused: Option<Error>,
 }
 
 impl Transaction {
@@ -45,7 +65,7 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// As [`Engine::get`]. Return them from the closure.
+    /// As [`Engine::get`], and [`Error::Conflict`] if this run cannot go on. Return them from the closure.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         Ok(self.get_many([key]).await?.pop().flatten())
     }
@@ -54,28 +74,53 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// As [`Engine::get`]. Return them from the closure.
+    /// As [`Transaction::get`].
     pub async fn get_many<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<Option<Bytes>>, Error> {
-        let keys = keys.into_iter().map(|key| self.engine.copy_key(key.as_ref()));
-        let keys: Vec<Bytes> = keys.collect::<Result<_, _>>()?;
-        let new: Vec<Bytes> = {
-            let run = self.run.lock();
-            keys.iter().filter(|key| run.value(key).is_none()).cloned().collect()
-        };
-        if !new.is_empty() {
-            let router = self.engine.router();
-            let found = router.get_many(new.clone(), self.deadline).await?;
-            let mut run = self.run.lock();
-            for (key, entry) in new.into_iter().zip(found) {
-                let entry = entry.map(|entry| Entry::to_keep(entry, router.budget()));
-                run.read.entry(key).or_insert(entry);
-            }
-        }
-        let run = self.run.lock();
-        Ok(keys.iter().map(|key| run.value(key).flatten()).collect())
+        let keys: Vec<Bytes> =
+            keys.into_iter().map(|key| Bytes::copy_from_slice(key.as_ref())).collect();
+        let mut run = self.shared.run.lock().await;
+        let run = self.catch_up(&mut run).await?;
+        run.fetch(keys.iter().collect()).await?;
+        Ok(keys.iter().map(|key| run.value(key).cloned()).collect())
+    }
+
+    /// The first keys of `range` with their values, `rows_max` at most, with what this run has written. Until the
+    /// transaction ends, no other write adds or removes a key in the whole range: keep it small.
+    ///
+    /// # Errors
+    ///
+    /// As [`Transaction::get`].
+    pub async fn scan(
+        &self,
+        range: impl RangeBounds<Vec<u8>>,
+        rows_max: u32,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.scan_range(key_range(range), rows_max).await
+    }
+
+    /// As [`Transaction::scan`], for the keys that begin with `prefix`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Transaction::get`].
+    pub async fn scan_prefix(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        rows_max: u32,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.scan_range(KeyRange::prefix(Bytes::copy_from_slice(prefix.as_ref())), rows_max).await
+    }
+
+    async fn scan_range(
+        &self,
+        range: KeyRange,
+        rows_max: u32,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        let mut run = self.shared.run.lock().await;
+        self.catch_up(&mut run).await?.scan(range, rows_max).await
     }
 
     /// Stores `value` under `key` when the closure has ended well. Copies both.
@@ -88,49 +133,205 @@ impl Transaction {
         self.write(std::mem::take(WriteBatch::new().delete(key)));
     }
 
-    /// Applies `batch` when the closure has ended well.
+    /// Applies `batch` when the closure has ended well. Its conditions are about the keys as this run has left them so
+    /// far; if one does not hold, the transaction fails with [`Error::Unmet`].
     pub fn write(&self, batch: WriteBatch) {
-        let written = batch.changes.into_iter().map(|change| match change {
-            BatchChange::Put { key, value } => (key, Some(value)),
-            BatchChange::Delete { key } => (key, None),
-        });
-        self.run.lock().written.extend(written);
+        self.shared.batches.lock().push(batch);
+    }
+
+    /// The run, with all that was written so far.
+    async fn catch_up<'a>(&self, run: &'a mut Option<Run>) -> Result<&'a mut Run, Error> {
+        let run = run.as_mut().ok_or(Error::Conflict { attempts: 0 })?;
+        let batches = std::mem::take(&mut *self.shared.batches.lock());
+        if run.refused.is_none() && !batches.is_empty() {
+            // Stays if this future is dropped, with some of the batches.
+            run.refused = Some(Error::Timeout { maybe_committed: false });
+            run.refused = run.write(batches).await.err();
+        }
+        run.refused.clone().map_or(Ok(run), Err)
     }
 }
 
 impl Run {
-    /// What the run knows of `key`: its value, or that it is absent; `None` if it has neither read nor written it.
-    fn value(&self, key: &Bytes) -> Option<Option<Bytes>> {
-        let read = || self.read.get(key).map(|entry| entry.as_ref().map(|it| it.value.clone()));
-        self.written.get(key).cloned().or_else(read)
+    /// The value of a key that was read or written.
+    fn value(&self, key: &Bytes) -> Option<&Bytes> {
+        match self.written.get(key) {
+            Some(row) => row.value.as_ref(),
+            None => self.stored(key).map(|entry| &entry.value),
+        }
     }
 
-    fn guards(&self) -> Vec<Guard> {
-        let guard = |(key, entry): (&Bytes, &Option<Entry>)| {
-            let version = entry.as_ref().map_or(0, |entry| entry.version.0);
-            Guard { key: key.clone(), version }
+    fn stored(&self, key: &Bytes) -> Option<&Entry> {
+        self.read.get(key)?.as_ref()
+    }
+
+    /// Reads those of `keys` that it has neither read nor written.
+    async fn fetch(&mut self, keys: Vec<&Bytes>) -> Result<(), Error> {
+        keys.iter().try_for_each(|key| self.engine.check_key(key))?;
+        let is_new =
+            |key: &&Bytes| !self.read.contains_key(*key) && !self.written.contains_key(*key);
+        let new: Vec<Bytes> = keys.into_iter().filter(is_new).cloned().collect();
+        if new.is_empty() {
+            return Ok(());
+        }
+        let (router, conflict) = (self.engine.router(), Error::Conflict { attempts: self.number });
+        let found = match &mut self.locks {
+            None => router.get_many(new.clone(), self.deadline).await?,
+            Some(locks) => {
+                let reads = new.iter().cloned().collect();
+                locks.extend(Footprint { reads, ..Footprint::default() }).await?;
+                let locked = locks.rows().ok_or(conflict)?;
+                new.iter().map(|key| locked.rows[key].clone()).collect()
+            }
         };
-        self.read.iter().map(guard).collect()
+        let keep =
+            |entry: Entry| Entry { value: detach_value(entry.value, router.budget()), ..entry };
+        self.read.extend(new.into_iter().zip(found.into_iter().map(|entry| entry.map(keep))));
+        Ok(())
+    }
+
+    async fn scan(&mut self, range: KeyRange, rows_max: u32) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.ranges.push(range.clone());
+        if let Some(locks) = &mut self.locks
+            && !locks
+                .extend(Footprint { ranges: vec![range.clone()], ..Footprint::default() })
+                .await?
+        {
+            return Err(Error::Conflict { attempts: self.number });
+        }
+        let (router, own) = (self.engine.router(), self.written.range::<[u8], _>(range.bounds()));
+        let (mut found, mut rest) = (BTreeMap::new(), Some(range.clone()));
+        while let Some(left) = rest.filter(|_| found.len() < rows_max as usize) {
+            let rows_max = rows_max - found.len() as u32;
+            let options =
+                PageOptions { rows_max, bytes_max: PAGE_BYTES, reverse: false, keys_only: false };
+            let Page { rows, rest: after } = match &self.locks {
+                None => router.page(left, options, self.deadline).await?,
+                Some(locks) => locks.page(&left, options).await?,
+            };
+            let stored = rows.into_iter().filter(|(key, _)| !self.written.contains_key(key));
+            found.extend(
+                stored.map(|(key, entry)| (key, detach_value(entry.value, router.budget()))),
+            );
+            rest = after;
+        }
+        found.extend(own.filter_map(|(key, row)| Some((key.clone(), row.value.clone()?))));
+        Ok(found.into_iter().take(rows_max as usize).collect())
+    }
+
+    async fn write(&mut self, batches: Vec<WriteBatch>) -> Result<(), Error> {
+        for batch in batches {
+            self.engine.check_batch(&batch)?;
+            let keeping =
+                batch.rows.iter().filter(|row| row.expiry == Expiry::Keep).map(|row| &row.key);
+            self.fetch(batch.requirements.iter().map(|it| &it.key).chain(keeping).collect())
+                .await?;
+            if let Some(unmet) = batch.requirements.iter().find(|it| !self.meets(it)) {
+                return Err(Error::Unmet { key: unmet.key.clone() });
+            }
+            for mut row in batch.rows {
+                if row.expiry == Expiry::Keep {
+                    let stored = || self.stored(&row.key)?.expires_at_ms.map(Expiry::At);
+                    let own = self.written.get(&row.key).map(|own| own.expiry);
+                    row.expiry = own.or_else(stored).unwrap_or(Expiry::Never);
+                }
+                self.written.insert(row.key.clone(), row);
+            }
+        }
+        Ok(())
+    }
+
+    fn meets(&self, Requirement { key, expect }: &Requirement) -> bool {
+        match expect {
+            None => self.value(key).is_some(),
+            Some(Expect::Absent) => self.value(key).is_none(),
+            Some(Expect::Value(value)) => self.value(key) == Some(value),
+            // What this run has written has no version yet.
+            Some(Expect::Version(version)) => {
+                !self.written.contains_key(key)
+                    && self.stored(key).is_some_and(|it| it.version == *version)
+            }
+        }
+    }
+
+    fn stores(&self) -> bool {
+        self.written.values().any(|row| row.value.is_some())
+    }
+
+    /// All that it has used.
+    fn footprint(&self) -> Footprint {
+        let (keys, reads) =
+            (self.written.keys().cloned().collect(), self.read.keys().cloned().collect());
+        Footprint { keys, reads, ranges: self.ranges.clone(), guards: Vec::new() }
+    }
+
+    /// Applies its writes if it `succeeded`. False: what it has read does not count, and nothing was written.
+    async fn commit(&mut self, succeeded: bool) -> Result<bool, Error> {
+        let rows: Vec<NewRow> = self.written.values().filter(|_| succeeded).cloned().collect();
+        match &mut self.locks {
+            Some(locks) => Ok(locks.commit(rows).await?),
+            None if !self.ranges.is_empty() => Ok(false),
+            None => self.commit_unlocked(rows).await,
+        }
+    }
+
+    async fn commit_unlocked(&self, rows: Vec<NewRow>) -> Result<bool, Error> {
+        let (router, version) =
+            (self.engine.router(), |entry: &Option<Entry>| entry.as_ref().map(|it| it.version));
+        if rows.is_empty() && self.read.len() < 2 {
+            return Ok(true);
+        }
+        // A key with the same version at a second look was there all the time. An absent one may have come and gone.
+        if rows.is_empty()
+            && (router.is_in_one_shard(self.read.keys()) || self.read.values().all(Option::is_some))
+        {
+            let keys = self.read.keys().cloned().collect();
+            let found = router.get_within(keys, u64::MAX, true, self.deadline).await?;
+            return Ok(found.iter().map(version).eq(self.read.values().map(version)));
+        }
+        let unchanged = |(key, entry): (&Bytes, _)| Requirement {
+            key: key.clone(),
+            expect: Some(version(entry).map_or(Expect::Absent, Expect::Version)),
+        };
+        let batch = WriteBatch { rows, requirements: self.read.iter().map(unchanged).collect() };
+        match version_of(self.engine.change(batch.into_write(), self.deadline).await?) {
+            Err(Error::Unmet { .. }) => Ok(false),
+            written => written.map(|_| true),
+        }
+    }
+}
+
+/// Ends a run whose future is dropped: its closure may have given away a handle, which must keep no locks.
+struct EndOnDrop(Transaction);
+
+impl Drop for EndOnDrop {
+    fn drop(&mut self) {
+        if let Ok(mut run) = self.0.shared.run.try_lock() {
+            *run = None;
+        }
     }
 }
 
 impl Engine {
     /// Runs `run`, which reads and writes keys through its argument, and applies its writes together, as if nothing
-    /// else had happened meanwhile: transactions are strictly serializable. All keys must lie in one shard.
+    /// else had happened meanwhile: transactions are strictly serializable, in whichever shards their keys lie.
     ///
-    /// If another write has changed a key that `run` has read, nothing is written, and `run` is called again. So it
-    /// should have no other effects, and end soon: all runs together have the engine's request timeout. A run whose
-    /// reads do not fit together never counts, not even if it fails or panics because of them.
+    /// If another write has changed a key that `run` has read, or if it has read a range, nothing is written, and `run`
+    /// is called again while its keys are locked. So it should have no other effects, call only its argument, and end
+    /// soon: others wait for these keys, and all runs together have the engine's request timeout. A run whose reads do
+    /// not fit together never counts, not even if it fails or panics because of them.
     ///
-    /// If `run` returns an error, nothing is written.
+    /// If `run` returns an error, nothing is written. A transaction writes 32 MiB at most.
     ///
     /// Dropping the future does not cancel writes that have begun; see [Dropping a
     /// future](Engine#dropping-a-future).
     ///
     /// # Errors
     ///
-    /// That of `run`; [`Error::Conflict`] if other writes interfered until the timeout; [`Error::CrossShard`] if the
-    /// keys lie in several shards; those of [`Engine::write`].
+    /// That of `run`; [`Error::Conflict`] if others had the keys until the timeout; those of [`Engine::write`].
     ///
     /// # Examples
     ///
@@ -161,64 +362,46 @@ impl Engine {
         F: FnMut(Transaction) -> R,
         R: Future<Output = Result<T, Error>>,
     {
-        let deadline = self.deadline(None);
-        let mut attempts = 0;
-        loop {
-            let done = Arc::<Mutex<Run>>::default();
-            let tx = Transaction { engine: self.clone(), deadline, run: Arc::clone(&done) };
-            let result = AssertUnwindSafe(async { run(tx).await }).catch_unwind().await;
-            let done = std::mem::take(&mut *done.lock());
-            let counts = match &result {
-                Ok(Ok(_)) => self.commit(done, deadline).await?,
-                // Where that cannot be found out, the first cause is worth more than the second.
-                _ => self.is_unchanged(&done, deadline).await.unwrap_or(true),
+        let (deadline, mut locks) = (self.deadline(None), None);
+        for number in 1.. {
+            let tx = EndOnDrop(self.begin_run(number, locks.take(), deadline));
+            let mut result =
+                AssertUnwindSafe(async { run(tx.0.clone()).await }).catch_unwind().await;
+            let mut done = tx.0.shared.run.lock().await;
+            if let Ok(Ok(_)) = &result
+                && let Err(refused) = tx.0.catch_up(&mut done).await
+            {
+                result = Ok(Err(refused));
+            }
+            let mut done = done.take().expect("a run ends here");
+            if done.commit(matches!(result, Ok(Ok(_)))).await? {
+                return result.unwrap_or_else(|panic| resume_unwind(panic));
+            }
+            let mut next = match done.locks.take() {
+                Some(locks) => locks,
+                None => self.router().coordinate(done.footprint(), done.stores(), deadline).await?,
             };
-            match result {
-                Ok(result) if counts => return result,
-                Err(panic) if counts => resume_unwind(panic),
-                _ => attempts += 1,
-            }
-            if Instant::now() >= deadline {
-                return Err(Error::Conflict { attempts });
-            }
+            next.lock().await.map_err(|error| match error {
+                RouteError::Busy { .. } => Error::Conflict { attempts: number },
+                error => error.into(),
+            })?;
+            locks = Some(next);
         }
+        unreachable!("the deadline ends it")
     }
 
-    /// Applies the writes of a run. False: a key that it has read has changed, and nothing is written.
-    async fn commit(&self, run: Run, deadline: Instant) -> Result<bool, Error> {
-        if run.written.is_empty() {
-            return self.is_unchanged(&run, deadline).await;
-        }
-        let guards = run.guards();
-        let change = |(key, value)| match value {
-            Some(value) => BatchChange::Put { key, value },
-            None => BatchChange::Delete { key },
+    fn begin_run(&self, number: u32, locks: Option<Coordinator>, deadline: Instant) -> Transaction {
+        let run = Run {
+            engine: self.clone(),
+            deadline,
+            number,
+            locks,
+            read: BTreeMap::new(),
+            ranges: Vec::new(),
+            written: BTreeMap::new(),
+            refused: None,
         };
-        let changes: Vec<BatchChange> = run.written.into_iter().map(change).collect();
-        self.check_changes(&changes)?;
-        let steps = vec![Step::Write(Write::Batch { changes, if_all_absent: false })];
-        match self.change(Write::Atomic { guards, steps }, deadline).await? {
-            WriteOutcome::Atomic { outcomes, .. } => Ok(outcomes.is_some()),
-            other => unexpected(&other),
-        }
-    }
-
-    /// True if all that a run has read was there at one moment after it.
-    async fn is_unchanged(&self, run: &Run, deadline: Instant) -> Result<bool, Error> {
-        // A single read is of one moment.
-        if run.read.len() < 2 {
-            return Ok(true);
-        }
-        let guards = run.guards();
-        let keys = guards.iter().map(|guard| guard.key.clone()).collect();
-        // One request, and so one shard.
-        let look = Operation::GetWithin { keys, bytes_max: u64::MAX, keys_only: true };
-        match self.router().start(look, deadline).await? {
-            Answer::Values(found) => {
-                let versions = found.iter().map(|entry| entry.as_ref().map_or(0, |it| it.version));
-                Ok(versions.eq(guards.iter().map(|guard| guard.version)))
-            }
-            other => unexpected(&other),
-        }
+        let run = tokio::sync::Mutex::new(Some(run));
+        Transaction { shared: Arc::new(Shared { batches: parking_lot::Mutex::default(), run }) }
     }
 }

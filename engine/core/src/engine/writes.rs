@@ -1,7 +1,7 @@
 //! Writes: single keys, batches, deletions of ranges, and expiry.
 
-use super::Engine;
 use super::reads::key_range;
+use super::{Engine, version_of};
 use crate::batch::WriteBatch;
 use crate::entry::{Cas, Expect, Version};
 use crate::error::{Error, unexpected};
@@ -173,14 +173,14 @@ impl Engine {
         Cas::of(self.change(write, deadline).await?)
     }
 
-    /// Applies all writes of `batch` atomically, and returns the version of the values that it stored. All
-    /// keys must lie in one shard.
+    /// Applies all writes of `batch` atomically, and returns the version of the values that it stored. Its
+    /// keys may lie in any shards, and have 32 MiB with their values.
     ///
     /// Dropping the future does not cancel the write; see [Dropping a future](Engine#dropping-a-future).
     ///
     /// # Errors
     ///
-    /// [`Error::CrossShard`] if the keys lie in several shards, [`Error::EmptyBatch`],
+    /// [`Error::Unmet`] if a condition does not hold, [`Error::EmptyBatch`],
     /// [`Error::InvalidKey`], [`Error::TooLarge`], or another [`Error`], which says whether the batch may
     /// have taken effect.
     ///
@@ -198,15 +198,7 @@ impl Engine {
     /// # }).unwrap();
     /// ```
     pub async fn write(&self, batch: WriteBatch) -> Result<Version, Error> {
-        if batch.is_empty() {
-            return Err(Error::EmptyBatch);
-        }
-        self.check_changes(&batch.changes)?;
-        let write = Write::Batch { changes: batch.changes, if_all_absent: false };
-        match self.change(write, self.deadline(None)).await? {
-            WriteOutcome::Batch { version, .. } => Ok(Version(version)),
-            other => unexpected(&other),
-        }
+        version_of(self.change(self.write_of(batch)?, self.deadline(None)).await?)
     }
 
     /// Deletes all keys in `range`: atomically within each shard, not over several shards.

@@ -110,6 +110,7 @@ impl Upgrades {
         let (marks, boot, is_new) = (directory.marks(), directory.boot(), directory.is_new());
         let others = parts.others.get();
         let upgrade = Upgrade::new(FORMAT_NEWEST, parts.after, marks, boot, is_new, others);
+        announce(&parts.router, &upgrade);
         let started = Instant::now();
         let status = status(parts.node, &upgrade, 0, Duration::ZERO);
         let status = Arc::new(Mutex::new(status));
@@ -231,6 +232,7 @@ impl Driver {
         }
         let risen = self.upgrade.marks().risen;
         self.parts.risen.store(risen, Relaxed);
+        announce(&self.parts.router, &self.upgrade);
         if risen > FORMAT_OLDEST && lowest < risen {
             self.parts.lanes.raise_format(risen);
         }
@@ -283,6 +285,13 @@ impl Driver {
             }
         }
     }
+}
+
+/// Lets the router know which requests the cluster takes, or soon will.
+fn announce(router: &Router, upgrade: &Upgrade) {
+    let Marks { marked, risen, .. } = upgrade.marks();
+    router.cluster().note_risen(risen);
+    router.cluster().note_rising(upgrade.is_new() || !upgrade.is_informed() || marked > risen);
 }
 
 fn status(node: NodeId, upgrade: &Upgrade, shards: u8, now: Duration) -> UpgradeStatus {

@@ -1,4 +1,4 @@
-//! Executes transactions and scripts: one atomic write, in the shard of its keys.
+//! Executes transactions and scripts: one atomic write, in the shards of its keys.
 
 use super::answer::{CompoundAnswer, CompoundFuture, StepAnswer};
 use super::background::{blocking, detached};
@@ -10,7 +10,6 @@ use crate::error::CommandError;
 use crate::scripts::request::ScriptAnswer;
 use crate::state::server::Context;
 use bytes::Bytes;
-use flotilla_router::RouteError;
 use flotilla_shard::{Answer, Call, Operation, StepOutcome, Write, WriteOutcome};
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -94,31 +93,29 @@ impl Atomic {
     }
 }
 
-/// The outcome of a started write. A script with keys that it does not declare is sent to their shard.
+/// The outcome of a started write. A script that needs a key of another shard has written nothing, and begins again:
+/// first in that shard, where all that it uses may lie, and then as if it had declared these keys too.
 async fn finish<B: Backend>(
     context: &Context<B>,
     atomic: &Atomic,
     mut started: B::Pending,
     deadline: Instant,
 ) -> Result<WriteOutcome, CommandError> {
-    let mut has_moved = false;
+    let mut found = Vec::new();
     loop {
         let outcome = match started.await {
             Ok(Answer::Written(outcome)) => outcome,
             Ok(_) => return Err(CommandError::unexpected_answer()),
             Err(error) => return Err(CommandError::of_route(&error, atomic.is_write())),
         };
-        let key = match outcome {
-            // It has written nothing, and begins again there.
-            WriteOutcome::Elsewhere { key } if !has_moved && atomic.guards.is_empty() => key,
-            WriteOutcome::Elsewhere { .. } => {
-                return Err(CommandError::of_route(&RouteError::CrossShard, true));
-            }
+        match outcome {
+            WriteOutcome::Elsewhere { key } => found.push(key),
             WriteOutcome::Failed(failure) => return Err(CommandError::of_failure(failure)),
             outcome => return Ok(outcome),
-        };
-        has_moved = true;
-        let Some(write) = atomic.call(vec![key]) else {
+        }
+        let moves = found.len() == 1 && atomic.guards.is_empty();
+        let keys = if moves { found.clone() } else { [&atomic.keys[..], &found].concat() };
+        let Some(write) = atomic.call(keys) else {
             return Err(CommandError::unexpected_answer());
         };
         started = context.backend.start(Operation::Write(write), deadline);

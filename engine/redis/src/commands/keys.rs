@@ -19,21 +19,21 @@ const SAME_KEY: CommandError =
 #[rustfmt::skip]
 pub const COMMANDS: &[Command] = &[
     data("copy", -3, STORE, TWO_KEYS, &["@keyspace", "@write", "@slow"], copy)
-        .documented("generic", "6.2.0", ONE_WRITE, "Copies a value to another key of the same shard."),
+        .documented("generic", "6.2.0", ONE_WRITE, "Copies a value to another key."),
     data("del", -2, &["write"], ALL_KEYS, &["@keyspace", "@write", "@slow"], delete)
         .documented("generic", "1.0.0", "O(N) with N keys", "Removes keys and counts those that existed."),
     data("exists", -2, READ, ALL_KEYS, &["@keyspace", "@read", "@fast"], exists)
         .documented("generic", "1.0.0", "O(N) with N keys", "Counts which of the keys exist."),
     data("move", 3, CHANGE, ONE_KEY, &["@keyspace", "@write", "@fast"], move_to)
         .documented("generic", "1.0.0", ONE_WRITE,
-            "Gives a key to another database, if both lie in one shard."),
+            "Gives a key to another database."),
     data("rename", 3, &["write"], TWO_KEYS, &["@keyspace", "@write", "@slow"],
         |scope, arguments| rename(scope, arguments, false))
-        .documented("generic", "1.0.0", ONE_WRITE, "Gives a value another key of the same shard."),
+        .documented("generic", "1.0.0", ONE_WRITE, "Gives a value another key."),
     data("renamenx", 3, CHANGE, TWO_KEYS, &["@keyspace", "@write", "@fast"],
         |scope, arguments| rename(scope, arguments, true))
         .documented("generic", "1.0.0", ONE_WRITE,
-            "Gives a value another key of the same shard if that is free."),
+            "Gives a value another key if that is free."),
     data("touch", -2, READ, ALL_KEYS, &["@keyspace", "@read", "@fast"], exists)
         .documented("generic", "3.2.1", "O(N) with N keys", "Counts which of the keys exist."),
     data("type", 2, READ, ONE_KEY, &["@keyspace", "@read", "@fast"],
@@ -156,6 +156,7 @@ fn has_moved_if_there(result: WriteResult, replies: &mut Replies<'_>) -> Result<
             replies.integer(0);
             Ok(())
         }
+        // Only until an upgrade is complete.
         Err(RouteError::CrossShard) => Err(CommandError::fixed(
             "CROSSSLOT the key lies in another shard in that database: read it and write it there",
         )),

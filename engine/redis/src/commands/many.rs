@@ -6,7 +6,7 @@
 //!   for one message between nodes, they come in parts, and those that change before all are there are read again.
 //! * The values of a reply are bounded. A shard refuses to collect more.
 //!
-//! What is absent: one moment over several shards.
+//! What is absent: one moment over several shards. The router only sees to it that no write is seen in part.
 
 use super::answer::CompoundAnswer;
 use crate::backend::Backend;

@@ -3,9 +3,10 @@
 
 use super::arguments::integer;
 use super::command::{Command, NO_KEYS, ONE_WRITE, Planner, Request, stateful};
-use super::plan::Plan;
+use super::plan::{Compound, Plan};
+use super::reply::{self, ReplyWriter};
 use crate::error::CommandError;
-use flotilla_shard::{Operation, Origin};
+use flotilla_shard::{Operation, Origin, Write};
 
 /// The commands of this file.
 #[rustfmt::skip]
@@ -52,8 +53,12 @@ fn once(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         Some(Plan::Single { operation: operation @ Operation::Write(_), reply }) => {
             Ok(Plan::Once { origin, operation, reply })
         }
+        Some(Plan::Compound(Compound::Delete(keys))) => {
+            let operation = Operation::Write(Write::Delete { keys });
+            Ok(Plan::Once { origin, operation, reply: ReplyWriter::Write(reply::number) })
+        }
         _ => Err(CommandError::request(format!(
-            "ERR {} is not one write on the keys of one shard and cannot be done once",
+            "ERR {} is not one write and cannot be done once",
             command.name
         ))),
     }

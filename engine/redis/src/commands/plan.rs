@@ -178,7 +178,7 @@ pub enum ClusterView {
     Slots,
 }
 
-/// What takes effect in one shard as a whole or not at all.
+/// What takes effect as a whole or not at all.
 #[derive(Debug)]
 pub struct Atomic {
     /// The watched keys with their versions: if one has changed, nothing is done.

@@ -41,6 +41,8 @@ impl Steps {
             Operation::Write(write) => self.write(write),
             Operation::GetMany { .. }
             | Operation::GetWithin { .. }
+            | Operation::GetMarked { .. }
+            | Operation::LockedPage { .. }
             | Operation::Watch { .. }
             | Operation::Page { .. }
             | Operation::Count { .. }

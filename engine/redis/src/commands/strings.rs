@@ -51,10 +51,10 @@ pub const COMMANDS: &[Command] = &[
         .documented("string", "1.0.0", "O(N) with N keys", "Reads several values."),
     data("mset", -3, STORE, EVERY_OTHER, &["@write", "@string", "@slow"],
         |scope, arguments| mset(scope, arguments, false))
-        .documented("string", "1.0.1", "O(N) with N keys, of one shard", "Stores several values at once."),
+        .documented("string", "1.0.1", "O(N) with N keys", "Stores several values at once."),
     data("msetnx", -3, STORE, EVERY_OTHER, &["@write", "@string", "@slow"],
         |scope, arguments| mset(scope, arguments, true))
-        .documented("string", "1.0.1", "O(N) with N keys, of one shard",
+        .documented("string", "1.0.1", "O(N) with N keys",
             "Stores several values at once if none of the keys exists."),
     data("psetex", 4, STORE, ONE_KEY, &["@write", "@string", "@slow"],
         |scope, arguments| set_expiring(scope, arguments, IN_MILLISECONDS, "psetex"))

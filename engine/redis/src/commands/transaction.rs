@@ -1,10 +1,10 @@
-//! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`: transactions on the keys of one shard.
+//! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`: transactions.
 //!
 //! The commands between `MULTI` and `EXEC` are queued and planned by `EXEC`, as in Redis: an
 //! invalid argument is reported in the command's place in the reply, while an unknown command, or a
-//! wrong number of arguments, makes the whole transaction fail. `EXEC` sends one write to the
-//! shard: guards with the versions of the watched keys, and the steps. The shard applies all steps
-//! or none. If there are scripts among the commands, the leader of the shard executes all of them.
+//! wrong number of arguments, makes the whole transaction fail. `EXEC` sends one write: guards
+//! with the versions of the watched keys, and the steps. All steps are applied or none, in whichever
+//! shards. If there are scripts among the commands, their interpreter executes all of them.
 //!
 //! Invariants:
 //!
@@ -12,7 +12,7 @@
 //!   `WATCH`, or is still absent.
 //! * No command of a failed transaction is executed.
 //!
-//! What is absent: transactions over several shards, and the execution (`atomic`).
+//! What is absent: the execution (`atomic`).
 
 use super::arguments::keys_from;
 use super::command::{ALL_KEYS, Command, InTransactions, NO_KEYS, Request, stateful};
@@ -38,8 +38,8 @@ pub const COMMANDS: &[Command] = &[
         .at_once(),
     stateful("exec", 1, &["noscript", "loading", "stale", "skip_slowlog"], NO_KEYS, &["@slow", "@transaction"],
         exec)
-        .documented("transactions", "1.2.0", "O(N) with N commands: one round of the keys' group",
-            "Executes a transaction, whose keys lie in one shard.")
+        .documented("transactions", "1.2.0", "O(N) with N commands: one round in one shard, two in several",
+            "Executes a transaction.")
         .at_once(),
     stateful("multi", 1, TRANSACTION, NO_KEYS, &["@fast", "@transaction"], multi)
         .documented("transactions", "1.2.0", "O(1)", "Begins a transaction.")

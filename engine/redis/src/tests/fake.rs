@@ -123,6 +123,9 @@ impl State {
             Operation::Cut { .. } | Operation::HasKeys { .. } | Operation::Restoring { .. } => {
                 unreachable!("no command makes or restores backups")
             }
+            Operation::GetMarked { .. } | Operation::LockedPage { .. } => {
+                unreachable!("only routers ask so")
+            }
             Operation::Get { key } => Answer::Value(self.entry(&key)),
             Operation::Watch { keys } => {
                 Answer::Values(keys.iter().map(|key| self.entry(key)).collect())

@@ -161,7 +161,7 @@ fn a_write_with_an_id_carries_its_id() {
         for wrapped in ["GET n", "MGET a b", "DEL a b", "FLUSHALL", "MULTI", "PING"] {
             client.send(format!("FLOTILLA.ONCE 1 1 1 1 {wrapped}\r\n")).await;
             let name = wrapped.split(' ').next().unwrap().to_lowercase();
-            let rest = "is not one write on the keys of one shard and cannot be done once";
+            let rest = "is not one write and cannot be done once";
             client.expect(format!("-ERR {name} {rest}\r\n")).await;
         }
         assert_eq!(client.fake.origins().len(), 1);

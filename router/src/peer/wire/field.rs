@@ -252,6 +252,9 @@ pub(super) fn result_bytes(
         Ok(Answer::Written(WriteOutcome::Swap { current, .. })) => entry_bytes(current, Bytes::len),
         Ok(Answer::Written(WriteOutcome::Called { reply: text }))
         | Ok(Answer::Written(WriteOutcome::Elsewhere { key: text })) => text.len(),
+        Ok(Answer::Written(outcome @ WriteOutcome::Transaction(_))) => {
+            48 + outcome.payload_bytes() as usize
+        }
         Ok(Answer::Cut(CutAnswer::Chunk(chunk))) => value_bytes(&chunk.rows),
         Ok(Answer::Cut(CutAnswer::Record(record))) => record.len(),
         Ok(Answer::Restoring { restores, .. }) => {
@@ -264,7 +267,7 @@ pub(super) fn result_bytes(
         }
         Ok(Answer::Written(_) | Answer::Count(_) | Answer::Cut(_) | Answer::HasKeys(_)) => 16,
         Ok(Answer::Value(entry)) => entry_bytes(entry, value_bytes),
-        Ok(Answer::Values(entries)) => {
+        Ok(Answer::Values(entries) | Answer::Marked { values: entries, .. }) => {
             entries.iter().map(|entry| entry_bytes(entry, value_bytes)).sum()
         }
         Ok(Answer::Page { rows, .. }) => {

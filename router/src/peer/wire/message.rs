@@ -13,11 +13,11 @@ use crate::users::UserList;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_shard::raft::Index;
 use flotilla_shard::{
-    Answer, Consistency, DecodeError, Epoch, FORMAT_10, FORMAT_OLDEST, FORMAT_WITH_LIMITS,
-    FORMAT_WITH_USERS, Format, GroupId, GroupMessage, LaneGeneration, LaneGenerations,
-    LaneHeartbeat, Message, NodeId, Operation, Origin, OutboundMessage, Piggyback, Placement,
-    Reader, Refusal, ReplicaId, ReplicaNote, ShardReport, SnapshotMessage, Write, Writer,
-    is_counted,
+    Answer, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_OLDEST, FORMAT_WITH_LIMITS,
+    FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS, Format, GroupId, GroupMessage, LaneGeneration,
+    LaneGenerations, LaneHeartbeat, Message, NodeId, Operation, Origin, OutboundMessage, Piggyback,
+    Placement, Reader, Refusal, ReplicaId, ReplicaNote, ShardReport, SnapshotMessage, Write,
+    Writer, is_counted,
 };
 use std::time::Duration;
 
@@ -333,6 +333,17 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
         Operation::GetWithin { keys, .. } if reads < FORMAT_WITH_LIMITS => {
             *operation = Operation::GetMany { keys: std::mem::take(keys) };
             true
+        }
+        // No shard has locks while such a node is a member.
+        Operation::GetMarked { keys, bytes_max, keys_only } if reads < FORMAT_WITH_TRANSACTIONS => {
+            let (keys, bytes_max, keys_only) = (std::mem::take(keys), *bytes_max, *keys_only);
+            *operation = Operation::GetWithin { keys, bytes_max, keys_only };
+            fit_operation(operation, reads)
+        }
+        Operation::LockedPage { .. }
+        | Operation::Cut { step: CutStep::Drain { .. }, .. }
+        | Operation::Write(Write::Conditional { .. } | Write::Transaction { .. }) => {
+            reads >= FORMAT_WITH_TRANSACTIONS
         }
         Operation::Cut { .. }
         | Operation::HasKeys { .. }

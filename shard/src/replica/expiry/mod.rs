@@ -21,8 +21,7 @@
 pub(super) mod log_clock;
 pub(super) mod read_clock;
 
-pub use read_clock::ReadClock;
-pub(crate) use read_clock::shift_ms;
+pub use read_clock::{ReadClock, shift_ms};
 
 use super::Replica;
 use crate::command::{Change, Command, Origin, Write};
@@ -256,8 +255,8 @@ impl Replica {
         self.expiring.rest = rest;
         if !keys.is_empty() {
             // If the proposal fails, the next search finds them again.
-            let write = Write::Reap { keys };
-            if let Ok(position) = self.propose_write(now, &Origin::default(), &write) {
+            let mut write = Write::Reap { keys };
+            if let Ok(position) = self.propose_write(now, &Origin::default(), &mut write) {
                 self.expiring.removed_at = position.index;
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! What is absent: clocks (`log_clock`), and the rows themselves.
 
-use crate::command::Entry;
+use crate::command::{Entry, TransactionOutcome, WriteOutcome};
 use flotilla_storage::store::Row;
 
 /// Clients get expiry times as they set them, unless the log's clock and the wall clocks differ by
@@ -55,10 +55,18 @@ impl ReadClock {
         let clock_ms = self.clock_ms.map(|clock_ms| clock_ms.saturating_add(self.begun_ms));
         entry.convert_times(clock_ms, self.shift_ms);
     }
+
+    /// The same for all times in the outcome of a write.
+    pub(crate) fn convert_outcome(&self, outcome: &mut WriteOutcome) {
+        outcome.for_each_entry(&mut |entry| self.convert_times(entry));
+        if let WriteOutcome::Transaction(TransactionOutcome::Locked(locked)) = outcome {
+            locked.now_ms = locked.now_ms.saturating_add_signed(-self.shift_ms);
+        }
+    }
 }
 
 /// The offset to add to times from clients, and to subtract from times for clients, when the log's
 /// clock is `ahead_ms` ahead of the wall clocks.
-pub(crate) fn shift_ms(ahead_ms: i64) -> i64 {
+pub fn shift_ms(ahead_ms: i64) -> i64 {
     if ahead_ms.unsigned_abs() > UNSHIFTED_MAX_MS { ahead_ms } else { 0 }
 }

@@ -16,6 +16,7 @@
 //! * A follower serves a read with a staleness bound only if it has applied everything that the
 //!   leader had committed, according to the leader's messages, within that bound.
 //! * Only the log decides whether a key has expired, except for local reads: see `expiry`.
+//! * Only local reads pass the lock of another transaction: see `locks`.
 //! * Damaged rows are not served, unless there is no other replica.
 //!
 //! What is absent: looking up rows (`serve`).
@@ -23,14 +24,14 @@
 pub(super) mod queue;
 pub(super) mod serve;
 
-pub use queue::{ReadRequest, Reads};
+pub use queue::{AtLocks, ReadRequest, Reads};
 pub use serve::{ColdRead, ColdReadOutcome};
 
 use super::Replica;
 use crate::replica::effects::{Effects, Now, Observed, answer, refuse};
 use crate::replica::expiry::read_clock::ReadClock;
 use crate::replica::state::freshness::Unconfirmed;
-use crate::request::{Consistency, Operation, Refusal, Reply};
+use crate::request::{Consistency, Marks, Operation, Refusal, Reply};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{self as raft, Index};
 use serve::Served;
@@ -135,13 +136,24 @@ impl Replica {
         }
     }
 
-    fn serve(&mut self, now: &Now, mut read: ReadRequest, clock: ReadClock, effects: &mut Effects) {
+    pub(super) fn serve(
+        &mut self,
+        now: &Now,
+        mut read: ReadRequest,
+        clock: ReadClock,
+        effects: &mut Effects,
+    ) {
         if let Some(watched_at) = &mut read.watched_at {
             *watched_at = self.apply_queue.applied().index;
         }
         if matches!(read.operation, Operation::Cut { .. }) {
             self.serve_cut(now, read, effects);
             return;
+        }
+        let Some(mut read) = self.read_past_locks(read, effects) else { return };
+        if let Operation::GetMarked { keys, .. } = &read.operation {
+            let (version, written_at) = (self.version(), self.machine.written_at(keys));
+            read.marks = Some(Marks { group: self.group, version, written_at });
         }
         match serve::serve(&self.machine, self.group, read, clock) {
             Served::Now { reply, entered, result } => {
@@ -151,6 +163,20 @@ impl Replica {
             }
             Served::Cold(cold) => effects.cold_reads.push(cold),
             Served::Unresolved(read) => self.read_unresolved(now, read, effects),
+        }
+    }
+
+    /// Handles [`Event::ReadUnresolved`](crate::replica::effects::Event::ReadUnresolved).
+    pub(super) fn cold_read_returned(
+        &mut self,
+        now: &Now,
+        read: ReadRequest,
+        effects: &mut Effects,
+    ) {
+        match read.operation {
+            // It has reached a lock.
+            Operation::Page { .. } => self.reads.wait_for(self.apply_queue.applied().index, read),
+            _ => self.read_unresolved(now, read, effects),
         }
     }
 

@@ -10,9 +10,10 @@
 //! What is absent: looking up rows (`serve`), and how Raft confirms a round.
 
 use crate::admission::Permit;
-use crate::request::{Operation, Reply};
+use crate::request::{Consistency, Marks, Operation, Reply, Request};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, ReadId};
+use flotilla_storage::KeyRange;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
@@ -34,9 +35,51 @@ pub struct ReadRequest {
     /// For [`Operation::Watch`]: the index at which the rows are read; from then on the leader
     /// tracks absent keys. `None`: the leader does not track them yet.
     pub watched_at: Option<Index>,
+    /// What it does at a lock.
+    pub at_locks: AtLocks,
+    /// For [`Operation::GetMarked`], once it is served.
+    pub marks: Option<Marks>,
+}
+
+/// What a read does at a lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AtLocks {
+    /// It waits. A page first looks whether it gets so far.
+    Wait,
+    /// A page that counts only if it ends before these keys. If it is served again, it waits.
+    EndBefore(Box<KeyRange>),
+    /// It has waited, and goes on waiting for all locks on its keys.
+    WaitForAll,
+    /// It returns the rows of before.
+    Pass,
 }
 
 impl ReadRequest {
+    /// The read that a request asks for.
+    pub fn of(request: Request) -> ReadRequest {
+        let Request { operation, consistency, reply, deadline, entered, permit, .. } = request;
+        let (operation, at_locks) = match operation {
+            Operation::LockedPage { range, rows_max, bytes_max, keys_only } => {
+                let reverse = false;
+                (Operation::Page { range, rows_max, bytes_max, reverse, keys_only }, AtLocks::Pass)
+            }
+            other if consistency == Consistency::Local => (other, AtLocks::Pass),
+            other => (other, AtLocks::Wait),
+        };
+        let (is_timed, watched_at, marks) = (false, None, None);
+        ReadRequest {
+            operation,
+            reply,
+            deadline,
+            entered,
+            permit,
+            is_timed,
+            watched_at,
+            at_locks,
+            marks,
+        }
+    }
+
     fn needs_same_leader(&self) -> bool {
         let is_step = matches!(self.operation, Operation::Cut { .. });
         self.is_timed || self.watched_at.is_some() || is_step
@@ -224,6 +267,8 @@ mod tests {
             permit: budget.acquire(1).expect("there is room"),
             is_timed: false,
             watched_at: None,
+            at_locks: AtLocks::Wait,
+            marks: None,
         };
         let mut reads = Reads::default();
         reads.wait_for_time(read("over"));

@@ -11,7 +11,7 @@ use crate::admission::responses::{LargeResponse, charge_response, is_large};
 use crate::command::{Entry, Guard};
 use crate::machine::Machine;
 use crate::replica::expiry::read_clock::ReadClock;
-use crate::replica::reads::queue::ReadRequest;
+use crate::replica::reads::queue::{AtLocks, ReadRequest};
 use crate::request::{Answer, CutAnswer, CutStep, Operation, Refusal, Reply, SharedReply};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
@@ -55,7 +55,7 @@ pub enum ColdReadOutcome {
     Answered(Result<Answer, Refusal>),
     /// The read needs a log entry first. Either a row's expiry time has passed since the last
     /// stamp: the replica must log the time. Or a client watches an absent key: the leader must
-    /// track it first.
+    /// track it first. Or a page has reached a lock.
     Unresolved,
 }
 
@@ -95,6 +95,7 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
         },
         Operation::GetMany { keys }
         | Operation::GetWithin { keys, .. }
+        | Operation::GetMarked { keys, .. }
         | Operation::Watch { keys } => match hot_values(machine, keys, clock) {
             Hot::Unresolved => return Served::Unresolved(request),
             Hot::Values(values) => match answer_many(values, &request) {
@@ -114,6 +115,7 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
             None
         }
         Operation::Cut { .. } => unreachable!("the replica serves it"),
+        Operation::LockedPage { .. } => unreachable!("it has become a page"),
         Operation::Write(_) => unreachable!("writes are proposed, not served"),
     };
     let is_large = matches!(&hot, Some(Ok(answer)) if is_large(answer));
@@ -132,7 +134,11 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
         }
         _ => {}
     }
-    let (view, range) = (machine.shard().view().at(clock.revealed_ms), range.clone());
+    let (mut view, range) = (machine.shard().view().at(clock.revealed_ms), range.clone());
+    // Locks and marks are those of this moment. A single row may be newer: it was current at some time since.
+    if !matches!(request.operation, Operation::Get { .. }) && request.at_locks != AtLocks::Pass {
+        view = view.fixed();
+    }
     Served::Cold(ColdRead { group, view, range, clock, request, is_large, pinned: None })
 }
 
@@ -176,7 +182,8 @@ fn hot_values(machine: &Machine, keys: &[bytes::Bytes], clock: ReadClock) -> Hot
 /// The most bytes of values that a read of many keys returns, and whether it wants none.
 fn limits(operation: &Operation) -> (u64, bool) {
     match operation {
-        Operation::GetWithin { bytes_max, keys_only, .. } => (*bytes_max, *keys_only),
+        Operation::GetWithin { bytes_max, keys_only, .. }
+        | Operation::GetMarked { bytes_max, keys_only, .. } => (*bytes_max, *keys_only),
         _ => (u64::MAX, false),
     }
 }
@@ -197,7 +204,10 @@ fn answer_many(
     if matches!(request.operation, Operation::Watch { .. }) {
         values = versions(values, request.watched_at)?;
     }
-    Some(Ok(Answer::Values(values)))
+    Some(Ok(match request.marks {
+        Some(marks) => Answer::Marked { values, marks },
+        None => Answer::Values(values),
+    }))
 }
 
 /// The versions of watched keys for guards, from their `values`; `None` if a key is absent and not
@@ -227,9 +237,9 @@ impl ColdRead {
     pub(crate) fn is_long(&self) -> bool {
         match &self.request.operation {
             Operation::Count { .. } => true,
-            Operation::GetMany { keys } | Operation::GetWithin { keys, .. } => {
-                keys.len() > HOT_KEYS_MAX
-            }
+            Operation::GetMany { keys }
+            | Operation::GetWithin { keys, .. }
+            | Operation::GetMarked { keys, .. } => keys.len() > HOT_KEYS_MAX,
             _ => false,
         }
     }
@@ -239,6 +249,8 @@ impl ColdRead {
         match self.find() {
             Ok(Some(answer)) => ColdReadOutcome::Answered(Ok(answer)),
             Ok(None) => ColdReadOutcome::Unresolved,
+            // The store was reopened, and the rows of that moment are gone.
+            Err(Refusal::Storage(_)) if self.view.is_outdated() => ColdReadOutcome::Unresolved,
             Err(refusal) => ColdReadOutcome::Answered(Err(refusal)),
         }
     }
@@ -253,6 +265,7 @@ impl ColdRead {
             },
             Operation::GetMany { keys }
             | Operation::GetWithin { keys, .. }
+            | Operation::GetMarked { keys, .. }
             | Operation::Watch { keys } => return self.find_many(keys),
             Operation::Page { range, rows_max, bytes_max, reverse, keys_only } => {
                 let Some(part) = range.clip(&self.range) else {
@@ -265,6 +278,11 @@ impl ColdRead {
                     keys_only: *keys_only,
                 };
                 let page = self.view.page(&part, options)?;
+                if let AtLocks::EndBefore(locked) = &self.request.at_locks
+                    && !page.more.as_ref().is_some_and(|more| more.covers(locked))
+                {
+                    return Ok(None);
+                }
                 let rows = page.rows.into_iter();
                 let rows = rows.filter_map(|(key, row)| Some((key, entry(row, clock)?)));
                 Answer::Page { rows: rows.collect(), rest: page.more }
@@ -286,7 +304,10 @@ impl ColdRead {
                 let chunk = rows.chunk(after.as_deref(), *since, bytes_max)?;
                 Answer::Cut(CutAnswer::Chunk(chunk))
             }
-            Operation::Cut { .. } | Operation::Restoring { .. } | Operation::Write(_) => {
+            Operation::Cut { .. }
+            | Operation::LockedPage { .. }
+            | Operation::Restoring { .. }
+            | Operation::Write(_) => {
                 unreachable!("the replica serves or proposes it")
             }
         }))
@@ -377,6 +398,8 @@ mod tests {
             permit,
             is_timed: false,
             watched_at: None,
+            at_locks: AtLocks::Wait,
+            marks: None,
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::request::PinnedShard;
 use bytes::Bytes;
 use flotilla_raft::{Index, Term, Time};
+use flotilla_storage::KeyRange;
 use flotilla_storage::store::PinnedRows;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +15,18 @@ pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The moments that backups have asked for, by their numbers.
 #[derive(Default)]
 pub struct Cuts {
+    pub drain: Option<Drain>,
     pub hold: Option<Hold>,
     pub pins: BTreeMap<u64, Pin>,
     pub checked_at: Time,
+}
+
+/// New locks are refused for this moment.
+pub struct Drain {
+    pub cut: u64,
+    pub until: Time,
+    /// See [`CutStep::Drain`](crate::CutStep::Drain).
+    pub lost: Vec<KeyRange>,
 }
 
 /// Writes are held back for this moment.

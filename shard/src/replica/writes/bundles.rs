@@ -30,6 +30,7 @@ impl Replica {
                 && write_bytes <= WRITE_BYTES_MAX
                 && write.may_share_entry()
                 && !self.machine.is_closed_for(write)
+                && self.blocker(write).is_none()
         };
         self.queued_writes.iter().take(BUNDLED_WRITES_MAX).take_while(fits).count()
     }

@@ -21,7 +21,7 @@ pub mod proposals;
 pub(super) mod row_checks;
 
 use super::{ENTRY_OVERHEAD_BYTES, Replica, ReplicaOptions};
-use crate::command::{BUNDLED_WRITES_MAX, Command, Origin, Write};
+use crate::command::{BUNDLED_WRITES_MAX, Command, Origin, TransactionStep, Write};
 use crate::format::{FORMAT_10, FORMAT_WITH_LONG_ENTRIES};
 use crate::replica::effects::{Effects, Now, refuse};
 use crate::replica::reads::ReadRequest;
@@ -29,7 +29,6 @@ use crate::replica::writes::proposals::{PendingProposal, Place};
 use crate::request::{CutStep, Operation, Refusal, Request, Target};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{self as raft, ReplicaId};
-use std::borrow::Cow;
 
 impl Replica {
     pub(super) fn request(&mut self, now: &Now, request: Request, effects: &mut Effects) {
@@ -37,14 +36,15 @@ impl Replica {
             refuse(request.reply, request.permit, refusal, effects);
         } else if matches!(request.operation, Operation::Write(Write::Call(_))) {
             self.call(request);
+        } else if matches!(&request.operation, Operation::Write(write) if write.ends_transaction())
+        {
+            self.locking.ends.push_back(request);
         } else if request.operation.is_write() {
             // Proposed at the end of the turn, together with those that come meanwhile.
             self.queued_writes.push_back(request);
         } else {
-            let Request { operation, consistency, reply, deadline, entered, permit, .. } = request;
-            let (is_timed, watched_at) = (false, None);
-            let read =
-                ReadRequest { operation, reply, deadline, entered, permit, is_timed, watched_at };
+            let consistency = request.consistency;
+            let read = ReadRequest::of(request);
             match &read.operation {
                 Operation::Cut { .. } => self.cut_step(now, read, effects),
                 _ => self.read(now, consistency, read, effects),
@@ -89,7 +89,7 @@ impl Replica {
     /// backup holds them. A replica that does not lead refuses them at once in any state. Returns true
     /// if anything was proposed.
     pub(super) fn propose_queued(&mut self, now: &Now, effects: &mut Effects) -> bool {
-        let (mut proposed, mut checked) = (false, None);
+        let (mut proposed, mut checked) = (self.propose_ends(now, effects), None);
         if self.queued_writes.is_empty() {
             self.forget_read_rows();
         }
@@ -110,7 +110,8 @@ impl Replica {
             proposed |= match self.bundled(now).min(ready).min(allowed) {
                 0 | 1 => {
                     let request = self.queued_writes.pop_front().expect("one is queued");
-                    self.propose(now, request, effects)
+                    let request = self.pass_locks(now, request, effects);
+                    request.is_some_and(|request| self.propose(now, request, effects))
                 }
                 count => self.propose_bundle(now, count, effects),
             };
@@ -166,9 +167,14 @@ impl Replica {
             && self.raft.known_commit() > self.apply_queue.applied().index
     }
 
-    fn propose(&mut self, now: &Now, request: Request, effects: &mut Effects) -> bool {
+    pub(super) fn propose(&mut self, now: &Now, request: Request, effects: &mut Effects) -> bool {
         let Request { operation, origin, deadline, entered, permit, reply, .. } = request;
-        let Operation::Write(write) = operation else { unreachable!("reads are not proposed") };
+        let Operation::Write(mut write) = operation else { unreachable!("reads are not proposed") };
+        if self.machine.format() < write.format() && self.leads() {
+            // The router knows that the cluster has risen: this shard is about to.
+            refuse(reply, permit, Refusal::Busy { retry_after: self.options.retry_after }, effects);
+            return false;
+        }
         if now.conditions.is_disk_full && !write.is_delete_only() && self.leads() {
             refuse(reply, permit, Refusal::DiskFull, effects);
             return false;
@@ -185,8 +191,11 @@ impl Replica {
             refuse(reply, permit, Refusal::Storage(reason), effects);
             return false;
         }
-        match self.propose_write(now, &origin, &write) {
+        match self.propose_write(now, &origin, &mut write) {
             Ok(position) => {
+                if let Write::Transaction { step, .. } = &write {
+                    self.step_proposed(step, position.index);
+                }
                 self.share.take(1, write.payload_bytes());
                 let proposed = now.instant;
                 let waiting = PendingProposal { reply, deadline, entered, proposed, permit };
@@ -206,25 +215,22 @@ impl Replica {
         &mut self,
         now: &Now,
         origin: &Origin,
-        write: &Write,
+        write: &mut Write,
     ) -> Result<raft::Position, raft::ProposeError> {
         let stamp_ms = self.stamp_ms(now);
         let shift_ms = self.shift_ms(now);
-        let mut write = Cow::Borrowed(write);
         if shift_ms != 0 {
-            write.to_mut().shift_times(shift_ms);
+            write.shift_times(shift_ms);
         }
-        let begun_ms = self.expiring.clock.begun_ms();
-        if begun_ms > 0 && write.sets_time_to_live() {
-            write.to_mut().prolong(begun_ms);
-        }
-        if let Write::Atomic { guards, .. } = &*write
-            && guards.iter().any(|guard| guard.absent_at().is_some())
-            && let Write::Atomic { guards, .. } = write.to_mut()
-        {
+        write.prolong(self.expiring.clock.begun_ms());
+        if let Write::Atomic { guards, .. } = write {
             self.absent_keys.decide(guards);
+        } else if let Write::Transaction { step, .. } = write
+            && let TransactionStep::Lock(lock) = &mut **step
+        {
+            self.absent_keys.decide(&mut lock.guards);
         }
-        self.propose_stamped(now, stamp_ms, origin, &write)
+        self.propose_stamped(now, stamp_ms, origin, write)
     }
 
     /// Proposes a write whose times are those of the shard's clock.
@@ -247,7 +253,15 @@ impl Replica {
         let payload = Command::encode_write(origin, stamp_ms, self.options.value_bytes_max, write);
         // A single value may come from a node with a higher limit. Several are bounded by the one here.
         let bytes_max = match write {
-            Write::Batch { .. } | Write::Atomic { .. } => self.entry_bytes_max(),
+            Write::Batch { .. } | Write::Atomic { .. } | Write::Conditional { .. } => {
+                self.entry_bytes_max()
+            }
+            // What the anchor has taken fits elsewhere, too.
+            Write::Transaction { step, .. }
+                if !matches!(**step, TransactionStep::Release { .. }) =>
+            {
+                self.entry_bytes_max()
+            }
             _ if self.machine.format() < FORMAT_WITH_LONG_ENTRIES => {
                 usize::try_from(self.options.old_entry_bytes_max).unwrap_or(usize::MAX)
             }

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use super::cursor::Cursor;
 use super::error::StoreError;
 use super::file::read_snapshot::ReadSnapshot;
+use super::memtable::PinnedMemtable;
 use super::pinned_rows::PinnedRows;
 use super::row::{Lookup, Row};
 use super::stack::{ShardShared, Stack};
@@ -65,6 +66,8 @@ pub struct View {
     snapshot: Arc<ReadSnapshot>,
     /// Rows that are expired at this time are hidden.
     now_ms: u64,
+    /// The active memtable at the version for reads of many rows; `None`: they pin it when they begin.
+    fixed: Option<PinnedMemtable>,
 }
 
 impl View {
@@ -87,7 +90,7 @@ impl View {
                 .state(shard.group)
                 .is_none_or(|state| state.version <= stack.active.version());
             if fits {
-                return View { shard: shard.clone(), stack, snapshot, now_ms: 0 };
+                return View { shard: shard.clone(), stack, snapshot, now_ms: 0, fixed: None };
             }
         }
     }
@@ -96,6 +99,26 @@ impl View {
     /// that expire then or earlier are hidden. Without this no row is.
     pub fn at(self, now_ms: u64) -> View {
         View { now_ms, ..self }
+    }
+
+    /// The view whose reads of many rows see the present version, however late they run. If the store is reopened and
+    /// the shard has changed meanwhile, they fail: see [`View::is_outdated`].
+    pub fn fixed(self) -> View {
+        View { fixed: Some(self.stack.active.pin()), ..self }
+    }
+
+    /// True for a [fixed](View::fixed) view of a shard that has changed since.
+    pub fn is_outdated(&self) -> bool {
+        let present = self.shard.stack().active.version();
+        self.fixed.as_ref().is_some_and(|fixed| fixed.version() != present)
+    }
+
+    /// The visible memtables, newest first, and whether redb is visible. Only the first still changes.
+    fn pinned(&self) -> (Vec<PinnedMemtable>, bool) {
+        let (memtables, redb_visible) = self.stack.visible();
+        let others =
+            memtables.skip(usize::from(self.fixed.is_some())).map(|memtable| memtable.pin());
+        (self.fixed.clone().into_iter().chain(others).collect(), redb_visible)
     }
 
     /// Generation of the visible rows: see [`Shard::generation`](super::Shard::generation).
@@ -134,9 +157,12 @@ impl View {
             if !redb.health().wait_for_reopening(until, || redb.snapshot().opening() > opening) {
                 break;
             }
-            let view = View { now_ms: self.now_ms, ..View::load(&self.shard) };
-            if view.snapshot.opening() == opening {
-                // An import has replaced the rows: the old ones no longer exist.
+            let mut view = View { now_ms: self.now_ms, ..View::load(&self.shard) };
+            if self.fixed.is_some() {
+                view = view.fixed();
+            }
+            if view.snapshot.opening() == opening || self.is_outdated() {
+                // An import has replaced the rows, or writes have: the old ones no longer exist.
                 break;
             }
             opening = view.snapshot.opening();
@@ -177,8 +203,7 @@ impl View {
         keys_only: bool,
     ) -> Result<Option<Vec<Option<Row>>>, StoreError> {
         // As in a scan, the version of the active memtable is the version of all rows.
-        let (memtables, redb_visible) = self.stack.visible();
-        let pinned: Vec<_> = memtables.map(|memtable| memtable.pin()).collect();
+        let (pinned, redb_visible) = self.pinned();
         let mut rows = Vec::with_capacity(keys.len());
         let mut bytes = 0;
         for key in keys {
@@ -323,8 +348,7 @@ impl View {
     /// Keeps all rows as they are now, whatever is written later. The shard's writer must call this:
     /// it sees all of its commands, and half of none.
     pub fn pin_rows(&self) -> PinnedRows {
-        let (memtables, redb_visible) = self.stack.visible();
-        let pinned = memtables.map(|memtable| memtable.pin()).collect();
+        let (pinned, redb_visible) = self.pinned();
         let snapshot = redb_visible.then(|| self.snapshot.clone());
         PinnedRows::new(self.shard.clone(), pinned, snapshot)
     }
@@ -337,10 +361,8 @@ impl View {
         keys_only: bool,
         rows_max: usize,
     ) -> Result<Cursor, StoreError> {
-        let (memtables, redb_visible) = self.stack.visible();
-        // The active memtable comes first: its version is that of the page. The others no longer
-        // change.
-        let pinned = memtables.map(|memtable| memtable.pin()).collect();
+        // The active memtable comes first: its version is that of the page.
+        let (pinned, redb_visible) = self.pinned();
         let redb = match redb_visible {
             true => self.snapshot.shard(self.shard.group, self.shard.store.metrics())?,
             false => None,

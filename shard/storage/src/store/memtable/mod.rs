@@ -472,6 +472,11 @@ impl Clone for PinnedMemtable {
 }
 
 impl PinnedMemtable {
+    /// The pinned version.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
+    }
+
     /// The range deletions visible at the pinned version.
     pub(crate) fn tombstones(&self) -> &Arc<Tombstones> {
         &self.tombstones

@@ -1,0 +1,125 @@
+//! Accounts in all shards, between which clients move money while others read them.
+//!
+//! What is absent: the rules for what they see ([`crate::judge::ledger`]).
+
+use bytes::Bytes;
+use flotilla_shard::{
+    Answer, Call as Program, Entry, KeyRange, Operation, Step, StepOutcome, Write, WriteOutcome,
+};
+
+use super::random::Random;
+use crate::judge::ledger;
+
+/// Few, so that transactions meet.
+pub const ACCOUNTS: usize = 8;
+
+/// The accounts of a life.
+#[derive(Debug)]
+pub struct Bank {
+    keys: Vec<Bytes>,
+}
+
+/// What an operation does with accounts.
+#[derive(Clone, Debug)]
+pub struct Business {
+    /// Their numbers, in the order of the operation.
+    pub accounts: Vec<usize>,
+    /// It changes them.
+    pub is_transfer: bool,
+}
+
+impl Bank {
+    /// Accounts in so many shards.
+    pub fn new(groups: u64) -> Bank {
+        let key = |number| format!("{:02}/a{number}", number as u64 % groups).into();
+        Bank { keys: (0..ACCOUNTS).map(key).collect() }
+    }
+
+    /// The keys, by the numbers of their accounts.
+    pub fn keys(&self) -> &[Bytes] {
+        &self.keys
+    }
+
+    /// A read of all accounts.
+    pub fn audit(&self) -> (Operation, Business) {
+        let business = Business { accounts: (0..ACCOUNTS).collect(), is_transfer: false };
+        (Operation::GetMany { keys: self.keys.clone() }, business)
+    }
+
+    /// Chooses an operation.
+    pub fn choose(&self, random: &mut Random) -> (Operation, Business) {
+        let mut accounts: Vec<usize> =
+            (0..random.between(1, 3)).map(|_| random.below(ACCOUNTS as u64) as usize).collect();
+        accounts.sort_unstable();
+        accounts.dedup();
+        let turn = random.below(accounts.len() as u64);
+        accounts.rotate_left(turn as usize);
+        let keys: Vec<Bytes> = accounts.iter().map(|account| self.keys[*account].clone()).collect();
+        // The first one pays the others.
+        let amount = random.between(1, 99) as i64;
+        let amount = |at: usize| if at == 0 { amount * (1 - keys.len() as i64) } else { amount };
+        let changes = (0..keys.len()).map(|at| ledger::change(amount(at)));
+        let add = |(key, delta): (&Bytes, i64)| Step::Write(Write::Add { key: key.clone(), delta });
+        let atomic = |steps| Operation::Write(Write::Atomic { guards: Vec::new(), steps });
+        let (operation, is_transfer) = match random.below(10) {
+            0..3 => (atomic(keys.iter().zip(changes).map(add).collect()), true),
+            3..5 => (program(&keys, changes), true),
+            5 => (program(&keys, std::iter::repeat(0)), false),
+            6 => (Operation::GetMany { keys }, false),
+            7 => return self.page(&keys[0]),
+            _ => return self.audit(),
+        };
+        (operation, Business { accounts, is_transfer })
+    }
+
+    /// A scan of the accounts in the shard of `key`.
+    fn page(&self, key: &Bytes) -> (Operation, Business) {
+        let range = KeyRange::prefix(key.slice(..key.len() - 1));
+        let accounts =
+            (0..ACCOUNTS).filter(|account| range.contains(&self.keys[*account])).collect();
+        let (rows_max, bytes_max) = (ACCOUNTS as u32, 1 << 20);
+        let page = Operation::Page { range, rows_max, bytes_max, reverse: false, keys_only: false };
+        (page, Business { accounts, is_transfer: false })
+    }
+
+    /// The accounts of `business` with the values that `answer` shows.
+    pub fn seen(&self, business: &Business, answer: &Answer) -> Vec<(usize, i64)> {
+        let of_entry = |entry: Option<&Entry>| entry.map_or(0, |entry| number(&entry.value));
+        let values: Vec<i64> = match answer {
+            Answer::Values(entries) => entries.iter().map(|it| of_entry(it.as_ref())).collect(),
+            Answer::Page { rows, .. } => {
+                let row =
+                    |account: &usize| rows.iter().find(|(key, _)| *key == self.keys[*account]);
+                business.accounts.iter().map(|it| of_entry(row(it).map(|row| &row.1))).collect()
+            }
+            Answer::Written(WriteOutcome::Called { reply }) => {
+                reply.split(|byte| *byte == b' ').map(number).collect()
+            }
+            Answer::Written(WriteOutcome::Atomic { outcomes: Some(outcomes), .. }) => {
+                let sum = |outcome: &StepOutcome| match outcome {
+                    StepOutcome::Written(WriteOutcome::Number(sum)) => *sum,
+                    other => panic!("{other:?} is no sum"),
+                };
+                outcomes.iter().map(sum).collect()
+            }
+            other => panic!("{other:?} shows no accounts"),
+        };
+        business.accounts.iter().copied().zip(values).collect()
+    }
+}
+
+/// A program that adds to `keys`, or reads those that get 0. It declares all but a third one, which its router has to
+/// find if the others lie in several shards.
+fn program(keys: &[Bytes], deltas: impl Iterator<Item = i64>) -> Operation {
+    let step = |(key, delta): (&Bytes, i64)| format!("{}={delta}", key.escape_ascii());
+    let body = keys.iter().zip(deltas).map(step).collect::<Vec<_>>().join(" ").into();
+    let is_spread = keys.len() > 2 && keys[0][..2] != keys[1][..2];
+    let keys = keys[..if is_spread { 2 } else { keys.len() }].to_vec();
+    Operation::Write(Write::Call(Box::new(Program { keys, guards: Vec::new(), body })))
+}
+
+/// The number in a value.
+pub fn number(value: &[u8]) -> i64 {
+    let number = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
+    number.unwrap_or_else(|| panic!("{} is no number", value.escape_ascii()))
+}

@@ -1,0 +1,303 @@
+//! The rows of a range as of one moment, in however many shards they lie.
+//!
+//! The leaders keep them as they do for a backup: see [`cut`](flotilla_router::cut). Here they are read.
+//!
+//! Invariants:
+//!
+//! * All that a snapshot returns was there together at one moment between the call that took it and its return.
+//! * If a node lets its rows go, reads of them fail: a snapshot never has rows of another moment.
+//!
+//! What is absent: reading backwards, which the steps of a cut do not offer.
+
+use crate::engine::{Engine, key_range};
+use crate::entry::{KeyValue, Version, time_of};
+use crate::error::Error;
+use crate::options::deadline_after;
+use bytes::Bytes;
+use flotilla_router::cut::{Cut, CutError};
+use flotilla_shard::KeyRange;
+use flotilla_shard::machine::ShardMeta;
+use flotilla_shard::replica::shift_ms;
+use flotilla_storage::store::{row_of, rows_of};
+use futures_core::Stream;
+use futures_util::future::try_join_all;
+use std::ops::RangeBounds;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::SystemTime;
+use tokio::sync::OnceCell;
+
+/// Keys and values that a scan reads at once.
+const PAGE_BYTES: u32 = 1 << 20;
+
+/// The rows of a range as of one moment; taken by [`Engine::snapshot`].
+///
+/// Clones are the same snapshot. The nodes keep its rows until the last one is dropped, on disk and in memory: take it
+/// for reports, not for each request.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    kept: Arc<Kept>,
+}
+
+#[derive(Debug)]
+struct Kept {
+    cut: Cut,
+    range: KeyRange,
+    taken_ms: u64,
+    /// Of each shard; only needed where keys expire.
+    clocks: Vec<OnceCell<Clock>>,
+    key_bytes_max: usize,
+}
+
+/// By which the keys of a shard expire.
+#[derive(Clone, Copy, Debug)]
+struct Clock {
+    shown_ms: u64,
+    /// How far it is ahead of the clients' clocks, if that matters.
+    shift_ms: i64,
+}
+
+impl Engine {
+    /// Keeps the rows of `range` as they are at one moment between this call and its return, in however many shards
+    /// they lie. Writes wait for some milliseconds once, not while it is read.
+    ///
+    /// Whether a key has expired at that moment is judged by this machine's clock.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Timeout`] if leaders changed or were too busy until the timeout; [`Error::DiskFull`] and
+    /// [`Error::Busy`] if a node has no room for it; another [`Error`] if a shard cannot be reached.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let directory = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Engine::builder(directory.path()).split_at(["m"]).start().await?;
+    /// db.put("a", "1").await?;
+    /// db.put("z", "1").await?;
+    /// let snapshot = db.snapshot(..).await?;
+    /// db.put("z", "2").await?;
+    /// assert_eq!(snapshot.get("z").await?.as_deref(), Some(&b"1"[..]));
+    /// let mut rows = snapshot.scan(..);
+    /// while let Some(row) = rows.next().await {
+    ///     assert_eq!(row?.value, "1");
+    /// }
+    /// # db.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    pub async fn snapshot(&self, range: impl RangeBounds<Vec<u8>>) -> Result<Snapshot, Error> {
+        let (range, deadline) = (key_range(range), deadline_after(self.request_timeout()));
+        self.learn_shards()?;
+        let cut = self.router().take_cut_in(&range, deadline).await?;
+        let taken_ms = crate::entry::ms_of(SystemTime::now());
+        let clocks = cut.shards().iter().map(|_| OnceCell::new()).collect();
+        let key_bytes_max = self.limits().key_bytes_max as usize;
+        Ok(Snapshot { kept: Arc::new(Kept { cut, range, taken_ms, clocks, key_bytes_max }) })
+    }
+}
+
+impl Snapshot {
+    /// The value of `key` at that moment; `None` if it was absent.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::OutsideSnapshot`], [`Error::SnapshotOver`], or another [`Error`] if its node cannot be reached.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
+        let key = Bytes::copy_from_slice(key.as_ref());
+        if !self.kept.range.contains(&key) {
+            return Err(Error::OutsideSnapshot);
+        }
+        let end = Some(KeyRange::successor(&key));
+        let mut rest = Some(KeyRange { start: key, end });
+        while let Some(range) = rest {
+            let page = self.kept.read(range, 1).await?;
+            if let Some(row) = page.rows.into_iter().next() {
+                return Ok(Some(row.value));
+            }
+            rest = page.rest;
+        }
+        Ok(None)
+    }
+
+    /// The values of `keys` at that moment, in their order.
+    ///
+    /// # Errors
+    ///
+    /// As [`Snapshot::get`].
+    pub async fn get_many<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<Bytes>>, Error> {
+        try_join_all(keys.into_iter().map(|key| self.get(key))).await
+    }
+
+    /// The rows of `range` at that moment, in key order, as a stream. It keeps the snapshot.
+    pub fn scan(&self, range: impl RangeBounds<Vec<u8>>) -> SnapshotScan {
+        self.scan_range(&key_range(range))
+    }
+
+    /// The rows whose keys begin with `prefix`: see [`Snapshot::scan`].
+    pub fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> SnapshotScan {
+        self.scan_range(&KeyRange::prefix(Bytes::copy_from_slice(prefix.as_ref())))
+    }
+
+    fn scan_range(&self, range: &KeyRange) -> SnapshotScan {
+        let (kept, rest) = (Arc::clone(&self.kept), self.kept.range.clip(range));
+        SnapshotScan { kept, rest, rows: Vec::new().into_iter(), reading: None }
+    }
+}
+
+/// Some rows, and the range behind them.
+struct Page {
+    rows: Vec<KeyValue>,
+    rest: Option<KeyRange>,
+}
+
+impl Kept {
+    /// The first rows of `range`, which is not empty. There may be none although more follow.
+    async fn read(&self, range: KeyRange, bytes_max: u32) -> Result<Page, Error> {
+        let mut shards = self.cut.shards().iter().enumerate();
+        let Some((at, (shard, _))) = shards.find(|(_, it)| it.0.range.contains(&range.start))
+        else {
+            return Err(Error::OutsideSnapshot);
+        };
+        let is_first = shard.range.start == range.start;
+        let mut after = (!is_first).then(|| key_before(&range.start, self.key_bytes_max));
+        let chunk = loop {
+            let chunk = self.cut.chunk(at, after, 0, bytes_max).await?;
+            match chunk.last {
+                Some(last) if last < range.start => after = Some(last),
+                _ => break chunk,
+            }
+        };
+        let mut rows = Vec::new();
+        for (key, stored) in rows_of(&chunk.rows).map_err(Error::Corrupt)? {
+            if range.contains(&key) {
+                rows.extend(self.row(at, &key, &stored).await?);
+            }
+        }
+        let next = match chunk.last {
+            Some(last) => Some(KeyRange::successor(&last)),
+            None => shard.range.end.clone(),
+        };
+        let rest = next.map(|start| KeyRange { start, end: range.end });
+        Ok(Page { rows, rest: rest.filter(|rest| !rest.is_empty()) })
+    }
+
+    /// `None` if it had expired.
+    async fn row(&self, at: usize, key: &Bytes, stored: &[u8]) -> Result<Option<KeyValue>, Error> {
+        let row = row_of(key, stored).map_err(Error::Corrupt)?;
+        let mut expires_at = None;
+        if let Some(at_ms) = row.expires_at_ms {
+            let clock = self.clocks[at].get_or_try_init(|| self.read_clock(at)).await?;
+            if row.is_expired(clock.shown_ms) {
+                return Ok(None);
+            }
+            expires_at = Some(time_of(at_ms.saturating_add_signed(-clock.shift_ms)));
+        }
+        // Copies, since one row would keep the memory of all that were read with it.
+        let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(&row.value));
+        Ok(Some(KeyValue { key, value, version: Version(row.version), expires_at }))
+    }
+
+    async fn read_clock(&self, at: usize) -> Result<Clock, Error> {
+        let record = self.cut.record(at).await?;
+        let meta = ShardMeta::decode(record).map_err(|error| Error::Corrupt(error.to_string()))?;
+        let now_ms = self.taken_ms.saturating_add_signed(meta.ahead_ms);
+        let shown_ms = now_ms.max(meta.stamp_ms).max(meta.ceiling_ms);
+        Ok(Clock { shown_ms, shift_ms: shift_ms(meta.ahead_ms) })
+    }
+}
+
+/// The greatest key below `key`, if keys have at most `bytes_max` bytes. With longer ones there may be others between.
+fn key_before(key: &[u8], bytes_max: usize) -> Bytes {
+    let mut before = key.to_vec();
+    if let Some(last @ 1..) = before.pop() {
+        before.push(last - 1);
+        before.resize(bytes_max.max(before.len()), u8::MAX);
+    }
+    before.into()
+}
+
+impl From<CutError> for Error {
+    fn from(error: CutError) -> Error {
+        match error {
+            CutError::Over { .. } => Error::SnapshotOver,
+            CutError::OlderRelease(_) => Error::Cluster(error.to_string()),
+            CutError::Route(error) => error.into(),
+            _ => Error::Timeout { maybe_committed: false },
+        }
+    }
+}
+
+/// A stream of the rows of a [`Snapshot`], in key order. It ends after an error.
+#[must_use = "a scan reads nothing until it is polled"]
+pub struct SnapshotScan {
+    kept: Arc<Kept>,
+    /// What was not read yet.
+    rest: Option<KeyRange>,
+    rows: std::vec::IntoIter<KeyValue>,
+    reading: Option<Reading>,
+}
+
+type Reading = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
+
+impl SnapshotScan {
+    /// Returns the next row; `None` at the end. Dropping the future loses no row.
+    ///
+    /// # Errors
+    ///
+    /// As [`Snapshot::get`]; the next call returns `None`.
+    pub async fn next(&mut self) -> Option<Result<KeyValue, Error>> {
+        std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+}
+
+impl Stream for SnapshotScan {
+    type Item = Result<KeyValue, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = &mut *self;
+        loop {
+            if let Some(row) = this.rows.next() {
+                return Poll::Ready(Some(Ok(row)));
+            }
+            if this.reading.is_none() {
+                let Some(range) = this.rest.take() else { return Poll::Ready(None) };
+                let kept = Arc::clone(&this.kept);
+                this.reading = Some(Box::pin(async move { kept.read(range, PAGE_BYTES).await }));
+            }
+            let Some(reading) = &mut this.reading else { continue };
+            let Poll::Ready(read) = reading.as_mut().poll(context) else { return Poll::Pending };
+            this.reading = None;
+            match read {
+                Ok(page) => (this.rows, this.rest) = (page.rows.into_iter(), page.rest),
+                Err(error) => return Poll::Ready(Some(Err(error))),
+            }
+        }
+    }
+}
+
+impl std::fmt::Debug for SnapshotScan {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SnapshotScan").field("rest", &self.rest).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_lies_between_a_key_and_the_one_before() {
+        let before = |key: &[u8]| key_before(key, 3);
+        assert_eq!(before(b"b"), &b"a\xff\xff"[..]);
+        assert_eq!(before(b"b\x01"), &b"b\0\xff"[..]);
+        assert_eq!(before(b"b\0"), "b");
+        assert_eq!(before(b"abcd"), "abcc", "longer than keys can be now");
+        assert_eq!(before(b""), "");
+    }
+}

@@ -1,0 +1,526 @@
+//! Takes one write through its transactions: locks its keys, and commits what was made of their rows.
+//!
+//! The first transaction locks all shards at once, and waits for no other one. After a conflict the next ones lock a
+//! shard at a time, in key order, and wait there: so there is no circle, and each gets its turn.
+//!
+//! Invariants:
+//!
+//! * At most one transaction of the write has locks, and at most one commits.
+//! * A transaction that gets no answer in time ends, so that a shard without a majority keeps no keys of others
+//!   locked. The next one has more time.
+//!
+//! What is absent: what is made of the rows (`writes`, and the closures of the engine).
+
+use super::footprint::Footprint;
+use super::latches::Latch;
+use super::state::Shards;
+use crate::core::RouterCore;
+use crate::error::RouteError;
+use crate::metrics::TransactionEnd;
+use crate::route::pending::Pending;
+use crate::route::session::Ticket;
+use crate::router::Router;
+use crate::scan::{Page, PageOptions, remaining};
+use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
+use flotilla_shard::machine::LockedRows;
+use flotilla_shard::{
+    Answer, CommandFailure, Decision, FORMAT_WITH_TRANSACTIONS, KeyRange, Lock, NewRow, Operation,
+    Origin, Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
+};
+use futures_util::StreamExt;
+use futures_util::future::try_join_all;
+use futures_util::stream::FuturesUnordered;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// The most bytes of keys and values that a transaction writes, and of keys that it locks: one entry of a log has them.
+pub const TRANSACTION_BYTES_MAX: usize = 32 << 20;
+
+/// The most bytes of values that it reads.
+const READ_BYTES_MAX: usize = 48 << 20;
+
+/// How long a transaction waits for its locks: at least, and at most.
+const PATIENCE: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
+
+/// Its locks stay for so many times that long. Then leaders take its router for gone.
+const LIFETIME_FACTOR: u32 = 4;
+
+/// This part of the time that a write has left is kept for its transaction: it waits for its turn until then.
+const SERVED_WITHIN_PART: u32 = 5;
+
+/// See the module's documentation. Dropping it ends its locks.
+pub struct Coordinator {
+    core: Arc<RouterCore>,
+    deadline: Instant,
+    /// All that the write has needed so far.
+    footprint: Footprint,
+    anchor: Bytes,
+    stores: bool,
+    patience: Duration,
+    conflicts: u32,
+    current: Option<Current>,
+    /// Dropped after the locks were ended.
+    latch: Option<Latch>,
+}
+
+/// The transaction that has locks, or may have.
+struct Current {
+    /// Keeps its name unfinished.
+    _ticket: Ticket,
+    transaction: Transaction,
+    begun: Instant,
+    /// Those that were asked to lock.
+    shards: Shards,
+    rows: Arc<LockedRows>,
+    read_bytes: usize,
+    guards_hold: bool,
+    may_have_committed: bool,
+}
+
+/// Why a transaction did not get its locks.
+enum Setback {
+    Conflict,
+    /// The next transaction may.
+    Passing(RouteError),
+    Final(RouteError),
+}
+
+impl Router {
+    /// A coordinator for a write that needs `footprint` at least. Unless it `stores`, it writes no values.
+    ///
+    /// # Errors
+    ///
+    /// [`RouteError`] if the node takes no requests, or the cluster has an older format.
+    pub async fn coordinate(
+        &self,
+        footprint: Footprint,
+        stores: bool,
+        deadline: Instant,
+    ) -> Result<Coordinator, RouteError> {
+        let core = &self.core;
+        if core.refuses_new() {
+            return Err(core.refusal());
+        }
+        let coordinator = Coordinator::new(core.clone(), footprint, stores, deadline);
+        while core.cluster.risen() < FORMAT_WITH_TRANSACTIONS {
+            if !core.cluster.is_rising() {
+                return Err(RouteError::older_format());
+            }
+            coordinator.pause(core.options.backoff_max, RouteError::older_format()).await?;
+        }
+        Ok(coordinator)
+    }
+}
+
+impl Coordinator {
+    pub(super) fn new(
+        core: Arc<RouterCore>,
+        mut footprint: Footprint,
+        stores: bool,
+        deadline: Instant,
+    ) -> Coordinator {
+        let anchor = footprint.anchor();
+        footprint.keys.insert(anchor.clone());
+        let usual = Duration::from_micros(core.transactions.lock_micros.load(Relaxed));
+        let patience = (usual * 4).clamp(PATIENCE[0], PATIENCE[1]);
+        let (conflicts, current, latch) = (0, None, None);
+        Coordinator {
+            core,
+            deadline,
+            footprint,
+            anchor,
+            stores,
+            patience,
+            conflicts,
+            current,
+            latch,
+        }
+    }
+
+    /// Begins a new transaction, with locks on all that the write has needed so far.
+    ///
+    /// # Errors
+    ///
+    /// [`RouteError`], without effect: [`RouteError::Busy`] if others had the keys until the deadline.
+    pub async fn lock(&mut self) -> Result<(), RouteError> {
+        loop {
+            self.abort();
+            check_size(self.footprint.bytes(), TRANSACTION_BYTES_MAX)?;
+            self.await_shards().await?;
+            self.await_turn().await?;
+            self.begin();
+            let footprint = self.footprint.clone();
+            let error = match self.lock_all(&footprint, self.conflicts > 0).await {
+                Ok(()) => return Ok(()),
+                Err(setback) => self.note_setback(setback)?,
+            };
+            if self.conflicts == 1 && matches!(error, RouteError::Busy { .. }) {
+                continue;
+            }
+            // Waiting did not help: a backup is being made, or a shard is away. Others may not need that one.
+            self.latch = None;
+            let options = &self.core.options;
+            let pause = options.backoff_min.saturating_mul(1 << self.conflicts.min(16));
+            self.pause(pause.min(options.backoff_max), error).await?;
+        }
+    }
+
+    /// Locks `more`, without waiting. False: the transaction has ended, and the next one locks that too.
+    ///
+    /// # Errors
+    ///
+    /// As [`Coordinator::lock`].
+    pub async fn extend(&mut self, mut more: Footprint) -> Result<bool, RouteError> {
+        more.remove(&self.footprint);
+        if more.is_empty() || self.current.is_none() {
+            self.footprint.add(more);
+            return Ok(self.current.is_some());
+        }
+        self.footprint.add(more.clone());
+        check_size(self.footprint.bytes(), TRANSACTION_BYTES_MAX)?;
+        // If the future is dropped, the footprint has keys that are not locked: the transaction must not go on.
+        let mut interrupted = AbortOnDrop(Some(self));
+        let this = interrupted.0.as_mut().expect("it was just set");
+        let locked = this.lock_all(&more, false).await;
+        let this = interrupted.0.take().expect("it was just set");
+        match locked {
+            Ok(()) => Ok(true),
+            Err(setback) => this.note_setback(setback).map(|_| false),
+        }
+    }
+
+    /// The rows that the present transaction has read; `None` if it has ended.
+    pub fn rows(&self) -> Option<&Arc<LockedRows>> {
+        self.current.as_ref().map(|current| &current.rows)
+    }
+
+    /// True if all guards of the footprint hold.
+    pub(super) fn guards_hold(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| current.guards_hold)
+    }
+
+    /// The next rows of a `range` that is locked, forwards.
+    ///
+    /// # Errors
+    ///
+    /// [`RouteError`], without effect.
+    pub async fn page(&self, range: &KeyRange, options: PageOptions) -> Result<Page, RouteError> {
+        let Some(part) = self.core.map.load().first_part(range) else {
+            return Ok(Page { rows: Vec::new(), rest: None });
+        };
+        let PageOptions { rows_max, bytes_max, keys_only, .. } = options;
+        let page = Operation::LockedPage { range: part.clone(), rows_max, bytes_max, keys_only };
+        match Pending::step(self.core.clone(), page, None, self.deadline).await? {
+            Answer::Page { rows, rest } => {
+                Ok(Page { rows, rest: remaining(range, &part, rest, false) })
+            }
+            other => unreachable!("{other:?} is no page"),
+        }
+    }
+
+    /// Adds the keys of a locked `range` to the rows.
+    pub(super) async fn list(&mut self, range: KeyRange) -> Result<(), RouteError> {
+        let options =
+            PageOptions { rows_max: 4096, bytes_max: 1 << 20, reverse: false, keys_only: true };
+        let (mut keys, mut rest) = (BTreeSet::new(), Some(range.clone()));
+        while let Some(left) = rest {
+            let page = self.page(&left, options).await?;
+            let Some(current) = &mut self.current else { return Ok(()) };
+            let bytes = |(key, _): &(Bytes, _)| key.len() + size_of::<Bytes>();
+            current.read_bytes += page.rows.iter().map(bytes).sum::<usize>();
+            check_size(current.read_bytes, READ_BYTES_MAX)?;
+            keys.extend(page.rows.into_iter().map(|(key, _)| key));
+            rest = page.rest;
+        }
+        if let Some(current) = &mut self.current {
+            Arc::make_mut(&mut current.rows).ranges.push((range, keys));
+        }
+        Ok(())
+    }
+
+    /// Writes `rows`, which are in key order. False: nothing was written, and what was read does not count; go on with
+    /// [`Coordinator::lock`].
+    ///
+    /// # Errors
+    ///
+    /// [`RouteError`], which says whether the rows may have been written.
+    pub async fn commit(&mut self, rows: Vec<NewRow>) -> Result<bool, RouteError> {
+        let name = rows.is_empty().then(Origin::default);
+        let reply = WriteOutcome::Transaction(TransactionOutcome::Committed);
+        let outcome = self.commit_as(name, rows, reply).await?;
+        Ok(outcome == Some(WriteOutcome::Transaction(TransactionOutcome::Committed)))
+    }
+
+    /// Commits under `name`; `None`: under a new one. Returns [`TransactionOutcome::Committed`], or the reply that the
+    /// anchor has for this name; `None` if the transaction was aborted.
+    pub(super) async fn commit_as(
+        &mut self,
+        name: Option<Origin>,
+        rows: Vec<NewRow>,
+        reply: WriteOutcome,
+    ) -> Result<Option<WriteOutcome>, RouteError> {
+        let size = |row: &NewRow| row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
+        check_size(rows.iter().map(size).sum(), TRANSACTION_BYTES_MAX)?;
+        let keys = rows.iter().map(|row| row.key.clone()).collect();
+        self.extend(Footprint { keys, ..Footprint::default() }).await?;
+        let Some(current) = &mut self.current else { return Ok(None) };
+        let anchor = current.shards.values().find(|shard| shard.contains(&self.anchor));
+        let anchor = anchor.expect("the key of the anchor is locked").clone();
+        let has_effect = !rows.is_empty() || name != Some(Origin::default());
+        let (rows, others) = rows.into_iter().partition(|row| anchor.contains(&row.key));
+        let owed = Decision { version: current.rows.version, rows: others };
+        let id = current.transaction.id();
+        let step = TransactionStep::Commit { id, rows, owed: owed.clone(), reply };
+        current.may_have_committed = true;
+        let outcome = match self.core.start_step(name, (anchor.clone(), step), self.deadline).await
+        {
+            Ok(Answer::Written(outcome)) => outcome,
+            Ok(other) => unreachable!("{other:?} is no outcome"),
+            Err(error) => {
+                current.may_have_committed = has_effect && error.maybe_committed();
+                return Err(if has_effect { error } else { without_effect(error) });
+            }
+        };
+        match outcome {
+            // A repetition of this step may get the same as its recorded reply. Its rows are the same.
+            WriteOutcome::Transaction(TransactionOutcome::Committed) => {
+                let Current { transaction, mut shards, .. } =
+                    self.current.take().expect("it was just there");
+                shards.remove(&anchor.start);
+                self.core.metrics.transaction_ended(TransactionEnd::Committed);
+                self.core.spawn(self.core.release(transaction, shards, owed));
+            }
+            WriteOutcome::Transaction(TransactionOutcome::Aborted) => {
+                self.core.metrics.transaction_ended(TransactionEnd::Slow);
+                let took = self.core.environment.now() - current.begun;
+                self.patience = (self.patience * 2).max(took / 2).min(PATIENCE[1]);
+                self.abort();
+                return Ok(None);
+            }
+            // This transaction or another one has done the write.
+            _ => self.abort(),
+        }
+        Ok(Some(outcome))
+    }
+
+    fn begin(&mut self) {
+        let ticket = self.core.transactions.sessions.begin(0);
+        let lifetime_ms = self.patience.as_millis() as u32 * LIFETIME_FACTOR;
+        let transaction =
+            Transaction { name: ticket.origin(), anchor: self.anchor.clone(), lifetime_ms };
+        self.current = Some(Current {
+            _ticket: ticket,
+            transaction,
+            begun: self.core.environment.now(),
+            shards: Shards::new(),
+            rows: Arc::default(),
+            read_bytes: 0,
+            guards_hold: true,
+            may_have_committed: false,
+        });
+    }
+
+    /// Ends the present transaction, if there is one.
+    fn abort(&mut self) {
+        let Some(Current { transaction, shards, may_have_committed, .. }) = self.current.take()
+        else {
+            return;
+        };
+        let core = &self.core;
+        match may_have_committed && !planted(Mutation::UnlockBeforeAnchor) {
+            true => core.spawn(core.resolve(transaction, shards)),
+            false => core.spawn(core.release(transaction, shards, Decision::default())),
+        }
+    }
+
+    /// Ends the transaction. Returns the error for the case that it was the last one.
+    fn note_setback(&mut self, setback: Setback) -> Result<RouteError, RouteError> {
+        self.abort();
+        match setback {
+            Setback::Conflict => {
+                self.core.metrics.transaction_ended(TransactionEnd::Conflict);
+                self.conflicts += 1;
+                Ok(self.core.busy())
+            }
+            Setback::Passing(error) => {
+                self.core.metrics.transaction_ended(TransactionEnd::Slow);
+                self.patience = (self.patience * 2).min(PATIENCE[1]);
+                Ok(without_effect(error))
+            }
+            Setback::Final(error) => Err(error),
+        }
+    }
+
+    /// Waits for about `pause`; fails with `error` if the deadline comes first.
+    async fn pause(&self, pause: Duration, error: RouteError) -> Result<(), RouteError> {
+        let pause = self.core.jittered(pause);
+        if self.core.environment.now() + pause >= self.deadline {
+            return Err(error);
+        }
+        self.core.environment.after(pause).await.map_err(|_| RouteError::Shutdown)
+    }
+
+    /// Waits until those of the write's shards answer that have lately not.
+    async fn await_shards(&mut self) -> Result<(), RouteError> {
+        let (core, map) = (&self.core, self.core.map.load_full());
+        let is_needed = |shard: &KeyRange| {
+            self.footprint.single_keys().any(|key| shard.contains(key))
+                || self.footprint.ranges.iter().any(|range| range.clip(shard).is_some())
+        };
+        let silent = core.transactions.silent.lock().clone();
+        let silent = silent.iter().filter_map(|start| Some(map.lookup(start)?.range.clone()));
+        let silent: Vec<KeyRange> = silent.filter(is_needed).collect();
+        if silent.is_empty() {
+            return Ok(());
+        }
+        self.latch = None;
+        let ask = async |range: KeyRange| {
+            let start = range.start.clone();
+            // A read that no lock holds up.
+            Pending::step(core.clone(), Operation::Restoring { range }, None, self.deadline)
+                .await?;
+            core.transactions.silent.lock().remove(&start);
+            Ok::<(), RouteError>(())
+        };
+        try_join_all(silent.into_iter().map(ask)).await.map(drop)
+    }
+
+    async fn await_turn(&mut self) -> Result<(), RouteError> {
+        let left = self.deadline.saturating_duration_since(self.core.environment.now());
+        if left.is_zero() {
+            return Err(self.core.busy());
+        }
+        if self.latch.is_none() {
+            let keys: BTreeSet<&Bytes> = self.footprint.single_keys().collect();
+            let keys = keys.into_iter().cloned().collect();
+            let until = self.deadline - left / SERVED_WITHIN_PART;
+            let latch = self.core.transactions.latches.acquire(keys, until).await;
+            self.latch = Some(latch.ok_or_else(|| self.core.busy())?);
+        }
+        Ok(())
+    }
+
+    /// Locks `wanted` for the present transaction: in all shards at once, or in order with `waits`.
+    async fn lock_all(&mut self, wanted: &Footprint, waits: bool) -> Result<(), Setback> {
+        let (core, stores) = (self.core.clone(), self.stores);
+        let current = self.current.as_mut().expect("a transaction has begun");
+        let Some(parts) = wanted.divide(&core.map.load(), &current.transaction) else {
+            core.refresh();
+            return Err(Setback::Passing(RouteError::NoLeader { group: None }));
+        };
+        let until = self.deadline.min(core.environment.now() + self.patience);
+        let mut asked = FuturesUnordered::new();
+        let mut parts = parts.into_iter();
+        loop {
+            for (shard, lock) in parts.by_ref().take(if waits { 1 } else { usize::MAX }) {
+                current.shards.insert(shard.start.clone(), shard.clone());
+                asked.push(core.lock_shard(shard, Lock { waits, stores, ..lock }, until));
+            }
+            let Some(answer) = asked.next().await else { return Ok(()) };
+            let (shard, reads, locked) = answer?;
+            current.guards_hold &= locked.guards_hold;
+            current.read_bytes +=
+                locked.rows.iter().flatten().map(|it| it.value.len()).sum::<usize>();
+            check_size(current.read_bytes, READ_BYTES_MAX).map_err(Setback::Final)?;
+            let rows = Arc::make_mut(&mut current.rows);
+            rows.version = rows.version.max(locked.version + 1);
+            rows.rows.extend(reads.into_iter().zip(locked.rows));
+            if shard.contains(&self.anchor) && rows.now_ms == 0 {
+                (rows.now_ms, rows.value_bytes_max) = (locked.now_ms, locked.value_bytes_max);
+            }
+        }
+    }
+}
+
+/// A shard, the keys that were read there, and its answer.
+type LockedShard = (KeyRange, Vec<Bytes>, Box<flotilla_shard::Locked>);
+
+impl RouterCore {
+    /// The step is sent before this returns.
+    fn lock_shard(
+        self: &Arc<Self>,
+        shard: KeyRange,
+        lock: Lock,
+        until: Instant,
+    ) -> impl Future<Output = Result<LockedShard, Setback>> + Send + use<> {
+        let (name, reads, begun) =
+            (lock.transaction.name, lock.reads.clone(), self.environment.now());
+        let step = (shard.clone(), TransactionStep::Lock(lock));
+        let (asked, core) = (self.start_step(Some(Origin::default()), step, until), self.clone());
+        async move {
+            let failure = match asked.await {
+                Ok(Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Locked(
+                    locked,
+                )))) => {
+                    let micros = (core.environment.now() - begun).as_micros() as u64;
+                    let usual = &core.transactions.lock_micros;
+                    usual.store((usual.load(Relaxed) * 7 + micros) / 8, Relaxed);
+                    return Ok((shard, reads, locked));
+                }
+                Ok(Answer::Written(WriteOutcome::Failed(failure))) => failure,
+                Ok(_) => return Err(Setback::Conflict),
+                Err(
+                    error @ (RouteError::Timeout { .. }
+                    | RouteError::NoLeader { .. }
+                    | RouteError::Busy { .. }),
+                ) => {
+                    core.transactions.silent.lock().insert(shard.start);
+                    return Err(Setback::Passing(error));
+                }
+                Err(error) => return Err(Setback::Final(error)),
+            };
+            Err(match failure {
+                CommandFailure::RowDamaged => {
+                    Setback::Final(RouteError::Corrupt(failure.to_string()))
+                }
+                CommandFailure::TooLarge => {
+                    Setback::Final(too_large(READ_BYTES_MAX + 1, READ_BYTES_MAX))
+                }
+                CommandFailure::SessionExpired { watermark_ms } => {
+                    core.transactions.sessions.renew(&name, watermark_ms, &*core.environment);
+                    Setback::Conflict
+                }
+                _ => Setback::Conflict,
+            })
+        }
+    }
+}
+
+struct AbortOnDrop<'a>(Option<&'a mut Coordinator>);
+
+impl Drop for AbortOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Coordinator::abort);
+    }
+}
+
+impl Drop for Coordinator {
+    fn drop(&mut self) {
+        self.abort();
+    }
+}
+
+impl std::fmt::Debug for Coordinator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Coordinator").field("conflicts", &self.conflicts).finish_non_exhaustive()
+    }
+}
+
+/// The error of a step that writes no rows.
+fn without_effect(error: RouteError) -> RouteError {
+    match error {
+        RouteError::Timeout { .. } => RouteError::Timeout { maybe_committed: false },
+        error => error,
+    }
+}
+
+fn too_large(bytes: usize, bytes_max: usize) -> RouteError {
+    RouteError::TooLarge { bytes: bytes as u64, bytes_max: bytes_max as u64 }
+}
+
+fn check_size(bytes: usize, bytes_max: usize) -> Result<(), RouteError> {
+    if bytes > bytes_max { Err(too_large(bytes, bytes_max)) } else { Ok(()) }
+}

@@ -1,0 +1,120 @@
+//! The keys that a transaction needs, and their division among shards.
+
+use crate::route::map::RangeMap;
+use bytes::Bytes;
+use flotilla_shard::{Guard, KeyRange, Lock, Transaction, Write};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The keys that a transaction needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Footprint {
+    /// Keys whose rows are not needed.
+    pub keys: BTreeSet<Bytes>,
+    /// Keys whose rows are needed.
+    pub reads: BTreeSet<Bytes>,
+    /// Ranges in which no key may come or go.
+    pub ranges: Vec<KeyRange>,
+    /// Keys that must be unchanged.
+    pub guards: Vec<Guard>,
+}
+
+impl Footprint {
+    /// What `write` needs. Its guards are taken out: shards check them when they lock.
+    pub(super) fn of(write: &mut Write) -> Footprint {
+        let mut footprint = Footprint::default();
+        match write {
+            Write::Atomic { guards, .. } => footprint.guards = std::mem::take(guards),
+            Write::Call(call) => {
+                footprint.guards = std::mem::take(&mut call.guards);
+                footprint.reads.extend(call.keys.iter().cloned());
+            }
+            _ => {}
+        }
+        write.for_each_read(&mut |key| _ = footprint.reads.insert(key.clone()));
+        write.for_each_key(|key| {
+            if !footprint.reads.contains(key) {
+                footprint.keys.insert(key.clone());
+            }
+        });
+        footprint
+    }
+
+    /// True if nothing is needed.
+    pub fn is_empty(&self) -> bool {
+        self.single_keys().next().is_none() && self.ranges.is_empty()
+    }
+
+    /// Some may come twice.
+    pub(super) fn single_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.keys.iter().chain(&self.reads).chain(self.guards.iter().map(|guard| &guard.key))
+    }
+
+    /// The smallest key, so that a write which is repeated with its keys in another order has the same anchor.
+    pub(super) fn anchor(&self) -> Bytes {
+        let starts = self.ranges.iter().map(|range| &range.start);
+        self.single_keys().chain(starts).min().cloned().unwrap_or_default()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.single_keys().map(Bytes::len).sum()
+    }
+
+    /// Leaves out what `locked` has.
+    pub(super) fn remove(&mut self, locked: &Footprint) {
+        self.keys.retain(|key| !locked.keys.contains(key) && !locked.reads.contains(key));
+        self.reads.retain(|key| !locked.reads.contains(key));
+        self.ranges.retain(|it| !it.is_empty() && !locked.ranges.iter().any(|own| own.covers(it)));
+    }
+
+    pub(super) fn add(&mut self, more: Footprint) {
+        self.keys.extend(more.keys);
+        self.reads.extend(more.reads);
+        self.ranges.extend(more.ranges);
+        self.guards.extend(more.guards);
+    }
+
+    /// The locks for each shard, in key order; `None` if the map lacks one.
+    pub(super) fn divide(
+        &self,
+        map: &RangeMap,
+        transaction: &Transaction,
+    ) -> Option<Vec<(KeyRange, Lock)>> {
+        let mut parts = Parts { map, transaction, locks: BTreeMap::new() };
+        for key in self.keys.difference(&self.reads) {
+            parts.of(key)?.keys.push(key.clone());
+        }
+        for key in &self.reads {
+            parts.of(key)?.reads.push(key.clone());
+        }
+        for guard in &self.guards {
+            parts.of(&guard.key)?.guards.push(guard.clone());
+        }
+        for range in self.ranges.iter().flat_map(|range| map.split(range)) {
+            parts.of(&range.start)?.ranges.push(range);
+        }
+        Some(parts.locks.into_values().collect())
+    }
+}
+
+struct Parts<'a> {
+    map: &'a RangeMap,
+    transaction: &'a Transaction,
+    locks: BTreeMap<&'a Bytes, (KeyRange, Lock)>,
+}
+
+impl Parts<'_> {
+    /// The locks in the shard of `key`.
+    fn of(&mut self, key: &[u8]) -> Option<&mut Lock> {
+        let shard = &self.map.lookup(key)?.range;
+        let empty = || Lock {
+            transaction: self.transaction.clone(),
+            keys: Vec::new(),
+            reads: Vec::new(),
+            guards: Vec::new(),
+            ranges: Vec::new(),
+            waits: false,
+            stores: false,
+        };
+        Some(&mut self.locks.entry(&shard.start).or_insert_with(|| (shard.clone(), empty())).1)
+    }
+}

@@ -1,0 +1,171 @@
+//! Runs a write or a program over the rows that a transaction has locked, with the code that shards run.
+//!
+//! Invariants:
+//!
+//! * A result counts only if all that was read for it was locked, and the anchor has confirmed that the locks held.
+//! * A write that may be repeated is decided by the anchor also if it fails or changes nothing: its first reply counts.
+//!
+//! What is absent: when a write becomes a transaction ([`Pending`](crate::Pending)).
+
+use super::coordinator::{Coordinator, TRANSACTION_BYTES_MAX};
+use super::footprint::Footprint;
+use crate::core::RouterCore;
+use crate::error::RouteError;
+use crate::router::Router;
+use flotilla_shard::calls::{CallEnd, RunCalls};
+use flotilla_shard::machine::{LockedRows, Trial, Unlocked};
+use flotilla_shard::{
+    Answer, Call, CommandFailure, Guard, NewRow, Origin, Permit, Step, StepOutcome,
+    TransactionOutcome, Write, WriteOutcome,
+};
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::oneshot;
+
+/// Longer replies are not kept for repetitions, which then end as "maybe committed".
+const KEPT_REPLY_BYTES_MAX: u64 = 1 << 20;
+
+/// What a write would do.
+struct Ran {
+    outcome: WriteOutcome,
+    rows: Vec<NewRow>,
+    unlocked: Unlocked,
+}
+
+impl Router {
+    /// Programs whose keys lie in several shards are run on this node, by `interpreter`.
+    pub fn run_calls_with(&self, interpreter: Arc<dyn RunCalls>) {
+        self.core.transactions.interpreter.store(Some(Arc::new(interpreter)));
+    }
+}
+
+impl RouterCore {
+    /// Does `write` under its `name`, as a task of its own: it has locks, so it must not depend on being polled. Unless it
+    /// `may_repeat`, the name was not used before and will not be again.
+    pub(crate) fn transact(
+        self: &Arc<Self>,
+        mut write: Write,
+        (name, may_repeat): (Origin, bool),
+        deadline: Instant,
+        mut permit: Permit,
+    ) -> oneshot::Receiver<Result<Answer, RouteError>> {
+        let (sender, result) = oneshot::channel();
+        let core = self.clone();
+        self.spawn(async move {
+            let stores = !write.is_delete_only();
+            let footprint = Footprint::of(&mut write);
+            let coordinator = Coordinator::new(core.clone(), footprint, stores, deadline);
+            let done = core.write_locked(coordinator, &write, (name, may_repeat)).await;
+            if done.is_err() {
+                permit.note_unserved();
+            }
+            drop(permit);
+            // The caller may be gone.
+            let _ = sender.send(done.map(Answer::Written));
+        });
+        result
+    }
+
+    async fn write_locked(
+        &self,
+        mut coordinator: Coordinator,
+        write: &Write,
+        (name, may_repeat): (Origin, bool),
+    ) -> Result<WriteOutcome, RouteError> {
+        loop {
+            coordinator.lock().await?;
+            let Some(Ran { outcome, rows, .. }) = self.run_locked(&mut coordinator, write).await?
+            else {
+                continue;
+            };
+            let name = if rows.is_empty() && !may_repeat { Origin::default() } else { name };
+            let kept = match name.session != 0 && outcome.payload_bytes() <= KEPT_REPLY_BYTES_MAX {
+                true => outcome.clone(),
+                false => WriteOutcome::Failed(CommandFailure::Acknowledged),
+            };
+            match coordinator.commit_as(Some(name), rows, kept).await? {
+                Some(WriteOutcome::Transaction(TransactionOutcome::Committed)) => {
+                    return Ok(outcome);
+                }
+                Some(earlier) => return Ok(earlier),
+                None => {}
+            }
+        }
+    }
+
+    /// Runs the write until it has read only what is locked. `None`: the transaction has ended meanwhile.
+    async fn run_locked(
+        &self,
+        coordinator: &mut Coordinator,
+        write: &Write,
+    ) -> Result<Option<Ran>, RouteError> {
+        while let Some(rows) = coordinator.rows().cloned() {
+            let guards_hold = coordinator.guards_hold();
+            let ran = match write {
+                Write::Call(call) => self.run_call(call, guards_hold, rows).await?,
+                write => run_write(write, guards_hold, rows),
+            };
+            if ran.unlocked == Unlocked::default() {
+                return Ok(Some(ran));
+            }
+            let Unlocked { keys: reads, ranges } = ran.unlocked;
+            let more = Footprint { reads, ranges: ranges.clone(), ..Footprint::default() };
+            if coordinator.extend(more).await? {
+                for range in ranges {
+                    coordinator.list(range).await?;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    async fn run_call(
+        &self,
+        call: &Call,
+        guards_hold: bool,
+        rows: Arc<LockedRows>,
+    ) -> Result<Ran, RouteError> {
+        let no_result = || RouteError::Storage("this node cannot run the script".to_owned());
+        let interpreter =
+            Arc::clone(&*self.transactions.interpreter.load_full().ok_or_else(no_result)?);
+        let mut call = call.clone();
+        if !guards_hold {
+            // The interpreter has the reply for that.
+            let key = rows.rows.keys().next().cloned().unwrap_or_default();
+            call.guards.push(Guard { key, version: Guard::NEVER });
+        }
+        let (sender, ran) = oneshot::channel();
+        interpreter.clone().spawn(Box::new(move || {
+            let mut trial = Trial::over_locked(rows, TRANSACTION_BYTES_MAX);
+            let end = interpreter.run(&call, &mut trial, None);
+            if let CallEnd::Done(_) = end {
+                trial.keep();
+            }
+            let _ = sender.send((end, trial.into_rows()));
+        }));
+        let (end, (rows, unlocked)) = ran.await.map_err(|_| no_result())?;
+        match end {
+            CallEnd::Done(reply) | CallEnd::Failed(reply) => {
+                Ok(Ran { outcome: WriteOutcome::Called { reply }, rows, unlocked })
+            }
+            CallEnd::Unread(error) => Err(RouteError::Storage(error)),
+            // A trial over locked rows has all keys, and its own limit on time.
+            _ => Err(no_result()),
+        }
+    }
+}
+
+fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> Ran {
+    if !guards_hold {
+        let outcome = WriteOutcome::Atomic { version: rows.version - 1, outcomes: None };
+        return Ran { outcome, rows: Vec::new(), unlocked: Unlocked::default() };
+    }
+    // The size is checked at the commit, which knows it.
+    let mut trial = Trial::over_locked(rows, usize::MAX);
+    let Ok(StepOutcome::Written(outcome)) = trial.execute(Step::Write(write.clone())) else {
+        unreachable!("locked rows are all there, and can be read")
+    };
+    trial.keep();
+    let (rows, unlocked) = trial.into_rows();
+    Ran { outcome, rows, unlocked }
+}

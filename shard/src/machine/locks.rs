@@ -1,0 +1,155 @@
+//! The locks of transactions in one shard, found by transaction and by key.
+//!
+//! A lock is exclusive, and keeps a key or a range of keys. A table does not check that locks are disjoint: its users
+//! ask for the [holder](Locks::holder) first.
+//!
+//! What is absent: when locks begin and end (`transactions`), and waiting for them (`replica::locks`).
+
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::command::{Claim, Lock, Transaction, TransactionId, range_bytes};
+use bytes::Bytes;
+use flotilla_storage::KeyRange;
+use std::collections::BTreeMap;
+
+/// The size that a key, a range or a transaction counts for besides its bytes.
+const OVERHEAD_BYTES: usize = 16;
+
+/// See the module's documentation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Locks {
+    held: BTreeMap<TransactionId, Held>,
+    keys: BTreeMap<Bytes, TransactionId>,
+    /// Of the transactions that have any; there are few.
+    ranges: BTreeMap<TransactionId, Vec<KeyRange>>,
+    bytes: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Held {
+    transaction: Transaction,
+    keys: Vec<Bytes>,
+    bytes: usize,
+}
+
+impl Locks {
+    /// True if nothing is locked.
+    pub fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    /// True if the transaction has locks here.
+    pub fn has(&self, id: TransactionId) -> bool {
+        self.held.contains_key(&id)
+    }
+
+    /// The transactions that have locks here.
+    pub fn transactions(&self) -> impl Iterator<Item = &Transaction> {
+        self.held.values().map(|held| &held.transaction)
+    }
+
+    /// The size of the table.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// A transaction that `counts`, and locks some of `claim`.
+    pub(crate) fn holder(
+        &self,
+        claim: Claim<'_>,
+        counts: impl Fn(TransactionId) -> bool,
+    ) -> Option<TransactionId> {
+        let of_key = match claim {
+            Claim::Key(key) => self.keys.get(key).copied().filter(|id| counts(*id)),
+            Claim::Range(range) => self.keys_in(range).map(|(_, id)| *id).find(|id| counts(*id)),
+        };
+        let overlaps = |ranges: &[KeyRange]| ranges.iter().any(|it| claim.touches(it));
+        let mut ranges = self.ranges.iter();
+        of_key.or_else(|| ranges.find(|(id, it)| counts(**id) && overlaps(it)).map(|(id, _)| *id))
+    }
+
+    /// The keys from the first lock in `range` to the last; `None` if there is none.
+    pub(crate) fn span(&self, range: &KeyRange) -> Option<KeyRange> {
+        let single = |key: &Bytes| KeyRange::new(key.clone(), Some(KeyRange::successor(key)));
+        let outer = self.keys_in(range).next().into_iter().chain(self.keys_in(range).next_back());
+        let ranges = self.ranges.values().flatten().filter_map(|it| it.clip(range));
+        outer.map(|(key, _)| single(key)).chain(ranges).reduce(|a, b| KeyRange {
+            start: a.start.min(b.start),
+            end: a.end.zip(b.end).map(|(a, b)| a.max(b)),
+        })
+    }
+
+    fn keys_in<'a>(
+        &'a self,
+        range: &'a KeyRange,
+    ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a TransactionId)> {
+        // A map panics at a range that ends before it starts.
+        (!range.is_empty())
+            .then(|| self.keys.range::<[u8], _>(range.bounds()))
+            .into_iter()
+            .flatten()
+    }
+
+    /// Adds the keys and ranges of `lock`.
+    pub(crate) fn insert(&mut self, lock: &Lock) {
+        self.add(&lock.transaction, lock.all_keys(), &lock.ranges);
+    }
+
+    fn add<'a>(
+        &mut self,
+        transaction: &Transaction,
+        keys: impl Iterator<Item = &'a Bytes>,
+        ranges: &[KeyRange],
+    ) {
+        let (id, mut bytes) = (transaction.id(), 0);
+        let held = self.held.entry(id).or_insert_with(|| {
+            bytes += transaction.anchor.len() + size_of_val(&transaction.name) + OVERHEAD_BYTES;
+            Held { transaction: transaction.clone(), keys: Vec::new(), bytes: 0 }
+        });
+        for key in keys {
+            if self.keys.insert(key.clone(), id) != Some(id) {
+                held.keys.push(key.clone());
+                bytes += key.len() + OVERHEAD_BYTES;
+            }
+        }
+        for range in ranges {
+            let own = self.ranges.entry(id).or_default();
+            if !own.contains(range) {
+                own.push(range.clone());
+                bytes += range_bytes(range) + OVERHEAD_BYTES;
+            }
+        }
+        held.bytes += bytes;
+        self.bytes += bytes;
+    }
+
+    /// Ends all locks of a transaction; `None` if it had none.
+    pub(crate) fn remove(&mut self, id: TransactionId) -> Option<Transaction> {
+        let held = self.held.remove(&id)?;
+        for key in &held.keys {
+            if self.keys.get(key) == Some(&id) {
+                self.keys.remove(key);
+            }
+        }
+        self.ranges.remove(&id);
+        self.bytes -= held.bytes;
+        Some(held.transaction)
+    }
+
+    pub(super) fn encode(&self, out: &mut Writer<'_>) {
+        out.u32(self.held.len() as u32);
+        for (id, held) in &self.held {
+            held.transaction.encode(out);
+            out.keys(&held.keys);
+            out.ranges(self.ranges.get(id).map_or(&[], Vec::as_slice));
+        }
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Locks, DecodeError> {
+        let mut locks = Locks::default();
+        for _ in 0..input.count(4 * 8 + 4 * 4)? {
+            let transaction = Transaction::decode(input)?;
+            locks.add(&transaction, input.keys()?.iter(), &input.ranges()?);
+        }
+        Ok(locks)
+    }
+}

@@ -1,0 +1,277 @@
+//! The leader's part in transactions: requests wait here for locks, and transactions that take too long are reported.
+//!
+//! Reads go by the locks that are applied. Writes go by those at the end of the log, where they will be applied: so a
+//! key passes from one transaction to the next without a wait for the disk in between.
+//!
+//! Invariants:
+//!
+//! * A request that waits goes before all later locks on its keys.
+//! * A lock waits only for transactions that have locks in this shard. These wait only in shards with greater keys, so
+//!   there is no circle.
+//! * What ends a lock passes all that holds other writes back: they may be waiting for it.
+//! * Safety needs none of this but the wait of reads: the state machine refuses writes of locked keys.
+//!
+//! What is absent: resolving a transaction, which the router of this node does.
+
+use super::Replica;
+use crate::command::{
+    Claim, Lock, TransactionId, TransactionOutcome, TransactionStep, Write, WriteOutcome,
+};
+use crate::replica::effects::{Effects, Now, answer, refuse};
+use crate::replica::reads::ReadRequest;
+use crate::replica::reads::queue::AtLocks;
+use crate::replica::state::locking::{Due, InLog, Locking, Overdue, Waiter};
+use crate::request::{Answer, Operation, Refusal, Request};
+use flotilla_mutation::{Mutation, planted};
+use flotilla_raft::{Index, Time};
+use std::time::Duration;
+
+/// How often a leader looks at the age of unfinished transactions.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often it reports one that stays.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Replica {
+    /// True while transactions have locks here, or the shard owes rows to others.
+    pub fn has_transactions(&self) -> bool {
+        !self.machine.transactions().is_empty()
+    }
+
+    /// The transaction that `write` has to wait for, if any.
+    pub(super) fn blocker(&self, write: &Write) -> Option<TransactionId> {
+        let (applied, Locking { proposed, in_log, .. }) =
+            (self.machine.transactions().locks(), &self.locking);
+        if applied.is_empty() && proposed.is_empty() {
+            return None;
+        }
+        let own = write.as_lock().map(|lock| lock.transaction.id());
+        let counts = |id| Some(id) != own && !in_log.get(&id).is_some_and(|steps| steps.ends);
+        write.find_claim(|claim| applied.holder(claim, counts).or(proposed.holder(claim, counts)))
+    }
+
+    /// Returns a write that may be proposed now. Others wait, or are answered.
+    pub(super) fn pass_locks(
+        &mut self,
+        now: &Now,
+        request: Request,
+        effects: &mut Effects,
+    ) -> Option<Request> {
+        let Operation::Write(write) = &request.operation else { return Some(request) };
+        let mut blocker = self.blocker(write);
+        if let Some(lock) = write.as_lock() {
+            let is_first = !self.machine.transactions().locks().has(lock.transaction.id());
+            blocker = blocker.or_else(|| self.earlier_waiter(&request).filter(|_| is_first));
+            if is_first && self.is_draining(now) || blocker.is_some_and(|id| !self.waits(lock, id))
+            {
+                let conflict = WriteOutcome::Transaction(TransactionOutcome::Conflict);
+                answer(request.reply, Ok(Answer::Written(conflict)), effects);
+                return None;
+            }
+        }
+        let Some(blocker) = blocker else { return Some(request) };
+        self.wait_for_lock(blocker, Waiter::Write(request));
+        None
+    }
+
+    /// No transaction waits for an overdue one, whose anchor may be gone for long: it would keep its other keys.
+    fn waits(&self, lock: &Lock, blocker: TransactionId) -> bool {
+        lock.waits && !self.locking.overdue_at.get(&blocker).is_some_and(|due| due.was_reported)
+    }
+
+    /// The transaction that an earlier request waits for, if that also needs keys of `request`. Requests for a single
+    /// key need no such help: they are the first when its lock ends.
+    fn earlier_waiter(&self, request: &Request) -> Option<TransactionId> {
+        let overlaps = |waiter: &Waiter| {
+            let is_needed = |theirs: Claim<'_>| {
+                request.operation.find_claim(|own| own.overlaps(theirs).then_some(()))
+            };
+            waiter.entered() < request.entered
+                && claims_several(waiter.operation())
+                && waiter.operation().find_claim(is_needed).is_some()
+        };
+        let is_stuck = |id| self.locking.overdue_at.get(id).is_some_and(|due| due.was_reported);
+        let mut waiting = self.locking.waiting.iter().filter(|(id, _)| !is_stuck(id));
+        waiting.find(|(_, waiters)| waiters.iter().any(overlaps)).map(|(id, _)| *id)
+    }
+
+    /// Returns a read that may be served now. Others wait, or go to the leader.
+    pub(super) fn read_past_locks(
+        &mut self,
+        mut read: ReadRequest,
+        effects: &mut Effects,
+    ) -> Option<ReadRequest> {
+        let locks = self.machine.transactions().locks();
+        if read.at_locks == AtLocks::Pass || planted(Mutation::ReadPastLock) {
+            return Some(read);
+        }
+        let has_looked = std::mem::replace(&mut read.at_locks, AtLocks::Wait) != AtLocks::Wait;
+        if locks.is_empty() {
+            return Some(read);
+        }
+        let Some(blocker) = read.operation.find_claim(|claim| locks.holder(claim, |_| true)) else {
+            return Some(read);
+        };
+        if let (Operation::Page { range, .. }, false) = (&read.operation, has_looked) {
+            read.at_locks =
+                locks.span(range).map_or(AtLocks::Wait, |it| AtLocks::EndBefore(it.into()));
+            return Some(read);
+        }
+        // It would give way to later locks if it looked again.
+        read.at_locks = AtLocks::WaitForAll;
+        match self.leads() {
+            true => self.wait_for_lock(blocker, Waiter::Read(read)),
+            false => refuse(read.reply, read.permit, self.not_leader(self.raft.leader()), effects),
+        }
+        None
+    }
+
+    pub(super) fn wait_for_lock(&mut self, blocker: TransactionId, waiter: Waiter) {
+        self.locking.waiting.entry(blocker).or_default().push(waiter);
+    }
+
+    /// Proposes the steps that end locks. True if there were any.
+    pub(super) fn propose_ends(&mut self, now: &Now, effects: &mut Effects) -> bool {
+        let mut proposed = false;
+        while self.is_settled()
+            && let Some(request) = self.locking.ends.pop_front()
+        {
+            proposed |= self.propose(now, request, effects);
+        }
+        proposed
+    }
+
+    /// Notes a step that is in the log at `index` now.
+    pub(super) fn step_proposed(&mut self, step: &TransactionStep, index: Index) {
+        let Some(id) = step.id() else { return };
+        self.locking.steps.push_back((index, id));
+        let InLog { last, ends } = self.locking.in_log.entry(id).or_default();
+        *last = index;
+        if let TransactionStep::Lock(lock) = step {
+            if !*ends {
+                self.locking.proposed.insert(lock);
+            }
+            return;
+        }
+        *ends = true;
+        if let Some(waiters) = self.locking.waiting.get_mut(&id) {
+            let writes = waiters.extract_if(.., |it| matches!(it, Waiter::Write(_))).collect();
+            self.resume(writes);
+        }
+    }
+
+    /// The entry at `index` was applied. Reads that waited for it are served before the next one locks their keys.
+    pub(super) fn step_applied(&mut self, now: &Now, index: Index, effects: &mut Effects) {
+        while let Some(&(at, id)) = self.locking.steps.front().filter(|(at, _)| *at <= index) {
+            self.locking.steps.pop_front();
+            if self.locking.in_log.get(&id).is_some_and(|steps| steps.last == at) {
+                self.locking.in_log.remove(&id);
+                self.locking.proposed.remove(id);
+            }
+            if !self.machine.transactions().locks().has(id)
+                && let Some(waiters) = self.locking.waiting.remove(&id)
+            {
+                for read in self.resume(waiters) {
+                    let clock = self.read_clock(now, read.is_timed);
+                    self.serve(now, read, clock, effects);
+                }
+            }
+        }
+    }
+
+    /// Puts the writes before all queued ones, and returns the reads.
+    fn resume(&mut self, waiters: Vec<Waiter>) -> Vec<ReadRequest> {
+        let mut reads = Vec::new();
+        for waiter in waiters.into_iter().rev() {
+            match waiter {
+                Waiter::Write(request) => self.queued_writes.push_front(request),
+                Waiter::Read(read) => reads.push(read),
+            }
+        }
+        reads.reverse();
+        reads
+    }
+
+    /// When [`Replica::check_locks`] is needed next.
+    pub(super) fn locks_tick(&self) -> Time {
+        let is_idle = !self.has_transactions() && self.locking.waiting.is_empty();
+        if is_idle || !self.leads() || self.suspect {
+            Time::NEVER
+        } else {
+            self.locking.checked_at + CHECK_INTERVAL
+        }
+    }
+
+    /// Reports transactions that have outlived their lifetime, and refuses requests whose deadline has passed.
+    pub(super) fn check_locks(&mut self, now: &Now, effects: &mut Effects) {
+        let late = Refusal::Timeout { maybe_committed: false };
+        while let Some(end) = self.locking.ends.iter().position(|it| it.deadline <= now.instant) {
+            let request = self.locking.ends.remove(end).expect("it was just found");
+            refuse(request.reply, request.permit, late.clone(), effects);
+        }
+        for waiters in self.locking.waiting.values_mut() {
+            let expired = waiters.extract_if(.., |waiter| waiter.deadline() <= now.instant);
+            expired.for_each(|waiter| refuse_waiter(waiter, late.clone(), effects));
+        }
+        self.locking.waiting.retain(|_, waiters| !waiters.is_empty());
+        if now.time >= self.locks_tick() {
+            self.locking.checked_at = now.time;
+            self.report_overdue(now, effects);
+            self.resume_forgotten();
+        }
+    }
+
+    fn report_overdue(&mut self, now: &Now, effects: &mut Effects) {
+        let mut known = std::mem::take(&mut self.locking.overdue_at);
+        for transaction in self.machine.transactions().unfinished() {
+            let at = now.time + Duration::from_millis(transaction.lifetime_ms.into());
+            let mut due =
+                known.remove(&transaction.id()).unwrap_or(Due { at, was_reported: false });
+            if due.at <= now.time {
+                due = Due { at: now.time + REPORT_INTERVAL, was_reported: true };
+                let shard = self.machine.descriptor().range.clone();
+                effects.overdue.push(Overdue { shard, transaction: transaction.clone() });
+            }
+            self.locking.overdue_at.insert(transaction.id(), due);
+        }
+    }
+
+    /// Resumes requests whose lock has ended by an entry of an earlier leader.
+    fn resume_forgotten(&mut self) {
+        let (locks, in_log) = (self.machine.transactions().locks(), &self.locking.in_log);
+        let is_over = |id: &TransactionId| !locks.has(*id) && !in_log.contains_key(id);
+        let ended: Vec<TransactionId> =
+            self.locking.waiting.keys().copied().filter(is_over).collect();
+        for id in ended {
+            let waiters = self.locking.waiting.remove(&id).unwrap_or_default();
+            for read in self.resume(waiters) {
+                self.reads.wait_for(self.apply_queue.applied().index, read);
+            }
+            self.needs_turn = true;
+        }
+    }
+
+    /// Refuses all that waits, and forgets what this leadership knew.
+    pub(super) fn reset_locking(&mut self, refusal: &Refusal, effects: &mut Effects) {
+        let Locking { ends, waiting, .. } = std::mem::take(&mut self.locking);
+        for waiter in ends.into_iter().map(Waiter::Write).chain(waiting.into_values().flatten()) {
+            refuse_waiter(waiter, refusal.clone(), effects);
+        }
+    }
+}
+
+fn claims_several(operation: &Operation) -> bool {
+    let mut count = 0;
+    let is_more = |claim: Claim<'_>| {
+        count += 1;
+        (count > 1 || matches!(claim, Claim::Range(_))).then_some(())
+    };
+    operation.find_claim(is_more).is_some()
+}
+
+fn refuse_waiter(waiter: Waiter, refusal: Refusal, effects: &mut Effects) {
+    match waiter {
+        Waiter::Write(request) => refuse(request.reply, request.permit, refusal, effects),
+        Waiter::Read(read) => refuse(read.reply, read.permit, refusal, effects),
+    }
+}

@@ -439,6 +439,19 @@ fn start_options(node: NodeId, options: &Options) -> StartOptions {
     }
 }
 
+fn router_of(at: usize, mailbox: &Mailbox) -> Result<Router, NotOpened> {
+    let router = Router::with_environment(
+        RouterOptions::new(name(at)),
+        mailbox.clone(),
+        Arc::new(mailbox.clone()) as Arc<dyn Transport>,
+        Budget::new(BUDGET_BYTES),
+        RouterMetrics::register(&Registry::new()).map_err(not_opened)?,
+        Arc::new(mailbox.clone()),
+    );
+    router.run_calls_with(Arc::new(Additions));
+    Ok(router)
+}
+
 fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<Life, NotOpened> {
     let Parts { mailbox, reading, journal, store, lifecycle } = parts;
     let reader = journal.reader();
@@ -464,15 +477,7 @@ fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<L
     mailbox.set_snapshots(snapshot_handle.clone());
     let lane = LivenessOptions::new(0, options.heartbeat_interval, options.election_timeout);
     let liveness = Rc::new(Liveness::new(lane, mailbox.random()));
-    let router = Router::with_environment(
-        RouterOptions::new(name(at)),
-        mailbox.clone(),
-        Arc::new(mailbox.clone()) as Arc<dyn Transport>,
-        Budget::new(BUDGET_BYTES),
-        RouterMetrics::register(&Registry::new()).map_err(not_opened)?,
-        Arc::new(mailbox.clone()),
-    );
-    router.run_calls_with(Arc::new(Additions));
+    let router = router_of(at, &mailbox)?;
     Ok(Life {
         tasks: Tasks::new(mailbox.clone()),
         sink: router.sink(),

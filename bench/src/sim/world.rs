@@ -415,10 +415,7 @@ impl World {
     /// Schedules the consequences of a node's step.
     pub(super) fn settle(&mut self, at: usize) {
         self.run_tasks(at, false);
-        if self.nodes[at].life.is_none() {
-            return;
-        }
-        if self.nodes[at].is_down_in_io() {
+        if self.nodes[at].life.is_some() && self.nodes[at].is_down_in_io() {
             let how = if self.scene.random.permille(700) { Death::PowerLoss } else { Death::Kill };
             self.scene.count("deaths in the middle of a write to disk");
             self.die(at, how);

@@ -251,14 +251,9 @@ impl fmt::Display for Error {
                 write!(f, "a key must have 1 to {bytes_max} bytes, this one has {bytes}")
             }
             Error::EmptyBatch => f.write_str("the batch is empty"),
-            Error::Unmet { key } => {
-                write!(f, "nothing was written: the condition on the key `{}` does not hold", key.escape_ascii())
-            }
+            Error::Unmet { key } => write!(f, "the condition on `{}` is unmet", key.escape_ascii()),
             Error::OutsideSnapshot => f.write_str("the key is not in the range of the snapshot"),
-            Error::SnapshotOver => f.write_str(
-                "a node does not keep the rows of the snapshot any more: it has ended, or had no room for them. Take a \
-                 new one",
-            ),
+            Error::SnapshotOver => f.write_str("a node has let the snapshot go: take a new one"),
             Error::Conflict { attempts } => {
                 write!(
                     f,

@@ -1,6 +1,7 @@
 //! Stands in for the interpreter in programs without Redis clients.
 
 use crate::node_options::NodeOptions;
+use flotilla_router::Router;
 use flotilla_shard::calls::RunCalls;
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use std::sync::Arc;
 pub struct Scripts;
 
 impl Scripts {
-    pub(crate) fn new(_: &NodeOptions) -> Scripts {
+    pub(crate) fn new(_: &NodeOptions, _: &Router) -> Scripts {
         Scripts
     }
 

@@ -2,16 +2,19 @@
 
 use crate::node_options::NodeOptions;
 use flotilla_redis::RespOptions;
+use flotilla_router::Router;
 use flotilla_shard::calls::RunCalls;
 use std::sync::Arc;
 
-/// Runs scripts for the shards that a node leads.
+/// Runs scripts for the shards that a node leads, and those of its clients that need several shards.
 pub struct Scripts(pub(crate) Arc<flotilla_redis::Scripts>);
 
 impl Scripts {
-    pub(crate) fn new(options: &NodeOptions) -> Scripts {
+    pub(crate) fn new(options: &NodeOptions, router: &Router) -> Scripts {
         let options = RespOptions::within(options.key_bytes_max, options.value_bytes_max, 0);
-        Scripts(Arc::new(flotilla_redis::Scripts::new(options)))
+        let scripts = Arc::new(flotilla_redis::Scripts::new(options));
+        router.run_calls_with(scripts.clone());
+        Scripts(scripts)
     }
 
     pub(crate) fn calls(&self) -> Option<Arc<dyn RunCalls>> {

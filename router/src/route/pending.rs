@@ -483,6 +483,12 @@ impl Pending {
             }
             Err(refusal) => refusal,
         };
+        self.judge_refusal(node, group, refusal);
+        None
+    }
+
+    /// Ends the request after a refusal, or prepares the next attempt.
+    fn judge_refusal(&mut self, node: NodeId, group: GroupId, refusal: Refusal) {
         if let Refusal::Busy { .. } = refusal {
             // For the moment: a leader has little room for requests of other nodes, or for large responses. Or
             // it takes part in another backup: if both repeated their steps, each would wait for the other.
@@ -490,7 +496,7 @@ impl Pending {
                 true => self.fail(self.core.busy()),
                 false => self.pause(Cause::Busy),
             }
-            return None;
+            return;
         }
         if let Some(error) = RouteError::of_final(&refusal) {
             // A node that refuses now may later return the outcome of the attempt in doubt.
@@ -498,7 +504,7 @@ impl Pending {
                 true => self.pause(Cause::Unable),
                 false => self.fail(error),
             }
-            return None;
+            return;
         }
         match refusal {
             Refusal::NotLeader { leader } => self.not_leader(node, group, leader),
@@ -535,7 +541,6 @@ impl Pending {
             | Refusal::Restoring
             | Refusal::Corrupt(_) => unreachable!("ended the request above"),
         }
-        None
     }
 
     /// Handles an attempt of unknown outcome: its reply was lost, or the node that replied does not know

@@ -3,16 +3,22 @@
 //! So a shard sees at most one contender from each node, and a transaction that waits keeps none of its other keys
 //! locked. This only saves work: locks alone are enough for safety.
 //!
-//! Invariant: a transaction joins the queues of all its keys at once, so all queues have the same order, and the first
-//! of all can always go on.
+//! Invariants:
+//!
+//! * A transaction joins the queues of all its keys at once, so all queues have the same order, and the first of all can
+//!   always go on.
+//! * A turn lasts for [`TURN_MAX`] at most: a closure may never end.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+
+/// Then the next one goes on, and waits for the locks if they are still there.
+const TURN_MAX: Duration = Duration::from_secs(1);
 
 /// The queues of a router.
 #[derive(Default)]
@@ -23,86 +29,99 @@ pub(crate) struct Latches {
 #[derive(Default)]
 struct Queues {
     by_key: BTreeMap<Bytes, VecDeque<u64>>,
-    waiting: BTreeMap<u64, Waiting>,
+    places: BTreeMap<u64, Place>,
     last: u64,
 }
 
-struct Waiting {
+struct Place {
+    keys: Vec<Bytes>,
     /// In so many queues it is not the first.
     behind: usize,
-    until: Instant,
-    wake: oneshot::Sender<()>,
+    /// The end of its wait, or of its turn; `None` until a sweep has seen that turn.
+    until: Option<Instant>,
+    /// `None` in its turn.
+    wake: Option<oneshot::Sender<()>>,
 }
 
 /// A place in the queues of some keys, until it is dropped.
 pub(super) struct Latch {
     queues: Arc<Mutex<Queues>>,
     number: u64,
-    keys: Vec<Bytes>,
 }
 
 impl Latches {
     /// Waits for the turn on all `keys`, which are distinct. `None`: it has not come `until` then.
     pub(super) async fn acquire(&self, keys: Vec<Bytes>, until: Instant) -> Option<Latch> {
-        let (number, turn) = self.queues.lock().join(&keys, until);
-        let latch = Latch { queues: self.queues.clone(), number, keys };
+        let (number, turn) = self.queues.lock().join(keys, until);
+        let latch = Latch { queues: self.queues.clone(), number };
         if let Some(turn) = turn {
             turn.await.ok()?;
         }
         Some(latch)
     }
 
-    /// Ends the waits that are over.
+    /// Ends the waits and turns that are over.
     pub(crate) fn sweep(&self, now: Instant) {
-        self.queues.lock().waiting.retain(|_, waiting| waiting.until > now);
+        let mut queues = self.queues.lock();
+        let is_over = |place: &mut Place| *place.until.get_or_insert(now + TURN_MAX) <= now;
+        let places = queues.places.iter_mut();
+        let over: Vec<u64> =
+            places.filter_map(|(number, it)| is_over(it).then_some(*number)).collect();
+        // From the last, so that none of them gets a turn.
+        over.into_iter().rev().for_each(|number| queues.leave(number));
     }
 
     /// Ends all waits.
     pub(crate) fn close(&self) {
-        self.queues.lock().waiting.clear();
+        let mut queues = self.queues.lock();
+        (queues.by_key, queues.places) = Default::default();
     }
 }
 
 impl Queues {
-    fn join(&mut self, keys: &[Bytes], until: Instant) -> (u64, Option<oneshot::Receiver<()>>) {
+    fn join(&mut self, keys: Vec<Bytes>, until: Instant) -> (u64, Option<oneshot::Receiver<()>>) {
         self.last += 1;
         let mut behind = 0;
-        for key in keys {
+        for key in &keys {
             let queue = self.by_key.entry(key.clone()).or_default();
             behind += usize::from(!queue.is_empty());
             queue.push_back(self.last);
         }
-        let turn = (behind > 0).then(|| {
-            let (wake, turn) = oneshot::channel();
-            self.waiting.insert(self.last, Waiting { behind, until, wake });
-            turn
-        });
+        let (wake, turn) = (behind > 0).then(oneshot::channel).unzip();
+        self.places
+            .insert(self.last, Place { keys, behind, until: (behind > 0).then_some(until), wake });
         (self.last, turn)
     }
 
-    fn leave(&mut self, number: u64, key: Bytes) {
-        let Entry::Occupied(mut queue) = self.by_key.entry(key) else { return };
-        let Ok(at) = queue.get().binary_search(&number) else { return };
-        queue.get_mut().remove(at);
-        let Some(&first) = queue.get().front() else {
-            queue.remove();
-            return;
-        };
-        if let (0, Entry::Occupied(mut next)) = (at, self.waiting.entry(first)) {
-            next.get_mut().behind -= 1;
-            if next.get().behind == 0 {
-                // If its caller is gone, its latch is dropped too.
-                let _ = next.remove().wake.send(());
+    fn leave(&mut self, number: u64) {
+        for key in self.places.remove(&number).into_iter().flat_map(|place| place.keys) {
+            let Entry::Occupied(mut queue) = self.by_key.entry(key) else { continue };
+            let Ok(at) = queue.get().binary_search(&number) else { continue };
+            queue.get_mut().remove(at);
+            match queue.get().front().and_then(|first| self.places.get_mut(first)) {
+                None => drop(queue.remove()),
+                Some(next) if at == 0 => next.advance(),
+                Some(_) => {}
             }
+        }
+    }
+}
+
+impl Place {
+    /// It has become the first in another queue.
+    fn advance(&mut self) {
+        self.behind -= 1;
+        if let Some(wake) = self.wake.take_if(|_| self.behind == 0) {
+            self.until = None;
+            // If its caller is gone, its latch is dropped too.
+            let _ = wake.send(());
         }
     }
 }
 
 impl Drop for Latch {
     fn drop(&mut self) {
-        let mut queues = self.queues.lock();
-        queues.waiting.remove(&self.number);
-        self.keys.drain(..).for_each(|key| queues.leave(self.number, key));
+        self.queues.lock().leave(self.number);
     }
 }
 
@@ -110,7 +129,6 @@ impl Drop for Latch {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use std::time::Duration;
 
     #[test]
     fn turns_come_in_order_and_nothing_is_left() {
@@ -120,7 +138,7 @@ mod tests {
             Box::pin(latches.acquire(keys, now + Duration::from_secs(seconds)))
         };
         let first = acquire(&["a", "b"], 9).now_or_never().unwrap();
-        let other = acquire(&["z"], 9).now_or_never().unwrap();
+        let _forgotten = acquire(&["z"], 9).now_or_never().unwrap();
         let mut waiting = [acquire(&["b", "c"], 1), acquire(&["a", "z"], 9), acquire(&["c"], 9)];
         assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
         latches.sweep(now + Duration::from_secs(1));
@@ -129,9 +147,9 @@ mod tests {
         assert!(last.now_or_never().unwrap().is_some(), "the one before it has given up");
         drop(first);
         assert!((&mut both).now_or_never().is_none());
-        drop(other);
+        latches.sweep(now + Duration::from_secs(1) + TURN_MAX);
         assert!(both.now_or_never().unwrap().is_some());
         let queues = latches.queues.lock();
-        assert!(queues.by_key.is_empty() && queues.waiting.is_empty());
+        assert!(queues.by_key.is_empty() && queues.places.is_empty());
     }
 }

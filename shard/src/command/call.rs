@@ -7,7 +7,7 @@
 //! What is absent: the language of programs (the engine's), and running them (`machine::trial`,
 //! `replica::calls`).
 
-use super::{Guard, Origin};
+use super::parts::{Guard, Origin, decode_guards, encode_guards};
 use crate::codec::{DecodeError, Reader, Writer};
 use bytes::Bytes;
 
@@ -134,21 +134,4 @@ impl Called {
         }
         Ok(Called { guards, rows, replies })
     }
-}
-
-pub(super) fn encode_guards(guards: &[Guard], out: &mut Writer<'_>) {
-    out.u32(guards.len() as u32);
-    for guard in guards {
-        out.bytes(&guard.key);
-        out.u64(guard.version);
-    }
-}
-
-pub(super) fn decode_guards(input: &mut Reader) -> Result<Vec<Guard>, DecodeError> {
-    let count = input.count(12)?;
-    let mut guards = Vec::with_capacity(count);
-    for _ in 0..count {
-        guards.push(Guard { key: input.bytes()?, version: input.u64()? });
-    }
-    Ok(guards)
 }

@@ -6,12 +6,14 @@
 //!
 //! | file or folder | subject |
 //! | --- | --- |
+//! | `parts` | names, values, expiries and conditions |
 //! | `outcome` | the results of writes, on which all replicas agree |
 //! | `properties`, `times` | keys and sizes of a write; converting its times |
 //! | `bundle` | several writes in one log entry |
 //! | `members` | changes of the shard's members |
 //! | `call` | programs of clients |
-//! | `transaction`, `rows` | writes over several shards; the rows that they, and conditional batches, write |
+//! | `transaction`, `decision` | the steps of writes over several shards, and their outcomes |
+//! | `rows` | what these, and batches with conditions, write |
 //! | `restore` | bringing back the rows of a backup |
 //! | `wire` | the encoding |
 //!
@@ -26,8 +28,10 @@
 
 mod bundle;
 mod call;
+mod decision;
 mod members;
 mod outcome;
+mod parts;
 mod properties;
 mod restore;
 mod rows;
@@ -37,126 +41,25 @@ mod wire;
 
 pub use bundle::{BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Commands};
 pub use call::{Call, Called, CalledRow};
+pub use decision::{Decision, Locked, TransactionOutcome};
 pub use members::{MembersChange, configuration_in};
 pub(crate) use outcome::CLOSED;
 pub use outcome::{CommandFailure, StepOutcome, WriteOutcome};
+pub use parts::{Entry, Expect, Expiry, Guard, Origin};
 pub(crate) use properties::Claim;
 pub use restore::{RestoreStep, Restores, Restoring};
 pub(crate) use rows::rows_bytes;
 pub use rows::{NewRow, Requirement};
 pub(crate) use transaction::range_bytes;
-pub use transaction::{
-    Decision, Lock, Locked, Transaction, TransactionId, TransactionOutcome, TransactionStep,
-};
+pub use transaction::{Lock, Transaction, TransactionId, TransactionStep};
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::format::{FORMAT_NEWEST, Format};
 use bytes::{Bytes, BytesMut};
-use flotilla_raft::Index;
 use flotilla_storage::KeyRange;
-use flotilla_storage::store::Row;
 
 /// The first byte of a command.
 pub const COMMAND_VERSION: u8 = 2;
-
-/// The origin of a write, by which a retry is recognized and applied once.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Origin {
-    /// The session: of a router, drawn at random, or named by a client. 0: no session.
-    pub session: u64,
-    /// When that session was started, milliseconds since the Unix epoch.
-    pub session_born_ms: u64,
-    /// Counts the session's writes over all shards, from 1.
-    pub sequence: u64,
-    /// The caller has received the replies to all writes of the session below this.
-    pub lowest_unacknowledged: u64,
-}
-
-impl Origin {
-    fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.session);
-        out.u64(self.session_born_ms);
-        out.u64(self.sequence);
-        out.u64(self.lowest_unacknowledged);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Origin, DecodeError> {
-        Ok(Origin {
-            session: input.u64()?,
-            session_born_ms: input.u64()?,
-            sequence: input.u64()?,
-            lowest_unacknowledged: input.u64()?,
-        })
-    }
-}
-
-/// A value and the version that wrote it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// The stored bytes.
-    pub value: Bytes,
-    /// From the shard's counter, which only grows.
-    pub version: u64,
-    /// When the key expires, milliseconds since the Unix epoch; `None`: never.
-    pub expires_at_ms: Option<u64>,
-    /// The remaining time to live when the reply was sent, by the shard's own clock. Not stored,
-    /// and absent in replies from older releases.
-    pub left_ms: Option<u64>,
-}
-
-impl Entry {
-    /// Appends the bytes of an entry, or of none, to `out`.
-    pub(crate) fn encode(entry: Option<&Entry>, out: &mut Writer<'_>) {
-        match entry {
-            None => out.u8(0),
-            Some(entry) => {
-                let left_ms = entry.expires_at_ms.and(entry.left_ms);
-                out.u8(1 + u8::from(entry.expires_at_ms.is_some()) + u8::from(left_ms.is_some()));
-                entry.expires_at_ms.into_iter().chain(left_ms).for_each(|ms| out.u64(ms));
-                out.u64(entry.version);
-                out.bytes(&entry.value);
-            }
-        }
-    }
-
-    /// Reads the bytes that [`Entry::encode`] wrote.
-    pub(crate) fn decode(input: &mut Reader) -> Result<Option<Entry>, DecodeError> {
-        let (expires_at_ms, left_ms) = match input.u8()? {
-            0 => return Ok(None),
-            1 => (None, None),
-            2 => (Some(input.u64()?), None),
-            3 => (Some(input.u64()?), Some(input.u64()?)),
-            _ => return Err(DecodeError("unknown kind of entry")),
-        };
-        let version = input.u64()?;
-        Ok(Some(Entry { value: input.bytes()?, version, expires_at_ms, left_ms }))
-    }
-}
-
-impl From<Row> for Entry {
-    fn from(row: Row) -> Entry {
-        Entry {
-            value: row.value,
-            version: row.version,
-            expires_at_ms: row.expires_at_ms,
-            left_ms: None,
-        }
-    }
-}
-
-/// The effect of a write on a key's expiry. An expiry that is not after the command's stamp removes
-/// the key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expiry {
-    /// It stays as it is.
-    Keep,
-    /// The key does not expire (any more).
-    Never,
-    /// At this time, milliseconds since the Unix epoch.
-    At(u64),
-    /// This many milliseconds after the command's stamp.
-    After(u64),
-}
 
 /// The condition for setting an expiry. A key without expiry counts as one that expires at
 /// infinity.
@@ -185,17 +88,6 @@ pub enum Condition {
     IfAbsent,
     /// Only if the key exists.
     IfPresent,
-}
-
-/// The expected current value in a compare-and-swap.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Expect {
-    /// Nothing is stored.
-    Absent,
-    /// Exactly these bytes are stored.
-    Value(Bytes),
-    /// The value was written by exactly this version.
-    Version(u64),
 }
 
 /// One change of an atomic batch.
@@ -374,36 +266,6 @@ pub enum Write {
         /// The step.
         step: Box<TransactionStep>,
     },
-}
-
-/// A condition of a transaction: the key must not have changed since it was read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Guard {
-    /// The key.
-    pub key: Bytes,
-    /// The expected version; 0: the key must be absent. An [`absence`](Guard::absence): it must
-    /// have been absent ever since; only between nodes, never in a log.
-    pub version: u64,
-}
-
-impl Guard {
-    /// No key ever has this version.
-    pub const NEVER: u64 = u64::MAX;
-
-    /// Where the numbers for absences begin. Versions stay far below: they count writes.
-    const ABSENCES: u64 = 1 << 63;
-
-    /// The version that stands for a key that was absent when `index` was applied. Replicas that do
-    /// not know absences never find such a version.
-    pub fn absence(index: Index) -> u64 {
-        Guard::ABSENCES | index.0
-    }
-
-    /// The index at which the key was absent, if the guard requires that it has stayed so.
-    pub fn absent_at(&self) -> Option<Index> {
-        let is_absence = self.version >= Guard::ABSENCES && self.version != Guard::NEVER;
-        is_absence.then_some(Index(self.version & !Guard::ABSENCES))
-    }
 }
 
 /// One step of [`Write::Atomic`].

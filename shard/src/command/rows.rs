@@ -1,7 +1,7 @@
 //! Rows that are written together, and requirements on those before them: the parts of a conditional batch, and what
 //! a transaction has decided.
 
-use super::wire::{decode_expect, decode_expiry, encode_expect, encode_expiry};
+use super::parts::{decode_expect, decode_expiry, encode_expect, encode_expiry};
 use super::{Expect, Expiry};
 use crate::codec::{DecodeError, Reader, Writer};
 use bytes::Bytes;

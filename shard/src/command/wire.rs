@@ -7,7 +7,9 @@
 //!   older kind cannot express the write.
 //! * Steps of an atomic write do not nest.
 
-use super::call::{decode_guards, encode_guards};
+use super::parts::{
+    decode_expect, decode_expiry, decode_guards, encode_expect, encode_expiry, encode_guards,
+};
 use super::rows::{decode_rows, encode_rows};
 use super::{
     BatchChange, Call, Called, Condition, Expect, ExpireCondition, Expiry, Requirement,
@@ -265,31 +267,6 @@ fn encode_step(step: &Step, out: &mut Writer<'_>) {
     }
 }
 
-pub(super) fn encode_expiry(expiry: &Expiry, out: &mut Writer<'_>) {
-    match expiry {
-        Expiry::Keep => out.u8(0),
-        Expiry::Never => out.u8(1),
-        Expiry::At(at_ms) => {
-            out.u8(2);
-            out.u64(*at_ms);
-        }
-        Expiry::After(after_ms) => {
-            out.u8(3);
-            out.u64(*after_ms);
-        }
-    }
-}
-
-pub(super) fn decode_expiry(input: &mut Reader) -> Result<Expiry, DecodeError> {
-    Ok(match input.u8()? {
-        0 => Expiry::Keep,
-        1 => Expiry::Never,
-        2 => Expiry::At(input.u64()?),
-        3 => Expiry::After(input.u64()?),
-        _ => return Err(DecodeError("unknown kind of expiry")),
-    })
-}
-
 fn decode_expire_condition(input: &mut Reader) -> Result<ExpireCondition, DecodeError> {
     Ok(match input.u8()? {
         0 => ExpireCondition::Always,
@@ -299,29 +276,6 @@ fn decode_expire_condition(input: &mut Reader) -> Result<ExpireCondition, Decode
         4 => ExpireCondition::IfLess,
         5 => ExpireCondition::IfSomeAndLess,
         _ => return Err(DecodeError("unknown condition of an expiry")),
-    })
-}
-
-pub(super) fn encode_expect(expect: &Expect, out: &mut Writer<'_>) {
-    match expect {
-        Expect::Absent => out.u8(0),
-        Expect::Value(value) => {
-            out.u8(1);
-            out.bytes(value);
-        }
-        Expect::Version(version) => {
-            out.u8(2);
-            out.u64(*version);
-        }
-    }
-}
-
-pub(super) fn decode_expect(input: &mut Reader) -> Result<Expect, DecodeError> {
-    Ok(match input.u8()? {
-        0 => Expect::Absent,
-        1 => Expect::Value(input.bytes()?),
-        2 => Expect::Version(input.u64()?),
-        _ => return Err(DecodeError("unknown expectation of a compare-and-swap")),
     })
 }
 

@@ -14,7 +14,7 @@
 //! | `sessions` | recognizing retries |
 //! | `lost_rows` | damaged rows that no other replica has |
 //! | `restoring` | a backup that is being restored |
-//! | `transactions`, `locks` | writes over several shards, and the keys that they have locked |
+//! | `transactions`, `unfinished`, `locks` | the steps of writes over several shards, and what is kept between them |
 //! | `trial` | what writes would do, for programs of clients |
 //! | `meta` | the shard's record in a checkpoint |
 //!
@@ -39,14 +39,15 @@ pub mod sessions;
 mod strings;
 mod transactions;
 mod trial;
+mod unfinished;
 
 pub use float::Float;
 pub use locks::Locks;
 pub(crate) use lost_rows::{is_lost, lost_row};
 pub use meta::ShardMeta;
 pub use strings::parse_integer;
-pub use transactions::Transactions;
 pub use trial::{LockedRows, Trial, TrialClock, TrialError, Unlocked};
+pub use unfinished::Transactions;
 
 use crate::command::{
     Called, Change, Command, CommandFailure, MembersChange, Origin, Restores, Write, WriteOutcome,
@@ -62,7 +63,7 @@ use flotilla_storage::KeyRange;
 use flotilla_storage::store::{Row, RowChange, Shard};
 use run::{Missing, Run};
 use std::collections::BTreeMap;
-use transactions::RecentWrites;
+use unfinished::RecentWrites;
 
 /// Rows that were read from below the memtables for waiting commands.
 pub type Fetched = BTreeMap<Bytes, Option<Row>>;

@@ -10,7 +10,7 @@ use flotilla_mutation::Mutation;
 use super::super::judges::Violation;
 use super::super::options::{Changes, FaultRates, Options};
 use super::scenes::{
-    absent_keys, damage, installing, leading, levels, members, old_copy,
+    absent_keys, damage, installing, late_lock, leading, levels, members, old_copy,
     overwritten::while_being_written, publishing, quiescence, reads, rivals, sessions, survivors,
 };
 
@@ -98,24 +98,24 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::ExpireByClock => lives(renewals),
         Mutation::StampByWallClock => lives(wrong_clocks),
         Mutation::SuspectVotes => lives(rot),
-        Mutation::LockAfterEnd | Mutation::UnlockBeforeAnchor | Mutation::ForgetOwedRows => {
-            lives(lost_routers)
-        }
-        Mutation::ReadPastLock | Mutation::CallPastLock | Mutation::IgnoreMarks => {
-            lives(transactions)
-        }
-        Mutation::ReuseVersions | Mutation::TrustLongestLog => after_losses(mutation),
-        Mutation::WriteInCut | Mutation::ReadHalfRestored | Mutation::PinBesideLock => {
-            lives(backups)
-        }
+        other => of_requests(other),
     }
 }
 
-/// The plans for shards that go on after the loss of most voters.
-fn after_losses(mutation: Mutation) -> Plan {
+/// The plans for transactions, backups, and shards that go on after the loss of most voters.
+fn of_requests(mutation: Mutation) -> Plan {
     match mutation {
+        Mutation::LockAfterEnd => scene(late_lock::a_lock_comes_after_the_abort),
+        Mutation::UnlockBeforeAnchor | Mutation::ForgetOwedRows => lives(lost_routers),
+        Mutation::ReadPastLock | Mutation::CallPastLock | Mutation::IgnoreMarks => {
+            lives(transactions)
+        }
+        Mutation::WriteInCut | Mutation::ReadHalfRestored | Mutation::PinBesideLock => {
+            lives(backups)
+        }
         Mutation::TrustLongestLog => scene(survivors::the_newest_log_lacks_what_is_committed),
-        _ => lives(worst_days),
+        Mutation::ReuseVersions => lives(worst_days),
+        other => unreachable!("{other:?} has no plan"),
     }
 }
 

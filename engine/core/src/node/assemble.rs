@@ -119,8 +119,7 @@ pub(super) async fn assemble(
     let lifecycle = start_lifecycle(&options, &directory, inventory, &store, &outbox, &lanes)?;
     let to_watch = (handle.health(), syncs, store, room);
     let disk = watch_disk(&options, &directory, &lanes, to_watch, &registry)?;
-    let scripts = Scripts::new(&options);
-    scripts.calls().into_iter().for_each(|calls| router.run_calls_with(calls));
+    let scripts = Scripts::new(&options, &router);
     let wiring = Wiring {
         journal: handle,
         reader,

@@ -134,12 +134,16 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
         }
         _ => {}
     }
-    let (mut view, range) = (machine.shard().view().at(clock.revealed_ms), range.clone());
-    // Locks and marks are those of this moment. A single row may be newer: it was current at some time since.
-    if !matches!(request.operation, Operation::Get { .. }) && request.at_locks != AtLocks::Pass {
-        view = view.fixed();
-    }
+    let (view, range) = (view_for(machine, &request).at(clock.revealed_ms), range.clone());
     Served::Cold(ColdRead { group, view, range, clock, request, is_large, pinned: None })
+}
+
+/// Locks and marks are those of this moment, so the rows must be too. A single one may be newer: it was current at some
+/// time since.
+fn view_for(machine: &Machine, request: &ReadRequest) -> View {
+    let view = machine.shard().view();
+    let is_single = matches!(request.operation, Operation::Get { .. });
+    if is_single || request.at_locks == AtLocks::Pass { view } else { view.fixed() }
 }
 
 /// True if a backup is being restored where `operation` reads.

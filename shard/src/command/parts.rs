@@ -1,0 +1,211 @@
+//! What writes and their outcomes are made of: names, values, expiries and conditions, with their encoding.
+
+use crate::codec::{DecodeError, Reader, Writer};
+use bytes::Bytes;
+use flotilla_raft::Index;
+use flotilla_storage::store::Row;
+
+/// The origin of a write, by which a retry is recognized and applied once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    /// The session: of a router, drawn at random, or named by a client. 0: no session.
+    pub session: u64,
+    /// When that session was started, milliseconds since the Unix epoch.
+    pub session_born_ms: u64,
+    /// Counts the session's writes over all shards, from 1.
+    pub sequence: u64,
+    /// The caller has received the replies to all writes of the session below this.
+    pub lowest_unacknowledged: u64,
+}
+
+impl Origin {
+    pub(super) fn encode(&self, out: &mut Writer<'_>) {
+        out.u64(self.session);
+        out.u64(self.session_born_ms);
+        out.u64(self.sequence);
+        out.u64(self.lowest_unacknowledged);
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Origin, DecodeError> {
+        Ok(Origin {
+            session: input.u64()?,
+            session_born_ms: input.u64()?,
+            sequence: input.u64()?,
+            lowest_unacknowledged: input.u64()?,
+        })
+    }
+}
+
+/// A value and the version that wrote it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// The stored bytes.
+    pub value: Bytes,
+    /// From the shard's counter, which only grows.
+    pub version: u64,
+    /// When the key expires, milliseconds since the Unix epoch; `None`: never.
+    pub expires_at_ms: Option<u64>,
+    /// The remaining time to live when the reply was sent, by the shard's own clock. Not stored,
+    /// and absent in replies from older releases.
+    pub left_ms: Option<u64>,
+}
+
+impl Entry {
+    /// Appends the bytes of an entry, or of none, to `out`.
+    pub(crate) fn encode(entry: Option<&Entry>, out: &mut Writer<'_>) {
+        match entry {
+            None => out.u8(0),
+            Some(entry) => {
+                let left_ms = entry.expires_at_ms.and(entry.left_ms);
+                out.u8(1 + u8::from(entry.expires_at_ms.is_some()) + u8::from(left_ms.is_some()));
+                entry.expires_at_ms.into_iter().chain(left_ms).for_each(|ms| out.u64(ms));
+                out.u64(entry.version);
+                out.bytes(&entry.value);
+            }
+        }
+    }
+
+    /// Reads the bytes that [`Entry::encode`] wrote.
+    pub(crate) fn decode(input: &mut Reader) -> Result<Option<Entry>, DecodeError> {
+        let (expires_at_ms, left_ms) = match input.u8()? {
+            0 => return Ok(None),
+            1 => (None, None),
+            2 => (Some(input.u64()?), None),
+            3 => (Some(input.u64()?), Some(input.u64()?)),
+            _ => return Err(DecodeError("unknown kind of entry")),
+        };
+        let version = input.u64()?;
+        Ok(Some(Entry { value: input.bytes()?, version, expires_at_ms, left_ms }))
+    }
+}
+
+impl From<Row> for Entry {
+    fn from(row: Row) -> Entry {
+        Entry {
+            value: row.value,
+            version: row.version,
+            expires_at_ms: row.expires_at_ms,
+            left_ms: None,
+        }
+    }
+}
+
+/// The effect of a write on a key's expiry. An expiry that is not after the command's stamp removes
+/// the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// It stays as it is.
+    Keep,
+    /// The key does not expire (any more).
+    Never,
+    /// At this time, milliseconds since the Unix epoch.
+    At(u64),
+    /// This many milliseconds after the command's stamp.
+    After(u64),
+}
+
+/// The expected current value in a compare-and-swap.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Expect {
+    /// Nothing is stored.
+    Absent,
+    /// Exactly these bytes are stored.
+    Value(Bytes),
+    /// The value was written by exactly this version.
+    Version(u64),
+}
+
+/// A condition of a transaction: the key must not have changed since it was read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Guard {
+    /// The key.
+    pub key: Bytes,
+    /// The expected version; 0: the key must be absent. An [`absence`](Guard::absence): it must
+    /// have been absent ever since; only between nodes, never in a log.
+    pub version: u64,
+}
+
+impl Guard {
+    /// No key ever has this version.
+    pub const NEVER: u64 = u64::MAX;
+
+    /// Where the numbers for absences begin. Versions stay far below: they count writes.
+    const ABSENCES: u64 = 1 << 63;
+
+    /// The version that stands for a key that was absent when `index` was applied. Replicas that do
+    /// not know absences never find such a version.
+    pub fn absence(index: Index) -> u64 {
+        Guard::ABSENCES | index.0
+    }
+
+    /// The index at which the key was absent, if the guard requires that it has stayed so.
+    pub fn absent_at(&self) -> Option<Index> {
+        let is_absence = self.version >= Guard::ABSENCES && self.version != Guard::NEVER;
+        is_absence.then_some(Index(self.version & !Guard::ABSENCES))
+    }
+}
+
+pub(super) fn encode_expiry(expiry: &Expiry, out: &mut Writer<'_>) {
+    match expiry {
+        Expiry::Keep => out.u8(0),
+        Expiry::Never => out.u8(1),
+        Expiry::At(at_ms) => {
+            out.u8(2);
+            out.u64(*at_ms);
+        }
+        Expiry::After(after_ms) => {
+            out.u8(3);
+            out.u64(*after_ms);
+        }
+    }
+}
+
+pub(super) fn decode_expiry(input: &mut Reader) -> Result<Expiry, DecodeError> {
+    Ok(match input.u8()? {
+        0 => Expiry::Keep,
+        1 => Expiry::Never,
+        2 => Expiry::At(input.u64()?),
+        3 => Expiry::After(input.u64()?),
+        _ => return Err(DecodeError("unknown kind of expiry")),
+    })
+}
+
+pub(super) fn encode_expect(expect: &Expect, out: &mut Writer<'_>) {
+    match expect {
+        Expect::Absent => out.u8(0),
+        Expect::Value(value) => {
+            out.u8(1);
+            out.bytes(value);
+        }
+        Expect::Version(version) => {
+            out.u8(2);
+            out.u64(*version);
+        }
+    }
+}
+
+pub(super) fn decode_expect(input: &mut Reader) -> Result<Expect, DecodeError> {
+    Ok(match input.u8()? {
+        0 => Expect::Absent,
+        1 => Expect::Value(input.bytes()?),
+        2 => Expect::Version(input.u64()?),
+        _ => return Err(DecodeError("unknown expectation of a compare-and-swap")),
+    })
+}
+
+pub(super) fn encode_guards(guards: &[Guard], out: &mut Writer<'_>) {
+    out.u32(guards.len() as u32);
+    for guard in guards {
+        out.bytes(&guard.key);
+        out.u64(guard.version);
+    }
+}
+
+pub(super) fn decode_guards(input: &mut Reader) -> Result<Vec<Guard>, DecodeError> {
+    let count = input.count(12)?;
+    let mut guards = Vec::with_capacity(count);
+    for _ in 0..count {
+        guards.push(Guard { key: input.bytes()?, version: input.u64()? });
+    }
+    Ok(guards)
+}

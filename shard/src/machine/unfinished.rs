@@ -1,0 +1,155 @@
+//! What a shard keeps about transactions: their locks, the rows that it owes to other shards, and when they wrote here.
+//!
+//! What is absent: the steps that change it (`transactions`).
+
+use super::locks::Locks;
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::command::{Decision, Expiry, Lock, NewRow, Transaction, TransactionId, rows_bytes};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::Arc;
+
+/// With so many bytes of locks and owed rows a shard takes no more of either. Below, it takes any amount, so that large
+/// writes get their turn. Part of the format.
+const TABLES_BYTES_MAX: usize = 4 << 20;
+
+/// The size that an owed row counts for besides its key and value.
+const ROW_OVERHEAD_BYTES: usize = 24;
+
+/// Keys that share one of so many slots make each other's readers look again.
+const SLOTS: usize = 1024;
+
+/// What a shard keeps about transactions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Transactions {
+    /// Shared with the programs that run meanwhile.
+    locks: Arc<Locks>,
+    owed: BTreeMap<TransactionId, Owed>,
+    owed_bytes: usize,
+    /// The shard's version when a transaction last wrote here; 0: none has.
+    written_at: u64,
+}
+
+/// The rows that other shards get from a transaction that was decided here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Owed {
+    transaction: Transaction,
+    /// Their times to live count from then.
+    stamp_ms: u64,
+    decision: Decision,
+}
+
+/// By the hash of keys: the shard's version when a transaction last wrote one of them, or a later one. No part of the
+/// replicated state: a replica that starts assumes that the last transaction wrote all keys.
+#[derive(Default)]
+pub(super) struct RecentWrites(Option<Box<[u64]>>);
+
+impl Owed {
+    fn bytes(&self) -> usize {
+        let rows = &self.decision.rows;
+        self.transaction.anchor.len() + rows_bytes(rows) + (rows.len() + 3) * ROW_OVERHEAD_BYTES
+    }
+}
+
+impl Transactions {
+    /// The locks.
+    pub fn locks(&self) -> &Arc<Locks> {
+        &self.locks
+    }
+
+    /// True if no transaction is unfinished here.
+    pub fn is_empty(&self) -> bool {
+        self.locks.is_empty() && self.owed.is_empty()
+    }
+
+    /// Those that have locks here, or whose rows this shard owes to others.
+    pub fn unfinished(&self) -> impl Iterator<Item = &Transaction> {
+        self.locks.transactions().chain(self.owed.values().map(|owed| &owed.transaction))
+    }
+
+    /// True if no further transaction gets locks.
+    pub(super) fn is_full(&self) -> bool {
+        self.locks.bytes() + self.owed_bytes >= TABLES_BYTES_MAX
+    }
+
+    /// True if the rows of no further transaction can be kept for other shards.
+    pub(super) fn owes_too_much(&self) -> bool {
+        self.owed_bytes >= TABLES_BYTES_MAX
+    }
+
+    pub(super) fn lock(&mut self, lock: &Lock) {
+        Arc::make_mut(&mut self.locks).insert(lock);
+    }
+
+    /// `None` if the transaction had no locks.
+    pub(super) fn unlock(&mut self, id: TransactionId) -> Option<Transaction> {
+        self.locks.has(id).then(|| Arc::make_mut(&mut self.locks).remove(id)).flatten()
+    }
+
+    pub(super) fn owe(&mut self, transaction: Transaction, stamp_ms: u64, decision: Decision) {
+        let owed = Owed { transaction, stamp_ms, decision };
+        self.owed_bytes += owed.bytes();
+        self.owed.insert(owed.transaction.id(), owed);
+    }
+
+    /// What other shards still get from a transaction, with the times that are left to live at `stamp_ms`.
+    pub(super) fn owed(&self, id: TransactionId, stamp_ms: u64) -> Option<Decision> {
+        let owed = self.owed.get(&id)?;
+        let mut decision = owed.decision.clone();
+        for row in &mut decision.rows {
+            if let Expiry::After(after_ms) = &mut row.expiry {
+                *after_ms = after_ms.saturating_sub(stamp_ms.saturating_sub(owed.stamp_ms));
+            }
+        }
+        Some(decision)
+    }
+
+    pub(super) fn forget(&mut self, id: TransactionId) {
+        self.owed_bytes -= self.owed.remove(&id).map_or(0, |owed| owed.bytes());
+    }
+
+    pub(super) fn encode(&self, out: &mut Writer<'_>) {
+        out.u64(self.written_at);
+        self.locks.encode(out);
+        out.u32(self.owed.len() as u32);
+        for owed in self.owed.values() {
+            owed.transaction.encode(out);
+            out.u64(owed.stamp_ms);
+            owed.decision.encode(out);
+        }
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Transactions, DecodeError> {
+        let (written_at, locks) = (input.u64()?, Arc::new(Locks::decode(input)?));
+        let mut transactions = Transactions { locks, written_at, ..Transactions::default() };
+        for _ in 0..input.count(6 * 8 + 3 * 4)? {
+            let (transaction, stamp_ms) = (Transaction::decode(input)?, input.u64()?);
+            transactions.owe(transaction, stamp_ms, Decision::decode(input)?);
+        }
+        Ok(transactions)
+    }
+}
+
+impl RecentWrites {
+    /// No transaction has written one of `keys` since the shard had this version.
+    pub(super) fn written_at(&self, transactions: &Transactions, keys: &[Bytes]) -> u64 {
+        match &self.0 {
+            Some(slots) => keys.iter().map(|key| slots[slot(key)]).max().unwrap_or(0),
+            None => transactions.written_at,
+        }
+    }
+
+    /// A transaction has written `rows`, and the shard has this `version` now.
+    pub(super) fn note(&mut self, transactions: &mut Transactions, rows: &[NewRow], version: u64) {
+        let before = std::mem::replace(&mut transactions.written_at, version);
+        let slots = self.0.get_or_insert_with(|| vec![before; SLOTS].into());
+        rows.iter().for_each(|row| slots[slot(&row.key)] = version);
+    }
+}
+
+fn slot(key: &[u8]) -> usize {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish() as usize % SLOTS
+}

@@ -6,6 +6,8 @@
 //! these orders, and that of time, have no circle. A transfer of unknown outcome shows nothing, but half of it would spoil
 //! the sum of all accounts.
 //!
+//! A read of several shards without a transaction promises less: each key is current, and no transfer is seen in part.
+//!
 //! What is absent: whether each transfer counts once, which the counts at the end show.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +34,17 @@ pub fn balance(value: i64) -> i64 {
     value >> COUNT_BITS
 }
 
+/// The kinds of transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// It changes its accounts at one moment.
+    Transfer,
+    /// It reads them at one moment.
+    Read,
+    /// It reads each at a moment of its own, but sees all or nothing of a transfer.
+    Looks,
+}
+
 /// A transfer or a read that was answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
@@ -39,8 +52,8 @@ pub struct Transaction {
     pub called: u64,
     /// When it was answered.
     pub returned: u64,
-    /// It has changed its accounts.
-    pub is_transfer: bool,
+    /// What it promises.
+    pub kind: Kind,
     /// The numbers of accounts, each once, with their values: after the transfer, 0 if absent.
     pub seen: Vec<(usize, i64)>,
 }
@@ -57,6 +70,14 @@ pub fn judge(history: &[Transaction], accounts: usize) -> Result<(), String> {
             return Err(format!("all accounts together have {sum}, not 0: {}", describe(read)));
         }
     }
+    check_whole(history)?;
+    let single = |it: &Transaction| match it.kind {
+        Kind::Looks => {
+            it.seen.iter().map(|seen| Transaction { seen: vec![*seen], ..*it }).collect()
+        }
+        _ => vec![it.clone()],
+    };
+    let history: &[Transaction] = &history.iter().flat_map(single).collect::<Vec<_>>();
     let mut graph = Graph { before: vec![Vec::new(); history.len()] };
     graph.add_accounts(history)?;
     graph.add_time(history);
@@ -68,9 +89,29 @@ pub fn judge(history: &[Transaction], accounts: usize) -> Result<(), String> {
     Err(text)
 }
 
+/// A read that sees the change of a transfer in one account sees those in its other accounts, or later ones.
+fn check_whole(history: &[Transaction]) -> Result<(), String> {
+    let mut writers = BTreeMap::new();
+    for transfer in history.iter().filter(|it| it.kind == Kind::Transfer) {
+        writers.extend(transfer.seen.iter().map(|state| (*state, transfer)));
+    }
+    for read in history.iter().filter(|it| it.kind == Kind::Looks) {
+        let counts: BTreeMap<usize, u64> =
+            read.seen.iter().map(|(account, value)| (*account, count(*value))).collect();
+        let is_missed = |(account, value): &(usize, i64)| {
+            counts.get(account).is_some_and(|it| *it < count(*value))
+        };
+        let mut seen = read.seen.iter().filter_map(|state| writers.get(state));
+        if let Some(transfer) = seen.find(|transfer| transfer.seen.iter().any(is_missed)) {
+            return Err(format!("half of {}\n  is in {}", describe(transfer), describe(read)));
+        }
+    }
+    Ok(())
+}
+
 fn describe(transaction: &Transaction) -> String {
-    let Transaction { called, returned, is_transfer, seen } = transaction;
-    let kind = if *is_transfer { "a transfer" } else { "a read" };
+    let Transaction { called, returned, kind, seen } = transaction;
+    let kind = if *kind == Kind::Transfer { "a transfer" } else { "a read" };
     let mut text = format!("{kind} from {called} to {returned} saw");
     for (account, value) in seen {
         let _ = write!(
@@ -105,17 +146,18 @@ impl Graph {
     fn add_accounts(&mut self, history: &[Transaction]) -> Result<(), String> {
         let mut states: BTreeMap<(usize, u64), State> = BTreeMap::new();
         for (node, transaction) in history.iter().enumerate() {
+            let is_transfer = transaction.kind == Kind::Transfer;
             for &(account, value) in &transaction.seen {
                 let new = || State { value, writer: None, readers: Vec::new() };
                 let state = states.entry((account, count(value))).or_insert_with(new);
-                let is_taken = transaction.is_transfer && state.writer.replace(node).is_some();
+                let is_taken = is_transfer && state.writer.replace(node).is_some();
                 if is_taken || state.value != value {
                     return Err(format!(
                         "account {account} had this state twice: {}",
                         describe(transaction)
                     ));
                 }
-                state.readers.extend((!transaction.is_transfer).then_some(node));
+                state.readers.extend((!is_transfer).then_some(node));
             }
         }
         let mut last: Option<(usize, usize)> = None;
@@ -177,7 +219,8 @@ mod tests {
     use super::*;
 
     fn at(called: u64, returned: u64, is_transfer: bool, seen: &[(usize, i64)]) -> Transaction {
-        Transaction { called, returned, is_transfer, seen: seen.to_vec() }
+        let kind = if is_transfer { Kind::Transfer } else { Kind::Read };
+        Transaction { called, returned, kind, seen: seen.to_vec() }
     }
 
     #[test]
@@ -198,6 +241,10 @@ mod tests {
         );
         assert!(found(&[at(5, 6, false, &[(1, 0)])]).contains("before the first"), "stale");
         assert!(found(&[at(2, 3, true, &[(0, less)])]).contains("twice"), "a lost update");
+        let looks = |seen: &[_]| Transaction { kind: Kind::Looks, ..at(0, 9, false, seen) };
+        assert!(found(&[looks(&[(0, less), (1, 0)])]).contains("half of"));
+        let later = at(5, 6, true, &[(2, same)]);
+        assert_eq!(with(&[later, looks(&[(0, 0), (2, same)])]), Ok(()), "of two moments");
         let crossed = at(1, 4, true, &[(0, less + same), (2, same)]);
         let back = at(1, 4, false, &[(2, same), (1, 0)]);
         assert_eq!(found(&[crossed, back]).lines().count(), 4, "a circle of three");

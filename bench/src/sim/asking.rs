@@ -13,7 +13,7 @@ use super::client::{Call, Outcome, ResponseFuture};
 use super::clock::MILLISECOND;
 use super::scene::{Happening, Phase};
 use super::world::World;
-use crate::judge::ledger;
+use crate::judge::ledger::{self, Kind};
 
 /// The longest pause before a client repeats a request under the same name.
 const AGAIN_MAX: Duration = Duration::from_millis(500);
@@ -204,7 +204,12 @@ impl World {
             }
         }
         self.scene.count(if is_transfer { "transfers" } else { "reads of accounts" });
-        self.ledger.push(ledger::Transaction { called: call.called, returned, is_transfer, seen });
+        let kind = match call.operation {
+            _ if is_transfer => Kind::Transfer,
+            Operation::GetMany { .. } => Kind::Looks,
+            _ => Kind::Read,
+        };
+        self.ledger.push(ledger::Transaction { called: call.called, returned, kind, seen });
     }
 
     fn report_counter(&mut self, call: &Call, outcome: &Outcome) {

@@ -13,7 +13,7 @@ use super::bank;
 use super::errand::{BACKUP, BackingUp, Progress, Rows};
 use super::scene::{Happening, Phase};
 use super::world::World;
-use crate::judge::ledger::Transaction;
+use crate::judge::ledger::{Kind, Transaction};
 
 /// How long a backup looks for a cut.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,7 +58,7 @@ impl World {
                 self.ledger.push(Transaction {
                     called: began,
                     returned: ended,
-                    is_transfer: false,
+                    kind: Kind::Read,
                     seen,
                 });
                 self.scene.judges.backed_up((began, ended), &shown);

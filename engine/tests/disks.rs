@@ -132,16 +132,15 @@ async fn a_store_file_that_cannot_be_read_is_rebuilt_from_the_others() {
     let db = builder(&directory).replicas(3).start().await.unwrap();
     assert_served(&db).await;
     rebuilt(&db).await;
-    // Not a new key: a later snapshot may bring it into the store, or not.
-    let key = keys().next().unwrap();
-    db.put(&key, "new").await.unwrap();
-    assert_eq!(db.get(&key).await, Ok(Some(Bytes::from("new"))));
+    db.put("a0", "new").await.unwrap();
+    assert_eq!(db.get("a0").await, Ok(Some(Bytes::from("new"))));
     db.shutdown().await.unwrap();
     assert!(node.join("store/store.redb.damaged-1").exists(), "the old file is kept");
     assert_eq!(inspect("store", &node).status.code(), Some(0));
     let rebuilt: serde_json::Value =
         serde_json::from_slice(&inspect("store", &node).stdout).unwrap();
-    let rows = rebuilt["shards"].as_array().unwrap().iter();
+    // The meta group has a row too, if the cluster ran for long enough to found it.
+    let rows = rebuilt["shards"].as_array().unwrap().iter().filter(|shard| shard["group"] != 0);
     assert_eq!(rows.map(|shard| shard["rows_read"].as_u64().unwrap()).sum::<u64>(), 150);
 }
 

@@ -94,7 +94,7 @@ pub enum RouteError {
 impl RouteError {
     /// For a request that the cluster's format does not have.
     pub(crate) fn older_format() -> RouteError {
-        let text = "transactions and batches with conditions need a complete upgrade: `flotilla upgrade finish`, or \
+        let text = "scans in transactions, and batches with conditions or expiries, need a complete upgrade: `flotilla upgrade finish`, or \
                     `Engine::upgrade`";
         RouteError::Unfit(text.to_owned())
     }
@@ -151,6 +151,7 @@ impl RouteError {
             Refusal::Corrupt(text) => RouteError::Corrupt(text.clone()),
             Refusal::DiskFull => RouteError::DiskFull,
             Refusal::Restoring => RouteError::Restoring,
+            Refusal::Locked => RouteError::Busy { retry_after: Duration::from_secs(1) },
             Refusal::NotLeader { .. }
             | Refusal::EpochMismatch { .. }
             | Refusal::GroupNotFound

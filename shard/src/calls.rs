@@ -5,7 +5,7 @@
 //!
 //! What is absent: when a batch is run, and what becomes of it (`replica::calls`).
 
-use crate::command::{Call, Called};
+use crate::command::{Call, Called, TransactionId};
 use crate::machine::{Locks, Trial, TrialClock};
 use bytes::Bytes;
 use flotilla_storage::store::PinnedRows;
@@ -45,8 +45,8 @@ pub enum CallEnd {
     Failed(Bytes),
     /// It needs a key of another shard. It has written nothing.
     Elsewhere(Bytes),
-    /// It needs a key that a transaction has locked. It has written nothing.
-    Locked,
+    /// It needs a key that this transaction has locked. It has written nothing.
+    Locked(TransactionId),
     /// The rows cannot be read.
     Unread(String),
     /// A backup is being restored there.

@@ -92,7 +92,7 @@ impl RunCalls for Additions {
                 Ok(other) => unreachable!("{other:?} is no sum"),
                 Err(TrialError::Unread(error)) => return CallEnd::Unread(error),
                 Err(TrialError::Elsewhere(key)) => return CallEnd::Elsewhere(key),
-                Err(TrialError::Locked) => return CallEnd::Locked,
+                Err(TrialError::Locked(holder)) => return CallEnd::Locked(holder),
                 Err(TrialError::Restoring) => return CallEnd::Restoring,
                 Err(TrialError::TooLarge) => unreachable!("a counter is short"),
             };

@@ -88,7 +88,7 @@ pub struct Pending {
     in_doubt: bool,
     /// It is a part of a transaction that was admitted.
     is_admitted: bool,
-    /// A program has met a lock in its shard.
+    /// A program has met locks in its shard again and again.
     needs_locks: bool,
     state: State,
 }
@@ -539,6 +539,7 @@ impl Pending {
             | Refusal::Storage(_)
             | Refusal::DiskFull
             | Refusal::Restoring
+            | Refusal::Locked
             | Refusal::Corrupt(_) => unreachable!("ended the request above"),
         }
     }

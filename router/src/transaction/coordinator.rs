@@ -179,8 +179,8 @@ impl Coordinator {
             self.footprint.add(more);
             return Ok(self.current.is_some());
         }
+        check_size(self.footprint.bytes() + more.bytes(), TRANSACTION_BYTES_MAX)?;
         self.footprint.add(more.clone());
-        check_size(self.footprint.bytes(), TRANSACTION_BYTES_MAX)?;
         // If the future is dropped, the footprint has keys that are not locked: the transaction must not go on.
         let mut interrupted = AbortOnDrop(Some(self));
         let this = interrupted.0.as_mut().expect("it was just set");
@@ -448,6 +448,7 @@ impl RouterCore {
     ) -> impl Future<Output = Result<LockedShard, Setback>> + Send + use<> {
         let (name, reads, begun) =
             (lock.transaction.name, lock.reads.clone(), self.environment.now());
+        let waits = lock.waits;
         let step = (shard.clone(), TransactionStep::Lock(lock));
         let (asked, core) = (self.start_step(Some(Origin::default()), step, until), self.clone());
         async move {
@@ -455,9 +456,12 @@ impl RouterCore {
                 Ok(Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Locked(
                     locked,
                 )))) => {
-                    let micros = (core.environment.now() - begun).as_micros() as u64;
-                    let usual = &core.transactions.lock_micros;
-                    usual.store((usual.load(Relaxed) * 7 + micros) / 8, Relaxed);
+                    // Else the time says little about the shard.
+                    if !waits {
+                        let micros = (core.environment.now() - begun).as_micros() as u64;
+                        let usual = &core.transactions.lock_micros;
+                        usual.store((usual.load(Relaxed) * 7 + micros) / 8, Relaxed);
+                    }
                     return Ok((shard, reads, locked));
                 }
                 Ok(Answer::Written(WriteOutcome::Failed(failure))) => failure,
@@ -521,6 +525,6 @@ fn too_large(bytes: usize, bytes_max: usize) -> RouteError {
     RouteError::TooLarge { bytes: bytes as u64, bytes_max: bytes_max as u64 }
 }
 
-fn check_size(bytes: usize, bytes_max: usize) -> Result<(), RouteError> {
+pub(super) fn check_size(bytes: usize, bytes_max: usize) -> Result<(), RouteError> {
     if bytes > bytes_max { Err(too_large(bytes, bytes_max)) } else { Ok(()) }
 }

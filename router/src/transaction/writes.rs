@@ -7,7 +7,7 @@
 //!
 //! What is absent: when a write becomes a transaction ([`Pending`](crate::Pending)).
 
-use super::coordinator::{Coordinator, TRANSACTION_BYTES_MAX};
+use super::coordinator::{Coordinator, TRANSACTION_BYTES_MAX, check_size};
 use super::footprint::Footprint;
 use crate::core::RouterCore;
 use crate::error::RouteError;
@@ -72,6 +72,7 @@ impl RouterCore {
         write: &Write,
         (name, may_repeat): (Origin, bool),
     ) -> Result<WriteOutcome, RouteError> {
+        check_size(write.payload_bytes() as usize, TRANSACTION_BYTES_MAX)?;
         loop {
             coordinator.lock().await?;
             let Some(Ran { outcome, rows, .. }) = self.run_locked(&mut coordinator, write).await?

@@ -23,14 +23,6 @@ impl Claim<'_> {
             Claim::Range(own) => own.clip(range).is_some(),
         }
     }
-
-    /// True if both have a key in common.
-    pub(crate) fn overlaps(self, other: Claim<'_>) -> bool {
-        match (self, other) {
-            (Claim::Key(own), Claim::Key(other)) => own == other,
-            (claim, Claim::Range(range)) | (Claim::Range(range), claim) => claim.touches(range),
-        }
-    }
 }
 
 impl Write {

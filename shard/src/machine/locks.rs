@@ -10,6 +10,7 @@ use crate::command::{Claim, Lock, Transaction, TransactionId, range_bytes};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher};
 
 /// The size that a key, a range or a transaction counts for besides its bytes.
 const OVERHEAD_BYTES: usize = 16;
@@ -152,4 +153,11 @@ impl Locks {
         }
         Ok(locks)
     }
+}
+
+/// For tables in memory that need not keep the keys.
+pub(crate) fn hash(key: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish()
 }

@@ -43,6 +43,7 @@ mod unfinished;
 
 pub use float::Float;
 pub use locks::Locks;
+pub(crate) use locks::hash;
 pub(crate) use lost_rows::{is_lost, lost_row};
 pub use meta::ShardMeta;
 pub use strings::parse_integer;

@@ -15,7 +15,9 @@
 
 use super::locks::Locks;
 use super::run::{Missing, Rows, Run};
-use crate::command::{Called, CalledRow, Claim, Entry, Expiry, Guard, NewRow, Step, StepOutcome};
+use crate::command::{
+    Called, CalledRow, Claim, Entry, Expiry, Guard, NewRow, Step, StepOutcome, TransactionId,
+};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::store::{PinnedRows, Row, RowChange, StoreError};
@@ -34,8 +36,8 @@ const KEYS_MAX: usize = 1024;
 pub enum TrialError {
     /// Another shard has this key.
     Elsewhere(Bytes),
-    /// A transaction has locked a key.
-    Locked,
+    /// This transaction has locked a key.
+    Locked(TransactionId),
     /// The rows cannot be read.
     Unread(String),
     /// A backup is being restored there.
@@ -139,12 +141,8 @@ impl Source {
     }
 
     fn check_unlocked(&self, claim: Claim<'_>) -> Result<(), TrialError> {
-        match self {
-            Source::Pinned(_, locks) if locks.holder(claim, |_| true).is_some() => {
-                Err(TrialError::Locked)
-            }
-            _ => Ok(()),
-        }
+        let Source::Pinned(_, locks) = self else { return Ok(()) };
+        locks.holder(claim, |_| true).map_or(Ok(()), |holder| Err(TrialError::Locked(holder)))
     }
 }
 

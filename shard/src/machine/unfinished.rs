@@ -2,12 +2,11 @@
 //!
 //! What is absent: the steps that change it (`transactions`).
 
-use super::locks::Locks;
+use super::locks::{Locks, hash};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{Decision, Expiry, Lock, NewRow, Transaction, TransactionId, rows_bytes};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 
 /// With so many bytes of locks and owed rows a shard takes no more of either. Below, it takes any amount, so that large
@@ -17,8 +16,8 @@ const TABLES_BYTES_MAX: usize = 4 << 20;
 /// The size that an owed row counts for besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 24;
 
-/// Keys that share one of so many slots make each other's readers look again.
-const SLOTS: usize = 1024;
+/// Readers of a key look again if two others that share its slot were written meanwhile.
+const SLOTS: usize = 512;
 
 /// What a shard keeps about transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,7 +42,16 @@ struct Owed {
 /// By the hash of keys: the shard's version when a transaction last wrote one of them, or a later one. No part of the
 /// replicated state: a replica that starts assumes that the last transaction wrote all keys.
 #[derive(Default)]
-pub(super) struct RecentWrites(Option<Box<[u64]>>);
+pub(super) struct RecentWrites(Option<Box<[Slot]>>);
+
+#[derive(Clone, Copy)]
+struct Slot {
+    /// Of the key that was written last.
+    hash: u64,
+    version: u64,
+    /// For all other keys.
+    earlier: u64,
+}
 
 impl Owed {
     fn bytes(&self) -> usize {
@@ -134,22 +142,23 @@ impl Transactions {
 impl RecentWrites {
     /// No transaction has written one of `keys` since the shard had this version.
     pub(super) fn written_at(&self, transactions: &Transactions, keys: &[Bytes]) -> u64 {
-        match &self.0 {
-            Some(slots) => keys.iter().map(|key| slots[slot(key)]).max().unwrap_or(0),
-            None => transactions.written_at,
-        }
+        let Some(slots) = &self.0 else { return transactions.written_at };
+        let written_at = |hash: u64| {
+            let slot = &slots[hash as usize % SLOTS];
+            if slot.hash == hash { slot.version } else { slot.earlier }
+        };
+        keys.iter().map(|key| written_at(hash(key))).max().unwrap_or(0)
     }
 
     /// A transaction has written `rows`, and the shard has this `version` now.
     pub(super) fn note(&mut self, transactions: &mut Transactions, rows: &[NewRow], version: u64) {
         let before = std::mem::replace(&mut transactions.written_at, version);
-        let slots = self.0.get_or_insert_with(|| vec![before; SLOTS].into());
-        rows.iter().for_each(|row| slots[slot(&row.key)] = version);
+        let unknown = Slot { hash: 0, version: before, earlier: before };
+        let slots = self.0.get_or_insert_with(|| vec![unknown; SLOTS].into());
+        for hash in rows.iter().map(|row| hash(&row.key)) {
+            let slot = &mut slots[hash as usize % SLOTS];
+            let earlier = if slot.hash == hash { slot.earlier } else { slot.version };
+            *slot = Slot { hash, version, earlier };
+        }
     }
-}
-
-fn slot(key: &[u8]) -> usize {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(key);
-    hasher.finish() as usize % SLOTS
 }

@@ -282,6 +282,7 @@ impl Replica {
         if !answers.is_empty() {
             self.conclude_calls(now, &batch, ran, answers, effects);
         }
+        self.calls_had_turn(serial & ((1 << SERIAL_BITS) - 1));
         self.needs_turn = true;
     }
 
@@ -323,10 +324,8 @@ impl Replica {
                     refuse(request.reply, request.permit, Refusal::Restoring, effects);
                     continue;
                 }
-                // Its router runs it as a transaction, which waits for its turn. That is not remembered: a repetition may
-                // find the key free, and the name counts once in any case.
-                CallEnd::Locked => {
-                    answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
+                CallEnd::Locked(holder) => {
+                    self.call_met_lock(now, holder, request, effects);
                     continue;
                 }
                 CallEnd::Failed(reply) => WriteOutcome::Called { reply },
@@ -458,7 +457,10 @@ impl Replica {
                         answer_call(request, WriteOutcome::Called { reply }, effects);
                     }
                 }
-                Some(WriteOutcome::Batch { written: false, .. }) => {
+                Some(
+                    WriteOutcome::Batch { written: false, .. }
+                    | WriteOutcome::Failed(CommandFailure::Locked),
+                ) => {
                     self.call_again(now, (is_long, begun), answers);
                 }
                 _ => {
@@ -558,7 +560,7 @@ impl Replica {
     }
 }
 
-fn answer_call(request: Request, outcome: WriteOutcome, effects: &mut Effects) {
+pub(super) fn answer_call(request: Request, outcome: WriteOutcome, effects: &mut Effects) {
     let Request { reply, permit, .. } = request;
     drop(permit);
     answer(reply, Ok(Answer::Written(outcome)), effects);

@@ -80,7 +80,7 @@ impl Replica {
             return refuse(read.reply, read.permit, refusal, effects);
         }
         match self.unfinished(cut) {
-            Some(id) => self.wait_for_lock(id, Waiter::Read(read)),
+            Some(id) => self.wait_for_lock(id, Waiter::Read(read), effects),
             None => answer(read.reply, Ok(Answer::Cut(CutAnswer::Done)), effects),
         }
     }

@@ -14,9 +14,12 @@
 //! What is absent: resolving a transaction, which the router of this node does.
 
 use super::Replica;
+use super::calls::answer_call;
 use crate::command::{
-    Claim, Lock, TransactionId, TransactionOutcome, TransactionStep, Write, WriteOutcome,
+    Claim, CommandFailure, Lock, TransactionId, TransactionOutcome, TransactionStep, Write,
+    WriteOutcome,
 };
+use crate::machine::Locks;
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::ReadRequest;
 use crate::replica::reads::queue::AtLocks;
@@ -24,6 +27,7 @@ use crate::replica::state::locking::{Due, InLog, Locking, Overdue, Waiter};
 use crate::request::{Answer, Operation, Refusal, Request};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Time};
+use std::cell::LazyCell;
 use std::time::Duration;
 
 /// How often a leader looks at the age of unfinished transactions.
@@ -31,6 +35,16 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often it reports one that stays.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The most requests that wait for an overdue transaction. Its anchor may be gone for long, and they would use up the
+/// admission of other keys.
+const STUCK_WAITERS_MAX: usize = 64;
+
+/// A call that meets locks for so long needs keys that it has not declared, and that are never free together.
+const CALL_WAITS_MAX: Duration = Duration::from_millis(250);
+
+/// Stands for the calls that go first, among the transactions that requests wait for. No session has this id.
+const CALLS: TransactionId = TransactionId { session: 0, sequence: 0 };
 
 impl Replica {
     /// True while transactions have locks here, or the shard owes rows to others.
@@ -61,38 +75,67 @@ impl Replica {
         let mut blocker = self.blocker(write);
         if let Some(lock) = write.as_lock() {
             let is_first = !self.machine.transactions().locks().has(lock.transaction.id());
-            blocker = blocker.or_else(|| self.earlier_waiter(&request).filter(|_| is_first));
-            if is_first && self.is_draining(now) || blocker.is_some_and(|id| !self.waits(lock, id))
-            {
+            blocker = blocker.or_else(|| is_first.then(|| self.earlier_waiter(&request, lock))?);
+            // None waits for an overdue transaction: it would keep its other keys for long.
+            let gives_up = blocker.is_some_and(|id| !lock.waits || self.is_overdue(id));
+            if gives_up || is_first && self.is_draining(now) {
                 let conflict = WriteOutcome::Transaction(TransactionOutcome::Conflict);
                 answer(request.reply, Ok(Answer::Written(conflict)), effects);
                 return None;
             }
+            blocker = blocker.or(self.locking.calls_first.map(|_| CALLS));
         }
         let Some(blocker) = blocker else { return Some(request) };
-        self.wait_for_lock(blocker, Waiter::Write(request));
+        self.wait_for_lock(blocker, Waiter::Write(request), effects);
         None
     }
 
-    /// No transaction waits for an overdue one, whose anchor may be gone for long: it would keep its other keys.
-    fn waits(&self, lock: &Lock, blocker: TransactionId) -> bool {
-        lock.waits && !self.locking.overdue_at.get(&blocker).is_some_and(|due| due.was_reported)
+    fn is_overdue(&self, id: TransactionId) -> bool {
+        self.locking.overdue_at.get(&id).is_some_and(|due| due.was_reported)
     }
 
-    /// The transaction that an earlier request waits for, if that also needs keys of `request`. Requests for a single
-    /// key need no such help: they are the first when its lock ends.
-    fn earlier_waiter(&self, request: &Request) -> Option<TransactionId> {
+    /// The transaction that an earlier request waits for, if that also needs keys of `lock`. Requests for a single key
+    /// need no such help: they are the first when its lock ends.
+    fn earlier_waiter(&self, request: &Request, lock: &Lock) -> Option<TransactionId> {
+        let wanted = LazyCell::new(|| {
+            let mut wanted = Locks::default();
+            wanted.insert(lock);
+            wanted
+        });
         let overlaps = |waiter: &Waiter| {
-            let is_needed = |theirs: Claim<'_>| {
-                request.operation.find_claim(|own| own.overlaps(theirs).then_some(()))
-            };
             waiter.entered() < request.entered
                 && claims_several(waiter.operation())
-                && waiter.operation().find_claim(is_needed).is_some()
+                && waiter.operation().find_claim(|claim| wanted.holder(claim, |_| true)).is_some()
         };
-        let is_stuck = |id| self.locking.overdue_at.get(id).is_some_and(|due| due.was_reported);
-        let mut waiting = self.locking.waiting.iter().filter(|(id, _)| !is_stuck(id));
+        let mut waiting =
+            self.locking.waiting.iter().filter(|(id, _)| **id != CALLS && !self.is_overdue(**id));
         waiting.find(|(_, waiters)| waiters.iter().any(overlaps)).map(|(id, _)| *id)
+    }
+
+    /// A call has met a lock of `holder`. It waits here like other writes, so that calls on a busy key stay in batches.
+    pub(super) fn call_met_lock(
+        &mut self,
+        now: &Now,
+        holder: TransactionId,
+        request: Request,
+        effects: &mut Effects,
+    ) {
+        if now.instant >= request.entered + CALL_WAITS_MAX {
+            // Its router runs it as a transaction, under the same name.
+            answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
+        } else if self.machine.transactions().locks().has(holder) {
+            self.wait_for_lock(holder, Waiter::Write(request), effects);
+        } else {
+            self.resume(vec![Waiter::Write(request)]);
+        }
+    }
+
+    /// The batch with this number has run, and what it has written is proposed.
+    pub(super) fn calls_had_turn(&mut self, batch: u64) {
+        if self.locking.calls_first.take_if(|before| *before < batch).is_some() {
+            let locks = self.locking.waiting.remove(&CALLS).unwrap_or_default();
+            self.resume(locks);
+        }
     }
 
     /// Returns a read that may be served now. Others wait, or go to the leader.
@@ -120,14 +163,24 @@ impl Replica {
         // It would give way to later locks if it looked again.
         read.at_locks = AtLocks::WaitForAll;
         match self.leads() {
-            true => self.wait_for_lock(blocker, Waiter::Read(read)),
+            true => self.wait_for_lock(blocker, Waiter::Read(read), effects),
             false => refuse(read.reply, read.permit, self.not_leader(self.raft.leader()), effects),
         }
         None
     }
 
-    pub(super) fn wait_for_lock(&mut self, blocker: TransactionId, waiter: Waiter) {
-        self.locking.waiting.entry(blocker).or_default().push(waiter);
+    pub(super) fn wait_for_lock(
+        &mut self,
+        blocker: TransactionId,
+        waiter: Waiter,
+        effects: &mut Effects,
+    ) {
+        let is_stuck = self.is_overdue(blocker);
+        let waiters = self.locking.waiting.entry(blocker).or_default();
+        match is_stuck && waiters.len() >= STUCK_WAITERS_MAX {
+            true => refuse_waiter(waiter, Refusal::Locked, effects),
+            false => waiters.push(waiter),
+        }
     }
 
     /// Proposes the steps that end locks. True if there were any.
@@ -155,7 +208,12 @@ impl Replica {
         }
         *ends = true;
         if let Some(waiters) = self.locking.waiting.get_mut(&id) {
-            let writes = waiters.extract_if(.., |it| matches!(it, Waiter::Write(_))).collect();
+            // Calls run on the rows that are applied.
+            let is_proposed = |it: &mut Waiter| matches!(it, Waiter::Write(_)) && !it.is_call();
+            let writes = waiters.extract_if(.., is_proposed).collect();
+            if waiters.iter().any(Waiter::is_call) {
+                self.locking.calls_first = Some(u64::MAX);
+            }
             self.resume(writes);
         }
     }
@@ -183,7 +241,12 @@ impl Replica {
     fn resume(&mut self, waiters: Vec<Waiter>) -> Vec<ReadRequest> {
         let mut reads = Vec::new();
         for waiter in waiters.into_iter().rev() {
+            let is_call = waiter.is_call();
             match waiter {
+                Waiter::Write(request) if is_call => {
+                    self.locking.calls_first = Some(self.calls.batches);
+                    self.calls.waiting.push_front(request);
+                }
                 Waiter::Write(request) => self.queued_writes.push_front(request),
                 Waiter::Read(read) => reads.push(read),
             }
@@ -236,8 +299,9 @@ impl Replica {
         }
     }
 
-    /// Resumes requests whose lock has ended by an entry of an earlier leader.
+    /// Resumes requests whose lock has ended by an entry of an earlier leader, and locks behind calls that do not run.
     fn resume_forgotten(&mut self) {
+        self.locking.calls_first = None;
         let (locks, in_log) = (self.machine.transactions().locks(), &self.locking.in_log);
         let is_over = |id: &TransactionId| !locks.has(*id) && !in_log.contains_key(id);
         let ended: Vec<TransactionId> =

@@ -147,6 +147,9 @@ pub enum Refusal {
     /// A backup is being restored there. Nothing was proposed.
     #[error("{}", crate::command::CLOSED)]
     Restoring,
+    /// Many requests wait for a transaction that does not end. Nothing was proposed.
+    #[error("a transaction keeps the key locked")]
+    Locked,
 }
 
 impl Refusal {
@@ -166,6 +169,7 @@ impl Refusal {
             | Refusal::Suspect
             | Refusal::Damaged
             | Refusal::Restoring
+            | Refusal::Locked
             | Refusal::Shutdown => true,
             Refusal::Timeout { maybe_committed } => !maybe_committed,
             Refusal::TooLarge { .. }
@@ -323,6 +327,7 @@ fn encode_refusal(refusal: &Refusal, out: &mut Writer<'_>) {
         Refusal::DiskFull => out.u8(75),
         Refusal::Damaged => out.u8(76),
         Refusal::Restoring => out.u8(77),
+        Refusal::Locked => out.u8(78),
     }
 }
 
@@ -351,6 +356,7 @@ fn decode_refusal(input: &mut Reader) -> Result<Refusal, DecodeError> {
         75 => Refusal::DiskFull,
         76 => Refusal::Damaged,
         77 => Refusal::Restoring,
+        78 => Refusal::Locked,
         _ => return Err(DecodeError("unknown refusal")),
     })
 }

@@ -12,14 +12,17 @@
 //!
 //! What is absent: locking and committing (the router's `transaction`).
 
+use super::Engine;
 use super::reads::key_range;
-use super::{Engine, version_of};
 use crate::batch::WriteBatch;
-use crate::error::Error;
+use crate::error::{Error, unexpected};
 use bytes::Bytes;
 use flotilla_router::transaction::{Coordinator, Footprint};
 use flotilla_router::{Page, PageOptions, RouteError};
-use flotilla_shard::{Entry, Expect, Expiry, KeyRange, NewRow, Requirement, detach_value};
+use flotilla_shard::{
+    Condition, Entry, Expect, Expiry, FORMAT_WITH_TRANSACTIONS, Guard, KeyRange, NewRow,
+    Requirement, Step, Write, WriteOutcome, detach_value,
+};
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
@@ -292,14 +295,47 @@ impl Run {
             let found = router.get_within(keys, u64::MAX, true, self.deadline).await?;
             return Ok(found.iter().map(version).eq(self.read.values().map(version)));
         }
-        let unchanged = |(key, entry): (&Bytes, _)| Requirement {
+        let guard = |(key, entry): (&Bytes, _)| Guard {
             key: key.clone(),
-            expect: Some(version(entry).map_or(Expect::Absent, Expect::Version)),
+            version: version(entry).unwrap_or(0),
         };
-        let batch = WriteBatch { rows, requirements: self.read.iter().map(unchanged).collect() };
-        match version_of(self.engine.change(batch.into_write(), self.deadline).await?) {
-            Err(Error::Unmet { .. }) => Ok(false),
-            written => written.map(|_| true),
+        let (lasting, expiring): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| row.expiry == Expiry::Never);
+        let batch = (!lasting.is_empty())
+            .then(|| WriteBatch { rows: lasting, requirements: Vec::new() }.into_write());
+        let put = |NewRow { key, value, expiry }| {
+            Some(Write::Put {
+                key,
+                value: value?,
+                condition: Condition::Always,
+                return_previous: false,
+                expiry,
+            })
+        };
+        let steps = expiring.into_iter().filter_map(put).chain(batch).map(Step::Write).collect();
+        let write = Write::Atomic { guards: self.read.iter().map(guard).collect(), steps };
+        match self.engine.change(write, self.deadline).await? {
+            WriteOutcome::Atomic { outcomes, .. } => Ok(outcomes.is_some()),
+            other => unexpected(&other),
+        }
+    }
+
+    /// The locks for the next run; `None` if it has to do without, since the cluster's format has none.
+    async fn next_locks(mut self) -> Result<Option<Coordinator>, Error> {
+        let (router, conflict) = (self.engine.router(), Error::Conflict { attempts: self.number });
+        let mut locks = match self.locks.take() {
+            Some(locks) => locks,
+            None if router.cluster().risen() < FORMAT_WITH_TRANSACTIONS
+                && self.ranges.is_empty() =>
+            {
+                return if Instant::now() < self.deadline { Ok(None) } else { Err(conflict) };
+            }
+            None => router.coordinate(self.footprint(), self.stores(), self.deadline).await?,
+        };
+        match locks.lock().await {
+            Ok(()) => Ok(Some(locks)),
+            Err(RouteError::Busy { .. }) => Err(conflict),
+            Err(error) => Err(error.into()),
         }
     }
 }
@@ -377,15 +413,7 @@ impl Engine {
             if done.commit(matches!(result, Ok(Ok(_)))).await? {
                 return result.unwrap_or_else(|panic| resume_unwind(panic));
             }
-            let mut next = match done.locks.take() {
-                Some(locks) => locks,
-                None => self.router().coordinate(done.footprint(), done.stores(), deadline).await?,
-            };
-            next.lock().await.map_err(|error| match error {
-                RouteError::Busy { .. } => Error::Conflict { attempts: number },
-                error => error.into(),
-            })?;
-            locks = Some(next);
+            locks = done.next_locks().await?;
         }
         unreachable!("the deadline ends it")
     }

@@ -192,7 +192,7 @@ impl RunCalls for Scripts {
 fn ended(error: TrialError, protocol: Protocol) -> CallEnd {
     match error {
         TrialError::Elsewhere(key) => CallEnd::Elsewhere(key),
-        TrialError::Locked => CallEnd::Locked,
+        TrialError::Locked(holder) => CallEnd::Locked(holder),
         TrialError::Unread(error) => CallEnd::Unread(error),
         TrialError::Restoring => CallEnd::Restoring,
         TrialError::TooLarge => CallEnd::Failed(reply(protocol, |it| {

@@ -1,6 +1,6 @@
 //! What a leader knows about locks beyond those that are applied, and the requests that wait for them.
 
-use crate::command::{Transaction, TransactionId};
+use crate::command::{Transaction, TransactionId, Write};
 use crate::machine::Locks;
 use crate::replica::reads::ReadRequest;
 use crate::request::{Operation, Request};
@@ -25,6 +25,8 @@ pub struct Locking {
     /// When each unfinished transaction is reported, or was first.
     pub overdue_at: BTreeMap<TransactionId, Due>,
     pub checked_at: Time,
+    /// Calls have waited for a lock that ends: no new one is taken until a batch with a higher number has run.
+    pub calls_first: Option<u64>,
 }
 
 /// The steps of one transaction that are not applied yet.
@@ -47,6 +49,10 @@ pub enum Waiter {
 }
 
 impl Waiter {
+    pub fn is_call(&self) -> bool {
+        matches!(self.operation(), Operation::Write(Write::Call(_)))
+    }
+
     pub fn operation(&self) -> &Operation {
         match self {
             Waiter::Write(request) => &request.operation,

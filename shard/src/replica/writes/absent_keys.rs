@@ -20,10 +20,10 @@
 //! transaction is applied.
 
 use crate::command::{Guard, Write};
+use crate::machine::hash;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Time};
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hasher};
 use std::time::Duration;
 
 /// At least this many of the most recently watched keys are tracked.
@@ -98,12 +98,6 @@ impl AbsentKeys {
             self.begun_at = now;
         }
     }
-}
-
-fn hash(key: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    hasher.write(key);
-    hasher.finish()
 }
 
 #[cfg(test)]

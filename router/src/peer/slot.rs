@@ -47,6 +47,10 @@ impl Transport for TransportSlot {
         self.transport.get().is_some_and(|transport| transport.is_connected(node))
     }
 
+    fn may_be_given_up(&self) -> bool {
+        self.transport.get().is_some_and(|transport| transport.may_be_given_up())
+    }
+
     fn reads(&self, node: NodeId) -> Option<Format> {
         self.transport.get()?.reads(node)
     }

@@ -35,6 +35,12 @@ pub trait Transport: Send + Sync {
     /// True if requests would be accepted now, as far as is known.
     fn is_connected(&self, node: NodeId) -> bool;
 
+    /// True after a standstill of the process, until the peers have said whether they still accept this node, or are
+    /// away. Meanwhile its callers get no results.
+    fn may_be_given_up(&self) -> bool {
+        false
+    }
+
     /// The highest format that the release of `node` reads, from the last handshake; `None` before the
     /// first.
     fn reads(&self, node: NodeId) -> Option<Format>;

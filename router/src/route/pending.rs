@@ -644,6 +644,9 @@ impl Future for Pending {
                     let (node, group) = (*node, *group);
                     match Pin::new(reply).poll(context) {
                         Poll::Pending => return Poll::Pending,
+                        Poll::Ready(Ok(Ok(_))) if this.core.transport.may_be_given_up() => {
+                            this.lost(node, group);
+                        }
                         Poll::Ready(Ok(result)) => {
                             if let Some(answer) = this.judge(node, group, result) {
                                 return this.end(Ok(answer));

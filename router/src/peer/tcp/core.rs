@@ -2,6 +2,7 @@
 
 use super::options::TransportOptions;
 use super::peers::{Peer, PeerSet};
+use super::standstill::Standstill;
 use super::timing::TransportTiming;
 use crate::peer::metrics::PeerMetrics;
 use crate::peer::transport::Inbound;
@@ -34,8 +35,7 @@ pub(crate) struct TransportCore {
     /// Since then, more peers say that this node was removed than accept it.
     pub(super) removed_since: Mutex<Option<Instant>>,
     pub(super) started: Instant,
-    /// The process began, or went on after a standstill.
-    pub(super) woke_at: Mutex<Instant>,
+    pub(super) standstill: Standstill,
     pub(crate) inbound: Arc<dyn Inbound>,
     pub(crate) metrics: PeerMetrics,
     pub(crate) bootstrap_view: Option<Bytes>,

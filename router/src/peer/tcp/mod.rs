@@ -5,6 +5,7 @@
 //! * [`peers`] has the peers, which may change at any time; [`tasks`] starts and ends their tasks.
 //! * [`status`] holds the state of the connections to a peer, [`clock`] compares wall clocks.
 //! * [`pulse`] has the signs of life of a peer's starts, [`rivals`] decides which of them is the real one, [`removal`] whether this node was removed.
+//! * [`standstill`] notices that the process stood still.
 //! * [`admission`] answers new nodes that want to join the cluster.
 //! * [`timing`] has the timeouts; [`foreign`] logs connections of other programs.
 //!
@@ -23,6 +24,7 @@ mod peers;
 mod pulse;
 mod removal;
 mod rivals;
+mod standstill;
 mod status;
 mod tasks;
 mod timing;
@@ -48,7 +50,6 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -106,7 +107,7 @@ impl TcpTransport {
             outranked: Mutex::new(Outranked::NotYet),
             removed_since: Mutex::default(),
             started: Instant::now(),
-            woke_at: Mutex::new(Instant::now()),
+            standstill: standstill::Standstill::new(),
             inbound,
             metrics,
             bootstrap_view,
@@ -121,6 +122,8 @@ impl TcpTransport {
         let accept = inbound::accept(shared.clone(), port, scope.clone());
         let tasks = Mutex::new(PeerTasks::new(runtimes, scope.clone()));
         tasks.lock().set_peers(&shared, &shared.options.peers, &BTreeSet::new(), false);
+        let running = shared.watch("the watch for standstills", standstill::run(shared.clone()));
+        first.spawn(scope.clone().run(running));
         first.spawn(scope.run(shared.watch("the peer listener", accept)));
         let ended = tokio::sync::Mutex::new(ended);
         Ok(Arc::new(TcpTransport { shared, stop, ended, tasks, local_address }))
@@ -165,15 +168,7 @@ impl TcpTransport {
 
     /// True once every peer has answered since the start, or could not be reached. One that is silent may never be.
     pub fn has_heard_all(&self) -> bool {
-        let peers = self.shared.peers.load();
-        let is_heard = |peer: &Arc<Peer>| peer.was_heard.load(Relaxed) || peer.address().is_empty();
-        peers.listed.values().all(is_heard)
-    }
-
-    /// The process goes on after a standstill, for example of its machine. What others say about this node counts as after
-    /// a start.
-    pub fn woke_up(&self) {
-        *self.shared.woke_at.lock() = Instant::now();
+        self.shared.has_heard_all()
     }
 
     /// What a node of another cluster said that takes this one for a member, if one has called lately.
@@ -248,6 +243,10 @@ impl Transport for TcpTransport {
 
     fn is_connected(&self, node: NodeId) -> bool {
         self.shared.peers.load().listed.get(&node).is_some_and(|peer| peer.outbox.is_connected())
+    }
+
+    fn may_be_given_up(&self) -> bool {
+        self.shared.may_be_given_up()
     }
 
     fn reads(&self, node: NodeId) -> Option<Format> {

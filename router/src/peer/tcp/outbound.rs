@@ -38,7 +38,7 @@ use flotilla_shard::{Answer, Format, GroupId, Refusal};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -73,12 +73,14 @@ pub(crate) async fn run(shared: Arc<TransportCore>, peer: Arc<Peer>, class: Clas
             // The attempt may take long, and the old address is of no use.
             Ok(()) = addresses.changed() => continue,
         };
+        // The answer may be the first sign of a standstill.
+        shared.note_running();
         match dialed {
             Ok((stream, answered, reads, pulse)) => {
                 shared.was_welcomed();
                 peer.set_reads(reads);
                 peer.refuses_as_removed.store(false, Relaxed);
-                peer.was_heard.store(true, Relaxed);
+                peer.was_heard.store(true, Release);
                 peer.greeted(class, answered);
                 if had_connection {
                     shared.metrics.reconnects.inc();
@@ -102,7 +104,7 @@ pub(crate) async fn run(shared: Arc<TransportCore>, peer: Arc<Peer>, class: Clas
                     }
                 }
                 if !is_undecided(&error) {
-                    peer.was_heard.store(true, Relaxed);
+                    peer.was_heard.store(true, Release);
                 }
                 peer.failed(class, &error);
             }

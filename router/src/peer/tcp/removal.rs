@@ -18,10 +18,11 @@ const YOUNG: Duration = Duration::from_secs(60);
 impl TransportCore {
     /// `peer` says that the cluster has recovered without this node.
     pub(super) fn was_given_up(&self, peer: &Peer, reason: &str) {
-        match self.woke_at.lock().elapsed() < YOUNG {
-            true => self.inbound.has_left(reason),
-            false => self.was_removed(peer, reason),
+        if self.standstill.awake_for() >= YOUNG {
+            return self.was_removed(peer, reason);
         }
+        self.standstill.is_given_up.store(true, Relaxed);
+        self.inbound.has_left(reason);
     }
 
     /// `peer` says that this node was removed from the cluster. Ends this node if most say so: all that it knows, or

@@ -55,7 +55,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -76,9 +76,6 @@ const QUESTION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a node that was removed stays connected, so that it can complete its clients' requests.
 const LEAVING_TIME: Duration = Duration::from_secs(2);
-
-/// After such a pause the process has stood still.
-const STANDSTILL_MIN: Duration = Duration::from_secs(10);
 
 /// Longest time for one look at the meta group.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -144,8 +141,6 @@ struct Worker {
     questioned_at: Instant,
     /// The address of this node that was last to be put into the list.
     announced: Option<String>,
-    /// When the thread last looked, by the wall clock: others stop when the machine is suspended.
-    looked_at: SystemTime,
 }
 
 impl NodesService {
@@ -192,7 +187,6 @@ impl NodesService {
             planned_at: now,
             questioned_at: now,
             announced: None,
-            looked_at: SystemTime::now(),
         };
         // A cluster that has gone on without this node is asked before clients are served.
         worker.take_list();
@@ -251,7 +245,6 @@ impl Worker {
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {}
             }
-            self.note_standstill();
             self.note_claims();
             self.take_list();
             self.keep_users();
@@ -270,16 +263,6 @@ impl Worker {
                 self.question();
             }
             self.announce();
-        }
-    }
-
-    /// The cluster may have gone on without this node while its machine stood still. A clock that was set does no harm.
-    fn note_standstill(&mut self) {
-        let before = std::mem::replace(&mut self.looked_at, SystemTime::now());
-        let has_stood = self.looked_at.duration_since(before).is_ok_and(|it| it >= STANDSTILL_MIN);
-        if let Some(port) = self.parts.port.get().filter(|_| has_stood) {
-            tracing::warn!("the process stood still for a while");
-            port.woke_up();
         }
     }
 

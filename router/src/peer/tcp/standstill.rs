@@ -1,0 +1,103 @@
+//! A process that stood still, for example with its machine: the cluster may have gone on without it meanwhile.
+//!
+//! Invariant: whoever asks first after a standstill notices it. So nothing depends on the order in which threads resume.
+//!
+//! It is measured by the wall clock, because others stop when the machine is suspended. A clock that is set forward looks
+//! the same, and delays responses once.
+//!
+//! What is absent: what waits meanwhile (the results of this node's requests), and ending the node ([`removal`](super::removal)).
+
+use super::clock::wall_us;
+use super::core::TransportCore;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How often the process notes that it runs.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// After such a pause the process has stood still. Nodes are given up after ten seconds of silence at the earliest.
+const STANDSTILL_MIN: Duration = Duration::from_secs(8);
+
+/// A peer that has not answered by then counts as away. Only the next keepalive may show that it has closed the connection.
+const PEERS_AWAITED: Duration = Duration::from_secs(3);
+
+/// When the process last ran, and whether it has heard of its peers since it stood still.
+pub(crate) struct Standstill {
+    /// Microseconds since the Unix epoch.
+    ran_at_us: AtomicU64,
+    /// The process began, or went on after a standstill.
+    woke_at: Mutex<Instant>,
+    awaits_peers: AtomicBool,
+    /// A peer has said that the cluster has gone on without this node.
+    pub(super) is_given_up: AtomicBool,
+}
+
+impl Standstill {
+    pub(super) fn new() -> Standstill {
+        Standstill {
+            ran_at_us: AtomicU64::new(wall_us()),
+            woke_at: Mutex::new(Instant::now()),
+            awaits_peers: AtomicBool::new(false),
+            is_given_up: AtomicBool::new(false),
+        }
+    }
+
+    /// The time since the start of the process, or since its last standstill.
+    pub(super) fn awake_for(&self) -> Duration {
+        self.woke_at.lock().elapsed()
+    }
+
+    fn has_stood(&self) -> bool {
+        Duration::from_micros(wall_us().saturating_sub(self.ran_at_us.load(Acquire)))
+            >= STANDSTILL_MIN
+    }
+}
+
+/// Notes that the process runs, until the task is cancelled.
+pub(super) async fn run(shared: Arc<TransportCore>) {
+    loop {
+        sleep(INTERVAL).await;
+        shared.note_running();
+    }
+}
+
+impl TransportCore {
+    /// The process runs. If it stood still before, what its peers have said until then no longer counts.
+    pub(super) fn note_running(&self) {
+        let standstill = &self.standstill;
+        let mut woke_at = standstill.woke_at.lock();
+        if standstill.has_stood() {
+            tracing::warn!("the process stood still for a while");
+            *woke_at = Instant::now();
+            self.peers.load().listed.values().for_each(|peer| peer.was_heard.store(false, Relaxed));
+            standstill.awaits_peers.store(true, Relaxed);
+        }
+        standstill.ran_at_us.store(wall_us(), Release);
+    }
+
+    /// True once every peer has answered since the start or the last standstill, or could not be reached.
+    pub(super) fn has_heard_all(&self) -> bool {
+        let peers = self.peers.load();
+        peers.listed.values().all(|peer| peer.was_heard.load(Acquire) || peer.address().is_empty())
+    }
+
+    /// See [`Transport::may_be_given_up`](crate::peer::Transport::may_be_given_up).
+    pub(super) fn may_be_given_up(&self) -> bool {
+        let standstill = &self.standstill;
+        if standstill.has_stood() {
+            self.note_running();
+        }
+        if !standstill.awaits_peers.load(Relaxed) {
+            return false;
+        }
+        let woke_at = standstill.woke_at.lock();
+        let is_over = self.has_heard_all() || woke_at.elapsed() >= PEERS_AWAITED;
+        let awaits = !is_over || standstill.is_given_up.load(Relaxed);
+        standstill.awaits_peers.store(awaits, Relaxed);
+        awaits
+    }
+}

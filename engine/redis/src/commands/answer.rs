@@ -26,6 +26,8 @@ pub enum CompoundAnswer {
     ScannedKeys { cursor: u64, keys: Vec<Bytes> },
     /// Rows, the start of the next range, which is `None` at the end, and a shard that was left out.
     Rows { next: Option<Bytes>, rows: Vec<(Bytes, Entry)>, missing: Option<KeyRange> },
+    /// A count, and the shards that were left out.
+    Counted { keys: u64, missing: Vec<KeyRange> },
     /// Keys.
     Keys(Vec<Bytes>),
     /// A key, or null.
@@ -103,6 +105,13 @@ impl CompoundAnswer {
                     replies.bulk(&entry.value);
                 }
                 if let Some(KeyRange { start, end }) = missing {
+                    list(&[start, end.unwrap_or_default()], replies);
+                }
+            }
+            CompoundAnswer::Counted { keys, missing } => {
+                replies.array(1 + missing.len());
+                replies.integer(keys as i64);
+                for KeyRange { start, end } in missing {
                     list(&[start, end.unwrap_or_default()], replies);
                 }
             }

@@ -3,6 +3,7 @@
 use super::answer::CompoundAnswer;
 use super::arguments::integer;
 use super::command::{Command, NO_KEYS, READ, data, stateful};
+use super::living::{lacking, silent_shard};
 use super::plan::{Compound, KeysForm, Plan, Scan, ScriptNeed, Viewer};
 use crate::acl::User;
 use crate::backend::Backend;
@@ -266,11 +267,14 @@ async fn page_of_keys<B: Backend>(
     deadline: Instant,
 ) -> Result<(Vec<Bytes>, Option<KeyRange>), CommandError> {
     let options = PageOptions { rows_max, bytes_max: SCAN_PAGE_BYTES, reverse, keys_only: true };
-    let page = context
-        .backend
-        .page(range, options, deadline)
-        .await
-        .map_err(|error| CommandError::of_route(&error, false))?;
+    let start = range.start.clone();
+    let page =
+        context.backend.page(range, options, deadline).await.map_err(
+            |error| match silent_shard(&context.backend, &start, &error).filter(|_| !reverse) {
+                Some(shard) => lacking(&error, &[shard]),
+                None => CommandError::of_route(&error, false),
+            },
+        )?;
     Ok((page.rows.into_iter().map(|(key, _)| key).collect(), page.rest))
 }
 

@@ -40,6 +40,7 @@ pub mod id;
 mod keys;
 mod keyspace;
 mod lcs;
+mod living;
 mod management;
 mod many;
 mod object;

@@ -70,6 +70,8 @@ pub enum Compound {
     Wait(u64),
     /// The number of keys.
     Count(Parts),
+    /// The same without the shards that do not respond.
+    CountLiving(Parts),
     /// Removes all keys there.
     Clear(Parts),
     /// The text of `INFO`.
@@ -264,6 +266,7 @@ impl Compound {
             | Compound::Keys { .. }
             | Compound::RandomKey(..)
             | Compound::Count(_)
+            | Compound::CountLiving(_)
             | Compound::Clear(_)
             | Compound::Info(_)
             | Compound::Publish(_)

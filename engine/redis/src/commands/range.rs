@@ -13,6 +13,7 @@
 use super::answer::CompoundAnswer;
 use super::arguments::integer;
 use super::command::{Command, NO_KEYS, data};
+use super::living::silent_shard;
 use super::plan::{Compound, Plan, RangeRead};
 use crate::backend::Backend;
 use crate::codec::Arguments;
@@ -20,7 +21,7 @@ use crate::database::Scope;
 use crate::error::CommandError;
 use crate::state::server::Context;
 use bytes::Bytes;
-use flotilla_router::{PageOptions, RouteError};
+use flotilla_router::PageOptions;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -44,29 +45,44 @@ pub const COMMANDS: &[Command] = &[
         .of_all_shards().not_in_scripts(),
 ];
 
-/// `FLOTILLA.RANGE start end [LIMIT rows] [PARTIAL]`
+/// `FLOTILLA.RANGE start end [LIMIT rows | COUNT] [PARTIAL]`
 fn range(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {
     let start = bound(scope, arguments, 1)?;
     let end = bound(scope, arguments, 2)?;
-    let (mut rows, mut is_partial) = (ROWS_DEFAULT, false);
+    let (mut rows, mut is_partial, mut counts) = (None, false, false);
     let mut index = 3;
     while index < arguments.len() {
         let option = arguments.get(index);
         if option.eq_ignore_ascii_case(b"partial") {
             is_partial = true;
             index += 1;
+        } else if option.eq_ignore_ascii_case(b"count") {
+            counts = true;
+            index += 1;
         } else if option.eq_ignore_ascii_case(b"limit") && index + 1 < arguments.len() {
-            rows = integer(arguments, index + 1)?;
+            rows = Some(integer(arguments, index + 1)?);
             index += 2;
         } else {
             return Err(CommandError::SYNTAX);
         }
     }
-    if rows < 1 {
+    if rows.is_some_and(|rows| rows < 1) {
         return Err(CommandError::fixed("ERR the limit must be positive"));
     }
     let parts = scope.database.keys_between(start, (!end.is_empty()).then_some(end));
-    let rows_max = rows.min(ROWS_MAX) as u32;
+    match (counts, rows, scope.viewer) {
+        (false, ..) => {}
+        (true, Some(_), _) => return Err(CommandError::SYNTAX),
+        // Counts of small ranges would tell which keys there are.
+        (true, _, Some(_)) => {
+            return Err(CommandError::fixed(
+                "NOPERM COUNT is only for users who may know all keys",
+            ));
+        }
+        _ if is_partial => return Ok(Plan::Compound(Compound::CountLiving(parts))),
+        _ => return Ok(Plan::Compound(Compound::Count(parts))),
+    }
+    let rows_max = rows.unwrap_or(ROWS_DEFAULT).min(ROWS_MAX) as u32;
     let (database, viewer) = (scope.database, scope.viewer.cloned());
     let read = RangeRead { database, parts, rows_max, is_partial, viewer };
     Ok(Plan::Compound(Compound::Range(read)))
@@ -107,8 +123,9 @@ pub async fn run_range<B: Backend>(
                 parts.put_back(Some(range), false);
                 break;
             }
-            Err(RouteError::NoLeader { .. } | RouteError::Timeout { .. })
-                if is_partial && let Some(shard) = context.backend.shard_range(&range.start) =>
+            Err(error)
+                if is_partial
+                    && let Some(shard) = silent_shard(&context.backend, &range.start, &error) =>
             {
                 parts.put_back(Some(range), false);
                 parts.skip(&shard);

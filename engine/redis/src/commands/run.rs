@@ -13,7 +13,7 @@ use super::plan::Compound;
 use super::pubsub::publish;
 use super::range::run_range;
 use super::scripts::run_known_scripts;
-use super::{cluster, pubsub};
+use super::{cluster, living, pubsub};
 use crate::backend::Backend;
 use crate::error::CommandError;
 use crate::state::key_count::database_lines;
@@ -43,14 +43,8 @@ pub fn run_compound<B: Backend>(
         }
         Compound::Scan(scan) => Box::pin(run_scan(context, scan, deadline)),
         Compound::Range(read) => Box::pin(run_range(context, read, deadline)),
-        Compound::Count(parts) => {
-            let counts = parts.into_iter().map(|range| backend.count(range, deadline));
-            let counts = try_join_all(counts);
-            Box::pin(async move {
-                let counts = counts.await.map_err(failed)?;
-                Ok(CompoundAnswer::Number(counts.into_iter().sum()))
-            })
-        }
+        Compound::Count(parts) => Box::pin(living::count(context, parts, false, deadline)),
+        Compound::CountLiving(parts) => Box::pin(living::count(context, parts, true, deadline)),
         Compound::Keys { database, pattern, viewer } => {
             Box::pin(run_keys(context, database, (pattern, viewer), deadline))
         }

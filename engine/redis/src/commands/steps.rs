@@ -83,6 +83,7 @@ impl Steps {
             | Compound::Keys { .. }
             | Compound::RandomKey(..)
             | Compound::Count(_)
+            | Compound::CountLiving(_)
             | Compound::Clear(_)
             | Compound::Watch(_)
             | Compound::Atomic(_)

@@ -43,6 +43,22 @@ fn rows_come_from_one_key_to_another_in_order() {
 }
 
 #[test]
+fn the_keys_of_a_range_are_counted() {
+    block_on(async {
+        let mut client = Client::new(filled());
+        for (request, reply) in [
+            ("c m COUNT", ":5\r\n"),
+            ("g c COUNT", ":0\r\n"),
+            ("\"\" \"\" partial count", "*1\r\n:7\r\n"),
+            ("c m COUNT LIMIT 2", "-ERR syntax error\r\n"),
+        ] {
+            client.send(format!("FLOTILLA.RANGE {request}\r\n")).await;
+            client.expect(reply).await;
+        }
+    });
+}
+
+#[test]
 fn a_reply_ends_when_its_values_are_large() {
     block_on(async {
         let fake = Fake::default();

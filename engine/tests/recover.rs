@@ -1,6 +1,8 @@
 //! What one node has left when its cluster has lost the others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -206,6 +208,18 @@ fn what_still_has_a_majority_is_backed_up() {
     assert_eq!(plan.stdout.matches(" goes on, complete until 20").count(), dead, "{plan:?}");
     assert!(plan.stdout.contains(&format!("{dead} of 9 have no majority")), "{plan:?}");
 
+    let refused = nodes[0].redis("DBSIZE");
+    assert!(refused.starts_with("-TRYAGAIN") && refused.contains("PARTIAL"), "{refused}");
+    assert_eq!(refused.matches("from \"").count(), dead, "{refused}");
+    let refused = nodes[0].redis("SCAN 0 COUNT 1000");
+    assert!(refused.contains("Missing are the keys from"), "{refused}");
+    let mut client = TcpStream::connect(&nodes[0].resp).unwrap();
+    client.write_all(b"FLOTILLA.RANGE \"\" \"\" COUNT PARTIAL\r\nQUIT\r\n").unwrap();
+    let mut counted = Vec::new();
+    client.read_to_end(&mut counted).unwrap();
+    let expected = format!("*{}\r\n:{}\r\n", 1 + dead, 32 * (8 - dead));
+    assert!(counted.starts_with(expected.as_bytes()), "{}", counted.escape_ascii());
+
     let file = dir.path().join("rest.backup");
     let words = ["backup", "create", text(&file), "--same-disk", "--admin-addr", &nodes[0].admin];
     let partial = run_with(&[&words[..], &["--partial"]].concat());
@@ -271,7 +285,9 @@ fn one_of_three_goes_on_and_the_others_never_return() {
     assert!(refused.stderr.contains("node 2 does not respond, and is not named"), "{refused:?}");
     let recovered = order("2,3");
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
-    assert_eq!(recovered.stdout.matches("node 1 goes on").count(), 5, "{recovered:?}");
+    // The log of group 0 may still have been empty.
+    assert!(recovered.stdout.matches("node 1 goes on").count() >= 4, "{recovered:?}");
+    assert_eq!(recovered.stdout.matches(" in term ").count(), 5, "{recovered:?}");
     assert_eq!(order("2,3").code, Some(0), "the order is repeated");
     let key = |number| format!("\"\\x{:02x}key\"", number * 4);
     for number in 0..64 {
@@ -350,16 +366,7 @@ fn paused_nodes_end_when_they_resume() {
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     let paused = nodes.split_off(1);
     paused.iter().for_each(|node| node.process.signal(Signal::STOP));
-    // Their connections end after some seconds without a sign of life.
-    let recover = || {
-        let words = ["recover", "--lost", "2,3", "--apply", "--admin-addr", &nodes[0].admin];
-        run_with(&words)
-    };
-    let until = Instant::now() + Duration::from_secs(60);
-    let mut ended = recover();
-    while ended.stderr.contains("responds, so it is not lost") && Instant::now() < until {
-        ended = recover();
-    }
+    let ended = apply(&nodes[0], "2,3", &[]);
     assert_eq!(ended.code, Some(0), "{ended:?}");
     assert_eq!(nodes[0].redis("SET key value"), "+OK\r\n");
     paused.iter().for_each(|node| node.process.signal(Signal::CONT));
@@ -369,31 +376,129 @@ fn paused_nodes_end_when_they_resume() {
     }
 }
 
+/// Three nodes with one copy of each of eight shards.
+struct SingleCopies {
+    dir: tempfile::TempDir,
+    peers: String,
+}
+
+impl SingleCopies {
+    /// With its nodes, of which the third has shards.
+    fn new() -> (SingleCopies, Vec<Node>) {
+        let [a, b, c] = free_addresses();
+        let peers = format!("1={a},2={b},3={c}");
+        let cluster = SingleCopies { dir: tempfile::tempdir().unwrap(), peers };
+        let nodes: Vec<Node> = ["1", "2", "3"].map(|id| cluster.start(id)).map(Node::of).into();
+        nodes.iter().for_each(Node::await_ready);
+        for number in (0..=255).step_by(8) {
+            assert_eq!(nodes[0].redis(&format!("SET {} {number}", key(number))), "+OK\r\n");
+        }
+        await_shards(&nodes, |hosted| {
+            let counts = || hosted.iter().map(BTreeSet::len);
+            counts().sum::<usize>() == 8 && counts().all(|count| (2..=3).contains(&count))
+        });
+        (cluster, nodes)
+    }
+
+    fn start(&self, id: &str) -> Process {
+        let arguments = ["--node-id", id, "--peers", &self.peers, "--shards", "8", "--copies", "1"];
+        Process::start(&mut serve(&self.dir.path().join(id), &arguments))
+    }
+}
+
+fn key(first: u8) -> String {
+    format!("\"\\x{first:02x}key\"")
+}
+
+/// A key in this one of eight shards.
+fn key_in(group: u64) -> String {
+    key((group as u8 - 1) * 32)
+}
+
+/// Polls until the shards of the nodes are as wanted.
+fn await_shards(nodes: &[Node], is_wanted: impl Fn(&[BTreeSet<u64>]) -> bool) {
+    let until = Instant::now() + Duration::from_secs(120);
+    loop {
+        let hosted: Vec<_> = nodes.iter().map(shards_of).collect();
+        if is_wanted(&hosted) {
+            return;
+        }
+        assert!(Instant::now() < until, "{hosted:?}");
+        std::thread::park_timeout(Duration::from_millis(50));
+    }
+}
+
+/// Gives the order until the connections to the lost nodes have ended.
+fn apply(node: &Node, lost: &str, more: &[&str]) -> Ended {
+    let words = [&["recover", "--lost", lost, "--apply", "--admin-addr", &node.admin], more];
+    let until = Instant::now() + Duration::from_secs(60);
+    loop {
+        let ended = run_with(&words.concat());
+        if !ended.stderr.contains("responds, so it is not lost") || Instant::now() >= until {
+            return ended;
+        }
+        std::thread::park_timeout(Duration::from_millis(100));
+    }
+}
+
+/// No copy that is left can say how long the shards of that node have had no leader.
+#[test]
+fn a_node_that_restarts_meanwhile_is_not_given_up() {
+    let (cluster, mut nodes) = SingleCopies::new();
+    let group = shards_of(&nodes[2]).pop_first().unwrap();
+    nodes.pop().unwrap().process.end_by(Signal::KILL);
+    let words = ["recover", "--lost", "3", "--apply", "--begin-empty", "--admin-addr"];
+    let order = Process::start(&mut flotilla(&[&words[..], &[&nodes[0].admin]].concat()));
+    nodes[0].process.await_log("going on without lost nodes");
+    nodes.push(Node::of(cluster.start("3")));
+    let refused = order.wait();
+    assert!(refused.stderr.contains("node 3 responds"), "{refused:?}");
+    let reply = nodes[0].redis(&format!("GET {}", key_in(group)));
+    assert!(reply.ends_with(&format!("\r\n{}\r\n", (group - 1) * 32)), "{reply}");
+}
+
+/// It needs no other node for its shards, and the requests are there before it hears of any.
+#[test]
+fn a_lost_node_that_resumes_serves_nothing() {
+    let (_cluster, mut nodes) = SingleCopies::new();
+    let paused = nodes.pop().unwrap();
+    let group = shards_of(&paused).pop_first().unwrap();
+    let mut clients = [(); 2].map(|()| {
+        let mut client = TcpStream::connect(&paused.resp).unwrap();
+        client.write_all(b"PING\r\n").unwrap();
+        client.read_exact(&mut [0; b"+PONG\r\n".len()]).unwrap();
+        client
+    });
+    let applied = |node: &Node| {
+        let status: Value = serde_json::from_slice(&node.get("/status").body).unwrap();
+        let mut shards = status["shards"].as_array().unwrap().iter();
+        shards.find(|shard| shard["group"] == group).unwrap()["applied_index"].as_u64().unwrap()
+    };
+    let before = applied(&paused);
+    paused.process.signal(Signal::STOP);
+    let ended = apply(&nodes[0], "3", &["--begin-empty"]);
+    assert_eq!(ended.code, Some(3), "{ended:?}");
+    write!(clients[0], "GET {}\r\n", key_in(group)).unwrap();
+    write!(clients[1], "SET {} late\r\n", key_in(group)).unwrap();
+    // The others are a little slower than it is.
+    nodes.iter().for_each(|node| node.process.signal(Signal::STOP));
+    paused.process.signal(Signal::CONT);
+    while applied(&paused) == before {}
+    nodes.iter().for_each(|node| node.process.signal(Signal::CONT));
+    let ended = paused.process.wait();
+    assert!(ended.stderr.contains("was lost with others"), "{ended:?}");
+    for mut client in clients {
+        let mut reply = String::new();
+        // The connection may have been reset.
+        let _ = client.read_to_string(&mut reply);
+        assert!(reply.lines().all(|line| line.starts_with('-')), "{reply}");
+    }
+}
+
 /// The only copies of some shards are lost.
 #[test]
 fn shards_without_a_copy_begin_empty_on_request() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let start = |id: &str| {
-        let arguments = ["--node-id", id, "--peers", &peers, "--shards", "8", "--copies", "1"];
-        Process::start(&mut serve(&dir.path().join(id), &arguments))
-    };
-    let mut nodes: Vec<Node> = ["1", "2", "3"].map(start).map(Node::of).into();
-    nodes.iter().for_each(Node::await_ready);
-    let key = |number: u8| format!("\"\\x{number:02x}key\"");
-    for number in (0..=255).step_by(8) {
-        assert_eq!(nodes[0].redis(&format!("SET {} {number}", key(number))), "+OK\r\n");
-    }
-    let until = Instant::now() + Duration::from_secs(120);
-    let is_placed = || {
-        let hosted: Vec<_> = nodes.iter().map(shards_of).collect();
-        hosted.iter().map(BTreeSet::len).sum::<usize>() == 8 && !hosted[2].is_empty()
-    };
-    while !is_placed() {
-        assert!(Instant::now() < until, "{:?}", nodes.iter().map(shards_of).collect::<Vec<_>>());
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
+    let (cluster, mut nodes) = SingleCopies::new();
     let gone = shards_of(&nodes[2]);
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     let recover = |more: &[&str]| {
@@ -410,7 +515,7 @@ fn shards_without_a_copy_begin_empty_on_request() {
     nodes[0].process.await_log("a replica begins here");
     nodes.remove(0).process.end_by(Signal::KILL);
     interrupted.wait();
-    nodes.insert(0, Node::of(start("1")));
+    nodes.insert(0, Node::of(cluster.start("1")));
     let begun = run_with(&[&words[..], &[&nodes[0].admin]].concat());
     assert!(matches!(begun.code, Some(0 | 3)), "{begun:?}");
     for number in (0..=255).step_by(8) {
@@ -422,4 +527,119 @@ fn shards_without_a_copy_begin_empty_on_request() {
     }
     let after = run_with(&["recover", "--lost", "3", "--admin-addr", &nodes[0].admin]);
     assert_eq!(after.code, Some(0), "nothing is lost any more: {after:?}");
+}
+
+/// The node whose copies went on dies before the other one has become a voter.
+#[test]
+fn a_second_recovery_goes_on_with_the_other_copy_and_keeps_the_lost_out() {
+    let dir = tempfile::tempdir().unwrap();
+    let addresses: [String; 5] = free_addresses();
+    let peers = (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}"));
+    let peers = peers.collect::<Vec<_>>().join(",");
+    let start = |id: &str| {
+        let arguments = ["--node-id", id, "--peers", &peers, "--shards", "2", "--copies", "5"];
+        Process::start(&mut serve(
+            &dir.path().join(id),
+            &[&arguments[..], &["--lanes", "1"]].concat(),
+        ))
+    };
+    let mut nodes: Vec<Node> = ["1", "2", "3", "4", "5"].map(start).map(Node::of).into();
+    nodes.iter().for_each(Node::await_ready);
+    nodes[0].await_body("/nodes", "\"unchangeable\":null");
+    // Without these two, all others have every write that is acknowledged.
+    nodes.drain(3..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
+    for first in [1, 255] {
+        while nodes[0].redis(&format!("SET {} kept", key(first))) != "+OK\r\n" {}
+    }
+    nodes.pop().unwrap().process.end_by(Signal::KILL);
+    let first = apply(&nodes[1], "3,4,5", &[]);
+    assert_eq!(first.code, Some(0), "{first:?}");
+    let chosen = if first.stdout.contains("node 1 goes on") { 1 } else { 2 };
+    nodes.remove(chosen - 1).process.end_by(Signal::KILL);
+
+    let second = apply(&nodes[0], &chosen.to_string(), &[]);
+    assert_eq!(second.code, Some(0), "{second:?}");
+    for first in [1, 255] {
+        assert_eq!(nodes[0].redis(&format!("GETSET {} new", key(first))), "$4\r\nkept\r\n");
+    }
+    for id in ["3", &chosen.to_string()] {
+        let ended = start(id).wait();
+        assert!(ended.stderr.contains("was lost with others"), "{ended:?}");
+    }
+}
+
+/// The folder's newest backup has writes that the copy which goes on never got.
+#[test]
+fn a_backup_into_the_old_folder_has_what_the_recovered_cluster_has() {
+    let dir = tempfile::tempdir().unwrap();
+    let [a, b, c] = free_addresses();
+    let peers = format!("1={a},2={b},3={c}");
+    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
+    nodes.iter().for_each(Node::await_ready);
+    nodes[0].await_body("/nodes", "\"unchangeable\":null");
+    let run = |node: &Node, command: &str| while node.redis(command).starts_with('-') {};
+    let folder = format!("{}/", text(&dir.path().join("backups")));
+    let back_up = |node: &Node| {
+        let words = ["backup", "create", &folder, "--same-disk", "--admin-addr", &node.admin];
+        let saved = run_with(&words);
+        assert_eq!(saved.code, Some(0), "{saved:?}");
+    };
+    // Without the third node, the first one has every write that is acknowledged.
+    nodes.pop().unwrap().process.end_by(Signal::KILL);
+    run(&nodes[0], "MSET changed old deleted old");
+    nodes.remove(0).process.end_by(Signal::KILL);
+    nodes.extend(start_nodes(dir.path(), &["3"], &peers));
+    run(&nodes[0], "MSET changed lost added lost");
+    run(&nodes[0], "DEL deleted");
+    back_up(&nodes[0]);
+    nodes.drain(..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
+
+    let left = start_nodes(dir.path(), &["1"], &peers).remove(0);
+    let recovered = apply(&left, "2,3", &[]);
+    assert_eq!(recovered.code, Some(0), "{recovered:?}");
+    run(&left, "SET after new");
+    back_up(&left);
+    let new = dir.path().join("new");
+    let restored = run_with(&["backup", "restore", &folder, "--data-dir", text(&new)]);
+    assert_eq!(restored.code, Some(0), "{restored:?}");
+    let db = BlockingEngine::open(&new).unwrap();
+    let found = ["added", "after", "changed", "deleted"].map(|key| db.get(key).unwrap());
+    assert_eq!(found, [None, Some("new".into()), Some("old".into()), Some("old".into())]);
+    db.shutdown().unwrap();
+}
+
+/// The journal of the node that is left is damaged.
+#[test]
+fn a_shard_whose_copy_is_unusable_begins_empty_on_request_and_gets_new_copies() {
+    let dir = tempfile::tempdir().unwrap();
+    let [a, b, c] = free_addresses();
+    let peers = format!("1={a},2={b},3={c}");
+    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
+    nodes.iter().for_each(Node::await_ready);
+    nodes[0].await_body("/nodes", "\"unchangeable\":null");
+    // Without the third node, the first one has every write that is acknowledged.
+    nodes.pop().unwrap().process.end_by(Signal::KILL);
+    for number in 0..100 {
+        while nodes[0].redis(&format!("SET key value{number}")) != "+OK\r\n" {}
+    }
+    nodes.drain(..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
+    for (path, mut content) in files_in(&dir.path().join("node1/journal")) {
+        if let Some(place) = content.windows(7).position(|bytes| bytes == b"value60") {
+            content[place] ^= 1;
+            std::fs::write(path, content).unwrap();
+        }
+    }
+
+    nodes = start_nodes(dir.path(), &["1"], &peers);
+    let shown = run_with(&["recover", "--lost", "2,3", "--admin-addr", &nodes[0].admin]);
+    assert!(shown.stdout.contains("(suspect)"), "{shown:?}");
+    let begun = apply(&nodes[0], "2,3", &["--begin-empty"]);
+    assert_eq!(begun.code, Some(3), "{begun:?}");
+    assert!(begun.stdout.contains("begins empty: what is left is damaged"), "{begun:?}");
+    assert_eq!(nodes[0].redis("GETSET key new"), "$-1\r\n");
+
+    let join = |name: &str| Node::serve(&dir.path().join(name), &["--join", &a]);
+    nodes.extend([join("new2"), join("new3")]);
+    await_shards(&nodes, |hosted| hosted.iter().all(|shards| shards.len() == 4));
+    assert_eq!(nodes[2].redis("GET key"), "$3\r\nnew\r\n");
 }

@@ -105,6 +105,7 @@ impl RouterCore {
             hints: LeaderHints::new(),
             sessions: Sessions::new(&*environment),
             transactions: Transactions::new(&*environment),
+            prepared: Prepared::new(environment.now()),
             environment,
             reports: Mutex::default(),
             cluster: Arc::default(),
@@ -119,7 +120,6 @@ impl RouterCore {
             closed: AtomicBool::new(false),
             was_connected: AtomicBool::new(false),
             removal: OnceLock::new(),
-            prepared: Prepared::default(),
         })
     }
 

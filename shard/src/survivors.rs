@@ -8,10 +8,19 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::descriptor::{Descriptor, NodeId, ReplicaDescriptor};
 use crate::format::Format;
 use crate::members::Members;
+use bytes::Bytes;
 use flotilla_raft::{Index, Position, ReplicaId, Term};
+use flotilla_storage::KeyRange;
 
 /// The lost voters may have used as many terms, ids and versions. None of them is used again.
 pub const SKIPPED: u64 = 1 << 32;
+
+/// The key of the row by which versions are skipped, in a shard with these keys. No client has it. `None`: the shard has no
+/// room for it.
+pub(crate) fn skipping_key(range: &KeyRange) -> Option<Bytes> {
+    let key = Bytes::from([&range.start[..], b"\0flotilla:recovered:5b1f0a6e"].concat());
+    range.contains(&key).then_some(key)
+}
 
 /// The most runs of terms that are described: the latest.
 const RUNS_MAX: usize = 1000;
@@ -45,13 +54,11 @@ pub struct Survivor {
     pub version: u64,
     /// What speaks against it.
     pub condition: Condition,
-    /// The shard has [begun anew](crate::machine::ShardMeta::begun_anew), and is closed until this restore is cancelled.
-    pub closed_by: Option<u64>,
     /// It leads the shard.
     pub leads: bool,
     /// It has heard from no leader for so long; 0: it leads.
     pub leaderless_ms: u64,
-    /// Until then it had contact with a leader, or has a write, in milliseconds since the Unix epoch.
+    /// It has all writes that were acknowledged until then, in milliseconds since the Unix epoch.
     pub complete_until_ms: u64,
 }
 
@@ -69,6 +76,11 @@ pub enum Condition {
 }
 
 impl Survivor {
+    /// True if it was just born, and has neither entries nor rows: it is no copy of the shard.
+    pub fn is_newborn(&self) -> bool {
+        self.condition == Condition::Whole && self.last.index == Index(0)
+    }
+
     /// True if the log has this entry, which is committed.
     pub fn has(&self, committed: Position) -> bool {
         committed.index <= self.base.index || self.term_at(committed.index) == Some(committed.term)
@@ -110,7 +122,6 @@ impl Survivor {
             Condition::Installing => 2,
             Condition::Suspect => 3,
         });
-        out.u64(self.closed_by.unwrap_or(0));
         out.bool(self.leads);
         out.u64(self.leaderless_ms);
         out.u64(self.complete_until_ms);
@@ -145,7 +156,6 @@ impl Survivor {
                 3 => Condition::Suspect,
                 _ => return Err(DecodeError("a replica in an unknown condition")),
             },
-            closed_by: Some(input.u64()?).filter(|restore| *restore > 0),
             leads: input.bool()?,
             leaderless_ms: input.u64()?,
             complete_until_ms: input.u64()?,
@@ -153,7 +163,7 @@ impl Survivor {
     }
 }
 
-/// A replica becomes the only voter of its shard.
+/// A replica becomes the only voter of its shard. With one that [is newborn](Survivor::is_newborn) the shard begins empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GoOnAlone {
     /// The replica.
@@ -231,7 +241,7 @@ mod tests {
     use super::*;
     use crate::descriptor::Epoch;
     use bytes::BytesMut;
-    use flotilla_storage::{GroupId, KeyRange};
+    use flotilla_storage::GroupId;
 
     fn survivor() -> Survivor {
         let voters = vec![ReplicaDescriptor { node: NodeId(3), replica: ReplicaId(7) }];
@@ -250,7 +260,6 @@ mod tests {
             commit: Index(13),
             version: 8,
             condition: Condition::LacksRows,
-            closed_by: Some(77),
             leads: false,
             leaderless_ms: 12,
             complete_until_ms: 34,

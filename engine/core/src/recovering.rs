@@ -26,12 +26,18 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub struct Recovering<'a>(pub &'a Engine);
 
 impl Recovering<'_> {
-    /// What is left without the `lost` nodes. Changes nothing.
+    /// What is left without the `lost` nodes. Changes nothing. [`Recovering::apply`] on this node will keep no less.
     ///
     /// # Errors
     ///
     /// [`Error::Cluster`] if one of them responds, or another node does not.
     pub async fn look(&self, lost: &BTreeSet<NodeId>) -> Result<Plan, Error> {
+        let plan = self.plan(lost).await?;
+        self.0.router().note_shown(&plan);
+        Ok(plan)
+    }
+
+    async fn plan(&self, lost: &BTreeSet<NodeId>) -> Result<Plan, Error> {
         self.0.learn_shards()?;
         if let Some(node) = self.0.unknown_callers().first() {
             return Err(Error::Cluster(format!(
@@ -44,42 +50,45 @@ impl Recovering<'_> {
         Ok(remains.map_err(refused)?.plan)
     }
 
-    /// Gives up the `lost` nodes for good, and has the shards without a majority go on. Those without any copy begin empty
-    /// if `begins_empty`. Returns what was left before.
+    /// Gives up the `lost` nodes for good, and has the shards without a majority go on. Those without a usable copy begin
+    /// empty if `begins_empty`. Returns the plan that was carried out.
     ///
     /// # Errors
     ///
-    /// [`Error::Cluster`]. The call may be repeated: it goes on where it was interrupted.
+    /// [`Error::Cluster`], also if less is left than at the last look. The call may be repeated: it goes on where it was interrupted.
     pub async fn apply(&self, lost: &BTreeSet<NodeId>, begins_empty: bool) -> Result<Plan, Error> {
         let (router, deadline) = (self.0.router(), Instant::now() + TIMEOUT);
         // Nodes do not listen to the lost ones after the preparation, which would harm a healthy cluster.
-        let plan = self.look(lost).await?;
+        let plan = self.plan(lost).await?;
         if plan.dead().next().is_none() && !self.0.has_given_up(lost) {
             return Err(Error::Cluster(
                 "all shards have a majority: run `flotilla node replace` for each of the lost nodes"
                     .to_owned(),
             ));
         }
-        let first = router.prepare_recovery(lost, deadline).await.map_err(refused)?;
+        let shown = router.shown(lost).unwrap_or_else(|| plan.clone());
+        let check = |plan: &Plan| check(plan, &shown, begins_empty);
+        check(&plan)?;
+        tracing::warn!(
+            ?lost,
+            "going on without lost nodes, once they have been silent for a while"
+        );
+        let mut first = router.prepare_recovery(lost, deadline).await.map_err(refused)?;
+        check(&first.plan)?;
         let is_meta = |group: GroupId| group == META_GROUP;
-        if plan.shards.get(&META_GROUP).is_some_and(|meta| meta.fate == Fate::Unusable) {
-            return Err(Error::Cluster(
-                "the cluster's own data are damaged on all nodes that are left: use `flotilla recover --data-dir`"
-                    .to_owned(),
-            ));
-        }
         router.go_on(&first, is_meta, deadline).await.map_err(refused)?;
         // Its rows are known to all nodes, except for scripts, which clients send again.
-        router.begin_anew(&first, is_meta, deadline).await.map_err(refused)?;
+        router.begin_anew(&first.plan, is_meta, deadline).await.map_err(refused)?;
         let version = self.0.give_up(lost, deadline).await?;
         let remains = self.await_list(lost, version, deadline).await?;
+        check(&remains.plan)?;
         router.go_on(&remains, |_| true, deadline).await.map_err(refused)?;
         if begins_empty {
-            router.begin_anew(&remains, |_| true, deadline).await.map_err(refused)?;
+            router.begin_anew(&remains.plan, |_| true, deadline).await.map_err(refused)?;
         }
-        // Also those of an order that was interrupted.
-        router.open_anew(lost, deadline).await.map_err(refused)?;
-        Ok(plan)
+        let mut done = remains.plan;
+        done.shards.extend(first.plan.shards.remove_entry(&META_GROUP));
+        Ok(done)
     }
 
     /// Waits until all nodes that are left exclude the lost ones.
@@ -101,6 +110,22 @@ impl Recovering<'_> {
             tokio::time::sleep(PAUSE).await;
         }
     }
+}
+
+/// Fails unless the operator has agreed to all that `plan` gives up.
+fn check(plan: &Plan, shown: &Plan, begins_empty: bool) -> Result<(), Error> {
+    if let Some(group) = plan.worse_than(shown) {
+        return Err(refused(RecoveringError::Worse(group)));
+    }
+    let meta = plan.shards.get(&META_GROUP);
+    if meta.is_some_and(|meta| meta.fate == Fate::Unusable) && !begins_empty {
+        return Err(Error::Cluster(
+            "the cluster's own data are damaged on all nodes that are left: --begin-empty makes them again from what these \
+             know, without scripts. Or use `flotilla recover --data-dir`"
+                .to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 fn refused(error: RecoveringError) -> Error {

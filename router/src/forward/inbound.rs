@@ -138,6 +138,7 @@ impl Inbound for RouterInbound {
 
     fn disconnected(&self, node: NodeId) {
         let Some(core) = self.core.upgrade() else { return };
+        core.prepared.note_disconnected(node, core.environment.now());
         core.hints.forget_node(node);
         core.forwards.lose_node(node);
         core.questions.lose_node(node);

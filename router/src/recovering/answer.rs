@@ -2,13 +2,13 @@
 //!
 //! Its replicas describe themselves on their lanes, so an answer may take a moment. It leaves when the last one has.
 
-use super::wire::{Birth, Look, Question, is_question};
+use super::wire::{Look, Question, is_question};
 use crate::core::RouterCore;
 use crate::peer::PeerMessage;
 use bytes::Bytes;
 use flotilla_shard::effects::Event;
 use flotilla_shard::survivors::Survivor;
-use flotilla_shard::{Descriptor, Members, NodeId, ReplicaNews, ReplicaNote, ShardReport};
+use flotilla_shard::{Descriptor, Members, NodeId, ReplicaNote, ShardReport};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -88,6 +88,7 @@ impl RouterCore {
                     stored: self.cluster.stored_version(),
                     risen: self.cluster.risen(),
                     connected,
+                    silent_ms: self.prepared.silence(&lost, now).as_millis() as u64,
                     reports: reports.into_values().collect(),
                     survivors: Vec::new(),
                 };
@@ -110,12 +111,9 @@ impl RouterCore {
                 let events = orders.into_iter().map(order).collect();
                 respond(done(self.prepared.if_latest(token, || self.lanes.tell(events))));
             }
-            Ok(Question::Begin { token, births }) => {
-                let note = |Birth { group, replica, meta }| {
-                    let note = ReplicaNote { group, replica, news: ReplicaNews::Birth { meta } };
-                    (group, Event::Note(me, note))
-                };
-                let events = births.into_iter().map(note).collect();
+            Ok(Question::Begin { token, notes }) => {
+                let tell = |note: ReplicaNote| (note.group, Event::Note(me, note));
+                let events = notes.into_iter().map(tell).collect();
                 respond(done(self.prepared.if_latest(token, || self.lanes.tell(events))));
             }
             Err(_) => respond(Bytes::new()),

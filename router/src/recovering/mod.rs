@@ -27,33 +27,28 @@ use crate::error::RouteError;
 use crate::forward::questions::Topic;
 use crate::nodes::{ListedNode, NodeList};
 use crate::peer::PeerMessage;
-use crate::restore::RestoreError;
 use crate::router::Router;
 use bytes::Bytes;
-use flotilla_shard::command::RestoreStep;
-use flotilla_shard::machine::ShardMeta;
-use flotilla_shard::survivors::SKIPPED;
-use flotilla_shard::{GroupId, NodeId, Row};
+use flotilla_shard::survivors::Condition;
+use flotilla_shard::{GroupId, NodeId};
 use futures_util::future::join_all;
+use plan::Orders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
-use wire::{Birth, Look, Question};
+use wire::{Look, Question};
 
 /// Longest wait for the answer of a node. Its lanes may be busy.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Nodes count as lost when the shards that need them have had no leader for so long. Until then a lost leader
+/// Nodes count as lost when they have been silent, and the shards that need them without a leader, for so long. Until then a lost leader
 /// may serve reads by its lease.
 const SILENCE: Duration = Duration::from_secs(10);
 
 /// How often the router looks whether the shards have leaders.
 const PAUSE: Duration = Duration::from_millis(100);
-
-/// Shards that begin empty count their versions from here: above all that they have ever given.
-const VERSIONS_ANEW: u64 = SKIPPED << 16;
 
 /// Why a recovery cannot go on. The texts say what to do instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,12 +93,14 @@ pub enum RecoveringError {
     /// Another recovery has begun, or the logs have changed.
     #[error("the shards have changed meanwhile, or another operator recovers them too: try again")]
     Changed,
+    /// Less would be kept than the operator was shown.
+    #[error(
+        "less is left of shard {} than was shown before: run the command without --apply, and decide again", .0.0
+    )]
+    Worse(GroupId),
     /// A shard cannot be reached.
     #[error(transparent)]
     Route(#[from] RouteError),
-    /// A shard that begins anew cannot be opened.
-    #[error("a shard that began empty is not open yet: {0}. Try again")]
-    Closed(String),
 }
 
 /// What is left of a cluster without some nodes.
@@ -166,11 +163,22 @@ impl Router {
         }
         let list_version = looks.values().map(|look| look.stored).min().unwrap_or(0);
         let tokens = looks.iter().map(|(node, look)| (*node, look.token)).collect();
-        let plan = Plan::of(lost, looks.into_values().collect());
+        let plan = Plan::of(lost, looks);
         Ok(Remains { list_version, plan, tokens })
     }
 
-    /// Prepares a recovery: as [`Router::look_at_remains`], once the lost nodes have been silent for long enough.
+    /// Remembers the plan that an operator is shown, until the next one.
+    pub fn note_shown(&self, plan: &Plan) {
+        *self.core.prepared.shown.lock() = Some(plan.clone());
+    }
+
+    /// The last plan that an operator was shown here, if it is for these `lost` nodes.
+    pub fn shown(&self, lost: &BTreeSet<NodeId>) -> Option<Plan> {
+        self.core.prepared.shown.lock().clone().filter(|plan| plan.lost == *lost)
+    }
+
+    /// Prepares a recovery: as [`Router::look_at_remains`], once the lost nodes have been silent for long enough. One
+    /// that returns until then is listened to.
     ///
     /// # Errors
     ///
@@ -180,16 +188,17 @@ impl Router {
         lost: &BTreeSet<NodeId>,
         deadline: Instant,
     ) -> Result<Remains, RecoveringError> {
-        let environment = &self.core.environment;
+        let (environment, mut prepares) = (&self.core.environment, false);
         loop {
-            let remains = self.look_at_remains(lost, true, deadline).await?;
-            let leaderless = remains.plan.leaderless_min();
-            let early = leaderless.map_or(Duration::ZERO, |time| SILENCE.saturating_sub(time));
-            if early.is_zero() {
+            let remains = self.look_at_remains(lost, prepares, deadline).await?;
+            let silence = remains.plan.silence();
+            let early = silence.map_or(Duration::ZERO, |time| SILENCE.saturating_sub(time));
+            if early.is_zero() && prepares {
                 return Ok(remains);
             }
+            prepares = early.is_zero();
             let is_in_time = environment.now() + early < deadline;
-            if !is_in_time || environment.after(early).await.is_err() {
+            if !prepares && (!is_in_time || environment.after(early).await.is_err()) {
                 return Err(RecoveringError::TooEarly { seconds: early.as_secs() + 1 });
             }
         }
@@ -207,24 +216,51 @@ impl Router {
         groups: impl Fn(GroupId) -> bool,
         deadline: Instant,
     ) -> Result<(), RecoveringError> {
-        let Remains { plan, tokens, .. } = remains;
-        if plan.is_older_format() {
-            return Err(RecoveringError::OlderFormat);
-        }
-        let orders = plan.orders(self.core.environment.random(), groups);
+        let orders = remains.plan.orders(self.core.environment.random(), groups);
+        self.order(remains, orders, deadline).await
+    }
+
+    /// Gives the orders, and waits until their shards have leaders.
+    async fn order(
+        &self,
+        remains: &Remains,
+        orders: Orders,
+        deadline: Instant,
+    ) -> Result<(), RecoveringError> {
         let ordered: BTreeMap<GroupId, u64> =
             orders.values().flatten().map(|(group, order)| (*group, order.conf_version)).collect();
-        let question = |node: NodeId| Question::GoOn {
-            token: tokens.get(&node).copied().unwrap_or(0),
-            orders: orders[&node].clone(),
-        };
-        let nodes = orders.keys().copied().collect();
-        for (_, answer) in self.ask_each(&nodes, question, deadline).await {
-            if answer.is_none_or(|answer| answer.is_empty()) {
-                return Err(RecoveringError::Changed);
-            }
+        let question = |token, orders| Question::GoOn { token, orders };
+        self.tell_each(remains, orders, question, deadline).await?;
+        self.await_leaders(&remains.plan.lost, &ordered, deadline).await
+    }
+
+    /// Has each of these nodes do its part, unless it was asked by another operator since `remains`.
+    async fn tell_each<Part: Clone>(
+        &self,
+        remains: &Remains,
+        parts: BTreeMap<NodeId, Part>,
+        question: impl Fn(u64, Part) -> Question,
+        deadline: Instant,
+    ) -> Result<(), RecoveringError> {
+        if remains.plan.is_older_format() {
+            return Err(RecoveringError::OlderFormat);
         }
-        self.await_leaders(&plan.lost, &ordered, deadline).await
+        let token = |node| remains.tokens.get(&node).copied().unwrap_or(0);
+        let question = |node| question(token(node), parts[&node].clone());
+        let answers = self.ask_each(&parts.keys().copied().collect(), question, deadline).await;
+        match answers.into_iter().all(|(_, answer)| answer.is_some_and(|it| !it.is_empty())) {
+            true => Ok(()),
+            false => Err(RecoveringError::Changed),
+        }
+    }
+
+    /// Waits until it is time to look again.
+    async fn pause(&self, deadline: Instant) -> Result<(), RecoveringError> {
+        let environment = &self.core.environment;
+        match environment.now() + PAUSE < deadline && environment.after(PAUSE).await.is_ok() {
+            true => Ok(()),
+            false => Err(RecoveringError::Changed),
+        }
     }
 
     /// Waits until each of these groups is led with these members.
@@ -246,79 +282,48 @@ impl Router {
             if ordered.iter().all(is_led) {
                 return Ok(());
             }
-            let environment = &self.core.environment;
-            if environment.now() + PAUSE >= deadline || environment.after(PAUSE).await.is_err() {
-                return Err(RecoveringError::Changed);
-            }
+            self.pause(deadline).await?;
         }
     }
 
-    /// Creates those of `groups` again of which no copy is left. They are empty, refuse the sessions of before, and
-    /// are closed until [`Router::open_anew`].
+    /// Has those of `groups` begin empty of which no copy can go on by `plan`. They refuse the sessions of before, and what
+    /// was left of them is deleted.
     ///
     /// # Errors
     ///
     /// As [`Router::go_on`].
     pub async fn begin_anew(
         &self,
-        remains: &Remains,
+        plan: &Plan,
         groups: impl Fn(GroupId) -> bool,
         deadline: Instant,
     ) -> Result<(), RecoveringError> {
-        let Remains { plan, tokens, .. } = remains;
-        let environment = &self.core.environment;
-        let restore = environment.random() | 1 << 62;
-        let births = plan.births(restore, environment.wall_ms(), groups);
-        if births.is_empty() {
+        let without = plan.dead().filter(|(group, it)| it.fate.has_no_copy() && groups(*group));
+        let groups: BTreeSet<GroupId> = without.map(|(group, _)| group).collect();
+        if groups.is_empty() {
             return Ok(());
         }
-        let mut by_node: BTreeMap<NodeId, Vec<Birth>> = BTreeMap::new();
-        let mut versions = BTreeMap::new();
-        for (node, replica, meta) in births {
-            let ShardMeta { descriptor, .. } = &meta;
-            versions.insert(descriptor.group, descriptor.epoch.conf_version);
-            let birth = Birth { group: descriptor.group, replica, meta: meta.encode() };
-            by_node.entry(node).or_default().push(birth);
-        }
-        let question = |node: NodeId| Question::Begin {
-            token: tokens.get(&node).copied().unwrap_or(0),
-            births: by_node[&node].clone(),
-        };
-        let nodes = by_node.keys().copied().collect();
-        for (_, answer) in self.ask_each(&nodes, question, deadline).await {
-            if answer.is_none_or(|answer| answer.is_empty()) {
+        let environment = &self.core.environment;
+        loop {
+            let remains = self.prepare_recovery(&plan.lost, deadline).await?;
+            let shards = || remains.plan.dead().filter(|(group, _)| groups.contains(group));
+            if shards().any(|(_, shard)| shard.chosen().is_some()) {
                 return Err(RecoveringError::Changed);
             }
-        }
-        self.await_leaders(&plan.lost, &versions, deadline).await
-    }
-
-    /// Opens the shards that have begun anew: their versions are above all that they have ever given from now on.
-    ///
-    /// # Errors
-    ///
-    /// [`RecoveringError::Closed`]; the call may be repeated.
-    pub async fn open_anew(
-        &self,
-        lost: &BTreeSet<NodeId>,
-        deadline: Instant,
-    ) -> Result<(), RecoveringError> {
-        let remains = self.look_at_remains(lost, false, deadline).await?;
-        for shard in remains.plan.shards.into_values() {
-            let mut copies = shard.copies.iter().filter(|copy| copy.leads);
-            let Some(restore) = copies.find_map(|copy| copy.closed_by) else { continue };
-            let range = shard.range;
-            let key = Bytes::from([&range.start[..], b"\0"].concat());
-            let value = Bytes::new();
-            let row = Row { version: VERSIONS_ANEW, flags: 0, expires_at_ms: None, value };
-            let closed = |error: RestoreError| RecoveringError::Closed(error.to_string());
-            if range.contains(&key) {
-                self.restore_rows(restore, &[(key, row)], deadline).await.map_err(closed)?;
+            // It is about to become a copy.
+            let mut copies = shards().flat_map(|(_, shard)| &shard.copies);
+            if !copies.any(|copy| copy.condition == Condition::Installing) {
+                let now_ms = environment.wall_ms();
+                let births = remains.plan.births(now_ms, &groups);
+                if births.is_empty() {
+                    let orders = remains.plan.orders_anew(environment.random(), now_ms, &groups);
+                    return self.order(&remains, orders, deadline).await;
+                }
+                let question = |token, notes| Question::Begin { token, notes };
+                self.tell_each(&remains, births, question, deadline).await?;
             }
-            let opened = self.restore_step(restore, vec![range], &RestoreStep::Cancel, deadline);
-            opened.await.map_err(closed)?;
+            self.pause(deadline).await?;
         }
-        Ok(())
     }
 
     /// Asks each of these nodes its question, this one too. `None`: it did not answer.

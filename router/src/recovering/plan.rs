@@ -2,7 +2,11 @@
 //!
 //! **Which copy goes on.** One that lacks an entry which any other knows to be committed is out. Among the rest Raft's
 //! order decides: the last term, then the length of the log. The newest log alone may lack a committed write (Raft
-//! paper, figure 8). A copy that has lost its rows goes on if another one can take over its log.
+//! paper, figure 8). A copy that has lost its rows goes on if another one can take over its log. If only copies that cannot go on
+//! have all that is committed, the best of the others goes on.
+//!
+//! **Where a shard begins empty** follows from its group and the nodes that are left alone: two operators choose the same
+//! node, which obeys only one of them.
 //!
 //! What is absent: asking the nodes, and carrying it out.
 
@@ -10,14 +14,22 @@ use super::wire::Look;
 use crate::nodes::META_GROUP;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::machine::ShardMeta;
-use flotilla_shard::raft::{Index, Term};
+use flotilla_shard::raft::Term;
 use flotilla_shard::survivors::{Condition, GoOnAlone, SKIPPED, Survivor};
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_OLDEST, Format, GroupId, KeyRange, Members, NodeId,
-    ReplicaDescriptor, ReplicaId,
+    ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// Shards that begin empty count their versions from here, and from [`VERSIONS_PER_MS`] more for each millisecond since the
+/// Unix epoch: above all that they have ever given, also if they have begun empty before.
+const VERSIONS_ANEW: u64 = SKIPPED << 16;
+const VERSIONS_PER_MS: u64 = 1 << 10;
+
+/// The orders for each node.
+pub(super) type Orders = BTreeMap<NodeId, Vec<(GroupId, GoOnAlone)>>;
 
 /// What is left of all shards.
 #[derive(Clone, Debug)]
@@ -30,6 +42,8 @@ pub struct Plan {
     pub shards: BTreeMap<GroupId, LeftShard>,
     /// The format to which the cluster has risen. A shard without a leader may not have applied that yet.
     risen: Format,
+    /// No node that is left has had a connection to a lost one for so long.
+    silence: Duration,
 }
 
 /// What is left of a shard.
@@ -64,39 +78,57 @@ pub enum Fate {
     Lost,
 }
 
+impl Fate {
+    /// True if no copy can go on: the shard stays closed, or begins empty.
+    pub fn has_no_copy(self) -> bool {
+        matches!(self, Fate::Unusable | Fate::Lost)
+    }
+}
+
 impl Plan {
-    pub(super) fn of(lost: &BTreeSet<NodeId>, looks: Vec<Look>) -> Plan {
+    pub(super) fn of(lost: &BTreeSet<NodeId>, looks: BTreeMap<NodeId, Look>) -> Plan {
         let mut newest: BTreeMap<GroupId, (Epoch, KeyRange, Members)> = BTreeMap::new();
         let mut copies: BTreeMap<GroupId, Vec<Survivor>> = BTreeMap::new();
-        let (mut left, mut risen) = (BTreeSet::new(), FORMAT_OLDEST);
+        let (left, mut risen) = (looks.keys().copied().collect(), FORMAT_OLDEST);
+        let silent_ms = looks.values().map(|look| look.silent_ms).min().unwrap_or(0);
+        // Some know only the voters of an epoch.
+        let rank = |epoch: Epoch, it: &Members| (epoch, it.is_joint(), it.next_replica);
         let mut learn = |descriptor: &Descriptor, conf_version: u64, members: &Members| {
             let epoch = Epoch { conf_version, ..descriptor.epoch };
             let known = newest.get(&descriptor.group);
-            if known.is_none_or(|(known, ..)| *known < epoch) {
+            if known.is_none_or(|known| rank(known.0, &known.2) < rank(epoch, members)) {
                 let known = (epoch, descriptor.range.clone(), members.clone());
                 newest.insert(descriptor.group, known);
             }
         };
-        for look in looks {
+        for look in looks.into_values() {
             risen = risen.max(look.risen);
             for report in &look.reports {
                 learn(&report.descriptor, report.descriptor.epoch.conf_version, &report.members);
             }
             for survivor in look.survivors {
                 learn(&survivor.descriptor, survivor.conf_version, &survivor.members);
-                left.insert(survivor.node);
                 risen = risen.max(survivor.format);
                 copies.entry(survivor.descriptor.group).or_default().push(survivor);
             }
-            left.extend(look.nodes.iter().flat_map(|list| list.usable()));
         }
-        left.retain(|node| !lost.contains(node));
         let shards = newest.into_iter().map(|(group, (epoch, range, members))| {
             let copies = copies.remove(&group).unwrap_or_default();
             let fate = fate(&members, &copies);
             (group, LeftShard { range, members, copies, fate, epoch })
         });
-        Plan { lost: lost.clone(), shards: shards.collect(), left, risen }
+        let silence = Duration::from_millis(silent_ms);
+        Plan { lost: lost.clone(), shards: shards.collect(), left, risen, silence }
+    }
+
+    /// A shard that would lose more than by the `earlier` plan.
+    pub fn worse_than(&self, earlier: &Plan) -> Option<GroupId> {
+        let is_worse = |(group, shard): &(GroupId, &LeftShard)| match earlier.shards.get(group) {
+            Some(earlier) => shard.is_worse_than(earlier),
+            // That of a young cluster may have been founded meanwhile.
+            None => *group != META_GROUP,
+        };
+        self.dead().find(is_worse).map(|(group, _)| group)
     }
 
     /// The shards that cannot go on by themselves.
@@ -109,48 +141,77 @@ impl Plan {
         self.risen == FORMAT_OLDEST
     }
 
-    /// How long the shards that are to go on have had no leader; the shortest time. `None`: there are none.
-    pub(super) fn leaderless_min(&self) -> Option<Duration> {
-        let copies = self.dead().filter_map(|(_, shard)| shard.chosen());
-        copies.map(|copy| Duration::from_millis(copy.leaderless_ms)).min()
+    /// How long the lost nodes have been silent, and the shards that are to go on without a leader; the shortest time.
+    /// `None`: all shards have a majority.
+    pub(super) fn silence(&self) -> Option<Duration> {
+        let of = |shard: &LeftShard| match shard.chosen() {
+            Some(copy) => self.silence.min(Duration::from_millis(copy.leaderless_ms)),
+            None => self.silence,
+        };
+        self.dead().map(|(_, shard)| of(shard)).min()
     }
 
-    /// The orders for each node: those of `groups` that can go on.
-    pub(super) fn orders(
-        &self,
-        random: u64,
-        groups: impl Fn(GroupId) -> bool,
-    ) -> BTreeMap<NodeId, Vec<(GroupId, GoOnAlone)>> {
-        let mut orders: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+    /// The orders for those of `groups` that can go on.
+    pub(super) fn orders(&self, random: u64, groups: impl Fn(GroupId) -> bool) -> Orders {
+        let mut orders = Orders::new();
         for (group, shard) in self.dead().filter(|(group, _)| groups(*group)) {
             if let Some(copy) = shard.chosen() {
-                orders
-                    .entry(copy.node)
-                    .or_default()
-                    .push((group, shard.order(copy, random, self.risen)));
+                let order = shard.order(copy, random, self.risen);
+                orders.entry(copy.node).or_default().push((group, order));
             }
         }
         orders
     }
 
-    /// The shards of which no copy is left, as they begin anew: node, replica, and the shard's record. They are closed
-    /// until the restore with this number is cancelled.
+    /// The shards without a copy among `groups`, each with the node on which it begins empty, and its replica there.
+    fn beginning<'a>(
+        &'a self,
+        groups: &'a BTreeSet<GroupId>,
+    ) -> impl Iterator<Item = (GroupId, &'a LeftShard, NodeId, Option<&'a Survivor>)> {
+        let shards =
+            self.dead().filter(|(group, it)| it.fate.has_no_copy() && groups.contains(group));
+        shards.filter_map(|(group, shard)| {
+            let at = group.0.checked_rem(self.left.len() as u64)?;
+            let node = *self.left.iter().nth(at as usize)?;
+            Some((group, shard, node, shard.copies.iter().find(|copy| copy.node == node)))
+        })
+    }
+
+    /// What each node is told so that these `groups` get a newborn replica. An unusable one has to end first.
     pub(super) fn births(
         &self,
-        restore: u64,
         now_ms: u64,
-        groups: impl Fn(GroupId) -> bool,
-    ) -> Vec<(NodeId, ReplicaId, ShardMeta)> {
-        let all = || self.shards.values().flat_map(|shard| &shard.copies);
-        let mut hosted: BTreeMap<NodeId, usize> = self.left.iter().map(|node| (*node, 0)).collect();
-        all().for_each(|copy| *hosted.entry(copy.node).or_default() += 1);
-        let lost = self.dead().filter(|(group, it)| it.fate == Fate::Lost && groups(*group));
-        let born = lost.filter_map(|(group, shard)| {
-            let (node, count) = hosted.iter_mut().min_by_key(|(_, count)| **count)?;
-            *count += 1;
-            Some((*node, shard.skipped(), shard.reborn(group, *node, self.risen, restore, now_ms)))
-        });
-        born.collect()
+        groups: &BTreeSet<GroupId>,
+    ) -> BTreeMap<NodeId, Vec<ReplicaNote>> {
+        let mut notes: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+        for (group, shard, node, there) in self.beginning(groups) {
+            let (replica, news) = match there {
+                Some(there) if there.is_newborn() => continue,
+                Some(there) => (there.replica, ReplicaNews::Gone),
+                // A birth that was interrupted has used up its id.
+                None => (ReplicaId(shard.skipped().0 + now_ms), shard.birth(group)),
+            };
+            notes.entry(node).or_default().push(ReplicaNote { group, replica, news });
+        }
+        notes
+    }
+
+    /// The orders by which those of `groups` begin empty that have their newborn replica.
+    pub(super) fn orders_anew(
+        &self,
+        random: u64,
+        now_ms: u64,
+        groups: &BTreeSet<GroupId>,
+    ) -> Orders {
+        let mut orders = Orders::new();
+        for (group, shard, node, there) in self.beginning(groups) {
+            let Some(newborn) = there.filter(|there| there.is_newborn()) else { continue };
+            let order = shard.order(newborn, random, self.risen);
+            let version = order.version.max(VERSIONS_ANEW + now_ms * VERSIONS_PER_MS);
+            let order = GoOnAlone { version, learners: Vec::new(), ..order };
+            orders.entry(node).or_default().push((group, order));
+        }
+        orders
     }
 }
 
@@ -161,11 +222,25 @@ impl LeftShard {
         self.copies.iter().find(|copy| copy.node == node)
     }
 
+    fn is_worse_than(&self, earlier: &LeftShard) -> bool {
+        let is_complete =
+            |it: &LeftShard| matches!(it.fate, Fate::GoesOn { is_complete: true, .. });
+        match (earlier.chosen(), self.chosen()) {
+            (Some(then), Some(now)) => {
+                !now.has(then.last) || (is_complete(earlier) && !is_complete(self))
+            }
+            (Some(_), None) => true,
+            (None, _) => earlier.fate == Fate::Serves,
+        }
+    }
+
     fn order(&self, copy: &Survivor, random: u64, format: Format) -> GoOnAlone {
         let of = |copy: &Survivor| ReplicaDescriptor { node: copy.node, replica: copy.replica };
+        // What another one knows to be committed, or gets by a snapshot, cannot be taken back.
         let is_learner = |other: &&Survivor| {
             other.node != copy.node
-                && other.condition != Condition::Suspect
+                && has_log(other)
+                && copy.has(other.committed())
                 && self.members.contains(other.replica)
         };
         let mut learners: Vec<_> = self.copies.iter().filter(is_learner).map(of).collect();
@@ -186,82 +261,88 @@ impl LeftShard {
 
     /// An id that no replica has had.
     fn skipped(&self) -> ReplicaId {
-        let known = self.copies.iter().map(|copy| copy.members.next_replica);
+        let known = self.copies.iter().flat_map(|copy| [copy.members.next_replica, copy.replica]);
         ReplicaId(known.fold(self.members.next_replica, ReplicaId::max).0 + SKIPPED)
     }
 
-    fn reborn(
-        &self,
-        group: GroupId,
-        node: NodeId,
-        format: Format,
-        restore: u64,
-        now_ms: u64,
-    ) -> ShardMeta {
-        let conf_version = self.epoch.conf_version + SKIPPED;
-        let descriptor = Descriptor {
-            group,
-            range: self.range.clone(),
-            epoch: Epoch { conf_version, ..self.epoch },
-            replicas: vec![ReplicaDescriptor { node, replica: self.skipped() }],
-        };
-        // Clients have no keys in the meta group.
-        let restore = (group != META_GROUP).then_some(restore);
-        ShardMeta::begun_anew(descriptor, format, restore, now_ms)
+    /// The birth of a replica that is no member, so that it serves nothing until it is ordered to go on.
+    fn birth(&self, group: GroupId) -> ReplicaNews {
+        let mut replicas = self.members.voters.clone();
+        replicas.sort_by_key(|replica| replica.node);
+        let descriptor =
+            Descriptor { group, range: self.range.clone(), epoch: self.epoch, replicas };
+        ReplicaNews::Birth { meta: ShardMeta::new(descriptor).encode() }
     }
+}
+
+/// True if its log has all that it has acknowledged.
+fn has_log(copy: &Survivor) -> bool {
+    matches!(copy.condition, Condition::Whole | Condition::LacksRows)
+}
+
+fn is_whole(copy: &Survivor) -> bool {
+    copy.condition == Condition::Whole
 }
 
 /// What becomes of a shard with these newest `members`, of which these `copies` are left.
 pub fn fate(members: &Members, copies: &[Survivor]) -> Fate {
     let sets = || [&members.voters, &members.outgoing].into_iter().filter(|set| !set.is_empty());
-    let is_there = |voter: &&ReplicaDescriptor| {
-        let is_it = |copy: &Survivor| (copy.node, copy.replica) == (voter.node, voter.replica);
-        copies.iter().any(|copy| is_it(copy) && copy.condition != Condition::Suspect)
+    let count = |set: &[ReplicaDescriptor], counts: fn(&Survivor) -> bool| {
+        let is_voter = |copy: &&Survivor| {
+            set.contains(&ReplicaDescriptor { node: copy.node, replica: copy.replica })
+        };
+        copies.iter().filter(is_voter).filter(|copy| counts(copy)).count()
     };
-    let there = |set: &[ReplicaDescriptor]| set.iter().filter(is_there).count();
-    let has_majority = |set: &Vec<ReplicaDescriptor>| there(set) > set.len() / 2;
-    if sets().all(has_majority) {
+    let votes = |copy: &Survivor| copy.condition != Condition::Suspect;
+    if sets().all(|set| count(set, votes) > set.len() / 2) {
         return Fate::Serves;
     }
-    if copies.is_empty() {
+    if copies.iter().all(Survivor::is_newborn) {
         return Fate::Lost;
     }
-    // Each committed entry is on a majority of each set.
-    let is_complete = sets().any(|set| set.len() - there(set) <= set.len() / 2);
-    let committed = copies.iter().map(Survivor::committed).max_by_key(|at| (at.index, at.term));
-    let has_all = |copy: &&Survivor| {
-        matches!(copy.condition, Condition::Whole | Condition::LacksRows)
-            // One without a log was just born. The rows of the meta group are known to all nodes.
-            && (copy.last.index > Index(0) || copy.descriptor.group == META_GROUP)
-            && (committed.is_none_or(|at| copy.has(at)) || planted(Mutation::TrustLongestLog))
-    };
-    let is_whole = |copy: &&Survivor| copy.condition == Condition::Whole;
     // One without rows brings the log of another one up to date, which then gives it rows.
-    let can_go_on = |copy: &&Survivor| {
+    let can_go_on = |copy: &Survivor| {
         let is_heir = |heir: &Survivor| {
-            is_whole(&heir) && members.contains(heir.replica) && heir.last.index >= copy.base.index
+            is_whole(heir)
+                && members.contains(heir.replica)
+                && heir.last.index >= copy.base.index
+                && copy.has(heir.committed())
         };
         is_whole(copy) || copies.iter().any(is_heir)
     };
-    let rank = |copy: &&Survivor| {
-        let is_whole = copy.condition == Condition::Whole;
-        (copy.last.term, copy.last.index, is_whole, copy.commit, std::cmp::Reverse(copy.node))
+    let witnesses: [fn(&Survivor) -> bool; 3] = [|_| true, has_log, is_whole];
+    let Some(able) = witnesses.into_iter().find_map(|it| best(copies, it, can_go_on)) else {
+        return Fate::Unusable;
     };
-    let best = copies.iter().filter(has_all).max_by_key(rank);
-    let able = copies.iter().filter(has_all).filter(can_go_on).max_by_key(rank);
-    match able {
-        Some(able) => {
-            let is_complete = is_complete && best.is_some_and(|best| best.last == able.last);
-            Fate::GoesOn { node: able.node, is_complete }
-        }
-        None => Fate::Unusable,
-    }
+    // Of both sets: the lost ones may not know of the joint members, or may have left them behind.
+    let had_to_take_part = sets().all(|set| set.len() - count(set, has_log) <= set.len() / 2);
+    let is_best = best(copies, |_| true, |_| true).is_some_and(|best| best.last == able.last);
+    Fate::GoesOn { node: able.node, is_complete: had_to_take_part && is_best }
+}
+
+/// The best log of an `able` copy among those that have all that any `witness` knows to be committed.
+fn best(
+    copies: &[Survivor],
+    witness: fn(&Survivor) -> bool,
+    able: impl Fn(&Survivor) -> bool,
+) -> Option<&Survivor> {
+    let known = copies.iter().filter(|copy| witness(copy)).map(Survivor::committed);
+    let committed = known.max_by_key(|at| (at.index, at.term));
+    let is_candidate = |copy: &&Survivor| {
+        has_log(copy)
+            && !copy.is_newborn()
+            && able(copy)
+            && (committed.is_none_or(|at| copy.has(at)) || planted(Mutation::TrustLongestLog))
+    };
+    copies.iter().filter(is_candidate).max_by_key(|copy| {
+        (copy.last.term, copy.last.index, is_whole(copy), copy.commit, std::cmp::Reverse(copy.node))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_shard::raft::Position;
+    use flotilla_shard::raft::{Index, Position};
 
     /// A replica of shard 1 on the node with its number. `runs`: where each term begins; the log ends at `last`.
     fn copy(node: u64, runs: &[(u64, u64)], last: u64, commit: u64, voters: &[u64]) -> Survivor {
@@ -281,7 +362,6 @@ mod tests {
             commit: Index(commit),
             version: 3,
             condition: Condition::Whole,
-            closed_by: None,
             leads: false,
             leaderless_ms: 20_000,
             complete_until_ms: 1,
@@ -300,16 +380,19 @@ mod tests {
     }
 
     fn plan(lost: &[u64], copies: Vec<Survivor>) -> Plan {
-        let look = Look {
+        let lost: BTreeSet<NodeId> = lost.iter().copied().map(NodeId).collect();
+        let look = |node: NodeId| Look {
             token: 1,
             nodes: None,
             stored: 0,
             risen: 10,
             connected: Vec::new(),
+            silent_ms: 3000,
             reports: Vec::new(),
-            survivors: copies,
+            survivors: copies.iter().filter(|copy| copy.node == node).cloned().collect(),
         };
-        Plan::of(&lost.iter().copied().map(NodeId).collect(), vec![look])
+        let left = (1..=5).map(NodeId).filter(|node| !lost.contains(node));
+        Plan::of(&lost, left.map(|node| (node, look(node))).collect())
     }
 
     fn fate_of(lost: &[u64], copies: Vec<Survivor>) -> Fate {
@@ -339,12 +422,16 @@ mod tests {
         assert_eq!(fate_of(&[2, 3], vec![three(1)]), goes_on(1, false));
         // Each committed entry is on both of two, or on three of four.
         assert_eq!(fate_of(&[2], vec![copy(1, &[(1, 1)], 9, 9, &[1, 2])]), goes_on(1, true));
-        // A majority of the new voters is left, but not of the outgoing ones.
+    }
+
+    /// A majority of the new voters is left. The lost ones may never have heard of these, and are a majority of the others.
+    #[test]
+    fn the_outgoing_voters_may_have_gone_on() {
         let joint = |node| {
             let copy = copy(node, &[(1, 1)], 9, 9, &[1, 2, 4]);
             Survivor { members: members(&[1, 2, 4], &[1, 2, 3]), conf_version: 2, ..copy }
         };
-        assert_eq!(fate_of(&[2, 3], vec![joint(1), joint(4)]), goes_on(1, true));
+        assert_eq!(fate_of(&[2, 3], vec![joint(1), joint(4)]), goes_on(1, false));
     }
 
     #[test]
@@ -363,21 +450,67 @@ mod tests {
             assert_eq!(fate_of(&[3, 4, 5], vec![compacted, whole.clone()]), goes_on(1, false));
         }
         let newborn = copy(1, &[], 0, 0, &voters);
-        assert_eq!(fate_of(&[3, 4, 5], vec![newborn]), Fate::Unusable);
+        assert_eq!(fate_of(&[3, 4, 5], vec![newborn]), Fate::Lost);
     }
 
     #[test]
-    fn a_shard_without_copies_begins_anew_on_the_emptiest_node() {
-        let mut plan = plan(&[3, 4, 5], vec![copy(1, &[(1, 1)], 7, 6, &[1, 2, 3])]);
-        let mut gone = plan.shards[&GroupId(1)].clone();
-        (gone.copies, gone.fate) = (Vec::new(), Fate::Lost);
-        plan.shards.insert(GroupId(2), gone);
-        plan.left = [NodeId(1), NodeId(2)].into();
-        let births = plan.births(77, 5, |_| true);
-        let [(node, replica, meta)] = &births[..] else { panic!("{births:?}") };
-        assert_eq!((*node, *replica), (NodeId(2), ReplicaId(4 + SKIPPED)));
-        assert_eq!(meta.descriptor.epoch.conf_version, 1 + SKIPPED);
-        assert!(meta.restores.current.as_ref().is_some_and(|it| it.restore == 77));
+    fn a_sound_copy_goes_on_if_only_unusable_ones_know_more() {
+        let voters = [1, 2, 3, 4];
+        let whole = copy(1, &[(1, 1)], 7, 6, &voters);
+        let ahead = Survivor { base: Position::new(8, 1), ..copy(2, &[(9, 1)], 9, 9, &voters) };
+        for condition in [Condition::Suspect, Condition::LacksRows, Condition::Installing] {
+            let plan = plan(&[3, 4], vec![whole.clone(), Survivor { condition, ..ahead.clone() }]);
+            assert_eq!(plan.shards[&GroupId(1)].fate, goes_on(1, false), "{condition:?}");
+            let learners = &plan.orders(5, |_| true)[&NodeId(1)][0].1.learners;
+            assert!(learners.is_empty(), "its committed entries would be replaced");
+        }
+    }
+
+    #[test]
+    fn a_shard_begins_empty_on_the_same_node_whatever_is_there() {
+        let groups = BTreeSet::from([GroupId(1)]);
+        let on = |node, condition| Survivor { condition, ..copy(node, &[], 0, 0, &[3, 4, 5]) };
+        let told = |copies| {
+            let births = plan(&[3, 4, 5], copies).births(70, &groups);
+            assert!(births.keys().all(|node| *node == NodeId(2)), "{births:?}");
+            births.into_values().flatten().next()
+        };
+        let birth = told(vec![on(1, Condition::Whole)]).unwrap();
+        assert_eq!(birth.replica, ReplicaId(6 + SKIPPED + 70));
+        let ReplicaNews::Birth { meta } = birth.news else { panic!("{birth:?}") };
+        let meta = ShardMeta::decode(meta).unwrap();
+        assert_eq!(meta, ShardMeta::new(descriptor(&members(&[3, 4, 5], &[]))), "as any learner");
+        assert_eq!(told(vec![on(2, Condition::Suspect)]).unwrap().news, ReplicaNews::Gone);
+
+        let newborn = Survivor { replica: birth.replica, ..on(2, Condition::Whole) };
+        let plan = plan(&[3, 4, 5], vec![on(1, Condition::Whole), newborn]);
+        assert!(plan.births(80, &groups).is_empty() && plan.orders(5, |_| true).is_empty());
+        let orders = plan.orders_anew(5, 80, &groups);
+        let (_, order) = &orders[&NodeId(2)][0];
+        assert!(orders.len() == 1 && order.next_replica > birth.replica);
+        assert!(order.version > VERSIONS_ANEW);
+    }
+
+    #[test]
+    fn nodes_must_have_been_silent_also_if_no_copy_is_left() {
+        let plan = plan(&[3, 4, 5], vec![copy(1, &[], 0, 0, &[3, 4, 5])]);
+        assert_eq!(plan.silence(), Some(Duration::from_secs(3)));
+    }
+
+    #[test]
+    fn a_plan_is_worse_if_it_keeps_less_of_a_log() {
+        let with = |last, condition| {
+            let copy = Survivor { condition, ..copy(1, &[(1, 1)], last, 6, &[1, 2, 3]) };
+            plan(&[2, 3], vec![copy])
+        };
+        let serving = plan(&[2, 3], vec![copy(1, &[(1, 1)], 9, 9, &[1])]);
+        let (long, short) = (with(9, Condition::Whole), with(7, Condition::Whole));
+        let descending = [serving, long, short, with(9, Condition::Suspect)];
+        for (at, plan) in descending.iter().enumerate() {
+            for (other, earlier) in descending.iter().enumerate() {
+                assert_eq!(plan.worse_than(earlier).is_some(), at > other, "{at} after {other}");
+            }
+        }
     }
 
     #[test]

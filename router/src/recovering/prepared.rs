@@ -1,8 +1,9 @@
-//! What a node has promised to those who have shards go on without lost nodes.
+//! What a node has promised to those who have shards go on without lost nodes, and what it remembers for them.
 
+use super::Plan;
 use flotilla_shard::NodeId;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -11,11 +12,16 @@ use std::time::{Duration, Instant};
 const DEAF_FOR: Duration = Duration::from_secs(30);
 
 /// What a node has promised to those who recover shards.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Prepared {
     /// False: it listens to all nodes.
     is_deaf: AtomicBool,
     state: Mutex<State>,
+    started: Instant,
+    /// When a connection with each node last ended.
+    disconnected: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The last plan that an operator was shown.
+    pub(super) shown: Mutex<Option<Plan>>,
 }
 
 #[derive(Debug, Default)]
@@ -27,6 +33,28 @@ struct State {
 }
 
 impl Prepared {
+    pub(crate) fn new(started: Instant) -> Prepared {
+        Prepared {
+            is_deaf: AtomicBool::new(false),
+            state: Mutex::default(),
+            started,
+            disconnected: Mutex::default(),
+            shown: Mutex::default(),
+        }
+    }
+
+    /// A connection with `node` has ended.
+    pub(crate) fn note_disconnected(&self, node: NodeId, now: Instant) {
+        self.disconnected.lock().insert(node, now);
+    }
+
+    /// The time since the last connection with one of these nodes has ended, or since the start.
+    pub(super) fn silence(&self, nodes: &BTreeSet<NodeId>, now: Instant) -> Duration {
+        let disconnected = self.disconnected.lock();
+        let last = nodes.iter().filter_map(|node| disconnected.get(node)).max();
+        now.saturating_duration_since(*last.unwrap_or(&self.started))
+    }
+
     /// True if messages of `node` are to be ignored.
     pub(crate) fn ignores(&self, node: NodeId, now: impl Fn() -> Instant) -> bool {
         if !self.is_deaf.load(Relaxed) {

@@ -7,7 +7,7 @@ use crate::nodes::NodeList;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::survivors::{GoOnAlone, Survivor};
 use flotilla_shard::{
-    DecodeError, Format, GroupId, NodeId, Reader, ReplicaId, ShardReport, Writer,
+    DecodeError, Format, GroupId, NodeId, Reader, ReplicaNote, ShardReport, Writer,
 };
 use std::collections::BTreeSet;
 
@@ -32,22 +32,13 @@ pub(super) enum Question {
         /// Those of the asked node.
         orders: Vec<(GroupId, GoOnAlone)>,
     },
-    /// These shards begin anew on the asked node.
+    /// Replicas are born on the asked node, or make room for that: their shards are to begin empty.
     Begin {
         /// As for [`Question::GoOn`].
         token: u64,
-        /// The replicas.
-        births: Vec<Birth>,
+        /// What a leader would say about them.
+        notes: Vec<ReplicaNote>,
     },
-}
-
-/// A shard that begins anew with one replica.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Birth {
-    pub(super) group: GroupId,
-    pub(super) replica: ReplicaId,
-    /// As [`ShardMeta::encode`](flotilla_shard::machine::ShardMeta::encode).
-    pub(super) meta: Bytes,
 }
 
 /// What a node has and knows.
@@ -63,6 +54,8 @@ pub struct Look {
     pub(super) risen: Format,
     /// The lost nodes that it is connected to.
     pub(super) connected: Vec<NodeId>,
+    /// It has had no connection to any of them for so long.
+    pub(super) silent_ms: u64,
     /// The shards as their leaders have described them.
     pub(super) reports: Vec<ShardReport>,
     /// Its replicas.
@@ -94,15 +87,11 @@ impl Question {
                     order.encode(&mut out);
                 }
             }
-            Question::Begin { token, births } => {
+            Question::Begin { token, notes } => {
                 out.u8(BEGIN);
                 out.u64(*token);
-                out.u32(births.len() as u32);
-                for Birth { group, replica, meta } in births {
-                    out.u64(group.0);
-                    out.u64(replica.0);
-                    out.bytes(meta);
-                }
+                out.u32(notes.len() as u32);
+                notes.iter().for_each(|note| note.encode(&mut out));
             }
         }
         buffer.freeze()
@@ -125,13 +114,9 @@ impl Question {
                 Question::GoOn { token, orders }
             }
             BEGIN => {
-                let (token, count) = (input.u64()?, input.count(8 + 8 + 4)?);
-                let birth = |input: &mut Reader| -> Result<Birth, DecodeError> {
-                    let (group, replica) = (GroupId(input.u64()?), ReplicaId(input.u64()?));
-                    Ok(Birth { group, replica, meta: input.bytes()? })
-                };
-                let births = (0..count).map(|_| birth(&mut input)).collect::<Result<_, _>>()?;
-                Question::Begin { token, births }
+                let (token, count) = (input.u64()?, input.count(8 + 8 + 1)?);
+                let notes = (0..count).map(|_| ReplicaNote::decode(&mut input));
+                Question::Begin { token, notes: notes.collect::<Result<_, _>>()? }
             }
             _ => return Err(DecodeError("unknown question")),
         };
@@ -151,6 +136,7 @@ impl Look {
         out.u8(self.risen);
         out.u32(self.connected.len() as u32);
         self.connected.iter().for_each(|node| out.u64(node.0));
+        out.u64(self.silent_ms);
         out.u32(self.reports.len() as u32);
         self.reports.iter().for_each(|report| report.encode(&mut out));
         out.u32(self.survivors.len() as u32);
@@ -165,14 +151,14 @@ impl Look {
         let (stored, risen, count) = (input.u64()?, input.u8()?, input.count(8)?);
         let connected =
             (0..count).map(|_| Ok(NodeId(input.u64()?))).collect::<Result<_, DecodeError>>()?;
-        let count = input.count(ShardReport::ENCODED_BYTES_MIN)?;
+        let (silent_ms, count) = (input.u64()?, input.count(ShardReport::ENCODED_BYTES_MIN)?);
         let reports = (0..count).map(|_| ShardReport::decode(&mut input));
         let reports = reports.collect::<Result<_, _>>()?;
         let count = input.count(ShardReport::ENCODED_BYTES_MIN)?;
         let survivors = (0..count).map(|_| Survivor::decode(&mut input));
         let survivors = survivors.collect::<Result<_, _>>()?;
         input.finish()?;
-        Ok(Look { token, nodes, stored, risen, connected, reports, survivors })
+        Ok(Look { token, nodes, stored, risen, connected, silent_ms, reports, survivors })
     }
 }
 
@@ -180,7 +166,7 @@ impl Look {
 mod tests {
     use super::*;
     use flotilla_shard::raft::{Position, Term};
-    use flotilla_shard::{Members, ReplicaDescriptor};
+    use flotilla_shard::{Members, ReplicaDescriptor, ReplicaId, ReplicaNews};
 
     #[test]
     fn questions_survive_their_encoding() {
@@ -195,11 +181,12 @@ mod tests {
             next_replica: ReplicaId(8),
             version: 5,
         };
-        let birth = Birth { group: GroupId(1), replica: ReplicaId(7), meta: "meta".into() };
+        let news = ReplicaNews::Birth { meta: "meta".into() };
+        let birth = ReplicaNote { group: GroupId(1), replica: ReplicaId(7), news };
         for question in [
             Question::Look { lost: [NodeId(1), NodeId(2)].into(), prepares: true },
             Question::GoOn { token: 7, orders: vec![(GroupId(4), order)] },
-            Question::Begin { token: 7, births: vec![birth] },
+            Question::Begin { token: 7, notes: vec![birth] },
         ] {
             let bytes = question.encode();
             assert!(is_question(&bytes));

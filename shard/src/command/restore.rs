@@ -182,9 +182,4 @@ impl Restoring {
             complete: if input.bool()? { Some(input.u64()?) } else { None },
         }))
     }
-
-    /// True for the one with which a shard begins anew.
-    pub(crate) fn is_birth(&self) -> bool {
-        self.restore == self.backup
-    }
 }

@@ -5,7 +5,7 @@
 //! record has one.
 
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::command::{Restores, Restoring};
+use crate::command::Restores;
 use crate::descriptor::Descriptor;
 use crate::format::{
     FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_TRANSACTIONS, Format, is_readable,
@@ -61,29 +61,6 @@ impl ShardMeta {
             sessions: SessionTable::default(),
             transactions: Transactions::default(),
         }
-    }
-
-    /// The record of a shard that begins anew, because all its replicas were lost. It refuses sessions from before
-    /// `now_ms`, whose writes it cannot know, and is closed until this `restore` is cancelled.
-    pub fn begun_anew(
-        descriptor: Descriptor,
-        format: Format,
-        restore: Option<u64>,
-        now_ms: u64,
-    ) -> ShardMeta {
-        let range = descriptor.range.clone();
-        let current = restore.map(|restore| Restoring {
-            restore,
-            backup: restore,
-            range,
-            rows: 0,
-            last: None,
-            complete: None,
-        });
-        let restores = Restores { latest: restore.unwrap_or(0), opened: 0, current };
-        let mut meta = ShardMeta { format, restores, ..ShardMeta::new(descriptor) };
-        meta.sessions.refuse_until(now_ms);
-        meta
     }
 
     /// The members, whether they have ever changed or not.

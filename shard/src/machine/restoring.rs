@@ -11,6 +11,7 @@
 
 use super::Machine;
 use crate::command::{CommandFailure, RestoreStep, Restores, Restoring, Write, WriteOutcome};
+use crate::survivors::skipping_key;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::store::{Row, RowChange};
@@ -45,6 +46,7 @@ impl Machine {
     ) -> WriteOutcome {
         let Restores { opened, current, .. } = &mut self.restores;
         let Some(own) = current.as_mut().filter(|own| own.restore == restore) else {
+            self.skip_versions(step);
             return self.other_restore(restore, step);
         };
         match step {
@@ -101,6 +103,18 @@ impl Machine {
                 if current.is_none() { WriteOutcome::Restored } else { OVER }
             }
             RestoreStep::Rows(_) | RestoreStep::Complete { .. } => OVER,
+        }
+    }
+
+    /// After a lost majority, versions are skipped by the restore of a row that no client has. That must also work if
+    /// another restore keeps it from beginning.
+    fn skip_versions(&mut self, step: &RestoreStep) {
+        if let RestoreStep::Rows(rows) = step
+            && let [(key, row)] = &rows[..]
+            && skipping_key(&self.descriptor.range).as_ref() == Some(key)
+        {
+            self.shard.apply(vec![RowChange::Restore { key: key.clone(), row: row.clone() }]);
+            self.shard.apply(vec![RowChange::Delete { key: key.clone() }]);
         }
     }
 

@@ -45,6 +45,11 @@ impl Lag {
         if applied >= self.due { 0 } else { self.committed.0 - applied.0 }
     }
 
+    /// The highest index that was ever known to be committed.
+    pub(super) fn committed(&self) -> Index {
+        self.committed
+    }
+
     /// The index that an up-to-date follower has reached by now.
     pub(super) fn due(&self) -> Index {
         self.due

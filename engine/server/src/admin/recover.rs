@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use flotilla_router::recovering::{Fate, LeftShard, Plan};
-use flotilla_shard::survivors::Condition;
+use flotilla_shard::survivors::{Condition, Survivor};
 use serde::{Deserialize, Serialize};
 
 use super::node::AdminNode;
@@ -27,12 +27,12 @@ pub struct RecoverOrder {
     /// Give them up, and have the shards without a majority go on. Else nothing is changed.
     #[serde(default)]
     pub apply: bool,
-    /// Shards without any copy begin empty.
+    /// Shards without a usable copy begin empty.
     #[serde(default)]
     pub begin_empty: bool,
 }
 
-/// The response: what is left, or was left before the order.
+/// The response: what is left, or the plan that was carried out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RecoverView {
@@ -54,8 +54,26 @@ pub struct LeftView {
     pub voters: Vec<u64>,
     /// The nodes with a usable copy.
     pub copies: Vec<u64>,
+    /// The logs of all replicas that are left, usable or not.
+    pub logs: Vec<LogView>,
     /// What becomes of it.
     pub fate: FateView,
+}
+
+/// How far the log of a replica reaches.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LogView {
+    /// Its node.
+    pub node: u64,
+    /// The index of its last entry; 0: it was just born.
+    pub last_index: u64,
+    /// The term of that entry.
+    pub last_term: u64,
+    /// The highest index that it knows to be committed.
+    pub commit_index: u64,
+    /// Why it is not usable: `empty`, `no rows`, `installing` or `suspect`; `null` if it is.
+    pub defect: Option<String>,
 }
 
 /// What becomes of a shard.
@@ -91,15 +109,16 @@ impl LeftView {
     fn of(group: GroupId, shard: &LeftShard) -> LeftView {
         let hex = |key: &[u8]| key.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let voters: BTreeSet<u64> = shard.members.voters.iter().map(|it| it.node.0).collect();
-        let usable = shard.copies.iter().filter(|copy| copy.condition == Condition::Whole);
-        let copies: BTreeSet<u64> = usable.map(|copy| copy.node.0).collect();
+        let logs: Vec<LogView> = shard.copies.iter().map(LogView::of).collect();
+        let copies = logs.iter().filter(|log| log.defect.is_none()).map(|log| log.node).collect();
         let until = shard.chosen().map(|copy| copy.complete_until_ms);
         LeftView {
             group: group.0,
             start: hex(&shard.range.start),
             end: shard.range.end.as_ref().map(|end| hex(end)),
             voters: voters.into_iter().collect(),
-            copies: copies.into_iter().collect(),
+            copies,
+            logs,
             fate: match shard.fate {
                 Fate::GoesOn { node, is_complete } => FateView::GoesOn {
                     node: node.0,
@@ -109,6 +128,24 @@ impl LeftView {
                 Fate::Unusable => FateView::Unusable,
                 Fate::Lost => FateView::Lost,
             },
+        }
+    }
+}
+
+impl LogView {
+    fn of(copy: &Survivor) -> LogView {
+        let defect = match copy.condition {
+            Condition::Whole => copy.is_newborn().then_some("empty"),
+            Condition::LacksRows => Some("no rows"),
+            Condition::Installing => Some("installing"),
+            Condition::Suspect => Some("suspect"),
+        };
+        LogView {
+            node: copy.node.0,
+            last_index: copy.last.index.0,
+            last_term: copy.last.term.0,
+            commit_index: copy.commit.0,
+            defect: defect.map(str::to_owned),
         }
     }
 }

@@ -3,7 +3,10 @@
 //! The members change by an ordinary entry of the log, whose only voter is this replica. Others that are left become
 //! learners: their logs follow this one, and the planner has them vote again. Behind it comes a restore of nothing, by
 //! which new rows get versions that the lost voters have never given: a client that knows one of these must not take
-//! another row for the one that it has read.
+//! another row for the one that it has read. A restore of a backup that was under way stays as it is.
+//!
+//! A shard without any copy begins in the same way, with a replica that was just born. So all that distinguishes it from a new
+//! shard is in its log, from which later replicas begin.
 //!
 //! What is absent: the choice of the replica, and whether the others are really lost (the router's `recovering`).
 
@@ -13,17 +16,15 @@ use crate::format::{FORMAT_10, Format};
 use crate::members::Members;
 use crate::replica::Replica;
 use crate::replica::effects::Now;
-use crate::survivors::{Condition, GoOnAlone, Survivor};
+use crate::survivors::{Condition, GoOnAlone, Survivor, skipping_key};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
+use flotilla_raft::Index;
 use flotilla_storage::KeyRange;
 use flotilla_storage::store::Row;
 
 /// Restores count up from the latest in steps of 2³². This one is far above those that the lost voters may have seen.
 const RESTORES_SKIPPED: u64 = 1 << 48;
-
-/// The key of the restored row, after the first one of the shard. No client has it.
-const OWN_KEY: &[u8] = b"\0flotilla:recovered:5b1f0a6e";
 
 impl Replica {
     /// What this replica has, on this `node`.
@@ -41,7 +42,10 @@ impl Replica {
         // The published status forgets no leader while the replica may not campaign, for example on a full disk.
         let apart_ms = now.time.since(self.raft.took_part_until()).as_millis() as u64;
         let had_leader = self.status.lag(now.time, &descriptor).had_leader;
-        let contact_ms = if had_leader { now.wall_ms.saturating_sub(apart_ms) } else { 0 };
+        // Also a replica that lags behind hears from its leader.
+        let had_all = self.raft.commit() >= self.lag.committed().max(self.raft.known_commit());
+        let contact_ms =
+            if had_leader && had_all { now.wall_ms.saturating_sub(apart_ms) } else { 0 };
         Survivor {
             node,
             replica: self.id,
@@ -56,7 +60,6 @@ impl Replica {
             commit: self.raft.commit(),
             version: self.version(),
             condition,
-            closed_by: self.machine.restoring().filter(|it| it.is_birth()).map(|it| it.restore),
             leads: self.leads(),
             leaderless_ms: if self.leads() { 0 } else { apart_ms },
             complete_until_ms: contact_ms.max(self.machine.stamp_ms()),
@@ -73,12 +76,15 @@ impl Replica {
         let members = {
             let next_replica = order.next_replica;
             Members { voters: vec![voter], outgoing: Vec::new(), learners, next_replica }
-        }; // The entry that raises the shard may be in the log, and not applied without a leader.
+        };
+        // The entry that raises the shard may be in the log, and not applied without a leader.
         let rise = Change::RaiseFormat { format };
         let (at, previous) = (last.index.next().next(), self.raft.configuration_index());
         let change = MembersChange { at, previous, conf_version, members };
         let changes = [rise, Change::Members(Box::new(change))];
-        let changes = changes.into_iter().chain(self.skip_versions(format, order.version));
+        // It cannot know the writes of earlier sessions.
+        let refuse_until_ms = (last.index == Index(0)).then_some(now.wall_ms);
+        let changes = changes.into_iter().chain(self.skip(format, order.version, refuse_until_ms));
         let encode = |change| {
             let (origin, stamp_ms) = (Origin::default(), 0);
             let value_bytes_max = self.options.value_bytes_max;
@@ -94,29 +100,30 @@ impl Replica {
         }
     }
 
-    /// Restores a row with a high version, and deletes it again.
-    fn skip_versions(&self, format: Format, version: u64) -> Vec<Change> {
-        let start = &self.descriptor().range.start;
-        let key = Bytes::from([&start[..], OWN_KEY].concat());
-        // A shard with a single key has no room for another one.
-        if format < FORMAT_10
-            || !self.descriptor().range.contains(&key)
-            || planted(Mutation::ReuseVersions)
-        {
+    /// Restores a row with a high version, and deletes it again. Then a restore of nothing refuses sessions.
+    fn skip(&self, format: Format, version: u64, refuse_until_ms: Option<u64>) -> Vec<Change> {
+        if format < FORMAT_10 {
             return Vec::new();
         }
-        let row = Row { version, flags: 0, expires_at_ms: None, value: Bytes::new() };
-        let end = Bytes::from([&key[..], b"\0"].concat());
-        let range = KeyRange::new(key.clone(), Some(end));
-        let restore = self.machine.restores().latest.saturating_add(RESTORES_SKIPPED);
-        let step = |restore, step| {
-            let (range, step) = (range.clone(), Box::new(step));
-            Change::Write(Write::Restore { restore, range, step })
+        let mut changes = Vec::new();
+        let mut restore = self.machine.restores().latest.saturating_add(RESTORES_SKIPPED);
+        let mut add = |range: KeyRange, steps: Vec<RestoreStep>| {
+            let begin = RestoreStep::Begin { backup: !restore, range: range.clone() };
+            for step in [begin].into_iter().chain(steps) {
+                let (range, step) = (range.clone(), Box::new(step));
+                changes.push(Change::Write(Write::Restore { restore, range, step }));
+            }
+            restore = restore.saturating_add(1);
         };
-        // A backup that was being restored has to be restored again: the other shards may have lost their part.
-        let interrupted = self.machine.restoring().map(|it| step(it.restore, RestoreStep::Cancel));
-        let begin = RestoreStep::Begin { backup: !restore, range: range.clone() };
-        let steps = [begin, RestoreStep::Rows(vec![(key, row)]), RestoreStep::Cancel];
-        interrupted.into_iter().chain(steps.map(|one| step(restore, one))).collect()
+        let range = &self.descriptor().range;
+        if let Some(key) = skipping_key(range).filter(|_| !planted(Mutation::ReuseVersions)) {
+            let row = Row { version, flags: 0, expires_at_ms: None, value: Bytes::new() };
+            let only = KeyRange::new(key.clone(), Some(KeyRange::successor(&key)));
+            add(only, vec![RestoreStep::Rows(vec![(key, row)]), RestoreStep::Cancel]);
+        }
+        if let Some(refuse_until_ms) = refuse_until_ms {
+            add(range.clone(), vec![RestoreStep::Open { refuse_until_ms }]);
+        }
+        changes
     }
 }

@@ -39,7 +39,6 @@ pub fn the_newest_log_lacks_what_is_committed() -> Result<(), Violation> {
         commit: Index(commit),
         version: 1,
         condition: Condition::Whole,
-        closed_by: None,
         leads: false,
         leaderless_ms: 10_000,
         complete_until_ms: 1,

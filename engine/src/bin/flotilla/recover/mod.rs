@@ -42,7 +42,8 @@ pub struct RecoverArgs {
     #[arg(long, requires = "lost")]
     apply: bool,
 
-    /// With --apply: shards of which no copy is left begin empty. Without it their keys stay unavailable.
+    /// With --apply: shards without a usable copy begin empty, and damaged copies of them are deleted. Without it their
+    /// keys stay unavailable.
     #[arg(long, requires = "apply")]
     begin_empty: bool,
 

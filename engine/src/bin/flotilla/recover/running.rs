@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use flotilla::server::admin::post;
-use flotilla::server::admin::recover::{FateView, LeftView, RecoverOrder, RecoverView};
+use flotilla::server::admin::recover::{FateView, LeftView, LogView, RecoverOrder, RecoverView};
 use flotilla::server::process::Failure;
 use flotilla::settings::ADMIN_PORT;
 use flotilla::settings::typed::Addresses;
@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Shows what becomes of each shard, or carries it out.
 pub fn run(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<(), Failure> {
     let view = ask(order, addresses)?;
-    let mut table = tables::table(&["#shard", "first key", "had copies on", "has copies on", ""]);
+    let mut table = tables::table(&["#shard", "first key", "had copies on", "left: log up to", ""]);
     for shard in &view.shards {
         let first = match shard.group {
             0 => "(nodes and users)".to_owned(),
@@ -32,7 +32,7 @@ pub fn run(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<
             shard.group.to_string(),
             first,
             listed(&shard.voters),
-            listed(&shard.copies),
+            shard.logs.iter().map(log).collect::<Vec<_>>().join("\n"),
             fate,
         ]);
     }
@@ -77,6 +77,11 @@ fn ask(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<Reco
     Err(Failure::runtime(silent.join("; ")))
 }
 
+fn log(log: &LogView) -> String {
+    let defect = log.defect.as_ref().map(|defect| format!(" ({defect})")).unwrap_or_default();
+    format!("node {}: {} in term {}{defect}", log.node, log.last_index, log.last_term)
+}
+
 fn fate(shard: &LeftView, order: &RecoverOrder) -> String {
     match shard.fate {
         FateView::Serves => "serves on".to_owned(),
@@ -90,6 +95,7 @@ fn fate(shard: &LeftView, order: &RecoverOrder) -> String {
         FateView::Lost if shard.group == 0 => "is made again".to_owned(),
         FateView::Lost if order.begin_empty => "begins empty: all its keys are lost".to_owned(),
         FateView::Lost => "stays closed: all its keys are lost".to_owned(),
+        _ if order.begin_empty => "begins empty: what is left is damaged".to_owned(),
         _ => "stays closed: what is left is damaged".to_owned(),
     }
 }

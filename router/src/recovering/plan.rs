@@ -177,7 +177,7 @@ impl Plan {
         })
     }
 
-    /// What each node is told so that these `groups` get a newborn replica. An unusable one has to end first.
+    /// The notes for each node by which these `groups` get a newborn replica. An unusable one has to end first.
     pub(super) fn births(
         &self,
         now_ms: u64,

@@ -122,8 +122,9 @@ impl TcpTransport {
         let accept = inbound::accept(shared.clone(), port, scope.clone());
         let tasks = Mutex::new(PeerTasks::new(runtimes, scope.clone()));
         tasks.lock().set_peers(&shared, &shared.options.peers, &BTreeSet::new(), false);
-        let running = shared.watch("the watch for standstills", standstill::run(shared.clone()));
-        first.spawn(scope.clone().run(running));
+        let core = shared.clone();
+        let watch = async move { core.standstill.watch(&core.peers).await };
+        first.spawn(scope.clone().run(shared.watch("the watch for standstills", watch)));
         first.spawn(scope.run(shared.watch("the peer listener", accept)));
         let ended = tokio::sync::Mutex::new(ended);
         Ok(Arc::new(TcpTransport { shared, stop, ended, tasks, local_address }))
@@ -168,7 +169,7 @@ impl TcpTransport {
 
     /// True once every peer has answered since the start, or could not be reached. One that is silent may never be.
     pub fn has_heard_all(&self) -> bool {
-        self.shared.has_heard_all()
+        standstill::has_heard_all(&self.shared.peers.load())
     }
 
     /// What a node of another cluster said that takes this one for a member, if one has called lately.
@@ -246,7 +247,7 @@ impl Transport for TcpTransport {
     }
 
     fn may_be_given_up(&self) -> bool {
-        self.shared.may_be_given_up()
+        self.shared.standstill.may_be_given_up(&self.shared.peers)
     }
 
     fn reads(&self, node: NodeId) -> Option<Format> {

@@ -74,7 +74,7 @@ pub(crate) async fn run(shared: Arc<TransportCore>, peer: Arc<Peer>, class: Clas
             Ok(()) = addresses.changed() => continue,
         };
         // The answer may be the first sign of a standstill.
-        shared.note_running();
+        shared.standstill.note_running(&shared.peers);
         match dialed {
             Ok((stream, answered, reads, pulse)) => {
                 shared.was_welcomed();

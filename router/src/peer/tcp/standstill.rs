@@ -1,6 +1,6 @@
 //! A process that stood still, for example with its machine: the cluster may have gone on without it meanwhile.
 //!
-//! Invariant: whoever asks first after a standstill notices it. So nothing depends on the order in which threads resume.
+//! Invariant: the thread that asks first after a standstill notices it. So nothing depends on the order in which threads resume.
 //!
 //! It is measured by the wall clock, because others stop when the machine is suspended. A clock that is set forward looks
 //! the same, and delays responses once.
@@ -8,9 +8,9 @@
 //! What is absent: what waits meanwhile (the results of this node's requests), and ending the node ([`removal`](super::removal)).
 
 use super::clock::wall_us;
-use super::core::TransportCore;
+use super::peers::PeerSet;
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
@@ -55,49 +55,44 @@ impl Standstill {
         Duration::from_micros(wall_us().saturating_sub(self.ran_at_us.load(Acquire)))
             >= STANDSTILL_MIN
     }
-}
 
-/// Notes that the process runs, until the task is cancelled.
-pub(super) async fn run(shared: Arc<TransportCore>) {
-    loop {
-        sleep(INTERVAL).await;
-        shared.note_running();
+    /// Notes that the process runs, until the task is cancelled.
+    pub(super) async fn watch(&self, peers: &ArcSwap<PeerSet>) {
+        loop {
+            sleep(INTERVAL).await;
+            self.note_running(peers);
+        }
     }
-}
 
-impl TransportCore {
     /// The process runs. If it stood still before, what its peers have said until then no longer counts.
-    pub(super) fn note_running(&self) {
-        let standstill = &self.standstill;
-        let mut woke_at = standstill.woke_at.lock();
-        if standstill.has_stood() {
+    pub(super) fn note_running(&self, peers: &ArcSwap<PeerSet>) {
+        let mut woke_at = self.woke_at.lock();
+        if self.has_stood() {
             tracing::warn!("the process stood still for a while");
             *woke_at = Instant::now();
-            self.peers.load().listed.values().for_each(|peer| peer.was_heard.store(false, Relaxed));
-            standstill.awaits_peers.store(true, Relaxed);
+            peers.load().listed.values().for_each(|peer| peer.was_heard.store(false, Relaxed));
+            self.awaits_peers.store(true, Relaxed);
         }
-        standstill.ran_at_us.store(wall_us(), Release);
-    }
-
-    /// True once every peer has answered since the start or the last standstill, or could not be reached.
-    pub(super) fn has_heard_all(&self) -> bool {
-        let peers = self.peers.load();
-        peers.listed.values().all(|peer| peer.was_heard.load(Acquire) || peer.address().is_empty())
+        self.ran_at_us.store(wall_us(), Release);
     }
 
     /// See [`Transport::may_be_given_up`](crate::peer::Transport::may_be_given_up).
-    pub(super) fn may_be_given_up(&self) -> bool {
-        let standstill = &self.standstill;
-        if standstill.has_stood() {
-            self.note_running();
+    pub(super) fn may_be_given_up(&self, peers: &ArcSwap<PeerSet>) -> bool {
+        if self.has_stood() {
+            self.note_running(peers);
         }
-        if !standstill.awaits_peers.load(Relaxed) {
+        if !self.awaits_peers.load(Relaxed) {
             return false;
         }
-        let woke_at = standstill.woke_at.lock();
-        let is_over = self.has_heard_all() || woke_at.elapsed() >= PEERS_AWAITED;
-        let awaits = !is_over || standstill.is_given_up.load(Relaxed);
-        standstill.awaits_peers.store(awaits, Relaxed);
+        let woke_at = self.woke_at.lock();
+        let is_over = has_heard_all(&peers.load()) || woke_at.elapsed() >= PEERS_AWAITED;
+        let awaits = !is_over || self.is_given_up.load(Relaxed);
+        self.awaits_peers.store(awaits, Relaxed);
         awaits
     }
+}
+
+/// True once every peer has answered since the start or the last standstill, or could not be reached.
+pub(super) fn has_heard_all(peers: &PeerSet) -> bool {
+    peers.listed.values().all(|peer| peer.was_heard.load(Acquire) || peer.address().is_empty())
 }

@@ -163,6 +163,11 @@ impl World {
             self.scene.judges.found(Violation::new(Rule::Liveness, text));
         }
         for operator in 0..2 {
+            // Nothing wakes one whose node has died while it waited for an answer.
+            self.go_on_recovering(operator);
+            if self.phase != Phase::WorstDay {
+                return;
+            }
             // The second one notices the loss later.
             let is_idle =
                 self.worst_day.as_ref().is_some_and(|day| day.operators[operator].is_none());

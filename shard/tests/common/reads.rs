@@ -1,6 +1,8 @@
 //! The read pool of a node: looks up rows and expired keys for replicas.
 
 use super::Group;
+use flotilla_shard::effects::Event;
+use flotilla_shard::{ColdRead, ColdReadOutcome, Reply};
 
 /// Few, so that a search takes several steps.
 const SCANNED_ROWS_MAX: usize = 2;
@@ -15,6 +17,25 @@ impl Group {
             self.event(n, read.perform());
         }
         true
+    }
+
+    pub(super) fn run_cold_read(&mut self, n: u64, read: ColdRead) {
+        let ColdReadOutcome::Answered(result) = read.run() else {
+            self.event(n, Event::ReadUnresolved(Box::new(read.request)));
+            return;
+        };
+        match read.request.reply {
+            Reply::Oneshot(sender) => drop(sender.send(result)),
+            Reply::Peer { node, id } => self.replies.push((node, id, result)),
+            Reply::Shared(_) => unreachable!("only lanes share replies"),
+        }
+    }
+
+    /// Runs the reads of clients that were held, and holds no further ones.
+    pub fn run_held_cold_reads(&mut self) {
+        for (n, read) in self.held_cold_reads.take().unwrap_or_default() {
+            self.run_cold_read(n, read);
+        }
     }
 
     pub(super) fn search_expired(&mut self, n: u64) -> bool {

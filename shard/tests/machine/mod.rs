@@ -8,4 +8,5 @@ mod once;
 mod restoring;
 mod sessions;
 mod strings;
-mod support;
+pub mod support;
+mod transactions;

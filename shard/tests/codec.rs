@@ -1,8 +1,11 @@
 //! Every message decodes to the value that was encoded, and hostile bytes never cause a panic.
 
+use crate::common::steps;
+use crate::machine::support::Fixture;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::codec::{Reader, Writer};
 use flotilla_shard::command::Change;
+use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::request::{decode_result, encode_result};
 use flotilla_shard::*;
 use proptest::collection::vec;
@@ -35,14 +38,95 @@ fn write() -> impl Strategy<Value = Write> {
         simple_write().prop_map(Step::Write),
         bytes().prop_map(|key| Step::Get { key })
     ];
-    let guard = (bytes(), any::<u64>()).prop_map(|(key, version)| Guard { key, version });
     prop_oneof![
         4 => simple_write(),
         1 => range().prop_map(|range| Write::DeleteRange { range }),
         1 => (any::<u64>(), range(), restore_step())
             .prop_map(|(restore, range, step)| Write::Restore { restore, range, step: Box::new(step) }),
-        1 => (vec(guard, 0..3), vec(step, 0..5))
+        1 => (guards(), vec(step, 0..5))
             .prop_map(|(guards, steps)| Write::Atomic { guards, steps }),
+        1 => (vec(requirement(), 0..3), new_rows())
+            .prop_map(|(requirements, rows)| Write::Conditional { requirements, rows }),
+        3 => (range(), transaction_step())
+            .prop_map(|(range, step)| Write::Transaction { range, step: Box::new(step) }),
+    ]
+}
+
+fn guards() -> impl Strategy<Value = Vec<Guard>> {
+    vec((bytes(), any::<u64>()).prop_map(|(key, version)| Guard { key, version }), 0..3)
+}
+
+fn expect() -> impl Strategy<Value = Expect> {
+    prop_oneof![
+        Just(Expect::Absent),
+        bytes().prop_map(Expect::Value),
+        any::<u64>().prop_map(Expect::Version)
+    ]
+}
+
+fn requirement() -> impl Strategy<Value = Requirement> {
+    (bytes(), option::of(expect())).prop_map(|(key, expect)| Requirement { key, expect })
+}
+
+fn new_rows() -> impl Strategy<Value = Vec<NewRow>> {
+    let row = (bytes(), option::of(bytes()), expiry());
+    vec(row.prop_map(|(key, value, expiry)| NewRow { key, value, expiry }), 0..4)
+}
+
+fn decision() -> impl Strategy<Value = Decision> {
+    (any::<u64>(), new_rows()).prop_map(|(version, rows)| Decision { version, rows })
+}
+
+fn origin() -> impl Strategy<Value = Origin> {
+    any::<[u64; 4]>().prop_map(|[session, session_born_ms, sequence, lowest_unacknowledged]| {
+        Origin { session, session_born_ms, sequence, lowest_unacknowledged }
+    })
+}
+
+fn lock() -> impl Strategy<Value = Lock> {
+    let transaction = (origin(), bytes(), any::<u32>())
+        .prop_map(|(name, anchor, lifetime_ms)| Transaction { name, anchor, lifetime_ms });
+    let keys = || vec(bytes(), 0..3);
+    (transaction, keys(), keys(), guards(), vec(range(), 0..3), any::<[bool; 2]>()).prop_map(
+        |(transaction, keys, reads, guards, ranges, [waits, stores])| Lock {
+            transaction,
+            keys,
+            reads,
+            guards,
+            ranges,
+            waits,
+            stores,
+        },
+    )
+}
+
+fn transaction_step() -> BoxedStrategy<TransactionStep> {
+    let id = || origin().prop_map(|name| TransactionId::of(&name));
+    prop_oneof![
+        lock().prop_map(TransactionStep::Lock),
+        (id(), new_rows(), decision(), outcome())
+            .prop_map(|(id, rows, owed, reply)| TransactionStep::Commit { id, rows, owed, reply }),
+        origin().prop_map(|name| TransactionStep::Resolve { name }),
+        (origin(), decision())
+            .prop_map(|(name, decision)| TransactionStep::Release { name, decision }),
+        vec(id(), 0..4).prop_map(TransactionStep::Forget),
+    ]
+    .boxed()
+}
+
+fn transaction_outcome() -> impl Strategy<Value = TransactionOutcome> {
+    let locked = (any::<[u64; 3]>(), any::<bool>(), vec(entry(), 0..4)).prop_map(
+        |([version, now_ms, value_bytes_max], guards_hold, rows)| {
+            Box::new(Locked { version, now_ms, value_bytes_max, guards_hold, rows })
+        },
+    );
+    prop_oneof![
+        locked.prop_map(TransactionOutcome::Locked),
+        Just(TransactionOutcome::Conflict),
+        Just(TransactionOutcome::Committed),
+        Just(TransactionOutcome::Aborted),
+        decision().prop_map(|decision| TransactionOutcome::Owed(Box::new(decision))),
+        Just(TransactionOutcome::Done),
     ]
 }
 
@@ -106,11 +190,6 @@ fn new_write() -> impl Strategy<Value = Write> {
 fn old_write() -> impl Strategy<Value = Write> {
     let condition =
         prop_oneof![Just(Condition::Always), Just(Condition::IfAbsent), Just(Condition::IfPresent)];
-    let expect = prop_oneof![
-        Just(Expect::Absent),
-        bytes().prop_map(Expect::Value),
-        any::<u64>().prop_map(Expect::Version)
-    ];
     let change = prop_oneof![
         (bytes(), bytes()).prop_map(|(key, value)| BatchChange::Put { key, value }),
         bytes().prop_map(|key| BatchChange::Delete { key })
@@ -126,9 +205,9 @@ fn old_write() -> impl Strategy<Value = Write> {
             }
         ),
         vec(bytes(), 0..5).prop_map(|keys| Write::Delete { keys }),
-        (bytes(), expect, option::of(bytes()), expiry()).prop_map(|(key, expect, new, expiry)| {
-            Write::CompareAndSwap { key, expect, new, expiry }
-        }),
+        (bytes(), expect(), option::of(bytes()), expiry()).prop_map(
+            |(key, expect, new, expiry)| { Write::CompareAndSwap { key, expect, new, expiry } }
+        ),
         (bytes(), any::<i64>()).prop_map(|(key, delta)| Write::Add { key, delta }),
         (bytes(), bytes()).prop_map(|(key, value)| Write::Append { key, value }),
         (vec(change, 0..5), any::<bool>())
@@ -154,6 +233,17 @@ fn operation() -> impl Strategy<Value = Operation> {
                 keys_only
             }
         ),
+        (vec(bytes(), 0..5), any::<u64>(), any::<bool>()).prop_map(
+            |(keys, bytes_max, keys_only)| Operation::GetMarked { keys, bytes_max, keys_only }
+        ),
+        (range(), any::<(u32, u64, bool)>()).prop_map(
+            |(range, (rows_max, bytes_max, keys_only))| {
+                Operation::LockedPage { range, rows_max, bytes_max, keys_only }
+            }
+        ),
+        (any::<u64>(), range(), vec(range(), 0..3)).prop_map(|(cut, range, lost)| {
+            Operation::Cut { cut, range, step: CutStep::Drain { lost } }
+        }),
         range().prop_map(|range| Operation::Count { range }),
         range().prop_map(|range| Operation::HasKeys { range }),
         range().prop_map(|range| Operation::Restoring { range }),
@@ -196,6 +286,8 @@ fn outcome() -> impl Strategy<Value = WriteOutcome> {
         4 => simple_outcome(),
         1 => (any::<u64>(), option::of(vec(step, 0..4)))
             .prop_map(|(version, outcomes)| WriteOutcome::Atomic { version, outcomes }),
+        1 => bytes().prop_map(|key| WriteOutcome::Unmet { key }),
+        3 => transaction_outcome().prop_map(WriteOutcome::Transaction),
     ]
 }
 
@@ -212,6 +304,7 @@ fn simple_outcome() -> impl Strategy<Value = WriteOutcome> {
         Just(CommandFailure::RowDamaged),
         Just(CommandFailure::Restoring),
         Just(CommandFailure::RestoreOver),
+        Just(CommandFailure::Locked),
         any::<u64>().prop_map(|watermark_ms| CommandFailure::SessionExpired { watermark_ms }),
     ];
     prop_oneof![
@@ -266,6 +359,14 @@ fn result() -> impl Strategy<Value = Result<Answer, Refusal>> {
         outcome().prop_map(Answer::Written),
         entry().prop_map(Answer::Value),
         vec(entry(), 0..4).prop_map(Answer::Values),
+        (vec(entry(), 0..4), any::<[u64; 3]>()).prop_map(
+            |(values, [group, version, written_at])| {
+                Answer::Marked {
+                    values,
+                    marks: Marks { group: GroupId(group), version, written_at },
+                }
+            }
+        ),
         (vec(row, 0..4), option::of(range())).prop_map(|(rows, rest)| Answer::Page { rows, rest }),
         any::<u64>().prop_map(Answer::Count),
         any::<bool>().prop_map(Answer::HasKeys),
@@ -296,7 +397,35 @@ fn encoded(encode: impl FnOnce(&mut Writer<'_>)) -> Bytes {
     buffer.freeze()
 }
 
+/// The length of a proper prefix of `bytes` that `decode` accepts, if there is one.
+fn accepted_prefix<T>(
+    bytes: &Bytes,
+    decode: impl Fn(Bytes) -> Result<T, DecodeError>,
+) -> Option<usize> {
+    (0..bytes.len()).find(|length| decode(bytes.slice(..*length)).is_ok())
+}
+
 proptest! {
+    #[test]
+    fn writes_and_other_operations_round_trip_only_whole(write in write(), other in operation()) {
+        for operation in [Operation::Write(write), other] {
+            let bytes = encoded(|out| operation.encode(out));
+            let decode = |bytes| Operation::decode(&mut Reader::new(bytes));
+            prop_assert_eq!(accepted_prefix(&bytes, decode), None);
+            prop_assert_eq!(decode(bytes).unwrap(), operation);
+        }
+    }
+
+    #[test]
+    fn outcomes_and_other_results_round_trip_only_whole(outcome in outcome(), other in result()) {
+        for result in [Ok(Answer::Written(outcome)), other] {
+            let bytes = encoded(|out| encode_result(&result, out));
+            let decode = |bytes| decode_result(&mut Reader::new(bytes));
+            prop_assert_eq!(accepted_prefix(&bytes, decode), None);
+            prop_assert_eq!(decode(bytes).unwrap(), result);
+        }
+    }
+
     #[test]
     fn operations_round_trip(operation in operation()) {
         let mut input = Reader::new(encoded(|out| operation.encode(out)));
@@ -325,6 +454,7 @@ proptest! {
             lowest_unacknowledged: n.rotate_left(29),
         };
         let command = Command { origin, stamp_ms: n ^ 77, value_bytes_max: n ^ 99, change };
+        prop_assert_eq!(accepted_prefix(&command.encode(), Command::decode), None);
         prop_assert_eq!(Command::decode(command.encode()).unwrap(), command);
     }
 
@@ -350,6 +480,35 @@ proptest! {
         bent.truncate(at);
         let _ = Operation::decode(&mut Reader::new(Bytes::from(bent)));
     }
+}
+
+/// Also with the smallest locks and owed rows: a count of them must not be taken for a hostile one.
+#[test]
+fn a_shard_record_with_locks_and_owed_rows_round_trips_only_whole() {
+    use steps::{commit, deleted, lock_of, row, take};
+    let mut shard = Fixture::new();
+    shard.log(Change::RaiseFormat { format: FORMAT_WITH_TRANSACTIONS });
+    let smallest = |n| {
+        let transaction = Transaction { anchor: Bytes::new(), ..steps::transaction(n) };
+        take(Lock { transaction, ..lock_of(n, &[]) })
+    };
+    let expiring = NewRow { expiry: Expiry::After(5), ..row("z", "1") };
+    for write in [
+        smallest(1),
+        commit(1, &[], &[deleted("")]),
+        smallest(2),
+        take(Lock { ranges: vec![KeyRange::prefix("r/")], ..lock_of(3, &["c", "b"]) }),
+        steps::lock_reading(3, &["b", "d"]),
+        steps::lock(4, &["a"]),
+        commit(4, &[row("a", "1")], &[deleted("y"), expiring]),
+    ] {
+        shard.write(write);
+        let meta = shard.machine.meta();
+        assert!(!meta.transactions.is_empty());
+        assert_eq!(accepted_prefix(&meta.encode(), ShardMeta::decode), None);
+        assert_eq!(ShardMeta::decode(meta.encode()).unwrap(), meta);
+    }
+    assert_eq!(shard.machine.transactions().unfinished().count(), 4);
 }
 
 /// The smallest possible descriptor: a count of them must not be taken for a hostile one.

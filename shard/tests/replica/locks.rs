@@ -689,3 +689,12 @@ fn an_incremental_backup_has_the_rows_of_a_transaction() {
     let found = rows_of(&chunk.rows).unwrap().into_iter().map(|(key, _)| key);
     assert_eq!(Vec::from_iter(found), keys(&["b", "c"]));
 }
+
+#[test]
+fn a_backup_that_was_given_up_while_it_waited_refuses_no_more_locks() {
+    let mut shard = Shard::holding_b();
+    let _draining = shard.waiting(drain());
+    assert_eq!(shard.answer(cut(CutStep::Release)), CUT_DONE);
+    shard.write(release(1, &[]));
+    granted(shard.write(lock(2, &["a"])));
+}

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::load::resp::{self, Refusal, Reply};
+use crate::load::resp::{self, BadReply, Refusal, Reply};
 
 /// The result of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +36,9 @@ pub enum ReadResult {
     /// The connection failed and must not be used again.
     Lost(String),
 }
+
+/// A result with the number of bytes that it took; `None` if the input is not complete yet.
+type Parsed<T> = Result<Option<(T, usize)>, BadReply>;
 
 /// A connection with at most one call in flight.
 pub struct Connection {
@@ -153,9 +156,87 @@ impl Connection {
         Ok(results)
     }
 
+    /// Sends `commands` at once, such as `MGET`, or `MULTI` to `EXEC`. The last one returns `count` numbers, where an
+    /// absent value is 0; the others return a status.
+    ///
+    /// # Errors
+    ///
+    /// Whether the commands may have had an effect; never [`WriteResult::Acknowledged`].
+    pub async fn numbers(
+        &mut self,
+        commands: &[Vec<&[u8]>],
+        count: usize,
+    ) -> Result<Vec<i64>, WriteResult> {
+        commands.iter().for_each(|command| resp::put_command(&mut self.output, command));
+        self.read_numbers(commands.len(), count).await.unwrap_or_else(|problem| {
+            self.broken = true;
+            Err(WriteResult::InDoubt(problem))
+        })
+    }
+
+    /// Reads the replies to so many `commands`. After the outer error some may be left.
+    async fn read_numbers(
+        &mut self,
+        commands: usize,
+        count: usize,
+    ) -> Result<Result<Vec<i64>, WriteResult>, String> {
+        let unexpected = |reply: Reply<'_>| match reply {
+            Reply::Error(error) => format!("{} for a single command", kind(error)),
+            other => format!("unexpected reply {other:?}"),
+        };
+        let mut not_queued = None;
+        for at in 0..commands - 1 {
+            let status = |reply: Reply<'_>| match reply {
+                Reply::Simple(_) => Ok(None),
+                // If `MULTI` itself fails, the commands after it may run one by one.
+                Reply::Error(error) if at > 0 => Ok(Some(kind(error))),
+                other => Err(unexpected(other)),
+            };
+            not_queued = not_queued.or(self.exchange(status).await??);
+        }
+        let head = self.receive(|input| match resp::parse(input) {
+            Ok(Some((Reply::Error(error), length))) => Ok(Some((Err(error.to_vec()), length))),
+            _ => Ok(resp::parse_array(input)?.map(|(count, length)| (Ok(count), length))),
+        });
+        match head.await? {
+            Ok(found) if found == count => {}
+            Ok(found) => return Err(format!("{found} values instead of {count}")),
+            Err(error) => {
+                return Ok(Err(match (not_queued, resp::classify(&error)) {
+                    (Some(why), _) if error.starts_with(b"EXECABORT") => WriteResult::Refused(why),
+                    (_, Refusal::Certain) => WriteResult::Refused(kind(&error)),
+                    (_, Refusal::InDoubt) => WriteResult::InDoubt(kind(&error)),
+                }));
+            }
+        }
+        let mut numbers = Vec::with_capacity(count);
+        for _ in 0..count {
+            let number = |reply: Reply<'_>| match reply {
+                Reply::Integer(number) => Ok(number),
+                Reply::Bulk(None) => Ok(0),
+                Reply::Bulk(Some(text)) => {
+                    String::from_utf8_lossy(text).parse().map_err(|_| unexpected(reply))
+                }
+                other => Err(unexpected(other)),
+            };
+            numbers.push(self.exchange(number).await??);
+        }
+        Ok(Ok(numbers))
+    }
+
     /// Sends the queued commands and reads one reply.
     async fn exchange<T>(&mut self, read: impl FnOnce(Reply<'_>) -> T) -> Result<T, String> {
-        match timeout(self.reply_timeout, self.exchange_inner(read)).await {
+        let mut read = Some(read);
+        self.receive(|input| {
+            let mut read = |reply| read.take().expect("the first reply ends the call")(reply);
+            Ok(resp::parse(input)?.map(|(reply, length)| (read(reply), length)))
+        })
+        .await
+    }
+
+    /// Sends the queued commands and reads until `parse` returns a result with its length in bytes.
+    async fn receive<T>(&mut self, parse: impl FnMut(&[u8]) -> Parsed<T>) -> Result<T, String> {
+        match timeout(self.reply_timeout, self.receive_inner(parse)).await {
             Ok(Ok(result)) => Ok(result),
             Ok(Err(error)) => {
                 self.broken = true;
@@ -168,13 +249,15 @@ impl Connection {
         }
     }
 
-    async fn exchange_inner<T>(&mut self, read: impl FnOnce(Reply<'_>) -> T) -> anyhow::Result<T> {
+    async fn receive_inner<T>(
+        &mut self,
+        mut parse: impl FnMut(&[u8]) -> Parsed<T>,
+    ) -> anyhow::Result<T> {
         if !self.output.is_empty() {
             self.stream.write_all_buf(&mut self.output).await.context("connection lost")?;
         }
         loop {
-            if let Some((reply, length)) = resp::parse(&self.input)? {
-                let result = read(reply);
+            if let Some((result, length)) = parse(&self.input)? {
                 self.input.advance(length);
                 return Ok(result);
             }
@@ -230,6 +313,30 @@ mod tests {
         assert!(matches!(set(b":1\r\n").await, WriteResult::InDoubt(_)));
         assert!(matches!(set(b"").await, WriteResult::InDoubt(_)), "closed without a reply");
         assert!(matches!(set(b"+O").await, WriteResult::InDoubt(_)), "closed within a reply");
+    }
+
+    #[tokio::test]
+    async fn only_a_refused_exec_is_without_effect() {
+        let exec = async |text| {
+            let address = answering(text).await;
+            let mut connection = Connection::open(address, Duration::from_secs(20)).await.unwrap();
+            connection.numbers(&[vec![b"MULTI"], vec![b"PING"], vec![b"EXEC"]], 3).await
+        };
+        assert_eq!(
+            exec(b"+OK\r\n+QUEUED\r\n*3\r\n:-1\r\n$-1\r\n$1\r\n7\r\n").await,
+            Ok(vec![-1, 0, 7])
+        );
+        assert_eq!(
+            exec(b"+OK\r\n-BUSY later\r\n-EXECABORT\r\n").await,
+            Err(WriteResult::Refused("BUSY".into()))
+        );
+        for text in [
+            &b"-BUSY later\r\n"[..],
+            b"+OK\r\n+QUEUED\r\n*3\r\n-BUSY later\r\n",
+            b"+OK\r\n+QUEUED\r\n*0\r\n",
+        ] {
+            assert!(matches!(exec(text).await, Err(WriteResult::InDoubt(_))));
+        }
     }
 
     #[tokio::test]

@@ -80,8 +80,7 @@ fn put_decimal(out: &mut BytesMut, mut number: usize) {
 ///
 /// # Errors
 ///
-/// [`BadReply`] for bytes that are not RESP, and for collections: no command of this client has one
-/// as its reply.
+/// [`BadReply`] for bytes that are not RESP, and for collections: see [`parse_array`].
 pub fn parse(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, BadReply> {
     let Some(end) = input.iter().position(|byte| *byte == b'\r') else {
         return match input.len() > LINE_BYTES_MAX {
@@ -99,6 +98,21 @@ pub fn parse(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, BadReply> {
         b'-' => Ok(Some((Reply::Error(line), length))),
         b':' => Ok(Some((Reply::Integer(integer(line)?), length))),
         b'$' => parse_bulk(input, integer(line)?, length),
+        _ => Err(BadReply(excerpt(input))),
+    }
+}
+
+/// The number of elements of the array with which `input` begins, and the length of that line; `None` if it is not
+/// complete yet.
+///
+/// # Errors
+///
+/// [`BadReply`] for anything else, the null array included.
+pub fn parse_array(input: &[u8]) -> Result<Option<(usize, usize)>, BadReply> {
+    let Some(end) = input.windows(2).position(|pair| pair == b"\r\n") else { return Ok(None) };
+    let count = input[..end].strip_prefix(b"*").and_then(|count| integer(count).ok());
+    match count.map(usize::try_from) {
+        Some(Ok(count)) => Ok(Some((count, end + 2))),
         _ => Err(BadReply(excerpt(input))),
     }
 }

@@ -50,11 +50,11 @@ pub(super) fn parse(input: &[u8]) -> Result<Option<(ScanReply<'_>, usize)>, BadR
             };
         }
     }
-    let Some((2, mut at)) = array(input)? else {
-        return if array(input)?.is_none() { Ok(None) } else { Err(unexpected()) };
+    let Some((2, mut at)) = resp::parse_array(input)? else {
+        return if resp::parse_array(input)?.is_none() { Ok(None) } else { Err(unexpected()) };
     };
     let Some(next) = text(input, &mut at)? else { return Ok(None) };
-    let Some((items, head)) = array(&input[at..])? else { return Ok(None) };
+    let Some((items, head)) = resp::parse_array(&input[at..])? else { return Ok(None) };
     at += head;
     if items % 2 != 0 {
         return Err(unexpected());
@@ -80,16 +80,6 @@ fn text<'a>(input: &'a [u8], at: &mut usize) -> Result<Option<&'a [u8]>, BadRepl
             Ok(Some(text))
         }
         Some(_) => Err(unexpected()),
-    }
-}
-
-/// The length of the array at the start of `input`, and the position of its first item.
-fn array(input: &[u8]) -> Result<Option<(usize, usize)>, BadReply> {
-    let Some(end) = input.windows(2).position(|pair| pair == b"\r\n") else { return Ok(None) };
-    let count = std::str::from_utf8(&input[1..end]).ok().and_then(|text| text.parse().ok());
-    match count {
-        Some(count) if input[0] == b'*' => Ok(Some((count, end + 2))),
-        _ => Err(unexpected()),
     }
 }
 

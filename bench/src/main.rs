@@ -9,7 +9,8 @@ use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
+use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
 use flotilla::server::process::{ServeArgs, arguments, outlives_terminal, serve};
 use flotilla_bench::benchmark::interrupt::Interrupt;
@@ -17,9 +18,10 @@ use flotilla_bench::benchmark::{compare, peers, run, scale};
 use flotilla_bench::cluster::{Cluster, ClusterArgs};
 use flotilla_bench::faults::{
     absence, backups, chaos, crash, edges, elastic, endurance, failover, increments, overload,
-    restart, upgrade,
+    restart, transfers, upgrade,
 };
 use flotilla_bench::judge::check;
+use flotilla_bench::load::drive::{Rate, Spacing};
 use flotilla_bench::measure::disk;
 use flotilla_bench::sim;
 use tokio::signal::unix::{SignalKind, signal};
@@ -39,7 +41,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Measure one workload against one store: latencies, throughput and costs.
-    Run(Box<run::RunArgs>),
+    Run(Box<RunCommand>),
     /// Compare with etcd, NATS, Redis, redb and fjall in one run.
     Peers(Box<peers::PeersArgs>),
     /// Measure one workload over numbers of shards and of clients.
@@ -92,6 +94,63 @@ enum Command {
     ProbeDisk(disk::ProbeDiskArgs),
 }
 
+/// Arguments of `run`, whose workload `transfer` has a module of its own.
+#[derive(Debug, Args)]
+struct RunCommand {
+    #[command(flatten)]
+    run: run::RunArgs,
+    #[command(flatten)]
+    transfers: transfers::TransferArgs,
+}
+
+impl RunCommand {
+    /// The plan if the workload is `transfer`. Flags that would have no effect are an error.
+    fn transfers(&self) -> anyhow::Result<Option<transfers::Plan>> {
+        let (run, load) = (&self.run, &self.run.load);
+        if load.workload != transfers::WORKLOAD {
+            if self.transfers != transfers::TransferArgs::default() {
+                bail!("--faults, --common-account and --readers need --workload transfer");
+            }
+            return Ok(None);
+        }
+        let Some(nodes) = run.cluster else {
+            bail!("--workload transfer starts its own servers: use --cluster instead of --target");
+        };
+        let others = [
+            ("--split-at", run.split_at.is_some()),
+            ("--rate", run.rate != Rate::Closed),
+            ("--rounds", run.rounds != 1),
+            ("--out", run.out.is_some()),
+            ("--timeline", run.timeline.is_some()),
+            ("--history", run.history.is_some()),
+            ("--history-keys", run.history_keys != run::HISTORY_KEYS),
+            ("--pipeline", load.pipeline != 1),
+            ("--batch", load.batch != 1),
+            ("--value-size", load.value_size.is_some()),
+            ("--distribution", load.distribution.is_some()),
+            ("--key-format", load.key_format.is_some()),
+            ("--spacing", load.spacing != Spacing::Poisson),
+            ("--threads", load.threads != 1),
+            ("--no-fill", load.no_fill),
+            ("--plant-slowdown", load.plant_slowdown != 0.0),
+        ];
+        if let Some((flag, _)) = others.iter().find(|(_, is_given)| *is_given) {
+            bail!("{flag} does not apply to --workload transfer");
+        }
+        let plan = transfers::Plan {
+            cluster: run.servers.cluster(nodes, run.shards.unwrap_or(run::SHARDS), None),
+            clients: run.clients,
+            accounts: load.keys,
+            warmup: load.warmup,
+            duration: load.duration,
+            seed: load.seed,
+            args: self.transfers.clone(),
+        };
+        plan.check()?;
+        Ok(Some(plan))
+    }
+}
+
 /// Arguments of `cluster`.
 #[derive(Debug, Args)]
 struct RunClusterArgs {
@@ -136,7 +195,10 @@ fn start(command: Command) -> anyhow::Result<ExitCode> {
             }
         };
         let keeps = matches!(command, Command::Cluster(_));
-        let has_rounds = matches!(command, Command::Run(_) | Command::Scale(_) | Command::Peers(_));
+        let has_rounds = match &command {
+            Command::Run(args) => args.run.load.workload != transfers::WORKLOAD,
+            other => matches!(other, Command::Scale(_) | Command::Peers(_)),
+        };
         let interrupt = Interrupt::default();
         let mut work = pin!(run(command, &interrupt));
         // Dropping `work` stops the servers that it started.
@@ -180,7 +242,13 @@ fn serve_node(args: &ServeArgs) -> ExitCode {
 async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode> {
     let well = match command {
         Command::Compare(args) => return Ok(compare::run(&args).await),
-        Command::Run(args) => run::run(&args, interrupt).await,
+        Command::Run(args) => match args.transfers() {
+            Ok(Some(plan)) => transfers::run(&plan).await,
+            Ok(None) => run::run(&args.run, interrupt).await,
+            Err(error) => {
+                clap::Error::raw(ErrorKind::ArgumentConflict, format!("{error}\n")).exit()
+            }
+        },
         Command::Scale(args) => scale::run(&args, interrupt).await,
         Command::Peers(args) => peers::run(&args, interrupt).await,
         Command::Cluster(args) => keep_cluster(&args).await,

@@ -186,7 +186,8 @@ async fn inject_faults(args: &IncrementsArgs, cluster: &mut Cluster) -> anyhow::
     Ok(kills)
 }
 
-async fn leads_most(cluster: &Cluster) -> anyhow::Result<Option<u64>> {
+/// The node that leads the most shards, if any leads.
+pub(super) async fn leads_most(cluster: &Cluster) -> anyhow::Result<Option<u64>> {
     let mut led: BTreeMap<u64, usize> = BTreeMap::new();
     for leader in cluster.leaders().await?.values() {
         *led.entry(leader.node).or_default() += 1;

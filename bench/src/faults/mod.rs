@@ -7,6 +7,7 @@
 //! * Load: [`overload`] offers more than the capacity, [`endurance`] overwrites for minutes, [`edges`]
 //!   sends large values and does not read replies.
 //! * [`increments`] checks that each increment counts once while leaders and networks fail.
+//! * [`transfers`] checks transactions over several shards, with faults or without.
 //! * [`chaos`] combines all faults by a schedule from a seed and checks the recorded history.
 //!
 //! Each command has a `run` that returns true if all promises held.
@@ -22,4 +23,5 @@ pub mod failover;
 pub mod increments;
 pub mod overload;
 pub mod restart;
+pub mod transfers;
 pub mod upgrade;

@@ -11,7 +11,7 @@
 //! What is absent: measuring, and comparison ([`crate::benchmark::compare`]).
 
 mod chart;
-mod format;
+pub(crate) mod format;
 mod grid;
 mod hgrm;
 mod live;

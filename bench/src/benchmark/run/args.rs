@@ -14,7 +14,7 @@ use crate::load::workload::{Distribution, Workload};
 /// The load and its duration.
 #[derive(Clone, Debug, Args)]
 pub struct LoadArgs {
-    /// A workload: a to f as in YCSB, put, get, scan, or a file of YCSB properties.
+    /// A workload: a to f as in YCSB, put, get, scan, a file of YCSB properties, or (only for `run`) transfer.
     #[arg(long, default_value = "a", value_name = "NAME|FILE")]
     pub workload: String,
     /// Number of operations that each client keeps in flight.

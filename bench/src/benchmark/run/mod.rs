@@ -12,7 +12,7 @@ mod setup;
 pub use args::{LoadArgs, ServerArgs};
 pub use flotilla::settings::typed::seconds as duration;
 pub use measure::{Context, measure, settings};
-pub use setup::TargetSetup;
+pub use setup::{SHARDS, TargetSetup};
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,6 +38,9 @@ const FILL_ATTEMPTS: u16 = 3;
 
 /// Requests in flight of each of these clients.
 const FILL_PIPELINE: usize = 8;
+
+/// Default number of keys in a history.
+pub const HISTORY_KEYS: u64 = 100;
 
 /// Arguments of `run`.
 #[derive(Clone, Debug, Args)]
@@ -81,7 +84,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
     /// Approximate number of keys in the history; all their operations are recorded.
-    #[arg(long, default_value_t = 100, value_name = "KEYS")]
+    #[arg(long, default_value_t = HISTORY_KEYS, value_name = "KEYS")]
     pub history_keys: u64,
     /// The load.
     #[command(flatten)]

@@ -9,7 +9,7 @@ use crate::load::target::resp::{Dialect, RespTarget};
 use crate::load::target::{OpenOptions, Target, TargetSpec};
 
 /// Default number of shards of a cluster.
-const SHARDS: u32 = 8;
+pub const SHARDS: u32 = 8;
 
 /// A target with the cluster behind it, if that was started here.
 pub struct TargetSetup {

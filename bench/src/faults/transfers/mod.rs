@@ -1,0 +1,214 @@
+//! `run --workload transfer`: clients move money between accounts in different shards while others read the sum.
+//!
+//! * `clients`: transfers, sums, and the probes that show how long accounts cannot be read.
+//! * `nemesis`: kills, stops and partitions in a fixed order.
+//! * `report`: the figures, and the check that each transfer counts once.
+//!
+//! Every answered transfer and sum is judged by [`ledger`], those of the warm-up too. Failed requests are counted,
+//! and are no violation.
+//!
+//! What is absent: the driver of the other workloads, whose operations have no results to judge.
+
+mod clients;
+mod nemesis;
+mod report;
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use clap::Args;
+use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio::task::JoinSet;
+
+use crate::cluster::{Cluster, ClusterArgs, READY_TIMEOUT};
+use crate::judge::ledger::{self, Transaction};
+use crate::load::keys::shard_prefix;
+use clients::{Bank, Client, Record};
+use nemesis::Nemesis;
+
+/// The name of the workload.
+pub const WORKLOAD: &str = "transfer";
+
+const ACCOUNTS: u64 = 100;
+/// A sum is one request, which is sent completely before its replies are read.
+const ACCOUNTS_MAX: u64 = 20_000;
+const READERS: u16 = 3;
+
+/// The arguments of `run` that only this workload has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+#[command(next_help_heading = "With --workload transfer")]
+pub struct TransferArgs {
+    /// Kill the node that leads most shards every ten seconds. In between, stop a node (SIGSTOP) or cut one off,
+    /// in turns. Each fault lasts three seconds.
+    #[arg(long)]
+    pub faults: bool,
+    /// Every transfer is between the client's own account and one that is common to all.
+    #[arg(long, conflicts_with = "keys")]
+    pub common_account: bool,
+    /// Number of further clients that read the sum, with MGET and with MULTI in turns. [default: 3]
+    #[arg(long)]
+    pub readers: Option<u16>,
+}
+
+/// One run.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The cluster, with even shards.
+    pub cluster: ClusterArgs,
+    /// Number of clients that transfer.
+    pub clients: usize,
+    /// Number of accounts, if not the default.
+    pub accounts: Option<u64>,
+    /// The time before measurement and faults.
+    pub warmup: Duration,
+    /// The time of the measurement. A fault that has begun is completed.
+    pub duration: Duration,
+    /// Seed of accounts and amounts.
+    pub seed: u64,
+    /// The other arguments.
+    pub args: TransferArgs,
+}
+
+impl Plan {
+    /// Checks the numbers.
+    ///
+    /// # Errors
+    ///
+    /// What is wrong with the command line.
+    pub fn check(&self) -> anyhow::Result<()> {
+        self.cluster.layout()?;
+        if !(2..=ACCOUNTS_MAX).contains(&self.accounts()) {
+            bail!(
+                "transfers need 2 to {ACCOUNTS_MAX} accounts: --keys, or with --common-account one more than --clients"
+            );
+        }
+        if self.args.faults && self.cluster.nodes < 3 {
+            bail!("--faults needs --cluster 3 or more, so that a majority remains");
+        }
+        if self.duration.is_zero() {
+            bail!("--duration must be more than 0");
+        }
+        Ok(())
+    }
+
+    fn accounts(&self) -> u64 {
+        match self.args.common_account {
+            true => self.clients as u64 + 1,
+            false => self.accounts.unwrap_or(ACCOUNTS),
+        }
+    }
+
+    /// The accounts that have probes of their own, with their names: waiting for some must not count for others.
+    fn probed(&self) -> Vec<(&'static str, Range<usize>)> {
+        let all = self.accounts() as usize;
+        match (self.args.common_account, self.args.faults) {
+            (true, _) => vec![("the common account", 0..1), ("a client's own account", 1..all)],
+            (false, true) => vec![("an account", 0..all)],
+            (false, false) => Vec::new(),
+        }
+    }
+
+    /// Accounts go round the shards. The common one has its shard for itself, so that no transfer stays in one;
+    /// that is the middle one, because keys are locked in their order.
+    fn keys(&self) -> Vec<Vec<u8>> {
+        let shards = self.cluster.shards;
+        let key = |account: u32| {
+            let step = match self.args.common_account && account > 0 && shards > 1 {
+                true => 1 + (account - 1) % (shards - 1),
+                false => account,
+            };
+            let shard = (shards / 2 + step) % shards;
+            [&shard_prefix(shard, shards)[..], format!("account{account}").as_bytes()].concat()
+        };
+        (0..self.accounts() as u32).map(key).collect()
+    }
+}
+
+/// Runs a plan that passed [`Plan::check`]. Returns false after a violation.
+///
+/// # Errors
+///
+/// If a node does not start or ends by itself, or no transfer is acknowledged.
+pub async fn run(plan: &Plan) -> anyhow::Result<bool> {
+    // Shells allow 1,024 files by default, and each client needs one.
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files).context("cannot raise the limit of open files")?;
+    let ClusterArgs { nodes, shards, .. } = plan.cluster;
+    let (note, clients, accounts) = (plan.cluster.binary_note()?, plan.clients, plan.accounts());
+    println!("{note}; {nodes} nodes, {shards} shards, {clients} clients, {accounts} accounts");
+    let mut cluster = match plan.args.faults {
+        true => Cluster::start_through_proxies(&plan.cluster).await?,
+        false => Cluster::start(&plan.cluster).await?,
+    };
+    let violations = exercise(plan, &mut cluster).await?;
+    violations.iter().for_each(|violation| println!("  VIOLATION: {violation}"));
+    match violations.is_empty() {
+        true => println!("PASS: every sum is right, and every transfer counts once"),
+        false => println!("FAIL: the nodes' directories are kept in {}", cluster.keep().display()),
+    }
+    Ok(violations.is_empty())
+}
+
+/// Runs load and faults, prints the figures, and returns the violations.
+async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
+    let bank = Arc::new(Bank::new(plan.keys(), plan.warmup));
+    let addresses = cluster.resp_addresses();
+    let client = |id: usize| Client::new(Arc::clone(&bank), addresses[id % addresses.len()]);
+    let (mut load, mut probes) = (JoinSet::new(), JoinSet::new());
+    for id in 0..plan.clients {
+        let own = plan.args.common_account.then_some(id + 1);
+        load.spawn(client(id).transfer(own, plan.seed.rotate_left(32) ^ id as u64));
+    }
+    for id in 0..plan.args.readers.unwrap_or(READERS) {
+        load.spawn(client(id.into()).sum(id.into()));
+    }
+    for (_, accounts) in plan.probed() {
+        for id in 0..addresses.len() {
+            probes.spawn(client(id).probe(accounts.clone(), id, addresses.len()));
+        }
+    }
+    let mut nemesis = Nemesis::default();
+    tokio::time::sleep_until(bank.measured_from.into()).await;
+    nemesis.run(cluster, plan.duration, plan.args.faults).await?;
+    let measured = bank.measured_from..Instant::now();
+    bank.is_load_over.store(true, Ordering::Relaxed);
+    let mut record = Record::default();
+    record.extend(load.join_all().await);
+    cluster.wait_ready(READY_TIMEOUT).await?;
+    let (mut last, mut violations) = (Vec::new(), Vec::new());
+    for id in 0..addresses.len() {
+        match client(id).read_at_the_end().await {
+            Ok(read) => last.push(read),
+            Err(problem) => violations.push(problem),
+        }
+    }
+    bank.is_over.store(true, Ordering::Relaxed);
+    let end = Instant::now();
+    record.extend(probes.join_all().await);
+    report::print_load(&bank, &record, &measured);
+    nemesis.print_ends();
+    for probed in plan.probed() {
+        report::print_gaps(&bank, &record, &probed, &nemesis.faults, end);
+    }
+    violations.extend(judge(record, last, bank.keys.len())?);
+    Ok(violations)
+}
+
+/// `last`: all accounts after the load, through each node.
+fn judge(record: Record, last: Vec<Transaction>, accounts: usize) -> anyhow::Result<Vec<String>> {
+    let mut violations = report::check_counts(&record, &last, accounts);
+    let mut history = record.history;
+    history.extend(last);
+    match tokio::task::block_in_place(|| ledger::judge(&history, accounts)) {
+        Ok(()) => println!("ledger: {} transfers and sums are in order", history.len()),
+        Err(violation) => violations.push(violation),
+    }
+    if violations.is_empty() && record.acknowledged.is_empty() {
+        bail!("no transfer was acknowledged, so nothing is proven");
+    }
+    Ok(violations)
+}

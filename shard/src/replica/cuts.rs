@@ -22,7 +22,6 @@ use crate::replica::state::cuts::{CHECK_INTERVAL, Drain, Hold, Pin};
 use crate::replica::state::locking::Waiter;
 use crate::request::{Answer, Consistency, CutAnswer, CutStep, Operation, PinnedShard, Refusal};
 use flotilla_mutation::{Mutation, planted};
-use flotilla_storage::KeyRange;
 use flotilla_storage::store::PinnedRows;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,18 +61,11 @@ impl Replica {
         found.map(Transaction::id).filter(|_| !planted(Mutation::PinBesideLock))
     }
 
-    fn drain(
-        &mut self,
-        now: &Now,
-        (cut, lost): (u64, Vec<KeyRange>),
-        read: ReadRequest,
-        effects: &mut Effects,
-    ) {
+    /// Answers once no lock is left. Only the arrival of the step begins to refuse locks: one that has waited may
+    /// belong to a backup that has been given up since.
+    fn drain(&mut self, cut: u64, read: ReadRequest, effects: &mut Effects) {
         if !self.leads() {
             return refuse(read.reply, read.permit, self.not_leader(self.raft.leader()), effects);
-        }
-        if !self.is_draining(now) {
-            self.cuts.drain = Some(Drain { cut, until: now.time + DRAIN_MAX, lost });
         }
         if self.cuts.drain.as_ref().is_some_and(|drain| drain.cut != cut) {
             let refusal = Refusal::Busy { retry_after: self.options.retry_after };
@@ -92,6 +84,12 @@ impl Replica {
         };
         let cut = *cut;
         match step {
+            // At once, so that a `Release` behind it ends it. `Pin` finds locks that a new leader has not applied yet.
+            CutStep::Drain { lost } if self.leads() && !self.is_draining(now) => {
+                let (until, lost) = (now.time + DRAIN_MAX, lost.clone());
+                self.cuts.drain = Some(Drain { cut, until, lost });
+                self.serve_cut(now, read, effects);
+            }
             CutStep::Pin if !self.leads() => {
                 let refusal = self.not_leader(self.raft.leader());
                 refuse(read.reply, read.permit, refusal, effects);
@@ -118,7 +116,6 @@ impl Replica {
                 self.needs_turn = true;
             }
             CutStep::Confirm => self.read(now, Consistency::Linearizable, read, effects),
-            // At once, so that a `Release` behind it ends it. `Pin` finds locks that a new leader has not applied yet.
             CutStep::Drain { .. }
             | CutStep::Record
             | CutStep::Chunk { .. }
@@ -140,8 +137,8 @@ impl Replica {
             unreachable!("only steps of a moment come here")
         };
         let cut = *cut;
-        if let CutStep::Drain { lost } = step {
-            return self.drain(now, (cut, lost.clone()), read, effects);
+        if let CutStep::Drain { .. } = step {
+            return self.drain(cut, read, effects);
         }
         let is_whole = self.machine.restoring().is_none() && self.unfinished(cut).is_none();
         if matches!(step, CutStep::Confirm | CutStep::Release) {

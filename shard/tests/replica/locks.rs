@@ -356,23 +356,46 @@ fn at_a_follower_a_read_of_bounded_age_is_sent_to_the_leader_and_a_local_one_pas
 #[test]
 fn a_script_neither_reads_nor_writes_a_locked_key() {
     let mut shard = Shard::holding_b();
-    for text in ["b", "search"] {
-        assert_eq!(shard.write(call(text)), KEY_IS_LOCKED, "{text}");
-    }
+    let waiting = ["b", "search"].map(|text| shard.waiting_write(call(text)));
     assert!(matches!(shard.write(call("free")), WriteOutcome::Called { .. }));
+    shard.write(release(1, &[row("b", "1")]));
+    for script in waiting {
+        assert!(matches!(written(script), WriteOutcome::Called { .. }));
+    }
 }
 
 #[test]
-fn a_script_whose_key_is_locked_while_it_runs_writes_nothing() {
+fn a_script_that_meets_one_lock_after_the_other_goes_back_to_its_router() {
+    let mut shard = Shard::holding_b();
+    granted(shard.write(lock(2, &["c"])));
+    let script = shard.waiting_write(call("search"));
+    shard.group.pass(300 * MS);
+    shard.write(release(1, &[]));
+    assert_eq!(written(script), KEY_IS_LOCKED);
+}
+
+#[test]
+fn few_requests_wait_for_an_overdue_transaction() {
+    let mut shard = Shard::holding_b();
+    shard.group.pass(1300 * MS);
+    let _waiting = Vec::from_iter((0..64).map(|_| shard.waiting(get("b"))));
+    assert_eq!(refused(shard.send(get("b"))), Refusal::Locked);
+    assert_eq!(shard.value("a"), "old");
+}
+
+#[test]
+fn a_script_whose_key_is_locked_while_it_runs_runs_again_afterwards() {
     let mut shard = Shard::with(&[]);
     HOLD_CALLS.set(true);
-    let script = shard.waiting_write(call("n"));
+    let mut script = shard.waiting_write(call("n"));
     granted(shard.write(lock(1, &["n"])));
     HOLD_CALLS.set(false);
     shard.run_calls();
-    assert_eq!(written(script), KEY_IS_LOCKED);
-    shard.write(release(1, &[]));
-    assert_eq!(shard.value("n"), "");
+    shard.group.settle();
+    assert_waits(&mut script);
+    shard.write(release(1, &[row("n", "5")]));
+    assert!(matches!(written(script), WriteOutcome::Called { .. }));
+    assert_eq!(shard.value("n"), "6");
 }
 
 /// While other writes are held back, all steps that end transactions 1 to 3 get through.

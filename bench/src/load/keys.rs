@@ -11,6 +11,8 @@ pub enum KeyFormat {
     Redis,
     /// 16 bytes whose first ones are evenly distributed: each of `--shards N` gets its share.
     Spread,
+    /// Like spread, but the keys of a `--batch` are as far apart as possible: in different shards.
+    Apart,
 }
 
 impl KeyFormat {
@@ -36,6 +38,13 @@ impl KeyFormat {
             }
             KeyFormat::Spread => {
                 key.extend_from_slice(&scatter(number / group).to_be_bytes());
+                key.extend_from_slice(&number.to_be_bytes());
+            }
+            KeyFormat::Apart => {
+                let distance = number % group * (u64::MAX / group);
+                key.extend_from_slice(
+                    &scatter(number / group).wrapping_add(distance).to_be_bytes(),
+                );
                 key.extend_from_slice(&number.to_be_bytes());
             }
         }
@@ -79,6 +88,16 @@ mod tests {
             shards[usize::from(key[0] >> 5)] += 1;
         }
         assert!(shards.iter().all(|keys| (12_000..13_000).contains(keys)), "{shards:?}");
+    }
+
+    #[test]
+    fn a_pair_of_keys_apart_lies_in_two_of_eight_shards() {
+        let shard = |number| {
+            let mut key = BytesMut::new();
+            KeyFormat::Apart.write_grouped(number, 2, &mut key);
+            key[0] >> 5
+        };
+        assert!((0..1000).all(|pair| shard(2 * pair) != shard(2 * pair + 1)));
     }
 
     #[test]

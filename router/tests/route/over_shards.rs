@@ -124,7 +124,9 @@ async fn the_keys_of_a_shard_stay_together_while_the_shards_are_unknown() {
     assert_eq!(read.await.unwrap(), Ok(vec![None; 4]));
     assert_eq!(deletion.await.unwrap(), Ok(0));
     let together = |operation: &Operation| match operation {
-        Operation::GetMany { keys } | Operation::Write(Write::Delete { keys }) => keys.concat(),
+        Operation::GetMarked { keys, .. } | Operation::Write(Write::Delete { keys }) => {
+            keys.concat()
+        }
         other => panic!("{other:?}"),
     };
     let mut asked: Vec<_> =

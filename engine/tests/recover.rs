@@ -643,3 +643,20 @@ fn a_shard_whose_copy_is_unusable_begins_empty_on_request_and_gets_new_copies() 
     await_shards(&nodes, |hosted| hosted.iter().all(|shards| shards.len() == 4));
     assert_eq!(nodes[2].redis("GET key"), "$3\r\nnew\r\n");
 }
+
+#[test]
+fn flags_of_the_other_way_are_refused() {
+    let [nobody] = free_addresses();
+    let flags: [&[&str]; 4] =
+        [&["--dry-run"], &["--partial"], &["--into", "new"], &["--cluster-name", "other"]];
+    for flag in flags {
+        let words = ["recover", "--lost", "2,3", "--apply", "--admin-addr", &nobody];
+        let refused = run_with(&[&words[..], flag].concat());
+        assert_eq!(refused.code, Some(2), "{refused:?}");
+        let said = format!("{} goes with --data-dir, not with --lost", flag[0]);
+        assert!(refused.stderr.contains(&said), "{refused:?}");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let refused = recover(&dir.path().join("old"), &dir.path().join("new"), &["--apply"]);
+    assert!(refused.code == Some(2) && refused.stderr.contains("--lost"), "{refused:?}");
+}

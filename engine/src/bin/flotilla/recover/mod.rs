@@ -30,8 +30,8 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "DIR", required_unless_present = "lost", requires = "into")]
     data_dir: Option<PathBuf>,
 
-    /// The data directory to create, on a disk with space for the data twice.
-    #[arg(long, value_name = "NEW", requires = "data_dir")]
+    /// With --data-dir: the data directory to create, on a disk with space for the data twice.
+    #[arg(long, value_name = "NEW")]
     into: Option<PathBuf>,
 
     /// Ids of the lost nodes, separated by commas.
@@ -51,21 +51,47 @@ pub struct RecoverArgs {
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7201")]
     admin_addr: Vec<Addresses<ADMIN_PORT>>,
 
-    /// Go on without the shards that have no usable copy here. The command names their keys, and ends with exit code 3.
+    /// With --data-dir: go on without the shards that have no usable copy here. The command names their keys, and ends
+    /// with exit code 3.
     #[arg(long)]
     partial: bool,
 
-    /// Only say what the new cluster would have. This also makes a copy, and deletes it again.
+    /// With --data-dir: only say what the new cluster would have. This also makes a copy, and deletes it again.
     #[arg(long)]
     dry_run: bool,
 
-    /// Another name for the new cluster.
+    /// With --data-dir: another name for the new cluster.
     #[arg(long, value_name = "NAME")]
     cluster_name: Option<String>,
 }
 
+impl RecoverArgs {
+    /// Refuses the flags of one way of recovering with the other, where they would have no effect.
+    fn check(&self) -> Result<(), Failure> {
+        let (own, other) = match self.data_dir {
+            Some(_) => ("--data-dir", "--lost"),
+            None => ("--lost", "--data-dir"),
+        };
+        let flags = [
+            (self.dry_run, "--dry-run", "--data-dir", ": without --apply nothing is changed"),
+            (self.partial, "--partial", "--data-dir", ": see --begin-empty"),
+            (self.into.is_some(), "--into", "--data-dir", ""),
+            (self.cluster_name.is_some(), "--cluster-name", "--data-dir", ""),
+            (self.apply, "--apply", "--lost", ""),
+            (self.begin_empty, "--begin-empty", "--lost", ": see --partial"),
+        ];
+        match flags.into_iter().find(|(is_given, _, way, _)| *is_given && *way == other) {
+            Some((_, flag, _, hint)) => {
+                Err(Failure::usage(format!("{flag} goes with {other}, not with {own}{hint}")))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
 /// Runs `flotilla recover`.
 pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
+    args.check()?;
     let (Some(data_dir), Some(into)) = (&args.data_dir, &args.into) else {
         let (apply, begin_empty) = (args.apply, args.begin_empty);
         let order = RecoverOrder { lost: args.lost.clone(), apply, begin_empty };

@@ -501,14 +501,35 @@ fn shards_without_a_copy_begin_empty_on_request() {
     let (cluster, mut nodes) = SingleCopies::new();
     let gone = shards_of(&nodes[2]);
     nodes.pop().unwrap().process.end_by(Signal::KILL);
+    let admin = nodes[0].admin.clone();
     let recover = |more: &[&str]| {
-        let words = ["recover", "--lost", "3", "--admin-addr", &nodes[0].admin];
+        let words = ["recover", "--lost", "3", "--admin-addr", &admin];
         run_with(&[&words[..], more].concat())
     };
+    let status = |node: &Node| {
+        node.await_body("/status", "\"unreached\"");
+        let status = run_with(&["status", "--admin-addr", &node.admin]);
+        assert!(status.code == Some(1) && status.stdout.starts_with("UNAVAILABLE"), "{status:?}");
+        status
+    };
+    assert!(status(&nodes[0]).stderr.contains("start the nodes that are not reached"));
     let plan = recover(&[]);
     assert_eq!(plan.code, Some(3), "{plan:?}");
     assert_eq!(plan.stdout.matches("stays closed: all its keys are lost").count(), gone.len());
-    assert_eq!(recover(&["--apply"]).code, Some(3));
+    let applied = recover(&["--apply"]);
+    assert_eq!(applied.code, Some(3), "{applied:?}");
+    let closed = status(&nodes[0]);
+    assert!(closed.stderr.contains("--lost 3`") && closed.stderr.contains("--begin-empty"));
+    // After a restart no node knows where these shards were.
+    nodes.pop().unwrap().process.end_by(Signal::KILL);
+    nodes.push(Node::of(cluster.start("2")));
+    nodes[1].await_ready();
+    let admins = format!("{},{}", nodes[1].admin, nodes[0].admin);
+    let closed = run_with(&["status", "--wait", "2s", "--admin-addr", &admins]);
+    let lost = gone.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    let said = format!("of 8 shards cannot serve: {lost}; lost with nodes that are given up");
+    assert!(closed.stdout.contains(&said), "{closed:?}");
+    assert!(status(&nodes[1]).stdout.contains(&format!("given up: shard {lost};")));
     // The node that carries out the order dies in the middle of it.
     let words = ["recover", "--lost", "3", "--apply", "--begin-empty", "--admin-addr"];
     let interrupted = Process::start(&mut flotilla(&[&words[..], &[&nodes[0].admin]].concat()));

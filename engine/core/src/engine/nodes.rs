@@ -64,7 +64,7 @@ impl Nodes {
         let (name, health) = (node.cluster_name(), node.health());
         let nodes = node.listed();
         let status = Status::new(node.id(), name, state, node.statuses(), connected, nodes, health);
-        Status { copies: node.copies(), ..status }
+        Status { copies: node.copies(), unreached: node.unreached(&status), ..status }
     }
 
     fn state_of(&self, node: &Node) -> NodeState {

@@ -38,6 +38,7 @@ use crate::error::Error;
 use crate::health::{Health, HealthSource};
 use crate::node_options::{Network, NodeOptions};
 use crate::scripts::Scripts;
+use crate::status::Status;
 use crate::upgrade::{UpgradeOrder, UpgradeStatus};
 use assemble::{assemble, start_lanes};
 pub(crate) use bootstrap::bootstrap_together;
@@ -275,6 +276,34 @@ impl Node {
         let left: BTreeSet<NodeId> = left.map(|(node, _)| node).collect();
         leaders.retain(|_, leader| !left.contains(leader));
         leaders
+    }
+
+    /// See [`Status::unreached`]; `status` has all else.
+    pub(crate) fn unreached(&self, status: &Status) -> Vec<(GroupId, Vec<NodeId>)> {
+        let is_reached = |node: &NodeId| *node == self.id() || status.connected.contains(node);
+        let away = || status.nodes.iter().filter(|(node, _)| !is_reached(node));
+        if status.state.is_over() || away().next().is_none() {
+            return Vec::new();
+        }
+        let Ok(changes) = self.node_changes() else { return Vec::new() };
+        let has_recovered = self.router.cluster().nodes().is_some_and(|list| list.has_recovered());
+        let here: BTreeSet<GroupId> = status.shards.iter().map(|shard| shard.group).collect();
+        let reports = changes.shards();
+        let unreached = |group: GroupId| {
+            let voters: Vec<NodeId> = match reports.get(&group) {
+                Some(report) => report.members.voters.iter().map(|voter| voter.node).collect(),
+                // Only leaders report, and a restart forgets what the lost ones have said.
+                None if has_recovered => {
+                    let listed = away().filter(|(_, state)| *state != MemberState::Removed);
+                    listed.map(|(node, _)| *node).collect()
+                }
+                None => return None,
+            };
+            let reached = voters.iter().filter(|node| is_reached(node)).count();
+            (reached <= voters.len() / 2).then_some((group, voters))
+        };
+        let groups = changes.record.descriptors().into_iter().map(|shard| shard.group);
+        groups.filter(|group| !here.contains(group)).filter_map(unreached).collect()
     }
 
     /// The nodes of the cluster, also those that were lost or removed.

@@ -28,6 +28,8 @@ pub struct Verdict {
     pub survives_losses: Option<usize>,
     /// Groups without a known leader, or without a majority of working replicas.
     pub unavailable: Vec<u64>,
+    /// Those of them whose majority was on nodes that are given up: they do not return by themselves.
+    pub lost: Vec<u64>,
     /// Groups with fewer working replicas than they should have, or with replicas that lack rows,
     /// or that lack entries which others have had for a while.
     pub degraded: Vec<u64>,
@@ -137,6 +139,9 @@ impl fmt::Display for Verdict {
                 self.shards,
                 listed(&self.unavailable)
             )?;
+            if !self.lost.is_empty() {
+                write!(f, "; lost with nodes that are given up: shard {}", listed(&self.lost))?;
+            }
         } else if !self.read_only.is_empty() {
             let (count, all) = (self.read_only.len(), self.shards);
             write!(f, "READ-ONLY: {count} of {all} shards take no new data")?;

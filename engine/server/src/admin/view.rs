@@ -36,6 +36,9 @@ pub struct NodeView {
     /// The nodes of each shard's replicas, by group.
     #[serde(default)]
     pub placement: Vec<PlacementView>,
+    /// Shards without a replica on this node, of whose voters it reaches no majority.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreached: Vec<PlacementView>,
     /// Groups whose local replica lost journal content: it neither votes nor acknowledges.
     #[serde(default)]
     pub suspect: Vec<u64>,
@@ -137,6 +140,11 @@ impl NodeView {
                 Err(_) => {}
             }
         }
+        for (group, voters) in &status.unreached {
+            let mut nodes: Vec<u64> = voters.iter().map(|node| node.0).collect();
+            nodes.sort_unstable();
+            view.unreached.push(PlacementView { group: group.0, nodes });
+        }
         NodeView { hints: status.hints(), ..view }
     }
 
@@ -174,6 +182,7 @@ impl NodeView {
             nodes: nodes.into_iter().map(peer).collect(),
             left: Vec::new(),
             placement,
+            unreached: Vec::new(),
             suspect: groups(&statuses, |status| status.suspect),
             damaged: groups(&statuses, |status| status.needs_snapshot),
             installing: groups(&statuses, |status| status.installing),

@@ -96,15 +96,7 @@ pub fn run(args: &StatusArgs) -> Result<(), Failure> {
         return Err(Failure::runtime("the queried nodes hold no replicas: name the others too"));
     }
     if !verdict.is_available() {
-        let away: Vec<String> = verdict.missing_nodes.iter().map(u64::to_string).collect();
-        return Err(Failure::runtime(match &away[..] {
-            [] => "some shards cannot serve".to_owned(),
-            _ => format!(
-                "some shards cannot serve: start the nodes that are not reached. If they are lost for good, `flotilla \
-                 recover --lost {}` says how the others go on",
-                away.join(",")
-            ),
-        }));
+        return Err(Failure::runtime(advice(verdict)));
     }
     if !verdict.read_only.is_empty() {
         return Err(Failure::runtime("some shards accept no new data: free disk space"));
@@ -118,6 +110,27 @@ pub fn run(args: &StatusArgs) -> Result<(), Failure> {
         )));
     }
     Ok(())
+}
+
+/// What to do about shards that cannot serve.
+fn advice(verdict: &Verdict) -> String {
+    let ids = |nodes: &[u64]| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+    if !verdict.missing_nodes.is_empty() {
+        return format!(
+            "some shards cannot serve: start the nodes that are not reached. If they are lost for good, `flotilla \
+             recover --lost {}` says how the others go on",
+            ids(&verdict.missing_nodes)
+        );
+    }
+    if verdict.lost.is_empty() {
+        return "some shards cannot serve".to_owned();
+    }
+    let nodes = Some(ids(&verdict.replaced_nodes)).filter(|nodes| !nodes.is_empty());
+    format!(
+        "some shards cannot serve, and do not return by themselves: `flotilla recover --lost {}` says what is left of \
+         them. With `--apply --begin-empty` those without a copy begin empty; their keys come back only from a backup",
+        nodes.as_deref().unwrap_or("ID")
+    )
 }
 
 /// Queries these nodes. Fails if they belong to different clusters.
@@ -237,6 +250,7 @@ fn print_json(reports: &NodeReports<'_>) -> Result<(), Failure> {
         "healthy": reports.is_healthy(),
         "survives_losses": verdict.survives_losses,
         "unavailable": verdict.unavailable,
+        "lost": verdict.lost,
         "degraded": verdict.degraded,
         "read_only": verdict.read_only,
         "fetching_nodes": verdict.fetching_nodes,

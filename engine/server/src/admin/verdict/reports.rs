@@ -31,6 +31,8 @@ struct Shard {
 #[derive(Default)]
 pub(super) struct ClusterReport {
     shards: BTreeMap<u64, Shard>,
+    /// The voters of shards that some node has no replica of, and does not reach.
+    unreached: BTreeMap<u64, BTreeSet<u64>>,
     missing: BTreeSet<u64>,
     fetching: BTreeSet<u64>,
     behind: BTreeSet<u64>,
@@ -133,6 +135,9 @@ impl ClusterReport {
             }
             known.led |= shard.leader.is_some();
             known.witnesses += usize::from(!view.suspect.contains(&shard.group));
+        }
+        for shard in &view.unreached {
+            self.unreached.entry(shard.group).or_default().extend(&shard.nodes);
         }
         for group in &view.suspect {
             self.shards.entry(*group).or_default().suspects.insert(view.node_id);
@@ -273,8 +278,27 @@ impl ClusterReport {
         self.shards.iter().filter_map(stops).collect()
     }
 
+    /// Adds the shards without a majority of which no report has a replica.
+    fn add_unreached(&mut self) {
+        for (group, nodes) in std::mem::take(&mut self.unreached) {
+            let shard = Shard { nodes, ..Shard::default() };
+            if self.count(&shard, &BTreeSet::new()).working < shard.quorum() {
+                self.shards.entry(group).or_insert(shard);
+            }
+        }
+    }
+
+    /// The shards whose voters are no majority without the nodes that never return.
+    fn lost(&self) -> Vec<u64> {
+        let is_lost = |shard: &Shard| shard.nodes.difference(&self.left).count() < shard.quorum();
+        let shards =
+            self.shards.iter().filter(|(_, shard)| !self.left.is_empty() && is_lost(shard));
+        shards.map(|(group, _)| *group).collect()
+    }
+
     /// What the reports say about the cluster.
     pub(super) fn judge(mut self, answered: &BTreeSet<u64>) -> Verdict {
+        self.add_unreached();
         let unlinked = self.unlinked(answered);
         let (mut unavailable, mut degraded, mut read_only) = (Vec::new(), Vec::new(), Vec::new());
         let mut survives: Option<usize> = None;
@@ -313,6 +337,7 @@ impl ClusterReport {
             |nodes: BTreeSet<u64>| nodes.into_iter().filter(|node| !is_idle(node)).collect();
         Verdict {
             growing: self.growing(),
+            lost: self.lost(),
             replaced_nodes,
             survives_losses: survives,
             unavailable,

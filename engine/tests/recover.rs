@@ -681,3 +681,25 @@ fn flags_of_the_other_way_are_refused() {
     let refused = recover(&dir.path().join("old"), &dir.path().join("new"), &["--apply"]);
     assert!(refused.code == Some(2) && refused.stderr.contains("--lost"), "{refused:?}");
 }
+
+/// The operator thinks better of it while the command waits, and a node returns after that wait.
+#[test]
+fn an_interrupted_order_gives_up_nobody_and_the_lost_are_heard_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let [a, b, c] = free_addresses();
+    let peers = format!("1={a},2={b},3={c}");
+    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
+    nodes.iter().for_each(Node::await_ready);
+    nodes[0].await_body("/nodes", "\"unchangeable\":null");
+    nodes.drain(1..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
+    let words = ["recover", "--lost", "2,3", "--apply", "--admin-addr", &nodes[0].admin];
+    let order = Process::start(&mut flotilla(&words));
+    nodes[0].process.await_log("going on without lost nodes");
+    order.end_by(Signal::INT);
+    nodes[0].process.await_log("not going on without lost nodes");
+    let until = Instant::now() + Duration::from_secs(20);
+    nodes.extend(start_nodes(dir.path(), &["2"], &peers));
+    while nodes[0].redis("SET key value") != "+OK\r\n" {
+        assert!(Instant::now() < until, "node 2 is not listened to");
+    }
+}

@@ -51,12 +51,18 @@ impl Recovering<'_> {
     }
 
     /// Gives up the `lost` nodes for good, and has the shards without a majority go on. Those without a usable copy begin
-    /// empty if `begins_empty`. Returns the plan that was carried out.
+    /// empty if `begins_empty`. Returns the plan that was carried out. `is_wanted` is asked once, after the wait for
+    /// their silence and before the first change.
     ///
     /// # Errors
     ///
     /// [`Error::Cluster`], also if less is left than at the last look. The call may be repeated: it goes on where it was interrupted.
-    pub async fn apply(&self, lost: &BTreeSet<NodeId>, begins_empty: bool) -> Result<Plan, Error> {
+    pub async fn apply(
+        &self,
+        lost: &BTreeSet<NodeId>,
+        begins_empty: bool,
+        is_wanted: impl FnOnce() -> bool,
+    ) -> Result<Plan, Error> {
         let (router, deadline) = (self.0.router(), Instant::now() + TIMEOUT);
         // Nodes do not listen to the lost ones after the preparation, which would harm a healthy cluster.
         let plan = self.plan(lost).await?;
@@ -74,7 +80,15 @@ impl Recovering<'_> {
             "going on without lost nodes, once they have been silent for a while"
         );
         let mut first = router.prepare_recovery(lost, deadline).await.map_err(refused)?;
-        check(&first.plan)?;
+        let agreed = match is_wanted() {
+            true => check(&first.plan),
+            false => Err(Error::Cluster("the order was interrupted".to_owned())),
+        };
+        if let Err(error) = agreed {
+            router.withdraw_recovery(first).await;
+            tracing::warn!(?lost, %error, "not going on without lost nodes");
+            return Err(error);
+        }
         let is_meta = |group: GroupId| group == META_GROUP;
         router.go_on(&first, is_meta, deadline).await.map_err(refused)?;
         // Its rows are known to all nodes, except for scripts, which clients send again.

@@ -116,6 +116,7 @@ impl RouterCore {
                 let events = notes.into_iter().map(tell).collect();
                 respond(done(self.prepared.if_latest(token, || self.lanes.tell(events))));
             }
+            Ok(Question::Withdraw { token }) => respond(done(self.prepared.withdraw(token))),
             Err(_) => respond(Bytes::new()),
         }
     }

@@ -7,7 +7,7 @@
 //! Invariants:
 //!
 //! * A node that was asked listens to none of the named ones for a while ([`prepared`]), so that these cannot form
-//!   a majority with it before the list of nodes excludes them.
+//!   a majority with it before the list of nodes excludes them. A question that leads to no order is withdrawn.
 //! * An order counts only if no later question was asked to the same node. So two operators do not have two replicas of
 //!   one shard go on.
 //! * Shards with a majority are not touched.
@@ -42,6 +42,9 @@ use wire::{Look, Question};
 
 /// Longest wait for the answer of a node. Its lanes may be busy.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Longest wait until the nodes have taken back a preparation. One that misses it listens again later.
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Nodes count as lost when they have been silent, and the shards that need them without a leader, for so long. Until then a lost leader
 /// may serve reads by its lease.
@@ -141,19 +144,36 @@ impl Router {
         }
         asked.retain(|node| !lost.contains(node));
         let question = Question::Look { lost: lost.clone(), prepares };
-        let mut looks: BTreeMap<NodeId, Look> = BTreeMap::new();
+        let (mut looks, mut failure) = (BTreeMap::new(), None);
         for (node, answer) in self.ask_each(&asked, |_| question.clone(), deadline).await {
-            let answer = answer.ok_or(RecoveringError::Silent(node))?;
-            let look = Look::decode(answer).map_err(|_| RecoveringError::OlderRelease(node))?;
-            looks.insert(node, look);
+            match answer.map(Look::decode) {
+                Some(Ok(look)) => drop(looks.insert(node, look)),
+                Some(Err(_)) => failure = failure.or(Some(RecoveringError::OlderRelease(node))),
+                None => failure = failure.or(Some(RecoveringError::Silent(node))),
+            }
         }
+        let tokens = looks.iter().map(|(node, look)| (*node, look.token)).collect();
+        if let Err(error) = failure.map_or_else(|| self.check_looks(lost, &looks), Err) {
+            self.withdraw_tokens(&tokens).await;
+            return Err(error);
+        }
+        let list_version = looks.values().map(|look| look.stored).min().unwrap_or(0);
+        Ok(Remains { list_version, plan: Plan::of(lost, looks), tokens })
+    }
+
+    /// Fails unless each node is either lost or has answered.
+    fn check_looks(
+        &self,
+        lost: &BTreeSet<NodeId>,
+        looks: &BTreeMap<NodeId, Look>,
+    ) -> Result<(), RecoveringError> {
         if let Some(node) = looks.values().flat_map(|look| &look.connected).next() {
             return Err(RecoveringError::Responds(*node));
         }
         // One of them may know nodes that this one has not heard of.
         let lists = || looks.values().filter_map(|look| look.nodes.as_ref());
         let newest = lists().max_by_key(|list| list.version);
-        newest.iter().for_each(|list| core.cluster.receive_nodes(NodeList::clone(list)));
+        newest.iter().for_each(|list| self.core.cluster.receive_nodes(NodeList::clone(list)));
         let mut listed = newest.iter().flat_map(|list| &list.nodes);
         let is_unasked = |(node, listed): &(&NodeId, &ListedNode)| {
             !listed.state.has_left() && !lost.contains(node) && !looks.contains_key(node)
@@ -161,10 +181,19 @@ impl Router {
         if let Some((node, _)) = listed.find(is_unasked) {
             return Err(RecoveringError::Silent(*node));
         }
-        let list_version = looks.values().map(|look| look.stored).min().unwrap_or(0);
-        let tokens = looks.iter().map(|(node, look)| (*node, look.token)).collect();
-        let plan = Plan::of(lost, looks);
-        Ok(Remains { list_version, plan, tokens })
+        Ok(())
+    }
+
+    /// Has the nodes listen as they did before `remains` were prepared. No order may have been given by these.
+    pub async fn withdraw_recovery(&self, remains: Remains) {
+        self.withdraw_tokens(&remains.tokens).await;
+    }
+
+    async fn withdraw_tokens(&self, tokens: &BTreeMap<NodeId, u64>) {
+        let prepared = tokens.iter().filter(|(_, token)| **token != 0).map(|(node, _)| *node);
+        let question = |node| Question::Withdraw { token: tokens[&node] };
+        let deadline = self.core.environment.now() + WITHDRAW_TIMEOUT;
+        self.ask_each(&prepared.collect(), question, deadline).await;
     }
 
     /// Remembers the plan that an operator is shown, until the next one.
@@ -196,6 +225,7 @@ impl Router {
             if early.is_zero() && prepares {
                 return Ok(remains);
             }
+            self.withdraw_recovery(remains).await;
             prepares = early.is_zero();
             let is_in_time = environment.now() + early < deadline;
             if !prepares && (!is_in_time || environment.after(early).await.is_err()) {

@@ -30,6 +30,8 @@ struct State {
     token: u64,
     deaf_to: BTreeSet<NodeId>,
     until: Option<Instant>,
+    /// These two before that question: orders may have been given by an earlier one.
+    before: (BTreeSet<NodeId>, Option<Instant>),
 }
 
 impl Prepared {
@@ -70,8 +72,21 @@ impl Prepared {
 
     pub(super) fn prepare(&self, token: u64, lost: BTreeSet<NodeId>, now: Instant) {
         let until = Some(now + DEAF_FOR);
-        *self.state.lock() = State { token, deaf_to: lost, until };
+        let mut state = self.state.lock();
+        let before = (std::mem::take(&mut state.deaf_to), state.until);
+        *state = State { token, deaf_to: lost, until, before };
         self.is_deaf.store(true, Relaxed);
+    }
+
+    /// Takes back the question with this token, unless a later one was asked. No order counts until the next one.
+    pub(super) fn withdraw(&self, token: u64) -> bool {
+        let mut state = self.state.lock();
+        let is_latest = token != 0 && state.token == token;
+        if is_latest {
+            let (deaf_to, until) = std::mem::take(&mut state.before);
+            *state = State { deaf_to, until, ..State::default() };
+        }
+        is_latest
     }
 
     /// Calls `order` if no later question was asked. None is answered meanwhile: its answer describes replicas that have
@@ -83,5 +98,26 @@ impl Prepared {
             order();
         }
         is_latest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_withdrawn_question_leaves_what_an_earlier_one_has_promised() {
+        let (now, lost) = (Instant::now(), NodeId(2));
+        let prepared = Prepared::new(now);
+        prepared.prepare(1, [lost].into(), now);
+        assert!(!prepared.withdraw(3) && prepared.ignores(lost, || now));
+        assert!(prepared.withdraw(1) && !prepared.ignores(lost, || now));
+        assert!(!prepared.if_latest(1, || ()));
+
+        prepared.prepare(3, [lost].into(), now);
+        prepared.prepare(5, [lost].into(), now + DEAF_FOR / 2);
+        assert!(!prepared.withdraw(3) && prepared.withdraw(5));
+        assert!(prepared.ignores(lost, || now + DEAF_FOR / 2));
+        assert!(!prepared.ignores(lost, || now + DEAF_FOR));
     }
 }

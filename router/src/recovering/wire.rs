@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 const LOOK: u8 = 64;
 const GO_ON: u8 = 65;
 const BEGIN: u8 = 66;
+const WITHDRAW: u8 = 67;
 
 /// What a node is asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +39,11 @@ pub(super) enum Question {
         token: u64,
         /// What a leader would say about them.
         notes: Vec<ReplicaNote>,
+    },
+    /// No node gets an order by this preparation: listen as before it.
+    Withdraw {
+        /// As for [`Question::GoOn`].
+        token: u64,
     },
 }
 
@@ -64,7 +70,7 @@ pub struct Look {
 
 /// True for the bytes of a [`Question`].
 pub(super) fn is_question(bytes: &[u8]) -> bool {
-    matches!(bytes.first(), Some(&(LOOK | GO_ON | BEGIN)))
+    matches!(bytes.first(), Some(&(LOOK | GO_ON | BEGIN | WITHDRAW)))
 }
 
 impl Question {
@@ -93,6 +99,10 @@ impl Question {
                 out.u32(notes.len() as u32);
                 notes.iter().for_each(|note| note.encode(&mut out));
             }
+            Question::Withdraw { token } => {
+                out.u8(WITHDRAW);
+                out.u64(*token);
+            }
         }
         buffer.freeze()
     }
@@ -118,6 +128,7 @@ impl Question {
                 let notes = (0..count).map(|_| ReplicaNote::decode(&mut input));
                 Question::Begin { token, notes: notes.collect::<Result<_, _>>()? }
             }
+            WITHDRAW => Question::Withdraw { token: input.u64()? },
             _ => return Err(DecodeError("unknown question")),
         };
         input.finish()?;
@@ -187,6 +198,7 @@ mod tests {
             Question::Look { lost: [NodeId(1), NodeId(2)].into(), prepares: true },
             Question::GoOn { token: 7, orders: vec![(GroupId(4), order)] },
             Question::Begin { token: 7, notes: vec![birth] },
+            Question::Withdraw { token: 7 },
         ] {
             let bytes = question.encode();
             assert!(is_question(&bytes));

@@ -159,10 +159,12 @@ pub(super) async fn order(
         return refuse(StatusCode::SERVICE_UNAVAILABLE, text);
     };
     let lost: BTreeSet<NodeId> = order.lost.iter().copied().map(NodeId).collect();
-    // It goes on if the connection breaks.
+    // If the connection breaks, this future is dropped. The work then ends only if it has changed nothing yet.
+    let (asker, _awaited) = tokio::sync::oneshot::channel::<()>();
+    let is_wanted = move || !asker.is_closed();
     let work = tokio::spawn(async move {
         match order.apply {
-            true => Recovering(&engine).apply(&lost, order.begin_empty).await,
+            true => Recovering(&engine).apply(&lost, order.begin_empty, is_wanted).await,
             false => Recovering(&engine).look(&lost).await,
         }
     });

@@ -122,8 +122,12 @@ impl BackupError {
 
     /// True if a shard has no leader: it may have lost its majority.
     pub fn lacks_majority(&self) -> bool {
-        let error = self.cause();
-        matches!(error, BackupError::Moment(CutError::Route(RouteError::NoLeader { .. })))
+        match self.cause() {
+            BackupError::Moment(CutError::Route(RouteError::NoLeader { .. })) => true,
+            // From another process only the text arrives.
+            BackupError::Node(text) => text.contains("no leader of shard "),
+            _ => false,
+        }
     }
 
     /// True if a new attempt may succeed by itself: a node or a leader went away.
@@ -144,5 +148,19 @@ impl BackupError {
             BackupError::Restore(RestoreError::Route(error)) => may_pass(error),
             _ => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_shard::GroupId;
+
+    #[test]
+    fn a_shard_without_a_leader_is_recognized_in_the_answer_of_a_node() {
+        let error = RouteError::NoLeader { group: Some(GroupId(5)) };
+        let error = BackupError::Moment(CutError::Route(error));
+        assert!(error.lacks_majority() && BackupError::Node(error.to_string()).lacks_majority());
+        assert!(!BackupError::Node("no answer".to_owned()).lacks_majority());
     }
 }

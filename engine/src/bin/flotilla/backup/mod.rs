@@ -229,7 +229,11 @@ impl CreateArgs {
             if !error.is_passing() || attempt == ATTEMPTS || is_output(&self.target) {
                 return Err(failed(&error));
             }
-            complain(format_args!("{error}; trying again, with what was read so far"));
+            let hint = match error.lacks_majority() && !self.partial {
+                true => ". To leave out shards without a majority, add --partial",
+                false => "",
+            };
+            complain(format_args!("{error}; trying again, with what was read so far{hint}"));
             attempt += 1;
             std::thread::sleep(ATTEMPT_PAUSE);
         }

@@ -518,6 +518,7 @@ fn shards_without_a_copy_begin_empty_on_request() {
     assert_eq!(plan.stdout.matches("stays closed: all its keys are lost").count(), gone.len());
     let applied = recover(&["--apply"]);
     assert_eq!(applied.code, Some(3), "{applied:?}");
+    assert!(applied.stdout.contains("--begin-empty") && applied.stderr.contains("waiting until"));
     let closed = status(&nodes[0]);
     assert!(closed.stderr.contains("--lost 3`") && closed.stderr.contains("--begin-empty"));
     // After a restart no node knows where these shards were.

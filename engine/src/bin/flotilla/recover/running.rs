@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use flotilla::server::admin::post;
 use flotilla::server::admin::recover::{FateView, LeftView, LogView, RecoverOrder, RecoverView};
-use flotilla::server::process::Failure;
+use flotilla::server::process::{Failure, complain};
 use flotilla::settings::ADMIN_PORT;
 use flotilla::settings::typed::Addresses;
 
@@ -20,6 +20,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// Shows what becomes of each shard, or carries it out.
 pub fn run(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<(), Failure> {
+    if order.apply {
+        complain(format_args!("waiting until the lost nodes have been silent for ten seconds"));
+    }
     let view = ask(order, addresses)?;
     let mut table = tables::table(&["#shard", "first key", "had copies on", "left: log up to", ""]);
     for shard in &view.shards {
@@ -40,6 +43,12 @@ pub fn run(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<
     say!("{}", summary(&view, order));
     let is_lost = |shard: &&LeftView| matches!(shard.fate, FateView::Lost | FateView::Unusable);
     let gone = view.shards.iter().filter(|shard| shard.group > 0).filter(is_lost).count();
+    if gone > 0 && !order.begin_empty {
+        say!(
+            "Shards without a usable copy stay unavailable: {gone}. With --apply --begin-empty they begin empty; their \
+             keys come back only from a backup."
+        );
+    }
     say_lost(gone);
     Ok(())
 }

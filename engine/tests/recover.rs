@@ -619,6 +619,7 @@ fn a_backup_into_the_old_folder_has_what_the_recovered_cluster_has() {
     let left = start_nodes(dir.path(), &["1"], &peers).remove(0);
     let recovered = apply(&left, "2,3", &[]);
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
+    assert!(!recovered.stdout.contains("1970-"), "{recovered:?}");
     run(&left, "SET after new");
     back_up(&left);
     let new = dir.path().join("new");

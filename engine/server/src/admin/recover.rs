@@ -88,7 +88,7 @@ pub enum FateView {
         /// The node.
         node: u64,
         /// What was acknowledged later than this may be missing, in milliseconds since the Unix epoch; `null`: nothing
-        /// is.
+        /// is; 0: the time is unknown, for example after a restart.
         complete_until_ms: Option<u64>,
     },
     /// What is left is damaged.

@@ -97,6 +97,9 @@ fn fate(shard: &LeftView, order: &RecoverOrder) -> String {
         FateView::GoesOn { node, complete_until_ms: None } => {
             format!("node {node} goes on, nothing is missing")
         }
+        FateView::GoesOn { node, complete_until_ms: Some(0) } => {
+            format!("node {node} goes on, complete until an unknown time")
+        }
         FateView::GoesOn { node, complete_until_ms: Some(ms) } => {
             let until = SystemTime::UNIX_EPOCH + Duration::from_millis(ms);
             format!("node {node} goes on, complete until {}", time(until))

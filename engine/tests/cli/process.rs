@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -240,8 +241,13 @@ pub fn serve(data_dir: &std::path::Path, arguments: &[&str]) -> Command {
     command
 }
 
-/// Addresses that were free a moment ago.
+/// Addresses that are free and stay so: no other test gets them, and the system gives out ports only from 32768 on.
 pub fn free_addresses<const COUNT: usize>() -> [String; COUNT] {
-    let listeners = [(); COUNT].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap().to_string())
+    static TAKEN: AtomicU32 = AtomicU32::new(0);
+    // Test runs at the same time begin at different ports.
+    let first = std::process::id().wrapping_mul(1009) % 20_000;
+    let next = || format!("127.0.0.1:{}", 12_000 + (first + TAKEN.fetch_add(1, Relaxed)) % 20_000);
+    let mut free =
+        std::iter::repeat_with(next).take(20_000).filter(|it| TcpListener::bind(it).is_ok());
+    [(); COUNT].map(|()| free.next().expect("a free port"))
 }

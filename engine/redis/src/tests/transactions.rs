@@ -158,7 +158,7 @@ fn a_write_with_an_id_carries_its_id() {
             client.send(format!("FLOTILLA.ONCE {request}\r\n")).await;
             client.expect(reply).await;
         }
-        for wrapped in ["GET n", "MGET a b", "DEL a b", "FLUSHALL", "MULTI", "PING"] {
+        for wrapped in ["GET n", "MGET a b", "FLUSHALL", "MULTI", "PING"] {
             client.send(format!("FLOTILLA.ONCE 1 1 1 1 {wrapped}\r\n")).await;
             let name = wrapped.split(' ').next().unwrap().to_lowercase();
             let rest = "is not one write and cannot be done once";

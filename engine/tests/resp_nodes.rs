@@ -84,6 +84,13 @@ fn a_watched_key_that_was_written_and_is_absent_again_has_changed() {
             assert_eq!(reply, "*-1\r\n", "{meanwhile:?}");
             assert_eq!(clients[1].ask(&format!("EXISTS {key}")), ":0\r\n");
         }
+        // Also within one write, in one shard and in two.
+        for other in ["b", "y"] {
+            let script =
+                format!("redis.call('set', '{key}', 1) redis.call('rename', '{key}', '{other}')");
+            let meanwhile = [format!("EVAL \"{script}\" 0")];
+            assert_eq!(transaction(&mut clients, key, &meanwhile), "*-1\r\n", "{script}");
+        }
         // Writes to other keys do not affect this one.
         let meanwhile = [format!("SET {key}b v"), format!("DEL {key}"), "FLUSHALL".to_owned()];
         // A change of leaders may fail one transaction, but rarely the next.

@@ -95,6 +95,18 @@ fn a_script_finds_its_shards() {
     served.stop();
 }
 
+/// It takes longer than its locks last. A client that is told to try again would do so for ever.
+#[test]
+fn an_endless_script_over_shards_is_ended_with_its_error() {
+    let served = Served::start(10);
+    let mut client = connect(&served);
+    let reply = client.ask("EVAL \"redis.call('mset', 'a', 1, 'z', 1) while true do end\" 2 a z");
+    assert!(reply.starts_with("-ERR the script was ended after"), "{reply}");
+    assert_eq!(client.ask("EXISTS a z"), ":0\r\n");
+    drop(client);
+    served.stop();
+}
+
 /// Each request of a connection sees the effects of those before it, whichever keys scripts use.
 #[test]
 fn scripts_keep_their_place_in_a_pipeline() {

@@ -30,6 +30,8 @@ struct Ran {
     outcome: WriteOutcome,
     rows: Vec<NewRow>,
     unlocked: Unlocked,
+    /// A program was ended at one of its limits.
+    is_cut_off: bool,
 }
 
 impl Router {
@@ -75,10 +77,15 @@ impl RouterCore {
         check_size(write.payload_bytes() as usize, TRANSACTION_BYTES_MAX)?;
         loop {
             coordinator.lock().await?;
-            let Some(Ran { outcome, rows, .. }) = self.run_locked(&mut coordinator, write).await?
+            let Some(Ran { outcome, rows, is_cut_off, .. }) =
+                self.run_locked(&mut coordinator, write).await?
             else {
                 continue;
             };
+            // It may have outlived its locks, and would do so again.
+            if is_cut_off && !may_repeat {
+                return Ok(outcome);
+            }
             let name = if rows.is_empty() && !may_repeat { Origin::default() } else { name };
             let kept = match name.session != 0 && outcome.payload_bytes() <= KEPT_REPLY_BYTES_MAX {
                 true => outcome.clone(),
@@ -145,9 +152,10 @@ impl RouterCore {
             let _ = sender.send((end, trial.into_rows()));
         }));
         let (end, (rows, unlocked)) = ran.await.map_err(|_| no_result())?;
+        let is_cut_off = matches!(end, CallEnd::Failed(_));
         match end {
             CallEnd::Done(reply) | CallEnd::Failed(reply) => {
-                Ok(Ran { outcome: WriteOutcome::Called { reply }, rows, unlocked })
+                Ok(Ran { outcome: WriteOutcome::Called { reply }, rows, unlocked, is_cut_off })
             }
             CallEnd::Unread(error) => Err(RouteError::Storage(error)),
             // A trial over locked rows has all keys, and its own limit on time.
@@ -159,7 +167,7 @@ impl RouterCore {
 fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> Ran {
     if !guards_hold {
         let outcome = WriteOutcome::Atomic { version: rows.version - 1, outcomes: None };
-        return Ran { outcome, rows: Vec::new(), unlocked: Unlocked::default() };
+        return Ran { outcome, rows: Vec::new(), unlocked: Unlocked::default(), is_cut_off: false };
     }
     // The size is checked at the commit, which knows it.
     let mut trial = Trial::over_locked(rows, usize::MAX);
@@ -168,5 +176,5 @@ fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> Ran {
     };
     trial.keep();
     let (rows, unlocked) = trial.into_rows();
-    Ran { outcome, rows, unlocked }
+    Ran { outcome, rows, unlocked, is_cut_off: false }
 }

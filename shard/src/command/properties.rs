@@ -1,8 +1,8 @@
 //! Properties of a write for the layers above: its keys, its size, and the type of its outcome.
 
 use super::{
-    BatchChange, CalledRow, Condition, Expect, Expiry, Guard, Lock, NewRow, Requirement,
-    RestoreStep, Step, StepOutcome, TransactionStep, Write, WriteOutcome, range_bytes, rows_bytes,
+    BatchChange, Condition, Expect, Expiry, Guard, Lock, Requirement, RestoreStep, Step,
+    StepOutcome, TransactionStep, Write, WriteOutcome, range_bytes, rows_bytes,
 };
 use crate::format::{FORMAT_OLDEST, FORMAT_WITH_TRANSACTIONS, Format};
 use bytes::Bytes;
@@ -249,7 +249,7 @@ impl Write {
         }
     }
 
-    /// Visits the keys that may exist after the write although they were absent before.
+    /// Visits the keys that may have a value during or after the write although they were absent before.
     pub(crate) fn for_each_filled(&self, visit: &mut dyn FnMut(&Bytes)) {
         match self {
             Write::Put { condition: Condition::IfPresent, .. }
@@ -262,15 +262,12 @@ impl Write {
             | Write::DeleteRange { .. } => {}
             Write::Restore { .. } => self.visit_keys(visit),
             Write::Call(_) => {}
-            Write::Conditional { rows, .. } => visit_stored(rows, visit),
-            Write::Transaction { step, .. } => visit_stored(step.rows(), visit),
-            Write::Called(called) => {
-                for (key, row) in &called.rows {
-                    if *row != CalledRow::Deleted {
-                        visit(key);
-                    }
-                }
+            Write::Conditional { rows, .. } => {
+                rows.iter().filter(|row| row.value.is_some()).for_each(|row| visit(&row.key));
             }
+            // These have only the last row of each key: one that they delete may have had a value in between.
+            Write::Transaction { step, .. } => step.rows().iter().for_each(|row| visit(&row.key)),
+            Write::Called(called) => called.rows.iter().for_each(|(key, _)| visit(key)),
             Write::Put { key, .. }
             | Write::CompareAndSwap { key, .. }
             | Write::Add { key, .. }
@@ -341,8 +338,4 @@ impl Write {
         };
         bytes as u64
     }
-}
-
-fn visit_stored(rows: &[NewRow], visit: &mut dyn FnMut(&Bytes)) {
-    rows.iter().filter(|row| row.value.is_some()).for_each(|row| visit(&row.key));
 }

@@ -65,7 +65,7 @@ pub fn queue(request: &mut Request<'_>) -> Result<bool, CommandError> {
         InTransactions::Queued => None,
         InTransactions::Refused => Some("cannot be part of a transaction"),
         InTransactions::OfAllShards => {
-            Some("is not about the keys of one shard and cannot be part of a transaction")
+            Some("does not name its keys and cannot be part of a transaction")
         }
     };
     if let Some(reason) = reason {

@@ -95,7 +95,7 @@ fn a_script_finds_its_shards() {
     served.stop();
 }
 
-/// It takes longer than its locks last. A client that is told to try again would do so for ever.
+/// It takes longer than its locks last. After `TRYAGAIN` a client would repeat it for ever.
 #[test]
 fn an_endless_script_over_shards_is_ended_with_its_error() {
     let served = Served::start(10);

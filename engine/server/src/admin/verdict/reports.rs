@@ -296,6 +296,12 @@ impl ClusterReport {
         shards.map(|(group, _)| *group).collect()
     }
 
+    /// True if no replica that works has both rows and room for more.
+    fn is_read_only(&self, shard: &Shard) -> bool {
+        let mut working = shard.nodes.iter().filter(|node| self.works(shard, **node));
+        working.all(|node| self.full.contains(node) || shard.without_rows.contains(node))
+    }
+
     /// What the reports say about the cluster.
     pub(super) fn judge(mut self, answered: &BTreeSet<u64>) -> Verdict {
         self.add_unreached();
@@ -318,12 +324,10 @@ impl ClusterReport {
                 unavailable.push(*group);
                 continue;
             }
-            let works = |node: &&u64| self.works(shard, **node);
-            let mut whole = shard.nodes.iter().filter(works);
-            if whole.all(|node| self.full.contains(node) || shard.without_rows.contains(node)) {
+            if self.is_read_only(shard) {
                 read_only.push(*group);
             }
-            behind.extend(shard.behind.iter().filter(works));
+            behind.extend(shard.behind.iter().filter(|node| self.works(shard, **node)));
             survives = Some(survives.map_or(spare, |least| least.min(spare)));
         }
         if !unavailable.is_empty() {

@@ -16,6 +16,7 @@
 //! | 13 | stores in which large shards have levels |
 //! | 14 | users with rights: data directories have a list of them, and frames exchange it |
 //! | 15 | transactions over several shards: their steps in logs, their locks in shard records; batches with conditions |
+//! | 16 | shards that split and merge: handovers in logs and shard records; what the planner and idle shards send |
 //!
 //! No release reads 2 to 9 as its newest format, and shards rise from 1 to 10 in one step.
 //! [`FORMAT_FOUNDED`] is the only one of them in data.
@@ -59,11 +60,14 @@ pub const FORMAT_WITH_USERS: Format = 14;
 /// From this format on shards lock keys for transactions, and batches may have conditions.
 pub const FORMAT_WITH_TRANSACTIONS: Format = 15;
 
+/// From this format on shards hand keys over to each other, so that they split and merge.
+pub const FORMAT_WITH_SPLITS: Format = 16;
+
 /// The highest format of logs and stores that this release reads and writes.
-pub const FORMAT_NEWEST: Format = FORMAT_WITH_TRANSACTIONS;
+pub const FORMAT_NEWEST: Format = FORMAT_WITH_SPLITS;
 
 /// The highest format whose frames this release reads.
-pub const FRAMES_NEWEST: Format = FORMAT_WITH_TRANSACTIONS;
+pub const FRAMES_NEWEST: Format = FORMAT_WITH_SPLITS;
 
 /// The formats that changed only frames. A node that reads one stores the latest format before it.
 const FRAMES_ONLY: [Format; 1] = [FORMAT_WITH_INQUIRIES];

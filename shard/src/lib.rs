@@ -69,8 +69,8 @@ pub use flotilla_storage::store::{PinnedChunk, Row};
 pub use flotilla_storage::{GroupId, KeyRange};
 pub use format::{
     FORMAT_10, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_INQUIRIES,
-    FORMAT_WITH_LIMITS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS,
-    FRAMES_NEWEST, Format, frames_format, is_readable, stored_format,
+    FORMAT_WITH_LIMITS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
+    FORMAT_WITH_USERS, FRAMES_NEWEST, Format, frames_format, is_readable, stored_format,
 };
 pub use heartbeats::{LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness, LivenessOptions};
 pub use inventory::{Found, Inventory, LatestReplica, Presence, Present};

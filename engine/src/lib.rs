@@ -33,6 +33,8 @@
 #![forbid(unsafe_code)]
 
 #[doc(inline)]
+pub use flotilla_engine::ClusterShard;
+#[doc(inline)]
 pub use flotilla_engine::{
     BlockingEngine, BlockingScan, BlockingSession, BlockingSnapshot, BlockingSnapshotScan,
     BlockingTransaction, Builder, Bytes, Cas, ClockDrift, ClusterNode, ClusterNodes, Consistency,

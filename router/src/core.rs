@@ -20,13 +20,16 @@ use crate::transaction::state::Transactions;
 use crate::upgrade::Report;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
-use flotilla_shard::{Budget, Descriptor, FORMAT_10, META_GROUP, NodeId, Request};
+use flotilla_shard::{Budget, Descriptor, FORMAT_10, GroupId, META_GROUP, NodeId, Request};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+
+/// See [`RouterCore::refresh_rarely`].
+const REFRESH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// When a node was removed from its cluster. It never returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +57,12 @@ pub(crate) struct RouterCore {
     pub(crate) hints: LeaderHints,
     pub(crate) sessions: Sessions,
     pub(crate) transactions: Transactions,
+    /// The takers whose handovers go on here.
+    pub(crate) handovers: Mutex<BTreeSet<GroupId>>,
+    /// When the node last looked for groups that have ended, and how often the map had changed then if there was none.
+    pub(crate) looked_for_ended: Mutex<Option<(Instant, Option<u64>)>>,
+    /// When requests for keys that are moving may next have the map refreshed.
+    refresh_at: Mutex<Instant>,
     /// The latest format report of each node, until [`Router::take_reports`](crate::Router::take_reports).
     pub(crate) reports: Mutex<BTreeMap<NodeId, Report>>,
     /// The nodes and shards of the cluster, as other nodes describe them.
@@ -105,6 +114,9 @@ impl RouterCore {
             hints: LeaderHints::new(),
             sessions: Sessions::new(&*environment),
             transactions: Transactions::new(&*environment),
+            handovers: Mutex::default(),
+            looked_for_ended: Mutex::default(),
+            refresh_at: Mutex::new(environment.now()),
             prepared: Prepared::new(environment.now()),
             environment,
             reports: Mutex::default(),
@@ -161,6 +173,7 @@ impl RouterCore {
         self.questions.sweep(now);
         self.forwards.lose_overtaken(now, |group| self.lanes.leader(group));
         self.sweep_transactions(now);
+        self.sweep_handovers(now);
     }
 
     /// True if `node` is another node of this process.
@@ -186,6 +199,9 @@ impl RouterCore {
         if let Some(at) = descriptors.iter().position(|it| it.group == META_GROUP) {
             self.cluster.learn_meta(descriptors.swap_remove(at));
         }
+        if descriptors.iter().all(|it| self.map.load().knows(it)) {
+            return false;
+        }
         let _writing = self.learning.lock();
         let Some(next) = self.map.load().learn(descriptors) else { return false };
         self.map.store(Arc::new(next));
@@ -196,6 +212,19 @@ impl RouterCore {
     /// Updates the map from the replicas on this node. True if the map changed.
     pub(crate) fn refresh(&self) -> bool {
         self.learn(self.lanes.descriptors())
+    }
+
+    /// As [`RouterCore::refresh`], for requests whose keys have left their shard. They come in thousands, and each refresh
+    /// visits all shards.
+    pub(crate) fn refresh_rarely(&self) -> bool {
+        let now = self.environment.now();
+        let mut at = self.refresh_at.lock();
+        if now < *at {
+            return false;
+        }
+        *at = now + REFRESH_INTERVAL;
+        drop(at);
+        self.refresh()
     }
 
     /// True if `node` can answer questions; `None` before the first handshake with it.

@@ -13,8 +13,9 @@ use crate::route::attempt::{Prepared, Terms};
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::{
-    Answer, Consistency, CutAnswer, CutStep, Descriptor, FORMAT_10, FORMAT_WITH_TRANSACTIONS,
-    GroupId, KeyRange, NodeId, Operation, Origin, PinnedChunk, PinnedShard, Refusal,
+    Answer, Consistency, CutAnswer, CutStep, Descriptor, Epoch, FORMAT_10,
+    FORMAT_WITH_TRANSACTIONS, GroupId, KeyRange, NodeId, Operation, Origin, PinnedChunk,
+    PinnedShard, Refusal,
 };
 use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeSet;
@@ -26,6 +27,10 @@ const PIN_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Longest time for the present locks to end: leaders refuse new ones for a little longer.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Longest time for keys that are on their way to arrive, and the pause between two looks.
+const REST_TIMEOUT: Duration = Duration::from_secs(1);
+const REST_PAUSE: Duration = Duration::from_millis(5);
 
 /// How often the shards learn that their rows will be needed. They let them go after a minute.
 const KEEP_INTERVAL: Duration = Duration::from_secs(15);
@@ -69,6 +74,9 @@ pub enum CutError {
     #[error(transparent)]
     Route(#[from] RouteError),
 }
+
+/// The shards of a cut, and the others.
+type Chosen = (Vec<Descriptor>, Vec<Descriptor>);
 
 /// The rows of all shards as of one moment, kept until this is dropped.
 pub struct Cut {
@@ -153,7 +161,7 @@ impl Router {
         // No lock holds up a read of no keys, but older releases only have the other one.
         let has_locks = self.core.cluster.risen() >= FORMAT_WITH_TRANSACTIONS;
         let reads = shards.iter().map(|it| match has_locks {
-            true => Operation::Restoring { range: it.range.clone() },
+            true => Operation::Restoring { range: KeyRange::only(&it.range.start) },
             false => Operation::Get { key: it.range.start.clone() },
         });
         self.start_all(reads.collect(), deadline)
@@ -188,7 +196,55 @@ impl Router {
     ) -> Vec<Pending> {
         let operation =
             |it: &Descriptor| Operation::Cut { cut, range: it.range.clone(), step: step.clone() };
-        self.start_all(shards.iter().map(operation).collect(), deadline)
+        if matches!(step, CutStep::Pin | CutStep::Confirm) {
+            return self.start_all(shards.iter().map(operation).collect(), deadline);
+        }
+        // The others concern a shard also if its borders have moved.
+        shards
+            .iter()
+            .map(|it| Pending::to_shard(self.core.clone(), it, operation(it), deadline))
+            .collect()
+    }
+
+    /// The shards that are wanted, and the others. With `moving`, keys that are on their way belong to the others.
+    fn choose(
+        &self,
+        is_wanted: &impl Fn(&Descriptor) -> bool,
+        moving: bool,
+    ) -> Result<Chosen, CutError> {
+        let (shards, map) = (self.all_shards()?, self.map());
+        let is_whole = |it: &Descriptor| {
+            map.lookup(&it.range.start).is_some_and(|piece| *piece.descriptor == *it)
+        };
+        Ok(shards.into_iter().partition(|it| is_wanted(it) && (!moving || is_whole(it))))
+    }
+
+    /// As [`Router::choose`], once the pieces that were on their way have arrived. Drained shards give no more.
+    async fn choose_at_rest(
+        &self,
+        is_wanted: &impl Fn(&Descriptor) -> bool,
+        may_lack: bool,
+        deadline: Instant,
+    ) -> Result<Chosen, CutError> {
+        let until = deadline.min(self.core.environment.now() + REST_TIMEOUT);
+        loop {
+            let chosen = self.choose(is_wanted, false)?;
+            if chosen.0.iter().all(|shard| shard.epoch.version == Epoch::FIRST.version) {
+                return Ok(chosen);
+            }
+            // Shards refuse these unless the map has their ranges.
+            let reads = chosen.0.iter().map(|it| Operation::Restoring { range: it.range.clone() });
+            let answers = join_all(self.start_all(reads.collect(), until)).await;
+            if answers.iter().all(Result::is_ok) && self.choose(is_wanted, true)? == chosen {
+                return Ok(chosen);
+            }
+            if self.core.environment.now() >= until
+                || self.core.environment.after(REST_PAUSE).await.is_err()
+            {
+                let moving = CutError::Void("keys are on their way to another shard".to_owned());
+                return if may_lack { self.choose(is_wanted, true) } else { Err(moving) };
+            }
+        }
     }
 
     async fn try_cut(
@@ -198,20 +254,26 @@ impl Router {
         deadline: Instant,
     ) -> Result<Cut, CutError> {
         let core = &self.core;
-        let (descriptors, missing): (Vec<_>, Vec<_>) =
-            self.all_shards()?.into_iter().partition(is_wanted);
+        let (asked, others) = self.choose(&is_wanted, true)?;
         // Each shard has a majority, or the others need not wait.
-        try_join_all(self.read_each(&descriptors, deadline)).await?;
+        try_join_all(self.read_each(&asked, deadline)).await?;
         let id = core.environment.random();
-        let lost = missing.iter().filter(|_| others_are_lost).map(|it| it.range.clone()).collect();
-        let drained = self.drain((id, &descriptors), lost, deadline).await;
-        let begun = core.environment.now();
-        let pinned = match drained {
-            Ok(()) => self.pin((id, &descriptors), deadline).await,
+        let lost = others.iter().filter(|it| others_are_lost && !is_wanted(it));
+        let lost: Vec<KeyRange> = lost.map(|it| it.range.clone()).collect();
+        let may_lack = !lost.is_empty();
+        let chosen = match self.drain((id, &asked), lost, deadline).await {
+            Ok(()) => self.choose_at_rest(&is_wanted, may_lack, deadline).await,
             Err(error) => Err(error),
+        };
+        let begun = core.environment.now();
+        let (pinned, (mut descriptors, missing)) = match chosen {
+            Ok(chosen) => (self.pin((id, &chosen.0), deadline).await, chosen),
+            Err(error) => (Err(error), Chosen::default()),
         };
         if pinned.is_err() {
             // The other shards need not hold writes any longer.
+            let groups: BTreeSet<GroupId> = descriptors.iter().map(|it| it.group).collect();
+            descriptors.extend(asked.into_iter().filter(|it| !groups.contains(&it.group)));
             let until = core.environment.now() + STEP_TIMEOUT;
             join_all(self.start_steps((id, &descriptors), &CutStep::Release, until)).await;
         }
@@ -255,22 +317,19 @@ impl Router {
         void.map_or(Ok(shards), Err)
     }
 
-    /// The shards of the whole key space, if all nodes that hold them read the frames of `format`.
+    /// The shards of the whole key space, if all nodes that hold them read the frames of a cut. Keys that are on their way
+    /// to another shard count as a shard of their own.
     pub(crate) fn all_shards(&self) -> Result<Vec<Descriptor>, CutError> {
         let core = &self.core;
         core.refresh();
         let map = self.map();
-        let mut next = Some(Bytes::new());
-        for piece in map.pieces() {
-            if next.as_ref() != Some(&piece.range.start) {
-                break;
-            }
-            next.clone_from(&piece.range.end);
-        }
-        if next.is_some() {
+        if !map.covers_all_keys() {
             return Err(CutError::Void("not all shards are known here yet".to_owned()));
         }
-        let descriptors = map.pieces().iter().map(|piece| Descriptor::clone(&piece.descriptor));
+        let descriptors = map.pieces().iter().map(|piece| Descriptor {
+            range: piece.range.clone(),
+            ..Descriptor::clone(&piece.descriptor)
+        });
         let descriptors: Vec<Descriptor> = descriptors.collect();
         for replica in descriptors.iter().flat_map(|descriptor| &descriptor.replicas) {
             let reads = core.transport.reads(replica.node);

@@ -4,6 +4,7 @@
 //!   the deadline. Scans, counts and deletions may span several shards.
 //! * [`RangeMap`] and [`LeaderHints`] are its caches. Both may be stale: the shards check each request.
 //! * [`transaction`] makes writes over several shards atomic.
+//! * [`handover`] splits and merges shards.
 //! * [`cursors`] resolves scan cursors that another node issued.
 //! * [`peer`] connects the nodes.
 //! * [`questions`] are those of one node's servers to the other nodes'.
@@ -33,6 +34,8 @@ pub mod cut;
 mod environment;
 mod error;
 mod forward;
+mod groups;
+pub mod handover;
 mod metrics;
 pub mod nodes;
 mod options;

@@ -17,6 +17,8 @@ pub struct RouterOptions {
     /// The `retry_after` of [`RouteError::Busy`](crate::RouteError::Busy), when the memory budget is
     /// exhausted.
     pub busy_retry_after: Duration,
+    /// About how many bytes of rows move at a time when shards split or merge. Nobody serves their keys meanwhile.
+    pub piece_bytes: u32,
     /// Writes carry no names, so that a repetition is applied again. Lets tests show that they notice.
     #[cfg(feature = "test-switches")]
     pub without_sessions: bool,
@@ -31,6 +33,7 @@ impl RouterOptions {
             backoff_max: Duration::from_millis(50),
             sweep_interval: Duration::from_millis(20),
             busy_retry_after: Duration::from_millis(10),
+            piece_bytes: 1 << 20,
             #[cfg(feature = "test-switches")]
             without_sessions: false,
         }

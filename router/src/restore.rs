@@ -258,7 +258,8 @@ impl Router {
         refuse_until_ms: u64,
         deadline: Instant,
     ) -> Result<(), RestoreError> {
-        let shards = self.restores(deadline).await?;
+        // Each shard once: only there no keys move meanwhile.
+        let shards = self.restores_in(range, deadline).await?;
         if shards.iter().any(|it| it.opened == restore) {
             // The response was lost.
             return Ok(());
@@ -328,10 +329,18 @@ impl Router {
 
     /// The restores that each shard has seen.
     async fn restores(&self, deadline: Instant) -> Result<Vec<Restores>, RestoreError> {
+        self.restores_in(&KeyRange::whole(), deadline).await
+    }
+
+    async fn restores_in(
+        &self,
+        range: &KeyRange,
+        deadline: Instant,
+    ) -> Result<Vec<Restores>, RestoreError> {
         self.all_shards()?;
         let operation = |range| Operation::Restoring { range };
         let mut found = Vec::new();
-        let all = self.map().split(&KeyRange::whole());
+        let all = self.map().split(range);
         for answer in self.ask_all(all, operation, deadline).await? {
             let Answer::Restoring { format, restores } = answer else { continue };
             if format < FORMAT_10 {
@@ -395,6 +404,11 @@ impl Router {
                 match result {
                     Ok(answer) => answers.push(answer),
                     Err(RouteError::Restoring) => return Err(RestoreError::Other),
+                    // Keys have moved. Those of the restore stay once it has begun.
+                    Err(RouteError::CrossShard) => {
+                        again.extend(self.map().split(&part));
+                        failure = Some(RouteError::Timeout { maybe_committed: false });
+                    }
                     Err(error) if error.is_retryable() || error.maybe_committed() => {
                         again.push(part);
                         failure = Some(error);

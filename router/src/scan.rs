@@ -194,12 +194,12 @@ impl Router {
         consistency: Consistency,
         deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static {
-        match consistency == Consistency::Linearizable && !self.is_in_one_shard(&keys) {
-            true => Either::Left(self.read_together(keys, u64::MAX, false, deadline)),
-            false => {
-                let operation = |keys| Operation::GetMany { keys };
-                Either::Right(self.read_keys(keys, operation, consistency, deadline))
+        let operation = |keys| Operation::GetMany { keys };
+        match consistency {
+            Consistency::Linearizable => {
+                Either::Left(self.read_whole(keys, operation, (u64::MAX, false), deadline))
             }
+            _ => Either::Right(self.read_keys(keys, operation, consistency, deadline)),
         }
     }
 
@@ -218,11 +218,32 @@ impl Router {
         keys_only: bool,
         deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static {
+        let operation = move |keys| Operation::GetWithin { keys, bytes_max, keys_only };
+        self.read_whole(keys, operation, (bytes_max, keys_only), deadline)
+    }
+
+    /// Reads `keys` by `operation` if one shard has them all, also when it answers. Else as [`Router::read_together`].
+    fn read_whole(
+        &self,
+        keys: Vec<Bytes>,
+        operation: impl Fn(Vec<Bytes>) -> Operation + Send + 'static,
+        (bytes_max, keys_only): (u64, bool),
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static {
         if !self.is_in_one_shard(&keys) {
             return Either::Left(self.read_together(keys, bytes_max, keys_only, deadline));
         }
-        let operation = move |keys| Operation::GetWithin { keys, bytes_max, keys_only };
-        Either::Right(self.read_keys(keys, operation, Consistency::Linearizable, deadline))
+        let (router, keys): (_, Arc<[Bytes]>) = (self.clone(), keys.into());
+        let parts = self.fan_out_keys(keys.clone(), operation, Consistency::Linearizable, deadline);
+        Either::Right(async move {
+            match parts.await? {
+                parts if parts.len() <= 1 => Ok(in_order(parts, keys.len())),
+                _ => {
+                    Box::pin(router.read_together(keys.to_vec(), bytes_max, keys_only, deadline))
+                        .await
+                }
+            }
+        })
     }
 
     /// True if the map has one shard for all `keys`.

@@ -49,6 +49,14 @@ pub trait LocalShards: Send + Sync + 'static {
     fn take_overdue(&self) -> Vec<Overdue> {
         Vec::new()
     }
+    /// Takes the shards whose leaders here have asked, since the last call, for their handovers to go on.
+    fn take_handovers(&self) -> Vec<Descriptor> {
+        Vec::new()
+    }
+    /// Starts the only replica of a new group, unless one has ever lived here. May be called again.
+    fn found(&self, descriptor: Descriptor) {
+        let _ = descriptor;
+    }
 }
 
 impl LocalShards for Lanes {
@@ -117,5 +125,13 @@ impl LocalShards for Lanes {
 
     fn take_overdue(&self) -> Vec<Overdue> {
         Lanes::take_overdue(self)
+    }
+
+    fn take_handovers(&self) -> Vec<Descriptor> {
+        Lanes::take_handovers(self)
+    }
+
+    fn found(&self, descriptor: Descriptor) {
+        Lanes::found(self, descriptor);
     }
 }

@@ -58,9 +58,10 @@ pub use birth::Birth;
 pub use codec::{DecodeError, Reader, Writer};
 pub use command::{
     BatchChange, Call, Called, CalledRow, Command, CommandFailure, Condition, Decision, Entry,
-    Expect, ExpireCondition, Expiry, Guard, Lock, Locked, NewRow, Origin, Requirement, RestoreStep,
-    Restores, Restoring, Step, StepOutcome, Transaction, TransactionId, TransactionOutcome,
-    TransactionStep, Write, WriteOutcome,
+    Expect, ExpireCondition, Expiry, Guard, HandedPiece, Handover, HandoverOutcome, HandoverRole,
+    HandoverStep, Lock, Locked, NewRow, Origin, Requirement, RestoreStep, Restores, Restoring,
+    Step, StepOutcome, Transaction, TransactionId, TransactionOutcome, TransactionStep, Write,
+    WriteOutcome,
 };
 pub use descriptor::{Descriptor, Epoch, META_GROUP, NodeId, ReplicaDescriptor};
 pub use flotilla_raft as raft;
@@ -87,8 +88,8 @@ pub use replica::effects;
 pub use replica::reads::{ColdRead, ColdReadOutcome};
 pub use replica::{ENTRY_OVERHEAD_BYTES, Overdue, Replica, ReplicaOptions, ReplicaStart};
 pub use request::{
-    Answer, Consistency, CutAnswer, CutStep, Marks, Operation, PinnedShard, Refusal, Reply,
-    Request, SharedReply,
+    Answer, Consistency, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, HandoverState, Marks,
+    Operation, PinnedShard, Refusal, Reply, Request, SharedReply,
 };
 pub use snapshot::{
     SnapshotEvent, SnapshotHandle, SnapshotMessage, SnapshotMetrics, SnapshotOptions, SnapshotSink,

@@ -148,7 +148,7 @@ impl ShardReport {
 pub struct Placement {
     /// The shard.
     pub group: GroupId,
-    /// The epoch of the descriptor that it was planned for: at any other epoch it has no effect.
+    /// The epoch of the descriptor that it was planned for: once the members have changed it has no effect.
     pub epoch: Epoch,
     /// The nodes of the voters; never empty.
     pub voters: Vec<NodeId>,

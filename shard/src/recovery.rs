@@ -18,9 +18,9 @@ use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{
     Configuration, HardState, Index, Leases, Limits, Options, Position, Recovered, ReplicaId, Term,
 };
-use flotilla_storage::GroupId;
 use flotilla_storage::journal::{Change, Journal, JournalError, RecoveredGroup, Recovery, Write};
 use flotilla_storage::store::{ShardState, Store, StoreError};
+use flotilla_storage::{GroupId, KeyRange};
 use std::time::Duration;
 
 /// Why a replica cannot be restored.
@@ -110,8 +110,7 @@ impl StartOptions {
 pub fn new_learner(birth: Birth, options: &StartOptions, seed: u64, store: &Store) -> ReplicaStart {
     let Birth { replica, meta } = birth;
     let replica = replica.expect("a replica that is born by order has an id");
-    let descriptor = &meta.descriptor;
-    let shard = store.create_shard(descriptor.group, descriptor.range.clone(), meta.encode());
+    let shard = store.create_shard(meta.descriptor.group, KeyRange::whole(), meta.encode());
     let mut raft = options.raft(replica, &meta, seed, Term(0));
     if !raft.voters.contains(&replica) {
         // The leader that ordered its birth knows that it has never lived. A term of its own would depose that leader.
@@ -365,7 +364,8 @@ impl Remains {
             let change = Change::Compact { index: index.0, term: term.0 };
             journal_now(journal, &[Write { group: id, ticket: 0, change }])?;
         }
-        let range = meta.descriptor.range.clone();
+        // The state machine knows the range, which changes.
+        let range = KeyRange::whole();
         let shard = match &state {
             Some(state) => store.open_shard(state, range),
             None => store.create_shard(id, range, meta.encode()),

@@ -108,6 +108,7 @@ pub struct PublishedStatus {
     needs_snapshot: AtomicBool,
     installing: AtomicBool,
     restoring: AtomicBool,
+    handing_over: AtomicBool,
     leased: AtomicBool,
     has_pending: AtomicBool,
     stalled: AtomicBool,
@@ -166,6 +167,11 @@ impl PublishedStatus {
     /// True while a backup is being restored: its keys are closed.
     pub fn is_restoring(&self) -> bool {
         self.restoring.load(Relaxed)
+    }
+
+    /// True while the shard gives or takes keys, and afterwards until its store knows its new size.
+    pub fn is_handing_over(&self) -> bool {
+        self.handing_over.load(Relaxed)
     }
 
     /// Bytes of the shard's rows in memory.
@@ -236,6 +242,10 @@ impl PublishedStatus {
         self.restoring.store(restoring, Relaxed);
         self.needs_snapshot.store(needs_snapshot, Relaxed);
         self.installing.store(installing, Relaxed);
+    }
+
+    pub(crate) fn publish_handover(&self, is_handing_over: bool) {
+        self.handing_over.store(is_handing_over, Relaxed);
     }
 
     pub(crate) fn publish_format(&self, format: Format) {

@@ -8,6 +8,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use flotilla_router::cut::CutError;
+use flotilla_router::handover::HandoverError;
 use flotilla_router::recovering::RecoveringError;
 use flotilla_router::restore::RestoreError;
 use flotilla_shard::{GroupId, NodeId};
@@ -26,6 +27,9 @@ pub const RESTORES: [usize; 2] = [usize::MAX - 2, usize::MAX - 3];
 
 /// The numbers of the operators after the loss of most nodes.
 pub const RECOVERIES: [usize; 2] = [usize::MAX - 4, usize::MAX - 5];
+
+/// The numbers of the operators who split and merge shards.
+pub const HANDOVERS: [usize; 2] = [usize::MAX - 6, usize::MAX - 7];
 
 /// An errand under way.
 pub struct Errand<T> {
@@ -46,6 +50,9 @@ pub enum Progress<T> {
     /// Its node died.
     Lost,
 }
+
+/// An operator who waits for a split or a merge, and then knows how it is counted.
+pub type HandingOver = Errand<Result<&'static str, HandoverError>>;
 
 /// The rows of a backup: keys and stored forms.
 pub type Rows = Vec<(Bytes, Bytes)>;

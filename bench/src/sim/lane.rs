@@ -21,7 +21,7 @@ use super::mailbox::{DEATH, ForAll, Notice, Order};
 use super::node::{Hosted, Life};
 use super::options::Options;
 use super::scene::{Scene, name};
-use super::watch::Book;
+use super::watch::{self, Book};
 
 /// How long a preferred replica campaigns without waiting for its election timeout after a start.
 const EAGER: Nanos = 2_000_000_000;
@@ -127,6 +127,9 @@ impl Life {
                 let (group, id) = (start.meta.descriptor.group, start.raft.id);
                 let (judged, replica) = (judges::Group(group.0), judges::Replica(id.0));
                 scene.judges.born(judged, replica, name(self.at).0);
+                if start.raft.voters == [id] {
+                    scene.judges.members(judged, &[replica]);
+                }
                 let birth = Write { group, ticket: 0, change: Change::Birth { meta: record } };
                 let effects = Effects { journal: vec![birth], ..Effects::default() };
                 if !self.perform(scene, id, effects) {
@@ -237,6 +240,9 @@ impl Life {
             {
                 hosted.installed = Some(*position);
             }
+            if matches!(event, Event::GroupEnded) {
+                scene.judges.group_ends(judges::Group(group.0));
+            }
             hosted.replica.handle(now, event, &mut effects);
         }
         if hosted.replica.needs_turn() {
@@ -261,8 +267,9 @@ impl Life {
         if book.has_new_epoch(replica) {
             scene.trace.describe(
                 scene.now,
-                format_args!("node {} group {group}: {:?}", name(self.at), replica.members()),
+                format_args!("node {} group {group}: {:?}", name(self.at), replica.report()),
             );
+            watch::owns(&mut scene.judges, name(self.at).0, replica.descriptor());
             self.mailbox.publish(replica.descriptor().clone(), replica.status());
         }
         scene.trace.note(&[

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::recovery::{StartOptions, new_learner};
 use flotilla_shard::{
     Birth, GroupId, Lifecycle, LifecycleStep, OutboundMessage, Outbox, ReplicaNews, ReplicaNote,
@@ -83,6 +84,10 @@ impl ResidentsWork {
                 self.lifecycle.addressed(from, group, replica)
             }
             Notice::Noted(note) => self.lifecycle.noted(note),
+            Notice::Founded(descriptor) => {
+                let replica = descriptor.replicas[0].replica;
+                self.lifecycle.founded(replica, ShardMeta::new(descriptor))
+            }
             Notice::Removed(group, replica) => {
                 scene.judges.dies(Group(group.0), Replica(replica.0), node);
                 self.lifecycle.removed(group, replica)

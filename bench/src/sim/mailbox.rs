@@ -38,6 +38,8 @@ pub enum Notice {
     Addressed(NodeId, GroupId, ReplicaId),
     /// A note about a group without a replica here.
     Noted(ReplicaNote),
+    /// A new group begins with its only replica here.
+    Founded(Descriptor),
     /// The group has removed its replica here.
     Removed(GroupId, ReplicaId),
     /// The journal has recorded the end of the group's replica.
@@ -72,6 +74,7 @@ struct Inner {
     timers: Vec<(Duration, oneshot::Sender<()>)>,
     tasks: Vec<BoxFuture<'static, ()>>,
     overdue: Vec<Overdue>,
+    handovers: Vec<Descriptor>,
     connected: BTreeSet<NodeId>,
     /// By node: the newest format that its release reads, according to its last greeting.
     reads: BTreeMap<NodeId, Format>,
@@ -207,6 +210,11 @@ impl Mailbox {
         self.lock().overdue.append(&mut overdue);
     }
 
+    /// Reports shards to the router, whose handovers should go on.
+    pub fn report_handovers(&self, mut shards: Vec<Descriptor>) {
+        self.lock().handovers.append(&mut shards);
+    }
+
     /// Whether requests to `node` are accepted from now on.
     pub fn set_connected(&self, node: NodeId, is_connected: bool) {
         let mut inner = self.lock();
@@ -304,6 +312,14 @@ impl LocalShards for Mailbox {
 
     fn take_overdue(&self) -> Vec<Overdue> {
         std::mem::take(&mut self.lock().overdue)
+    }
+
+    fn take_handovers(&self) -> Vec<Descriptor> {
+        std::mem::take(&mut self.lock().handovers)
+    }
+
+    fn found(&self, descriptor: Descriptor) {
+        self.notify(Notice::Founded(descriptor));
     }
 }
 

@@ -31,6 +31,7 @@ mod command;
 mod disk;
 mod errand;
 mod faults;
+mod handing;
 mod jobs;
 mod journaling;
 pub mod judges;

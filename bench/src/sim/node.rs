@@ -439,9 +439,9 @@ fn start_options(node: NodeId, options: &Options) -> StartOptions {
     }
 }
 
-fn router_of(at: usize, mailbox: &Mailbox) -> Result<Router, NotOpened> {
+fn router_of(at: usize, piece_bytes: u32, mailbox: &Mailbox) -> Result<Router, NotOpened> {
     let router = Router::with_environment(
-        RouterOptions::new(name(at)),
+        RouterOptions { piece_bytes, ..RouterOptions::new(name(at)) },
         mailbox.clone(),
         Arc::new(mailbox.clone()) as Arc<dyn Transport>,
         Budget::new(BUDGET_BYTES),
@@ -477,7 +477,7 @@ fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<L
     mailbox.set_snapshots(snapshot_handle.clone());
     let lane = LivenessOptions::new(0, options.heartbeat_interval, options.election_timeout);
     let liveness = Rc::new(Liveness::new(lane, mailbox.random()));
-    let router = router_of(at, &mailbox)?;
+    let router = router_of(at, options.piece_bytes, &mailbox)?;
     Ok(Life {
         tasks: Tasks::new(mailbox.clone()),
         sink: router.sink(),

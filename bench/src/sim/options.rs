@@ -148,6 +148,10 @@ pub struct Options {
     pub changes: Changes,
     /// The longest time between two backups.
     pub backup_interval_max: Duration,
+    /// The longest time between two splits or merges; zero: there are none.
+    pub handover_interval_max: Duration,
+    /// Bytes of rows that move at a time then.
+    pub piece_bytes: u32,
     /// At the end most nodes are lost for good.
     pub has_worst_day: bool,
 }
@@ -162,6 +166,7 @@ impl Options {
         let heartbeat_interval = ms(random.pick(&[40, 50, 80, 100]));
         let chosen = Duration::from_secs(random.between(60, 180));
         let clients = random.between(3, 12);
+        let mut handing = Random::new(seed.rotate_left(8));
         Options {
             seed,
             nodes,
@@ -201,7 +206,9 @@ impl Options {
             changes: Changes::of(&mut random),
             transactions: random.pick(&[0, 200, 400, 700]),
             backup_interval_max: ms(random.pick(&[1000, 10_000, 30_000])),
-            // A sequence of its own, so that the rest of each life stays as it is.
+            // Sequences of their own, so that the rest of each life stays as it is.
+            handover_interval_max: ms(handing.pick(&[0, 0, 0, 500, 3000, 10_000])),
+            piece_bytes: handing.pick(&[1, 200, 100_000]),
             has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
         }
         .bearable(&mut random)
@@ -213,6 +220,11 @@ impl Options {
             self.faults.bit_rot = 0;
         }
         self
+    }
+
+    /// True if shards split and merge.
+    pub fn has_handovers(&self) -> bool {
+        self.handover_interval_max > Duration::ZERO
     }
 
     /// How much too early a key with this `ttl` may expire: clock speeds differ, and replicas that
@@ -350,6 +362,13 @@ impl fmt::Display for Options {
                 f,
                 "members change up to {interval_max:?} apart, up to {joins_max} nodes join and \
                  {losses_max} disks are lost; {format} format at first"
+            )?;
+        }
+        if self.has_handovers() {
+            let Options { handover_interval_max: interval, piece_bytes, .. } = self;
+            writeln!(
+                f,
+                "shards split or merge up to {interval:?} apart, in pieces of {piece_bytes} B"
             )?;
         }
         if self.has_worst_day {

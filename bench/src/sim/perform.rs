@@ -36,6 +36,7 @@ impl Life {
         let jobs = Job::take_from(&mut effects);
         scene.add("overdue transactions reported", effects.overdue.len() as u64);
         self.mailbox.report_overdue(effects.overdue);
+        self.mailbox.report_handovers(effects.handovers);
         for (group, replica) in effects.died {
             self.mailbox.notify(Notice::Removed(group, replica));
         }

@@ -5,7 +5,7 @@
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use flotilla_shard::{Descriptor, Role, ShardStatus};
+use flotilla_shard::{GroupId, Role, ShardStatus};
 
 use super::bank::ACCOUNTS;
 use super::clock::nanos;
@@ -145,11 +145,11 @@ impl World {
         if let Some(node) = self.nodes.iter().find(|node| node.life.is_none() && !node.is_lost) {
             return Some(format!("node {} is not up", node.at + 1));
         }
-        self.descriptors.iter().find_map(|descriptor| self.group_unwell(descriptor))
+        let unwell = self.groups().into_iter().find_map(|group| self.group_unwell(group));
+        unwell.or_else(|| self.unfinished_handover())
     }
 
-    fn group_unwell(&self, descriptor: &Descriptor) -> Option<String> {
-        let group = descriptor.group;
+    fn group_unwell(&self, group: GroupId) -> Option<String> {
         if let Some(misplaced) = self.misplaced(group) {
             return Some(misplaced);
         }
@@ -176,12 +176,13 @@ impl World {
     }
 
     fn end_quiet(&mut self) {
-        for descriptor in self.descriptors.clone() {
-            let hosted = self.hosted(descriptor.group);
-            let is_sound = |hosted: &Hosted| !hosted.status.snapshot(&descriptor).suspect;
+        for group in self.groups() {
+            let hosted = self.hosted(group);
+            let is_sound =
+                |hosted: &Hosted| !hosted.status.snapshot(hosted.replica.descriptor()).suspect;
             let sound = hosted.into_iter().filter(|(_, hosted)| is_sound(hosted));
             let present: Vec<Replica> = sound.map(|(_, hosted)| Replica(hosted.id.0)).collect();
-            self.scene.judges.must_be_caught_up(Group(descriptor.group.0), &present);
+            self.scene.judges.must_be_caught_up(Group(group.0), &present);
         }
         self.compare();
         self.compare_versions();

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use flotilla_router::peer::{PeerMessage, Transport};
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
-    FORMAT_NEWEST, GroupId, NodeId, Placement, ReplicaDescriptor, Role, ShardReport,
+    Epoch, FORMAT_NEWEST, GroupId, NodeId, Placement, ReplicaDescriptor, Role, ShardReport,
 };
 
 use super::judges::{Group, Replica};
@@ -93,7 +93,7 @@ impl World {
     }
 
     /// The nodes whose disks may be damaged cannot be relied upon.
-    fn is_reliable(&self, at: usize) -> bool {
+    pub(super) fn is_reliable(&self, at: usize) -> bool {
         !self.nodes[at].is_lost && (self.scene.options.faults.bit_rot == 0 || at != self.rotten)
     }
 
@@ -109,7 +109,9 @@ impl World {
         };
         self.nodes.iter().all(is_known)
             && self.planner.plans.values().flatten().all(|places| bears(&places.voters))
-            && self.descriptors.iter().all(|it| self.group_can_spare(it.group, &stays))
+            && self.handovers.iter().all(Option::is_none)
+            && self.unplanned_groups().is_empty()
+            && self.groups().into_iter().all(|group| self.group_can_spare(group, &stays))
     }
 
     fn group_can_spare(&self, group: GroupId, stays: &impl Fn(&NodeId) -> bool) -> bool {
@@ -151,13 +153,14 @@ impl World {
     pub(super) fn choose_places(&mut self) {
         let present = (0..self.nodes.len()).filter(|at| !self.nodes[*at].is_lost);
         let mut nodes: Vec<usize> = present.collect();
+        let groups = self.groups();
         let random = &mut self.planner.random;
         for at in 1..nodes.len() {
             nodes.swap(at, random.below(at as u64 + 1) as usize);
         }
         let size = random.pick(&[1, 3, 3, 3, 5]);
         let learners = if random.permille(250) { random.below(3) as usize } else { 0 };
-        let group = GroupId(random.below(self.scene.options.groups) + 1);
+        let group = random.pick(&groups);
         if size > nodes.len() || size == 1 && !self.is_reliable(nodes[0]) {
             return;
         }
@@ -173,8 +176,8 @@ impl World {
 
     /// Repeats the plans that are not reached, and the reports about shards.
     pub(super) fn plan(&mut self) {
-        let groups: Vec<GroupId> = self.planner.plans.keys().copied().collect();
-        groups.into_iter().for_each(|group| self.send_plan(group));
+        self.follow_groups();
+        self.groups().into_iter().for_each(|group| self.send_plan(group));
         self.report_shards();
         self.scene.after(PLAN_INTERVAL, Happening::Plan);
     }
@@ -219,7 +222,7 @@ impl World {
         }
     }
 
-    /// Every node describes the shards that it leads to all others, if their members have changed.
+    /// Every node describes the shards that it leads to all others, if they have changed.
     /// Replicas that newer members do not list ask whether they were removed.
     fn report_shards(&mut self) {
         for at in 0..self.nodes.len() {
@@ -232,7 +235,7 @@ impl World {
                 let led = life.replicas.values().filter(|hosted| hosted.is_leader());
                 let reports: Vec<ShardReport> = led
                     .map(|hosted| hosted.replica.report())
-                    .filter(|report| report.descriptor.epoch.conf_version > 1)
+                    .filter(|report| report.descriptor.epoch != Epoch::FIRST)
                     .collect();
                 if !reports.is_empty() {
                     life.router.cluster().receive_shards(reports.clone());
@@ -251,9 +254,9 @@ impl World {
     /// What is left to do until a group's replicas are where they should be; `None`: nothing.
     pub(super) fn misplaced(&self, group: GroupId) -> Option<String> {
         let Some((_, report)) = self.led(group) else {
-            let descriptor = self.descriptors.iter().find(|shard| shard.group == group)?;
             let hosted = self.hosted(group).into_iter();
-            let statuses = hosted.map(|(at, hosted)| (at, hosted.status.snapshot(descriptor)));
+            let statuses = hosted
+                .map(|(at, hosted)| (at, hosted.status.snapshot(hosted.replica.descriptor())));
             let statuses: Vec<_> = statuses.collect();
             return Some(format!("group {group} has no leader: {statuses:?}"));
         };

@@ -2,7 +2,8 @@
 //! one.
 //!
 //! The range of the restores lies in two shards, and clients have no keys there. Each backup is restored there,
-//! checked, and deleted again. Where a node dies meanwhile, the next restore finds what is left.
+//! checked, and deleted again. Where a node dies meanwhile, the next restore finds what is left. While shards split and
+//! merge, no read is of one moment: then only the end of a restore is judged.
 //!
 //! What is absent: the files, which have tests of their own, and judging.
 
@@ -58,9 +59,11 @@ impl World {
         let backup = self.scene.random.number();
         let is_alone = self.restores.restores.iter().all(Option::is_none);
         self.restores.alone = [is_alone; 2];
-        self.restores.restores[at] =
-            self.send(move |router, now| restore(router, backup, lasting, now.instant + TIMEOUT));
-        if self.restores.look.is_none() {
+        let moves = self.scene.options.has_handovers();
+        self.restores.restores[at] = self.send(move |router, now| {
+            restore(router, (backup, lasting), moves, now.instant + TIMEOUT)
+        });
+        if self.restores.look.is_none() && !moves {
             self.restores.look = self.send(|router, now| look(router, now.instant + TIMEOUT));
         }
         self.go_on_with_restore(at);
@@ -68,6 +71,9 @@ impl World {
     }
 
     fn parts(&self) -> Vec<KeyRange> {
+        if self.scene.options.has_handovers() {
+            return vec![range()];
+        }
         self.descriptors.iter().filter_map(|shard| range().clip(&shard.range)).collect()
     }
 
@@ -81,6 +87,7 @@ impl World {
                 self.scene.count("restores");
                 match self.restores.alone[at] {
                     true => self.scene.judges.restore_ended(&seen),
+                    false if self.scene.options.has_handovers() => {}
                     // The other one may have deleted its keys already.
                     false => self.scene.judges.looked(&seen),
                 }
@@ -114,8 +121,8 @@ impl World {
 /// Restores the rows, reads them, and deletes them.
 async fn restore(
     router: Router,
-    backup: u64,
-    rows: Vec<(Bytes, Row)>,
+    (backup, rows): (u64, Vec<(Bytes, Row)>),
+    borders_move: bool,
     deadline: Instant,
 ) -> Result<Vec<Seen>, RestoreError> {
     let begun = match router.begin_restore(backup, &range(), deadline).await {
@@ -131,7 +138,7 @@ async fn restore(
         router.restore_rows(restore, piece, deadline).await?;
     }
     router.finish_restore(restore, &range(), rows.len() as u64, 0, deadline).await?;
-    let seen = read(&router, deadline).await?;
+    let seen = read(&router, borders_move, deadline).await?;
     router.delete_range(range(), deadline).await?;
     Ok(seen)
 }
@@ -140,21 +147,29 @@ async fn look(router: Router, deadline: Instant) -> Vec<Seen> {
     let mut all = Vec::new();
     for _ in 0..LOOKS {
         // It is refused while the range is closed.
-        all.extend(read(&router, deadline).await.unwrap_or_default());
+        all.extend(read(&router, false, deadline).await.unwrap_or_default());
     }
     all
 }
 
-/// Reads the rows of each shard at one moment of that shard.
-async fn read(router: &Router, deadline: Instant) -> Result<Vec<Seen>, RouteError> {
+/// Reads the rows of each shard at one moment of that shard. If `borders_move`, they count as those of one.
+async fn read(
+    router: &Router,
+    borders_move: bool,
+    deadline: Instant,
+) -> Result<Vec<Seen>, RouteError> {
     let options =
         PageOptions { rows_max: 10_000, bytes_max: 1 << 30, reverse: false, keys_only: false };
-    let mut all = Vec::new();
+    let (mut all, mut rows) = (Vec::new(), Vec::new());
     let mut left = Some(range());
     while let Some(part) = left {
         let page = router.page(part.clone(), options, deadline).await?;
-        let rows = page.rows.iter().map(|(key, entry)| (key, entry.version, &entry.value));
-        all.push(seen(&part, rows));
+        rows.extend(page.rows);
+        if !borders_move || page.rest.is_none() {
+            let found = rows.iter().map(|(key, entry)| (key, entry.version, &entry.value));
+            all.push(seen(&if borders_move { range() } else { part }, found));
+            rows.clear();
+        }
         left = page.rest;
     }
     Ok(all)

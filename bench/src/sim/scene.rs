@@ -96,6 +96,8 @@ pub enum Happening {
     Cure(Cure),
     /// Members change, or a node comes or goes.
     Change,
+    /// A shard splits, or two merge.
+    HandOver,
     /// The planner looks whether replicas are where they should be.
     Plan,
     /// A node that is down starts again.

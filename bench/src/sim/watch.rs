@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use flotilla_shard::command::MembersChange;
 use flotilla_shard::raft::{HardState, Position};
 use flotilla_shard::{
-    Descriptor, Epoch, GroupId, Members, Replica, ReplicaDescriptor, ReplicaStart, Role,
-    ShardStatus,
+    Descriptor, Epoch, GroupId, META_GROUP, Members, Replica, ReplicaDescriptor, ReplicaStart,
+    Role, ShardStatus,
 };
 use flotilla_storage::journal::{Change, JournalReader, Write};
 use flotilla_storage::store::PageOptions;
@@ -101,7 +101,7 @@ impl Book {
         book.applied = applied.index.0;
         judges.restored(group, replica, applied.index.0, applied.term.0);
         judges.lacks_rows(group, replica, restored.needs_snapshot);
-        judges.owns(node, group, descriptor.epoch.version, &keys(descriptor));
+        owns(judges, node, descriptor);
         book
     }
 
@@ -227,9 +227,14 @@ impl Book {
     }
 }
 
-fn keys(descriptor: &Descriptor) -> Keys {
+/// Reports the range that a replica on `node` has. The meta group has keys of its own.
+pub fn owns(judges: &mut Judges, node: u64, descriptor: &Descriptor) {
     let range = &descriptor.range;
-    Keys { start: range.start.to_vec(), end: range.end.as_ref().map(|end| end.to_vec()) }
+    let keys =
+        Keys { start: range.start.to_vec(), end: range.end.as_ref().map(|end| end.to_vec()) };
+    if descriptor.group != META_GROUP {
+        judges.owns(node, Group(descriptor.group.0), descriptor.epoch.version, &keys);
+    }
 }
 
 /// Reports the voters of each group to the judges.

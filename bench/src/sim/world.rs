@@ -12,14 +12,17 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flotilla_shard::effects::Now;
 use flotilla_shard::{
-    Descriptor, Epoch, FORMAT_NEWEST, GroupId, KeyRange, NodeId, ReplicaDescriptor, ReplicaId,
+    Descriptor, Epoch, FORMAT_NEWEST, GroupId, KeyRange, META_GROUP, NodeId, ReplicaDescriptor,
+    ReplicaId,
 };
 use flotilla_storage::store::NextTurn;
 use tokio::runtime::Handle;
 
 use super::client::{Client, HistoryClock, Keys, Woken};
 use super::clock::{Nanos, nanos};
-use super::errand::{BACKUP, BackingUp, LOOK, RECOVERIES, RESTORES, Restores, WorstDay};
+use super::errand::{
+    BACKUP, BackingUp, HANDOVERS, HandingOver, LOOK, RECOVERIES, RESTORES, Restores, WorstDay,
+};
 use super::journaling::GoOn;
 use super::judges::{Group, Replica};
 use super::lifecycle_steps::STEP_MAX;
@@ -60,9 +63,11 @@ pub struct World {
     pub(super) requests: u64,
     pub(super) backup: Option<BackingUp>,
     pub(super) restores: Restores,
+    pub(super) handovers: [Option<HandingOver>; 2],
     /// By group the last entry that clients may know of, when most nodes are about to be lost.
     pub(super) eve: Option<BTreeMap<GroupId, u64>>,
     pub(super) worst_day: Option<WorstDay>,
+    /// The groups of the bootstrap.
     pub(super) descriptors: Vec<Descriptor>,
     pub(super) faults: BTreeMap<&'static str, u64>,
     pub(super) phase: Phase,
@@ -107,6 +112,7 @@ impl World {
             requests: 0,
             backup: None,
             restores: Restores::default(),
+            handovers: [None, None],
             eve: None,
             worst_day: None,
             descriptors,
@@ -125,20 +131,27 @@ impl World {
         for at in 0..count {
             world.open(at);
         }
-        for client in 0..world.clients.len() {
-            let delay = world.scene.delay(Duration::from_secs(2));
-            world.scene.after(delay, Happening::Client(client));
-        }
-        let life = world.scene.options.life;
-        world.scene.after(Duration::from_secs(1), Happening::Chance);
-        world.scene.after(Duration::from_secs(2), Happening::Compare);
-        world.scene.after(Duration::from_secs(1), Happening::BackUp);
-        world.scene.after(life, Happening::Review);
-        world.scene.after(PLAN_INTERVAL, Happening::Plan);
-        if world.scene.options.changes.interval_max > Duration::ZERO {
-            world.scene.after(Duration::from_secs(1), Happening::Change);
-        }
+        world.schedule_beginning();
         world
+    }
+
+    fn schedule_beginning(&mut self) {
+        let scene = &mut self.scene;
+        for client in 0..self.clients.len() {
+            let delay = scene.delay(Duration::from_secs(2));
+            scene.after(delay, Happening::Client(client));
+        }
+        scene.after(Duration::from_secs(1), Happening::Chance);
+        scene.after(Duration::from_secs(2), Happening::Compare);
+        scene.after(Duration::from_secs(1), Happening::BackUp);
+        scene.after(scene.options.life, Happening::Review);
+        scene.after(PLAN_INTERVAL, Happening::Plan);
+        if scene.options.changes.interval_max > Duration::ZERO {
+            scene.after(Duration::from_secs(1), Happening::Change);
+        }
+        if scene.options.has_handovers() {
+            scene.after(Duration::from_secs(1), Happening::HandOver);
+        }
     }
 
     /// Handles an event.
@@ -161,10 +174,11 @@ impl World {
                     }
                     client => {
                         let at = |numbers: [usize; 2]| numbers.iter().position(|it| *it == client);
-                        match (at(RESTORES), at(RECOVERIES)) {
-                            (Some(at), _) => self.go_on_with_restore(at),
-                            (_, Some(at)) => self.go_on_recovering(at),
-                            (None, None) => self.wake(client),
+                        match (at(RESTORES), at(RECOVERIES), at(HANDOVERS)) {
+                            (Some(at), ..) => self.go_on_with_restore(at),
+                            (_, Some(at), _) => self.go_on_recovering(at),
+                            (.., Some(at)) => self.go_on_handing_over(at),
+                            (None, None, None) => self.wake(client),
                         }
                     }
                 }
@@ -254,6 +268,7 @@ impl World {
             Happening::Client(client) => self.go_on(client),
             Happening::Chance => self.chance_if_any(),
             Happening::Change => self.change(),
+            Happening::HandOver => self.hand_over(),
             Happening::Plan => self.plan(),
             Happening::Cure(cure) => self.cure(cure),
             Happening::Reopen(at) => self.open(at),
@@ -482,7 +497,8 @@ pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 impl World {
     /// A leader on this node is asked to transfer its leadership.
     pub(super) fn transfer(&mut self, at: usize, random: u64) -> bool {
-        let group = GroupId(random % self.scene.options.groups + 1);
+        let groups = self.groups();
+        let group = groups[random as usize % groups.len()];
         let to = (random >> 8 & 1 == 1).then(|| NodeId(random % self.nodes.len() as u64 + 1));
         self.with_life(at, None, |life, _, _| {
             life.mailbox.put(group, flotilla_shard::effects::Event::Transfer(to));
@@ -522,7 +538,7 @@ impl World {
 /// The descriptors of all groups. `turn` is the node of the first group's first replica.
 pub(super) fn descriptors(options: &Options, turn: u64) -> Vec<Descriptor> {
     let splits = Keys::splits(options.groups);
-    (0..options.groups)
+    let mut all: Vec<Descriptor> = (0..options.groups)
         .map(|number| {
             let bound = |at: u64| splits.get(at as usize).cloned();
             let start = number.checked_sub(1).and_then(bound).unwrap_or_default();
@@ -538,5 +554,9 @@ pub(super) fn descriptors(options: &Options, turn: u64) -> Vec<Descriptor> {
                 replicas: nodes.into_iter().map(replica).collect(),
             }
         })
-        .collect()
+        .collect();
+    if options.has_handovers() {
+        all.push(Descriptor { group: META_GROUP, range: KeyRange::whole(), ..all[0].clone() });
+    }
+    all
 }

@@ -58,7 +58,7 @@ impl World {
             let statuses = hosted.map(|(_, it)| it.status.snapshot(it.replica.descriptor()));
             (group, statuses.map(|status| status.applied_index).max().unwrap_or(0))
         };
-        self.eve = Some(self.descriptors.iter().map(|shard| last(shard.group)).collect());
+        self.eve = Some(self.groups().into_iter().map(last).collect());
         for _ in 0..self.scene.random.below(4) {
             self.choose_places();
         }
@@ -90,9 +90,9 @@ impl World {
             return false;
         }
         let mut versions = BTreeMap::new();
-        for shard in &self.descriptors {
-            let Some((_, report)) = self.led(shard.group) else { continue };
-            let is_moving = self.misplaced(shard.group).is_some();
+        for group in self.groups() {
+            let Some((_, report)) = self.led(group) else { continue };
+            let is_moving = self.misplaced(group).is_some();
             let voters = report.members.voters;
             if is_moving {
                 self.scene.count("groups that were moving on the worst day");
@@ -100,7 +100,7 @@ impl World {
             }
             let gone = voters.iter().filter(|voter| lost.contains(&voter.node)).count();
             if voters.len() - gone <= voters.len() / 2 {
-                versions.insert(shard.group, self.version_of(shard.group));
+                versions.insert(group, self.version_of(group));
             }
         }
         self.scene.trace.describe(self.scene.now, format_args!("LOST {lost:?}"));
@@ -238,5 +238,6 @@ impl World {
 async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<(), RecoveringError> {
     let deadline = router.environment().now() + PATIENCE;
     let remains = router.prepare_recovery(&lost, deadline).await?;
-    router.go_on(&remains, |_| true, deadline).await
+    router.go_on(&remains, |_| true, deadline).await?;
+    router.mend_ranges(&lost, deadline).await
 }

@@ -23,6 +23,7 @@ const PLACES: [(&str, &str, Arrows); 6] = [
             ("route", &["forward", "peer"]),
             ("transaction", &["route"]),
             ("recovering", &["forward", "nodes", "peer"]),
+            ("handover", &["peer", "recovering", "route"]),
         ],
     ),
     (

@@ -237,6 +237,30 @@ impl BlockingEngine {
         self.engine.subscribe()
     }
 
+    /// As [`Engine::shards`].
+    pub fn shards(&self) -> Result<Vec<crate::ClusterShard>, Error> {
+        wait(self.engine.shards())
+    }
+
+    /// As [`Engine::split`].
+    pub fn split(&self, key: impl AsRef<[u8]>) -> Result<crate::GroupId, Error> {
+        wait(self.engine.split(key))
+    }
+
+    /// As [`Engine::split_in_halves`].
+    pub fn split_in_halves(&self, shard: crate::GroupId) -> Result<crate::GroupId, Error> {
+        wait(self.engine.split_in_halves(shard))
+    }
+
+    /// As [`Engine::merge`].
+    pub fn merge(
+        &self,
+        one: crate::GroupId,
+        other: crate::GroupId,
+    ) -> Result<crate::GroupId, Error> {
+        wait(self.engine.merge(one, other))
+    }
+
     /// As [`Engine::nodes`].
     pub fn nodes(&self) -> Result<ClusterNodes, Error> {
         wait(self.engine.nodes())

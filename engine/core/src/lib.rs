@@ -48,7 +48,7 @@ pub use blocking::{
 };
 pub use builder::Builder;
 pub use bytes::Bytes;
-pub use engine::{Engine, EngineCollector, Transaction};
+pub use engine::{ClusterShard, Engine, EngineCollector, Transaction};
 pub use entry::{Cas, Entry, Expect, KeyValue, Version};
 pub use error::Error;
 pub use flotilla_router::nodes::MemberState;

@@ -100,6 +100,7 @@ impl Recovering<'_> {
         if begins_empty {
             router.begin_anew(&remains.plan, |_| true, deadline).await.map_err(refused)?;
         }
+        router.mend_ranges(lost, deadline).await.map_err(refused)?;
         let mut done = remains.plan;
         done.shards.extend(first.plan.shards.remove_entry(&META_GROUP));
         Ok(done)

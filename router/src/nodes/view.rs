@@ -3,6 +3,7 @@
 //! Invariant: only newer values replace older ones, so late and repeated messages do no harm.
 
 use super::NodeList;
+use crate::groups::GroupList;
 use crate::users::Users;
 use arc_swap::ArcSwapOption;
 use flotilla_shard::{Descriptor, Epoch, Format, GroupId, NodeId, ShardReport};
@@ -22,6 +23,8 @@ pub struct ClusterView {
     shards: Mutex<BTreeMap<GroupId, ShardReport>>,
     /// The nodes that were the last to report each shard. Only leaders do.
     leaders: Mutex<BTreeMap<GroupId, NodeId>>,
+    /// Groups that have ended. Late reports of them are dropped.
+    groups: Mutex<GroupList>,
     /// Addresses that nodes have reported themselves, because the list has older ones.
     addresses: Mutex<BTreeMap<NodeId, String>>,
     /// The newest descriptor of the meta group.
@@ -123,8 +126,36 @@ impl ClusterView {
         self.shards.lock().get(&group).map(|report| report.descriptor.epoch)
     }
 
+    /// The descriptor in the newest report of `group`.
+    pub(crate) fn descriptor_of(&self, group: GroupId) -> Option<Descriptor> {
+        self.shards.lock().get(&group).map(|report| report.descriptor.clone())
+    }
+
+    /// The groups that have reported.
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.shards.lock().keys().copied().collect()
+    }
+
+    /// True if `group` is known to have given all its keys away.
+    pub fn has_ended(&self, group: GroupId) -> bool {
+        self.groups.lock().has_ended(group)
+    }
+
+    /// Forgets the groups that have ended according to `list`.
+    pub(crate) fn receive_groups(&self, list: &GroupList) {
+        let mut groups = self.groups.lock();
+        let before = groups.clone();
+        groups.absorb(list);
+        if *groups != before {
+            self.shards.lock().retain(|group, _| !groups.has_ended(*group));
+            self.leaders.lock().retain(|group, _| !groups.has_ended(*group));
+        }
+    }
+
     /// Takes reports of shards, except for those of which newer ones are known.
-    pub fn receive_shards(&self, reports: Vec<ShardReport>) {
+    pub fn receive_shards(&self, mut reports: Vec<ShardReport>) {
+        let groups = self.groups.lock();
+        reports.retain(|report| !groups.has_ended(report.descriptor.group));
         let mut shards = self.shards.lock();
         for report in reports {
             let epoch = report.descriptor.epoch;

@@ -158,7 +158,9 @@ impl Router {
             return Err(error);
         }
         let list_version = looks.values().map(|look| look.stored).min().unwrap_or(0);
-        Ok(Remains { list_version, plan: Plan::of(lost, looks), tokens })
+        let mut plan = Plan::of(lost, looks);
+        plan.shards.retain(|group, _| !core.cluster.has_ended(*group));
+        Ok(Remains { list_version, plan, tokens })
     }
 
     /// Fails unless each node is either lost or has answered.
@@ -309,7 +311,7 @@ impl Router {
                     .clone()
                     .any(|copy| copy.leads && copy.descriptor.epoch.conf_version >= *version)
             };
-            if ordered.iter().all(is_led) {
+            if ordered.iter().filter(|(group, _)| !self.cluster().has_ended(**group)).all(is_led) {
                 return Ok(());
             }
             self.pause(deadline).await?;

@@ -57,7 +57,7 @@ pub struct LeftShard {
     pub copies: Vec<Survivor>,
     /// What becomes of it.
     pub fate: Fate,
-    epoch: Epoch,
+    pub(crate) epoch: Epoch,
 }
 
 /// What becomes of a shard.

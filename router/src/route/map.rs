@@ -8,8 +8,8 @@
 //! * For every key, the map returns the newest known descriptor whose range holds the key: the highest
 //!   version, then the highest `conf_version`, then the highest group id. The order of updates does not
 //!   matter.
-//! * A covered key stays covered. After a split of which only one half is known, the other half still leads
-//!   to the parent, whose reply names the child.
+//! * A covered key stays covered. Keys that a shard has given lead to its older descriptor until the
+//!   taker's is known.
 //! * Pieces are sorted by start and do not overlap.
 //!
 //! What is absent: leaders (see [`crate::route::leaders`]) and the source of descriptors.
@@ -57,6 +57,14 @@ impl RangeMap {
     /// All pieces in key order. There may be gaps between them.
     pub fn pieces(&self) -> &[Piece] {
         &self.pieces
+    }
+
+    /// True if there are no gaps.
+    pub fn covers_all_keys(&self) -> bool {
+        let mut ranges = self.pieces.iter().map(|piece| &piece.range);
+        ranges
+            .try_fold(KeyRange::empty(), |all, next| all.adjoin(next))
+            .is_some_and(|all| all.is_whole())
     }
 
     /// Splits `range` at the borders of shards, in key order. The result includes parts that the map does
@@ -137,6 +145,14 @@ impl RangeMap {
             groups.entry(self.index_of(&keys[index])).or_default().push(index);
         }
         groups.into_values().collect()
+    }
+
+    /// True if `descriptor` is nothing new, as far as one look-up tells.
+    pub(crate) fn knows(&self, descriptor: &Descriptor) -> bool {
+        let has_all = |piece: &Piece| {
+            piece.range.covers(&descriptor.range) && newer(descriptor, &piece.descriptor).is_le()
+        };
+        descriptor.range.is_empty() || self.lookup(&descriptor.range.start).is_some_and(has_all)
     }
 
     /// This map with `descriptors` added; `None` if they change nothing.

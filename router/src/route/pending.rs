@@ -10,7 +10,7 @@
 //! | the attempt                                   | not in doubt          | in doubt            |
 //! | --------------------------------------------- | --------------------- | ------------------- |
 //! | an outcome                                    | the result            | the result          |
-//! | outcome `OutOfRange` (never recorded)         | retry, map refreshed  | the same            |
+//! | outcome `OutOfRange` (never recorded)         | retry                 | the same            |
 //! | outcome `Restoring` (never recorded)          | that error            | retry               |
 //! | outcome `Locked` (never recorded)             | retry; a program as a transaction | the same |
 //! | outcome `SessionExpired`                      | retry, new session    | maybe committed     |
@@ -58,8 +58,8 @@ use crate::route::session::Ticket;
 use crate::route::target::{Target, Tries};
 use bytes::Bytes;
 use flotilla_shard::{
-    Admission, Answer, CommandFailure, Consistency, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP,
-    NodeId, Operation, Origin, Permit, Refusal, Waiting, Write, WriteOutcome,
+    Admission, Answer, CommandFailure, Consistency, Descriptor, FORMAT_WITH_TRANSACTIONS, GroupId,
+    META_GROUP, NodeId, Operation, Origin, Permit, Refusal, Waiting, Write, WriteOutcome,
 };
 use std::future::Future;
 use std::pin::Pin;
@@ -134,6 +134,18 @@ impl Pending {
         let now = core.environment.now();
         let mut pending = Pending::due(core, operation, name, deadline, now);
         pending.is_admitted = true;
+        pending
+    }
+
+    /// A request to `shard`, whatever keys it has, that may be repeated at will. Otherwise as [`Pending::step`].
+    pub(crate) fn to_shard(
+        core: Arc<RouterCore>,
+        shard: &Descriptor,
+        operation: Operation,
+        deadline: Instant,
+    ) -> Pending {
+        let mut pending = Pending::step(core, operation, Some(Origin::default()), deadline);
+        pending.tries.addressee = Some(Box::new(shard.clone()));
         pending
     }
 
@@ -257,10 +269,11 @@ impl Pending {
         }
     }
 
-    /// True for writes that are atomic over several shards. Unnamed deletions are divided by their callers.
+    /// True for writes that are atomic over several shards. Unnamed deletions are divided by their callers, unless
+    /// they may have taken effect before their shard was split.
     fn may_span_shards(&self) -> bool {
         match &self.operation {
-            Operation::Write(Write::Delete { .. }) => self.is_named_by_caller(),
+            Operation::Write(Write::Delete { .. }) => self.is_named_by_caller() || self.in_doubt,
             Operation::Write(write) => matches!(
                 write,
                 Write::Batch { .. }
@@ -441,9 +454,8 @@ impl Pending {
         result: Result<Answer, Refusal>,
     ) -> Option<Answer> {
         let refusal = match result {
-            // Committed without effect on any replica: the shard was split meanwhile.
+            // Committed without effect on any replica: the keys have left meanwhile. The next refusal says which.
             Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::OutOfRange))) => {
-                self.core.refresh();
                 self.pause(Cause::OutOfRange);
                 return None;
             }
@@ -606,9 +618,10 @@ impl Pending {
         self.pause(cause);
     }
 
-    fn learned(&mut self, descriptors: Vec<flotilla_shard::Descriptor>, cause: Cause) {
-        // Nothing new: the queried replica is behind this map and needs time.
-        if self.core.learn(descriptors) { self.follow(cause) } else { self.pause(cause) }
+    fn learned(&mut self, descriptors: Vec<Descriptor>, cause: Cause) {
+        // Nothing new: the queried replica is behind this map, or the keys are on their way to another shard.
+        let is_new = self.core.learn(descriptors) || self.core.refresh_rarely();
+        if is_new { self.follow(cause) } else { self.pause(cause) }
     }
 
     fn end(&mut self, result: Result<Answer, RouteError>) -> Poll<Result<Answer, RouteError>> {

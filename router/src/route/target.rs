@@ -35,6 +35,8 @@ pub(crate) struct Tries {
     pub(crate) group: Option<GroupId>,
     /// Reason for the latest retry; `None` before the first.
     pub(crate) cause: Option<Cause>,
+    /// The shard that gets the request, whatever keys it has.
+    pub(crate) addressee: Option<Box<Descriptor>>,
 }
 
 /// Where the next attempt goes.
@@ -61,9 +63,12 @@ impl RouterCore {
         if terms.is_meta {
             return self.choose_meta(tries);
         }
+        if let Some(shard) = tries.addressee.take() {
+            return self.choose_in(shard, tries);
+        }
         let mut map = self.map.load();
         let mut found = locate(&map, operation);
-        if !matches!(found, Located::In(_)) && self.refresh() {
+        if matches!(found, Located::Unknown) && self.refresh() {
             map = self.map.load();
             found = locate(&map, operation);
         }
@@ -83,6 +88,28 @@ impl RouterCore {
         };
         let Some(node) = node else { return Target::NoneNow(Cause::NoLeader) };
         Target::Replica { node, group: descriptor.group, epoch: descriptor.epoch }
+    }
+
+    /// Chooses a replica of `shard`, or of what it has become since.
+    fn choose_in(&self, mut shard: Box<Descriptor>, tries: &mut Tries) -> Target {
+        if let Some(newer) =
+            self.cluster.descriptor_of(shard.group).filter(|it| it.epoch > shard.epoch)
+        {
+            // After a lost majority a newer report may name only lost nodes.
+            let replicas = if newer.epoch.conf_version > shard.epoch.conf_version {
+                &newer.replicas
+            } else {
+                &shard.replicas
+            };
+            *shard = Descriptor { replicas: replicas.clone(), ..newer };
+        }
+        let (group, epoch, leader) = (shard.group, shard.epoch, self.likely_leader(&shard, tries));
+        (tries.group, tries.addressee) = (Some(group), Some(shard));
+        leader.map_or(Target::NoneNow(Cause::NoLeader), |node| Target::Replica {
+            node,
+            group,
+            epoch,
+        })
     }
 
     /// Chooses the replica of the meta group for the next attempt.

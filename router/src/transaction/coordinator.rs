@@ -267,15 +267,19 @@ impl Coordinator {
         let keys = rows.iter().map(|row| row.key.clone()).collect();
         self.extend(Footprint { keys, ..Footprint::default() }).await?;
         let Some(current) = &mut self.current else { return Ok(None) };
-        let anchor = current.shards.values().find(|shard| shard.contains(&self.anchor));
-        let anchor = anchor.expect("the key of the anchor is locked").clone();
+        // Locked keys stay in their shards, whose borders may have moved since.
+        let anchor = self.core.map.load().lookup(&self.anchor).map(|piece| piece.range.clone());
+        let anchor = anchor.expect("the key of the anchor is locked");
         let has_effect = !rows.is_empty() || name != Some(Origin::default());
         let (rows, others) = rows.into_iter().partition(|row| anchor.contains(&row.key));
         let owed = Decision { version: current.rows.version, rows: others };
         let id = current.transaction.id();
         let step = TransactionStep::Commit { id, rows, owed: owed.clone(), reply };
         current.may_have_committed = true;
-        let outcome = match self.core.start_step(name, (anchor.clone(), step), self.deadline).await
+        let outcome = match self
+            .core
+            .start_step(name, (KeyRange::only(&self.anchor), step), self.deadline)
+            .await
         {
             Ok(Answer::Written(outcome)) => outcome,
             Ok(other) => unreachable!("{other:?} is no outcome"),
@@ -287,11 +291,10 @@ impl Coordinator {
         match outcome {
             // A repetition of this step may get the same as its recorded reply. Its rows are the same.
             WriteOutcome::Transaction(TransactionOutcome::Committed) => {
-                let Current { transaction, mut shards, .. } =
+                let Current { transaction, shards, .. } =
                     self.current.take().expect("it was just there");
-                shards.remove(&anchor.start);
                 self.core.metrics.transaction_ended(TransactionEnd::Committed);
-                self.core.spawn(self.core.release(transaction, shards, owed));
+                self.core.spawn(self.core.release(transaction, shards, Some(owed)));
             }
             WriteOutcome::Transaction(TransactionOutcome::Aborted) => {
                 self.core.metrics.transaction_ended(TransactionEnd::Slow);
@@ -332,7 +335,7 @@ impl Coordinator {
         let core = &self.core;
         match may_have_committed && !planted(Mutation::UnlockBeforeAnchor) {
             true => core.spawn(core.resolve(transaction, shards)),
-            false => core.spawn(core.release(transaction, shards, Decision::default())),
+            false => core.spawn(core.release(transaction, shards, None)),
         }
     }
 
@@ -371,8 +374,10 @@ impl Coordinator {
                 || self.footprint.ranges.iter().any(|range| range.clip(shard).is_some())
         };
         let silent = core.transactions.silent.lock().clone();
-        let silent = silent.iter().filter_map(|start| Some(map.lookup(start)?.range.clone()));
-        let silent: Vec<KeyRange> = silent.filter(is_needed).collect();
+        let silent = silent
+            .into_iter()
+            .filter(|key| map.lookup(key).is_some_and(|piece| is_needed(&piece.range)));
+        let silent: Vec<KeyRange> = silent.map(|key| KeyRange::only(&key)).collect();
         if silent.is_empty() {
             return Ok(());
         }
@@ -416,7 +421,9 @@ impl Coordinator {
         let mut parts = parts.into_iter();
         loop {
             for (shard, lock) in parts.by_ref().take(if waits { 1 } else { usize::MAX }) {
-                current.shards.insert(shard.start.clone(), shard.clone());
+                if !current.shards.contains(&shard) {
+                    current.shards.push(shard.clone());
+                }
                 asked.push(core.lock_shard(shard, Lock { waits, stores, ..lock }, until));
             }
             let Some(answer) = asked.next().await else { return Ok(()) };
@@ -465,7 +472,8 @@ impl RouterCore {
                     return Ok((shard, reads, locked));
                 }
                 Ok(Answer::Written(WriteOutcome::Failed(failure))) => failure,
-                Ok(_) => return Err(Setback::Conflict),
+                // Or the shard has given keys away.
+                Ok(_) | Err(RouteError::CrossShard) => return Err(Setback::Conflict),
                 Err(
                     error @ (RouteError::Timeout { .. }
                     | RouteError::NoLeader { .. }

@@ -10,7 +10,6 @@ use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::TransactionEnd;
 use crate::route::pending::Pending;
-use bytes::Bytes;
 use flotilla_shard::{
     Answer, Decision, KeyRange, NewRow, Operation, Origin, Overdue, Transaction,
     TransactionOutcome, TransactionStep, Write, WriteOutcome,
@@ -22,6 +21,9 @@ use std::time::{Duration, Instant};
 
 /// The longest time for one of these steps.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often the steps that end locks are sent to shards whose borders move.
+const ATTEMPTS_MAX: u32 = 8;
 
 impl RouterCore {
     /// Sends a step under `name`; `None`: under a new one.
@@ -42,54 +44,76 @@ impl RouterCore {
         self.start_step(Some(Origin::default()), (shard, step), deadline)
     }
 
-    /// Ends the locks in `shards`, and in those that get rows of `owed`. The steps are sent before this returns, so that
-    /// the next transaction on these keys finds them free.
+    /// Ends the locks in `shards`, and in those that get rows. What the anchor has `decided` has ended its own locks.
+    /// The steps are sent before this returns, so that the next transaction on these keys finds them free.
     pub(super) fn release(
         self: &Arc<Self>,
         transaction: Transaction,
         shards: Shards,
-        owed: Decision,
+        decided: Option<Decision>,
     ) -> impl Future<Output = ()> + Send + 'static {
-        let (map, Decision { version, rows }) = (self.map.load(), owed);
-        let mut parts: BTreeMap<Bytes, (KeyRange, Vec<NewRow>)> =
-            shards.into_iter().map(|(start, shard)| (start, (shard, Vec::new()))).collect();
-        let owes = !rows.is_empty();
-        for row in rows {
-            // Without its rows no shard may unlock.
-            let Some(piece) = map.lookup(&row.key) else {
-                parts.clear();
-                break;
-            };
-            let part = parts.entry(piece.range.start.clone());
-            part.or_insert_with(|| (piece.range.clone(), Vec::new())).1.push(row);
-        }
-        let anchor = map.lookup(&transaction.anchor).map(|piece| piece.range.clone());
-        let anchor = anchor.filter(|_| owes && !parts.is_empty());
-        let release = |(shard, rows)| {
-            let decision = Decision { version, rows };
-            self.start_end(shard, TransactionStep::Release { name: transaction.name, decision })
-        };
-        let started = join_all(parts.into_values().map(release));
-        let core = self.clone();
+        let (core, mut started) =
+            (self.clone(), self.start_releases(&transaction, &shards, decided.as_ref()));
         async move {
-            if let (true, Some(anchor)) = (started.await.iter().all(is_done), anchor) {
+            for attempt in 1.. {
+                let Some(releases) = started else { return };
+                let results = join_all(releases).await;
+                if results.iter().all(is_done) {
+                    break;
+                }
+                if attempt == ATTEMPTS_MAX || !results.iter().any(has_other_borders) {
+                    return;
+                }
+                started = core.start_releases(&transaction, &shards, decided.as_ref());
+            }
+            let (map, owes) = (core.map.load(), decided.is_some_and(|it| !it.rows.is_empty()));
+            if let Some(anchor) = map.lookup(&transaction.anchor).filter(|_| owes) {
                 let mut delivered = core.transactions.delivered.lock();
-                let (_, ids) =
-                    delivered.entry(anchor.start.clone()).or_insert((anchor, Vec::new()));
-                ids.push(transaction.id());
+                let first = || (KeyRange::only(&transaction.anchor), Vec::new());
+                delivered
+                    .entry(anchor.range.start.clone())
+                    .or_insert_with(first)
+                    .1
+                    .push(transaction.id());
             }
         }
+    }
+
+    /// One step for each shard of the present map, with all rows of its range; `None` if the map lacks one.
+    fn start_releases(
+        self: &Arc<Self>,
+        transaction: &Transaction,
+        shards: &Shards,
+        decided: Option<&Decision>,
+    ) -> Option<Vec<Pending>> {
+        let (map, mut parts) = (self.map.load(), BTreeMap::new());
+        for part in shards.iter().flat_map(|shard| map.split(shard)) {
+            let range = &map.lookup(&part.start)?.range;
+            if decided.is_none() || !range.contains(&transaction.anchor) {
+                parts.insert(&range.start, (range, Vec::new()));
+            }
+        }
+        for row in decided.iter().flat_map(|it| &it.rows) {
+            let range = &map.lookup(&row.key)?.range;
+            parts.entry(&range.start).or_insert((range, Vec::new())).1.push(row.clone());
+        }
+        let release = |(range, rows): (&KeyRange, Vec<NewRow>)| {
+            let decision = Decision { version: decided.map_or(0, |it| it.version), rows };
+            self.start_end(
+                range.clone(),
+                TransactionStep::Release { name: transaction.name, decision },
+            )
+        };
+        Some(parts.into_values().map(release).collect())
     }
 
     /// Aborts a transaction unless it has committed, and ends it in `shards` accordingly.
     pub(super) fn resolve(
         self: &Arc<Self>,
         transaction: Transaction,
-        mut shards: Shards,
+        shards: Shards,
     ) -> impl Future<Output = ()> + Send + 'static {
-        let key = &transaction.anchor;
-        shards.retain(|_, shard| !shard.contains(key));
-        let anchor = KeyRange::new(key.clone(), Some(KeyRange::successor(key)));
+        let anchor = KeyRange::only(&transaction.anchor);
         let asked = self.start_end(anchor, TransactionStep::Resolve { name: transaction.name });
         let core = self.clone();
         async move {
@@ -100,7 +124,7 @@ impl RouterCore {
                 TransactionOutcome::Owed(decision) => *decision,
                 _ => Decision::default(),
             };
-            core.release(transaction, shards, owed).await;
+            core.release(transaction, shards, Some(owed)).await;
         }
     }
 
@@ -118,7 +142,7 @@ impl RouterCore {
                 continue;
             }
             self.metrics.transaction_ended(TransactionEnd::Overdue);
-            let resolved = self.resolve(transaction, Shards::from([(shard.start.clone(), shard)]));
+            let resolved = self.resolve(transaction, vec![shard]);
             let core = self.clone();
             self.spawn(async move {
                 resolved.await;
@@ -130,4 +154,10 @@ impl RouterCore {
 
 fn is_done(result: &Result<Answer, RouteError>) -> bool {
     matches!(result, Ok(Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Done))))
+}
+
+/// True if the step was for a range that is no shard's, which the map has learned by now.
+fn has_other_borders(result: &Result<Answer, RouteError>) -> bool {
+    let conflict = Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Conflict));
+    matches!(result, Err(RouteError::CrossShard)) || *result == Ok(conflict)
 }

@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-/// Shards by their first keys.
-pub(super) type Shards = BTreeMap<Bytes, KeyRange>;
+/// The ranges that shards had when they were asked.
+pub(super) type Shards = Vec<KeyRange>;
 
 /// See the module's documentation.
 pub(crate) struct Transactions {
@@ -24,7 +24,7 @@ pub(crate) struct Transactions {
     pub(super) lock_micros: AtomicU64,
     /// The first keys of shards that did not answer in time. Nothing is locked together with them until they do.
     pub(super) silent: Mutex<BTreeSet<Bytes>>,
-    /// By the first key of their anchor: transactions whose rows all shards have.
+    /// By the first key of their anchor: one of its keys that stays there, and transactions whose rows all shards have.
     pub(super) delivered: Mutex<BTreeMap<Bytes, (KeyRange, Vec<TransactionId>)>>,
     /// The overdue transactions that are being resolved, with the first key of the shard that has reported each.
     pub(super) resolving: Mutex<BTreeSet<(TransactionId, Bytes)>>,

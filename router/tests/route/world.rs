@@ -289,6 +289,7 @@ impl MockShards {
         }
         let range = shard.range.clone();
         Ok(match &request.operation {
+            Operation::Handover(_) => unreachable!("these shards keep their ranges"),
             Operation::Cut { .. } | Operation::LockedPage { .. } => {
                 unreachable!("the simulation has backups and transactions")
             }

@@ -166,6 +166,18 @@ mutations! {
     PinBesideLock "back up a shard with locks",
     /// A read of several shards counts although a transaction has written its keys meanwhile.
     IgnoreMarks "read several shards without a second look",
+    /// A shard gives keys that a transaction has locked.
+    GiveLockedKeys "hand locked keys over",
+    /// A piece that arrives again overwrites what was written since.
+    TakePieceAgain "take a piece a second time",
+    /// The taker does not learn of the writes that the giver has answered.
+    TakeWithoutSessions "hand keys over without their sessions",
+    /// The taker's versions continue above the rows that it gets, not above those that were deleted.
+    TakeWithoutVersions "hand keys over without their counter of versions",
+    /// A read is served after its keys have left the shard.
+    ReadGivenKeys "read keys that were handed over",
+    /// A new replica applies the whole log to today's range.
+    BearWithPresentRange "begin a replica with today's range",
 }
 
 impl Mutation {

@@ -79,6 +79,7 @@ pub(crate) fn is_large(answer: &Answer) -> bool {
         | Answer::Count(_)
         | Answer::Cut(_)
         | Answer::HasKeys(_)
+        | Answer::Handover(_)
         | Answer::Restoring { .. } => false,
     }
 }
@@ -128,6 +129,7 @@ pub fn charge_response(mut answer: Answer, account: &Account) -> Answer {
         | Answer::Count(_)
         | Answer::Cut(_)
         | Answer::HasKeys(_)
+        | Answer::Handover(_)
         | Answer::Restoring { .. } => {}
     }
     answer

@@ -15,6 +15,7 @@
 //! | `transaction`, `decision` | the steps of writes over several shards, and their outcomes |
 //! | `rows` | what these, and batches with conditions, write |
 //! | `restore` | bringing back the rows of a backup |
+//! | `handover` | keys that move to a neighbour, when shards split or merge |
 //! | `wire` | the encoding |
 //!
 //! Invariants:
@@ -29,6 +30,7 @@
 mod bundle;
 mod call;
 mod decision;
+mod handover;
 mod members;
 mod outcome;
 mod parts;
@@ -42,6 +44,7 @@ mod wire;
 pub use bundle::{BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Commands};
 pub use call::{Call, Called, CalledRow};
 pub use decision::{Decision, Locked, TransactionOutcome};
+pub use handover::{HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
 pub use members::{MembersChange, configuration_in};
 pub(crate) use outcome::CLOSED;
 pub use outcome::{CommandFailure, StepOutcome, WriteOutcome};
@@ -266,6 +269,8 @@ pub enum Write {
         /// The step.
         step: Box<TransactionStep>,
     },
+    /// A step by which keys move between two shards. It is addressed to a group. From format 16 on.
+    Handover(Box<HandoverStep>),
 }
 
 /// One step of [`Write::Atomic`].

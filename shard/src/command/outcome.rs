@@ -4,7 +4,7 @@
 //! their encoding is a stable format. What is absent: versions and checksums; the containers have
 //! those.
 
-use super::{Entry, TransactionOutcome};
+use super::{Entry, HandoverOutcome, TransactionOutcome};
 use crate::codec::{DecodeError, Reader, Writer};
 use bytes::Bytes;
 
@@ -173,6 +173,8 @@ pub enum WriteOutcome {
     },
     /// Of [`Write::Transaction`](super::Write::Transaction).
     Transaction(TransactionOutcome),
+    /// Of [`Write::Handover`](super::Write::Handover).
+    Handover(HandoverOutcome),
 }
 
 /// The result of a [`Step`](super::Step).
@@ -223,6 +225,7 @@ impl WriteOutcome {
             | WriteOutcome::Renamed { .. }
             | WriteOutcome::Copied { .. }
             | WriteOutcome::Reaped { .. }
+            | WriteOutcome::Handover(_)
             | WriteOutcome::Restored => 0,
         }
     }
@@ -319,6 +322,11 @@ impl WriteOutcome {
                 out.u8(MORE);
                 outcome.encode(out);
             }
+            WriteOutcome::Handover(outcome) => {
+                out.u8(MORE);
+                out.u8(HANDOVER);
+                out.u8(*outcome as u8);
+            }
         }
     }
 
@@ -361,11 +369,7 @@ impl WriteOutcome {
             16 => WriteOutcome::Restored,
             17 => WriteOutcome::Called { reply: input.bytes()? },
             18 => WriteOutcome::Elsewhere { key: input.bytes()? },
-            MORE if input.peek() == Some(UNMET) => {
-                input.u8()?;
-                WriteOutcome::Unmet { key: input.bytes()? }
-            }
-            MORE => WriteOutcome::Transaction(TransactionOutcome::decode(input)?),
+            MORE => decode_more(input)?,
             _ => return Err(DecodeError("unknown outcome of a write")),
         })
     }
@@ -376,6 +380,18 @@ const ATOMIC: u8 = 14;
 /// The last kind below those of other answers: a second byte follows.
 const MORE: u8 = 19;
 const UNMET: u8 = 0;
+/// The bytes between are those of transactions.
+const HANDOVER: u8 = 32;
+
+fn decode_more(input: &mut Reader) -> Result<WriteOutcome, DecodeError> {
+    if !matches!(input.peek(), Some(UNMET | HANDOVER)) {
+        return Ok(WriteOutcome::Transaction(TransactionOutcome::decode(input)?));
+    }
+    Ok(match input.u8()? {
+        UNMET => WriteOutcome::Unmet { key: input.bytes()? },
+        _ => WriteOutcome::Handover(HandoverOutcome::decode(input)?),
+    })
+}
 
 fn encode_steps(outcomes: Option<&[StepOutcome]>, out: &mut Writer<'_>) {
     out.bool(outcomes.is_some());

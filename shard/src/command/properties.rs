@@ -4,7 +4,7 @@ use super::{
     BatchChange, Condition, Expect, Expiry, Guard, Lock, Requirement, RestoreStep, Step,
     StepOutcome, TransactionStep, Write, WriteOutcome, range_bytes, rows_bytes,
 };
-use crate::format::{FORMAT_OLDEST, FORMAT_WITH_TRANSACTIONS, Format};
+use crate::format::{FORMAT_OLDEST, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS, Format};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
@@ -51,6 +51,7 @@ impl Write {
     pub fn format(&self) -> Format {
         match self {
             Write::Conditional { .. } | Write::Transaction { .. } => FORMAT_WITH_TRANSACTIONS,
+            Write::Handover(_) => FORMAT_WITH_SPLITS,
             _ => FORMAT_OLDEST,
         }
     }
@@ -80,7 +81,10 @@ impl Write {
                 *condition != Condition::Always || *return_previous || *expiry == Expiry::Keep
             }
             Write::Batch { if_all_absent, .. } => *if_all_absent,
-            Write::DeleteRange { .. } | Write::Restore { .. } | Write::Call(_) => false,
+            Write::DeleteRange { .. }
+            | Write::Restore { .. }
+            | Write::Call(_)
+            | Write::Handover(_) => false,
             Write::Called(called) => !called.guards.is_empty(),
             Write::Conditional { requirements, rows } => {
                 !requirements.is_empty() || rows.iter().any(|row| row.expiry == Expiry::Keep)
@@ -115,6 +119,8 @@ impl Write {
             Write::Conditional { rows, .. } => rows.iter().all(|row| row.value.is_none()),
             // The lock has asked for the room that the later steps need.
             Write::Transaction { .. } => self.as_lock().is_none_or(|lock| !lock.stores),
+            // The taker had room when the piece was given, whose keys nobody serves meanwhile.
+            Write::Handover(_) => true,
             Write::Restore { step, .. } => !matches!(**step, RestoreStep::Rows(_)),
             Write::Batch { changes, .. } => {
                 changes.iter().all(|change| matches!(change, BatchChange::Delete { .. }))
@@ -140,6 +146,7 @@ impl Write {
             | (Write::Batch { .. }, WriteOutcome::Batch { .. })
             | (Write::DeleteRange { .. }, WriteOutcome::RangeDeleted { .. })
             | (Write::Restore { .. }, WriteOutcome::Restored)
+            | (Write::Handover(_), WriteOutcome::Handover(_))
             | (Write::Call(_), WriteOutcome::Called { .. } | WriteOutcome::Elsewhere { .. })
             | (Write::Called(_), WriteOutcome::Batch { .. })
             | (Write::Expire { .. }, WriteOutcome::Expired { .. })
@@ -220,7 +227,7 @@ impl Write {
                 let locked = self.as_lock().into_iter().flat_map(Lock::all_keys);
                 locked.chain(step.rows().iter().map(|row| &row.key)).for_each(visit);
             }
-            Write::DeleteRange { .. } => {}
+            Write::DeleteRange { .. } | Write::Handover(_) => {}
         }
     }
 
@@ -261,7 +268,7 @@ impl Write {
             | Write::Reap { .. }
             | Write::DeleteRange { .. } => {}
             Write::Restore { .. } => self.visit_keys(visit),
-            Write::Call(_) => {}
+            Write::Call(_) | Write::Handover(_) => {}
             Write::Conditional { rows, .. } => {
                 rows.iter().filter(|row| row.value.is_some()).for_each(|row| visit(&row.key));
             }
@@ -334,6 +341,7 @@ impl Write {
                     + rows_bytes(rows)
             }
             Write::Transaction { step, .. } => step.payload_bytes(),
+            Write::Handover(step) => step.payload_bytes(),
             Write::DeleteRange { range } => range_bytes(range),
         };
         bytes as u64

@@ -44,9 +44,7 @@ impl RestoreStep {
     /// Bytes of keys and values.
     pub(super) fn payload_bytes(&self) -> usize {
         match self {
-            RestoreStep::Rows(rows) => {
-                rows.iter().map(|(key, row)| key.len() + row.value.len()).sum()
-            }
+            RestoreStep::Rows(rows) => stored_bytes(rows),
             RestoreStep::Begin { range, .. } => {
                 range.start.len() + range.end.as_ref().map_or(0, Bytes::len)
             }
@@ -63,15 +61,7 @@ impl RestoreStep {
             }
             RestoreStep::Rows(rows) => {
                 out.u8(2);
-                out.u32(rows.len() as u32);
-                for (key, Row { version, flags, expires_at_ms, value }) in rows {
-                    out.bytes(key);
-                    out.u64(*version);
-                    out.u8(*flags);
-                    out.bool(expires_at_ms.is_some());
-                    expires_at_ms.iter().for_each(|ms| out.u64(*ms));
-                    out.bytes(value);
-                }
+                encode_stored_rows(rows, out);
             }
             RestoreStep::Complete { refuse_until_ms } => {
                 out.u8(3);
@@ -88,22 +78,38 @@ impl RestoreStep {
     pub(super) fn decode(input: &mut Reader) -> Result<RestoreStep, DecodeError> {
         Ok(match input.u8()? {
             1 => RestoreStep::Begin { backup: input.u64()?, range: input.range()? },
-            2 => {
-                let count = input.count(4 + 8 + 1 + 1 + 4)?;
-                let mut rows = Vec::with_capacity(count);
-                for _ in 0..count {
-                    let (key, version, flags) = (input.bytes()?, input.u64()?, input.u8()?);
-                    let expires_at_ms = if input.bool()? { Some(input.u64()?) } else { None };
-                    rows.push((key, Row { version, flags, expires_at_ms, value: input.bytes()? }));
-                }
-                RestoreStep::Rows(rows)
-            }
+            2 => RestoreStep::Rows(decode_stored_rows(input)?),
             3 => RestoreStep::Complete { refuse_until_ms: input.u64()? },
             4 => RestoreStep::Open { refuse_until_ms: input.u64()? },
             5 => RestoreStep::Cancel,
             _ => return Err(DecodeError("unknown step of a restore")),
         })
     }
+}
+
+/// Bytes of keys and values.
+pub(super) fn stored_bytes(rows: &[(Bytes, Row)]) -> usize {
+    rows.iter().map(|(key, row)| key.len() + row.value.len()).sum()
+}
+
+/// Appends rows that keep their versions.
+pub(super) fn encode_stored_rows(rows: &[(Bytes, Row)], out: &mut Writer<'_>) {
+    out.list(rows, |(key, Row { version, flags, expires_at_ms, value }), out| {
+        out.bytes(key);
+        out.u64(*version);
+        out.u8(*flags);
+        out.bool(expires_at_ms.is_some());
+        expires_at_ms.iter().for_each(|ms| out.u64(*ms));
+        out.bytes(value);
+    });
+}
+
+pub(super) fn decode_stored_rows(input: &mut Reader) -> Result<Vec<(Bytes, Row)>, DecodeError> {
+    input.list(4 + 8 + 1 + 1 + 4, |input| {
+        let (key, version, flags) = (input.bytes()?, input.u64()?, input.u8()?);
+        let expires_at_ms = if input.bool()? { Some(input.u64()?) } else { None };
+        Ok((key, Row { version, flags, expires_at_ms, value: input.bytes()? }))
+    })
 }
 
 /// The restores that a shard has seen. Later ones have higher numbers.

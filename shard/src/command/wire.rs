@@ -12,8 +12,8 @@ use super::parts::{
 };
 use super::rows::{decode_rows, encode_rows};
 use super::{
-    BatchChange, Call, Called, Condition, Expect, ExpireCondition, Expiry, Requirement,
-    RestoreStep, Step, TransactionStep, Write,
+    BatchChange, Call, Called, Condition, Expect, ExpireCondition, Expiry, HandoverStep,
+    Requirement, RestoreStep, Step, TransactionStep, Write,
 };
 use crate::codec::{DecodeError, Reader, Writer};
 use bytes::Bytes;
@@ -41,6 +41,7 @@ const CALL: u8 = 20;
 const CALLED: u8 = 21;
 const CONDITIONAL: u8 = 22;
 const TRANSACTION: u8 = 23;
+const HANDOVER: u8 = 24;
 
 impl Write {
     /// Appends the write's bytes to `out`.
@@ -171,6 +172,10 @@ impl Write {
                 out.range(range);
                 step.encode(out);
             }
+            Write::Handover(step) => {
+                out.u8(HANDOVER);
+                step.encode(out);
+            }
             Write::Put { .. }
             | Write::Delete { .. }
             | Write::CompareAndSwap { .. }
@@ -249,6 +254,7 @@ impl Write {
                 range: input.range()?,
                 step: Box::new(TransactionStep::decode(input)?),
             },
+            HANDOVER => Write::Handover(Box::new(HandoverStep::decode(input)?)),
             _ => return Err(DecodeError("unknown kind of write")),
         })
     }

@@ -3,7 +3,7 @@
 //!
 //! What is absent: the decisions (`lifecycle` in the crate's root).
 
-use crate::descriptor::NodeId;
+use crate::descriptor::{Descriptor, NodeId};
 use crate::members::ReplicaNote;
 use flotilla_raft::ReplicaId;
 use flotilla_storage::GroupId;
@@ -14,6 +14,8 @@ pub(crate) trait LifecycleEvents: Send + Sync {
     fn addressed(&self, from: NodeId, group: GroupId, replica: ReplicaId);
     /// `from` has sent a note about a group that has no replica here.
     fn noted(&self, from: NodeId, note: ReplicaNote);
+    /// A new group begins with its only replica here.
+    fn founded(&self, descriptor: Descriptor);
     /// The group has removed its replica on this node.
     fn removed(&self, group: GroupId, replica: ReplicaId);
     /// The journal has recorded the death of the group's replica.

@@ -395,6 +395,9 @@ impl Lane {
         if !effects.overdue.is_empty() {
             self.shared.overdue.lock().append(&mut effects.overdue);
         }
+        if !effects.handovers.is_empty() {
+            self.shared.handovers.lock().append(&mut effects.handovers);
+        }
         if effects.is_old_copy {
             self.shared.mark_old_copy("a replica has acknowledged more than its log holds");
         }

@@ -188,6 +188,16 @@ impl Lanes {
         std::mem::take(&mut self.inner.shared.overdue.lock())
     }
 
+    /// Takes the shards whose leaders here have asked, since the last call, for their handovers to go on.
+    pub fn take_handovers(&self) -> Vec<Descriptor> {
+        std::mem::take(&mut self.inner.shared.handovers.lock())
+    }
+
+    /// Starts the first replica of a new group, unless one has ever lived here. May be called again.
+    pub fn found(&self, descriptor: Descriptor) {
+        self.inner.shared.lifecycle_events().inspect(|events| events.founded(descriptor));
+    }
+
     /// The groups that are led here, with the epochs of their descriptors.
     pub fn led(&self) -> BTreeMap<GroupId, Epoch> {
         let statuses = self.inner.shared.statuses.load();

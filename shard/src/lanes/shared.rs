@@ -97,6 +97,7 @@ pub(crate) struct LanesShared {
     pub(super) statuses: ArcSwap<BTreeMap<GroupId, SharedStatus>>,
     /// Until the router takes them.
     pub(crate) overdue: Mutex<Vec<Overdue>>,
+    pub(crate) handovers: Mutex<Vec<crate::descriptor::Descriptor>>,
     halted: AtomicBool,
     on_halt: Mutex<OnHalt>,
     /// By lane: the need for a checkpoint, as last reported.
@@ -149,6 +150,7 @@ impl LanesShared {
             options,
             statuses: ArcSwap::default(),
             overdue: Mutex::default(),
+            handovers: Mutex::default(),
             halted: AtomicBool::new(false),
             on_halt: Mutex::default(),
             pressure_bytes: (0..options.lanes).map(|_| AtomicU64::new(0)).collect(),

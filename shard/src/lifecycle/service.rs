@@ -4,7 +4,7 @@
 
 use super::{Lifecycle, LifecycleStep};
 use crate::birth::Birth;
-use crate::descriptor::NodeId;
+use crate::descriptor::{Descriptor, NodeId};
 use crate::inventory::Inventory;
 use crate::lane::lifecycle_events::LifecycleEvents;
 use crate::lanes::Lanes;
@@ -209,6 +209,12 @@ impl LifecycleEvents for Queue {
 
     fn noted(&self, _: NodeId, note: ReplicaNote) {
         self.offer(Message::Noted(note));
+    }
+
+    fn founded(&self, descriptor: Descriptor) {
+        if let [only] = descriptor.replicas[..] {
+            self.offer(Message::Founded(only.replica, Box::new(ShardMeta::new(descriptor))));
+        }
     }
 
     fn removed(&self, group: GroupId, replica: ReplicaId) {

@@ -48,6 +48,12 @@ impl Locks {
         self.held.values().map(|held| &held.transaction)
     }
 
+    /// True if the transaction has no lock here outside of `range`.
+    pub(super) fn lie_in(&self, id: TransactionId, range: &KeyRange) -> bool {
+        self.held.get(&id).is_none_or(|held| held.keys.iter().all(|key| range.contains(key)))
+            && self.ranges.get(&id).is_none_or(|own| own.iter().all(|it| range.covers(it)))
+    }
+
     /// The size of the table.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -70,10 +76,9 @@ impl Locks {
 
     /// The keys from the first lock in `range` to the last; `None` if there is none.
     pub(crate) fn span(&self, range: &KeyRange) -> Option<KeyRange> {
-        let single = |key: &Bytes| KeyRange::new(key.clone(), Some(KeyRange::successor(key)));
         let outer = self.keys_in(range).next().into_iter().chain(self.keys_in(range).next_back());
         let ranges = self.ranges.values().flatten().filter_map(|it| it.clip(range));
-        outer.map(|(key, _)| single(key)).chain(ranges).reduce(|a, b| KeyRange {
+        outer.map(|(key, _)| KeyRange::only(key)).chain(ranges).reduce(|a, b| KeyRange {
             start: a.start.min(b.start),
             end: a.end.zip(b.end).map(|(a, b)| a.max(b)),
         })

@@ -8,10 +8,11 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::Restores;
 use crate::descriptor::Descriptor;
 use crate::format::{
-    FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_TRANSACTIONS, Format, is_readable,
+    FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
+    Format, is_readable,
 };
-use crate::machine::Transactions;
 use crate::machine::sessions::SessionTable;
+use crate::machine::{Handovers, Transactions};
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
 use flotilla_raft::{Configuration, Index};
@@ -40,6 +41,8 @@ pub struct ShardMeta {
     pub sessions: SessionTable,
     /// Locks, and rows that are owed to other shards. Kept from format 15 on.
     pub transactions: Transactions,
+    /// Keys that move to or from a neighbour. Kept from format 16 on.
+    pub handovers: Handovers,
 }
 
 /// The version with the shard's format, of shards that have risen.
@@ -60,6 +63,7 @@ impl ShardMeta {
             restores: Restores::default(),
             sessions: SessionTable::default(),
             transactions: Transactions::default(),
+            handovers: Handovers::default(),
         }
     }
 
@@ -109,6 +113,9 @@ impl ShardMeta {
         self.sessions.encode(&mut out);
         if self.format >= FORMAT_WITH_TRANSACTIONS {
             self.transactions.encode(&mut out);
+        }
+        if self.format >= FORMAT_WITH_SPLITS {
+            self.handovers.encode(&mut out);
         }
         buffer.freeze()
     }
@@ -166,6 +173,9 @@ impl ShardMeta {
         meta.sessions = SessionTable::decode(&mut input)?;
         if format >= FORMAT_WITH_TRANSACTIONS {
             meta.transactions = Transactions::decode(&mut input)?;
+        }
+        if format >= FORMAT_WITH_SPLITS {
+            meta.handovers = Handovers::decode(&mut input)?;
         }
         input.finish()?;
         Ok(meta)

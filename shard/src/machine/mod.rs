@@ -15,6 +15,7 @@
 //! | `lost_rows` | damaged rows that no other replica has |
 //! | `restoring` | a backup that is being restored |
 //! | `transactions`, `unfinished`, `locks` | the steps of writes over several shards, and what is kept between them |
+//! | `handovers` | keys that leave for a neighbour, or come from one |
 //! | `trial` | what writes would do, for programs of clients |
 //! | `meta` | the shard's record in a checkpoint |
 //!
@@ -28,6 +29,7 @@
 
 pub mod apply_queue;
 mod float;
+mod handovers;
 mod keys;
 mod locks;
 mod lost_rows;
@@ -42,6 +44,7 @@ mod trial;
 mod unfinished;
 
 pub use float::Float;
+pub use handovers::Handovers;
 pub use locks::Locks;
 pub(crate) use locks::hash;
 pub(crate) use lost_rows::{is_lost, lost_row};
@@ -50,14 +53,16 @@ pub use strings::parse_integer;
 pub use trial::{LockedRows, Trial, TrialClock, TrialError, Unlocked};
 pub use unfinished::Transactions;
 
+use crate::codec::Writer;
 use crate::command::{
-    Called, Change, Command, CommandFailure, MembersChange, Origin, Restores, Write, WriteOutcome,
+    Called, Change, Command, CommandFailure, HandoverRole, MembersChange, Origin, Restores, Write,
+    WriteOutcome,
 };
 use crate::descriptor::Descriptor;
 use crate::format::{FORMAT_10, FORMAT_NEWEST, Format};
 use crate::machine::sessions::{SessionLookup, SessionTable};
 use crate::members::Members;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Index;
 use flotilla_storage::KeyRange;
@@ -103,6 +108,7 @@ pub struct Machine {
     sessions: SessionTable,
     transactions: Transactions,
     recent_writes: RecentWrites,
+    handovers: Handovers,
 }
 
 impl Machine {
@@ -122,6 +128,7 @@ impl Machine {
             sessions: meta.sessions,
             transactions: meta.transactions,
             recent_writes: RecentWrites::default(),
+            handovers: meta.handovers,
         }
     }
 
@@ -184,6 +191,7 @@ impl Machine {
             restores: self.restores.clone(),
             sessions: self.sessions.clone(),
             transactions: self.transactions.clone(),
+            handovers: self.handovers.clone(),
         }
     }
 
@@ -191,6 +199,13 @@ impl Machine {
     /// have never changed.
     pub fn members(&self) -> Option<&(Index, Members)> {
         self.members.as_ref()
+    }
+
+    /// The session table, for a shard that takes keys of this one.
+    pub(crate) fn sessions_to_bytes(&self) -> Bytes {
+        let mut buffer = BytesMut::new();
+        self.sessions.encode(&mut Writer::new(&mut buffer));
+        buffer.freeze()
     }
 
     /// Looks up a write by its name, as of the last applied command.
@@ -286,6 +301,9 @@ impl Machine {
         if let Write::Transaction { step, .. } = write {
             return self.transaction_step(command, (write, step), stamp_ms, fetched);
         }
+        if let Write::Handover(step) = write {
+            return Ok(WriteOutcome::Handover(self.handover_step(step, stamp_ms)));
+        }
         // Checked first: a retry gets the first reply even if the range has changed since.
         if let Some(outcome) = self.repetition(&command.origin, stamp_ms) {
             return Ok(outcome);
@@ -317,7 +335,12 @@ impl Machine {
     /// Why a write cannot take effect here and now. That is never recorded: the same write may still do so later, or
     /// in the shard that holds its key now.
     fn obstacle(&self, write: &Write) -> Option<CommandFailure> {
-        let mut outside = false;
+        let mut outside = match write {
+            Write::DeleteRange { range } | Write::Restore { range, .. } => !self.has_range(range),
+            _ => {
+                write.as_lock().is_some_and(|lock| !lock.ranges.iter().all(|it| self.has_range(it)))
+            }
+        };
         write.for_each_key(|key| outside |= !self.descriptor.range.contains(key));
         if outside {
             Some(CommandFailure::OutOfRange)
@@ -390,9 +413,10 @@ impl Machine {
     }
 
     fn delete_range(&mut self, range: &KeyRange) -> WriteOutcome {
+        let keeps_given_rows = matches!(self.handovers.role, HandoverRole::Giving(_));
         let version = match range.clip(&self.descriptor.range) {
             None => self.shard.version(),
-            Some(part) if part == self.descriptor.range => {
+            Some(part) if part == self.descriptor.range && !keeps_given_rows => {
                 self.expiring_until_ms = 0;
                 self.shard.clear()
             }

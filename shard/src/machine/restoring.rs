@@ -119,15 +119,24 @@ impl Machine {
     }
 
     fn add_restored(&mut self, rows: &[(Bytes, Row)], stamp_ms: u64) {
-        let lasting = rows.iter().filter(|(_, row)| !row.is_expired(stamp_ms));
-        let changes: Vec<RowChange> = lasting
-            .map(|(key, row)| RowChange::Restore { key: key.clone(), row: row.clone() })
-            .collect();
-        let expiries = rows.iter().filter_map(|(_, row)| row.expires_at_ms);
-        self.expiring_until_ms = expiries.fold(self.expiring_until_ms, u64::max);
+        let changes = self.restoring_changes(rows, stamp_ms);
         if !changes.is_empty() {
             self.shard.apply(changes);
         }
+    }
+
+    /// The changes that store `rows` with their versions. Notes that they may expire.
+    pub(super) fn restoring_changes(
+        &mut self,
+        rows: &[(Bytes, Row)],
+        stamp_ms: u64,
+    ) -> Vec<RowChange> {
+        let expiries = rows.iter().filter_map(|(_, row)| row.expires_at_ms);
+        self.expiring_until_ms = expiries.fold(self.expiring_until_ms, u64::max);
+        let lasting = rows.iter().filter(|(_, row)| !row.is_expired(stamp_ms));
+        lasting
+            .map(|(key, row)| RowChange::Restore { key: key.clone(), row: row.clone() })
+            .collect()
     }
 
     /// Nothing was added before the range was found to be empty.

@@ -167,7 +167,10 @@ impl<'a> Run<'a> {
             Write::Transaction { .. } => {
                 self.read_locked(write.as_lock().expect("the machine applies the other steps"))
             }
-            Write::DeleteRange { .. } | Write::Restore { .. } | Write::Call(_) => {
+            Write::DeleteRange { .. }
+            | Write::Restore { .. }
+            | Write::Call(_)
+            | Write::Handover(_) => {
                 unreachable!("the machine applies it")
             }
         }
@@ -292,6 +295,7 @@ impl<'a> Run<'a> {
                     | Write::Call(_)
                     | Write::Called(_)
                     | Write::Conditional { .. }
+                    | Write::Handover(_)
                     | Write::Transaction { .. },
                 ) => {
                     unreachable!("refused when the request was built and when it was decoded")

@@ -162,6 +162,32 @@ impl SessionTable {
         }
     }
 
+    /// Adds the table of a shard whose keys come here. A session that one of the two lacks and may have evicted is
+    /// evicted: a part of its replies would make its other writes look new.
+    pub(super) fn absorb(&mut self, mut other: SessionTable, stamp_ms: u64) {
+        let is_whole = |key: &SessionKey, beside: &SessionTable| {
+            key.1 > beside.watermark_ms || beside.sessions.contains_key(key)
+        };
+        self.sessions.retain(|key, _| is_whole(key, &other));
+        other.sessions.retain(|key, _| is_whole(key, self));
+        self.watermark_ms = self.watermark_ms.max(other.watermark_ms);
+        for (key, Session { lowest, answers, .. }) in other.sessions {
+            // The other shard has another clock.
+            let own = self.sessions.entry(key).or_default();
+            own.used_ms = stamp_ms;
+            own.acknowledge(lowest);
+            for (sequence, outcome) in answers {
+                if sequence >= own.lowest && own.find(sequence).is_err() {
+                    own.insert(sequence, outcome);
+                }
+            }
+        }
+        self.bytes = self.sessions.values().map(|session| session.bytes).sum();
+        // No session has the id 0.
+        let is_full = |table: &Self| table.len() > SESSIONS_MAX || table.bytes > ANSWERS_BYTES_MAX;
+        self.evict_least_recent((0, 0), is_full);
+    }
+
     /// Evicts sessions that have been idle for too long when the time advances.
     pub fn advance(&mut self, from_ms: u64, to_ms: u64) {
         if from_ms / SWEEP_MS == to_ms / SWEEP_MS {

@@ -17,6 +17,7 @@ use crate::command::{
     Command, CommandFailure, Decision, Lock, Locked, NewRow, Origin, TransactionId,
     TransactionOutcome, TransactionStep, Write, WriteOutcome,
 };
+use crate::descriptor::Epoch;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::store::{Row, RowChange};
@@ -83,6 +84,7 @@ impl Machine {
                     WriteOutcome::Transaction(TransactionOutcome::Owed(owed.into()))
                 })
             }
+            TransactionStep::Release { name, .. } if self.has_locks_beside(write, name) => CONFLICT,
             TransactionStep::Release { name, decision } => {
                 if self.transactions.unlock(TransactionId::of(name)).is_some() {
                     self.store(decision.version, &decision.rows, stamp_ms);
@@ -95,6 +97,13 @@ impl Machine {
                 DONE
             }
         })
+    }
+
+    /// True if the sender of a step has taken this shard for several: then the step lacks rows for some of its locks.
+    fn has_locks_beside(&self, write: &Write, name: &Origin) -> bool {
+        let Write::Transaction { range, .. } = write else { return false };
+        self.descriptor.epoch.version > Epoch::FIRST.version
+            && !self.transactions.locks().lie_in(TransactionId::of(name), range)
     }
 
     fn lock_refusal(&self, write: &Write, lock: &Lock) -> Option<WriteOutcome> {
@@ -133,7 +142,12 @@ impl Machine {
             return outcome;
         }
         let has_room = owed.rows.is_empty() || !self.transactions.owes_too_much();
-        let Some(transaction) = transaction.filter(|_| has_room) else { return ABORTED };
+        // The router has taken this shard for two, and the locks of these rows have just ended.
+        let owes_itself = self.descriptor.epoch.version > Epoch::FIRST.version
+            && owed.rows.iter().any(|row| self.descriptor.range.contains(&row.key));
+        let Some(transaction) = transaction.filter(|_| has_room && !owes_itself) else {
+            return ABORTED;
+        };
         self.store(owed.version, rows, stamp_ms);
         if !owed.rows.is_empty() && !planted(Mutation::ForgetOwedRows) {
             self.transactions.owe(transaction, stamp_ms, owed.clone());

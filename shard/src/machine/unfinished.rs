@@ -150,6 +150,11 @@ impl RecentWrites {
         keys.iter().map(|key| written_at(hash(key))).max().unwrap_or(0)
     }
 
+    /// Transactions may have written any key until the shard got this `version`.
+    pub(super) fn note_all(&mut self, transactions: &mut Transactions, version: u64) {
+        (self.0, transactions.written_at) = (None, version);
+    }
+
     /// A transaction has written `rows`, and the shard has this `version` now.
     pub(super) fn note(&mut self, transactions: &mut Transactions, rows: &[NewRow], version: u64) {
         let before = std::mem::replace(&mut transactions.written_at, version);

@@ -107,6 +107,7 @@ impl Replica {
             match self.apply_queue.step(&mut self.machine) {
                 ApplyStep::Applied { position, part, outcome } => {
                     self.recount = true;
+                    self.handover_applied(position.index, outcome.as_ref());
                     self.calls_applied(now, position, outcome.as_ref(), effects);
                     let place = Place { index: position.index.0, term: position.term.0, part };
                     let leader = self.status.leader_node();

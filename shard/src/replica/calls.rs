@@ -147,9 +147,10 @@ impl Replica {
         }
     }
 
-    /// True while nothing may be proposed: for a backup, or until memtables are merged.
+    /// True while nothing may be proposed: for a backup, until memtables are merged, or until it is known which keys
+    /// have left.
     fn holds_calls(&self, now: &Now) -> bool {
-        self.holds_writes(now) || self.holds_calls_for_store(now)
+        self.holds_writes(now) || self.is_giving_keys() || self.holds_calls_for_store(now)
     }
 
     /// The request, unless it can be answered already.
@@ -160,6 +161,8 @@ impl Replica {
             && self.machine.is_closed_for(write)
         {
             Refusal::Restoring
+        } else if let Some(refusal) = self.out_of_range(&request.operation) {
+            refusal
         } else {
             let outcome = match self.machine.look_up(&request.origin) {
                 SessionLookup::Never => {
@@ -196,7 +199,7 @@ impl Replica {
     ) {
         let calls = requests.iter().map(|request| {
             let mut call = call_of(request).clone();
-            self.absent_keys.decide(&mut call.guards);
+            self.decide_absences(&mut call.guards);
             call
         });
         let calls = calls.collect();
@@ -360,11 +363,13 @@ impl Replica {
         let CallsRan { mut called, meets_unlogged, reads_ranges, .. } = ran;
         let was_alone = batch.is_exact && self.raft.last().index == batch.last;
         let stores = called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
+        // Its repetitions go to another shard, which would not know what this one has done.
+        let has_moved = |(it, _): &(Request, Bytes)| self.out_of_range(&it.operation).is_some();
         if called.rows.is_empty() && batch.is_current && !meets_unlogged {
             for (request, reply) in answers {
                 self.answer_unlogged(now, request, WriteOutcome::Called { reply }, effects);
             }
-        } else if self.holds_calls(now) {
+        } else if self.holds_calls(now) || answers.iter().any(has_moved) {
             answers.into_iter().rev().for_each(|(it, _)| self.calls.waiting.push_front(it));
         } else if reads_ranges && !called.rows.is_empty() && !was_alone {
             self.call_again(now, (batch.is_long, batch.begun), answers);

@@ -15,7 +15,7 @@
 
 use super::Replica;
 use crate::command::{Transaction, TransactionId};
-use crate::machine::{ShardMeta, Transactions};
+use crate::machine::{Handovers, ShardMeta, Transactions};
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::{ColdRead, ReadRequest};
 use crate::replica::state::cuts::{CHECK_INTERVAL, Drain, Hold, Pin};
@@ -133,14 +133,17 @@ impl Replica {
     /// Answers a step whose conditions are met: for `Pin`, everything proposed before is applied; for
     /// `Confirm`, the leadership was confirmed since it arrived.
     pub(super) fn serve_cut(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
-        let Operation::Cut { cut, step, .. } = &read.operation else {
+        let Operation::Cut { cut, step, range } = &read.operation else {
             unreachable!("only steps of a moment come here")
         };
         let cut = *cut;
         if let CutStep::Drain { .. } = step {
             return self.drain(cut, read, effects);
         }
-        let is_whole = self.machine.restoring().is_none() && self.unfinished(cut).is_none();
+        // Keys that have come since the router looked would be in two shards of the cut.
+        let is_whole = self.machine.restoring().is_none()
+            && self.unfinished(cut).is_none()
+            && range.covers(&self.descriptor().range);
         if matches!(step, CutStep::Confirm | CutStep::Release) {
             self.cuts.drain.take_if(|drain| drain.cut == cut);
         }
@@ -186,15 +189,15 @@ impl Replica {
 
     fn pin(&mut self, now: &Now, cut: u64) -> PinnedShard {
         let shard = self.machine.shard();
-        let rows = Arc::new(shard.view().pin_rows());
+        let rows = Arc::new(shard.view().pin_rows().within(self.descriptor().range.clone()));
         let pinned = PinnedShard {
             node: self.node_of(self.id).expect("a leader is a member of its group"),
             version: shard.version(),
             keys_estimate: shard.keys_estimate(),
         };
         // All shards have the rows that this one still owes.
-        let record =
-            ShardMeta { transactions: Transactions::default(), ..self.machine.meta() }.encode();
+        let (transactions, handovers) = (Transactions::default(), Handovers::default());
+        let record = ShardMeta { transactions, handovers, ..self.machine.meta() }.encode();
         let pin = Pin { rows, record, pinned: pinned.clone(), asked_at: now.time };
         self.cuts.pins.insert(cut, pin);
         pinned
@@ -217,6 +220,7 @@ impl Replica {
             // Any chunk may be.
             is_large: true,
             pinned: Some(rows),
+            piece: None,
         });
     }
 

@@ -8,7 +8,7 @@
 
 use crate::admission::Permit;
 use crate::calls::{CallBatch, CallsRan};
-use crate::descriptor::NodeId;
+use crate::descriptor::{Descriptor, NodeId};
 use crate::format::Format;
 use crate::machine::Fetched;
 use crate::members::{Placement, ReplicaNote};
@@ -110,6 +110,8 @@ pub enum Event {
     Note(NodeId, ReplicaNote),
     /// The nodes where the group's replicas should be: a leader changes the members accordingly.
     Place(Placement),
+    /// The group has given all its keys away, and the meta group has recorded that: its replicas end.
+    GroupEnded,
     /// A [`LogRead`] has failed.
     LogUnread {
         /// The first requested index.
@@ -307,6 +309,8 @@ pub struct Effects {
     pub calls: Vec<CallBatch>,
     /// Transactions for the router of this node to resolve. May be lost: they are repeated.
     pub overdue: Vec<Overdue>,
+    /// Shards whose handovers the router of this node takes further. May be lost: they are repeated.
+    pub handovers: Vec<Descriptor>,
     /// Frozen memtables, for the checkpoint.
     pub frozen: Vec<Frozen>,
     /// Requests to the snapshot service, to be sent after `frozen`.

@@ -78,7 +78,7 @@ impl Replica {
             blocker = blocker.or_else(|| is_first.then(|| self.earlier_waiter(&request, lock))?);
             // None waits for an overdue transaction: it would keep its other keys for long.
             let gives_up = blocker.is_some_and(|id| !lock.waits || self.is_overdue(id));
-            if gives_up || is_first && self.is_draining(now) {
+            if gives_up || is_first && self.is_draining(now) || self.locks_leaving_keys(now, lock) {
                 let conflict = WriteOutcome::Transaction(TransactionOutcome::Conflict);
                 answer(request.reply, Ok(Answer::Written(conflict)), effects);
                 return None;

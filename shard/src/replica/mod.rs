@@ -11,6 +11,7 @@
 //! | `apply` | handling Raft's output, and applying committed entries |
 //! | `writes`, `reads`, `calls` | from a request to its reply |
 //! | `locks` | waiting for transactions over several shards |
+//! | `handovers` | keys that move to or from a neighbour |
 //! | `expiry` | the shard's clock, and rows that expire |
 //! | `leadership`, `messages`, `quiescence` | the replica in its group |
 //! | `compact`, `log_size`, `snapshots` | freezing memtables, compacting the log, replacing rows |
@@ -39,6 +40,7 @@ mod compact;
 mod cuts;
 pub mod effects;
 mod expiry;
+mod handovers;
 mod jobs;
 mod lag;
 mod leadership;
@@ -83,6 +85,7 @@ use state::calls::Calls;
 use state::cuts::Cuts;
 use state::expiring::Expiring;
 use state::freshness::{Freshness, Unconfirmed};
+use state::handing::Handing;
 use state::locking::Locking;
 use state::membership::Membership;
 use state::quiescence::Quiescence;
@@ -136,6 +139,7 @@ pub struct Replica {
     cuts: Cuts,
     calls: Calls,
     locking: Locking,
+    handing: Handing,
     /// The node may lead, as last reported: a sole voter leads in any case.
     may_lead: bool,
     suspect: bool,
@@ -195,6 +199,7 @@ impl Replica {
             cuts: Cuts::default(),
             calls: Calls::default(),
             locking: Locking::default(),
+            handing: Handing::default(),
             may_lead: true,
             suspect,
             rows_lost,
@@ -236,6 +241,7 @@ impl Replica {
         let membership = if self.suspect { Time::NEVER } else { self.membership.next_tick() };
         let own =
             self.raft.next_tick().min(self.clock_tick()).min(membership).min(self.locks_tick());
+        let own = own.min(self.handover_tick());
         self.cuts.next_tick().map_or(own, |moments| own.min(moments))
     }
 
@@ -309,6 +315,7 @@ impl Replica {
         self.needs_turn |= self.raft.has_ready()
             || had_waiting
             || self.clock_needs_turn(now)
+            || self.handover_tick() <= now.time
             || self.membership.next_tick() <= now.time;
     }
 
@@ -336,6 +343,7 @@ impl Replica {
             }
             Event::Note(node, note) => self.receive_note(node, note, effects),
             Event::Place(placement) => self.place(placement),
+            Event::GroupEnded => self.die(effects),
             Event::LogUnread { from, error } => {
                 self.log_unread(now, from, &error, effects);
                 self.raft.step(now.time, raft::Event::FetchFailed { from });
@@ -448,6 +456,7 @@ impl Replica {
         }
         // What they waited for may be applied now.
         self.start_calls(now, effects);
+        self.tend_handover(now, effects);
         self.hand_over_frozen(effects);
         self.publish(now.time);
         self.status.publish_stall(self.is_stalled(now));
@@ -538,6 +547,7 @@ impl Replica {
                 self.make_room_for(node, message.to, effects);
             }
             Event::Note(node, note) => self.receive_note(node, note, effects),
+            Event::GroupEnded => self.die(effects),
             _ => {}
         }
     }
@@ -555,6 +565,7 @@ impl Replica {
         let (is_installing, is_restoring) =
             (self.raft.installing().is_some(), self.machine.restoring().is_some());
         self.status.publish_rows(self.rows_lost, is_installing, is_restoring);
+        self.status.publish_handover(self.is_handing_over());
         self.status.publish_format(self.machine.format());
         self.status.publish_pending(
             !self.proposals.is_empty()

@@ -4,6 +4,7 @@
 //! a refusal. What is absent: checksums and versions; the surrounding frame has those.
 
 use super::cut::CutAnswer;
+use super::handover::HandoverAnswer;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{Entry, Restores, WriteOutcome};
 use crate::descriptor::{Descriptor, NodeId};
@@ -49,6 +50,8 @@ pub enum Answer {
         /// The restores that it has seen.
         restores: Box<Restores>,
     },
+    /// Of [`Operation::Handover`](super::Operation::Handover).
+    Handover(HandoverAnswer),
 }
 
 /// What shows a reader of several shards that it has not seen half of a transaction.
@@ -75,7 +78,11 @@ impl Answer {
                 entries.iter_mut().flatten().for_each(visit)
             }
             Answer::Page { rows, .. } => rows.iter_mut().map(|(_, entry)| entry).for_each(visit),
-            Answer::Count(_) | Answer::Cut(_) | Answer::HasKeys(_) | Answer::Restoring { .. } => {}
+            Answer::Count(_)
+            | Answer::Cut(_)
+            | Answer::HasKeys(_)
+            | Answer::Restoring { .. }
+            | Answer::Handover(_) => {}
         }
     }
 }
@@ -246,6 +253,10 @@ fn encode_answer(answer: &Answer, out: &mut Writer<'_>) {
             out.u8(*format);
             restores.encode(out);
         }
+        Answer::Handover(answer) => {
+            out.u8(28);
+            answer.encode(out);
+        }
     }
 }
 
@@ -278,6 +289,7 @@ fn decode_answer(input: &mut Reader) -> Result<Answer, DecodeError> {
         26 => {
             Answer::Restoring { format: input.u8()?, restores: Box::new(Restores::decode(input)?) }
         }
+        28 => Answer::Handover(HandoverAnswer::decode(input)?),
         _ => return Err(DecodeError("unknown answer")),
     })
 }

@@ -14,10 +14,12 @@
 
 mod answer;
 mod cut;
+mod handover;
 mod operation;
 
 pub use answer::{Answer, Marks, Refusal, decode_result, encode_result};
 pub use cut::{CutAnswer, CutStep, PinnedShard};
+pub use handover::{HandoverAnswer, HandoverQuery, HandoverState};
 pub use operation::{Operation, OperationKind, Target};
 
 use crate::admission::Permit;

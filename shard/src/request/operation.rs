@@ -5,6 +5,7 @@
 
 use super::answer::Answer;
 use super::cut::CutStep;
+use super::handover::HandoverQuery;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{Claim, Write, range_bytes};
 use bytes::Bytes;
@@ -98,6 +99,8 @@ pub enum Operation {
         /// Determines the shard.
         range: KeyRange,
     },
+    /// A read for a split or a merge. From format 16 on.
+    Handover(HandoverQuery),
 }
 
 /// What an operation concerns.
@@ -138,11 +141,12 @@ pub enum OperationKind {
     Restore,
     Call,
     Transaction,
+    Handover,
 }
 
 impl OperationKind {
     /// Their names in metrics, in this order.
-    pub const NAMES: [&'static str; 23] = [
+    pub const NAMES: [&'static str; 24] = [
         "get",
         "get_many",
         "page",
@@ -166,6 +170,7 @@ impl OperationKind {
         "restore",
         "call",
         "transaction_step",
+        "handover_step",
     ];
 }
 
@@ -195,6 +200,7 @@ impl Operation {
             | (Operation::HasKeys { .. }, Answer::HasKeys(_))
             | (Operation::Restoring { .. }, Answer::Restoring { .. }) => true,
             (Operation::Cut { step, .. }, Answer::Cut(answer)) => step.is_answered_by(answer),
+            (Operation::Handover(query), Answer::Handover(answer)) => query.is_answered_by(answer),
             _ => false,
         }
     }
@@ -211,6 +217,7 @@ impl Operation {
             Operation::Page { .. } | Operation::LockedPage { .. } => Kind::Page,
             Operation::Count { .. } => Kind::Count,
             Operation::Cut { .. } => Kind::Cut,
+            Operation::Handover(_) | Operation::Write(Write::Handover(_)) => Kind::Handover,
             Operation::HasKeys { .. }
             | Operation::Restoring { .. }
             | Operation::Write(Write::Restore { .. }) => Kind::Restore,
@@ -249,6 +256,7 @@ impl Operation {
             | Operation::HasKeys { range }
             | Operation::Restoring { range } => Target::Range(range),
             Operation::Write(write) => Target::Write(write),
+            Operation::Handover(_) => Target::Keys(&[]),
             Operation::Get { key } => Target::Keys(std::slice::from_ref(key)),
             Operation::GetMany { keys }
             | Operation::GetWithin { keys, .. }
@@ -272,6 +280,7 @@ impl Operation {
     /// True for requests that are never refused for lack of memory: those that hold it may be waiting for them.
     pub fn passes_admission(&self) -> bool {
         match self {
+            Operation::Handover(_) | Operation::Write(Write::Handover(_)) => true,
             Operation::Write(write) => write.ends_transaction(),
             other => matches!(other, Operation::Cut { .. }),
         }
@@ -358,6 +367,10 @@ impl Operation {
                 out.u8(9);
                 out.range(range);
             }
+            Operation::Handover(query) => {
+                out.u8(13);
+                query.encode(out);
+            }
         }
     }
 
@@ -403,6 +416,7 @@ impl Operation {
                 bytes_max: input.u64()?,
                 keys_only: input.bool()?,
             },
+            13 => Operation::Handover(HandoverQuery::decode(input)?),
             _ => return Err(DecodeError("unknown operation")),
         })
     }

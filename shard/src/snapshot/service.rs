@@ -18,10 +18,10 @@ use crate::machine::ShardMeta;
 use crate::outbox::{OutboundMessage, Outbox};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use flotilla_raft::{Index, Position, Term};
-use flotilla_storage::GroupId;
 use flotilla_storage::store::{
     CheckpointHandle, Export, Import, ImportEnd, Shard, Store, StoreError,
 };
+use flotilla_storage::{GroupId, KeyRange};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -297,17 +297,15 @@ impl Worker {
             Err(error) => return Err(unreadable(group, generation, &error)),
         };
         let meta = export.meta().clone();
-        let range = match ShardMeta::decode(meta.clone()) {
-            Ok(meta) => meta.descriptor.range,
-            Err(error) => {
-                tracing::error!(group = group.0, %error, "the record of a shard is invalid");
-                return Err(Unreadable::Damaged { generation });
-            }
-        };
+        if let Err(error) = ShardMeta::decode(meta.clone()) {
+            tracing::error!(group = group.0, %error, "the record of a shard is invalid");
+            return Err(Unreadable::Damaged { generation });
+        }
         let (index, term) = export.applied();
         let pinned = Pinned {
             position: Position { index: Index(index), term: Term(term) },
-            range,
+            // The rows of keys that were given belong to it, and others may come.
+            range: KeyRange::whole(),
             rows: export.rows_estimate(),
             version: export.version(),
             meta,

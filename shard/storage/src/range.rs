@@ -30,6 +30,16 @@ impl KeyRange {
         KeyRange { start: Bytes::new(), end: None }
     }
 
+    /// No key.
+    pub fn empty() -> KeyRange {
+        KeyRange { start: Bytes::new(), end: Some(Bytes::new()) }
+    }
+
+    /// The range of `key` alone.
+    pub fn only(key: &Bytes) -> KeyRange {
+        KeyRange { start: key.clone(), end: Some(KeyRange::successor(key)) }
+    }
+
     /// All keys that begin with `prefix`. An empty prefix is the whole key space.
     pub fn prefix(prefix: impl Into<Bytes>) -> KeyRange {
         let start = prefix.into();
@@ -87,6 +97,30 @@ impl KeyRange {
         };
         let clipped = KeyRange { start, end };
         (!clipped.is_empty()).then_some(clipped)
+    }
+
+    /// The keys that are not in `other`; `None` if some are left on both sides of it.
+    pub fn without(&self, other: &KeyRange) -> Option<KeyRange> {
+        let Some(common) = self.clip(other) else { return Some(self.clone()) };
+        match (common.start == self.start, common.end == self.end) {
+            (true, true) => Some(KeyRange::empty()),
+            (true, false) => Some(KeyRange { start: common.end?, end: self.end.clone() }),
+            (false, true) => Some(KeyRange { start: self.start.clone(), end: Some(common.start) }),
+            (false, false) => None,
+        }
+    }
+
+    /// The keys of both ranges; `None` unless one begins where the other ends, or is empty.
+    pub fn adjoin(&self, other: &KeyRange) -> Option<KeyRange> {
+        let follow = |low: &KeyRange, high: &KeyRange| {
+            let joined = || KeyRange { start: low.start.clone(), end: high.end.clone() };
+            (low.end.as_ref() == Some(&high.start)).then(joined)
+        };
+        match (self.is_empty(), other.is_empty()) {
+            (true, _) => Some(other.clone()),
+            (_, true) => Some(self.clone()),
+            _ => follow(self, other).or_else(|| follow(other, self)),
+        }
     }
 
     /// The keys of all `ranges`, as few ranges without overlap, in key order.

@@ -46,7 +46,7 @@ mod violation;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use configuration::Configuration;
 pub use disks::Reopened;
@@ -77,6 +77,7 @@ pub struct Judges {
     observations: u64,
     /// See [`Judges::most_are_lost`].
     is_worst_day: bool,
+    ended: BTreeSet<Group>,
 }
 
 impl Judges {
@@ -274,6 +275,18 @@ impl Judges {
         self.keep(outcome);
     }
 
+    /// A node has learned that `group` has ended, and deletes its replica. No rule about logs holds for it any more.
+    pub fn group_ends(&mut self, group: Group) {
+        let outcome = self.ownership.ends(group);
+        self.ended.insert(group);
+        self.keep(outcome);
+    }
+
+    /// True once a node has learned that `group` has ended.
+    pub fn has_ended(&self, group: Group) -> bool {
+        self.ended.contains(&group)
+    }
+
     /// The checksum of the rows of `replica` after it has applied entries up to `applied`.
     pub fn contents(&mut self, group: Group, replica: Replica, applied: u64, checksum: u64) {
         let outcome = self.contents.contents(group, replica, applied, checksum);
@@ -369,7 +382,7 @@ impl Judges {
     }
 
     fn note(&mut self, group: Group, tell: impl FnOnce(&mut Case) -> Result<(), Violation>) {
-        if self.is_worst_day {
+        if self.is_worst_day || self.has_ended(group) {
             return;
         }
         let case = self.cases.entry(group).or_insert_with(|| Case::new(group));

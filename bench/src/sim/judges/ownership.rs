@@ -2,7 +2,7 @@
 //!
 //! An epoch's version changes with the range. A group has one range for each version, on every
 //! node, and two groups whose ranges overlap never have the same version: the higher one owns the
-//! keys.
+//! keys. The latest ranges of two groups never overlap: a key leaves one before it comes to the other.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +29,8 @@ impl Keys {
 pub(super) struct Ownership {
     /// By version and group: its keys, and the node that claimed them first.
     claims: BTreeMap<u64, BTreeMap<Group, (Keys, u64)>>,
+    /// By group: its highest version, with its keys.
+    latest: BTreeMap<Group, (u64, Keys)>,
 }
 
 impl Ownership {
@@ -59,6 +61,31 @@ impl Ownership {
             return Err(Violation::new(Rule::OneOwner, text));
         }
         claims.insert(group, (keys.clone(), node));
-        Ok(())
+        if self.latest.get(&group).is_some_and(|(latest, _)| *latest > version) {
+            return Ok(());
+        }
+        self.latest.insert(group, (version, keys.clone()));
+        match self
+            .latest
+            .iter()
+            .find(|(other, (_, owned))| **other != group && owned.overlaps(keys))
+        {
+            Some((other, _)) => {
+                let text =
+                    format!("node {node} says that {group} owns keys which {other} has not given");
+                Err(Violation::new(Rule::OneOwner, text))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The replicas of `group` are deleted.
+    pub(super) fn ends(&self, group: Group) -> Result<(), Violation> {
+        match self.latest.get(&group).is_some_and(|(_, keys)| keys.overlaps(keys)) {
+            true => {
+                Err(Violation::new(Rule::OneOwner, format!("{group} ends although it owns keys")))
+            }
+            false => Ok(()),
+        }
     }
 }

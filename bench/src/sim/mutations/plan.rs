@@ -10,7 +10,7 @@ use flotilla_mutation::Mutation;
 use super::super::judges::Violation;
 use super::super::options::{Changes, FaultRates, Options};
 use super::scenes::{
-    absent_keys, damage, installing, late_lock, leading, levels, members, old_copy,
+    absent_keys, damage, handed, installing, late_lock, leading, levels, members, old_copy,
     overwritten::while_being_written, publishing, quiescence, reads, rivals, sessions, survivors,
 };
 
@@ -115,6 +115,12 @@ fn of_requests(mutation: Mutation) -> Plan {
         }
         Mutation::TrustLongestLog => scene(survivors::the_newest_log_lacks_what_is_committed),
         Mutation::ReuseVersions => lives(worst_days),
+        Mutation::TakeWithoutVersions => scene(handed::versions_go_on_above_a_deleted_row),
+        Mutation::GiveLockedKeys
+        | Mutation::TakePieceAgain
+        | Mutation::TakeWithoutSessions
+        | Mutation::ReadGivenKeys
+        | Mutation::BearWithPresentRange => lives(handovers),
         other => unreachable!("{other:?} has no plan"),
     }
 }
@@ -132,6 +138,20 @@ fn busy(options: &mut Options) {
     options.fault_interval_max = ms(300);
     options.faults = FaultRates::default();
     options.changes = Changes::default();
+    options.handover_interval_max = Duration::ZERO;
+}
+
+/// Shards split and merge all the time, while leaders change and replicas move.
+fn handovers(options: &mut Options) {
+    elections(options);
+    (options.keys, options.transactions) = (12, 400);
+    (options.handover_interval_max, options.piece_bytes) = (Duration::from_millis(200), 1);
+    options.changes = Changes {
+        interval_max: Duration::from_secs(5),
+        joins_max: 2,
+        losses_max: 0,
+        starts_newest: true,
+    };
 }
 
 /// Most nodes are lost after a short life.

@@ -96,8 +96,8 @@ impl Survivor {
             let text = "the list of users: `default` is off, and others may be missing. Use `flotilla acl`";
             survivor.remaining.lock().damage.push(text.to_owned());
         }
-        let missing = survivor.missing_of(&record);
-        if missing.len() == record.descriptors().len() {
+        let (missing, has_any) = survivor.missing()?;
+        if !has_any {
             let text = "it has no usable copy of any shard";
             return Err(BackupError::Refused(text.to_owned()).at(directory));
         }
@@ -109,11 +109,20 @@ impl Survivor {
         Ok(survivor)
     }
 
-    fn missing_of(&self, record: &BootstrapRecord) -> Vec<KeyRange> {
-        let remaining = self.remaining.lock();
-        let shards = record.descriptors().into_iter();
-        let missing = shards.filter(|shard| !remaining.shards.contains(&shard.group));
-        missing.map(|shard| shard.range).collect()
+    /// The keys of which it has no copy, and whether it has a copy of any.
+    fn missing(&self) -> Result<(Vec<KeyRange>, bool), BackupError> {
+        let (router, remaining) =
+            (Host::router(self.engine.engine()), self.remaining.lock().shards.clone());
+        // Their logs may have handovers.
+        let deadline = std::time::Instant::now() + START_TIMEOUT;
+        wait(router.catch_up_with(&remaining, deadline))
+            .map_err(|error| refused(Error::from(error)))?;
+        let map = router.map();
+        let missing =
+            map.pieces().iter().filter(|piece| !remaining.contains(&piece.descriptor.group));
+        let missing: Vec<KeyRange> = missing.map(|piece| piece.range.clone()).collect();
+        let has_any = missing.len() < map.pieces().len();
+        Ok((missing, has_any))
     }
 
     /// When the newest write was accepted that it has, by the clock of the cluster. What other nodes have acknowledged

@@ -24,6 +24,7 @@ mod lifecycle;
 mod nodes;
 mod reads;
 mod restore;
+mod shards;
 mod subscribers;
 mod transaction;
 mod update;
@@ -42,6 +43,7 @@ use flotilla_shard::{Answer, Expect, NodeId, Operation, Requirement, Write, Writ
 pub(crate) use nodes::Member;
 use nodes::Nodes;
 pub(crate) use reads::key_range;
+pub use shards::ClusterShard;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub use transaction::Transaction;

@@ -302,7 +302,11 @@ impl Node {
             let reached = voters.iter().filter(|node| is_reached(node)).count();
             (reached <= voters.len() / 2).then_some((group, voters))
         };
-        let groups = changes.record.descriptors().into_iter().map(|shard| shard.group);
+        // Shards of the bootstrap may have ended, and others begun.
+        self.router.learn(changes.record.descriptors());
+        let map = self.router.map();
+        let groups: BTreeSet<GroupId> = map.pieces().iter().map(|it| it.descriptor.group).collect();
+        let groups = groups.into_iter();
         groups.filter(|group| !here.contains(group)).filter_map(unreached).collect()
     }
 

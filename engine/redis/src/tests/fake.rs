@@ -120,7 +120,10 @@ impl State {
             return Err(failure.clone());
         }
         Ok(match operation {
-            Operation::Cut { .. } | Operation::HasKeys { .. } | Operation::Restoring { .. } => {
+            Operation::Cut { .. }
+            | Operation::HasKeys { .. }
+            | Operation::Restoring { .. }
+            | Operation::Handover(_) => {
                 unreachable!("no command makes or restores backups")
             }
             Operation::GetMarked { .. } | Operation::LockedPage { .. } => {

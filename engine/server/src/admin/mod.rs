@@ -10,6 +10,7 @@
 //! | `/restore`, `/restore/rows` | POST restores a backup into the running cluster ([`restore`]) |
 //! | `/recover` | POST says what is left without lost nodes, and has it go on ([`recover`]) |
 //! | `/backup` | POST reads the rows of all shards as of one moment ([`backup`]) |
+//! | `/shards` | the shards of the cluster, as JSON ([`shards`]); POST splits and merges them |
 //! | `/upgrade` | progress towards the next format, as JSON ([`upgrade`]); POST changes it |
 //!
 //! Anything else is 404; other methods than GET and HEAD are 405.
@@ -34,6 +35,7 @@ pub mod nodes;
 pub mod recover;
 mod refusal;
 pub mod restore;
+pub mod shards;
 pub mod upgrade;
 mod verdict;
 pub mod view;
@@ -166,6 +168,7 @@ fn routes(node: Arc<dyn AdminNode>) -> Router {
         .route("/recover", route_post(recover::order))
         .route("/restore", route_post(restore::order))
         .route("/restore/rows", route_post(restore::rows))
+        .route("/shards", route_get(shards::show).post(shards::order))
         .route("/upgrade", route_get(upgrade::show).post(upgrade::order))
         .fallback(not_found)
         .with_state(node)

@@ -342,9 +342,11 @@ impl ShardReport {
                 return ShardReport { state, range: "?".to_owned(), rows_read: 0, damage };
             }
         };
-        let mut range = meta.descriptor.range;
+        let range = meta.descriptor.range;
         let from = escape_key(&range.start);
         let to = range.end.as_ref().map_or_else(String::new, |end| escape_key(end));
+        // With the rows of keys that it is giving to another shard.
+        let mut range = flotilla::KeyRange::whole();
         let view = store.open_shard(&state, range.clone()).view();
         let (mut rows_read, mut damage) = (0, None);
         loop {

@@ -26,6 +26,7 @@ mod order;
 mod port;
 mod recover;
 mod secret;
+mod shard;
 mod status;
 mod streams;
 mod tables;
@@ -94,6 +95,8 @@ enum Command {
     Import(port::ImportArgs),
     /// Check the data directory of a stopped node for damage.
     Inspect(inspect::InspectArgs),
+    /// List the shards of a running cluster, and split or merge them by hand.
+    Shard(shard::ShardArgs),
     /// Show or control the upgrade of running nodes to the next data format.
     Upgrade(upgrade::UpgradeArgs),
     Acl(acl::AclArgs),
@@ -147,6 +150,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Export(args) => port::export(&args),
         Command::Import(args) => port::import(&args),
         Command::Inspect(args) => inspect::run(&args),
+        Command::Shard(args) => shard::run(&args),
         Command::Upgrade(args) => upgrade::run(&args),
         Command::Acl(args) => acl::run(&args),
         Command::Cert(args) => cert::run(&args, Path::new(cli.certs.as_deref().unwrap_or("certs"))),

@@ -12,6 +12,8 @@ use flotilla::server::admin::{Response, get, post};
 use flotilla::server::process::Failure;
 use flotilla::settings::ADMIN_PORT;
 use flotilla::settings::typed::{self, Addresses};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::status::Output;
 use crate::tables;
@@ -21,6 +23,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often in a row no node may respond while replicas move.
 const SILENT_MAX: usize = 10;
+
+/// What a release without `/nodes` lacks.
+const UNCHANGEABLE: &str = "cannot change nodes";
 
 /// The nodes that are asked.
 #[derive(Debug, Args)]
@@ -262,23 +267,31 @@ impl OrderArgs {
 impl Asked {
     /// The nodes of the cluster.
     fn look(&self) -> Result<NodesView, Failure> {
-        self.ask(|address| get(address, "/nodes", self.timeout))
+        self.call("/nodes", None::<NodeOrderView>, UNCHANGEABLE)
     }
 
     fn order(&self, order: NodeOrderView) -> Result<(), Failure> {
-        let body = serde_json::to_string(&order).map_err(Failure::runtime)?;
-        self.ask(|address| post(address, "/nodes", &body, self.timeout)).map(drop)
+        self.call::<NodesView>("/nodes", Some(order), UNCHANGEABLE).map(drop)
     }
 
-    /// The response of the first node that gives one.
-    fn ask(
+    /// Posts `order` to `path`, or only reads that: the response of the first node that gives one. `lack` says what a
+    /// release without that path cannot do.
+    pub fn call<T: DeserializeOwned>(
         &self,
-        request: impl Fn(&str) -> std::io::Result<Response>,
-    ) -> Result<NodesView, Failure> {
+        path: &str,
+        order: Option<impl Serialize>,
+        lack: &str,
+    ) -> Result<T, Failure> {
+        let body = order.map(|order| serde_json::to_string(&order));
+        let body = body.transpose().map_err(Failure::runtime)?;
         let mut silent = Vec::new();
         for address in self.admin_addr.iter().flat_map(|listed| &listed.0) {
-            match request(address) {
-                Ok(response) if response.code != 503 => return read(address, &response),
+            let response = match &body {
+                Some(body) => post(address, path, body, self.timeout),
+                None => get(address, path, self.timeout),
+            };
+            match response {
+                Ok(response) if response.code != 503 => return read(address, &response, lack),
                 Ok(_) => silent.push(format!("{address} has not opened its data, or is stopping")),
                 Err(error) => silent.push(format!("no answer from {address}: {error}")),
             }
@@ -287,13 +300,13 @@ impl Asked {
     }
 }
 
-fn read(address: &str, response: &Response) -> Result<NodesView, Failure> {
+fn read<T: DeserializeOwned>(address: &str, response: &Response, lack: &str) -> Result<T, Failure> {
     let invalid =
         |error| Failure::runtime(format!("the response of {address} is invalid: {error}"));
     match response.code {
         200 => serde_json::from_slice(&response.body).map_err(invalid),
         404 => Err(Failure::runtime(format!(
-            "the release of the node at {address} cannot change nodes: install the newer one"
+            "the release of the node at {address} {lack}: install the newer one"
         ))),
         _ => Err(Failure::runtime(response.refusal())),
     }

@@ -7,9 +7,9 @@ use crate::users::UserList;
 use bytes::Bytes;
 use flotilla_shard::request::{decode_result, encode_result};
 use flotilla_shard::{
-    Answer, Consistency, CutAnswer, DecodeError, Entry, Epoch, GroupId, LaneHeartbeat, Operation,
-    Origin, Placement, Reader, Refusal, ReplicaNews, ReplicaNote, ShardReport, SnapshotMessage,
-    WriteOutcome, Writer,
+    Answer, Consistency, CutAnswer, DecodeError, Entry, Epoch, GroupId, HandoverAnswer,
+    LaneHeartbeat, Operation, Origin, Placement, Reader, Refusal, ReplicaNews, ReplicaNote,
+    ShardReport, SnapshotMessage, WriteOutcome, Writer,
 };
 use std::time::Duration;
 
@@ -265,6 +265,10 @@ pub(super) fn result_bytes(
             let keys = keys.into_iter().flatten().flatten();
             96 + keys.map(Bytes::len).sum::<usize>()
         }
+        Ok(Answer::Handover(HandoverAnswer::Piece(Some(piece)))) => {
+            piece.payload_bytes() + piece.rows.len() * 24
+        }
+        Ok(Answer::Handover(_)) => 512,
         Ok(Answer::Written(_) | Answer::Count(_) | Answer::Cut(_) | Answer::HasKeys(_)) => 16,
         Ok(Answer::Value(entry)) => entry_bytes(entry, value_bytes),
         Ok(Answer::Values(entries) | Answer::Marked { values: entries, .. }) => {

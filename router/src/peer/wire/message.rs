@@ -14,10 +14,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_shard::raft::Index;
 use flotilla_shard::{
     Answer, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_OLDEST, FORMAT_WITH_LIMITS,
-    FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS, Format, GroupId, GroupMessage, LaneGeneration,
-    LaneGenerations, LaneHeartbeat, Message, NodeId, Operation, Origin, OutboundMessage, Piggyback,
-    Placement, Reader, Refusal, ReplicaId, ReplicaNote, ShardReport, SnapshotMessage, Write,
-    Writer, is_counted,
+    FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS, Format, GroupId, GroupMessage,
+    LaneGeneration, LaneGenerations, LaneHeartbeat, Message, NodeId, Operation, Origin,
+    OutboundMessage, Piggyback, Placement, Reader, Refusal, ReplicaId, ReplicaNote, ShardReport,
+    SnapshotMessage, Write, Writer, is_counted,
 };
 use std::time::Duration;
 
@@ -339,6 +339,9 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
             let (keys, bytes_max, keys_only) = (std::mem::take(keys), *bytes_max, *keys_only);
             *operation = Operation::GetWithin { keys, bytes_max, keys_only };
             fit_operation(operation, reads)
+        }
+        Operation::Handover(_) | Operation::Write(Write::Handover(_)) => {
+            reads >= FORMAT_WITH_SPLITS
         }
         Operation::LockedPage { .. }
         | Operation::Cut { step: CutStep::Drain { .. }, .. }

@@ -82,7 +82,7 @@ impl Replica {
     }
 
     /// The offset of the shard's clock, which shows `clock_ms`, from the wall clocks.
-    fn ahead_ms(&self, now: &Now, clock_ms: u64) -> i64 {
+    pub(super) fn ahead_ms(&self, now: &Now, clock_ms: u64) -> i64 {
         let difference =
             |median_ms: u64| clock_ms.cast_signed().wrapping_sub(median_ms.cast_signed());
         now.median_ms().map_or(self.machine.ahead_ms(), difference)

@@ -96,7 +96,9 @@ impl Replica {
     /// Takes a plan for this shard, unless it was made for other members.
     pub(super) fn place(&mut self, placement: Placement) {
         let Placement { epoch, voters, learners, .. } = placement;
-        if !self.leads() || epoch != self.descriptor().epoch || voters.is_empty() {
+        // The range changes many times a second during a handover.
+        let is_current = epoch.conf_version == self.descriptor().epoch.conf_version;
+        if !self.leads() || !is_current || voters.is_empty() {
             return;
         }
         let goal =
@@ -331,8 +333,8 @@ impl Replica {
     /// The record of a shard to which nothing was applied, for a new learner.
     fn birth_meta(&self) -> bytes::Bytes {
         // If the log is whole, its first entries have to be applied by the rules of the oldest format,
-        // as on all other replicas. Later ones raise it, and change the members.
-        ShardMeta::new(self.descriptor().clone()).encode()
+        // as on all other replicas. Later ones raise it, and change the members and the range.
+        ShardMeta::new(self.machine.first_descriptor()).encode()
     }
 
     /// A member has lost its state. It leaves the group at once; unless there is a plan, its node
@@ -355,7 +357,7 @@ impl Replica {
     }
 
     /// The group has removed this replica: it ends, and its data are deleted.
-    fn die(&mut self, effects: &mut Effects) {
+    pub(super) fn die(&mut self, effects: &mut Effects) {
         if planted(Mutation::IgnoreRemoval) {
             return;
         }

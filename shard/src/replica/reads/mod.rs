@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `queue` | linearizable reads that wait for Raft, or to be applied |
 //! | `serve` | looking up rows |
+//! | `handed` | the rows of a handover |
 //!
 //! Invariants:
 //!
@@ -21,6 +22,7 @@
 //!
 //! What is absent: looking up rows (`serve`).
 
+mod handed;
 pub(super) mod queue;
 pub(super) mod serve;
 
@@ -144,7 +146,14 @@ impl Replica {
         effects: &mut Effects,
     ) {
         if let Some(watched_at) = &mut read.watched_at {
-            *watched_at = self.apply_queue.applied().index;
+            *watched_at = Index(self.apply_queue.applied().index.0 | self.log_mark());
+        }
+        // The keys may have left while the read waited.
+        if let Some(refusal) = self.out_of_range(&read.operation) {
+            return refuse(read.reply, read.permit, refusal, effects);
+        }
+        if matches!(read.operation, Operation::Handover(_)) {
+            return self.serve_handover(now, read, effects);
         }
         if matches!(read.operation, Operation::Cut { .. }) {
             self.serve_cut(now, read, effects);

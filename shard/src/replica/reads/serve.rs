@@ -8,11 +8,15 @@
 
 use crate::admission::Part;
 use crate::admission::responses::{LargeResponse, charge_response, is_large};
-use crate::command::{Entry, Guard};
+use crate::command::{Entry, Guard, HandedPiece};
 use crate::machine::Machine;
 use crate::replica::expiry::read_clock::ReadClock;
+use crate::replica::reads::handed::{find_middle, read_piece};
 use crate::replica::reads::queue::{AtLocks, ReadRequest};
-use crate::request::{Answer, CutAnswer, CutStep, Operation, Refusal, Reply, SharedReply};
+use crate::request::{
+    Answer, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, Operation, Refusal, Reply,
+    SharedReply,
+};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Index;
@@ -46,6 +50,8 @@ pub struct ColdRead {
     pub is_large: bool,
     /// For a chunk of a backup: the rows of its moment, instead of those of `view`.
     pub pinned: Option<Arc<PinnedRows>>,
+    /// For a piece of a handover: all but its rows.
+    pub piece: Option<Box<HandedPiece>>,
 }
 
 /// The result of a cold read.
@@ -85,7 +91,7 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
     }
     let range = &machine.descriptor().range;
     let hot = match &request.operation {
-        Operation::Get { key } if range.contains(key) => match machine.shard().lookup(key) {
+        Operation::Get { key } => match machine.shard().lookup(key) {
             Lookup::Row(row) if clock.is_expiry_unknown(&row) => {
                 return Served::Unresolved(request);
             }
@@ -104,9 +110,6 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
             },
             Hot::Below => None,
         },
-        Operation::Get { .. } => {
-            Some(Err(Refusal::OutOfRange { descriptor: machine.descriptor().clone() }))
-        }
         Operation::Restoring { .. } => Some(Ok(restoring(machine))),
         Operation::Page { .. } | Operation::Count { .. } | Operation::HasKeys { .. } => {
             if machine.may_expire_after(clock.revealed_ms) && clock.is_late(LATE_MS) {
@@ -114,7 +117,7 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
             }
             None
         }
-        Operation::Cut { .. } => unreachable!("the replica serves it"),
+        Operation::Cut { .. } | Operation::Handover(_) => unreachable!("the replica serves it"),
         Operation::LockedPage { .. } => unreachable!("it has become a page"),
         Operation::Write(_) => unreachable!("writes are proposed, not served"),
     };
@@ -135,7 +138,16 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
         _ => {}
     }
     let (view, range) = (view_for(machine, &request).at(clock.revealed_ms), range.clone());
-    Served::Cold(ColdRead { group, view, range, clock, request, is_large, pinned: None })
+    Served::Cold(ColdRead {
+        group,
+        view,
+        range,
+        clock,
+        request,
+        is_large,
+        pinned: None,
+        piece: None,
+    })
 }
 
 /// Locks and marks are those of this moment, so the rows must be too. A single one may be newer: it was current at some
@@ -240,7 +252,7 @@ impl ColdRead {
     /// True if it may take so long that other reads must not wait for it.
     pub(crate) fn is_long(&self) -> bool {
         match &self.request.operation {
-            Operation::Count { .. } => true,
+            Operation::Count { .. } | Operation::Handover(HandoverQuery::Middle) => true,
             Operation::GetMany { keys }
             | Operation::GetWithin { keys, .. }
             | Operation::GetMarked { keys, .. } => keys.len() > HOT_KEYS_MAX,
@@ -308,6 +320,7 @@ impl ColdRead {
                 let chunk = rows.chunk(after.as_deref(), *since, bytes_max)?;
                 Answer::Cut(CutAnswer::Chunk(chunk))
             }
+            Operation::Handover(query) => Answer::Handover(self.find_handed(query)?),
             Operation::Cut { .. }
             | Operation::LockedPage { .. }
             | Operation::Restoring { .. }
@@ -315,6 +328,19 @@ impl ColdRead {
                 unreachable!("the replica serves or proposes it")
             }
         }))
+    }
+
+    fn find_handed(&self, query: &HandoverQuery) -> Result<HandoverAnswer, StoreError> {
+        Ok(match (query, &self.piece) {
+            (HandoverQuery::Piece { handover, bytes_max, .. }, Some(piece)) => {
+                let piece = read_piece(&self.view, handover, piece, *bytes_max)?;
+                HandoverAnswer::Piece(Some(Box::new(piece)))
+            }
+            _ => {
+                let goes_on = || !self.request.reply.is_abandoned();
+                HandoverAnswer::Middle(find_middle(&self.view, &self.range, goes_on)?)
+            }
+        })
     }
 
     fn find_many(&self, keys: &[Bytes]) -> Result<Option<Answer>, Refusal> {

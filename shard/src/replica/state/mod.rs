@@ -5,6 +5,7 @@ pub mod calls;
 pub mod cuts;
 pub mod expiring;
 pub mod freshness;
+pub mod handing;
 pub mod locking;
 pub mod membership;
 pub mod quiescence;

@@ -21,14 +21,26 @@ pub mod proposals;
 pub(super) mod row_checks;
 
 use super::{ENTRY_OVERHEAD_BYTES, Replica, ReplicaOptions};
-use crate::command::{BUNDLED_WRITES_MAX, Command, Origin, TransactionStep, Write};
-use crate::format::{FORMAT_10, FORMAT_WITH_LONG_ENTRIES};
-use crate::replica::effects::{Effects, Now, refuse};
+use crate::command::{
+    BUNDLED_WRITES_MAX, Command, Guard, HandoverOutcome, HandoverStep, Origin, TransactionStep,
+    Write, WriteOutcome,
+};
+use crate::format::{FORMAT_10, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS};
+use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::ReadRequest;
 use crate::replica::writes::proposals::{PendingProposal, Place};
-use crate::request::{CutStep, Operation, Refusal, Request, Target};
+use crate::request::{Answer, CutStep, Operation, Refusal, Request, Target};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{self as raft, ReplicaId};
+
+/// The bits of an absence above its index tell so many logs apart.
+const LOG_MARK_SHIFT: u32 = 46;
+const LOG_MARKS: u64 = (1 << 17) - 2;
+
+/// True for the steps of a backup that do not choose its rows.
+fn is_past_pin(operation: &Operation) -> bool {
+    matches!(operation, Operation::Cut { step, .. } if !matches!(step, CutStep::Pin))
+}
 
 impl Replica {
     pub(super) fn request(&mut self, now: &Now, request: Request, effects: &mut Effects) {
@@ -64,24 +76,31 @@ impl Replica {
         if request.deadline <= now.instant {
             return Some(Refusal::Timeout { maybe_committed: false });
         }
+        // Client and shard must agree on its range.
+        let names_range = matches!(request.operation.target(), Target::Range(_));
+        if names_range
+            && !is_past_pin(&request.operation)
+            && request.epoch.version != descriptor.epoch.version
+        {
+            return Some(Refusal::EpochMismatch { descriptors: vec![descriptor.clone()] });
+        }
+        self.out_of_range(&request.operation)
+    }
+
+    /// The refusal for an operation with keys that the shard does not have, or no longer.
+    pub(super) fn out_of_range(&self, operation: &Operation) -> Option<Refusal> {
+        let descriptor = self.machine.descriptor();
         let range = &descriptor.range;
-        let is_inside = match (&request.operation, request.operation.target()) {
-            // Its rows were chosen by the first step.
-            (Operation::Cut { step, .. }, _) if !matches!(step, CutStep::Pin) => true,
-            (_, Target::Range(_)) => {
-                // It is clipped to the shard: client and shard must agree on its range.
-                if request.epoch.version != descriptor.epoch.version {
-                    return Some(Refusal::EpochMismatch { descriptors: vec![descriptor.clone()] });
-                }
-                true
-            }
-            (_, Target::Keys(keys)) => keys.iter().all(|key| range.contains(key)),
-            (_, Target::Write(write)) => {
+        let is_inside = match operation.target() {
+            Target::Range(range) => is_past_pin(operation) || self.machine.has_range(range),
+            Target::Keys(keys) => keys.iter().all(|key| range.contains(key)),
+            Target::Write(write) => {
                 let mut is_inside = true;
                 write.for_each_key(|key| is_inside &= range.contains(key));
                 is_inside
             }
         };
+        let is_inside = is_inside || planted(Mutation::ReadGivenKeys) && !operation.is_write();
         (!is_inside).then(|| Refusal::OutOfRange { descriptor: descriptor.clone() })
     }
 
@@ -191,6 +210,17 @@ impl Replica {
             refuse(reply, permit, Refusal::Storage(reason), effects);
             return false;
         }
+        // A backup needs each key in some shard.
+        if matches!(&write, Write::Handover(step) if matches!(**step, HandoverStep::Give(..)))
+            && self.is_draining(now)
+        {
+            answer(
+                reply,
+                Ok(Answer::Written(WriteOutcome::Handover(HandoverOutcome::Later))),
+                effects,
+            );
+            return false;
+        }
         match self.propose_write(now, &origin, &mut write) {
             Ok(position) => {
                 if let Write::Transaction { step, .. } = &write {
@@ -224,13 +254,33 @@ impl Replica {
         }
         write.prolong(self.expiring.clock.begun_ms());
         if let Write::Atomic { guards, .. } = write {
-            self.absent_keys.decide(guards);
+            self.decide_absences(guards);
         } else if let Write::Transaction { step, .. } = write
             && let TransactionStep::Lock(lock) = &mut **step
         {
-            self.absent_keys.decide(&mut lock.guards);
+            self.decide_absences(&mut lock.guards);
+        } else if let Write::Handover(step) = write {
+            self.prepare_handover(now, stamp_ms, step);
         }
         self.propose_stamped(now, stamp_ms, origin, write)
+    }
+
+    /// Marks the indexes at which absent keys are watched as those of this log: the key may be in another shard when its
+    /// guard is decided.
+    pub(super) fn log_mark(&self) -> u64 {
+        let mark = (self.group.0 % LOG_MARKS + 1) << LOG_MARK_SHIFT;
+        if self.machine.format() >= FORMAT_WITH_SPLITS { mark } else { 0 }
+    }
+
+    /// See [`AbsentKeys::decide`](absent_keys::AbsentKeys::decide). An absence in another log counts as ended.
+    pub(super) fn decide_absences(&self, guards: &mut [Guard]) {
+        for guard in guards.iter_mut() {
+            let Some(raft::Index(marked)) = guard.absent_at() else { continue };
+            let index = marked ^ self.log_mark();
+            let is_own = index >> LOG_MARK_SHIFT == 0;
+            guard.version = if is_own { Guard::absence(raft::Index(index)) } else { Guard::NEVER };
+        }
+        self.absent_keys.decide(guards);
     }
 
     /// Proposes a write whose times are those of the shard's clock.

@@ -43,6 +43,8 @@ pub struct PinnedChunk {
 /// The rows of a shard as they were when this was created.
 pub struct PinnedRows {
     shard: Arc<ShardShared>,
+    /// The keys of its chunks.
+    range: KeyRange,
     /// From the newest to the oldest that is visible.
     memtables: Vec<PinnedMemtable>,
     /// `None` if the memtables hide everything below them.
@@ -55,7 +57,12 @@ impl PinnedRows {
         memtables: Vec<PinnedMemtable>,
         snapshot: Option<Arc<ReadSnapshot>>,
     ) -> PinnedRows {
-        PinnedRows { shard, memtables, snapshot }
+        PinnedRows { range: shard.range.clone(), shard, memtables, snapshot }
+    }
+
+    /// The same, with chunks that have only keys of `range`.
+    pub fn within(self, range: KeyRange) -> PinnedRows {
+        PinnedRows { range, ..self }
     }
 
     /// The rows behind the key `after`, or from the first one: as many as fit into `bytes_max`, at least one.
@@ -81,8 +88,9 @@ impl PinnedRows {
         since: u64,
         bytes_max: usize,
     ) -> Result<PinnedChunk, StoreError> {
-        let start = after.map_or_else(|| self.shard.range.start.clone(), KeyRange::successor);
-        let range = KeyRange { start, end: self.shard.range.end.clone() };
+        let start = after.map_or_else(|| self.range.start.clone(), KeyRange::successor);
+        let start = start.max(self.range.start.clone());
+        let range = KeyRange { start, end: self.range.end.clone() };
         let metrics = self.shard.store.metrics();
         let redb = match &self.snapshot {
             Some(snapshot) => snapshot.shard(self.shard.group, metrics)?,

@@ -90,12 +90,18 @@ impl Shard {
     ///
     /// If a key lies outside the shard's range: the caller must check that before it applies.
     pub fn apply(&mut self, changes: Vec<RowChange>) -> u64 {
+        self.apply_above(0, changes)
+    }
+
+    /// As [`Shard::apply`], with a version above `floor`: keys come from a shard that has counted so far.
+    pub fn apply_above(&mut self, floor: u64, changes: Vec<RowChange>) -> u64 {
         if let [RowChange::DeleteRange(range)] = &changes[..]
             && range.covers(&self.shared.range)
+            && floor <= self.version()
         {
             return self.clear();
         }
-        let mut version = self.version();
+        let mut version = self.version().max(floor);
         for change in &changes {
             if let RowChange::Restore { row, .. } = change {
                 version = version.max(row.version);

@@ -12,6 +12,7 @@
 
 pub mod absent_keys;
 pub mod damage;
+pub mod handed;
 pub mod installing;
 pub mod late_lock;
 pub mod leading;

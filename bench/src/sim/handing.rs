@@ -1,0 +1,160 @@
+//! Shards of the simulated cluster split and merge, by the product's router, while faults happen.
+//!
+//! Such lives have a meta group, for the numbers of groups. A new group gets as many voters as any, once it has a leader.
+//!
+//! What is absent: the choice of good splits and merges, which is the product's planner's.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flotilla_router::handover::{HandoverError, SplitAt};
+use flotilla_shard::{Descriptor, GroupId, HandoverRole, KeyRange, META_GROUP};
+
+use super::errand::{HANDOVERS, Progress};
+use super::judges::Group;
+use super::plans::Places;
+use super::scene::{Happening, Phase, name};
+use super::world::World;
+
+/// How long an operator waits for the end.
+const PATIENCE: Duration = Duration::from_secs(8);
+
+/// With so many shards they only merge.
+const SHARDS_MAX: usize = 9;
+
+impl World {
+    /// The groups that live, and have had a leader.
+    pub(super) fn groups(&self) -> Vec<GroupId> {
+        self.planner.plans.keys().copied().collect()
+    }
+
+    /// The shards with keys, in key order, according to their leaders.
+    fn led_shards(&self) -> Vec<Descriptor> {
+        let led = self.groups().into_iter().filter_map(|group| self.led(group));
+        let shards = led.map(|(_, report)| report.descriptor);
+        let mut shards: Vec<_> =
+            shards.filter(|it| it.group != META_GROUP && !it.range.is_empty()).collect();
+        shards.sort_by(|one, other| one.range.start.cmp(&other.range.start));
+        shards
+    }
+
+    /// Begins a split or a merge through some node, unless two are waited for.
+    pub(super) fn hand_over(&mut self) {
+        if self.phase != Phase::Faults {
+            return;
+        }
+        let pause = self.scene.delay(self.scene.options.handover_interval_max);
+        self.scene.after(pause, Happening::HandOver);
+        (0..HANDOVERS.len()).for_each(|at| self.go_on_handing_over(at));
+        if let Some(at) = self.handovers.iter().position(Option::is_none) {
+            self.begin_handover(at);
+        }
+    }
+
+    /// One of the operators gives an order.
+    pub(super) fn begin_handover(&mut self, operator: usize) {
+        let shards = self.led_shards();
+        if shards.is_empty() || !self.may_reconfigure() {
+            return;
+        }
+        let (counters, values) = self.keys.all();
+        let keys = [&counters, &values, self.keys.bank.keys()].concat();
+        let random = &mut self.scene.random;
+        let (at, key) = (
+            random.below(shards.len() as u64) as usize,
+            keys[random.below(keys.len() as u64) as usize].clone(),
+        );
+        let (group, is_middle) = (shards[at].group, random.permille(300));
+        let neighbour = shards.get(if random.permille(500) { at + 1 } else { at.wrapping_sub(1) });
+        let taker = neighbour
+            .map(|it| it.group)
+            .filter(|_| shards.len() >= SHARDS_MAX || random.permille(450));
+        let holder =
+            shards.iter().find(|shard| shard.range.contains(&key)).map_or(group, |it| it.group);
+        let errand = self.send(move |router, now| {
+            let deadline = now.instant + PATIENCE;
+            async move {
+                match taker {
+                    Some(taker) => router.merge(group, taker, deadline).await.map(|()| "merges"),
+                    None if is_middle => {
+                        router.split(group, SplitAt::Middle, deadline).await.map(|_| "splits")
+                    }
+                    None => {
+                        router.split(holder, SplitAt::Key(key), deadline).await.map(|_| "splits")
+                    }
+                }
+            }
+        });
+        // The only replica of a new group would not survive damage.
+        self.handovers[operator] = errand.filter(|errand| self.is_reliable(errand.at));
+        self.go_on_handing_over(operator);
+    }
+
+    /// Polls one of the operators.
+    pub(super) fn go_on_handing_over(&mut self, operator: usize) {
+        let Some(errand) = self.handovers[operator].take() else { return };
+        match self.go_on_with(HANDOVERS[operator], errand) {
+            Progress::Waits(errand) => self.handovers[operator] = Some(errand),
+            Progress::Lost => self.scene.count("handovers whose operator died"),
+            Progress::Done(Ok(kind)) => self.scene.count(kind),
+            Progress::Done(Err(HandoverError::Unfinished(_))) => {
+                self.scene.count("handovers that outlasted their operator")
+            }
+            Progress::Done(Err(error)) => {
+                self.scene.trace.describe(self.scene.now, format_args!("no handover: {error}"));
+                self.scene.count("handovers that were refused");
+            }
+        }
+    }
+
+    /// Groups with a replica on a node that runs, and without a plan: they are new, or have ended.
+    pub(super) fn unplanned_groups(&self) -> BTreeSet<GroupId> {
+        let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
+        let hosted = lives.flat_map(|life| life.replicas.keys().copied());
+        hosted.filter(|group| !self.planner.plans.contains_key(group)).collect()
+    }
+
+    /// Gives new groups their places, and forgets those that have ended.
+    pub(super) fn follow_groups(&mut self) {
+        let judges = &self.scene.judges;
+        self.planner.plans.retain(|group, _| !judges.has_ended(Group(group.0)));
+        for group in self.unplanned_groups() {
+            let Some((founder, _)) =
+                self.led(group).filter(|_| !self.scene.judges.has_ended(Group(group.0)))
+            else {
+                continue;
+            };
+            let voters_of =
+                |plans: &Vec<Places>| plans.last().map_or(0, |places| places.voters.len());
+            let wanted = self.planner.plans.values().map(voters_of).max().unwrap_or(1);
+            let present = (0..self.nodes.len()).filter(|at| !self.nodes[*at].is_lost).map(name);
+            let mut others: Vec<_> = present.filter(|node| *node != founder).collect();
+            let turn = self.planner.random.below(others.len().max(1) as u64) as usize;
+            others.rotate_left(turn);
+            let voters = [founder].into_iter().chain(others).take(wanted).collect();
+            self.planner.plans.insert(group, vec![Places { voters, learners: BTreeSet::new() }]);
+        }
+    }
+
+    /// What is left of handovers, in words; `None` if nothing is, and each key has its shard.
+    pub(super) fn unfinished_handover(&self) -> Option<String> {
+        if let Some(group) = self.unplanned_groups().first() {
+            return Some(format!("group {group} is new, or has ended and left a replica"));
+        }
+        for group in self.groups() {
+            for (_, hosted) in self.hosted(group).into_iter().filter(|(_, it)| it.is_leader()) {
+                let role = hosted.replica.handover_role();
+                if *role != HandoverRole::Idle || hosted.replica.descriptor().range.is_empty() {
+                    return Some(format!(
+                        "group {group} has {:?}: {role:?}",
+                        hosted.replica.descriptor()
+                    ));
+                }
+            }
+        }
+        let shards = self.led_shards();
+        let all = shards.iter().try_fold(KeyRange::empty(), |all, shard| all.adjoin(&shard.range));
+        (!all.is_some_and(|all| all.is_whole()))
+            .then(|| format!("the shards do not have each key once: {shards:?}"))
+    }
+}

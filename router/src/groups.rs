@@ -1,0 +1,81 @@
+//! The numbers of groups: the next one to give out, and those that have ended. One row of the meta group has them.
+//!
+//! Invariants:
+//!
+//! * A number is given out once.
+//! * A group is listed as ended only when no key can be in it any more. Whoever learns that deletes its replica, without
+//!   asking a member: there may be none left.
+
+use flotilla_shard::{DecodeError, GroupId, Reader, Writer};
+use std::collections::BTreeMap;
+
+/// See the module's documentation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct GroupList {
+    pub(crate) next: u64,
+    /// The first and last numbers of runs. Between two runs lies a group that lives, so they stay few.
+    ended: BTreeMap<u64, u64>,
+}
+
+impl GroupList {
+    pub(crate) fn has_ended(&self, group: GroupId) -> bool {
+        self.ended.range(..=group.0).next_back().is_some_and(|(_, last)| group.0 <= *last)
+    }
+
+    pub(crate) fn end(&mut self, group: GroupId) {
+        self.end_run(group.0, group.0);
+    }
+
+    /// Adds all that `other` knows.
+    pub(crate) fn absorb(&mut self, other: &GroupList) {
+        self.next = self.next.max(other.next);
+        other.ended.iter().for_each(|(first, last)| self.end_run(*first, *last));
+    }
+
+    fn end_run(&mut self, mut first: u64, mut last: u64) {
+        while let Some((&from, &to)) = self.ended.range(..=last.saturating_add(1)).next_back()
+            && to.saturating_add(1) >= first
+        {
+            self.ended.remove(&from);
+            (first, last) = (first.min(from), last.max(to));
+        }
+        self.ended.insert(first, last);
+    }
+
+    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
+        out.u64(self.next);
+        out.u32(self.ended.len() as u32);
+        for (first, last) in &self.ended {
+            out.u64(*first);
+            out.u64(*last);
+        }
+    }
+
+    pub(crate) fn decode(input: &mut Reader) -> Result<GroupList, DecodeError> {
+        let next = input.u64()?;
+        let runs = input.list(16, |input| Ok((input.u64()?, input.u64()?)))?;
+        Ok(GroupList { next, ended: runs.into_iter().collect() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ended_groups_join_into_runs() {
+        let mut list = GroupList::default();
+        [7, 3, 5, 9, 4, 4].into_iter().for_each(|group| list.end(GroupId(group)));
+        let ended: Vec<u64> = (0..12).filter(|group| list.has_ended(GroupId(*group))).collect();
+        assert_eq!((ended, list.ended.len()), (vec![3, 4, 5, 7, 9], 3));
+
+        let mut other = GroupList { next: 12, ..GroupList::default() };
+        [6, 7, 8].into_iter().for_each(|group| other.end(GroupId(group)));
+        list.absorb(&other);
+        assert_eq!(list, GroupList { next: 12, ended: BTreeMap::from([(3, 9)]) });
+
+        let mut bytes = bytes::BytesMut::new();
+        list.encode(&mut Writer::new(&mut bytes));
+        assert_eq!(GroupList::decode(&mut Reader::new(bytes.freeze())), Ok(list));
+    }
+}

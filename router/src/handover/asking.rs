@@ -1,0 +1,85 @@
+//! Requests to the leader of a group, whatever keys it has. All of them may be repeated at will.
+
+use crate::core::RouterCore;
+use crate::error::RouteError;
+use crate::route::pending::Pending;
+use flotilla_shard::{
+    Answer, Descriptor, GroupId, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverState,
+    HandoverStep, META_GROUP, Operation, Write, WriteOutcome,
+};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// Longest time for one request. Then the present state is looked at again.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl RouterCore {
+    /// The deadline of a request that begins now.
+    pub(super) fn soon(&self) -> Instant {
+        self.environment.now() + STEP_TIMEOUT
+    }
+
+    /// Fails if the node stops.
+    pub(super) async fn pause(&self, pause: Duration) -> Result<(), RouteError> {
+        let has_paused = self.environment.after(pause).await.is_ok();
+        let goes_on = has_paused
+            && !self.is_stopping.load(Ordering::Acquire)
+            && !self.closed.load(Ordering::Acquire);
+        if goes_on { Ok(()) } else { Err(RouteError::Shutdown) }
+    }
+
+    /// A descriptor of the shard `group`, by which it can be asked.
+    pub(super) fn descriptor_of(&self, group: GroupId) -> Option<Descriptor> {
+        let known = self.cluster.descriptor_of(group).or_else(|| {
+            self.refresh();
+            let map = self.map.load();
+            let mapped = map.pieces().iter().filter(|piece| piece.descriptor.group == group);
+            mapped.map(|piece| Descriptor::clone(&piece.descriptor)).max_by_key(|it| it.epoch)
+        });
+        known.filter(|_| group != META_GROUP && !self.cluster.has_ended(group))
+    }
+
+    pub(super) async fn query(
+        self: &Arc<Self>,
+        shard: &Descriptor,
+        query: HandoverQuery,
+        deadline: Instant,
+    ) -> Result<HandoverAnswer, RouteError> {
+        match Pending::to_shard(self.clone(), shard, Operation::Handover(query), deadline).await? {
+            Answer::Handover(answer) => Ok(answer),
+            other => unreachable!("{other:?} does not answer the query"),
+        }
+    }
+
+    /// Asks the shard's leader, and learns from the answer.
+    pub(super) async fn state_of(
+        self: &Arc<Self>,
+        shard: &Descriptor,
+        deadline: Instant,
+    ) -> Result<HandoverState, RouteError> {
+        let HandoverAnswer::State(state) =
+            self.query(shard, HandoverQuery::State, deadline).await?
+        else {
+            unreachable!("the router has checked the type")
+        };
+        self.learn(vec![state.report.descriptor.clone()]);
+        self.cluster.receive_shards(vec![state.report.clone()]);
+        Ok(*state)
+    }
+
+    pub(super) async fn step(
+        self: &Arc<Self>,
+        shard: &Descriptor,
+        step: HandoverStep,
+        deadline: Instant,
+    ) -> Result<HandoverOutcome, RouteError> {
+        let write = Operation::Write(Write::Handover(Box::new(step)));
+        match Pending::to_shard(self.clone(), shard, write, deadline).await? {
+            Answer::Written(WriteOutcome::Handover(outcome)) => Ok(outcome),
+            other => {
+                Err(RouteError::Storage(format!("shard {} has answered {other:?}", shard.group)))
+            }
+        }
+    }
+}

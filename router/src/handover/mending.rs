@@ -1,0 +1,176 @@
+//! After a lost majority a shard may have forgotten steps of handovers on which its neighbours have relied. Then some keys
+//! are in two ranges, or in none, and other nodes know versions of its range that it has never had.
+//!
+//! Of two shards with the same keys, the one with the higher version keeps them: it has got them later. Keys without a shard
+//! return to a giver that still has their rows, or else go to a neighbour, without rows.
+//!
+//! Invariants:
+//!
+//! * Ranges are compared only if they were all true at one moment, at which no handover could go on.
+//! * Each step names the version that it was decided for, so nothing is decided twice.
+
+use crate::core::RouterCore;
+use crate::error::RouteError;
+use crate::recovering::{Plan, RecoveringError};
+use crate::route::map::RangeMap;
+use crate::router::Router;
+use flotilla_shard::{
+    Descriptor, Epoch, FORMAT_WITH_SPLITS, GroupId, HandoverRole, HandoverState, HandoverStep,
+    KeyRange, META_GROUP, NodeId, ReplicaDescriptor,
+};
+use futures_util::future::try_join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Versions of ranges and rows jump by so much, and numbers of groups by its root: lost nodes may have used the next ones.
+const SKIPPED: u64 = 1 << 32;
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+impl Router {
+    /// Makes the ranges of all shards fit together again, once those without a majority have gone on without the `lost`
+    /// nodes. All get versions that no node knows yet. A shard without a copy keeps the range that is known of it.
+    ///
+    /// # Errors
+    ///
+    /// [`RecoveringError`] if a node or a shard cannot be reached; the call may be repeated.
+    pub async fn mend_ranges(
+        &self,
+        lost: &BTreeSet<NodeId>,
+        deadline: Instant,
+    ) -> Result<(), RecoveringError> {
+        let core = &self.core;
+        if core.cluster.risen() < FORMAT_WITH_SPLITS {
+            return Ok(());
+        }
+        let (mut before, mut skipped_to) = (Vec::new(), None);
+        loop {
+            let plan = self.look_at_remains(lost, false, deadline).await?.plan;
+            let highest = plan.shards.values().map(|it| it.epoch.version).max().unwrap_or(0);
+            if highest <= Epoch::FIRST.version {
+                return Ok(());
+            }
+            if skipped_to.is_none() {
+                core.reserve_groups(SKIPPED.isqrt(), deadline).await?;
+            }
+            let skipped_to = *skipped_to.get_or_insert(highest + SKIPPED);
+            let shards = core.left_shards(&plan, core.soon().min(deadline)).await;
+            let versions = shards
+                .iter()
+                .flatten()
+                .map(|it| (it.descriptor.group, it.descriptor.epoch.version));
+            let is_still = std::mem::replace(&mut before, versions.collect()) == before;
+            if let Some(shards) =
+                shards.filter(|shards| is_still && !shards.iter().any(|it| goes_on(it, shards)))
+            {
+                let steps = next_steps(&shards, skipped_to);
+                if steps.is_empty() {
+                    return Ok(());
+                }
+                try_join_all(
+                    steps.into_iter().map(|(shard, step)| core.step(shard, step, deadline)),
+                )
+                .await?;
+            } else if core.environment.now() >= deadline {
+                return Err(RecoveringError::Changed);
+            } else {
+                core.pause(PAUSE).await?;
+            }
+        }
+    }
+}
+
+/// A shard that is left, or the last that is known of one without a copy.
+struct Left {
+    descriptor: Descriptor,
+    /// `None` without a copy.
+    state: Option<HandoverState>,
+}
+
+impl RouterCore {
+    /// `None` unless all that have a copy answer in time.
+    async fn left_shards(self: &Arc<Self>, plan: &Plan, deadline: Instant) -> Option<Vec<Left>> {
+        self.read_groups(deadline).await.ok()?;
+        let shards = plan
+            .shards
+            .iter()
+            .filter(|(group, _)| **group != META_GROUP && !self.cluster.has_ended(**group));
+        let asked = shards.map(|(group, shard)| async move {
+            let (range, replicas) = (shard.range.clone(), shard.copies.iter());
+            let replicas = replicas
+                .map(|it| ReplicaDescriptor { node: it.node, replica: it.replica })
+                .collect();
+            let descriptor = Descriptor { group: *group, range, epoch: shard.epoch, replicas };
+            if !shard.fate.has_no_copy() {
+                let state = self.state_of(&descriptor, deadline).await?;
+                return Ok(Left {
+                    descriptor: state.report.descriptor.clone(),
+                    state: Some(state),
+                });
+            }
+            // It was founded on a lost node, and has taken nothing that anyone knows of.
+            if descriptor.range.is_empty() {
+                self.end_group(*group).await?;
+            }
+            Ok::<_, RouteError>(Left { descriptor, state: None })
+        });
+        try_join_all(asked).await.ok()
+    }
+}
+
+/// True for a taker that will take more keys, or finish.
+fn goes_on(shard: &Left, all: &[Left]) -> bool {
+    let Some(HandoverRole::Taking(handover)) = shard.state.as_ref().map(|it| &it.role) else {
+        return false;
+    };
+    all.iter().any(|other| other.descriptor.group == handover.giver.group && other.state.is_some())
+}
+
+/// First for the shards that have keys of another one, which they must not outrank meanwhile. Then for all others, until
+/// each has the version `skipped_to` at least.
+fn next_steps(shards: &[Left], skipped_to: u64) -> Vec<(&Descriptor, HandoverStep)> {
+    let owners =
+        RangeMap::new().learn(shards.iter().map(|it| it.descriptor.clone())).unwrap_or_default();
+    let mut ranges: BTreeMap<GroupId, KeyRange> = BTreeMap::new();
+    for piece in owners.pieces() {
+        ranges.entry(piece.descriptor.group).or_insert_with(|| piece.range.clone());
+    }
+    let living = shards.iter().filter_map(|it| Some((&it.descriptor, it.state.as_ref()?)));
+    let own = |shard: &Descriptor| ranges.remove(&shard.group).unwrap_or_else(KeyRange::empty);
+    let mut living: Vec<_> = living.clone().zip(living.map(|(shard, _)| shard).map(own)).collect();
+    let rows_version =
+        living.iter().map(|((_, state), _)| state.rows_version).max().unwrap_or(0) + SKIPPED;
+    let assign = |shard: &Descriptor, range: &KeyRange, next_version| HandoverStep::Assign {
+        version: shard.epoch.version,
+        next_version,
+        range: range.clone(),
+        rows_version,
+    };
+    let shrinking = living.iter().filter(|((shard, _), range)| !range.covers(&shard.range));
+    let shrinking: Vec<_> = shrinking
+        .map(|((shard, _), range)| (*shard, assign(shard, range, shard.epoch.version + 1)))
+        .collect();
+    if !shrinking.is_empty() {
+        return shrinking;
+    }
+    for gap in
+        owners.split(&KeyRange::whole()).iter().filter(|part| owners.lookup(&part.start).is_none())
+    {
+        let has_rows = |state: &HandoverState| matches!(&state.role, HandoverRole::Giving(it) if it.range.clip(gap).is_some());
+        let heirs =
+            living.iter_mut().filter(|((_, state), range)| has_rows(state) || !range.is_empty());
+        let heirs = heirs
+            .filter_map(|((_, state), range)| Some((has_rows(state), range.adjoin(gap)?, range)));
+        if let Some((_, grown, range)) = heirs.max_by_key(|(has_rows, ..)| *has_rows) {
+            *range = grown;
+        }
+    }
+    let next_version =
+        shards.iter().map(|it| it.descriptor.epoch.version + 1).fold(skipped_to, u64::max);
+    let changed = living.iter().filter(|((shard, state), range)| {
+        let is_stuck = matches!(state.role, HandoverRole::Giving(_) | HandoverRole::Taking(_));
+        is_stuck || !range.is_empty() && (*range != shard.range || shard.epoch.version < skipped_to)
+    });
+    changed.map(|((shard, _), range)| (*shard, assign(shard, range, next_version))).collect()
+}

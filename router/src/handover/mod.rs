@@ -1,0 +1,275 @@
+//! Shards split and merge by handing keys over to a neighbour: see [`HandoverStep`].
+//!
+//! A split founds a group without keys on this node, which gets its copies like any other shard and then takes the upper
+//! part. A merge hands over all keys, and the emptied group ends. The caller only has the taker expect them, and waits.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `asking` | requests to a group, whatever keys it has |
+//! | `taking` | the steps, on the node that leads the taker |
+//! | `numbers` | new groups, and those that have ended |
+//! | `mending` | ranges that do not fit together after a lost majority |
+//!
+//! What is absent: when shards should split or merge (the planner's, or an operator's).
+
+mod asking;
+mod mending;
+mod numbers;
+mod taking;
+
+use crate::error::RouteError;
+use crate::router::Router;
+use bytes::Bytes;
+use flotilla_shard::effects::Event;
+use flotilla_shard::{
+    Descriptor, Epoch, FORMAT_WITH_SPLITS, GroupId, Handover, HandoverAnswer, HandoverOutcome,
+    HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, META_GROUP, Members,
+    Operation, ReplicaDescriptor, ReplicaId, ShardReport,
+};
+use futures_util::future::join_all;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// How often a caller looks whether its handover has ended.
+const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How long a new group may take to answer before it is founded again.
+const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Where a shard is split.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SplitAt {
+    /// This is the first key of the new shard.
+    Key(Bytes),
+    /// Each part gets half of the bytes.
+    Middle,
+}
+
+/// Why shards did not split or merge. Unless it is [`HandoverError::Unfinished`], they are as before.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum HandoverError {
+    /// The upgrade is not complete.
+    #[error("shards split and merge once the upgrade is complete: `flotilla upgrade finish`")]
+    OlderFormat,
+    /// No shard has this number.
+    #[error("there is no shard {}: `flotilla shard list` shows them", .0.0)]
+    NoShard(GroupId),
+    /// The shard is in another handover.
+    #[error("shard {} is splitting or merging already: try again when that has ended", .0.0)]
+    Busy(GroupId),
+    /// The shard has fewer than two keys.
+    #[error("shard {} has fewer than two keys, so it has no middle: name a key", .0.0)]
+    TooSmall(GroupId),
+    /// The key is the shard's first one, or another shard has it.
+    #[error("the key does not lie inside of shard {}: name one after its first key, and before its end", .0.0)]
+    Outside(GroupId),
+    /// Other shards lie between the two, or they are the same.
+    #[error("shards {} and {} are no neighbours: `flotilla shard list` shows their order", .0.0, .1.0)]
+    Apart(GroupId, GroupId),
+    /// It did not begin.
+    #[error(
+        "no key has left shard {}: it has changed meanwhile or keeps keys locked, or the shard that was to take them \
+         lacks copies or room. See `flotilla status`, and try again", .0.0
+    )]
+    Withdrawn(GroupId),
+    /// The deadline has passed, and the handover may go on.
+    #[error("keys of shard {} may still be on their way: `flotilla shard list` shows when they have arrived", .0.0)]
+    Unfinished(GroupId),
+    /// A shard or the meta group cannot be reached, or a backup is being restored.
+    #[error(transparent)]
+    Route(#[from] RouteError),
+}
+
+impl Router {
+    /// Splits a shard, and returns the new one, which has the upper part. Its first replica is on this node.
+    ///
+    /// # Errors
+    ///
+    /// [`HandoverError`].
+    pub async fn split(
+        &self,
+        group: GroupId,
+        at: SplitAt,
+        deadline: Instant,
+    ) -> Result<GroupId, HandoverError> {
+        let core = &self.core;
+        let giver = self.idle_shard(group, deadline).await?;
+        let key = match at {
+            SplitAt::Key(key) => key,
+            SplitAt::Middle => match core.query(&giver, HandoverQuery::Middle, deadline).await? {
+                HandoverAnswer::Middle(Some(key)) => key,
+                _ => return Err(HandoverError::TooSmall(group)),
+            },
+        };
+        if key == giver.range.start || !giver.range.contains(&key) {
+            return Err(HandoverError::Outside(group));
+        }
+        let node = core.options.node;
+        let child = Descriptor {
+            group: core.reserve_groups(1, core.soon().min(deadline)).await?,
+            range: KeyRange::empty(),
+            epoch: Epoch::FIRST,
+            replicas: vec![ReplicaDescriptor { node, replica: ReplicaId(node.0) }],
+        };
+        let range = KeyRange::new(key, giver.range.end.clone());
+        let handover = Handover { giver, taker: child.group, range, is_downward: true };
+        loop {
+            core.lanes.found(child.clone());
+            core.lanes.tell(vec![(child.group, Event::RaiseFormat(core.cluster.risen()))]);
+            let until = deadline.min(core.environment.now() + FOUNDING_INTERVAL);
+            match core.step(&child, HandoverStep::Expect(handover.clone()), until).await {
+                Ok(HandoverOutcome::Done) => break,
+                Ok(_) => return Err(HandoverError::Withdrawn(group)),
+                Err(_) => self.look_again(group, deadline).await?,
+            }
+        }
+        self.await_handover(&handover, child, deadline).await.map(|()| handover.taker)
+    }
+
+    /// Moves all keys of `giver` into its neighbour `taker`. Then `giver` ends.
+    ///
+    /// # Errors
+    ///
+    /// [`HandoverError`].
+    pub async fn merge(
+        &self,
+        giver: GroupId,
+        taker: GroupId,
+        deadline: Instant,
+    ) -> Result<(), HandoverError> {
+        let from = self.idle_shard(giver, deadline).await?;
+        let to = self.idle_shard(taker, deadline).await?;
+        let is_downward = from.range.end.as_ref() == Some(&to.range.start);
+        let handover = Handover { range: from.range.clone(), giver: from, taker, is_downward };
+        if !handover.fits(&to.range) {
+            return Err(HandoverError::Apart(giver, taker));
+        }
+        // The giver's number is about to vanish from all maps.
+        self.core.reserve_groups(0, self.core.soon().min(deadline)).await?;
+        match self.core.step(&to, HandoverStep::Expect(handover.clone()), deadline).await {
+            Ok(HandoverOutcome::Done) => self.await_handover(&handover, to, deadline).await,
+            Ok(_) => Err(HandoverError::Busy(taker)),
+            Err(_) => Err(HandoverError::Unfinished(giver)),
+        }
+    }
+
+    /// The shard `group`, according to its leader.
+    ///
+    /// # Errors
+    ///
+    /// [`HandoverError`] if there is no such shard, if it cannot be reached, or before the upgrade to format 16.
+    pub async fn shard_state(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<HandoverState, HandoverError> {
+        let core = &self.core;
+        while core.cluster.risen() < FORMAT_WITH_SPLITS {
+            if !core.cluster.is_rising() || self.look_again(group, deadline).await.is_err() {
+                return Err(HandoverError::OlderFormat);
+            }
+        }
+        let known = core.descriptor_of(group).ok_or(HandoverError::NoShard(group))?;
+        Ok(core.state_of(&known, deadline).await?)
+    }
+
+    /// The shards that this node knows of.
+    pub fn known_shards(&self) -> Vec<ShardReport> {
+        let core = &self.core;
+        core.refresh();
+        let mut shards = core.cluster.shards();
+        let map = self.map();
+        for descriptor in map.pieces().iter().map(|piece| Descriptor::clone(&piece.descriptor)) {
+            if shards.get(&descriptor.group).is_none_or(|it| it.descriptor.epoch < descriptor.epoch)
+            {
+                let members = Members::of_voters(descriptor.replicas.clone());
+                shards.insert(descriptor.group, ShardReport { descriptor, members });
+            }
+        }
+        shards.retain(|group, _| *group != META_GROUP && !core.cluster.has_ended(*group));
+        shards.into_values().collect()
+    }
+
+    /// Waits until the replicas of `groups` on this node, which lead, have applied their logs, and learns their ranges.
+    ///
+    /// # Errors
+    ///
+    /// [`RouteError`] if one does not answer.
+    pub async fn catch_up_with(
+        &self,
+        groups: &BTreeSet<GroupId>,
+        deadline: Instant,
+    ) -> Result<(), RouteError> {
+        let core = &self.core;
+        let shards = core.lanes.descriptors().into_iter().filter(|it| groups.contains(&it.group));
+        let shards: Vec<Descriptor> = shards.filter(|it| it.group != META_GROUP).collect();
+        for asked in join_all(shards.iter().map(|shard| core.state_of(shard, deadline))).await {
+            asked?;
+        }
+        Ok(())
+    }
+
+    /// The shard that has `key`, according to its leader.
+    ///
+    /// # Errors
+    ///
+    /// [`RouteError`] if it cannot be reached.
+    pub async fn shard_of(&self, key: &Bytes, deadline: Instant) -> Result<Descriptor, RouteError> {
+        // It is answered only if the map has the shard's present range.
+        self.start(Operation::Restoring { range: KeyRange::only(key) }, deadline).await?;
+        let shard = self.map().lookup(key).map(|piece| Descriptor::clone(&piece.descriptor));
+        Ok(shard.expect("a key that was routed stays in the map"))
+    }
+
+    /// The present descriptor of a shard that has keys and can take part in a handover.
+    async fn idle_shard(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<Descriptor, HandoverError> {
+        let state = self.shard_state(group, self.core.soon().min(deadline)).await?;
+        match state.role {
+            HandoverRole::Giving(_) | HandoverRole::Taking(_) => Err(HandoverError::Busy(group)),
+            _ if state.report.descriptor.range.is_empty() => Err(HandoverError::NoShard(group)),
+            _ if state.is_restoring => Err(RouteError::Restoring.into()),
+            _ => Ok(state.report.descriptor),
+        }
+    }
+
+    async fn await_handover(
+        &self,
+        handover: &Handover,
+        mut taker: Descriptor,
+        deadline: Instant,
+    ) -> Result<(), HandoverError> {
+        let (core, giver) = (&self.core, handover.giver.group);
+        let mut has_begun = false;
+        // A new shard that gets no keys ends.
+        while !core.cluster.has_ended(taker.group) {
+            if let Ok(state) = core.state_of(&taker, core.soon().min(deadline)).await {
+                taker = state.report.descriptor;
+                has_begun |= taker.range.clip(&handover.range).is_some();
+                if !state.role.takes(handover) {
+                    break;
+                }
+            }
+            self.look_again(giver, deadline).await?;
+        }
+        if !has_begun {
+            return Err(HandoverError::Withdrawn(giver));
+        }
+        // So that the caller finds its node knowing the result.
+        match handover.is_merge() {
+            true => core.learn_end(giver),
+            false => drop(core.state_of(&handover.giver, core.soon()).await),
+        }
+        Ok(())
+    }
+
+    async fn look_again(&self, giver: GroupId, deadline: Instant) -> Result<(), HandoverError> {
+        let is_in_time =
+            self.core.environment.now() < deadline && self.core.pause(LOOK_INTERVAL).await.is_ok();
+        if is_in_time { Ok(()) } else { Err(HandoverError::Unfinished(giver)) }
+    }
+}

@@ -1,0 +1,144 @@
+//! New groups get their numbers from the meta group, and groups that have ended are listed there: see [`GroupList`].
+//!
+//! No node keeps that list on its disk, or is sent it. A node reads it when it knows of a group that has no keys in its map.
+
+use crate::core::RouterCore;
+use crate::error::RouteError;
+use crate::groups::GroupList;
+use crate::route::pending::Pending;
+use bytes::{Bytes, BytesMut};
+use flotilla_shard::effects::Event;
+use flotilla_shard::{
+    Answer, Expect, Expiry, FORMAT_WITH_SPLITS, GroupId, META_GROUP, Operation, Origin, Reader,
+    Write, WriteOutcome, Writer,
+};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The row of the meta group that has the list.
+const ROW: Bytes = Bytes::from_static(b"groups");
+
+/// How often a node looks for groups that have ended: while its map changes or it knows of one without keys, and else. An
+/// order to bear a replica may arrive long after the end of its group.
+const LOOK_INTERVALS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(30)];
+
+impl RouterCore {
+    /// Reserves `count` numbers, and returns the first.
+    pub(super) async fn reserve_groups(
+        self: &Arc<Self>,
+        count: u64,
+        deadline: Instant,
+    ) -> Result<GroupId, RouteError> {
+        // Until the list exists no key has moved, so a map with all keys has all groups.
+        self.refresh();
+        while !self.map.load().covers_all_keys() {
+            if self.environment.now() >= deadline {
+                return Err(RouteError::NoLeader { group: None });
+            }
+            self.pause(self.options.backoff_max).await?;
+        }
+        let mapped = self.map.load().pieces().iter().map(|piece| piece.descriptor.group.0).max();
+        let above = mapped.unwrap_or(0) + 1;
+        let list =
+            self.change_groups(|list| list.next = list.next.max(above) + count, deadline).await?;
+        Ok(GroupId(list.next - count))
+    }
+
+    /// Lists a group as ended, in which no key can be any more.
+    pub(super) async fn end_group(self: &Arc<Self>, group: GroupId) -> Result<(), RouteError> {
+        self.change_groups(|list| list.end(group), self.soon()).await.map(drop)
+    }
+
+    /// Another node has listed the group as ended.
+    pub(super) fn learn_end(&self, group: GroupId) {
+        let mut list = GroupList::default();
+        list.end(group);
+        self.learn_groups(&list);
+    }
+
+    async fn change_groups(
+        self: &Arc<Self>,
+        change: impl Fn(&mut GroupList),
+        deadline: Instant,
+    ) -> Result<GroupList, RouteError> {
+        loop {
+            let (mut list, version) = self.read_groups(deadline).await?;
+            change(&mut list);
+            let mut bytes = BytesMut::new();
+            list.encode(&mut Writer::new(&mut bytes));
+            let expect = version.map_or(Expect::Absent, Expect::Version);
+            let swap = Write::CompareAndSwap {
+                key: ROW,
+                expect,
+                new: Some(bytes.freeze()),
+                expiry: Expiry::Never,
+            };
+            // If a repetition finds its own effect, a number is skipped.
+            let answer = self.ask_meta(Operation::Write(swap), deadline).await?;
+            if matches!(answer, Answer::Written(WriteOutcome::Swap { swapped: true, .. })) {
+                self.learn_groups(&list);
+                return Ok(list);
+            }
+        }
+    }
+
+    /// The list, and the version of its row.
+    pub(super) async fn read_groups(
+        self: &Arc<Self>,
+        deadline: Instant,
+    ) -> Result<(GroupList, Option<u64>), RouteError> {
+        let Answer::Value(Some(row)) = self.ask_meta(Operation::Get { key: ROW }, deadline).await?
+        else {
+            return Ok((GroupList::default(), None));
+        };
+        let list = GroupList::decode(&mut Reader::new(row.value));
+        let list =
+            list.map_err(|error| RouteError::Corrupt(format!("the list of groups: {error}")))?;
+        self.learn_groups(&list);
+        Ok((list, Some(row.version)))
+    }
+
+    fn ask_meta(self: &Arc<Self>, operation: Operation, deadline: Instant) -> Pending {
+        Pending::step(self.clone(), operation, Some(Origin::default()), deadline).for_meta()
+    }
+
+    /// Forgets the groups that have ended, and ends their replicas here.
+    fn learn_groups(&self, list: &GroupList) {
+        self.cluster.receive_groups(list);
+        let present = self.lanes.descriptors().into_iter().map(|shard| shard.group);
+        let ended = present.filter(|group| list.has_ended(*group));
+        self.lanes.tell(ended.map(|group| (group, Event::GroupEnded)).collect());
+    }
+
+    /// Reads the list if it is time, and a group may have ended.
+    pub(super) fn look_for_ended_groups(self: &Arc<Self>, now: Instant) {
+        if self.cluster.risen() < FORMAT_WITH_SPLITS {
+            return;
+        }
+        let (mut last, changes) = (self.looked_for_ended.lock(), self.metrics.map_changes.get());
+        let interval =
+            LOOK_INTERVALS[usize::from(last.is_some_and(|(_, seen)| seen == Some(changes)))];
+        if last.is_some_and(|(at, _)| now < at + interval) {
+            return;
+        }
+        let present = self.lanes.descriptors();
+        let mut known: BTreeSet<GroupId> = present.iter().map(|shard| shard.group).collect();
+        known.extend(self.cluster.groups());
+        known.remove(&META_GROUP);
+        self.learn(present);
+        for piece in self.map.load().pieces() {
+            known.remove(&piece.descriptor.group);
+        }
+        *last = Some((now, known.is_empty().then_some(changes)));
+        // One at a time, like the handovers of a shard.
+        if !known.is_empty() && self.handovers.lock().insert(META_GROUP) {
+            let core = self.clone();
+            self.spawn(async move {
+                // The next look tries again.
+                let _ = core.read_groups(core.soon()).await;
+                core.handovers.lock().remove(&META_GROUP);
+            });
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! The steps of a handover, on the node that leads its taker.
+//!
+//! Each round begins with what both shards say about themselves. So a round that fails is simply begun again, here or under
+//! the next leader, and two at the same time do no harm.
+//!
+//! Invariants:
+//!
+//! * No piece is given unless the taker has just answered and has room; the first one only if it has as many voters as
+//!   the giver.
+//! * A handover that has not begun is given up only once the giver has refused it.
+//! * A handover takes half of the time at most: clients have the other half to themselves.
+
+use crate::core::RouterCore;
+use crate::error::RouteError;
+use crate::peer::PeerMessage;
+use crate::route::pending::Pending;
+use flotilla_shard::{
+    Answer, Consistency, Descriptor, HandedPiece, Handover, HandoverAnswer, HandoverOutcome,
+    HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, Operation,
+};
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The rows of the first piece, before their size is known, and the most of any.
+const ROWS: [u32; 2] = [16, 8192];
+
+/// Pause before the next round if this one could give nothing.
+const WAITING_PAUSE: Duration = Duration::from_millis(20);
+
+/// A handover that could not begin in this time is withdrawn.
+const WAITING_MAX: Duration = Duration::from_secs(30);
+
+/// Keys that stay locked get no new locks while they are asked for. They are left alone for some time after that long.
+const LOCKED_MAX: Duration = Duration::from_secs(1);
+const LOCKED_PAUSE: Duration = Duration::from_secs(2);
+
+/// The longest pause after a piece, however long it took.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+struct Taking {
+    core: Arc<RouterCore>,
+    handover: Handover,
+    giver: Descriptor,
+    taker: Descriptor,
+    begun: Instant,
+    /// The rows of the next piece.
+    rows: u32,
+    /// Since when the giver has put off the next piece.
+    put_off_since: Option<Instant>,
+}
+
+impl RouterCore {
+    /// Goes on with the handovers that leaders on this node have reported.
+    pub(crate) fn sweep_handovers(self: &Arc<Self>, now: Instant) {
+        for shard in self.lanes.take_handovers() {
+            if !self.handovers.lock().insert(shard.group) {
+                continue;
+            }
+            let core = self.clone();
+            self.spawn(async move {
+                if let Err(error) = core.go_on_with(&shard).await {
+                    tracing::debug!(group = shard.group.0, %error, "a handover waits");
+                }
+                core.handovers.lock().remove(&shard.group);
+            });
+        }
+        self.look_for_ended_groups(now);
+    }
+
+    async fn go_on_with(self: &Arc<Self>, shard: &Descriptor) -> Result<(), RouteError> {
+        let state = self.state_of(shard, self.soon()).await?;
+        self.announce(&state);
+        let taker = state.report.descriptor;
+        match state.role {
+            HandoverRole::Idle if taker.range.is_empty() => {
+                self.step(&taker, HandoverStep::Retire, self.soon()).await.map(drop)
+            }
+            HandoverRole::Idle | HandoverRole::Giving(_) => Ok(()),
+            HandoverRole::Ended => self.end_group(taker.group).await,
+            HandoverRole::Taking(handover) => {
+                let (core, giver, begun) =
+                    (self.clone(), handover.giver.clone(), self.environment.now());
+                let mut taking = Taking {
+                    core,
+                    handover: *handover,
+                    giver,
+                    taker,
+                    begun,
+                    rows: ROWS[0],
+                    put_off_since: None,
+                };
+                while let Continue(pause) = taking.round().await? {
+                    self.pause(pause).await?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Requests for the piece wait for this, and the next report would take long.
+    fn announce(&self, state: &HandoverState) {
+        // Who reports a shard counts as its leader.
+        if self.lanes.leader(state.report.descriptor.group) == Some(self.options.node) {
+            for node in self.other_nodes() {
+                let _ = self
+                    .transport
+                    .send(node, vec![PeerMessage::Shards(vec![state.report.clone()])]);
+            }
+        }
+    }
+}
+
+impl Taking {
+    /// Takes a piece, if that is possible now. Returns the pause until the next round.
+    async fn round(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
+        let (core, begun) = (self.core.clone(), self.core.environment.now());
+        let taker = self.look_at_taker().await?;
+        if !taker.role.takes(&self.handover)
+            || core.lanes.leader(self.taker.group) != Some(core.options.node)
+        {
+            return Ok(Break(()));
+        }
+        let Some(giver) = self.look_at_giver().await? else { return self.finish().await };
+        let rest = self.handover.rest(&self.taker.range);
+        let has_begun = giver.role.gives(&self.handover);
+        if rest.is_empty() && has_begun {
+            return self.finish_giver(&giver).await;
+        }
+        if !has_begun && self.giver.epoch.version != self.handover.giver.epoch.version {
+            return self.finish().await;
+        }
+        let mut given = rest.without(&self.giver.range).unwrap_or_else(KeyRange::empty);
+        if given.is_empty() {
+            match self.give(&rest, &taker, has_begun).await? {
+                Continue(piece) => given = piece,
+                Break(pause) => return Ok(Continue(pause)),
+            }
+        }
+        self.take(given).await?;
+        Ok(Continue((core.environment.now() - begun).min(PAUSE_MAX)))
+    }
+
+    async fn look_at_taker(&mut self) -> Result<HandoverState, RouteError> {
+        let state = self.core.state_of(&self.taker, self.core.soon()).await?;
+        if self.taker != state.report.descriptor {
+            self.taker = state.report.descriptor.clone();
+            self.core.announce(&state);
+        }
+        Ok(state)
+    }
+
+    /// `None`: its group has ended.
+    async fn look_at_giver(&mut self) -> Result<Option<HandoverState>, RouteError> {
+        let core = &self.core;
+        if core.cluster.has_ended(self.giver.group) {
+            return Ok(None);
+        }
+        match core.state_of(&self.giver, core.soon()).await {
+            Ok(state) => {
+                self.giver = state.report.descriptor.clone();
+                Ok(Some(state))
+            }
+            Err(error) => core.read_groups(core.soon()).await.and(Err(error)),
+        }
+    }
+
+    /// Has the giver give the next piece of `rest`, and returns its keys; else the pause until the next attempt.
+    async fn give(
+        &mut self,
+        rest: &KeyRange,
+        taker: &HandoverState,
+        has_begun: bool,
+    ) -> Result<ControlFlow<Duration, KeyRange>, RouteError> {
+        let (core, now) = (self.core.clone(), self.core.environment.now());
+        if !has_begun && now >= self.begun + WAITING_MAX {
+            core.step(&self.giver, HandoverStep::Withdraw(self.handover.clone()), core.soon())
+                .await?;
+            return Ok(Break(Duration::ZERO));
+        }
+        let members = &taker.report.members;
+        let lacks_copies = members.is_joint() || members.voters.len() < self.giver.replicas.len();
+        if !taker.has_room || lacks_copies && !has_begun {
+            return Ok(Break(WAITING_PAUSE));
+        }
+        let left = self.beyond_next_piece(rest).await?;
+        let one_end = "what is left lies at one end";
+        let step = HandoverStep::Give(
+            self.handover.clone(),
+            self.handover.range.without(&left).expect(one_end),
+        );
+        if core.step(&self.giver, step, core.soon()).await? == HandoverOutcome::Done {
+            self.put_off_since = None;
+            return Ok(Continue(rest.without(&left).expect(one_end)));
+        }
+        let since = *self.put_off_since.get_or_insert(now);
+        let is_stuck = self.put_off_since.take_if(|_| now >= since + LOCKED_MAX).is_some();
+        Ok(Break(if is_stuck { LOCKED_PAUSE } else { WAITING_PAUSE }))
+    }
+
+    /// The keys of `rest` that stay after the next piece.
+    async fn beyond_next_piece(&self, rest: &KeyRange) -> Result<KeyRange, RouteError> {
+        let (range, rows_max, reverse) = (rest.clone(), self.rows, self.handover.is_downward);
+        let bytes_max = self.core.options.piece_bytes.into();
+        let page = Operation::Page { range, rows_max, bytes_max, reverse, keys_only: true };
+        // It need not be exact, and must not wait for locks.
+        let asked = Pending::to_shard(self.core.clone(), &self.giver, page, self.core.soon());
+        match asked.with_consistency(Consistency::Local).await? {
+            Answer::Page { rest: left, .. } => Ok(left.unwrap_or_else(KeyRange::empty)),
+            other => unreachable!("{other:?} is no page"),
+        }
+    }
+
+    /// Brings the rows of `given` to the taker, without a pause: nobody serves them meanwhile.
+    async fn take(&mut self, mut given: KeyRange) -> Result<(), RouteError> {
+        let core = self.core.clone();
+        while !given.is_empty() {
+            let (handover, bytes_max) = (Box::new(self.handover.clone()), core.options.piece_bytes);
+            // Twice as much, so that a piece which has grown meanwhile needs no second entry.
+            let query =
+                HandoverQuery::Piece { handover, range: given.clone(), bytes_max: bytes_max * 2 };
+            let HandoverAnswer::Piece(Some(piece)) =
+                core.query(&self.giver, query, core.soon()).await?
+            else {
+                return Ok(());
+            };
+            given = given.without(&piece.range).unwrap_or_else(KeyRange::empty);
+            self.rows = rows_of_next_piece(&piece, bytes_max);
+            let step = HandoverStep::Take(self.handover.clone(), *piece);
+            if core.step(&self.taker, step, core.soon()).await? != HandoverOutcome::Done {
+                return Ok(());
+            }
+            self.look_at_taker().await?;
+        }
+        Ok(())
+    }
+
+    /// All keys are taken: the giver deletes their rows, or ends.
+    async fn finish_giver(
+        &mut self,
+        giver: &HandoverState,
+    ) -> Result<ControlFlow<(), Duration>, RouteError> {
+        let core = &self.core;
+        if !self.handover.is_merge() {
+            core.step(&self.giver, HandoverStep::Finish(self.handover.clone()), core.soon())
+                .await?;
+        } else if giver.is_pinned {
+            return Ok(Continue(WAITING_PAUSE));
+        } else {
+            core.end_group(self.giver.group).await?;
+        }
+        self.finish().await
+    }
+
+    async fn finish(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
+        let core = &self.core;
+        core.step(&self.taker, HandoverStep::Finish(self.handover.clone()), core.soon()).await?;
+        let (giver, taker) = (self.giver.group.0, self.taker.group.0);
+        match (self.handover.rest(&self.taker.range).is_empty(), self.handover.is_merge()) {
+            (true, true) => tracing::info!(giver, taker, "two shards have merged"),
+            (true, false) => tracing::info!(giver, taker, "a shard has split"),
+            (false, _) => tracing::info!(giver, taker, "a split or merge is withdrawn"),
+        }
+        self.look_at_taker().await.map(|_| Break(()))
+    }
+}
+
+/// As many as have `bytes` if they are like the rows of `piece`.
+fn rows_of_next_piece(piece: &HandedPiece, bytes: u32) -> u32 {
+    let row_bytes = (piece.payload_bytes() - piece.sessions.len()) / piece.rows.len().max(1);
+    let rows = bytes as usize / row_bytes.max(1);
+    // A few small rows say little about the next ones.
+    rows.min(piece.rows.len().max(1) * 16).clamp(1, ROWS[1] as usize) as u32
+}

@@ -1,0 +1,279 @@
+//! The writes by which one shard hands keys over to its neighbour: the one way in which shards split and merge.
+//!
+//! ```text
+//! taker:  Expect ─────────────> Take ─────────────> Take ───────────> Finish
+//! giver:          Give ──> read      Give ──> read       ... Finish
+//! ```
+//!
+//! The giver stops serving a piece at its border, whose rows then stay as they are. The taker logs them, and serves
+//! them from that entry on. Nothing is taken back: from the first [`HandoverStep::Give`] on, whoever leads the taker goes on
+//! to the end. Every step may be repeated, and arrive late.
+//!
+//! What is absent: the effects of the steps (`machine::handovers`), and who sends them (the router's `handover`).
+
+use super::restore::{decode_stored_rows, encode_stored_rows, stored_bytes};
+use super::transaction::range_bytes;
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::descriptor::Descriptor;
+use bytes::Bytes;
+use flotilla_storage::store::Row;
+use flotilla_storage::{GroupId, KeyRange};
+
+/// Keys that are to move from one shard to another.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Handover {
+    /// The shard that has them, as it was when this was decided. At any other version it does not begin.
+    pub giver: Descriptor,
+    /// The shard that gets them: a neighbour, or one without keys.
+    pub taker: GroupId,
+    /// The keys, at one end of the giver's range.
+    pub range: KeyRange,
+    /// The greatest keys go first: the taker lies above the giver.
+    pub is_downward: bool,
+}
+
+/// Rows on their way to the taker, with all that the giver knows about them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HandedPiece {
+    /// Its keys, whether they have rows or not.
+    pub range: KeyRange,
+    /// The rows.
+    pub rows: Vec<(Bytes, Row)>,
+    /// The giver's session table: writes of these keys may be repeated at the taker.
+    pub sessions: Bytes,
+    /// The giver's counter of versions. Deleted rows may have had higher ones than those that are left.
+    pub rows_version: u64,
+    /// The version of the giver's range.
+    pub range_version: u64,
+    /// The highest number of a restore that the giver has seen.
+    pub latest_restore: u64,
+    /// The giver's clock, by which the rows expire, when they were read.
+    pub clock_ms: u64,
+    /// Its offset from the wall clocks then.
+    pub ahead_ms: i64,
+}
+
+/// One step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HandoverStep {
+    /// For the taker: it takes part in no other handover until this one is finished.
+    Expect(Handover),
+    /// For the giver: it serves these keys no more. They are all that it has given so far, and the next piece.
+    Give(Handover, KeyRange),
+    /// For the taker: stores the next piece, and serves it.
+    Take(Handover, HandedPiece),
+    /// For the giver: unless the handover has begun, it never will. Answered like [`HandoverStep::Give`].
+    Withdraw(Handover),
+    /// For the giver when all was taken: it deletes the rows. Then for the taker, also if the giver has refused.
+    Finish(Handover),
+    /// For a shard without keys, and without a handover: it ends.
+    Retire,
+    /// After a [lost majority](crate::survivors), when steps that others have relied on are missing in a log.
+    Assign {
+        /// The version of the shard's range that this was decided for.
+        version: u64,
+        /// Its new version.
+        next_version: u64,
+        /// Its keys from now on. Other rows are deleted.
+        range: KeyRange,
+        /// New rows get higher versions.
+        rows_version: u64,
+    },
+}
+
+/// The result of a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandoverOutcome {
+    /// It has its effect, by now or before.
+    Done,
+    /// Locks, a backup or a restore are in the way for now.
+    Later,
+    /// It does not fit the shard's state, and never will.
+    Refused,
+}
+
+/// A shard's part in handovers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum HandoverRole {
+    /// None.
+    #[default]
+    Idle,
+    /// It gives keys, and keeps their rows until the end.
+    Giving(Box<Handover>),
+    /// It takes keys.
+    Taking(Box<Handover>),
+    /// It has no keys, and never gets any.
+    Ended,
+}
+
+impl Handover {
+    /// True if the keys lie at the giver's end, on the side of a taker that has these `keys`.
+    pub fn fits(&self, keys: &KeyRange) -> bool {
+        let borders = match self.is_downward {
+            true => self.range.end.as_ref() == Some(&keys.start),
+            false => keys.end.as_ref() == Some(&self.range.start),
+        };
+        self.begins(&self.giver.range, &self.range)
+            && self.taker != self.giver.group
+            && (keys.is_empty() || borders)
+    }
+
+    /// True if `part` has the keys of `range` that go first.
+    pub fn begins(&self, range: &KeyRange, part: &KeyRange) -> bool {
+        let is_first =
+            if self.is_downward { part.end == range.end } else { part.start == range.start };
+        is_first && !part.is_empty() && range.covers(part)
+    }
+
+    /// What is left to take for a taker that has these `keys`.
+    pub fn rest(&self, keys: &KeyRange) -> KeyRange {
+        self.range.without(keys).unwrap_or_else(KeyRange::empty)
+    }
+
+    /// True if the giver has no keys afterwards.
+    pub fn is_merge(&self) -> bool {
+        self.range == self.giver.range
+    }
+
+    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
+        self.giver.encode(out);
+        out.u64(self.taker.0);
+        out.range(&self.range);
+        out.bool(self.is_downward);
+    }
+
+    pub(crate) fn decode(input: &mut Reader) -> Result<Handover, DecodeError> {
+        Ok(Handover {
+            giver: Descriptor::decode(input)?,
+            taker: GroupId(input.u64()?),
+            range: input.range()?,
+            is_downward: input.bool()?,
+        })
+    }
+}
+
+impl HandedPiece {
+    /// Bytes of its keys, values and sessions.
+    pub fn payload_bytes(&self) -> usize {
+        range_bytes(&self.range) + stored_bytes(&self.rows) + self.sessions.len()
+    }
+
+    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
+        out.range(&self.range);
+        encode_stored_rows(&self.rows, out);
+        out.bytes(&self.sessions);
+        for number in [self.rows_version, self.range_version, self.latest_restore, self.clock_ms] {
+            out.u64(number);
+        }
+        out.i64(self.ahead_ms);
+    }
+
+    pub(crate) fn decode(input: &mut Reader) -> Result<HandedPiece, DecodeError> {
+        Ok(HandedPiece {
+            range: input.range()?,
+            rows: decode_stored_rows(input)?,
+            sessions: input.bytes()?,
+            rows_version: input.u64()?,
+            range_version: input.u64()?,
+            latest_restore: input.u64()?,
+            clock_ms: input.u64()?,
+            ahead_ms: input.i64()?,
+        })
+    }
+}
+
+impl HandoverStep {
+    pub(super) fn payload_bytes(&self) -> usize {
+        match self {
+            HandoverStep::Take(_, piece) => piece.payload_bytes(),
+            _ => 0,
+        }
+    }
+
+    pub(super) fn encode(&self, out: &mut Writer<'_>) {
+        let mut begin = |kind, handover: &Handover| {
+            out.u8(kind);
+            handover.encode(out);
+        };
+        match self {
+            HandoverStep::Expect(handover) => begin(1, handover),
+            HandoverStep::Give(handover, keys) => {
+                begin(2, handover);
+                out.range(keys);
+            }
+            HandoverStep::Take(handover, piece) => {
+                begin(3, handover);
+                piece.encode(out);
+            }
+            HandoverStep::Withdraw(handover) => begin(4, handover),
+            HandoverStep::Finish(handover) => begin(5, handover),
+            HandoverStep::Retire => out.u8(6),
+            HandoverStep::Assign { version, next_version, range, rows_version } => {
+                out.u8(7);
+                out.u64(*version);
+                out.u64(*next_version);
+                out.range(range);
+                out.u64(*rows_version);
+            }
+        }
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<HandoverStep, DecodeError> {
+        Ok(match input.u8()? {
+            1 => HandoverStep::Expect(Handover::decode(input)?),
+            2 => HandoverStep::Give(Handover::decode(input)?, input.range()?),
+            3 => HandoverStep::Take(Handover::decode(input)?, HandedPiece::decode(input)?),
+            4 => HandoverStep::Withdraw(Handover::decode(input)?),
+            5 => HandoverStep::Finish(Handover::decode(input)?),
+            6 => HandoverStep::Retire,
+            7 => HandoverStep::Assign {
+                version: input.u64()?,
+                next_version: input.u64()?,
+                range: input.range()?,
+                rows_version: input.u64()?,
+            },
+            _ => return Err(DecodeError("unknown step of a handover")),
+        })
+    }
+}
+
+impl HandoverOutcome {
+    pub(super) fn decode(input: &mut Reader) -> Result<HandoverOutcome, DecodeError> {
+        let all = [HandoverOutcome::Done, HandoverOutcome::Later, HandoverOutcome::Refused];
+        let found = all.get(usize::from(input.u8()?));
+        found.copied().ok_or(DecodeError("unknown outcome of a handover's step"))
+    }
+}
+
+impl HandoverRole {
+    /// True if the shard gives keys in `handover`.
+    pub fn gives(&self, handover: &Handover) -> bool {
+        matches!(self, HandoverRole::Giving(own) if **own == *handover)
+    }
+
+    /// True if the shard takes keys in `handover`.
+    pub fn takes(&self, handover: &Handover) -> bool {
+        matches!(self, HandoverRole::Taking(own) if **own == *handover)
+    }
+
+    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
+        let (kind, handover) = match self {
+            HandoverRole::Idle => (0, None),
+            HandoverRole::Giving(handover) => (1, Some(handover)),
+            HandoverRole::Taking(handover) => (2, Some(handover)),
+            HandoverRole::Ended => (3, None),
+        };
+        out.u8(kind);
+        handover.into_iter().for_each(|handover| handover.encode(out));
+    }
+
+    pub(crate) fn decode(input: &mut Reader) -> Result<HandoverRole, DecodeError> {
+        Ok(match input.u8()? {
+            0 => HandoverRole::Idle,
+            1 => HandoverRole::Giving(Box::new(Handover::decode(input)?)),
+            2 => HandoverRole::Taking(Box::new(Handover::decode(input)?)),
+            3 => HandoverRole::Ended,
+            _ => return Err(DecodeError("unknown part in a handover")),
+        })
+    }
+}

@@ -1,0 +1,196 @@
+//! Applying the steps of handovers: see [`HandoverStep`].
+//!
+//! Invariants:
+//!
+//! * No key is in two ranges: it leaves the giver's before its row is read.
+//! * The rows of given keys stay as they are until the taker has them all.
+//! * Of two shards that have had a key, the later one has the higher version.
+//! * A giver that has refused a handover never begins it: its version is another one by then.
+//! * A key stays while it is locked, and while it is the anchor of a transaction that others may ask about.
+//!
+//! What is absent: the order of the steps (the router's), and clocks (`replica::handovers`).
+
+use super::Machine;
+use super::sessions::SessionTable;
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::command::{Claim, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
+use crate::descriptor::{Descriptor, Epoch};
+use HandoverOutcome::{Done, Later, Refused};
+use flotilla_mutation::{Mutation, planted};
+use flotilla_storage::KeyRange;
+use flotilla_storage::store::RowChange;
+
+/// What a shard keeps about handovers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Handovers {
+    /// Its present part.
+    pub role: HandoverRole,
+    /// The range and its version with which the log begins; `None` if they are the present ones.
+    first: Option<(KeyRange, u64)>,
+}
+
+impl Handovers {
+    pub(super) fn encode(&self, out: &mut Writer<'_>) {
+        self.role.encode(out);
+        out.list(self.first.as_slice(), |(range, version), out| {
+            out.range(range);
+            out.u64(*version);
+        });
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Handovers, DecodeError> {
+        let role = HandoverRole::decode(input)?;
+        let first = input.list(5 + 8, |input| Ok((input.range()?, input.u64()?)))?.pop();
+        Ok(Handovers { role, first })
+    }
+}
+
+impl Machine {
+    /// The shard's part in handovers.
+    pub fn handover_role(&self) -> &HandoverRole {
+        &self.handovers.role
+    }
+
+    /// The descriptor with the range to which the first entry of the log is applied.
+    pub(crate) fn first_descriptor(&self) -> Descriptor {
+        let mut descriptor = self.descriptor.clone();
+        if let Some(first) = &self.handovers.first
+            && !planted(Mutation::BearWithPresentRange)
+        {
+            (descriptor.range, descriptor.epoch.version) = first.clone();
+        }
+        descriptor
+    }
+
+    /// True if a request for `range` finds all its keys here. Until its range first changes, a shard clips those of
+    /// requests, as earlier formats do: nobody can be wrong about it.
+    pub(crate) fn has_range(&self, range: &KeyRange) -> bool {
+        self.descriptor.epoch.version == Epoch::FIRST.version || self.descriptor.range.covers(range)
+    }
+
+    pub(super) fn handover_step(&mut self, step: &HandoverStep, stamp_ms: u64) -> HandoverOutcome {
+        let is_idle = self.handovers.role == HandoverRole::Idle;
+        match step {
+            HandoverStep::Expect(handover) if self.handovers.role.takes(handover) => Done,
+            HandoverStep::Expect(handover) => {
+                let is_for_this = handover.taker == self.descriptor.group;
+                if !is_idle || !is_for_this || !handover.fits(&self.descriptor.range) {
+                    return Refused;
+                }
+                self.change_role(HandoverRole::Taking(Box::new(handover.clone())))
+            }
+            HandoverStep::Give(handover, keys) => self.give(handover, keys),
+            HandoverStep::Take(handover, piece) => self.take(handover, piece, stamp_ms),
+            HandoverStep::Withdraw(handover) if self.handovers.role.gives(handover) => Done,
+            HandoverStep::Withdraw(handover) => self.refuse(handover),
+            HandoverStep::Finish(handover) => self.finish(handover),
+            HandoverStep::Retire if is_idle && self.descriptor.range.is_empty() => {
+                self.change_role(HandoverRole::Ended)
+            }
+            HandoverStep::Assign { version, next_version, range, rows_version }
+                if *version == self.descriptor.epoch.version && next_version > version =>
+            {
+                self.shard.apply_above(*rows_version, Vec::new());
+                self.change_range(range.clone(), *next_version);
+                self.delete_given();
+                self.handovers.role = HandoverRole::Idle;
+                Done
+            }
+            HandoverStep::Retire | HandoverStep::Assign { .. } => Refused,
+        }
+    }
+
+    fn give(&mut self, handover: &Handover, keys: &KeyRange) -> HandoverOutcome {
+        let own = &self.descriptor;
+        let may_begin = self.handovers.role == HandoverRole::Idle
+            && (own.group, own.epoch.version)
+                == (handover.giver.group, handover.giver.epoch.version)
+            && own.range == handover.giver.range;
+        let left = own.range.without(keys).filter(|_| handover.begins(&handover.range, keys));
+        let Some(left) = left.filter(|_| may_begin || self.handovers.role.gives(handover)) else {
+            return self.refuse(handover);
+        };
+        let Some(leaving) = own.range.clip(keys) else { return Done };
+        if self.restores.current.is_some() || self.has_transactions_in(&leaving) {
+            return Later;
+        }
+        self.change_range(left, self.descriptor.epoch.version + 1);
+        self.handovers.role = HandoverRole::Giving(Box::new(handover.clone()));
+        Done
+    }
+
+    fn has_transactions_in(&self, range: &KeyRange) -> bool {
+        let is_locked = self.transactions.locks().holder(Claim::Range(range), |_| true).is_some();
+        let is_anchor = self.transactions.unfinished().any(|it| range.contains(&it.anchor));
+        (is_locked || is_anchor) && !planted(Mutation::GiveLockedKeys)
+    }
+
+    /// The taker relies on it: a repetition must not begin the handover after all.
+    fn refuse(&mut self, handover: &Handover) -> HandoverOutcome {
+        let version = self.descriptor.epoch.version;
+        if version == handover.giver.epoch.version {
+            self.change_range(self.descriptor.range.clone(), version + 1);
+        }
+        Refused
+    }
+
+    fn take(&mut self, handover: &Handover, piece: &HandedPiece, stamp_ms: u64) -> HandoverOutcome {
+        let rest = handover.rest(&self.descriptor.range);
+        let is_next = self.handovers.role.takes(handover) && handover.begins(&rest, &piece.range);
+        if !is_next && planted(Mutation::TakePieceAgain) && self.has_range(&piece.range) {
+            self.store_piece(piece, stamp_ms);
+        }
+        let is_whole = piece.rows.iter().all(|(key, _)| piece.range.contains(key));
+        let range = self.descriptor.range.adjoin(&piece.range).filter(|_| is_next && is_whole);
+        let sessions = SessionTable::decode(&mut Reader::new(piece.sessions.clone()));
+        let (Some(range), Ok(sessions)) = (range, sessions) else { return Refused };
+        self.change_range(range, self.descriptor.epoch.version.max(piece.range_version) + 1);
+        self.store_piece(piece, stamp_ms);
+        if !planted(Mutation::TakeWithoutSessions) {
+            self.sessions.absorb(sessions, stamp_ms);
+        }
+        self.restores.latest = self.restores.latest.max(piece.latest_restore);
+        Done
+    }
+
+    fn store_piece(&mut self, piece: &HandedPiece, stamp_ms: u64) {
+        let changes = self.restoring_changes(&piece.rows, stamp_ms);
+        let floor = if planted(Mutation::TakeWithoutVersions) { 0 } else { piece.rows_version };
+        let version = self.shard.apply_above(floor, changes);
+        // Any of the rows may be a transaction's, which has not reached all its shards yet.
+        self.recent_writes.note_all(&mut self.transactions, version);
+    }
+
+    fn finish(&mut self, handover: &Handover) -> HandoverOutcome {
+        let role = &self.handovers.role;
+        if role.gives(handover) && self.descriptor.range.clip(&handover.range).is_none() {
+            self.delete_given();
+        } else if !role.takes(handover) {
+            return Refused;
+        }
+        let has_keys = !self.descriptor.range.is_empty();
+        self.change_role(if has_keys { HandoverRole::Idle } else { HandoverRole::Ended })
+    }
+
+    /// Deletes all rows outside of the range.
+    fn delete_given(&mut self) {
+        let KeyRange { start, end } = self.descriptor.range.clone();
+        let above = end.map(|end| KeyRange::new(end, None));
+        let outside = [Some(KeyRange::new("", Some(start))), above].into_iter().flatten();
+        let outside = outside.filter(|range| !range.is_empty());
+        self.shard.apply(outside.map(RowChange::DeleteRange).collect());
+    }
+
+    /// The version grows too: who has seen the shard busy must not count on it later.
+    fn change_role(&mut self, role: HandoverRole) -> HandoverOutcome {
+        self.change_range(self.descriptor.range.clone(), self.descriptor.epoch.version + 1);
+        self.handovers.role = role;
+        Done
+    }
+
+    fn change_range(&mut self, range: KeyRange, version: u64) {
+        let before = std::mem::replace(&mut self.descriptor.range, range);
+        self.handovers.first.get_or_insert((before, self.descriptor.epoch.version));
+        self.descriptor.epoch.version = version;
+    }
+}

@@ -1,0 +1,203 @@
+//! A replica's part in handovers: it reads pieces, moves their expiry times to its own clock, and keeps the handover going.
+//!
+//! Invariants:
+//!
+//! * A row that is handed over does not expire earlier for that.
+//! * The leader of a taker, or of a shard without keys, reminds the router of its node again and again. Nothing else has to
+//!   survive for a handover to end.
+//!
+//! What is absent: the effects of the steps (`machine::handovers`), and their order (the router's `handover`).
+
+use super::Replica;
+use crate::command::{Claim, WriteOutcome};
+use crate::command::{HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep, Lock};
+use crate::replica::effects::{Effects, Now, answer};
+use crate::replica::reads::{ColdRead, ReadRequest};
+use crate::replica::writes::absent_keys::AbsentKeys;
+use crate::request::{Answer, HandoverAnswer, HandoverQuery, HandoverState, Operation};
+use flotilla_raft::{Index, Time};
+use flotilla_storage::KeyRange;
+use std::time::Duration;
+
+/// How often a leader reminds the router.
+const REMINDER_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A new shard that expects no keys after this time ends: whoever has founded it is gone.
+const UNUSED_MAX: Duration = Duration::from_secs(10);
+
+/// How long keys that could not be given get no new locks.
+const LEAVING_MAX: Duration = Duration::from_millis(250);
+
+/// Expiry times stay as clients have set them if the offsets of both shards from the wall clocks differ by no more than
+/// their precision…
+const SAME_CLOCK_MS: u64 = 2;
+
+/// …and the piece seems to have been on its way for no longer than this.
+const TRANSIT_MAX_MS: i64 = 1_000;
+
+impl Replica {
+    /// The shard's part in handovers.
+    pub fn handover_role(&self) -> &HandoverRole {
+        self.machine.handover_role()
+    }
+
+    /// True from the beginning of a handover until the store knows the shard's new size.
+    pub(super) fn is_handing_over(&self) -> bool {
+        *self.handover_role() != HandoverRole::Idle || self.checkpointed < self.handing.deleted_at
+    }
+
+    /// Prepares a step for the log, where it will have `stamp_ms`.
+    pub(super) fn prepare_handover(&mut self, now: &Now, stamp_ms: u64, step: &mut HandoverStep) {
+        match step {
+            // Keys may return that others have written meanwhile.
+            HandoverStep::Expect(_) => self.absent_keys = AbsentKeys::default(),
+            HandoverStep::Give(_, keys) if self.leads() => {
+                self.handing.leaving = Some((keys.clone(), now.time + LEAVING_MAX));
+                self.handing.given_at = self.raft.last().index.next();
+            }
+            HandoverStep::Take(_, piece) => {
+                let shift_ms = shift_ms(piece, stamp_ms, self.ahead_ms(now, stamp_ms));
+                for at_ms in piece.rows.iter_mut().filter_map(|(_, row)| row.expires_at_ms.as_mut())
+                {
+                    *at_ms = at_ms.saturating_add_signed(shift_ms);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// True while this leader has given keys that are still in its range as applied.
+    pub(super) fn is_giving_keys(&self) -> bool {
+        self.handing.given_at > self.apply_queue.applied().index
+    }
+
+    /// True if `lock` needs keys that wait for their locks to end. Else busy keys would never leave.
+    pub(super) fn locks_leaving_keys(&self, now: &Now, lock: &Lock) -> bool {
+        let leaving = self.handing.leaving.as_ref().filter(|(_, until)| now.time < *until);
+        leaving.is_some_and(|(keys, _)| {
+            let mut claims =
+                lock.all_keys().map(Claim::Key).chain(lock.ranges.iter().map(Claim::Range));
+            claims.any(|claim| claim.touches(keys))
+        })
+    }
+
+    /// The entry at `index` was applied.
+    pub(super) fn handover_applied(&mut self, index: Index, outcome: Option<&WriteOutcome>) {
+        if !matches!(outcome, Some(WriteOutcome::Handover(HandoverOutcome::Done))) {
+            return;
+        }
+        self.expiring.rest = None;
+        self.handing.remind_at = None;
+        if *self.handover_role() == HandoverRole::Idle {
+            self.handing.deleted_at = index;
+        }
+    }
+
+    /// When [`Replica::tend_handover`] is needed next.
+    pub(super) fn handover_tick(&self) -> Time {
+        let is_needed = match self.handover_role() {
+            HandoverRole::Taking(_) | HandoverRole::Ended => true,
+            HandoverRole::Idle => self.descriptor().range.is_empty(),
+            HandoverRole::Giving(_) => false,
+        };
+        match is_needed && self.leads() && !self.suspect {
+            true => self.handing.remind_at.unwrap_or(Time(0)),
+            false => Time::NEVER,
+        }
+    }
+
+    /// Reminds the router if it is time, and has the deletion of given rows reach the store.
+    pub(super) fn tend_handover(&mut self, now: &Now, effects: &mut Effects) {
+        if self.frozen_through < self.handing.deleted_at {
+            self.freeze();
+        }
+        if now.time < self.handover_tick() {
+            return;
+        }
+        if self.handing.remind_at.is_none() && *self.handover_role() == HandoverRole::Idle {
+            self.handing.remind_at = Some(now.time + UNUSED_MAX);
+        } else {
+            self.handing.remind_at = Some(now.time + REMINDER_INTERVAL);
+            effects.handovers.push(self.descriptor().clone());
+        }
+    }
+
+    /// Serves a read that is confirmed.
+    pub(super) fn serve_handover(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
+        let Operation::Handover(query) = &read.operation else {
+            unreachable!("only reads of a handover come here")
+        };
+        let piece = match query {
+            HandoverQuery::State => {
+                let state = HandoverAnswer::State(Box::new(self.handover_state(now)));
+                return answer(read.reply, Ok(Answer::Handover(state)), effects);
+            }
+            HandoverQuery::Piece { handover, range, .. } if self.has_given(handover, range) => {
+                Some(Box::new(self.piece_without_rows(now, range)))
+            }
+            HandoverQuery::Piece { .. } => {
+                return answer(
+                    read.reply,
+                    Ok(Answer::Handover(HandoverAnswer::Piece(None))),
+                    effects,
+                );
+            }
+            HandoverQuery::Middle => None,
+        };
+        let clock = self.read_clock(now, false);
+        effects.cold_reads.push(ColdRead {
+            group: self.group,
+            view: self.machine.shard().view().at(clock.revealed_ms),
+            range: self.descriptor().range.clone(),
+            clock,
+            request: read,
+            is_large: false,
+            pinned: None,
+            piece,
+        });
+    }
+
+    fn handover_state(&self, now: &Now) -> HandoverState {
+        let conditions = now.conditions;
+        HandoverState {
+            report: self.report(),
+            role: self.handover_role().clone(),
+            keys_estimate: self.machine.shard().keys_estimate(),
+            rows_version: self.version(),
+            has_room: !(conditions.is_disk_full
+                || conditions.is_disk_scarce
+                || conditions.is_memory_full),
+            is_pinned: !self.cuts.pins.is_empty(),
+            is_restoring: self.machine.restoring().is_some(),
+        }
+    }
+
+    fn has_given(&self, handover: &Handover, range: &KeyRange) -> bool {
+        self.handover_role().gives(handover)
+            && handover.range.covers(range)
+            && self.descriptor().range.clip(range).is_none()
+    }
+
+    fn piece_without_rows(&mut self, now: &Now, range: &KeyRange) -> HandedPiece {
+        let clock_ms = self.stamp_ms(now);
+        HandedPiece {
+            range: range.clone(),
+            rows: Vec::new(),
+            sessions: self.machine.sessions_to_bytes(),
+            rows_version: self.version(),
+            range_version: self.descriptor().epoch.version,
+            latest_restore: self.machine.restores().latest,
+            clock_ms,
+            ahead_ms: self.ahead_ms(now, clock_ms),
+        }
+    }
+}
+
+/// What is added to the expiry times of `piece`, in a shard whose clock shows `clock_ms`. The time on its way cannot be
+/// told from a difference of the clocks, so it counts as one: the rows live longer by as much.
+fn shift_ms(piece: &HandedPiece, clock_ms: u64, ahead_ms: i64) -> i64 {
+    let later_ms = clock_ms.cast_signed().wrapping_sub(piece.clock_ms.cast_signed());
+    let is_same_clock = ahead_ms.abs_diff(piece.ahead_ms) <= SAME_CLOCK_MS
+        && (-1..=TRANSIT_MAX_MS).contains(&later_ms);
+    if is_same_clock { 0 } else { later_ms }
+}

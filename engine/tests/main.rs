@@ -33,6 +33,7 @@ mod resp_range;
 mod resp_redis;
 mod resp_scripts;
 mod server_ends;
+mod shards;
 mod surface;
 mod upgrade;
 #[cfg(feature = "server")]

@@ -386,6 +386,11 @@ impl Client {
                 }
                 if call.in_doubt { Outcome::Unknown } else { Outcome::NoEffect }
             }
+            // A key that it has not declared is in another shard by now.
+            Ok(Answer::Written(WriteOutcome::Elsewhere { .. })) if call.in_doubt => {
+                Outcome::Unknown
+            }
+            Ok(Answer::Written(WriteOutcome::Elsewhere { .. })) => Outcome::NoEffect,
             // The program returns the sum.
             Ok(Answer::Written(WriteOutcome::Called { reply })) if call.business.is_none() => {
                 let sum = std::str::from_utf8(&reply).ok().and_then(|text| text.parse().ok());

@@ -3,6 +3,7 @@
 mod atomic;
 mod expiry;
 mod format;
+mod handovers;
 mod keys;
 mod once;
 mod restoring;

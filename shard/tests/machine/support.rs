@@ -30,14 +30,17 @@ impl Fixture {
     }
 
     pub fn with_range(range: KeyRange) -> Fixture {
+        Fixture::of_group(GroupId(1), range)
+    }
+
+    pub fn of_group(group: GroupId, range: KeyRange) -> Fixture {
         let dir = TempDir::new().expect("a temporary directory");
         let (store, _) = Store::open(dir.path(), StoreOptions::default(), StoreMetrics::new())
             .expect("a fresh store");
         let replicas = vec![ReplicaDescriptor { node: NodeId(1), replica: ReplicaId(1) }];
-        let descriptor =
-            Descriptor { group: GroupId(1), range: range.clone(), epoch: Epoch::FIRST, replicas };
+        let descriptor = Descriptor { group, range, epoch: Epoch::FIRST, replicas };
         let meta = ShardMeta::new(descriptor);
-        let shard = store.create_shard(GroupId(1), range, meta.encode());
+        let shard = store.create_shard(group, KeyRange::whole(), meta.encode());
         let machine = Machine::new(meta, shard);
         Fixture { machine, now_ms: START_MS, store, applied: 0, parked: 0, _dir: dir }
     }

@@ -18,7 +18,7 @@ use flotilla_bench::benchmark::{compare, peers, run, scale};
 use flotilla_bench::cluster::{Cluster, ClusterArgs};
 use flotilla_bench::faults::{
     absence, backups, chaos, crash, edges, elastic, endurance, failover, increments, overload,
-    restart, transfers, upgrade,
+    restart, shards, transfers, upgrade,
 };
 use flotilla_bench::judge::check;
 use flotilla_bench::load::drive::{Rate, Spacing};
@@ -77,6 +77,8 @@ enum Command {
     /// Let nodes join a single one, replace a lost one, and drain another, under load: clients may notice
     /// nothing but slower calls and requests to retry.
     Elastic(elastic::ElasticArgs),
+    /// Measure what clients notice while shards split, merge and move.
+    Shards(shards::ShardsArgs),
     /// Back up a cluster while clients write, and restore it into a new one of five nodes: every key must be as of
     /// one moment.
     Backup(backups::BackupArgs),
@@ -109,7 +111,9 @@ impl RunCommand {
         let (run, load) = (&self.run, &self.run.load);
         if load.workload != transfers::WORKLOAD {
             if self.transfers != transfers::TransferArgs::default() {
-                bail!("--faults, --common-account and --readers need --workload transfer");
+                bail!(
+                    "--faults, --handovers, --common-account and --readers need --workload transfer"
+                );
             }
             return Ok(None);
         }
@@ -262,6 +266,7 @@ async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode
         Command::Restart(args) => restart::run(&args).await,
         Command::Upgrade(args) => upgrade::run(&args).await,
         Command::Elastic(args) => elastic::run(&args).await,
+        Command::Shards(args) => shards::run(&args).await,
         Command::Backup(args) => backups::run(&args).await,
         Command::Edges(args) => edges::run(&args).await,
         Command::Check(_) | Command::ServeNode(_) | Command::Sim(_) => {

@@ -24,10 +24,25 @@ fn lives_of_any_kind_break_no_rule() {
     for kind in ["power_loss_in_io", "kill_in_effects", "isolation", "stall", "failed_sync"] {
         assert!(faults.contains_key(kind), "no {kind} among {faults:?}");
     }
-    for what in ["operations done", "snapshots installed", "checkpoint steps", "torn tails cut"] {
+    for what in ["operations done", "snapshots installed", "checkpoint steps", "splits", "merges"] {
         assert!(counts.contains_key(what), "no {what} among {counts:?}");
     }
     assert!(counts["operations done"] > 10_000, "{counts:?}");
+}
+
+/// Too rare for a few lives of any kind.
+#[test]
+fn torn_tails_are_cut() {
+    let is_torn = |seed| {
+        let mut options = Options::of(seed, Some(Duration::from_secs(10)));
+        options.faults = Default::default();
+        options.faults.power_loss_in_io = 1000;
+        options.fault_interval_max = Duration::from_millis(200);
+        let report = live(options, Trace::new(None));
+        assert_eq!(report.violation, None, "seed {seed}");
+        report.counts.contains_key("torn tails cut")
+    };
+    assert!((1..=40).any(is_torn));
 }
 
 #[test]

@@ -32,6 +32,7 @@ mod resp_pubsub;
 mod resp_range;
 mod resp_redis;
 mod resp_scripts;
+mod resp_shards;
 mod server_ends;
 mod shards;
 mod surface;

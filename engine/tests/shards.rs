@@ -21,7 +21,7 @@ fn key(number: usize) -> String {
 
 async fn fill(db: &Engine) {
     let puts = (0..ROWS).map(|number| db.put(key(number), vec![b'v'; 100]));
-    join_all(puts).await.into_iter().for_each(|put| drop(put.unwrap()));
+    assert!(join_all(puts).await.iter().all(Result::is_ok));
 }
 
 async fn rows(db: &Engine, prefix: &str, is_reverse: bool) -> Vec<KeyValue> {

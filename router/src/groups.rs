@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! * A number is given out once.
-//! * A group is listed as ended only when no key can be in it any more. Whoever learns that deletes its replica, without
+//! * A group is listed as ended only when no key can be in it any more. A node that learns that deletes its replica, without
 //!   asking a member: there may be none left.
 
 use flotilla_shard::{DecodeError, GroupId, Reader, Writer};

@@ -120,6 +120,18 @@ impl TransactionEnd {
     const NAMES: [&'static str; 4] = ["committed", "conflict", "slow", "overdue"];
 }
 
+/// How a split or a merge ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HandoverEnd {
+    Split,
+    Merged,
+    Withdrawn,
+}
+
+impl HandoverEnd {
+    const NAMES: [&'static str; 3] = ["split", "merged", "withdrawn"];
+}
+
 /// Counters and histograms of one router.
 #[derive(Clone, Debug)]
 pub struct RouterMetrics {
@@ -127,6 +139,8 @@ pub struct RouterMetrics {
     durations: [Histogram; OperationKind::NAMES.len()],
     retries: [IntCounter; Cause::NAMES.len()],
     transactions: [IntCounter; TransactionEnd::NAMES.len()],
+    handovers: [IntCounter; HandoverEnd::NAMES.len()],
+    pub(crate) handed_bytes: IntCounter,
     pub(crate) forwarded: IntCounter,
     pub(crate) served_forwards: IntCounter,
     pub(crate) in_doubt: IntCounter,
@@ -170,7 +184,14 @@ impl RouterMetrics {
             ),
             &["end"],
         )?;
+        let ends = Opts::new("flotilla_router_handovers_total", "Splits and merges, by their end.");
+        let handovers = IntCounterVec::new(ends, &["end"])?;
         let metrics = RouterMetrics {
+            handovers: HandoverEnd::NAMES.map(|end| handovers.with_label_values(&[end])),
+            handed_bytes: IntCounter::new(
+                "flotilla_router_handed_bytes_total",
+                "Bytes that shards led here have taken from neighbours.",
+            )?,
             transactions: TransactionEnd::NAMES.map(|end| transactions.with_label_values(&[end])),
             requests: OperationKind::NAMES.map(|operation| {
                 Outcome::NAMES.map(|outcome| requests.with_label_values(&[operation, outcome]))
@@ -211,7 +232,9 @@ impl RouterMetrics {
                 "Times the map from keys to shards was replaced by a newer one.",
             )?,
         };
-        let all: [Box<dyn Collector>; 12] = [
+        let all: [Box<dyn Collector>; 14] = [
+            Box::new(handovers),
+            Box::new(metrics.handed_bytes.clone()),
             Box::new(transactions),
             Box::new(requests),
             Box::new(durations),
@@ -242,6 +265,10 @@ impl RouterMetrics {
 
     pub(crate) fn transaction_ended(&self, end: TransactionEnd) {
         self.transactions[end as usize].inc();
+    }
+
+    pub(crate) fn handover_ended(&self, end: HandoverEnd) {
+        self.handovers[end as usize].inc();
     }
 
     pub(crate) fn retried(&self, cause: Cause) {

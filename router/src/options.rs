@@ -17,7 +17,7 @@ pub struct RouterOptions {
     /// The `retry_after` of [`RouteError::Busy`](crate::RouteError::Busy), when the memory budget is
     /// exhausted.
     pub busy_retry_after: Duration,
-    /// About how many bytes of rows move at a time when shards split or merge. Nobody serves their keys meanwhile.
+    /// About how many bytes of rows move at a time when shards split or merge. No shard serves their keys meanwhile.
     pub piece_bytes: u32,
     /// Writes carry no names, so that a repetition is applied again. Lets tests show that they notice.
     #[cfg(feature = "test-switches")]

@@ -314,4 +314,9 @@ impl SharedStatus {
     pub(crate) fn is_shard(&self) -> bool {
         self.descriptor.group != META_GROUP
     }
+
+    /// Also false for a shard that waits for its first keys or for its end: clients do not depend on it.
+    pub(crate) fn has_keys(&self) -> bool {
+        self.is_shard() && !self.descriptor.range.is_empty()
+    }
 }

@@ -49,6 +49,7 @@ fn write() -> impl Strategy<Value = Write> {
             .prop_map(|(requirements, rows)| Write::Conditional { requirements, rows }),
         3 => (range(), transaction_step())
             .prop_map(|(range, step)| Write::Transaction { range, step: Box::new(step) }),
+        2 => handover_step().prop_map(|step| Write::Handover(Box::new(step))),
     ]
 }
 
@@ -130,13 +131,100 @@ fn transaction_outcome() -> impl Strategy<Value = TransactionOutcome> {
     ]
 }
 
-fn restore_step() -> impl Strategy<Value = RestoreStep> {
+fn handover() -> impl Strategy<Value = Handover> {
+    (descriptor(), any::<u64>().prop_map(GroupId), range(), any::<bool>()).prop_map(
+        |(giver, taker, range, is_downward)| Handover { giver, taker, range, is_downward },
+    )
+}
+
+fn piece() -> impl Strategy<Value = HandedPiece> {
+    (range(), stored_rows(), bytes(), any::<[u64; 4]>(), any::<i64>()).prop_map(
+        |(range, rows, sessions, numbers, ahead_ms)| {
+            let [rows_version, range_version, latest_restore, clock_ms] = numbers;
+            HandedPiece {
+                range,
+                rows,
+                sessions,
+                rows_version,
+                range_version,
+                latest_restore,
+                clock_ms,
+                ahead_ms,
+            }
+        },
+    )
+}
+
+fn handover_step() -> BoxedStrategy<HandoverStep> {
+    prop_oneof![
+        handover().prop_map(HandoverStep::Expect),
+        (handover(), range()).prop_map(|(handover, keys)| HandoverStep::Give(handover, keys)),
+        (handover(), piece()).prop_map(|(handover, piece)| HandoverStep::Take(handover, piece)),
+        handover().prop_map(HandoverStep::Withdraw),
+        handover().prop_map(HandoverStep::Finish),
+        Just(HandoverStep::Retire),
+        (any::<[u64; 3]>(), range()).prop_map(|([version, next_version, rows_version], range)| {
+            HandoverStep::Assign { version, next_version, range, rows_version }
+        }),
+    ]
+    .boxed()
+}
+
+fn handover_query() -> BoxedStrategy<HandoverQuery> {
+    let piece = (handover().prop_map(Box::new), range(), any::<u32>()).prop_map(
+        |(handover, range, bytes_max)| HandoverQuery::Piece { handover, range, bytes_max },
+    );
+    prop_oneof![Just(HandoverQuery::State), Just(HandoverQuery::Middle), piece].boxed()
+}
+
+fn handover_answer() -> BoxedStrategy<HandoverAnswer> {
+    let role = prop_oneof![
+        Just(HandoverRole::Idle),
+        handover().prop_map(Box::new).prop_map(HandoverRole::Giving),
+        handover().prop_map(Box::new).prop_map(HandoverRole::Taking),
+        Just(HandoverRole::Ended),
+    ];
+    let state = (descriptor(), role, any::<[u64; 2]>(), any::<[bool; 3]>()).prop_map(
+        |(
+            mut descriptor,
+            role,
+            [keys_estimate, rows_version],
+            [has_room, is_pinned, is_restoring],
+        )| {
+            descriptor.replicas =
+                vec![ReplicaDescriptor { node: NodeId(1), replica: ReplicaId(1) }];
+            let members = Members::of_voters(descriptor.replicas.clone());
+            let report = ShardReport { descriptor, members };
+            HandoverState {
+                report,
+                role,
+                keys_estimate,
+                rows_version,
+                has_room,
+                is_pinned,
+                is_restoring,
+            }
+        },
+    );
+    prop_oneof![
+        state.prop_map(Box::new).prop_map(HandoverAnswer::State),
+        option::of(bytes()).prop_map(HandoverAnswer::Middle),
+        option::of(piece().prop_map(Box::new)).prop_map(HandoverAnswer::Piece),
+    ]
+    .boxed()
+}
+
+fn stored_rows() -> impl Strategy<Value = Vec<(Bytes, Row)>> {
     let row = (any::<u64>(), any::<u8>(), option::of(any::<u64>()), bytes()).prop_map(
         |(version, flags, expires_at_ms, value)| Row { version, flags, expires_at_ms, value },
     );
+    vec((bytes(), row), 0..5)
+}
+
+fn restore_step() -> impl Strategy<Value = RestoreStep> {
     prop_oneof![
         (any::<u64>(), range()).prop_map(|(backup, range)| RestoreStep::Begin { backup, range }),
-        vec((bytes(), row), 0..5).prop_map(RestoreStep::Rows),
+        stored_rows().prop_map(RestoreStep::Rows),
         any::<u64>().prop_map(|refuse_until_ms| RestoreStep::Complete { refuse_until_ms }),
         any::<u64>().prop_map(|refuse_until_ms| RestoreStep::Open { refuse_until_ms }),
         Just(RestoreStep::Cancel),
@@ -245,6 +333,7 @@ fn operation() -> impl Strategy<Value = Operation> {
             Operation::Cut { cut, range, step: CutStep::Drain { lost } }
         }),
         range().prop_map(|range| Operation::Count { range }),
+        handover_query().prop_map(Operation::Handover),
         range().prop_map(|range| Operation::HasKeys { range }),
         range().prop_map(|range| Operation::Restoring { range }),
     ]
@@ -288,6 +377,8 @@ fn outcome() -> impl Strategy<Value = WriteOutcome> {
             .prop_map(|(version, outcomes)| WriteOutcome::Atomic { version, outcomes }),
         1 => bytes().prop_map(|key| WriteOutcome::Unmet { key }),
         3 => transaction_outcome().prop_map(WriteOutcome::Transaction),
+        1 => prop::sample::select(&[HandoverOutcome::Done, HandoverOutcome::Later, HandoverOutcome::Refused][..])
+            .prop_map(WriteOutcome::Handover),
     ]
 }
 
@@ -369,6 +460,7 @@ fn result() -> impl Strategy<Value = Result<Answer, Refusal>> {
         ),
         (vec(row, 0..4), option::of(range())).prop_map(|(rows, rest)| Answer::Page { rows, rest }),
         any::<u64>().prop_map(Answer::Count),
+        handover_answer().prop_map(Answer::Handover),
         any::<bool>().prop_map(Answer::HasKeys),
         (any::<u8>(), restores())
             .prop_map(|(format, restores)| Answer::Restoring { format, restores }),

@@ -10,6 +10,7 @@
 //!
 //! What is absent: clients.
 
+pub mod borders;
 mod members;
 mod options;
 mod placement;

@@ -3,6 +3,7 @@
 //! * Nodes: [`failover`] kills the busiest leader, [`crash`] kills all nodes at once, [`restart`] and
 //!   [`upgrade`] roll through the nodes, [`absence`] keeps one away for long.
 //! * Members: [`elastic`] lets nodes join, loses one for good, and drains another.
+//! * [`shards`] measures what clients notice while shards split, merge and move.
 //! * [`backups`] backs up a cluster under load, and restores it.
 //! * Load: [`overload`] offers more than the capacity, [`endurance`] overwrites for minutes, [`edges`]
 //!   sends large values and does not read replies.
@@ -23,5 +24,6 @@ pub mod failover;
 pub mod increments;
 pub mod overload;
 pub mod restart;
+pub mod shards;
 pub mod transfers;
 pub mod upgrade;

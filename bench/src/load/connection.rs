@@ -137,6 +137,34 @@ impl Connection {
         }
     }
 
+    /// One page of `SCAN`: the next cursor, and the keys.
+    ///
+    /// # Errors
+    ///
+    /// If the connection is lost, or the reply is an error.
+    pub async fn scan(
+        &mut self,
+        cursor: &[u8],
+        count: usize,
+    ) -> anyhow::Result<(Vec<u8>, Vec<Vec<u8>>)> {
+        let count = count.to_string();
+        resp::put_command(&mut self.output, &[b"SCAN", cursor, b"COUNT", count.as_bytes()]);
+        let bulk = |reply: Reply<'_>| match reply {
+            Reply::Bulk(Some(bytes)) => Ok(bytes.to_vec()),
+            other => Err(format!("unexpected reply {other:?}")),
+        };
+        let read = async {
+            self.receive(resp::parse_array).await?;
+            let cursor = self.exchange(bulk).await??;
+            let mut keys = Vec::new();
+            for _ in 0..self.receive(resp::parse_array).await? {
+                keys.push(self.exchange(bulk).await??);
+            }
+            Ok::<_, String>((cursor, keys))
+        };
+        read.await.map_err(anyhow::Error::msg)
+    }
+
     /// `GET` of each key, sent at once; the results in order.
     ///
     /// # Errors

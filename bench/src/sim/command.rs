@@ -35,6 +35,9 @@ pub struct SimArgs {
     /// Inject faults for this many seconds of virtual time, instead of as long as the seed says.
     #[arg(long, value_name = "SECONDS")]
     pub life: Option<u64>,
+    /// Shards split and merge in every life, as often as possible.
+    #[arg(long, conflicts_with = "mutations")]
+    pub handovers: bool,
     /// Plant one bug after the other in the product, and run lives until a rule catches it. Needs a
     /// build with the feature `mutations`.
     #[arg(long, conflicts_with_all = ["seed", "seeds", "hours"])]
@@ -48,6 +51,17 @@ pub struct SimArgs {
     /// Write every event into this file, in words.
     #[arg(long, value_name = "FILE", requires = "seed")]
     pub trace: Option<PathBuf>,
+}
+
+impl SimArgs {
+    fn options(&self, seed: u64) -> Options {
+        let mut options = Options::of(seed, self.life.map(Duration::from_secs));
+        if self.handovers {
+            options.handover_interval_max = Duration::from_millis(300);
+            options.changes.starts_newest = true;
+        }
+        options
+    }
 }
 
 fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
@@ -65,11 +79,10 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
 /// If the trace cannot be written.
 pub fn run(args: &SimArgs) -> anyhow::Result<ExitCode> {
     let begun = Instant::now();
-    let life = args.life.map(Duration::from_secs);
     if args.mutations {
         return mutations::run(&Search {
             seeds_max: args.seeds_max,
-            life: life.unwrap_or(MUTATED_LIFE),
+            life: args.life.map_or(MUTATED_LIFE, Duration::from_secs),
             only: args.mutation.clone(),
         });
     }
@@ -77,10 +90,10 @@ pub fn run(args: &SimArgs) -> anyhow::Result<ExitCode> {
         let until = Duration::from_secs_f64(hours * 3600.0);
         let first = rand::random::<u64>() >> 16;
         let seeds = (first..).take_while(|_| begun.elapsed() < until);
-        return Ok(live_all(seeds, life, begun));
+        return Ok(live_all(seeds, args, begun));
     }
     if let Some(seeds) = &args.seeds {
-        return Ok(live_all(seeds.clone(), life, begun));
+        return Ok(live_all(seeds.clone(), args, begun));
     }
     let words: Option<Box<dyn std::io::Write>> = match &args.trace {
         Some(path) => {
@@ -90,7 +103,7 @@ pub fn run(args: &SimArgs) -> anyhow::Result<ExitCode> {
         }
         None => None,
     };
-    let report = live(Options::of(args.seed.unwrap_or(1), life), Trace::new(words));
+    let report = live(args.options(args.seed.unwrap_or(1)), Trace::new(words));
     println!("{report}");
     print_speed(1, report.lasted, begun);
     Ok(code(report.violation.is_none()))
@@ -100,10 +113,10 @@ fn code(is_well: bool) -> ExitCode {
     if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn live_all(seeds: impl Iterator<Item = u64>, life: Option<Duration>, begun: Instant) -> ExitCode {
+fn live_all(seeds: impl Iterator<Item = u64>, args: &SimArgs, begun: Instant) -> ExitCode {
     let mut sum = Sum::default();
     for seed in seeds {
-        let report: Report = live(Options::of(seed, life), Trace::new(None));
+        let report: Report = live(args.options(seed), Trace::new(None));
         if let Some(violation) = &report.violation {
             eprintln!("seed {seed}: {violation}");
         }

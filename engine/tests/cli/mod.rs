@@ -11,6 +11,7 @@ mod operators;
 mod port;
 pub mod process;
 mod redis;
+mod shards;
 mod typed;
 
 use std::net::TcpListener;

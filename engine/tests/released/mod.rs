@@ -269,6 +269,36 @@ async fn one_node_grows_to_three() {
     }
 }
 
+/// Nodes of earlier releases would go on serving keys that have moved.
+#[tokio::test]
+async fn shards_split_and_merge_once_they_have_risen() {
+    for release in releases() {
+        let directory = tempfile::tempdir().unwrap();
+        archive::unpack(&Kind::ThreeReplicas.file(&release, "tar.gz"), directory.path());
+        let db = Kind::ThreeReplicas.open(directory.path()).await.remove(0);
+        let expected = rows(&db, Consistency::Linearizable).await.unwrap();
+        let first = db.shards().await.unwrap()[0].id;
+        let refused = db.split_in_halves(first).await.unwrap_err();
+        assert!(refused.to_string().contains("upgrade finish"), "{refused}");
+        db.upgrade(UpgradeOrder::Finish).unwrap();
+        let deadline = Instant::now() + TIMEOUT;
+        while db.upgrade_status().iter().any(|status| status.shards < status.reads) {
+            assert!(Instant::now() < deadline, "{:?}", db.upgrade_status());
+            tokio::task::yield_now().await;
+        }
+        while let [one, other, ..] = &db.shards().await.unwrap()[..] {
+            db.merge(one.id, other.id).await.unwrap();
+        }
+        db.split_in_halves(db.shards().await.unwrap()[0].id).await.unwrap();
+        db.shutdown().await.unwrap();
+
+        let db = Kind::ThreeReplicas.open(directory.path()).await.remove(0);
+        let found = rows(&db, Consistency::Linearizable).await.unwrap();
+        assert!(found == expected, "{}", differences(&expected, &found));
+        db.shutdown().await.unwrap();
+    }
+}
+
 /// Nodes of earlier releases would let everyone in.
 #[tokio::test]
 async fn users_wait_for_all_nodes() {

@@ -174,3 +174,77 @@ fn next_steps(shards: &[Left], skipped_to: u64) -> Vec<(&Descriptor, HandoverSte
     });
     changed.map(|((shard, _), range)| (*shard, assign(shard, range, next_version))).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use flotilla_shard::{Handover, Members, ShardReport};
+
+    const SKIPPED_TO: u64 = 1000;
+
+    fn range(start: &'static str, end: &'static str) -> KeyRange {
+        KeyRange::new(start, (!end.is_empty()).then(|| Bytes::from(end)))
+    }
+
+    fn left(group: u64, version: u64, range: KeyRange, role: HandoverRole) -> Left {
+        let epoch = Epoch { version, ..Epoch::FIRST };
+        let descriptor = Descriptor { group: GroupId(group), range, epoch, replicas: Vec::new() };
+        let members = Members::of_voters(Vec::new());
+        let state = HandoverState {
+            report: ShardReport { descriptor: descriptor.clone(), members },
+            role,
+            keys_estimate: 0,
+            rows_version: group,
+            has_room: true,
+            is_pinned: false,
+            is_restoring: false,
+        };
+        Left { descriptor, state: Some(state) }
+    }
+
+    /// The ranges after all steps.
+    fn mended(mut shards: Vec<Left>) -> Vec<KeyRange> {
+        for _ in 0..3 {
+            let steps = next_steps(&shards, SKIPPED_TO);
+            let steps: Vec<_> = steps.into_iter().map(|(it, step)| (it.group, step)).collect();
+            for (group, step) in steps {
+                let HandoverStep::Assign { next_version, range, .. } = step else { unreachable!() };
+                let at = shards.iter().position(|it| it.descriptor.group == group).unwrap();
+                shards[at] = left(group.0, next_version, range, HandoverRole::Idle);
+            }
+        }
+        assert!(next_steps(&shards, SKIPPED_TO).is_empty());
+        let with_keys = shards.iter().map(|it| &it.descriptor).filter(|it| !it.range.is_empty());
+        assert!(with_keys.clone().all(|shard| shard.epoch.version >= SKIPPED_TO));
+        with_keys.map(|shard| shard.range.clone()).collect()
+    }
+
+    #[test]
+    fn a_giver_that_has_forgotten_its_steps_loses_the_keys_again() {
+        let giver = left(1, 1, range("", ""), HandoverRole::Idle);
+        let taker = left(2, 3, range("m", ""), HandoverRole::Idle);
+        assert_eq!(mended(vec![giver, taker]), [range("", "m"), range("m", "")]);
+    }
+
+    #[test]
+    fn keys_that_a_taker_has_forgotten_return_to_the_giver_that_has_their_rows() {
+        let was = left(2, 1, range("f", ""), HandoverRole::Idle).descriptor;
+        let handover = Handover {
+            range: was.range.clone(),
+            giver: was,
+            taker: GroupId(1),
+            is_downward: false,
+        };
+        let taker = left(1, 1, range("", "f"), HandoverRole::Idle);
+        let giver = left(2, 2, range("m", ""), HandoverRole::Giving(Box::new(handover)));
+        assert_eq!(mended(vec![taker, giver]), [range("", "f"), range("f", "")]);
+    }
+
+    #[test]
+    fn keys_without_any_rows_go_to_a_neighbour() {
+        let giver = left(1, 2, range("", "m"), HandoverRole::Idle);
+        let newborn = left(2, 1, KeyRange::empty(), HandoverRole::Idle);
+        assert_eq!(mended(vec![giver, newborn]), [range("", "")]);
+    }
+}

@@ -12,6 +12,7 @@
 
 use crate::core::RouterCore;
 use crate::error::RouteError;
+use crate::metrics::HandoverEnd;
 use crate::peer::PeerMessage;
 use crate::route::pending::Pending;
 use flotilla_shard::{
@@ -211,7 +212,7 @@ impl Taking {
         }
     }
 
-    /// Brings the rows of `given` to the taker, without a pause: nobody serves them meanwhile.
+    /// Brings the rows of `given` to the taker, without a pause: no shard serves them meanwhile.
     async fn take(&mut self, mut given: KeyRange) -> Result<(), RouteError> {
         let core = self.core.clone();
         while !given.is_empty() {
@@ -226,6 +227,7 @@ impl Taking {
             };
             given = given.without(&piece.range).unwrap_or_else(KeyRange::empty);
             self.rows = rows_of_next_piece(&piece, bytes_max);
+            core.metrics.handed_bytes.inc_by(piece.payload_bytes() as u64);
             let step = HandoverStep::Take(self.handover.clone(), *piece);
             if core.step(&self.taker, step, core.soon()).await? != HandoverOutcome::Done {
                 return Ok(());
@@ -255,12 +257,14 @@ impl Taking {
     async fn finish(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
         let core = &self.core;
         core.step(&self.taker, HandoverStep::Finish(self.handover.clone()), core.soon()).await?;
-        let (giver, taker) = (self.giver.group.0, self.taker.group.0);
-        match (self.handover.rest(&self.taker.range).is_empty(), self.handover.is_merge()) {
-            (true, true) => tracing::info!(giver, taker, "two shards have merged"),
-            (true, false) => tracing::info!(giver, taker, "a shard has split"),
-            (false, _) => tracing::info!(giver, taker, "a split or merge is withdrawn"),
-        }
+        let is_whole = self.handover.rest(&self.taker.range).is_empty();
+        let (end, words) = match (is_whole, self.handover.is_merge()) {
+            (true, true) => (HandoverEnd::Merged, "two shards have merged"),
+            (true, false) => (HandoverEnd::Split, "a shard has split"),
+            (false, _) => (HandoverEnd::Withdrawn, "a split or merge is withdrawn"),
+        };
+        tracing::info!(giver = self.giver.group.0, taker = self.taker.group.0, "{words}");
+        core.metrics.handover_ended(end);
         self.look_at_taker().await.map(|_| Break(()))
     }
 }

@@ -6,13 +6,12 @@
 //! ```
 //!
 //! The giver stops serving a piece at its border, whose rows then stay as they are. The taker logs them, and serves
-//! them from that entry on. Nothing is taken back: from the first [`HandoverStep::Give`] on, whoever leads the taker goes on
+//! them from that entry on. Nothing is taken back: from the first [`HandoverStep::Give`] on, any leader of the taker goes on
 //! to the end. Every step may be repeated, and arrive late.
 //!
 //! What is absent: the effects of the steps (`machine::handovers`), and who sends them (the router's `handover`).
 
-use super::restore::{decode_stored_rows, encode_stored_rows, stored_bytes};
-use super::transaction::range_bytes;
+use super::restore::{decode_stored_rows, encode_stored_rows, range_bytes, stored_bytes};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::descriptor::Descriptor;
 use bytes::Bytes;

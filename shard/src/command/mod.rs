@@ -50,10 +50,10 @@ pub(crate) use outcome::CLOSED;
 pub use outcome::{CommandFailure, StepOutcome, WriteOutcome};
 pub use parts::{Entry, Expect, Expiry, Guard, Origin};
 pub(crate) use properties::Claim;
+pub(crate) use restore::range_bytes;
 pub use restore::{RestoreStep, Restores, Restoring};
 pub(crate) use rows::rows_bytes;
 pub use rows::{NewRow, Requirement};
-pub(crate) use transaction::range_bytes;
 pub use transaction::{Lock, Transaction, TransactionId, TransactionStep};
 
 use crate::codec::{DecodeError, Reader, Writer};

@@ -119,7 +119,7 @@ impl Write {
             Write::Conditional { rows, .. } => rows.iter().all(|row| row.value.is_none()),
             // The lock has asked for the room that the later steps need.
             Write::Transaction { .. } => self.as_lock().is_none_or(|lock| !lock.stores),
-            // The taker had room when the piece was given, whose keys nobody serves meanwhile.
+            // The taker had room when the piece was given, whose keys no shard serves meanwhile.
             Write::Handover(_) => true,
             Write::Restore { step, .. } => !matches!(**step, RestoreStep::Rows(_)),
             Write::Batch { changes, .. } => {

@@ -92,6 +92,11 @@ pub(super) fn stored_bytes(rows: &[(Bytes, Row)]) -> usize {
     rows.iter().map(|(key, row)| key.len() + row.value.len()).sum()
 }
 
+/// Bytes of the keys that bound `range`.
+pub(crate) fn range_bytes(range: &KeyRange) -> usize {
+    range.start.len() + range.end.as_ref().map_or(0, Bytes::len)
+}
+
 /// Appends rows that keep their versions.
 pub(super) fn encode_stored_rows(rows: &[(Bytes, Row)], out: &mut Writer<'_>) {
     out.list(rows, |(key, Row { version, flags, expires_at_ms, value }), out| {

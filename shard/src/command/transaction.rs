@@ -13,6 +13,7 @@
 //! What is absent: applying the steps (`machine::transactions`), and waiting for locks (`replica::locks`).
 
 use super::parts::{decode_guards, encode_guards};
+use super::restore::range_bytes;
 use super::rows::{NewRow, decode_rows, encode_rows, rows_bytes};
 use super::{Decision, Guard, Origin, TransactionOutcome, WriteOutcome};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -259,9 +260,4 @@ impl TransactionStep {
             _ => return Err(DecodeError("unknown step of a transaction")),
         })
     }
-}
-
-/// Bytes of the keys that bound `range`.
-pub(crate) fn range_bytes(range: &KeyRange) -> usize {
-    range.start.len() + range.end.as_ref().map_or(0, Bytes::len)
 }

@@ -258,11 +258,11 @@ impl Lanes {
         self.inner.shared.statuses.load().get(&group)?.status.leader_node()
     }
 
-    /// The status of every shard with a replica on this node, ordered by group. The meta group is
+    /// The status of every shard with keys and a replica here, ordered by group. The meta group is
     /// none: see [`Lanes::meta_status`].
     pub fn statuses(&self) -> Vec<ShardStatus> {
         let statuses = self.inner.shared.statuses.load();
-        let shards = statuses.values().filter(|entry| entry.is_shard());
+        let shards = statuses.values().filter(|entry| entry.has_keys());
         shards.map(|entry| entry.status.snapshot(&entry.descriptor)).collect()
     }
 
@@ -275,7 +275,7 @@ impl Lanes {
     /// The replicas that lag behind, for every shard with a replica on this node, ordered by group.
     pub fn lags(&self) -> Vec<ShardLag> {
         let (now, statuses) = (clock::now(), self.inner.shared.statuses.load());
-        let shards = statuses.values().filter(|entry| entry.is_shard());
+        let shards = statuses.values().filter(|entry| entry.has_keys());
         shards.map(|entry| entry.status.lag(now, &entry.descriptor)).collect()
     }
 

@@ -12,38 +12,13 @@
 
 use super::Machine;
 use super::sessions::SessionTable;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::Reader;
 use crate::command::{Claim, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
 use crate::descriptor::{Descriptor, Epoch};
 use HandoverOutcome::{Done, Later, Refused};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::KeyRange;
 use flotilla_storage::store::RowChange;
-
-/// What a shard keeps about handovers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Handovers {
-    /// Its present part.
-    pub role: HandoverRole,
-    /// The range and its version with which the log begins; `None` if they are the present ones.
-    first: Option<(KeyRange, u64)>,
-}
-
-impl Handovers {
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        self.role.encode(out);
-        out.list(self.first.as_slice(), |(range, version), out| {
-            out.range(range);
-            out.u64(*version);
-        });
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<Handovers, DecodeError> {
-        let role = HandoverRole::decode(input)?;
-        let first = input.list(5 + 8, |input| Ok((input.range()?, input.u64()?)))?.pop();
-        Ok(Handovers { role, first })
-    }
-}
 
 impl Machine {
     /// The shard's part in handovers.
@@ -63,7 +38,7 @@ impl Machine {
     }
 
     /// True if a request for `range` finds all its keys here. Until its range first changes, a shard clips those of
-    /// requests, as earlier formats do: nobody can be wrong about it.
+    /// requests, as earlier formats do: no router can be wrong about it.
     pub(crate) fn has_range(&self, range: &KeyRange) -> bool {
         self.descriptor.epoch.version == Epoch::FIRST.version || self.descriptor.range.covers(range)
     }

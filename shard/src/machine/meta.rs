@@ -5,17 +5,19 @@
 //! record has one.
 
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::command::HandoverRole;
 use crate::command::Restores;
 use crate::descriptor::Descriptor;
 use crate::format::{
     FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
     Format, is_readable,
 };
+use crate::machine::Transactions;
 use crate::machine::sessions::SessionTable;
-use crate::machine::{Handovers, Transactions};
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
 use flotilla_raft::{Configuration, Index};
+use flotilla_storage::KeyRange;
 
 /// The record that a checkpoint keeps about a shard besides its rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +50,31 @@ pub struct ShardMeta {
 /// The version with the shard's format, of shards that have risen.
 const META_VERSION: u8 = 3;
 const META_VERSION_WITHOUT_FORMAT: u8 = 2;
+
+/// What a shard keeps about handovers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Handovers {
+    /// Its present part.
+    pub role: HandoverRole,
+    /// The range and its version with which the log begins; `None` if they are the present ones.
+    pub(super) first: Option<(KeyRange, u64)>,
+}
+
+impl Handovers {
+    fn encode(&self, out: &mut Writer<'_>) {
+        self.role.encode(out);
+        out.list(self.first.as_slice(), |(range, version), out| {
+            out.range(range);
+            out.u64(*version);
+        });
+    }
+
+    fn decode(input: &mut Reader) -> Result<Handovers, DecodeError> {
+        let role = HandoverRole::decode(input)?;
+        let first = input.list(5 + 8, |input| Ok((input.range()?, input.u64()?)))?.pop();
+        Ok(Handovers { role, first })
+    }
+}
 
 impl ShardMeta {
     /// The record of a shard to which nothing has been applied.

@@ -44,10 +44,10 @@ mod trial;
 mod unfinished;
 
 pub use float::Float;
-pub use handovers::Handovers;
 pub use locks::Locks;
 pub(crate) use locks::hash;
 pub(crate) use lost_rows::{is_lost, lost_row};
+pub use meta::Handovers;
 pub use meta::ShardMeta;
 pub use strings::parse_integer;
 pub use trial::{LockedRows, Trial, TrialClock, TrialError, Unlocked};

@@ -22,7 +22,7 @@ use std::time::Duration;
 /// How often a leader reminds the router.
 const REMINDER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A new shard that expects no keys after this time ends: whoever has founded it is gone.
+/// A new shard that expects no keys after this time ends: the caller that has founded it is gone.
 const UNUSED_MAX: Duration = Duration::from_secs(10);
 
 /// How long keys that could not be given get no new locks.

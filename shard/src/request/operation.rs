@@ -319,12 +319,8 @@ impl Operation {
                 out.u8(2);
                 out.bytes(key);
             }
-            Operation::GetMany { keys } => {
-                out.u8(3);
-                out.keys(keys);
-            }
-            Operation::Watch { keys } => {
-                out.u8(6);
+            Operation::GetMany { keys } | Operation::Watch { keys } => {
+                out.u8(if matches!(self, Operation::GetMany { .. }) { 3 } else { 6 });
                 out.keys(keys);
             }
             Operation::GetWithin { keys, bytes_max, keys_only }

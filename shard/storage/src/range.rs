@@ -156,6 +156,22 @@ mod tests {
     }
 
     #[test]
+    fn a_range_loses_and_gains_keys_only_at_its_ends() {
+        let [low, middle, high] = [range("", Some("b")), range("b", Some("d")), range("d", None)];
+        let upper = range("b", None);
+        assert_eq!(upper.without(&middle), Some(high.clone()));
+        assert_eq!(upper.without(&high), Some(middle.clone()));
+        assert_eq!(upper.without(&low), Some(upper.clone()));
+        assert_eq!(middle.without(&upper), Some(KeyRange::empty()));
+        assert_eq!(KeyRange::whole().without(&middle), None);
+
+        assert_eq!(middle.adjoin(&high), Some(upper.clone()));
+        assert_eq!(high.adjoin(&middle), Some(upper.clone()));
+        assert_eq!(KeyRange::empty().adjoin(&high), Some(high.clone()));
+        assert_eq!((low.adjoin(&high), middle.adjoin(&upper)), (None, None));
+    }
+
+    #[test]
     fn joined_ranges_have_the_same_keys() {
         let ranges = [
             range("f", Some("h")),

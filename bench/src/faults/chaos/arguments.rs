@@ -49,6 +49,9 @@ pub struct ChaosArgs {
     /// Restrict the schedule to these faults.
     #[arg(long, value_enum, value_delimiter = ',')]
     pub faults: Vec<Kind>,
+    /// Split and merge shards at random meanwhile.
+    #[arg(long)]
+    pub handovers: bool,
     /// Print the schedule and exit.
     #[arg(long)]
     pub dry_run: bool,

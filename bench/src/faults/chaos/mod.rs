@@ -46,6 +46,7 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 use crate::clients::servers::Servers;
+use crate::cluster::borders::RandomHandovers;
 use crate::cluster::{Cluster, Layout};
 use crate::judge::check::{self, CheckArgs};
 use crate::judge::history::{Recorder, Sample};
@@ -100,7 +101,7 @@ pub async fn run(args: &ChaosArgs) -> anyhow::Result<bool> {
     let keys = Keys::new(args.clients, shards);
     let clients = RunningClients::start(args, keys, &testbed.servers, &recorder);
     let PlayResult { nemesis_report, client_reports, recovered_after } =
-        play(&mut testbed, &plan, &schedule, clients).await;
+        play(&mut testbed, args, &schedule, plan.length, clients).await;
     let mut report =
         Report::new(&schedule, &nemesis_report, &client_reports, shards, &testbed.tools);
     report.recovered_after = recovered_after;
@@ -187,15 +188,21 @@ struct PlayResult {
 /// Executes the schedule, waits for recovery, and ends the load.
 async fn play(
     testbed: &mut Testbed,
-    plan: &Plan,
+    args: &ChaosArgs,
     schedule: &Schedule,
+    length: Duration,
     clients: RunningClients,
 ) -> PlayResult {
-    let mut nemesis_report = Nemesis::new(testbed).play(schedule, plan.length).await;
+    let start = || RandomHandovers::start(&testbed.cluster, clients.load.keys.all(), args.seed);
+    let handovers = args.handovers.then(start);
+    let mut nemesis_report = Nemesis::new(testbed).play(schedule, length).await;
     let healed = Instant::now();
     let recovered = recover(&mut testbed.cluster).await.map(|()| healed.elapsed());
     if let Err(error) = &recovered {
         nemesis_report.violations.push(format!("not ready again: {error:#}"));
+    }
+    if let Some(handovers) = handovers {
+        handovers.stop(&mut nemesis_report.violations).await;
     }
     tokio::time::sleep(AFTER).await;
     let client_reports = clients.stop(&mut nemesis_report.violations).await;

@@ -32,6 +32,8 @@ use crate::load::target::resp::{Dialect, RespTarget};
 use crate::load::workload::{Distribution, Workload};
 
 use operator::Operator;
+pub(super) use operator::Step;
+pub(super) use table::table;
 
 /// Timeout of the upgrade to the newest format.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -89,7 +91,7 @@ pub async fn run(args: &ElasticArgs) -> anyhow::Result<bool> {
     println!("{:>7.1} s  the load ends", begun.elapsed().as_secs_f64());
     let (writers, _) = writing.stop().await?;
     let readers = reading.stop().await?;
-    print!("{}", table::table(&steps, trial.shards, &writers, &readers));
+    print!("{}", table(&steps, trial.shards, &writers, &readers));
     if let Err(error) = changed {
         println!(
             "FAIL: {error:#}\nthe nodes' directories are kept in {}",

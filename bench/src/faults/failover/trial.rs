@@ -70,9 +70,14 @@ impl Trial {
             args.value_size,
             cluster.directory().display()
         );
-        let writers = Writer::spread(args.clients, shards, args.value_size);
-        let servers = Servers::new(&cluster.resp_addresses());
-        Ok(Trial { cluster, servers, writers, shards, violations: Vec::new(), recorder: None })
+        Ok(Trial::of(cluster, Writer::spread(args.clients, shards, args.value_size)))
+    }
+
+    /// A running cluster with writers for its shards.
+    pub fn of(cluster: Cluster, writers: Vec<Writer>) -> Trial {
+        let (servers, shards) =
+            (Servers::new(&cluster.resp_addresses()), cluster.layout().shards());
+        Trial { cluster, servers, writers, shards, violations: Vec::new(), recorder: None }
     }
 
     /// Records all operations of writers and verifications from now on.

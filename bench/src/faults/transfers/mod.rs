@@ -23,6 +23,7 @@ use clap::Args;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 
+use crate::cluster::borders::RandomHandovers;
 use crate::cluster::{Cluster, ClusterArgs, READY_TIMEOUT};
 use crate::judge::ledger::{self, Transaction};
 use crate::load::keys::shard_prefix;
@@ -45,6 +46,9 @@ pub struct TransferArgs {
     /// in turns. Each fault lasts three seconds.
     #[arg(long)]
     pub faults: bool,
+    /// Split and merge shards at random meanwhile.
+    #[arg(long)]
+    pub handovers: bool,
     /// Every transfer is between the client's own account and one that is common to all.
     #[arg(long, conflicts_with = "keys")]
     pub common_account: bool,
@@ -173,6 +177,8 @@ async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<Stri
     }
     let mut nemesis = Nemesis::default();
     tokio::time::sleep_until(bank.measured_from.into()).await;
+    let handovers =
+        plan.args.handovers.then(|| RandomHandovers::start(cluster, plan.keys(), plan.seed));
     nemesis.run(cluster, plan.duration, plan.args.faults).await?;
     let measured = bank.measured_from..Instant::now();
     bank.is_load_over.store(true, Ordering::Relaxed);
@@ -180,6 +186,9 @@ async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<Stri
     record.extend(load.join_all().await);
     cluster.wait_ready(READY_TIMEOUT).await?;
     let (mut last, mut violations) = (Vec::new(), Vec::new());
+    if let Some(handovers) = handovers {
+        handovers.stop(&mut violations).await;
+    }
     for id in 0..addresses.len() {
         match client(id).read_at_the_end().await {
             Ok(read) => last.push(read),

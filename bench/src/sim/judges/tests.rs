@@ -532,7 +532,8 @@ fn a_key_has_one_owner_at_an_epoch() {
     for node in 1..4 {
         observer.judges.owns(node, Group(1), 1, &keys("", Some("m")));
         observer.judges.owns(node, Group(2), 1, &keys("m", None));
-        observer.judges.owns(node, Group(3), 2, &keys("k", Some("m")));
+        observer.judges.owns(node, Group(1), 2, &keys("", Some("k")));
+        observer.judges.owns(node, Group(3), 3, &keys("k", Some("m")));
     }
     let mut observer = observer.well();
     observer.judges.owns(3, Group(4), 1, &keys("l", Some("n")));
@@ -542,6 +543,11 @@ fn a_key_has_one_owner_at_an_epoch() {
     observer.judges.owns(1, Group(1), 1, &keys("", Some("m")));
     observer.judges.owns(2, Group(1), 1, &keys("", Some("n")));
     observer.breaks(Rule::OneOwner, "other keys than node 1");
+
+    let mut observer = Observer::new();
+    observer.judges.owns(1, Group(1), 1, &keys("", Some("m")));
+    observer.judges.owns(2, Group(3), 2, &keys("k", Some("m")));
+    observer.breaks(Rule::OneOwner, "which group 1 has not given");
 }
 
 #[test]

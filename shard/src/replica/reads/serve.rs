@@ -138,16 +138,8 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
         _ => {}
     }
     let (view, range) = (view_for(machine, &request).at(clock.revealed_ms), range.clone());
-    Served::Cold(ColdRead {
-        group,
-        view,
-        range,
-        clock,
-        request,
-        is_large,
-        pinned: None,
-        piece: None,
-    })
+    let (pinned, piece) = (None, None);
+    Served::Cold(ColdRead { group, view, range, clock, request, is_large, pinned, piece })
 }
 
 /// Locks and marks are those of this moment, so the rows must be too. A single one may be newer: it was current at some

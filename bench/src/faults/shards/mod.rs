@@ -1,0 +1,69 @@
+//! `flotilla-bench shards`: what clients notice while shards split, merge and move.
+//!
+//! * `growth`: one shard is loaded until it has become several, beside a cluster that is born with those.
+//! * `hot`: a hundredth of the keys gets all requests; then all keys are deleted.
+//! * `scan`: one scan, while an operator splits, merges and moves.
+//! * `loss`: a node stays away until its replicas are replaced, and returns.
+//!
+//! Speeds are printed and not judged. A run fails if a key is missing, or if the cluster does not do its part in time.
+
+mod growth;
+mod hot;
+mod loss;
+mod scan;
+mod watch;
+
+use clap::{Args, ValueEnum};
+
+use crate::cluster::ClusterArgs;
+
+/// What happens to the cluster.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Scenario {
+    /// All keys are written as fast as possible, again and again. Use --shards 1.
+    Growth,
+    /// A hundredth of the keys is written as fast as possible; then FLUSHALL. Use --shards 1.
+    Hot,
+    /// One scan over all keys, during 50 splits, 20 merges and 20 moves. Needs --nodes 4 or more.
+    Scan,
+    /// kill -9 of a node under load, which returns after it was replaced. Needs --nodes 4 or more.
+    Loss,
+}
+
+/// Arguments of `shards`.
+#[derive(Clone, Debug, Args)]
+pub struct ShardsArgs {
+    #[arg(value_enum)]
+    scenario: Scenario,
+    /// Number of keys, with values of 256 bytes.
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1000..))]
+    keys: u64,
+    /// Seconds of load for `growth` and `hot`.
+    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(10..))]
+    seconds: u64,
+    /// `placement.merge_after` for `hot`, and `placement.replace_after` for `loss`, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
+    after: u64,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// Runs `shards`. Returns false if a check failed.
+///
+/// # Errors
+///
+/// If a node does not start or reply, or a step does not end in time.
+pub async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
+    let needs_spare = matches!(args.scenario, Scenario::Scan | Scenario::Loss);
+    anyhow::ensure!(
+        !needs_spare || args.cluster.nodes >= 4,
+        "--nodes must be 4 or more: replicas need a node to move to"
+    );
+    println!("{}", args.cluster.binary_note()?);
+    match args.scenario {
+        Scenario::Growth => growth::run(args).await,
+        Scenario::Hot => hot::run(args).await,
+        Scenario::Scan => scan::run(args).await,
+        Scenario::Loss => loss::run(args).await,
+    }
+}

@@ -1,0 +1,116 @@
+//! Redis clients while shards split and merge.
+#![cfg(feature = "server")]
+
+use crate::resp::cluster::Cluster;
+use crate::resp::script::Connection;
+use flotilla::GroupId;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+const KEYS: usize = 200;
+
+fn filled() -> (Cluster, Vec<Connection>) {
+    let cluster = Cluster::start(&[]);
+    let mut clients = cluster.clients();
+    let pairs: Vec<String> = (0..KEYS).map(|number| format!("k{number:03} 0")).collect();
+    assert_eq!(clients[0].ask(&format!("MSET {}", pairs.join(" "))), "+OK\r\n");
+    (cluster, clients)
+}
+
+fn split(cluster: &Cluster, key: &str) -> GroupId {
+    cluster.runtime.block_on(cluster.nodes[0].split(key)).unwrap()
+}
+
+fn merge_all(cluster: &Cluster) {
+    cluster.runtime.block_on(async {
+        let db = &cluster.nodes[0];
+        while let [one, other, ..] = &db.shards().await.unwrap()[..] {
+            db.merge(one.id, other.id).await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_cursor_outlasts_splits_and_merges_and_goes_on_through_any_node() {
+    let (cluster, mut clients) = filled();
+    let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
+    for page in 0.. {
+        let reply = clients[page % 3].ask(&format!("SCAN {cursor} COUNT 30"));
+        let mut words = reply.lines().filter(|line| !line.starts_with(['*', '$']));
+        cursor = words.next().unwrap().to_owned();
+        keys.extend(words.map(str::to_owned));
+        match page % 3 {
+            _ if cursor == "0" => break,
+            2 => merge_all(&cluster),
+            // Before the cursor, and behind it.
+            side => drop(split(&cluster, &format!("k{:03}", keys.len() + side * 10 - 5))),
+        }
+    }
+    assert_eq!(keys, (0..KEYS).map(|number| format!("k{number:03}")).collect::<Vec<_>>());
+    cluster.stop();
+}
+
+#[test]
+fn a_watch_sees_what_happens_to_its_key_in_another_shard() {
+    let (cluster, mut clients) = filled();
+    let [watcher, writer, other] = &mut clients[..] else { unreachable!() };
+    let exec = |client: &mut Connection| {
+        assert_eq!(client.ask("MULTI") + &client.ask("INCR k000"), "+OK\r\n+QUEUED\r\n");
+        client.ask("EXEC")
+    };
+    watcher.ask("WATCH k190");
+    split(&cluster, "k180");
+    assert_eq!(exec(watcher), "*1\r\n:1\r\n", "a move is no write");
+
+    watcher.ask("WATCH k170");
+    split(&cluster, "k160");
+    writer.ask("SET k170 0");
+    assert_eq!(exec(watcher), "*-1\r\n");
+
+    // The absence was seen late in a long log; the new shard's log is short.
+    (0..100).for_each(|_| drop(writer.ask("INCR k001")));
+    watcher.ask("WATCH k150x");
+    split(&cluster, "k140");
+    assert_eq!(writer.ask("SET k150x 1") + &writer.ask("DEL k150x"), "+OK\r\n:1\r\n");
+    other.ask("WATCH k150x");
+    assert_eq!(exec(watcher), "*-1\r\n");
+    cluster.stop();
+}
+
+#[test]
+fn scripts_counts_and_flushes_take_all_keys_while_they_move() {
+    let (cluster, mut clients) = filled();
+    let is_over = AtomicBool::new(false);
+    let [scripts, counts, _] = &mut clients[..] else { unreachable!() };
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for key in ["k100", "k050", "k150"].into_iter().cycle().take(9) {
+                split(&cluster, key);
+                if key == "k150" {
+                    merge_all(&cluster);
+                }
+            }
+            is_over.store(true, Relaxed);
+        });
+        scope.spawn(|| {
+            while !is_over.load(Relaxed) {
+                assert_eq!(counts.ask("DBSIZE"), format!(":{KEYS}\r\n"));
+                assert_eq!(counts.ask("EXISTS k000 k099 k100 k199"), ":4\r\n");
+            }
+        });
+        let both = "return(redis.call('incr',KEYS[1])+redis.call('incr',KEYS[2]))";
+        for round in (1..).take_while(|_| !is_over.load(Relaxed)) {
+            assert_eq!(
+                scripts.ask(&format!("EVAL {both} 2 k010 k190")),
+                format!(":{}\r\n", 2 * round)
+            );
+        }
+    });
+    std::thread::scope(|scope| {
+        let splitting = scope.spawn(|| ["k150", "k100", "k050"].map(|key| split(&cluster, key)));
+        while !splitting.is_finished() {
+            assert_eq!(scripts.ask("MSET k000 1 k075 1 k125 1 k199 1"), "+OK\r\n");
+            assert_eq!(scripts.ask("FLUSHALL") + &counts.ask("DBSIZE"), "+OK\r\n:0\r\n");
+        }
+    });
+    cluster.stop();
+}

@@ -59,8 +59,9 @@ pub(crate) struct RouterCore {
     pub(crate) transactions: Transactions,
     /// The takers whose handovers go on here.
     pub(crate) handovers: Mutex<BTreeSet<GroupId>>,
-    /// When the node last looked for groups that have ended, and how often the map had changed then if there was none.
-    pub(crate) looked_for_ended: Mutex<Option<(Instant, Option<u64>)>>,
+    /// When the node last looked for groups that have ended.
+    pub(crate) looked_for_ended: Mutex<Option<Instant>>,
+    pub(crate) map_changed_at: Mutex<Instant>,
     /// When requests for keys that are moving may next have the map refreshed.
     refresh_at: Mutex<Instant>,
     /// The latest format report of each node, until [`Router::take_reports`](crate::Router::take_reports).
@@ -116,6 +117,7 @@ impl RouterCore {
             transactions: Transactions::new(&*environment),
             handovers: Mutex::default(),
             looked_for_ended: Mutex::default(),
+            map_changed_at: Mutex::new(environment.now()),
             refresh_at: Mutex::new(environment.now()),
             prepared: Prepared::new(environment.now()),
             environment,
@@ -205,6 +207,7 @@ impl RouterCore {
         let _writing = self.learning.lock();
         let Some(next) = self.map.load().learn(descriptors) else { return false };
         self.map.store(Arc::new(next));
+        *self.map_changed_at.lock() = self.environment.now();
         self.metrics.map_changes.inc();
         true
     }

@@ -118,7 +118,11 @@ impl Router {
         remaining: Option<&BTreeSet<GroupId>>,
         deadline: Instant,
     ) -> Result<Cut, CutError> {
-        let is_there = |shard: &Descriptor| remaining.is_none_or(|it| it.contains(&shard.group));
+        let stranded = if remaining.is_some() { self.unowned_keys() } else { Vec::new() };
+        let is_there = |shard: &Descriptor| {
+            remaining.is_none_or(|it| it.contains(&shard.group))
+                && !(stranded.contains(&shard.range) && self.stranded_keys().contains(&shard.range))
+        };
         self.repeat_cut(is_there, true, deadline).await
     }
 

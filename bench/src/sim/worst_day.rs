@@ -239,5 +239,5 @@ async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<(), Recoverin
     let deadline = router.environment().now() + PATIENCE;
     let remains = router.prepare_recovery(&lost, deadline).await?;
     router.go_on(&remains, |_| true, deadline).await?;
-    router.mend_ranges(&lost, deadline).await
+    router.mend_ranges(&lost, false, deadline).await.map(drop)
 }

@@ -66,7 +66,7 @@ impl Recovering<'_> {
         let (router, deadline) = (self.0.router(), Instant::now() + TIMEOUT);
         // Nodes do not listen to the lost ones after the preparation, which would harm a healthy cluster.
         let plan = self.plan(lost).await?;
-        if plan.dead().next().is_none() && !self.0.has_given_up(lost) {
+        if plan.dead().next().is_none() && plan.unowned.is_empty() && !self.0.has_given_up(lost) {
             return Err(Error::Cluster(
                 "all shards have a majority: run `flotilla node replace` for each of the lost nodes"
                     .to_owned(),
@@ -100,8 +100,11 @@ impl Recovering<'_> {
         if begins_empty {
             router.begin_anew(&remains.plan, |_| true, deadline).await.map_err(refused)?;
         }
-        router.mend_ranges(lost, deadline).await.map_err(refused)?;
+        let unowned = router.mend_ranges(lost, begins_empty, deadline).await.map_err(refused)?;
         let mut done = remains.plan;
+        if !begins_empty {
+            done.unowned = unowned;
+        }
         done.shards.extend(first.plan.shards.remove_entry(&META_GROUP));
         Ok(done)
     }

@@ -3,7 +3,7 @@
 use crate::health::Health;
 use crate::splits::escape_key;
 use flotilla_router::nodes::MemberState;
-use flotilla_shard::{GroupId, NodeId, Role, ShardStatus};
+use flotilla_shard::{GroupId, KeyRange, NodeId, Role, ShardStatus};
 
 /// With fewer keys than this, [`Status::hints`] does not evaluate their distribution.
 const KEYS_JUDGED_MIN: u64 = 1000;
@@ -24,6 +24,8 @@ pub struct Status {
     /// The shards without a replica here of whose voters this node reaches no majority, with the nodes of these voters.
     /// If a cluster that has lost most nodes once knows nothing of a shard, they are all nodes that are not reached.
     pub unreached: Vec<(GroupId, Vec<NodeId>)>,
+    /// Keys of which this node knows no shard, while other nodes are away: it may have had all its replicas there.
+    pub unowned: Vec<KeyRange>,
     /// The other nodes that this one is connected to, in ascending order.
     pub connected: Vec<NodeId>,
     /// All nodes of the cluster in ascending order, also those that were lost or removed.
@@ -72,8 +74,19 @@ impl Status {
         shards.sort_by(|a, b| a.range.start.cmp(&b.range.start));
         connected.sort_unstable();
         let cluster_name = cluster_name.to_owned();
-        let (unreached, copies) = (Vec::new(), 0);
-        Status { node_id, cluster_name, state, shards, unreached, connected, nodes, copies, health }
+        let (unreached, unowned, copies) = (Vec::new(), Vec::new(), 0);
+        Status {
+            node_id,
+            cluster_name,
+            state,
+            shards,
+            unreached,
+            unowned,
+            connected,
+            nodes,
+            copies,
+            health,
+        }
     }
 
     /// True if the two differ at most in numbers, such as log positions.
@@ -95,6 +108,7 @@ impl Status {
             && self.cluster_name == other.cluster_name
             && self.connected == other.connected
             && self.unreached == other.unreached
+            && self.unowned == other.unowned
             && self.nodes == other.nodes
             && self.health.is_alike(&other.health)
             && self.shards.len() == other.shards.len()

@@ -1,5 +1,6 @@
 //! `flotilla shard`, and splits that a kill interrupts.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -82,4 +83,59 @@ fn a_split_goes_on_after_all_nodes_were_killed_in_its_middle() {
         assert!(Instant::now() < until, "{:?}", listed(&nodes[2]));
     }
     assert_eq!(nodes[2].redis("DBSIZE"), format!(":{KEYS}\r\n"));
+}
+
+/// Node 1 has the keys below `m`, and the only copy of the others is on node 2, which is lost. Node 1 is stopped.
+fn lose_the_new_shard(dir: &Path, peer: &str) {
+    let first =
+        Node::serve(&dir.join("1"), &["--copies", "1", "--shards", "1", "--peer-addr", peer]);
+    first.await_ready();
+    let second = Node::serve(&dir.join("2"), &["--join", peer]);
+    second.await_ready();
+    assert_eq!(run_with(&["placement", "pause", "--admin-addr", &first.admin]).code, Some(0));
+    assert_eq!(first.redis("MSET a 1 z 2"), "+OK\r\n");
+    says(&second, &["split", "--at", "m"], 0, "Shard 2 is new.");
+    second.process.end_by(Signal::KILL);
+    first.process.end_by(Signal::TERM);
+}
+
+#[test]
+fn keys_whose_shard_no_node_remembers_are_named_and_given_up_only_on_request() {
+    let (dir, [peer]) = (tempfile::tempdir().unwrap(), free_addresses());
+    lose_the_new_shard(dir.path(), &peer);
+    let [old, new] = ["1", "new"].map(|name| dir.path().join(name).display().to_string());
+    let recover = ["recover", "--data-dir", &old, "--into", &new];
+    let refused = run_with(&recover);
+    assert!(refused.stderr.contains("no copy of the keys from"), "{refused:?}");
+    let partial = run_with(&[&recover[..], &["--partial"]].concat());
+    assert_eq!(partial.code, Some(3), "{partial:?}");
+    let alone = Node::serve(Path::new(&new), &[]);
+    alone.await_ready();
+    assert_eq!(alone.redis("EXISTS a z"), ":1\r\n");
+
+    let node = Node::serve(Path::new(&old), &["--peer-addr", &peer]);
+    node.await_body("/status", "\"unowned\"");
+    let ask = |words: &[&str]| run_with(&[words, &["--admin-addr", &node.admin]].concat());
+    assert!(ask(&["status"]).stdout.contains("UNAVAILABLE: no shard is known for the keys"));
+    let closed = ask(&["recover", "--lost", "2", "--apply"]);
+    assert!(closed.stdout.contains("They stay closed"), "{closed:?}");
+    assert!(node.redis("GET z").starts_with('-'));
+    let open = ask(&["recover", "--lost", "2", "--apply", "--begin-empty"]);
+    assert!(open.stdout.contains("A neighbour serves them now"), "{open:?}");
+    assert_eq!(node.redis("GET a") + &node.redis("GET z"), "$1\r\n1\r\n$-1\r\n");
+}
+
+#[test]
+fn a_shard_that_was_merged_away_is_no_loss() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::serve(dir.path(), &["--shards", "2"]);
+    node.await_ready();
+    assert_eq!(node.redis("MSET a 1 b 2"), "+OK\r\n");
+    says(&node, &["merge", "1", "2"], 0, "Shard 1 has the keys of both.");
+    node.process.await_log("replica ends here");
+    node.process.end_by(Signal::KILL);
+    std::fs::write(dir.path().join("store/store.redb"), [7; 1 << 16]).unwrap();
+    let node = Node::serve(dir.path(), &[]);
+    node.await_ready();
+    assert_eq!(node.redis("EXISTS a b"), ":2\r\n");
 }

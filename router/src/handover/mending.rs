@@ -2,7 +2,7 @@
 //! are in two ranges, or in none, and other nodes know versions of its range that it has never had.
 //!
 //! Of two shards with the same keys, the one with the higher version keeps them: it has got them later. Keys without a shard
-//! return to a giver that still has their rows, or else go to a neighbour, without rows.
+//! return to a giver that still has their rows, or else go to a neighbour if the operator says so.
 //!
 //! Invariants:
 //!
@@ -30,7 +30,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 impl Router {
     /// Makes the ranges of all shards fit together again, once those without a majority have gone on without the `lost`
-    /// nodes. All get versions that no node knows yet. A shard without a copy keeps the range that is known of it.
+    /// nodes. All get versions that no node knows yet. A shard without a copy keeps the range that is known of it. Returns the
+    /// keys of which nothing is left; with `begins_empty` they go to a neighbour instead.
     ///
     /// # Errors
     ///
@@ -38,18 +39,19 @@ impl Router {
     pub async fn mend_ranges(
         &self,
         lost: &BTreeSet<NodeId>,
+        begins_empty: bool,
         deadline: Instant,
-    ) -> Result<(), RecoveringError> {
+    ) -> Result<Vec<KeyRange>, RecoveringError> {
         let core = &self.core;
         if core.cluster.risen() < FORMAT_WITH_SPLITS {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let (mut before, mut skipped_to) = (Vec::new(), None);
         loop {
             let plan = self.look_at_remains(lost, false, deadline).await?.plan;
             let highest = plan.shards.values().map(|it| it.epoch.version).max().unwrap_or(0);
             if highest <= Epoch::FIRST.version {
-                return Ok(());
+                return Ok(Vec::new());
             }
             if skipped_to.is_none() {
                 core.reserve_groups(SKIPPED.isqrt(), deadline).await?;
@@ -64,9 +66,11 @@ impl Router {
             if let Some(shards) =
                 shards.filter(|shards| is_still && !shards.iter().any(|it| goes_on(it, shards)))
             {
-                let steps = next_steps(&shards, skipped_to);
+                let steps = next_steps(&shards, skipped_to, begins_empty);
                 if steps.is_empty() {
-                    return Ok(());
+                    return Ok(KeyRange::gaps_between(
+                        shards.iter().map(|it| &it.descriptor.range),
+                    ));
                 }
                 try_join_all(
                     steps.into_iter().map(|(shard, step)| core.step(shard, step, deadline)),
@@ -77,6 +81,35 @@ impl Router {
             } else {
                 core.pause(PAUSE).await?;
             }
+        }
+    }
+
+    /// As [`Router::mend_ranges`], on a node without others and without clients, whose replicas of `groups` lead. One of them may
+    /// lag behind its neighbour.
+    ///
+    /// # Errors
+    ///
+    /// [`RouteError`] if one does not answer.
+    pub async fn mend_ranges_alone(
+        &self,
+        groups: &BTreeSet<GroupId>,
+        deadline: Instant,
+    ) -> Result<(), RouteError> {
+        let core = &self.core;
+        loop {
+            let mut present = core.lanes.descriptors();
+            present.retain(|it| it.group != META_GROUP && groups.contains(&it.group));
+            let states = try_join_all(present.iter().map(|it| core.state_of(it, deadline))).await?;
+            let left = |state: HandoverState| Left {
+                descriptor: state.report.descriptor.clone(),
+                state: Some(state),
+            };
+            let shards: Vec<Left> = states.into_iter().map(left).collect();
+            let steps = next_steps(&shards, 0, false);
+            if steps.is_empty() {
+                return Ok(());
+            }
+            try_join_all(steps.into_iter().map(|(it, step)| core.step(it, step, deadline))).await?;
         }
     }
 }
@@ -129,7 +162,11 @@ fn goes_on(shard: &Left, all: &[Left]) -> bool {
 
 /// First for the shards that have keys of another one, which they must not outrank meanwhile. Then for all others, until
 /// each has the version `skipped_to` at least.
-fn next_steps(shards: &[Left], skipped_to: u64) -> Vec<(&Descriptor, HandoverStep)> {
+fn next_steps(
+    shards: &[Left],
+    skipped_to: u64,
+    begins_empty: bool,
+) -> Vec<(&Descriptor, HandoverStep)> {
     let owners =
         RangeMap::new().learn(shards.iter().map(|it| it.descriptor.clone())).unwrap_or_default();
     let mut ranges: BTreeMap<GroupId, KeyRange> = BTreeMap::new();
@@ -154,12 +191,11 @@ fn next_steps(shards: &[Left], skipped_to: u64) -> Vec<(&Descriptor, HandoverSte
     if !shrinking.is_empty() {
         return shrinking;
     }
-    for gap in
-        owners.split(&KeyRange::whole()).iter().filter(|part| owners.lookup(&part.start).is_none())
-    {
+    for gap in &KeyRange::gaps_between(shards.iter().map(|it| &it.descriptor.range)) {
         let has_rows = |state: &HandoverState| matches!(&state.role, HandoverRole::Giving(it) if it.range.clip(gap).is_some());
-        let heirs =
-            living.iter_mut().filter(|((_, state), range)| has_rows(state) || !range.is_empty());
+        let heirs = living
+            .iter_mut()
+            .filter(|((_, state), range)| has_rows(state) || begins_empty && !range.is_empty());
         let heirs = heirs
             .filter_map(|((_, state), range)| Some((has_rows(state), range.adjoin(gap)?, range)));
         if let Some((_, grown, range)) = heirs.max_by_key(|(has_rows, ..)| *has_rows) {
@@ -204,9 +240,9 @@ mod tests {
     }
 
     /// The ranges after all steps.
-    fn mended(mut shards: Vec<Left>) -> Vec<KeyRange> {
+    fn mended(mut shards: Vec<Left>, begins_empty: bool) -> Vec<KeyRange> {
         for _ in 0..3 {
-            let steps = next_steps(&shards, SKIPPED_TO);
+            let steps = next_steps(&shards, SKIPPED_TO, begins_empty);
             let steps: Vec<_> = steps.into_iter().map(|(it, step)| (it.group, step)).collect();
             for (group, step) in steps {
                 let HandoverStep::Assign { next_version, range, .. } = step else { unreachable!() };
@@ -214,7 +250,7 @@ mod tests {
                 shards[at] = left(group.0, next_version, range, HandoverRole::Idle);
             }
         }
-        assert!(next_steps(&shards, SKIPPED_TO).is_empty());
+        assert!(next_steps(&shards, SKIPPED_TO, begins_empty).is_empty());
         let with_keys = shards.iter().map(|it| &it.descriptor).filter(|it| !it.range.is_empty());
         assert!(with_keys.clone().all(|shard| shard.epoch.version >= SKIPPED_TO));
         with_keys.map(|shard| shard.range.clone()).collect()
@@ -224,7 +260,7 @@ mod tests {
     fn a_giver_that_has_forgotten_its_steps_loses_the_keys_again() {
         let giver = left(1, 1, range("", ""), HandoverRole::Idle);
         let taker = left(2, 3, range("m", ""), HandoverRole::Idle);
-        assert_eq!(mended(vec![giver, taker]), [range("", "m"), range("m", "")]);
+        assert_eq!(mended(vec![giver, taker], false), [range("", "m"), range("m", "")]);
     }
 
     #[test]
@@ -238,13 +274,16 @@ mod tests {
         };
         let taker = left(1, 1, range("", "f"), HandoverRole::Idle);
         let giver = left(2, 2, range("m", ""), HandoverRole::Giving(Box::new(handover)));
-        assert_eq!(mended(vec![taker, giver]), [range("", "f"), range("f", "")]);
+        assert_eq!(mended(vec![taker, giver], false), [range("", "f"), range("f", "")]);
     }
 
     #[test]
-    fn keys_without_any_rows_go_to_a_neighbour() {
-        let giver = left(1, 2, range("", "m"), HandoverRole::Idle);
-        let newborn = left(2, 1, KeyRange::empty(), HandoverRole::Idle);
-        assert_eq!(mended(vec![giver, newborn]), [range("", "")]);
+    fn keys_without_any_rows_go_to_a_neighbour_if_the_operator_says_so() {
+        let shards = || {
+            let giver = left(1, 2, range("", "m"), HandoverRole::Idle);
+            vec![giver, left(2, 1, KeyRange::empty(), HandoverRole::Idle)]
+        };
+        assert_eq!(mended(shards(), false), [range("", "m")]);
+        assert_eq!(mended(shards(), true), [range("", "")]);
     }
 }

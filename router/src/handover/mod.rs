@@ -26,8 +26,7 @@ use flotilla_shard::{
     HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, META_GROUP, Members,
     Operation, ReplicaDescriptor, ReplicaId, ShardReport,
 };
-use futures_util::future::join_all;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// How often a caller looks whether its handover has ended.
@@ -35,6 +34,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a new group may take to answer before it is founded again.
 const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A handover that goes on changes the map more often.
+const STRANDED_AFTER: Duration = Duration::from_secs(3);
 
 /// Where a shard is split.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -191,23 +193,28 @@ impl Router {
         shards.into_values().collect()
     }
 
-    /// Waits until the replicas of `groups` on this node, which lead, have applied their logs, and learns their ranges.
-    ///
-    /// # Errors
-    ///
-    /// [`RouteError`] if one does not answer.
-    pub async fn catch_up_with(
-        &self,
-        groups: &BTreeSet<GroupId>,
-        deadline: Instant,
-    ) -> Result<(), RouteError> {
-        let core = &self.core;
-        let shards = core.lanes.descriptors().into_iter().filter(|it| groups.contains(&it.group));
-        let shards: Vec<Descriptor> = shards.filter(|it| it.group != META_GROUP).collect();
-        for asked in join_all(shards.iter().map(|shard| core.state_of(shard, deadline))).await {
-            asked?;
+    /// The keys that have left a shard, and of which no other one has said that it has them.
+    pub fn unowned_keys(&self) -> Vec<KeyRange> {
+        let known = self.known_shards().into_iter().map(|shard| shard.descriptor);
+        let mut versions: BTreeMap<GroupId, u64> = BTreeMap::new();
+        for shard in known.chain(self.core.lanes.descriptors()) {
+            self.core.learn(vec![shard.clone()]);
+            let version = versions.entry(shard.group).or_default();
+            *version = shard.epoch.version.max(*version);
         }
-        Ok(())
+        let is_outdated = |it: &Descriptor| {
+            versions.get(&it.group).is_none_or(|version| it.epoch.version < *version)
+        };
+        let map = self.map();
+        let unowned = map.pieces().iter().filter(|piece| is_outdated(&piece.descriptor));
+        unowned.map(|piece| piece.range.clone()).collect()
+    }
+
+    /// As [`Router::unowned_keys`], without those that are just on their way.
+    pub fn stranded_keys(&self) -> Vec<KeyRange> {
+        let (unowned, core) = (self.unowned_keys(), &self.core);
+        let is_still = core.environment.now() >= *core.map_changed_at.lock() + STRANDED_AFTER;
+        if is_still { unowned } else { Vec::new() }
     }
 
     /// The shard that has `key`, according to its leader.

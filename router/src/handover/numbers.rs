@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 /// The row of the meta group that has the list.
 const ROW: Bytes = Bytes::from_static(b"groups");
 
-/// How often a node looks for groups that have ended: while its map changes or it knows of one without keys, and else. An
-/// order to bear a replica may arrive long after the end of its group.
+/// How often a node looks for groups that have ended: after a change of its map, and at least. An order to bear a replica
+/// may arrive long after the end of its group.
 const LOOK_INTERVALS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(30)];
 
 impl RouterCore {
@@ -116,10 +116,10 @@ impl RouterCore {
         if self.cluster.risen() < FORMAT_WITH_SPLITS {
             return;
         }
-        let (mut last, changes) = (self.looked_for_ended.lock(), self.metrics.map_changes.get());
-        let interval =
-            LOOK_INTERVALS[usize::from(last.is_some_and(|(_, seen)| seen == Some(changes)))];
-        if last.is_some_and(|(at, _)| now < at + interval) {
+        let (mut last, changed_at) = (self.looked_for_ended.lock(), *self.map_changed_at.lock());
+        let unchanged = now.saturating_duration_since(changed_at);
+        let interval = (unchanged / 2).clamp(LOOK_INTERVALS[0], LOOK_INTERVALS[1]);
+        if last.is_some_and(|at| now < at + interval) {
             return;
         }
         let present = self.lanes.descriptors();
@@ -130,7 +130,7 @@ impl RouterCore {
         for piece in self.map.load().pieces() {
             known.remove(&piece.descriptor.group);
         }
-        *last = Some((now, known.is_empty().then_some(changes)));
+        *last = Some(now);
         // One at a time, like the handovers of a shard.
         if !known.is_empty() && self.handovers.lock().insert(META_GROUP) {
             let core = self.clone();

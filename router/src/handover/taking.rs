@@ -29,6 +29,9 @@ const ROWS: [u32; 2] = [16, 8192];
 /// Pause before the next round if this one could give nothing.
 const WAITING_PAUSE: Duration = Duration::from_millis(20);
 
+/// The same after an error, and while a backup keeps the rows of a giver that is to end.
+const BLOCKED_PAUSE: Duration = Duration::from_millis(250);
+
 /// A handover that could not begin in this time is withdrawn.
 const WAITING_MAX: Duration = Duration::from_secs(30);
 
@@ -91,10 +94,7 @@ impl RouterCore {
                     rows: ROWS[0],
                     put_off_since: None,
                 };
-                while let Continue(pause) = taking.round().await? {
-                    self.pause(pause).await?;
-                }
-                Ok(())
+                taking.run().await
             }
         }
     }
@@ -113,13 +113,27 @@ impl RouterCore {
 }
 
 impl Taking {
+    /// Takes rounds for as long as this node leads the taker, also after errors: else it would never withdraw.
+    async fn run(&mut self) -> Result<(), RouteError> {
+        while self.core.lanes.leader(self.taker.group) == Some(self.core.options.node) {
+            let pause = match self.round().await {
+                Ok(Continue(pause)) => pause,
+                Ok(Break(())) => break,
+                Err(error) => {
+                    tracing::debug!(group = self.taker.group.0, %error, "a handover waits");
+                    BLOCKED_PAUSE
+                }
+            };
+            self.core.pause(pause).await?;
+        }
+        Ok(())
+    }
+
     /// Takes a piece, if that is possible now. Returns the pause until the next round.
     async fn round(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
         let (core, begun) = (self.core.clone(), self.core.environment.now());
         let taker = self.look_at_taker().await?;
-        if !taker.role.takes(&self.handover)
-            || core.lanes.leader(self.taker.group) != Some(core.options.node)
-        {
+        if !taker.role.takes(&self.handover) {
             return Ok(Break(()));
         }
         let Some(giver) = self.look_at_giver().await? else { return self.finish().await };
@@ -181,7 +195,8 @@ impl Taking {
         }
         let members = &taker.report.members;
         let lacks_copies = members.is_joint() || members.voters.len() < self.giver.replicas.len();
-        if !taker.has_room || lacks_copies && !has_begun {
+        // A restore that is cancelled would delete the rows.
+        if !taker.has_room || taker.is_restoring || lacks_copies && !has_begun {
             return Ok(Break(WAITING_PAUSE));
         }
         let left = self.beyond_next_piece(rest).await?;
@@ -247,7 +262,7 @@ impl Taking {
             core.step(&self.giver, HandoverStep::Finish(self.handover.clone()), core.soon())
                 .await?;
         } else if giver.is_pinned {
-            return Ok(Continue(WAITING_PAUSE));
+            return Ok(Continue(BLOCKED_PAUSE));
         } else {
             core.end_group(self.giver.group).await?;
         }

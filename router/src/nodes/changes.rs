@@ -56,8 +56,15 @@ impl Facts {
         for (group, report) in shards {
             let members = &report.members;
             let all: BTreeSet<NodeId> = members.all().iter().map(|member| member.node).collect();
-            for node in all {
+            // No key depends on such a shard, unless the others do not cover all. It ends soon, or has lost its first replica.
+            let is_empty = *group != META_GROUP && report.descriptor.range.is_empty();
+            let has_left =
+                |node: &NodeId| nodes.nodes.get(node).is_some_and(|it| it.state.has_left());
+            for node in all.into_iter().filter(|node| !(is_empty && has_left(node))) {
                 *facts.replicas_on.entry(node).or_default() += 1;
+            }
+            if is_empty {
+                continue;
             }
             if *group != META_GROUP {
                 facts.voters_max = facts.voters_max.max(members.voters.len());
@@ -680,6 +687,21 @@ mod tests {
         assert_eq!(state_of(list.replace(NodeId(2), &facts_few).expect("allowed"), 2), Lost);
         facts_few.accepts_loss = true;
         assert_eq!(state_of(list.replace(NodeId(3), &facts_few).expect("accepted"), 3), Lost);
+    }
+
+    #[test]
+    fn a_new_shard_without_keys_keeps_no_node_from_being_given_up() {
+        let list = list(3, &[Member, Member, Member]);
+        let shards = |end| {
+            let newborn = report(2, "", Some(""), &[3]);
+            [report(0, "", None, &[1, 2]), report(1, "", end, &[1]), newborn]
+        };
+        let replaced = list.replace(NodeId(3), &facts(&list, &shards(None), &[3]));
+        let replaced = replaced.expect("allowed").expect("a change");
+        assert!(replaced.remove(NodeId(3), &facts(&replaced, &shards(None), &[3])).is_ok());
+        // It may have taken the keys that its giver lacks.
+        let refused = list.replace(NodeId(3), &facts(&list, &shards(Some("m")), &[3]));
+        assert_eq!(refused, Err(ChangeRefused::ReportsMissing));
     }
 
     #[test]

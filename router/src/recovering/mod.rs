@@ -30,7 +30,7 @@ use crate::peer::PeerMessage;
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::survivors::Condition;
-use flotilla_shard::{GroupId, NodeId};
+use flotilla_shard::{FORMAT_WITH_SPLITS, GroupId, KeyRange, META_GROUP, NodeId};
 use futures_util::future::join_all;
 use plan::Orders;
 use std::collections::{BTreeMap, BTreeSet};
@@ -160,6 +160,10 @@ impl Router {
         let list_version = looks.values().map(|look| look.stored).min().unwrap_or(0);
         let mut plan = Plan::of(lost, looks);
         plan.shards.retain(|group, _| !core.cluster.has_ended(*group));
+        if core.cluster.risen() >= FORMAT_WITH_SPLITS {
+            let shards = plan.shards.iter().filter(|(group, _)| **group != META_GROUP);
+            plan.unowned = KeyRange::gaps_between(shards.map(|(_, shard)| &shard.range));
+        }
         Ok(Remains { list_version, plan, tokens })
     }
 

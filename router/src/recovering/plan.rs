@@ -40,6 +40,8 @@ pub struct Plan {
     pub left: BTreeSet<NodeId>,
     /// The shards, and the meta group.
     pub shards: BTreeMap<GroupId, LeftShard>,
+    /// Keys of which no shard is known: it was only on lost nodes, or they are on their way to it.
+    pub unowned: Vec<KeyRange>,
     /// The format to which the cluster has risen. A shard without a leader may not have applied that yet.
     risen: Format,
     /// No node that is left has had a connection to a lost one for so long.
@@ -118,7 +120,14 @@ impl Plan {
             (group, LeftShard { range, members, copies, fate, epoch })
         });
         let silence = Duration::from_millis(silent_ms);
-        Plan { lost: lost.clone(), shards: shards.collect(), left, risen, silence }
+        Plan {
+            lost: lost.clone(),
+            shards: shards.collect(),
+            unowned: Vec::new(),
+            left,
+            risen,
+            silence,
+        }
     }
 
     /// A shard that would lose more than by the `earlier` plan.
@@ -148,7 +157,8 @@ impl Plan {
             Some(copy) => self.silence.min(Duration::from_millis(copy.leaderless_ms)),
             None => self.silence,
         };
-        self.dead().map(|(_, shard)| of(shard)).min()
+        let of_unowned = self.unowned.first().map(|_| self.silence);
+        self.dead().map(|(_, shard)| of(shard)).chain(of_unowned).min()
     }
 
     /// The orders for those of `groups` that can go on.

@@ -170,6 +170,10 @@ mutations! {
     GiveLockedKeys "hand locked keys over",
     /// A piece that arrives again overwrites what was written since.
     TakePieceAgain "take a piece a second time",
+    /// A repeated release also stores rows that were released elsewhere, and have moved here since.
+    ReleaseMovedRows "release rows that have moved here",
+    /// A shard aborts a transaction whose anchor it has given away.
+    DecideWithoutAnchor "resolve a transaction without its anchor",
     /// The taker does not learn of the writes that the giver has answered.
     TakeWithoutSessions "hand keys over without their sessions",
     /// The taker's versions continue above the rows that it gets, not above those that were deleted.

@@ -40,7 +40,12 @@ impl Machine {
     /// True if a request for `range` finds all its keys here. Until its range first changes, a shard clips those of
     /// requests, as earlier formats do: no router can be wrong about it.
     pub(crate) fn has_range(&self, range: &KeyRange) -> bool {
-        self.descriptor.epoch.version == Epoch::FIRST.version || self.descriptor.range.covers(range)
+        !self.has_changed_range() || self.descriptor.range.covers(range)
+    }
+
+    /// True once the shard has taken part in a handover.
+    pub(super) fn has_changed_range(&self) -> bool {
+        self.descriptor.epoch.version > Epoch::FIRST.version
     }
 
     pub(super) fn handover_step(&mut self, step: &HandoverStep, stamp_ms: u64) -> HandoverOutcome {
@@ -153,6 +158,7 @@ impl Machine {
         let above = end.map(|end| KeyRange::new(end, None));
         let outside = [Some(KeyRange::new("", Some(start))), above].into_iter().flatten();
         let outside = outside.filter(|range| !range.is_empty());
+        self.shard.note_eviction();
         self.shard.apply(outside.map(RowChange::DeleteRange).collect());
     }
 

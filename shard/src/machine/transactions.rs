@@ -14,13 +14,13 @@ use super::run::{ATOMIC_BYTES_MAX, Expires, Missing, Run};
 use super::sessions::SessionLookup;
 use super::{Fetched, Machine, Transactions};
 use crate::command::{
-    Command, CommandFailure, Decision, Lock, Locked, NewRow, Origin, TransactionId,
+    Claim, Command, CommandFailure, Decision, Lock, Locked, NewRow, Origin, TransactionId,
     TransactionOutcome, TransactionStep, Write, WriteOutcome,
 };
-use crate::descriptor::Epoch;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::store::{Row, RowChange};
+use std::borrow::Cow;
 
 const CONFLICT: WriteOutcome = WriteOutcome::Transaction(TransactionOutcome::Conflict);
 const ABORTED: WriteOutcome = WriteOutcome::Transaction(TransactionOutcome::Aborted);
@@ -54,7 +54,7 @@ impl Machine {
         stamp_ms: u64,
         fetched: &Fetched,
     ) -> Result<WriteOutcome, Missing> {
-        if !step.rows().iter().all(|row| self.descriptor.range.contains(&row.key)) {
+        if !self.is_for_this_shard(write, step) {
             return Ok(WriteOutcome::Failed(CommandFailure::OutOfRange));
         }
         Ok(match step {
@@ -86,8 +86,9 @@ impl Machine {
             }
             TransactionStep::Release { name, .. } if self.has_locks_beside(write, name) => CONFLICT,
             TransactionStep::Release { name, decision } => {
+                let rows = self.still_locked(TransactionId::of(name), &decision.rows);
                 if self.transactions.unlock(TransactionId::of(name)).is_some() {
-                    self.store(decision.version, &decision.rows, stamp_ms);
+                    self.store(decision.version, &rows, stamp_ms);
                 }
                 self.note_name(name, stamp_ms);
                 DONE
@@ -99,10 +100,37 @@ impl Machine {
         })
     }
 
+    /// Only the shard that has the anchor decides. That may have left while the step waited.
+    fn is_for_this_shard(&self, write: &Write, step: &TransactionStep) -> bool {
+        let decides =
+            matches!(step, TransactionStep::Commit { .. } | TransactionStep::Resolve { .. });
+        match write {
+            Write::Transaction { range, .. } if decides && self.has_changed_range() => {
+                self.descriptor.range.contains(&range.start)
+                    || planted(Mutation::DecideWithoutAnchor)
+            }
+            _ => self.has_keys_of(step.rows()),
+        }
+    }
+
+    fn has_keys_of(&self, rows: &[NewRow]) -> bool {
+        rows.iter().all(|row| self.descriptor.range.contains(&row.key))
+    }
+
+    /// The other `rows` were released in another shard and have moved here since: clients may have written them again.
+    fn still_locked<'a>(&self, id: TransactionId, rows: &'a [NewRow]) -> Cow<'a, [NewRow]> {
+        let locks = self.transactions.locks();
+        let is_locked = |row: &&NewRow| locks.holder(Claim::Key(&row.key), |it| it == id).is_some();
+        match self.has_changed_range() && !planted(Mutation::ReleaseMovedRows) {
+            true => rows.iter().filter(is_locked).cloned().collect(),
+            false => Cow::Borrowed(rows),
+        }
+    }
+
     /// True if the sender of a step has taken this shard for several: then the step lacks rows for some of its locks.
     fn has_locks_beside(&self, write: &Write, name: &Origin) -> bool {
         let Write::Transaction { range, .. } = write else { return false };
-        self.descriptor.epoch.version > Epoch::FIRST.version
+        self.has_changed_range()
             && !self.transactions.locks().lie_in(TransactionId::of(name), range)
     }
 
@@ -142,10 +170,11 @@ impl Machine {
             return outcome;
         }
         let has_room = owed.rows.is_empty() || !self.transactions.owes_too_much();
-        // The router has taken this shard for two, and the locks of these rows have just ended.
-        let owes_itself = self.descriptor.epoch.version > Epoch::FIRST.version
-            && owed.rows.iter().any(|row| self.descriptor.range.contains(&row.key));
-        let Some(transaction) = transaction.filter(|_| has_room && !owes_itself) else {
+        // The router has divided the rows by other borders.
+        let is_mistaken = self.has_changed_range()
+            && (!self.has_keys_of(rows)
+                || owed.rows.iter().any(|row| self.descriptor.range.contains(&row.key)));
+        let Some(transaction) = transaction.filter(|_| has_room && !is_mistaken) else {
             return ABORTED;
         };
         self.store(owed.version, rows, stamp_ms);

@@ -123,6 +123,18 @@ impl KeyRange {
         }
     }
 
+    /// The keys that none of `ranges` has, in key order.
+    pub fn gaps_between<'a>(ranges: impl Iterator<Item = &'a KeyRange>) -> Vec<KeyRange> {
+        let (mut gaps, mut start) = (Vec::new(), Some(Bytes::new()));
+        for range in KeyRange::joined(&ranges.cloned().collect::<Vec<_>>()) {
+            gaps.extend(start.map(|start| KeyRange { start, end: Some(range.start) }));
+            start = range.end;
+        }
+        gaps.extend(start.map(|start| KeyRange { start, end: None }));
+        gaps.retain(|gap| !gap.is_empty());
+        gaps
+    }
+
     /// The keys of all `ranges`, as few ranges without overlap, in key order.
     pub(crate) fn joined(ranges: &[KeyRange]) -> Vec<KeyRange> {
         let mut ranges: Vec<_> = ranges.iter().filter(|range| !range.is_empty()).cloned().collect();
@@ -184,6 +196,8 @@ mod tests {
         ];
         let joined = [range("a", Some("e")), range("f", Some("h")), range("m", None)];
         assert_eq!(KeyRange::joined(&ranges), joined);
+        let gaps = [range("", Some("a")), range("e", Some("f")), range("h", Some("m"))];
+        assert_eq!(KeyRange::gaps_between(ranges.iter()), gaps);
     }
 
     #[test]

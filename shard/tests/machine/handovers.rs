@@ -246,8 +246,50 @@ fn locks_end_only_with_all_their_rows() {
     assert_eq!(shard.rows().len(), 2);
 
     granted(shard.write(lock(2, &["n", "x"])));
-    assert_eq!(shard.write(commit(2, &[row("n", "2")], &[row("x", "2")])), ABORTED);
+    assert_eq!(shard.write(at("n", commit(2, &[row("n", "2")], &[row("x", "2")]))), ABORTED);
     assert_eq!(shard.text("n").as_deref(), Some("1"));
+}
+
+/// The step of a transaction with this anchor.
+fn at(anchor: &str, write: Write) -> Write {
+    let Write::Transaction { step, .. } = write else { panic!("{write:?} is no step") };
+    Write::Transaction { range: KeyRange::only(&bytes(anchor)), step }
+}
+
+#[test]
+fn a_release_that_comes_again_spares_rows_that_have_moved_here() {
+    let mut pair = Pair::new();
+    assert_eq!((pair.give("t"), pair.take(range("t", ""))), (Done, Done));
+    granted(pair.giver.write(lock(1, &["n"])));
+    granted(pair.taker.write(lock(1, &["x"])));
+    assert_eq!(pair.giver.write(release(1, &[row("n", "1")])), DONE);
+    pair.giver.write(add("n"));
+    assert_eq!((pair.give("m"), pair.take(range("m", "t"))), (Done, Done));
+    assert_eq!(pair.taker.write(release(1, &[row("n", "1"), row("x", "1")])), DONE);
+    assert_eq!(["n", "x"].map(|key| pair.taker.text(key).unwrap()), ["2", "1"]);
+}
+
+#[test]
+fn only_the_shard_with_the_anchor_decides_and_it_does_so_whatever_rows_have_left() {
+    let mut pair = Pair::new();
+    granted(pair.giver.write(lock(1, &["a", "n"])));
+    let (origin, rows) = (name(9), [row("a", "1"), row("n", "1")]);
+    assert_eq!(pair.giver.write_as(origin, at("a", commit(1, &rows, &[]))), COMMITTED);
+    pair.move_all();
+    assert_eq!(pair.giver.write_as(origin, at("a", commit(1, &rows, &[]))), REPLY);
+    assert_eq!(pair.giver.write(at("a", commit(2, &rows, &[]))), ABORTED);
+    assert_eq!(pair.giver.write(at("n", resolve(3))), OUT_OF_RANGE);
+    assert_eq!(pair.taker.write(at("n", resolve(3))), DONE);
+}
+
+#[test]
+fn a_read_that_waits_for_its_thread_notices_that_given_rows_are_gone() {
+    let mut pair = Pair::new();
+    let view = pair.giver.machine.shard().view();
+    pair.move_all();
+    assert!(!view.has_lost_keys());
+    pair.finish();
+    assert!(view.has_lost_keys() && !pair.giver.machine.shard().view().has_lost_keys());
 }
 
 #[test]

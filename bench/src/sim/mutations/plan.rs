@@ -116,6 +116,8 @@ fn of_requests(mutation: Mutation) -> Plan {
         Mutation::TrustLongestLog => scene(survivors::the_newest_log_lacks_what_is_committed),
         Mutation::ReuseVersions => lives(worst_days),
         Mutation::TakeWithoutVersions => scene(handed::versions_go_on_above_a_deleted_row),
+        Mutation::ReleaseMovedRows => scene(handed::a_release_comes_again_after_its_key_has_moved),
+        Mutation::DecideWithoutAnchor => scene(handed::a_former_owner_is_asked_about_a_transaction),
         Mutation::GiveLockedKeys
         | Mutation::TakePieceAgain
         | Mutation::TakeWithoutSessions

@@ -115,11 +115,13 @@ impl Survivor {
             (Host::router(self.engine.engine()), self.remaining.lock().shards.clone());
         // Their logs may have handovers.
         let deadline = std::time::Instant::now() + START_TIMEOUT;
-        wait(router.catch_up_with(&remaining, deadline))
+        wait(router.mend_ranges_alone(&remaining, deadline))
             .map_err(|error| refused(Error::from(error)))?;
-        let map = router.map();
-        let missing =
-            map.pieces().iter().filter(|piece| !remaining.contains(&piece.descriptor.group));
+        let (unowned, map) = (router.unowned_keys(), router.map());
+        let missing = map
+            .pieces()
+            .iter()
+            .filter(|it| !remaining.contains(&it.descriptor.group) || unowned.contains(&it.range));
         let missing: Vec<KeyRange> = missing.map(|piece| piece.range.clone()).collect();
         let has_any = missing.len() < map.pieces().len();
         Ok((missing, has_any))

@@ -127,8 +127,11 @@ fn words(shard: &Descriptor, problem: &str, group: Option<&RecoveredGroup>) -> S
         }
         _ => "; of its log nothing is left".to_owned(),
     };
-    let range = escape_range(&shard.range);
-    format!("shard {} (keys from {range}): {problem}{log}", shard.group)
+    let keys = match shard.range.is_empty() {
+        true => "keys from a split".to_owned(),
+        false => format!("keys from {}", escape_range(&shard.range)),
+    };
+    format!("shard {} ({keys}): {problem}{log}", shard.group)
 }
 
 #[cfg(test)]

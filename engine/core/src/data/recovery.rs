@@ -64,7 +64,11 @@ pub(crate) fn open_store(
     };
     tracing::error!(directory = %dir.display(), %error, "the store cannot be read");
     let mut losses = Losses::load(directory.path(), options.accept_data_loss)?;
-    for descriptor in bootstrap.descriptors() {
+    let mut inventory = lists::replicas(directory.path())?.unwrap_or_default();
+    let found =
+        inventory.compare(options.node_id, founded_shards(options, bootstrap), recovery, |_| None);
+    let shards = found.present.into_iter().map(|present| present.descriptor);
+    for descriptor in shards.filter(|shard| shard.group != META_GROUP) {
         let group = recovery.groups.get(&descriptor.group);
         if group.is_none_or(|group| !is_log_whole(group)) {
             let problem = format!("the store cannot be read ({error})");
@@ -112,13 +116,16 @@ pub(crate) fn recover(
         // Other replicas have all data; a single replica has lost it.
         let group = take_group(&present, &mut journal, &mut recovery).map_err(failed)?;
         let state = states.remove(&id);
+        let last = state.as_ref().and_then(|state| ShardMeta::decode(state.meta.clone()).ok());
         let remains =
             Remains::of(present.descriptor, group, state, damaged.get(&id)).map_err(failed)?;
         if let Some(problem) = remains.loss() {
-            let (shard, group) = (remains.bootstrap_descriptor(), Some(remains.group()));
+            let (mut shard, group) =
+                (remains.bootstrap_descriptor().clone(), Some(remains.group()));
+            last.into_iter().for_each(|meta| shard.range = meta.descriptor.range);
             let has_others =
                 if options.alone.is_some() { Some(false) } else { remains.has_others() };
-            losses.add(shard, has_others, &problem, group);
+            losses.add(&shard, has_others, &problem, group);
         }
         found.push(remains);
     }

@@ -64,7 +64,8 @@ impl Nodes {
         let (name, health) = (node.cluster_name(), node.health());
         let nodes = node.listed();
         let status = Status::new(node.id(), name, state, node.statuses(), connected, nodes, health);
-        Status { copies: node.copies(), unreached: node.unreached(&status), ..status }
+        let (unreached, unowned) = node.unreached(&status);
+        Status { copies: node.copies(), unreached, unowned, ..status }
     }
 
     fn state_of(&self, node: &Node) -> NodeState {

@@ -46,7 +46,7 @@ use flotilla_router::Router;
 use flotilla_router::bootstrap::BootstrapRecord;
 use flotilla_router::nodes::MemberState;
 use flotilla_router::peer::PeerStatus;
-use flotilla_shard::{GroupId, Lanes, META_GROUP, NodeId, ShardStatus};
+use flotilla_shard::{GroupId, KeyRange, Lanes, META_GROUP, NodeId, ShardStatus};
 pub use join::check_not_removed;
 use nodes::PeerPort;
 pub(crate) use nodes::change::NodeChanges;
@@ -278,14 +278,17 @@ impl Node {
         leaders
     }
 
-    /// See [`Status::unreached`]; `status` has all else.
-    pub(crate) fn unreached(&self, status: &Status) -> Vec<(GroupId, Vec<NodeId>)> {
+    /// See [`Status::unreached`] and [`Status::unowned`]; `status` has all else.
+    pub(crate) fn unreached(
+        &self,
+        status: &Status,
+    ) -> (Vec<(GroupId, Vec<NodeId>)>, Vec<KeyRange>) {
         let is_reached = |node: &NodeId| *node == self.id() || status.connected.contains(node);
         let away = || status.nodes.iter().filter(|(node, _)| !is_reached(node));
         if status.state.is_over() || away().next().is_none() {
-            return Vec::new();
+            return Default::default();
         }
-        let Ok(changes) = self.node_changes() else { return Vec::new() };
+        let Ok(changes) = self.node_changes() else { return Default::default() };
         let has_recovered = self.router.cluster().nodes().is_some_and(|list| list.has_recovered());
         let here: BTreeSet<GroupId> = status.shards.iter().map(|shard| shard.group).collect();
         let reports = changes.shards();
@@ -306,8 +309,8 @@ impl Node {
         self.router.learn(changes.record.descriptors());
         let map = self.router.map();
         let groups: BTreeSet<GroupId> = map.pieces().iter().map(|it| it.descriptor.group).collect();
-        let groups = groups.into_iter();
-        groups.filter(|group| !here.contains(group)).filter_map(unreached).collect()
+        let groups = groups.into_iter().filter(|group| !here.contains(group));
+        (groups.filter_map(unreached).collect(), self.router.stranded_keys())
     }
 
     /// The nodes of the cluster, also those that were lost or removed.

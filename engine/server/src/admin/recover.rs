@@ -9,6 +9,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use flotilla_engine::splits::escape_range;
 use flotilla_router::recovering::{Fate, LeftShard, Plan};
 use flotilla_shard::survivors::{Condition, Survivor};
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,9 @@ pub struct RecoverOrder {
 pub struct RecoverView {
     /// All shards. Group 0 has the cluster's own data.
     pub shards: Vec<LeftView>,
+    /// Keys of which no shard is known, in words: it was only on lost nodes, or they are on their way to it.
+    #[serde(default)]
+    pub unowned: Vec<String>,
 }
 
 /// What is left of a shard.
@@ -101,6 +105,7 @@ impl RecoverView {
     fn of(plan: &Plan) -> RecoverView {
         RecoverView {
             shards: plan.shards.iter().map(|(group, it)| LeftView::of(*group, it)).collect(),
+            unowned: plan.unowned.iter().map(escape_range).collect(),
         }
     }
 }

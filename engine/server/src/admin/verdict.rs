@@ -30,6 +30,8 @@ pub struct Verdict {
     pub unavailable: Vec<u64>,
     /// Those of them whose majority was on nodes that are given up: they do not return by themselves.
     pub lost: Vec<u64>,
+    /// Keys of which none of the nodes knows a shard, in words.
+    pub unowned: Vec<String>,
     /// Groups with fewer working replicas than they should have, or with replicas that lack rows,
     /// or that lack entries which others have had for a while.
     pub degraded: Vec<u64>,
@@ -76,7 +78,14 @@ impl Verdict {
     pub fn of(reports: &[NodeReport]) -> Verdict {
         let reports = present(reports);
         let answered: BTreeSet<u64> = reports.iter().map(|report| report.view.node_id).collect();
-        ClusterReport::of(&reports, &answered).judge(&answered)
+        let verdict = ClusterReport::of(&reports, &answered).judge(&answered);
+        let serving = || reports.iter().map(|it| &it.view).filter(|it| !it.shards.is_empty());
+        match serving().map(|view| &view.unowned).min_by_key(|unowned| unowned.len()) {
+            Some(unowned) if !unowned.is_empty() => {
+                Verdict { unowned: unowned.clone(), survives_losses: None, ..verdict }
+            }
+            _ => verdict,
+        }
     }
 
     /// The groups that would not serve all requests while `node` is stopped, or whose writes would begin to
@@ -94,7 +103,7 @@ impl Verdict {
 
     /// True if every shard can serve.
     pub fn is_available(&self) -> bool {
-        self.shards > 0 && self.unavailable.is_empty()
+        self.shards > 0 && self.unavailable.is_empty() && self.unowned.is_empty()
     }
 
     /// True if there is no problem: any one node may be stopped.
@@ -142,6 +151,8 @@ impl fmt::Display for Verdict {
             if !self.lost.is_empty() {
                 write!(f, "; lost with nodes that are given up: shard {}", listed(&self.lost))?;
             }
+        } else if let Some(keys) = self.unowned.first() {
+            write!(f, "UNAVAILABLE: no shard is known for the keys from {keys}")?;
         } else if !self.read_only.is_empty() {
             let (count, all) = (self.read_only.len(), self.shards);
             write!(f, "READ-ONLY: {count} of {all} shards take no new data")?;

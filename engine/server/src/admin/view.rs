@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use flotilla_shard::ShardStatus;
 use serde::{Deserialize, Serialize};
 
+use flotilla_engine::splits::escape_range;
 use flotilla_engine::{MemberState, Status};
 
 /// A node with more unapplied committed entries than this on some shard is not ready. Under load a
@@ -39,6 +40,9 @@ pub struct NodeView {
     /// Shards without a replica on this node, of whose voters it reaches no majority.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreached: Vec<PlacementView>,
+    /// Keys of which the node knows no shard, in words.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unowned: Vec<String>,
     /// Groups whose local replica lost journal content: it neither votes nor acknowledges.
     #[serde(default)]
     pub suspect: Vec<u64>,
@@ -140,6 +144,7 @@ impl NodeView {
                 Err(_) => {}
             }
         }
+        view.unowned = status.unowned.iter().map(escape_range).collect();
         for (group, voters) in &status.unreached {
             let mut nodes: Vec<u64> = voters.iter().map(|node| node.0).collect();
             nodes.sort_unstable();
@@ -183,6 +188,7 @@ impl NodeView {
             left: Vec::new(),
             placement,
             unreached: Vec::new(),
+            unowned: Vec::new(),
             suspect: groups(&statuses, |status| status.suspect),
             damaged: groups(&statuses, |status| status.needs_snapshot),
             installing: groups(&statuses, |status| status.installing),

@@ -255,6 +255,8 @@ impl ColdRead {
     /// Runs the read. May block on the disk.
     pub fn run(&self) -> ColdReadOutcome {
         match self.find() {
+            // The replica checks its range again.
+            _ if self.pinned.is_none() && self.view.has_lost_keys() => ColdReadOutcome::Unresolved,
             Ok(Some(answer)) => ColdReadOutcome::Answered(Ok(answer)),
             Ok(None) => ColdReadOutcome::Unresolved,
             // The store was reopened, and the rows of that moment are gone.

@@ -55,6 +55,11 @@ impl Shard {
         &self.shared.range
     }
 
+    /// Announces the deletion of rows that live on elsewhere: see [`View::has_lost_keys`].
+    pub fn note_eviction(&self) {
+        self.shared.evictions.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+    }
+
     pub(crate) fn shared(&self) -> &Arc<ShardShared> {
         &self.shared
     }

@@ -47,6 +47,8 @@ pub(crate) struct ShardShared {
     pub(crate) range: KeyRange,
     /// Generation of the rows that these handles read and write.
     pub(crate) generation: u64,
+    /// How often rows were deleted that live on elsewhere.
+    pub(crate) evictions: AtomicU64,
     stack: RwLock<Arc<Stack>>,
     /// After the rows were replaced or removed as a whole: the last snapshot that these memtables belong to.
     last_snapshot: RwLock<Option<Arc<ReadSnapshot>>>,
@@ -72,6 +74,7 @@ impl ShardShared {
             group: state.group,
             range,
             generation,
+            evictions: AtomicU64::new(0),
             stack: RwLock::new(Arc::new(stack)),
             last_snapshot: RwLock::default(),
             redb_rows: AtomicU64::new(state.rows),

@@ -10,6 +10,7 @@
 //! reads at all).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -68,6 +69,7 @@ pub struct View {
     now_ms: u64,
     /// The active memtable at the version for reads of many rows; `None`: they pin it when they begin.
     fixed: Option<PinnedMemtable>,
+    evictions: u64,
 }
 
 impl View {
@@ -90,7 +92,8 @@ impl View {
                 .state(shard.group)
                 .is_none_or(|state| state.version <= stack.active.version());
             if fits {
-                return View { shard: shard.clone(), stack, snapshot, now_ms: 0, fixed: None };
+                let (shard, evictions) = (shard.clone(), shard.evictions.load(Ordering::SeqCst));
+                return View { shard, stack, snapshot, now_ms: 0, fixed: None, evictions };
             }
         }
     }
@@ -111,6 +114,11 @@ impl View {
     pub fn is_outdated(&self) -> bool {
         let present = self.shard.stack().active.version();
         self.fixed.as_ref().is_some_and(|fixed| fixed.version() != present)
+    }
+
+    /// True if rows were deleted since the view was taken that live on elsewhere. What was read before this call may lack them.
+    pub fn has_lost_keys(&self) -> bool {
+        self.shard.evictions.load(Ordering::SeqCst) != self.evictions
     }
 
     /// The visible memtables, newest first, and whether redb is visible. Only the first still changes.

@@ -1,56 +1,82 @@
-//! A key that one shard has deleted, and that its neighbour writes after a handover.
+//! A shard that has taken the keys from `m` on, and what arrives there afterwards.
 
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::command::Change;
 use flotilla_shard::machine::sessions::SessionTable;
-use flotilla_shard::machine::{Fetched, Machine, ShardMeta};
+use flotilla_shard::machine::{Applied, Fetched, Machine, ShardMeta};
 use flotilla_shard::{
-    Command, Descriptor, Epoch, FORMAT_NEWEST, GroupId, HandedPiece, Handover, HandoverStep,
-    KeyRange, Origin, Write, Writer,
+    Command, CommandFailure, Decision, Descriptor, Epoch, Expiry, FORMAT_NEWEST, GroupId,
+    HandedPiece, Handover, HandoverStep, KeyRange, Lock, NewRow, Origin, Transaction,
+    TransactionStep, Write, WriteOutcome, Writer,
 };
 use flotilla_storage::store::{Store, StoreMetrics, StoreOptions};
+use tempfile::TempDir;
 
 use super::super::super::judges::{Rule, Violation};
 
 /// The version at which the giver has deleted its last row.
 const DELETED_AT: u64 = 60;
 
-/// Clients know versions of that row, so the taker must not give them again.
+const NAME: Origin =
+    Origin { session: 7, session_born_ms: 1, sequence: 1, lowest_unacknowledged: 1 };
+
+struct Taker {
+    machine: Machine,
+    _store: (Store, TempDir),
+}
+
+impl Taker {
+    fn new() -> Taker {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let opened = Store::open(directory.path(), StoreOptions::default(), StoreMetrics::new());
+        let (store, group) = (opened.expect("a new store opens").0, GroupId(2));
+        let shard =
+            |group, range| Descriptor { group, range, epoch: Epoch::FIRST, replicas: Vec::new() };
+        let meta =
+            ShardMeta { format: FORMAT_NEWEST, ..ShardMeta::new(shard(group, KeyRange::empty())) };
+        let machine =
+            Machine::new(meta, store.create_shard(group, KeyRange::whole(), Bytes::new()));
+        let mut taker = Taker { machine, _store: (store, directory) };
+
+        let (giver, range) = (shard(GroupId(1), KeyRange::whole()), KeyRange::new("m", None));
+        let handover = Handover { giver, taker: group, range: range.clone(), is_downward: true };
+        let mut sessions = BytesMut::new();
+        SessionTable::default().encode(&mut Writer::new(&mut sessions));
+        let piece = HandedPiece {
+            range,
+            rows: Vec::new(),
+            sessions: sessions.freeze(),
+            rows_version: DELETED_AT,
+            range_version: 2,
+            latest_restore: 0,
+            clock_ms: 1,
+            ahead_ms: 0,
+        };
+        for step in [HandoverStep::Expect(handover.clone()), HandoverStep::Take(handover, piece)] {
+            taker.apply(Write::Handover(Box::new(step)));
+        }
+        taker
+    }
+
+    fn apply(&mut self, write: Write) -> Applied {
+        let (origin, change) = (Origin::default(), Change::Write(write));
+        self.machine
+            .apply(&Command { origin, stamp_ms: 2, value_bytes_max: 9, change }, &Fetched::new())
+    }
+
+    /// A step for the keys from `start` on.
+    fn step(&mut self, start: &'static str, step: TransactionStep) -> Applied {
+        self.apply(Write::Transaction { range: KeyRange::new(start, None), step: Box::new(step) })
+    }
+}
+
+/// Clients know versions of a row that the giver has deleted, so the taker must not give them again.
 ///
 /// # Errors
 ///
 /// If it would.
 pub fn versions_go_on_above_a_deleted_row() -> Result<(), Violation> {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let opened = Store::open(directory.path(), StoreOptions::default(), StoreMetrics::new());
-    let (store, taker) = (opened.expect("a new store opens").0, GroupId(2));
-    let shard =
-        |group, range| Descriptor { group, range, epoch: Epoch::FIRST, replicas: Vec::new() };
-    let meta =
-        ShardMeta { format: FORMAT_NEWEST, ..ShardMeta::new(shard(taker, KeyRange::empty())) };
-    let mut machine =
-        Machine::new(meta, store.create_shard(taker, KeyRange::whole(), Bytes::new()));
-
-    let (giver, range) = (shard(GroupId(1), KeyRange::whole()), KeyRange::new("m", None));
-    let handover = Handover { giver, taker, range: range.clone(), is_downward: true };
-    let mut sessions = BytesMut::new();
-    SessionTable::default().encode(&mut Writer::new(&mut sessions));
-    let piece = HandedPiece {
-        range,
-        rows: Vec::new(),
-        sessions: sessions.freeze(),
-        rows_version: DELETED_AT,
-        range_version: 2,
-        latest_restore: 0,
-        clock_ms: 1,
-        ahead_ms: 0,
-    };
-    for step in [HandoverStep::Expect(handover.clone()), HandoverStep::Take(handover, piece)] {
-        let (origin, change) = (Origin::default(), Change::Write(Write::Handover(Box::new(step))));
-        machine
-            .apply(&Command { origin, stamp_ms: 2, value_bytes_max: 9, change }, &Fetched::new());
-    }
-    match machine.shard().version() {
+    match Taker::new().machine.shard().version() {
         DELETED_AT.. => Ok(()),
         version => {
             let text = format!(
@@ -58,5 +84,49 @@ pub fn versions_go_on_above_a_deleted_row() -> Result<(), Violation> {
             );
             Err(Violation::new(Rule::Linearizability, text))
         }
+    }
+}
+
+/// A transaction has written `n` in the giver, where a client has deleted it since. It still has its lock on `x` in the taker.
+///
+/// # Errors
+///
+/// If `n` comes back.
+pub fn a_release_comes_again_after_its_key_has_moved() -> Result<(), Violation> {
+    let mut taker = Taker::new();
+    let transaction = Transaction { name: NAME, anchor: Bytes::from("a"), lifetime_ms: 1000 };
+    let (keys, reads, guards, ranges) =
+        (vec![Bytes::from("x")], Vec::new(), Vec::new(), Vec::new());
+    let lock = Lock { transaction, keys, reads, guards, ranges, waits: false, stores: true };
+    taker.step("m", TransactionStep::Lock(lock));
+    let row = |key| NewRow {
+        key: Bytes::from(key),
+        value: Some(Bytes::from("1")),
+        expiry: Expiry::Never,
+    };
+    let decision = Decision { version: DELETED_AT - 1, rows: vec![row("n"), row("x")] };
+    taker.step("m", TransactionStep::Release { name: NAME, decision });
+    let view = taker.machine.shard().view();
+    match [b"n", b"x"].map(|key| view.get(key).is_ok_and(|row| row.is_some())) {
+        [false, true] => Ok(()),
+        found => Err(Violation::new(
+            Rule::Linearizability,
+            format!("after the release n and x are present: {found:?}"),
+        )),
+    }
+}
+
+/// The anchor `a` lies in another shard, where the transaction may have committed.
+///
+/// # Errors
+///
+/// If this one says that it has not.
+pub fn a_former_owner_is_asked_about_a_transaction() -> Result<(), Violation> {
+    match Taker::new().step("a", TransactionStep::Resolve { name: NAME }) {
+        Applied::Outcome(WriteOutcome::Failed(CommandFailure::OutOfRange)) => Ok(()),
+        other => Err(Violation::new(
+            Rule::Serializability,
+            format!("a shard without the anchor decides: {other:?}"),
+        )),
     }
 }

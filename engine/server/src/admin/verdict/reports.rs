@@ -342,6 +342,7 @@ impl ClusterReport {
         Verdict {
             growing: self.growing(),
             lost: self.lost(),
+            unowned: Vec::new(),
             replaced_nodes,
             survives_losses: survives,
             unavailable,

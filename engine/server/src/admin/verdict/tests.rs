@@ -36,6 +36,7 @@ fn view(me: u64, nodes: u64, connected: &[u64], shards: &[(u64, Option<u64>)]) -
         left: Vec::new(),
         placement: shards.iter().map(|(group, _)| placed(*group)).collect(),
         unreached: Vec::new(),
+        unowned: Vec::new(),
         suspect: Vec::new(),
         damaged: Vec::new(),
         installing: Vec::new(),

@@ -49,7 +49,19 @@ pub fn run(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<
              keys come back only from a backup."
         );
     }
-    say_lost(gone);
+    for keys in &view.unowned {
+        let fate = match (order.apply, order.begin_empty) {
+            (false, _) => "Unless the shard that they were leaving still has them, they are lost.",
+            (true, false) => {
+                "They stay closed: with --begin-empty a neighbour serves them, without their values."
+            }
+            (true, true) => {
+                "A neighbour serves them now, without their values unless it still had these."
+            }
+        };
+        say!("No shard is left for the keys from {keys}. {fate}");
+    }
+    say_lost(gone + view.unowned.len());
     Ok(())
 }
 
@@ -117,6 +129,9 @@ fn summary(view: &RecoverView, order: &RecoverOrder) -> String {
     let is_dead = |shard: &&LeftView| shard.fate != FateView::Serves;
     let dead = view.shards.iter().filter(is_dead).count();
     match (dead, order.apply) {
+        (0, false) if !view.unowned.is_empty() => format!(
+            "Nothing was changed. --apply gives up the nodes {nodes} for good: switch them off first."
+        ),
         (0, false) => {
             format!(
                 "All shards serve on. Run `flotilla node replace` for each of the nodes {nodes}."

@@ -40,10 +40,10 @@ pub use flotilla_engine::{
     BlockingTransaction, Builder, Bytes, Cas, ClockDrift, ClusterNode, ClusterNodes, Consistency,
     Engine, EngineCollector, Entry, Epoch, Error, Expect, FORMATS, FollowersBehind, GroupId,
     Health, KEY_BYTES_MAX, KeyRange, KeyValue, Lag, Limits, Link, MemberState, NodeId, NodeOrder,
-    NodeState, PutCondition, PutExpiry, PutOptions, REQUEST_TIMEOUT, ReadMode, ReadOptions,
-    Registry, Role, Scan, Session, SessionName, ShardStatus, Snapshot, SnapshotScan, Status,
-    Transaction, UpgradeOrder, UpgradeStatus, VALUE_BYTES_MAX, Version, WriteBatch, WriteName,
-    backup, splits,
+    NodeState, PlacementPlan, PlacementStep, PutCondition, PutExpiry, PutOptions, REQUEST_TIMEOUT,
+    ReadMode, ReadOptions, Registry, Role, Scan, Session, SessionName, ShardStatus, Snapshot,
+    SnapshotScan, Status, Transaction, UpgradeOrder, UpgradeStatus, VALUE_BYTES_MAX, Version,
+    WriteBatch, WriteName, backup, splits,
 };
 #[cfg(feature = "server")]
 #[doc(inline)]

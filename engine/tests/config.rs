@@ -342,7 +342,7 @@ fn every_key_refuses_nonsense_with_an_example_that_works() {
         // Any text is valid for these, or is refused as a contradiction.
         if ["cluster_name", "log", "split_at", "certs", "password_file", "audit_log"].contains(key)
             || key.ends_with("_addr")
-            || *key == "resp_announce"
+            || ["resp_announce", "placement.zone"].contains(key)
         {
             continue;
         }

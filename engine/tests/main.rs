@@ -18,6 +18,7 @@ mod meeting;
 mod nodes;
 mod old_copies;
 #[cfg(feature = "server")]
+mod placement;
 mod protection;
 #[cfg(feature = "server")]
 mod recover;

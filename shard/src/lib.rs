@@ -29,6 +29,7 @@ pub mod calls;
 mod clock;
 pub mod codec;
 pub mod command;
+mod demand;
 pub mod descriptor;
 pub mod format;
 pub mod heartbeats;
@@ -76,7 +77,7 @@ pub use format::{
 pub use heartbeats::{LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness, LivenessOptions};
 pub use inventory::{Found, Inventory, LatestReplica, Presence, Present};
 pub use lane::Wiring;
-pub use lanes::{LaneCompletion, LaneOptions, Lanes, Leadership};
+pub use lanes::{LaneCompletion, LaneOptions, Lanes, Leadership, ShardReading};
 pub use lifecycle::{
     Lifecycle, LifecycleHandle, LifecycleOptions, LifecycleService, LifecycleStep, SaveInventory,
 };

@@ -3,6 +3,7 @@
 //! Routers look up the leader here without a lock; status pages read the rest. Each field was exact
 //! at some recent moment, but not all fields at the same moment.
 
+use crate::demand::Demand;
 use crate::descriptor::{Descriptor, Epoch, META_GROUP, NodeId};
 use crate::format::Format;
 use crate::members::{Members, ShardReport};
@@ -103,7 +104,9 @@ pub struct PublishedStatus {
     applied_index: AtomicU64,
     persisted_index: AtomicU64,
     keys_estimate: AtomicU64,
+    bytes_estimate: AtomicU64,
     memory_bytes: AtomicU64,
+    pub(crate) demand: Demand,
     suspect: AtomicBool,
     needs_snapshot: AtomicBool,
     installing: AtomicBool,
@@ -172,6 +175,11 @@ impl PublishedStatus {
     /// True while the shard gives or takes keys, and afterwards until its store knows its new size.
     pub fn is_handing_over(&self) -> bool {
         self.handing_over.load(Relaxed)
+    }
+
+    /// About how many bytes the shard's keys and values have.
+    pub fn bytes_estimate(&self) -> u64 {
+        self.bytes_estimate.load(Relaxed)
     }
 
     /// Bytes of the shard's rows in memory.
@@ -263,7 +271,9 @@ impl PublishedStatus {
     /// Updates the sizes of the rows. Reads the memtables, so it is skipped while nothing has
     /// changed there.
     pub(crate) fn count_rows(&self, shard: &Shard) {
-        self.keys_estimate.store(shard.keys_estimate(), Relaxed);
+        let keys = shard.keys_estimate();
+        self.keys_estimate.store(keys, Relaxed);
+        self.bytes_estimate.store(keys.saturating_mul(shard.row_bytes_estimate()), Relaxed);
         self.memory_bytes.store(shard.memory_bytes(), Relaxed);
     }
 

@@ -10,6 +10,7 @@ use crate::entry::{Cas, Entry, Expect, KeyValue, Version};
 use crate::error::Error;
 use crate::nodes::{ClusterNodes, NodeOrder};
 use crate::options::{PutOptions, ReadOptions};
+use crate::placement::PlacementPlan;
 use crate::scan::Scan;
 use crate::session::{Session, SessionName, WriteName};
 use crate::snapshot::{Snapshot, SnapshotScan};
@@ -269,6 +270,21 @@ impl BlockingEngine {
     /// As [`Engine::order_node`].
     pub fn order_node(&self, order: NodeOrder) -> Result<ClusterNodes, Error> {
         wait(self.engine.order_node(order))
+    }
+
+    /// As [`Engine::placement_plan`].
+    pub fn placement_plan(&self) -> Result<PlacementPlan, Error> {
+        wait(self.engine.placement_plan())
+    }
+
+    /// As [`Engine::pause_placement`].
+    pub fn pause_placement(&self) -> Result<(), Error> {
+        wait(self.engine.pause_placement())
+    }
+
+    /// As [`Engine::resume_placement`].
+    pub fn resume_placement(&self) -> Result<(), Error> {
+        wait(self.engine.resume_placement())
     }
 
     /// As [`Engine::listen`].

@@ -11,7 +11,7 @@ pub use crate::error::quoted_os_error;
 pub use crate::memory::Sizes;
 pub use crate::metrics::{register_insecure, register_process};
 pub use crate::node::check_not_removed;
-pub use crate::node_options::{NodeOptions, segment_bytes_min};
+pub use crate::node_options::{LOAD_PERIODS, NodeOptions, ZONE_BYTES_MAX, segment_bytes_min};
 pub use crate::options::VALUE_BYTES_LIMIT;
 pub use crate::recovering::Recovering;
 pub use crate::restore_steps::RestoreSteps;

@@ -25,6 +25,7 @@ mod node;
 mod node_options;
 mod nodes;
 mod options;
+mod placement;
 mod protection;
 mod recovering;
 mod restore_steps;
@@ -60,6 +61,7 @@ pub use options::{
     KEY_BYTES_MAX, Limits, PutCondition, PutExpiry, PutOptions, REQUEST_TIMEOUT, ReadOptions,
     VALUE_BYTES_MAX,
 };
+pub use placement::{PlacementPlan, PlacementStep};
 pub use prometheus::Registry;
 pub use scan::Scan;
 pub use session::{Session, SessionName, WriteName};

@@ -8,6 +8,7 @@ use crate::leases::{ClockDrift, ReadMode};
 use crate::memory::Sizes;
 use crate::options::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bytes::Bytes;
+use flotilla_router::nodes::policy::Policy;
 use flotilla_router::peer::LocalNetwork;
 use flotilla_router::tls::Tls;
 use flotilla_shard::{GroupId, NodeId};
@@ -17,6 +18,12 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The shortest and the longest time over which load is measured. The first is also the least for `replace_after`.
+pub const LOAD_PERIODS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3600)];
+
+/// The longest name of a zone.
+pub const ZONE_BYTES_MAX: usize = 64;
 
 /// The connection of a node to the others of its cluster.
 pub enum Network {
@@ -97,6 +104,10 @@ pub struct NodeOptions {
     pub clock_drift_max: ClockDrift,
     /// Transfers shards back to the nodes that should lead them once those have returned.
     pub balance_leaders: bool,
+    /// When shards split, merge and move by themselves.
+    pub placement: Policy,
+    /// Names the nodes that may fail together with this one; empty: none does.
+    pub zone: String,
     /// Time for which all members must have read a newer format before the cluster rises to it.
     pub upgrade_after: Duration,
     /// Starts without rows that cannot be read and that no other replica has.
@@ -154,6 +165,8 @@ impl NodeOptions {
             reads: ReadMode::Lease,
             clock_drift_max: ClockDrift::default(),
             balance_leaders: true,
+            placement: Policy::default(),
+            zone: String::new(),
             upgrade_after: Duration::from_secs(24 * 60 * 60),
             accept_data_loss: false,
             accept_old_copies: false,
@@ -275,6 +288,47 @@ impl Builder {
     /// it should lead are transferred back to it, one by one. Default: true.
     pub fn balance_leaders(mut self, balance: bool) -> Builder {
         self.options.balance_leaders = balance;
+        self
+    }
+
+    /// Names the rack or data centre of this node. The replicas of a shard lie in different zones as far as there are
+    /// enough. Default: none.
+    pub fn zone(mut self, zone: impl Into<String>) -> Builder {
+        self.options.zone = zone.into();
+        self
+    }
+
+    /// Splits shards whose keys and values have more bytes than this. 0: none is split because of its size, and none
+    /// is merged. Give all nodes the same. Default: 256 MiB.
+    pub fn split_bytes(mut self, bytes: u64) -> Builder {
+        self.options.placement.split_bytes = bytes;
+        self
+    }
+
+    /// Splits shards of which more keys than this are read or written each second, if other threads or nodes can take
+    /// a part of that. 0: nothing splits or moves because of its load. Give all nodes the same. Default: 20,000.
+    pub fn split_load(mut self, keys_per_second: u64) -> Builder {
+        self.options.placement.split_load = keys_per_second;
+        self
+    }
+
+    /// Sets the time over which the load of shards is measured: from a second to an hour. Default: 10 seconds.
+    pub fn load_period(mut self, period: Duration) -> Builder {
+        self.options.placement.period = period;
+        self
+    }
+
+    /// Merges neighbouring shards that have stayed below a quarter of [`Builder::split_bytes`] and of
+    /// [`Builder::split_load`] for this long. Give all nodes the same. Default: one hour.
+    pub fn merge_after(mut self, after: Duration) -> Builder {
+        self.options.placement.merge_after = after;
+        self
+    }
+
+    /// Replaces the replicas of a node that has been away for this long, at least a second. The node may return. Give
+    /// all nodes the same. Default: 10 minutes.
+    pub fn replace_after(mut self, after: Duration) -> Builder {
+        self.options.placement.replace_after = after;
         self
     }
 

@@ -139,6 +139,7 @@ impl Builder {
             network: Network::Local(network.clone()),
             cluster_name: self.options.cluster_name.clone(),
             split_keys: self.options.split_keys.clone(),
+            zone: self.options.zone.clone(),
             tls: Tls::default(),
             alone: None,
             ..self.options

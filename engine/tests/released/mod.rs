@@ -259,6 +259,7 @@ async fn one_node_grows_to_three() {
         assert!(Instant::now() < deadline, "{:?}", others[1].status());
         tokio::task::yield_now().await;
     }
+    assert!(others[0].placement_plan().await.unwrap().is_paused, "it keeps its shards");
     first.shutdown().await.unwrap();
     for node in &others {
         let found = rows(node, Consistency::Linearizable).await.unwrap();

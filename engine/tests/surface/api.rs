@@ -108,6 +108,7 @@ fn engine(db: &Engine, directory: &Path) {
     future::<Result<ClusterNodes, Error>>(db.nodes());
     backups(db, directory);
     future::<Result<ClusterNodes, Error>>(db.order_node(NodeOrder::Copies(3)));
+    placement(db);
     let _: fn(&Engine, SocketAddr) -> Result<SocketAddr, Error> = Engine::listen;
     future::<String>(db.failed());
     future::<Result<(), Error>>(db.shutdown());
@@ -375,6 +376,25 @@ fn nodes(nodes: ClusterNodes, status: Status) {
     let node = NodeId(1);
     let _ = [NodeOrder::Drain(node), NodeOrder::Undrain(node), NodeOrder::Remove(node)];
     let _ = [NodeOrder::Replace { node, accept_data_loss: false }, NodeOrder::Copies(3)];
+}
+
+fn placement(db: &Engine) {
+    future::<Result<flotilla::PlacementPlan, Error>>(db.placement_plan());
+    future::<Result<(), Error>>(db.pause_placement());
+    future::<Result<(), Error>>(db.resume_placement());
+    let _: fn(&BlockingEngine) -> Result<flotilla::PlacementPlan, Error> =
+        BlockingEngine::placement_plan;
+    let _: [fn(&BlockingEngine) -> Result<(), Error>; 2] =
+        [BlockingEngine::pause_placement, BlockingEngine::resume_placement];
+    let _: [fn(Builder, u64) -> Builder; 2] = [Builder::split_bytes, Builder::split_load];
+    let _: [fn(Builder, Duration) -> Builder; 3] =
+        [Builder::load_period, Builder::merge_after, Builder::replace_after];
+    let _: fn(Builder, String) -> Builder = Builder::zone;
+    let _ = |plan: flotilla::PlacementPlan, step: flotilla::PlacementStep| {
+        let _: (bool, Vec<NodeId>, Option<String>) = (plan.is_paused, plan.dead, plan.waits_for);
+        let _: (Vec<_>, GroupId, String, String) =
+            (plan.steps, step.shard, step.action, step.reason);
+    };
 }
 
 fn backups(db: &Engine, target: &Path) {

@@ -358,7 +358,7 @@ impl<'a> Agreement<'a> {
         BootstrapRecord {
             format_version: FORMAT_VERSION,
             cluster_name: options.cluster_name.clone(),
-            cluster_id: rand::random(),
+            cluster_id: BootstrapRecord::new_cluster_id(),
             nodes: nodes.collect(),
             split_keys: options.split_keys.clone().or(said).unwrap_or_default(),
         }

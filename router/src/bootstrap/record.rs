@@ -11,6 +11,11 @@ use std::collections::BTreeMap;
 /// bootstrap.
 pub const FORMAT_VERSION: u32 = 1;
 
+/// The upper 32 bits of the id of a cluster that places its shards by itself from the start. Earlier releases chose all
+/// bits at random. As part of the id the mark is durable on all nodes from the first moment, in bytes that those
+/// releases read.
+const AUTOMATIC: u128 = 0x706c_616e;
+
 /// The result of a cluster's bootstrap. Never changes; members and shards may change later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapRecord {
@@ -18,7 +23,7 @@ pub struct BootstrapRecord {
     pub format_version: u32,
     /// The name that the operator chose.
     pub cluster_name: String,
-    /// Random, to distinguish clusters of the same name.
+    /// Distinguishes clusters of the same name: see [`BootstrapRecord::new_cluster_id`].
     pub cluster_id: u128,
     /// All nodes at the time of the bootstrap.
     pub nodes: BTreeMap<NodeId, BootstrapNode>,
@@ -36,6 +41,16 @@ pub struct BootstrapNode {
 }
 
 impl BootstrapRecord {
+    /// The id of a new cluster: 96 random bits below a mark.
+    pub fn new_cluster_id() -> u128 {
+        AUTOMATIC << 96 | rand::random::<u128>() >> 32
+    }
+
+    /// False if an earlier release has founded the cluster: its placement is paused until an operator resumes it.
+    pub fn begins_automatic(&self) -> bool {
+        self.cluster_id >> 96 == AUTOMATIC
+    }
+
     /// The initial shards: groups `1..=N` in key order, each with one replica per node. A replica's id is
     /// that of its node.
     pub fn descriptors(&self) -> Vec<Descriptor> {

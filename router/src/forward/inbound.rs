@@ -32,7 +32,7 @@ impl Inbound for RouterInbound {
     fn receive(&self, from: NodeId, messages: Vec<PeerMessage>) {
         let Some(core) = self.core.upgrade().filter(|core| core.listens_to(from)) else { return };
         let closed = core.closed.load(Ordering::Acquire);
-        let now = core.environment.now();
+        let (now, survey) = (core.environment.now(), core.cluster.survey());
         let answers = core.budget.account(Part::Reads);
         let mut raft = Vec::new();
         let mut snapshots = Vec::new();
@@ -57,6 +57,8 @@ impl Inbound for RouterInbound {
                     let events = placements.into_iter().map(|it| (it.group, Event::Place(it)));
                     core.lanes.tell(events.collect());
                 }
+                PeerMessage::Figures { node, shards } => survey.receive(from, node, &shards),
+                PeerMessage::Orders(orders) => survey.receive_orders(orders),
                 PeerMessage::Users(list) => core.cluster.users().receive(list),
                 PeerMessage::Address(address) => core.cluster.receive_address(from, address),
                 PeerMessage::CursorLookup { cursor } => {

@@ -12,11 +12,20 @@
 //! should be, and `progress` shows how far they are from there. `view` collects what a node knows about
 //! the cluster.
 //!
+//! For automatic placement each node measures its shards (`meter`) and sends `figures` to all others, which collect
+//! them (`survey`) and note who stays away (`absence`). `policy` has the thresholds, `order` what leaders are sent.
+//!
 //! What is absent: the disk.
 
+pub mod absence;
 pub mod changes;
+pub mod figures;
+pub mod meter;
+pub mod order;
 pub mod placement;
+pub mod policy;
 pub mod progress;
+pub mod survey;
 pub mod view;
 
 pub use changes::{ChangeRefused, Facts};

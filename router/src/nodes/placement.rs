@@ -11,12 +11,26 @@
 //!   added together, so that the number of voters does not become even in between.
 //! * When no node is joining, draining or lost, and every shard has its copies, the plan is empty.
 //!
-//! What is absent: the steps from one placement to the next (the shard's leader), sizes and load.
+//! These are the *repairs*. [`Outlook`] adds what sizes, load and zones ask for.
+//!
+//! What is absent: the steps from one placement to the next (the shard's leader).
+
+mod leaders;
+mod outlook;
+mod ranges;
+mod replicas;
+mod step;
+mod whole;
+mod zones;
+
+pub use outlook::Outlook;
+pub use step::{Action, Reason, Step};
 
 use super::changes::covers_all_keys;
 use super::{META_GROUP, MemberState, NodeList};
 use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
+use zones::Zones;
 
 /// The most voters of group 0, unless other shards have more.
 const META_VOTERS_MAX: usize = 5;
@@ -48,26 +62,7 @@ pub struct PlanView<'v> {
 /// First each node that can take replicas gets its part of the `limit`, then those that need more get the
 /// rest. So the moves to a node that declines them, since its disk is full, do not stop all others.
 pub fn plan(view: &PlanView<'_>, limit: usize) -> Vec<Placement> {
-    let mut planner = Planner::new(*view);
-    let mut tasks: Vec<Task> = view.shards.values().filter_map(|r| planner.task(r)).collect();
-    tasks.sort_unstable_by_key(|task| (task.urgency, task.copies, task.group));
-    let mut placements = Vec::new();
-    for arriving_max in [limit.div_ceil(planner.ready.len().max(1)), limit] {
-        planner.arriving_max = arriving_max;
-        tasks.retain(|task| {
-            let busy = if task.copies == 0 { 0 } else { view.catching_up };
-            if placements.len().max(busy) >= limit {
-                return true;
-            }
-            let placement = planner.place(&view.shards[&task.group], task.change);
-            let is_placed = placement.is_some();
-            placements.extend(placement);
-            !is_placed
-        });
-        let busy = placements.len().max(view.catching_up);
-        placements.extend(planner.fill_joining(limit.saturating_sub(busy)));
-    }
-    placements
+    Planner::new(*view).repairs(limit)
 }
 
 /// The joining nodes that have their share of the replicas, and become members.
@@ -93,6 +88,8 @@ pub(super) enum Obstacle {
 enum Urgency {
     /// The new replicas are there already.
     Unfinished,
+    /// A split waits for the copies of its new shard, which has no rows yet.
+    New,
     Lost,
     Draining,
     Missing,
@@ -155,6 +152,7 @@ pub(super) struct Planner<'v> {
     arriving_max: usize,
     /// The shards that have a placement.
     placed: BTreeSet<GroupId>,
+    zones: Zones,
 }
 
 impl<'v> Planner<'v> {
@@ -190,6 +188,7 @@ impl<'v> Planner<'v> {
             share: None,
             arriving_max: usize::MAX,
             placed: BTreeSet::new(),
+            zones: Zones::default(),
         };
         if planner.places.values().any(|place| place.state == MemberState::Joining)
             && covers_all_keys(view.shards)
@@ -198,6 +197,31 @@ impl<'v> Planner<'v> {
             planner.share = Some(view.shards.keys().map(|g| copies(*g)).sum::<usize>() / usable);
         }
         planner
+    }
+
+    /// See [`plan`]. Leaves out the shards that are placed already.
+    fn repairs(&mut self, limit: usize) -> Vec<Placement> {
+        let view = self.view;
+        let open = view.shards.values().filter(|r| !self.placed.contains(&r.descriptor.group));
+        let mut tasks: Vec<Task> = open.filter_map(|r| self.task(r)).collect();
+        tasks.sort_unstable_by_key(|task| (task.urgency, task.copies, task.group));
+        let mut placements = Vec::new();
+        for arriving_max in [limit.div_ceil(self.ready.len().max(1)), limit] {
+            self.arriving_max = arriving_max;
+            tasks.retain(|task| {
+                let busy = if task.copies == 0 { 0 } else { view.catching_up };
+                if placements.len().max(busy) >= limit {
+                    return true;
+                }
+                let placement = self.place(&view.shards[&task.group], task.change);
+                let is_placed = placement.is_some();
+                placements.extend(placement);
+                !is_placed
+            });
+            let busy = placements.len().max(view.catching_up);
+            placements.extend(self.fill_joining(limit.saturating_sub(busy)));
+        }
+        placements
     }
 
     fn wanted(&self, group: GroupId) -> Wanted {
@@ -307,7 +331,11 @@ impl<'v> Planner<'v> {
         };
         let copies = added.saturating_sub(ready(&members.learners));
         let is_unfinished = added > 0 && copies == 0;
-        let urgency = if is_unfinished { Urgency::Unfinished } else { urgency };
+        let urgency = match urgency {
+            _ if is_unfinished => Urgency::Unfinished,
+            Urgency::Missing if report.descriptor.range.is_empty() => Urgency::New,
+            urgency => urgency,
+        };
         Some(Task { urgency, copies, group, change })
     }
 
@@ -321,6 +349,25 @@ impl<'v> Planner<'v> {
             && members.learners.is_empty()
             && !members.is_joint()
             && members.voters.iter().all(|voter| self.is_usable(voter.node))
+    }
+
+    /// True if the shard needs no repair that is possible, and all its nodes respond.
+    fn is_at_rest(&self, report: &ShardReport) -> bool {
+        let members = &report.members;
+        members.voters.iter().chain(&members.learners).all(|member| self.is_ready(member.node))
+            && self.task(report).is_none()
+    }
+
+    /// True if the shard has all its voters and a learner on a member, and all of them respond: a move is under way.
+    fn is_moving(&self, report: &ShardReport) -> bool {
+        let members = &report.members;
+        let [learner] = members.learners[..] else { return false };
+        let wanted = self.wanted(report.descriptor.group);
+        members.voters.len() == wanted.voters
+            && wanted.voters == wanted.copies
+            && !members.is_joint()
+            && members.voters.iter().chain([&learner]).all(|member| self.is_ready(member.node))
+            && self.places[&learner.node].state == MemberState::Member
     }
 
     /// The voter that has to be replaced first, if any.
@@ -427,7 +474,8 @@ impl<'v> Planner<'v> {
         (self.replicas(node), mix(group, node))
     }
 
-    /// The node for another replica: a learner's if there is one, else the one with the fewest replicas.
+    /// The node for another replica: a learner's if there is one, else one in the zone with the fewest of the
+    /// shard's replicas, and there the one with the fewest replicas.
     fn target(&self, report: &ShardReport, taken: &[NodeId]) -> Option<NodeId> {
         let is_free = |node: &NodeId| self.is_ready(*node) && !taken.contains(node);
         let learners = report.members.learners.iter().map(|learner| learner.node);
@@ -435,6 +483,9 @@ impl<'v> Planner<'v> {
         if nodes.is_empty() {
             nodes.extend(self.ready.iter().copied().filter(is_free));
         }
+        let staying = || taken.iter().copied().filter(|node| self.is_usable(*node));
+        let fewest = nodes.iter().map(|node| self.zones.shared(*node, staying())).min();
+        nodes.retain(|node| Some(self.zones.shared(*node, staying())) == fewest);
         let idle = nodes.into_iter().filter(|node| !self.is_busy(*node));
         idle.min_by_key(|node| self.fullness(report.descriptor.group, *node))
     }

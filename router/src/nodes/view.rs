@@ -3,6 +3,7 @@
 //! Invariant: only newer values replace older ones, so late and repeated messages do no harm.
 
 use super::NodeList;
+use super::survey::Survey;
 use crate::groups::GroupList;
 use crate::users::Users;
 use arc_swap::ArcSwapOption;
@@ -30,6 +31,9 @@ pub struct ClusterView {
     /// The newest descriptor of the meta group.
     meta: ArcSwapOption<Descriptor>,
     users: Arc<Users>,
+    survey: Survey,
+    /// Grows whenever `shards` or `leaders` change.
+    changes: AtomicU64,
 }
 
 impl ClusterView {
@@ -82,6 +86,16 @@ impl ClusterView {
         &self.users
     }
 
+    /// Sizes, load and absences.
+    pub fn survey(&self) -> &Survey {
+        &self.survey
+    }
+
+    /// Grows whenever anything changes that the plan depends on, except for the node list.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Relaxed) + self.survey.changes()
+    }
+
     /// The newest descriptor of the meta group; `None` if the cluster has none yet.
     pub fn meta(&self) -> Option<Arc<Descriptor>> {
         self.meta.load_full()
@@ -117,8 +131,12 @@ impl ClusterView {
 
     /// Notes that `node` leads the shards of these reports.
     pub(crate) fn receive_leader(&self, node: NodeId, reports: &[ShardReport]) {
-        let groups = reports.iter().map(|report| (report.descriptor.group, node));
-        self.leaders.lock().extend(groups);
+        let mut leaders = self.leaders.lock();
+        for report in reports {
+            if leaders.insert(report.descriptor.group, node) != Some(node) {
+                self.changes.fetch_add(1, Relaxed);
+            }
+        }
     }
 
     /// The epoch of the newest report of `group`.
@@ -149,6 +167,7 @@ impl ClusterView {
         if *groups != before {
             self.shards.lock().retain(|group, _| !groups.has_ended(*group));
             self.leaders.lock().retain(|group, _| !groups.has_ended(*group));
+            self.changes.fetch_add(1, Relaxed);
         }
     }
 
@@ -162,6 +181,7 @@ impl ClusterView {
             let known = shards.get(&report.descriptor.group);
             if known.is_none_or(|known| known.descriptor.epoch < epoch) {
                 shards.insert(report.descriptor.group, report);
+                self.changes.fetch_add(1, Relaxed);
             }
         }
     }

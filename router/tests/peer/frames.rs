@@ -3,6 +3,8 @@
 use crate::peer::support::{append, heartbeat, request};
 use bytes::{Bytes, BytesMut};
 use flotilla_raft::{AppendOutcome, Entry as LogEntry, Index, Position, Round, Term};
+use flotilla_router::nodes::figures::{Declined, NodeFigures, ShardFigures};
+use flotilla_router::nodes::order::{Duty, Order};
 use flotilla_router::nodes::{ListedNode, MemberState, NodeList};
 use flotilla_router::peer::frame::{
     Assembly, Cut, Decoded, FrameError, Keepalive, Parsed, decode_frame, encode_fragment,
@@ -216,9 +218,34 @@ fn about_members() -> impl Strategy<Value = PeerMessage> {
             PeerMessage::Placements(placements.into_iter().map(placement).collect())
         }),
         "[a-z0-9.:]{0,40}".prop_map(PeerMessage::Address),
+        figures_or_orders(),
         (any::<u64>(), vec((data(), data()), 0..5)).prop_map(|(version, users)| {
             PeerMessage::Users(UserList { version, users: users.into_iter().collect() })
         }),
+    ]
+}
+
+fn figures_or_orders() -> impl Strategy<Value = PeerMessage> {
+    let node =
+        (".{0,9}", any::<u32>(), any::<[bool; 3]>(), vec(any::<u64>().prop_map(NodeId), 0..4));
+    let node =
+        node.prop_map(|(zone, lanes, [takes_replicas, takes_leaderships, is_planning], away)| {
+            NodeFigures { zone, lanes, takes_replicas, takes_leaderships, is_planning, away }
+        });
+    let shard = any::<([u64; 5], [bool; 5])>().prop_map(|(numbers, flags)| {
+        let [group, version, bytes, load, writes] = numbers;
+        let [is_busy, is_small, transfer, split_by_load, handover] = flags;
+        let (group, declined) = (GroupId(group), Declined { transfer, split_by_load, handover });
+        ShardFigures { group, version, bytes, load, writes, is_busy, is_small, declined }
+    });
+    let order = (any::<[u64; 3]>(), 0..4usize).prop_map(|([group, version, other], kind)| {
+        let (transfer, merge) = (Duty::Transfer(NodeId(other)), Duty::Merge(GroupId(other)));
+        let duty = [transfer, Duty::SplitBySize, Duty::SplitByLoad, merge][kind];
+        Order { group: GroupId(group), version, duty }
+    });
+    prop_oneof![
+        (node, vec(shard, 0..5)).prop_map(|(node, shards)| PeerMessage::Figures { node, shards }),
+        vec(order, 0..5).prop_map(PeerMessage::Orders),
     ]
 }
 

@@ -9,6 +9,7 @@
 //! | `shared` | state that lanes share with each other and with other threads |
 //! | `control` | operations on all replicas of the node |
 //! | `completion` | reports of the journal and of checkpoints |
+//! | `readings` | sizes of shards, and requests to them |
 //! | `reasons` | reasons not to lead |
 //! | `load`, `log_sizes` | what the replicas hold; limits for their logs |
 //! | `stalls` | times in which writes wait for the store |
@@ -25,6 +26,7 @@ mod control;
 pub(crate) mod load;
 mod log_sizes;
 mod options;
+mod readings;
 mod reasons;
 pub(crate) mod shared;
 mod stalls;
@@ -32,6 +34,7 @@ mod stalls;
 pub use completion::LaneCompletion;
 pub use control::Leadership;
 pub use options::LaneOptions;
+pub use readings::ShardReading;
 use shared::LanesShared;
 
 use crate::clock;

@@ -333,7 +333,10 @@ impl Replica {
         }
         match event {
             Event::Tick => self.tick(now, effects),
-            Event::Request(request) => self.request(now, request, effects),
+            Event::Request(request) => {
+                self.status.demand.count(&request.operation);
+                self.request(now, request, effects);
+            }
             Event::Raft(event) => self.step_raft(now, event),
             Event::Message(node, message) => {
                 self.membership.learn_node(message.from, node);

@@ -22,6 +22,7 @@ mod cluster;
 mod collector;
 mod lifecycle;
 mod nodes;
+mod placement;
 mod reads;
 mod restore;
 mod shards;

@@ -11,7 +11,7 @@ use super::ancestry::Ancestry;
 use super::balance::{Balancer, LeaderBalance};
 use super::clock::ClockWatch;
 use super::nodes::change::NodeChanges;
-use super::nodes::{NodesParts, NodesService, PeerPort};
+use super::nodes::{NodesParts, NodesService, PeerPort, Traits};
 use super::others::OtherNodes;
 use super::port::PortOpener;
 use super::stop::{Running, stop_lanes};
@@ -28,6 +28,7 @@ use crate::health::HealthSource;
 use crate::node_options::{Network, NodeOptions};
 use crate::scripts::Scripts;
 use flotilla_router::bootstrap::BootstrapRecord;
+use flotilla_router::nodes::policy::Policy;
 use flotilla_router::peer::{LocalNetwork, Transport};
 use flotilla_router::{Router, RouterMetrics, RouterOptions, TransportSlot};
 use flotilla_shard::{
@@ -138,7 +139,7 @@ pub(super) async fn assemble(
     let health = report_health(&lanes, &opener.port, disk.speed(), &registry)?;
     announce(&options, &bootstrap, &directory);
     let balance = balance_leaders(&options, &others, &slot, &lanes, &registry)?;
-    let nodes = start_nodes(&opener, &lifecycle, connected, fatal_sender)?;
+    let nodes = start_nodes(&options, &opener, &lifecycle, connected, fatal_sender)?;
     let parts = Parts::of(&options, others, &router, slot, &lanes, changes.risen.clone());
     let (path, port) = (directory.path().to_owned(), opener.port.clone());
     let upgrades = Upgrades::start(parts, directory, &registry)?;
@@ -267,10 +268,16 @@ fn port_opener(
         lanes: lanes.clone(),
         registry: registry.clone(),
         port: PeerPort::default(),
+        policy: match options.alone {
+            // The directory is a copy that is only read.
+            Some(_) => Policy { split_bytes: 0, split_load: 0, ..options.placement },
+            None => options.placement,
+        },
     }
 }
 
 fn start_nodes(
+    options: &NodeOptions,
     opener: &PortOpener,
     lifecycle: &LifecycleService,
     Connected { address, configured, seeds, .. }: Connected,
@@ -293,7 +300,8 @@ fn start_nodes(
         boot: opener.boot,
         marked: opener.marked,
     };
-    NodesService::start(parts, lists::nodes(&opener.directory)?)
+    let traits = Traits { zone: options.zone.clone(), balances_leaders: options.balance_leaders };
+    NodesService::start(parts, lists::nodes(&opener.directory)?, (opener.placing(), traits))
 }
 
 fn watch_clock(

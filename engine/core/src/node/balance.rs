@@ -11,26 +11,29 @@
 //!   none lowers it. While some node leads fewer shards than prefer it, another node leads one of these and
 //!   transfers it.
 //! * A node transfers one shard at a time.
+//! * Busy shards are left to the plan, which weighs their load: two authorities would pass them to and fro.
 //! * A node that has just connected or lost leaderships gets none for a while, and for longer each time
 //!   that this repeats.
 //! * Shards take turns. One that the other node cannot lead, such as one with a damaged replica there, does
 //!   not delay others.
 //!
 //! What is absent: whether the other replica can take over at once (see
-//! [`TransferIfReady`](flotilla_shard::effects::Event::TransferIfReady)), and weights: a shard counts as
-//! one, however busy.
+//! [`TransferIfReady`](flotilla_shard::effects::Event::TransferIfReady)).
 
 use super::others::OtherNodes;
 use flotilla_router::peer::Transport;
 use flotilla_shard::{GroupId, Lanes, Leadership, NodeId, supervise};
 use prometheus::{IntCounter, Registry};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 /// Interval between checks without a transfer, and the longest pause between two transfers.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// A check visits all shards: with many, those without a transfer are rarer.
+const INTERVAL_PER_SHARD: Duration = Duration::from_micros(500);
 
 /// The shortest pause between two transfers.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -79,14 +82,15 @@ impl LeaderBalance {
         let balance = async move {
             let begun = Instant::now();
             loop {
-                let others = others.as_ref().map_or_else(Vec::new, OtherNodes::get);
-                balancer.set_others(begun.elapsed(), &others);
-                if balancer.peers.is_empty() {
+                let peers = others.as_ref().map_or_else(Vec::new, OtherNodes::get);
+                balancer.set_others(begun.elapsed(), &peers);
+                let Some(others) = others.as_ref().filter(|_| !peers.is_empty()) else {
                     tokio::time::sleep(INTERVAL).await;
                     continue;
-                }
-                let shards = lanes.leaderships();
+                };
                 let is_connected = |node| transport.is_connected(node);
+                let mut shards = lanes.leaderships();
+                leave_alone(&mut shards, &others.led_by_plan(is_connected));
                 let step = balancer.next(begun.elapsed(), is_connected, &shards);
                 transferred.inc_by(u64::from(step.has_transferred));
                 if let Some((group, to)) = step.transfer {
@@ -99,6 +103,13 @@ impl LeaderBalance {
         let task = handle
             .spawn(supervise(balance, move || halting.halt("the balancing of leaders panicked")));
         Ok(LeaderBalance { task })
+    }
+}
+
+/// Has the `planned` shards count as led by their preferred nodes, wherever the plan puts them.
+fn leave_alone(shards: &mut [Leadership], planned: &BTreeSet<GroupId>) {
+    for shard in shards.iter_mut().filter(|shard| planned.contains(&shard.group)) {
+        shard.leader = Some(shard.preferred);
     }
 }
 
@@ -189,7 +200,8 @@ impl Balancer {
         shards: &[Leadership],
     ) -> Step {
         self.observe(now, is_connected, shards);
-        let mut step = Step { transfer: None, has_transferred: false, pause: INTERVAL };
+        let pause = INTERVAL.max(INTERVAL_PER_SHARD * shards.len() as u32);
+        let mut step = Step { transfer: None, has_transferred: false, pause };
         if let Some(ordered) = self.ordered {
             let shard = shards.iter().find(|shard| shard.group == ordered.group);
             let leader = shard.and_then(|shard| shard.leader);

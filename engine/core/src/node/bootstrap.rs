@@ -67,7 +67,7 @@ pub(crate) fn bootstrap_together(
         None => BootstrapRecord {
             format_version: FORMAT_VERSION,
             cluster_name: wanted.cluster_name.clone(),
-            cluster_id: rand::random(),
+            cluster_id: BootstrapRecord::new_cluster_id(),
             nodes: directories
                 .iter()
                 .zip(options)

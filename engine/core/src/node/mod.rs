@@ -50,6 +50,7 @@ use flotilla_shard::{GroupId, KeyRange, Lanes, META_GROUP, NodeId, ShardStatus};
 pub use join::check_not_removed;
 use nodes::PeerPort;
 pub(crate) use nodes::change::NodeChanges;
+pub(crate) use nodes::placing::Placing;
 use parking_lot::Mutex;
 use port::PortOpener;
 use prometheus::Registry;
@@ -355,6 +356,11 @@ impl Node {
     pub(crate) fn node_changes(&self) -> Result<NodeChanges, Error> {
         let parts = self.parts.lock().clone();
         Ok(parts.ok_or(Error::Shutdown)?.changes)
+    }
+
+    /// Shows, pauses and resumes automatic placement.
+    pub(crate) fn placing(&self) -> Result<Placing, Error> {
+        Ok(self.parts.lock().as_ref().ok_or(Error::Shutdown)?.opener.placing())
     }
 
     /// Has the router know all shards, also those of which no node reports anything.

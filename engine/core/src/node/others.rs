@@ -2,7 +2,8 @@
 
 use flotilla_router::bootstrap::BootstrapRecord;
 use flotilla_router::nodes::ClusterView;
-use flotilla_shard::NodeId;
+use flotilla_shard::{GroupId, NodeId};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Lists the other nodes. Clones share the source.
@@ -21,6 +22,11 @@ impl OtherNodes {
         cluster: Arc<ClusterView>,
     ) -> OtherNodes {
         OtherNodes { me, founders: record.nodes.keys().copied().collect(), cluster }
+    }
+
+    /// The shards whose leaders the plan chooses, as long as the node that makes it is this one or `is_connected`.
+    pub(super) fn led_by_plan(&self, is_connected: impl Fn(NodeId) -> bool) -> BTreeSet<GroupId> {
+        self.cluster.survey().led_by_plan(|node| node == self.me || is_connected(node))
     }
 
     /// The other nodes that belong to the cluster now.

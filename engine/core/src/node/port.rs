@@ -3,8 +3,10 @@
 use super::ancestry::Ancestry;
 use super::nodes::PeerPort;
 use super::nodes::change::NodeChanges;
+use super::nodes::placing::Placing;
 use crate::data::starts;
 use crate::error::Error;
+use flotilla_router::nodes::policy::Policy;
 use flotilla_router::peer::{PeerMetrics, SharedSettings, TcpTransport, TransportOptions};
 use flotilla_router::tls::Tls;
 use flotilla_shard::{Format, Lanes, NodeId, Part};
@@ -31,9 +33,15 @@ pub(super) struct PortOpener {
     pub(super) lanes: Lanes,
     pub(super) registry: Registry,
     pub(super) port: PeerPort,
+    pub(super) policy: Policy,
 }
 
 impl PortOpener {
+    /// The node's access to placement.
+    pub(super) fn placing(&self) -> Placing {
+        Placing { changes: self.changes.clone(), lanes: self.lanes.clone(), policy: self.policy }
+    }
+
     /// Accepts other nodes on `listener`, and connects to those of the cluster. `addresses` are those that
     /// the operator has configured.
     ///

@@ -5,13 +5,28 @@
 use super::{Builder, REPLICAS_MAX, refuse};
 use crate::error::Error;
 use crate::leases::ClockDrift;
-use crate::node_options::segment_bytes_min;
+use crate::node_options::{LOAD_PERIODS, ZONE_BYTES_MAX, segment_bytes_min};
 use flotilla_router::nodes::changes::COPIES_MAX;
 
 impl Builder {
     pub(super) fn check(&self) -> Result<(), Error> {
         self.check_nodes()?;
+        self.check_placement()?;
         self.check_limits()
+    }
+
+    fn check_placement(&self) -> Result<(), Error> {
+        let (policy, [shortest, longest]) = (&self.options.placement, LOAD_PERIODS);
+        if !(shortest..=longest).contains(&policy.period) {
+            return refuse("load_period must be from a second to an hour");
+        }
+        if policy.replace_after < shortest {
+            return refuse("replace_after must be at least a second");
+        }
+        if self.options.zone.len() > ZONE_BYTES_MAX {
+            return refuse(format!("zone must have at most {ZONE_BYTES_MAX} bytes"));
+        }
+        Ok(())
     }
 
     /// Checks what decides about the nodes of the cluster.

@@ -7,6 +7,7 @@
 //! | `/metrics` | Prometheus text format 0.0.4 |
 //! | `/status` | replicas on the node and its health, as JSON ([`view`], [`health`]) |
 //! | `/nodes` | the nodes of the cluster, as JSON ([`nodes`]); POST changes them |
+//! | `/placement` | what happens next to the shards, as JSON ([`placement`]); POST pauses and resumes it |
 //! | `/restore`, `/restore/rows` | POST restores a backup into the running cluster ([`restore`]) |
 //! | `/recover` | POST says what is left without lost nodes, and has it go on ([`recover`]) |
 //! | `/backup` | POST reads the rows of all shards as of one moment ([`backup`]) |
@@ -17,7 +18,7 @@
 //!
 //! Invariants:
 //!
-//! * Only `/nodes`, `/restore`, `/recover` and `/upgrade` change anything, and no key that clients have written.
+//! * Only `/nodes`, `/placement`, `/restore`, `/recover` and `/upgrade` change anything, and no key that clients have written.
 //! * Metrics are gathered on a blocking thread and never delay the lanes.
 //! * The number of connections is limited and idle ones are closed, so that probes can always
 //!   connect.
@@ -32,6 +33,7 @@ pub mod health;
 mod listener;
 mod node;
 pub mod nodes;
+pub mod placement;
 pub mod recover;
 mod refusal;
 pub mod restore;
@@ -164,6 +166,7 @@ fn routes(node: Arc<dyn AdminNode>) -> Router {
         .route("/metrics", route_get(metrics))
         .route("/status", route_get(status))
         .route("/nodes", route_get(nodes::show).post(nodes::order))
+        .route("/placement", route_get(placement::show).post(placement::order))
         .route("/backup", route_post(backup))
         .route("/recover", route_post(recover::order))
         .route("/restore", route_post(restore::order))
@@ -244,7 +247,8 @@ async fn not_found() -> HttpResponse {
     let body = json!({
         "error": "not found",
         "paths": [
-            "/healthz", "/readyz", "/metrics", "/status", "/nodes", "/backup", "/recover", "/restore", "/upgrade"
+            "/healthz", "/readyz", "/metrics", "/status", "/nodes", "/placement", "/backup", "/recover",
+            "/restore", "/upgrade"
         ],
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()

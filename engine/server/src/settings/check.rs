@@ -11,7 +11,7 @@ use super::size::Size;
 use super::typed::{self, split_address};
 use super::values::Settings;
 use flotilla_engine::ClockDrift;
-use flotilla_engine::host::{VALUE_BYTES_LIMIT, segment_bytes_min};
+use flotilla_engine::host::{LOAD_PERIODS, VALUE_BYTES_LIMIT, ZONE_BYTES_MAX, segment_bytes_min};
 use flotilla_router::nodes::changes::COPIES_MAX;
 
 /// All problems of some settings. Its text has one line per problem.
@@ -53,6 +53,7 @@ impl Settings {
         self.check_raft(&mut problems);
         self.check_sizes(&mut problems);
         self.check_disk(&mut problems);
+        self.check_placement(&mut problems);
         if problems.is_empty() { Ok(()) } else { Err(Invalid { problems }) }
     }
 
@@ -311,6 +312,21 @@ impl Settings {
                 "storage.checkpoint_age {} is too short: at least 1s",
                 humantime::format_duration(self.storage.checkpoint_age)
             ));
+        }
+    }
+
+    fn check_placement(&self, problems: &mut Vec<String>) {
+        let (placement, [shortest, longest]) = (&self.placement, LOAD_PERIODS);
+        if !(shortest..=longest).contains(&placement.load_period) {
+            let period = humantime::format_duration(placement.load_period);
+            problems.push(format!("placement.load_period {period} is out of range: 1s to 1h"));
+        }
+        if placement.replace_after < shortest {
+            let after = humantime::format_duration(placement.replace_after);
+            problems.push(format!("placement.replace_after {after} is too short: at least 1s"));
+        }
+        if placement.zone.len() > ZONE_BYTES_MAX {
+            problems.push(format!("placement.zone is too long: at most {ZONE_BYTES_MAX} bytes"));
         }
     }
 

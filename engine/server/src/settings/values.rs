@@ -92,6 +92,8 @@ pub struct Settings {
     pub raft: RaftSettings,
     /// Settings of the journal and the store.
     pub storage: StorageSettings,
+    /// When shards split, merge and move by themselves.
+    pub placement: PlacementSettings,
     /// Limits for clients.
     pub limits: LimitSettings,
 }
@@ -160,6 +162,30 @@ pub struct StorageSettings {
     pub accept_old_copies: bool,
 }
 
+/// When shards split, merge and move by themselves: `[placement]`. All but `zone` are the same on all nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct PlacementSettings {
+    /// The rack or data centre of this node. The replicas of a shard lie in different zones. Empty: none.
+    #[serde(deserialize_with = "text::text")]
+    pub zone: String,
+    /// A shard with more bytes of keys and values is split. 0: none is, and none is merged.
+    pub split_bytes: Size,
+    /// A shard of which more keys are read or written each second is split. 0: load counts for nothing.
+    #[serde(with = "text::number")]
+    pub split_load: u64,
+    /// The time over which load is measured.
+    #[serde(with = "text::duration")]
+    pub load_period: Duration,
+    /// Neighbours that have stayed below a quarter of both limits for this long are merged.
+    #[serde(with = "text::duration")]
+    pub merge_after: Duration,
+    /// The replicas of a node that has been away for this long are replaced.
+    #[serde(with = "text::duration")]
+    pub replace_after: Duration,
+}
+
 /// Limits for clients: `[limits]`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -177,7 +203,7 @@ pub struct LimitSettings {
 }
 
 /// All keys with their sections, in the order in which they are printed.
-pub(super) const KEYS: [&str; 41] = [
+pub(super) const KEYS: [&str; 47] = [
     "cluster_name",
     "node_id",
     "data_dir",
@@ -215,6 +241,12 @@ pub(super) const KEYS: [&str; 41] = [
     "storage.snapshot_rate",
     "storage.accept_data_loss",
     "storage.accept_old_copies",
+    "placement.zone",
+    "placement.split_bytes",
+    "placement.split_load",
+    "placement.load_period",
+    "placement.merge_after",
+    "placement.replace_after",
     "limits.key_bytes_max",
     "limits.value_bytes_max",
     "limits.budget_bytes",
@@ -246,6 +278,7 @@ impl Default for Settings {
             upgrade_after: Duration::from_secs(24 * 60 * 60),
             raft: RaftSettings::default(),
             storage: StorageSettings::default(),
+            placement: PlacementSettings::default(),
             limits: LimitSettings::default(),
         }
     }
@@ -285,6 +318,20 @@ impl Default for StorageSettings {
             snapshot_rate: Size::bytes(engine.snapshot_bytes_per_second),
             accept_data_loss: engine.accept_data_loss,
             accept_old_copies: engine.accept_old_copies,
+        }
+    }
+}
+
+impl Default for PlacementSettings {
+    fn default() -> Self {
+        let engine = engine_defaults();
+        PlacementSettings {
+            zone: engine.zone,
+            split_bytes: Size::bytes(engine.placement.split_bytes),
+            split_load: engine.placement.split_load,
+            load_period: engine.placement.period,
+            merge_after: engine.placement.merge_after,
+            replace_after: engine.placement.replace_after,
         }
     }
 }
@@ -349,6 +396,12 @@ impl Settings {
             .reads(self.raft.reads)
             .clock_drift_max(self.raft.clock_drift_max)
             .balance_leaders(self.raft.balance_leaders)
+            .zone(&self.placement.zone)
+            .split_bytes(self.placement.split_bytes.get())
+            .split_load(self.placement.split_load)
+            .load_period(self.placement.load_period)
+            .merge_after(self.placement.merge_after)
+            .replace_after(self.placement.replace_after)
             .upgrade_after(self.upgrade_after)
             .accept_data_loss(self.storage.accept_data_loss)
             .accept_old_copies(self.storage.accept_old_copies);

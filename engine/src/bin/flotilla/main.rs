@@ -23,6 +23,7 @@ mod demo;
 mod inspect;
 mod node;
 mod order;
+mod placement;
 mod port;
 mod recover;
 mod secret;
@@ -72,7 +73,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Start a cluster of three nodes in this process, put load on it, and show its status.
+    /// Start a cluster of three nodes in this process, put load on it, and show its shards split and a node join.
     Demo(demo::DemoArgs),
     /// Run one node.
     Serve(ServeArgs),
@@ -80,6 +81,8 @@ enum Command {
     Status(status::StatusArgs),
     /// List, drain, replace and remove nodes, and check whether one may be stopped.
     Node(node::NodeArgs),
+    /// Show which shards split, merge or move next and why; pause and resume that.
+    Placement(placement::PlacementArgs),
     /// Print the value of a key, unchanged.
     Get(data::GetArgs),
     /// Store a value under a key.
@@ -141,6 +144,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Serve(args) => serve(&args),
         Command::Status(args) => status::run(&args),
         Command::Node(args) => node::run(&args),
+        Command::Placement(args) => placement::run(&args),
         Command::Get(args) => data::get(&args),
         Command::Put(args) => data::put(&args),
         Command::Delete(args) => data::delete(&args),

@@ -1,6 +1,8 @@
 //! The fields of messages. Every type that a message contains implements [`Field`].
 
 use super::message::ForwardedRequest;
+use crate::nodes::figures::{NodeFigures, ShardFigures};
+use crate::nodes::order::Order;
 use crate::nodes::{ListedNode, NodeList};
 use crate::upgrade::Report;
 use crate::users::UserList;
@@ -141,6 +143,9 @@ fields! {
         let replicas: usize = lists.iter().map(|list| list.len()).sum();
         range.start.len() + range.end.as_ref().map_or(0, |end| 4 + end.len()) + 16 * replicas
     };
+    NodeFigures: NodeFigures::ENCODED_BYTES_MIN, |node| node.zone.len() + 8 * node.away.len();
+    ShardFigures: ShardFigures::ENCODED_BYTES, |_| 0;
+    Order: Order::ENCODED_BYTES, |_| 0;
     Placement: Placement::ENCODED_BYTES_MIN, |placement| {
         8 * (placement.voters.len() + placement.learners.len())
     };

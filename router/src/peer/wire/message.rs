@@ -8,6 +8,8 @@
 
 use super::field::{Field, result_bytes};
 use crate::nodes::NodeList;
+use crate::nodes::figures::{NodeFigures, ShardFigures};
+use crate::nodes::order::Order;
 use crate::upgrade::Report;
 use crate::users::UserList;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -148,6 +150,15 @@ pub enum PeerMessage {
     Address(String),
     /// The newest list of users that the sender knows. May be lost: it is repeated.
     Users(UserList),
+    /// What the sender has measured. May be lost: it is repeated.
+    Figures {
+        /// The sender.
+        node: NodeFigures,
+        /// Some of the shards that it leads.
+        shards: Vec<ShardFigures>,
+    },
+    /// From the planner to the leader of these shards. May be lost: they are repeated.
+    Orders(Vec<Order>),
 }
 
 impl From<OutboundMessage> for PeerMessage {
@@ -223,6 +234,8 @@ kinds! {
     17 FORMAT_10 Question { id: id, question: question }
     18 FORMAT_10 Answer { id: id, answer: answer }
     19 FORMAT_WITH_USERS Users { 0: list }
+    20 FORMAT_WITH_SPLITS Figures { node: node, shards: shards }
+    21 FORMAT_WITH_SPLITS Orders { 0: orders }
 }
 
 impl PeerMessage {

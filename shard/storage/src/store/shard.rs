@@ -220,6 +220,18 @@ impl Shard {
         self.shared.keys_estimate()
     }
 
+    /// Estimated mean length of key and value of a row; 0 without rows. Cheap.
+    pub fn row_bytes_estimate(&self) -> u64 {
+        let stack = self.shared.stack();
+        let (memtables, is_redb_visible) = stack.visible();
+        let snapshot = self.shared.store.redb().snapshot();
+        let stored = snapshot.state(self.group()).filter(|_| is_redb_visible);
+        let all = memtables.map(|memtable| memtable.put_totals());
+        let all = all.chain(stored.map(|state| (state.rows, state.bytes)));
+        let (rows, bytes) = all.fold((0, 0), |sum, part| (sum.0 + part.0, sum.1 + part.1));
+        bytes.checked_div(rows).unwrap_or(0)
+    }
+
     /// Version of the last command.
     pub fn version(&self) -> u64 {
         self.active.version()

@@ -5,6 +5,8 @@
 //! nodes host which replicas, and sends the plan to the leaders of the shards.
 //!
 //! * [`change`] changes the node list; [`gossip`] remembers what each node was sent.
+//! * [`measuring`] reports sizes and load, [`planning`] makes the plan from what [`placing`] gathers, and [`orders`]
+//!   executes it, with a [`sample`] of the keys for a split by load.
 //! * [`users`] keeps the list of users.
 //! * [`claim`] keeps clients away from a first node that has lost its directory.
 //! * [`addresses`] chooses where each node is dialed; [`seek`] looks for nodes that have moved.
@@ -21,9 +23,20 @@ mod addresses;
 pub(super) mod change;
 mod claim;
 mod gossip;
+mod measuring;
+mod orders;
+pub(super) mod placing;
+mod planning;
+mod sample;
 mod seek;
 mod users;
 
+pub(super) use self::measuring::Traits;
+
+use self::measuring::Measuring;
+use self::orders::Orders;
+use self::placing::Placing;
+use self::planning::Planning;
 use self::users::{AtStart, KeptUsers};
 use crate::background::wait;
 use crate::data::lists;
@@ -34,21 +47,19 @@ use addresses::Addresses;
 use change::NodeChanges;
 use claim::Claim;
 use flotilla_router::bootstrap::Answering;
-use flotilla_router::nodes::placement::{self, PlanView};
 use flotilla_router::nodes::{ListedNode, MemberState, NodeList};
 use flotilla_router::peer::{
     PeerAddress, PeerMessage, SharedSettings, TcpTransport, Transport, removal_notice,
 };
 use flotilla_router::tls::Tls;
-use flotilla_shard::effects::Event;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::{
-    Descriptor, Epoch, FORMAT_10, FORMAT_FOUNDED, FORMAT_WITH_USERS, Format, GroupId, KeyRange,
-    Lanes, LifecycleHandle, META_GROUP, NodeId, Placement, ReplicaDescriptor, ReplicaId,
-    ReplicaNews, ReplicaNote, Role, ShardReport,
+    Descriptor, Epoch, FORMAT_10, FORMAT_FOUNDED, FORMAT_WITH_USERS, Format, KeyRange, Lanes,
+    LifecycleHandle, META_GROUP, NodeId, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote,
+    Role, ShardReport,
 };
 use gossip::Gossip;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
@@ -64,9 +75,6 @@ const INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often the plan is made, and sent again.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Most shards whose replicas move at the same time.
-const MOVING_MAX: usize = 16;
 
 /// A node counts as reachable for the plan until it has been away for this long.
 const AWAY_MIN: Duration = Duration::from_secs(15);
@@ -129,6 +137,9 @@ struct Worker {
     claim: Claim,
     gossip: Gossip,
     users: KeptUsers,
+    measuring: Measuring,
+    planning: Planning,
+    orders: Orders,
     /// The version of the list in the directory, to which the transport is connected.
     taken: u64,
     /// The transport got the list and these addresses.
@@ -148,20 +159,14 @@ impl NodesService {
     pub(super) fn start(
         mut parts: NodesParts,
         stored: Option<NodeList>,
+        (placing, traits): (Placing, Traits),
     ) -> Result<NodesService, Error> {
         let taken = stored.as_ref().map_or(0, |list| list.version);
         let list = stored.unwrap_or_else(|| parts.changes.known());
         parts.changes.router.cluster().receive_nodes(list);
         let (stop, stopped) = channel();
         let stop = Arc::new(stop);
-        let keeper = Arc::downgrade(&stop);
-        let keeper = move || {
-            if let Some(keeper) = keeper.upgrade() {
-                // Without the thread nothing is stored any more.
-                let _ = keeper.send(());
-            }
-        };
-        parts.changes.router.cluster().users().keep_with(Box::new(keeper));
+        parts.changes.router.cluster().users().keep_with(keeper(&stop));
         let now = Instant::now();
         let asking = parts.start_asking();
         let addresses = Addresses::new(std::mem::take(&mut parts.configured));
@@ -180,6 +185,9 @@ impl NodesService {
             claim,
             gossip: Gossip::default(),
             users,
+            measuring: Measuring::new(placing.clone(), traits),
+            planning: Planning::new(placing.clone()),
+            orders: Orders::new(placing),
             taken,
             connected: None,
             leaving: BTreeMap::new(),
@@ -208,6 +216,17 @@ impl NodesService {
         // It reports a panic itself.
         let _ = self.thread.join();
     }
+}
+
+/// Has the thread store the users.
+fn keeper(thread: &Arc<Sender<()>>) -> Box<impl Fn() + use<>> {
+    let thread = Arc::downgrade(thread);
+    Box::new(move || {
+        if let Some(thread) = thread.upgrade() {
+            // Without the thread nothing is stored any more.
+            let _ = thread.send(());
+        }
+    })
 }
 
 impl NodesParts {
@@ -250,13 +269,15 @@ impl Worker {
             self.keep_users();
             self.tell_others();
             self.found_meta_group();
+            self.measuring.turn(self.planning.is_automatic());
             let leads = |status: flotilla_shard::ShardStatus| status.role == Role::Leader;
-            if self.parts.lanes.meta_status().is_some_and(leads)
-                && self.planned_at.elapsed() >= PLAN_INTERVAL
-            {
+            if !self.parts.lanes.meta_status().is_some_and(leads) {
+                self.planning.resign();
+            } else if self.planned_at.elapsed() >= PLAN_INTERVAL {
                 self.planned_at = Instant::now();
                 self.lead();
             }
+            self.orders.turn(&mut self.measuring.meter);
             if self.questioned_at.elapsed() >= QUESTION_INTERVAL {
                 self.questioned_at = Instant::now();
                 self.announced = None;
@@ -406,51 +427,13 @@ impl Worker {
         self.parts.lifecycle.found(ReplicaId(changes.me.0), meta);
     }
 
-    /// The duties of the node that leads the meta group: makes its list known, and sends the plan.
-    fn lead(&self) {
-        let changes = &self.parts.changes;
-        let shards = changes.router.cluster().shards();
-        fn view<'v>(
-            shards: &'v BTreeMap<GroupId, ShardReport>,
-            nodes: &'v NodeList,
-            reachable: &'v BTreeSet<NodeId>,
-        ) -> PlanView<'v> {
-            PlanView { nodes, shards, reachable, catching_up: 0 }
-        }
-        let look = changes.change(Instant::now() + LOOK_TIMEOUT, |list, facts| {
-            match placement::settled(&view(&shards, list, &facts.reachable)).first() {
-                Some(node) => list.settled(*node),
-                // The number of copies was given to this start, and must outlast it.
-                None if list.version == 1 && list.copies.is_some() => {
-                    Ok(Some(NodeList { version: 2, ..list.clone() }))
-                }
-                None => Ok(None),
-            }
-        });
-        let list = match wait(look) {
-            Ok(list) => list,
-            Err(error) => return tracing::debug!(%error, "no plan for the shards now"),
-        };
-        self.look_at_users();
+    /// The duties of the node that leads the meta group.
+    fn lead(&mut self) {
         let recent = self.connected_at.iter().filter(|(_, at)| at.elapsed() < AWAY_MIN);
-        let reachable: BTreeSet<NodeId> =
-            recent.map(|(node, _)| *node).chain([changes.me]).collect();
-        let mut by_node: BTreeMap<NodeId, Vec<Placement>> = BTreeMap::new();
-        for placement in placement::plan(&view(&shards, &list, &reachable), MOVING_MAX) {
-            // The leader is one of the voters; the others ignore it.
-            let voters = shards.get(&placement.group).map(|report| &report.members.voters);
-            for voter in voters.into_iter().flatten() {
-                by_node.entry(voter.node).or_default().push(placement.clone());
-            }
-        }
-        for (node, placements) in by_node {
-            if node == changes.me {
-                let events = placements.into_iter().map(|it| (it.group, Event::Place(it)));
-                self.parts.lanes.tell_many(events.collect());
-            } else {
-                // The plan is sent again.
-                let _ = changes.transport.send(node, vec![PeerMessage::Placements(placements)]);
-            }
+        let reachable = recent.map(|(node, _)| *node).chain([self.parts.changes.me]);
+        match self.planning.lead(reachable.collect(), Instant::now() + LOOK_TIMEOUT) {
+            Ok(()) => self.look_at_users(),
+            Err(error) => tracing::debug!(%error, "no plan for the shards now"),
         }
     }
 

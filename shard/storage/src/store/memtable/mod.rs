@@ -374,6 +374,13 @@ impl Memtable {
         (data.puts, data.deletes)
     }
 
+    /// Number of rows, and about how many bytes their keys and values have.
+    pub(crate) fn put_totals(&self) -> (u64, u64) {
+        let data = self.data.read();
+        let overhead = (data.puts + data.deletes) * (KEY_OVERHEAD_BYTES + CELL_OVERHEAD_BYTES);
+        (data.puts, data.bytes.saturating_sub(overhead))
+    }
+
     /// Version of the last command applied.
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)

@@ -1,0 +1,145 @@
+//! Executes the orders of the plan for shards that are led here: transfers, splits and merges.
+//!
+//! Invariants:
+//!
+//! * A node executes one order of each kind at a time, and one for each shard. The plan repeats the others.
+//! * An order that fails is declined for a while, so that the plan turns to other shards.
+
+use super::placing::Placing;
+use super::sample::dividing_key;
+use crate::background::wait;
+use flotilla_router::handover::{HandoverError, SplitAt};
+use flotilla_router::nodes::figures::Declined;
+use flotilla_router::nodes::meter::Meter;
+use flotilla_router::nodes::order::{Duty, Order};
+use flotilla_shard::{GroupId, NodeId};
+use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
+
+/// A transfer is tried so often, at this interval: the other replica must have the whole log at that moment.
+const TRANSFER_TRIES: u32 = 20;
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A split or merge that takes longer goes on, but no longer keeps the node from beginning another one.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The kinds of orders that are executed side by side.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Transfer,
+    Split,
+    Merge,
+}
+
+/// How an order has failed.
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    /// The other replica has not taken over.
+    NotTaken,
+    /// No key divides the requests.
+    Indivisible,
+    /// The shard has neither split nor merged.
+    Refused,
+}
+
+/// The orders that are being executed. They are no longer waited for when this is dropped.
+pub(super) struct Orders {
+    placing: Placing,
+    running: Vec<(Order, JoinHandle<Result<(), Failure>>)>,
+}
+
+impl Orders {
+    pub(super) fn new(placing: Placing) -> Orders {
+        Orders { placing, running: Vec::new() }
+    }
+
+    /// Notes the orders that have ended, and begins those that were received.
+    pub(super) fn turn(&mut self, meter: &mut Meter) {
+        for (order, task) in self.running.extract_if(.., |(_, task)| task.is_finished()) {
+            match wait(task) {
+                Ok(Ok(())) => {}
+                Ok(Err(failure)) => meter.decline(Instant::now(), order.group, failure.mark()),
+                Err(error) if error.is_panic() => self.placing.lanes.halt("an order panicked"),
+                // The node stops.
+                Err(_) => {}
+            }
+        }
+        for order in self.placing.changes.router.cluster().survey().take_orders() {
+            let competes = |(other, _): &(Order, _)| {
+                other.group == order.group || Kind::of(other.duty) == Kind::of(order.duty)
+            };
+            let is_wanted = meter.declined(order.group).is_some_and(|it| !it.includes(order.duty));
+            if is_wanted && !self.running.iter().any(competes) && self.is_current(order) {
+                let execution = execute(self.placing.clone(), order);
+                self.running.push((order, self.placing.lanes.handles()[0].spawn(execution)));
+            }
+        }
+    }
+
+    /// True if the shard is led here, with the range for which the order was given.
+    fn is_current(&self, order: Order) -> bool {
+        let mut led = self.placing.lanes.readings().into_iter();
+        led.any(|shard| (shard.group, shard.version) == (order.group, order.version))
+    }
+}
+
+impl Drop for Orders {
+    fn drop(&mut self) {
+        self.running.iter().for_each(|(_, task)| task.abort());
+    }
+}
+
+impl Kind {
+    fn of(duty: Duty) -> Kind {
+        match duty {
+            Duty::Transfer(_) => Kind::Transfer,
+            Duty::SplitBySize | Duty::SplitByLoad => Kind::Split,
+            Duty::Merge(_) => Kind::Merge,
+        }
+    }
+}
+
+impl Failure {
+    fn mark(self) -> impl FnOnce(&mut Declined) {
+        move |declined| match self {
+            Failure::NotTaken => declined.transfer = true,
+            Failure::Indivisible => declined.split_by_load = true,
+            Failure::Refused => declined.handover = true,
+        }
+    }
+}
+
+async fn execute(placing: Placing, Order { group, duty, .. }: Order) -> Result<(), Failure> {
+    let (router, deadline) = (&placing.changes.router, Instant::now() + HANDOVER_TIMEOUT);
+    let handed = match duty {
+        Duty::Transfer(to) => return transfer(&placing, group, to).await,
+        Duty::SplitBySize => router.split(group, SplitAt::Middle, deadline).await.map(drop),
+        Duty::SplitByLoad => {
+            let key = dividing_key(&placing.lanes, group).await.ok_or(Failure::Indivisible)?;
+            router.split(group, SplitAt::Key(key), deadline).await.map(drop)
+        }
+        Duty::Merge(taker) => router.merge(group, taker, deadline).await,
+    };
+    match handed {
+        Ok(()) => tracing::info!(group = group.0, ?duty, "a step of the plan is complete"),
+        // The plan is about to learn that.
+        Err(HandoverError::Busy(_) | HandoverError::Apart(..)) => {}
+        Err(error) => {
+            tracing::info!(group = group.0, ?duty, %error, "a step of the plan is put off");
+            return Err(Failure::Refused);
+        }
+    }
+    Ok(())
+}
+
+async fn transfer(placing: &Placing, group: GroupId, to: NodeId) -> Result<(), Failure> {
+    for _ in 0..TRANSFER_TRIES {
+        placing.lanes.transfer_if_ready(group, to);
+        tokio::time::sleep(TRANSFER_INTERVAL).await;
+        if placing.lanes.leader(group) != Some(placing.changes.me) {
+            tracing::info!(group = group.0, %to, "a busy shard was transferred to a node with less load");
+            return Ok(());
+        }
+    }
+    Err(Failure::NotTaken)
+}

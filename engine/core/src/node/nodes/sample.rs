@@ -1,0 +1,56 @@
+//! Finds the key that divides the requests to a shard, from a sample of them.
+
+use bytes::Bytes;
+use flotilla_shard::{GroupId, Lanes};
+use std::time::Duration;
+
+/// A sample has so many rounds of up to so many keys, so that it does not come from the pipeline of one client.
+const ROUNDS: u32 = 5;
+const ROUND_KEYS: u32 = 64;
+const ROUND_TIME: Duration = Duration::from_millis(100);
+
+/// A key that leaves a quarter of the requests to `group` on each side at least; `None` if there is none.
+pub(super) async fn dividing_key(lanes: &Lanes, group: GroupId) -> Option<Bytes> {
+    let earlier = sample(lanes, group).await;
+    divide(earlier, &sample(lanes, group).await)
+}
+
+async fn sample(lanes: &Lanes, group: GroupId) -> Vec<Bytes> {
+    let mut keys = Vec::new();
+    for _ in 0..ROUNDS {
+        lanes.sample_keys(group, ROUND_KEYS);
+        tokio::time::sleep(ROUND_TIME).await;
+        keys.extend(lanes.sample_keys(group, 0));
+    }
+    keys
+}
+
+/// The key that halves the `earlier` sample best, if it divides the `later` one too. Keys that only ascend have a middle
+/// in each sample, but after a split all of them would go to one half.
+fn divide(mut earlier: Vec<Bytes>, later: &[Bytes]) -> Option<Bytes> {
+    earlier.sort_unstable();
+    let borders = (1..earlier.len()).filter(|at| earlier[at - 1] != earlier[*at]);
+    let key = earlier.swap_remove(borders.min_by_key(|at| at.abs_diff(earlier.len() / 2))?);
+    let below = later.iter().filter(|other| **other < key).count();
+    (below.min(later.len() - below) * 4 >= later.len().max(1)).then_some(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn divided(earlier: &str, later: &str) -> Option<char> {
+        let keys = |text: &str| text.bytes().map(|key| Bytes::from(vec![key])).collect::<Vec<_>>();
+        divide(keys(earlier), &keys(later)).map(|key| char::from(key[0]))
+    }
+
+    #[test]
+    fn a_key_is_chosen_only_if_both_halves_will_have_load() {
+        assert_eq!(divided("hadbgcfe", "cfgaehbd"), Some('e'));
+        assert_eq!(divided("aaaaaxyz", "zaayaaxa"), Some('x'), "a hot key is parted from the rest");
+        assert_eq!(divided("mmmmmmmm", "mmmmmmmm"), None);
+        assert_eq!(divided("ammmmmmz", "ammmmmmz"), None, "one key has most of the load");
+        assert_eq!(divided("abcdefgh", "ijklmnop"), None, "the keys ascend");
+        assert_eq!(divided("abcdefgh", ""), None);
+    }
+}

@@ -1,0 +1,103 @@
+//! `/placement`: what the cluster does next to its shards, and the orders that pause and resume that.
+//!
+//! As `/nodes` it accepts JSON only, by POST: an HTML form on another site cannot send that.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde::{Deserialize, Serialize};
+
+use super::node::AdminNode;
+use super::refusal::refuse;
+use flotilla_engine::{Error, PlacementPlan, PlacementStep};
+
+const NOT_RUNNING: &str = "the node has not opened its data yet, or is stopping";
+
+/// The body of `/placement`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PlacementView {
+    /// No shard splits, merges or moves by itself.
+    pub paused: bool,
+    /// The next steps; while paused, those that would follow a resume.
+    pub steps: Vec<StepView>,
+    /// The nodes that have been away for longer than `placement.replace_after`.
+    pub dead_nodes: Vec<u64>,
+    /// Why only repairs can be planned now; `null` if nothing is missing.
+    pub waits_for: Option<String>,
+}
+
+/// One step of the plan.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StepView {
+    /// The shard; 0 stands for the cluster's own data.
+    pub shard: u64,
+    /// What happens to it.
+    pub action: String,
+    /// Why.
+    pub reason: String,
+}
+
+/// The body of a POST to `/placement`, such as `{"order": "pause"}`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "order", rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum PlacementOrderView {
+    /// [`Engine::pause_placement`](flotilla_engine::Engine::pause_placement).
+    Pause,
+    /// [`Engine::resume_placement`](flotilla_engine::Engine::resume_placement).
+    Resume,
+}
+
+impl From<PlacementPlan> for PlacementView {
+    fn from(plan: PlacementPlan) -> PlacementView {
+        let step = |step: PlacementStep| StepView {
+            shard: step.shard.0,
+            action: step.action,
+            reason: step.reason,
+        };
+        PlacementView {
+            paused: plan.is_paused,
+            steps: plan.steps.into_iter().map(step).collect(),
+            dead_nodes: plan.dead.iter().map(|node| node.0).collect(),
+            waits_for: plan.waits_for,
+        }
+    }
+}
+
+pub(super) async fn show(State(node): State<Arc<dyn AdminNode>>) -> Response {
+    respond(&*node, None).await
+}
+
+pub(super) async fn order(
+    State(node): State<Arc<dyn AdminNode>>,
+    Json(order): Json<PlacementOrderView>,
+) -> Response {
+    respond(&*node, Some(order)).await
+}
+
+async fn respond(node: &dyn AdminNode, order: Option<PlacementOrderView>) -> Response {
+    let Some(engine) = node.engine() else {
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, NOT_RUNNING);
+    };
+    // A plan for many shards takes a while.
+    let planned = tokio::task::spawn_blocking(move || {
+        let engine = engine.blocking();
+        match order {
+            Some(PlacementOrderView::Pause) => engine.pause_placement()?,
+            Some(PlacementOrderView::Resume) => engine.resume_placement()?,
+            None => {}
+        }
+        engine.placement_plan()
+    });
+    match planned.await {
+        Ok(Ok(plan)) => Json(PlacementView::from(plan)).into_response(),
+        Ok(Err(Error::Cluster(reason))) => refuse(StatusCode::CONFLICT, &reason),
+        Ok(Err(error)) => refuse(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
+        Err(error) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+    }
+}

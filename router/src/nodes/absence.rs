@@ -1,0 +1,104 @@
+//! Decides which nodes have been away for so long that their replicas are replaced.
+//!
+//! Invariants:
+//!
+//! * A node is away only while no node that this one reaches has a connection to it.
+//! * No time counts while more than a third of the nodes are away: that is a failure of the network.
+//!
+//! What is absent: clocks, and replacing (`placement`).
+
+use super::figures::NodeFigures;
+use flotilla_shard::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+/// The nodes that are away, as one node has seen them since its start.
+#[derive(Debug, Default)]
+pub struct Absences {
+    since: BTreeMap<NodeId, Instant>,
+    dead: BTreeSet<NodeId>,
+}
+
+impl Absences {
+    /// Takes the state of this moment, and returns the nodes that have been away for `limit`. This node reaches all of
+    /// the `others` except for those that are `away`.
+    pub fn observe(
+        &mut self,
+        now: Instant,
+        limit: Duration,
+        others: &[NodeId],
+        away: &[NodeId],
+        figures: &BTreeMap<NodeId, NodeFigures>,
+    ) -> &BTreeSet<NodeId> {
+        let reached = || others.iter().filter(|node| !away.contains(node));
+        let is_missed = |node: &&NodeId| {
+            reached().filter_map(|other| figures.get(other)).all(|it| it.away.contains(node))
+        };
+        let away: BTreeSet<NodeId> = away.iter().filter(is_missed).copied().collect();
+        self.dead.retain(|node| away.contains(node));
+        self.since.retain(|node, _| away.contains(node));
+        // Those that are replaced already count on neither side, so that one failure after another is repaired.
+        let (missed, all) = (away.len() - self.dead.len(), others.len() + 1 - self.dead.len());
+        if missed * 3 > all {
+            self.since.clear();
+            return &self.dead;
+        }
+        for node in away {
+            if now - *self.since.entry(node).or_insert(now) >= limit {
+                self.dead.insert(node);
+            }
+        }
+        &self.dead
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node 1 of six, which looks once a minute and waits for ten.
+    struct Observer {
+        absences: Absences,
+        now: Instant,
+    }
+
+    impl Observer {
+        fn new() -> Observer {
+            Observer { absences: Absences::default(), now: Instant::now() }
+        }
+
+        /// The dead nodes after so many minutes in which node 1 misses the nodes `away`, and all others `also_away`.
+        fn run(&mut self, minutes: u32, away: &[u64], also_away: &[u64]) -> Vec<u64> {
+            let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+            let (others, away) = (nodes(&[2, 3, 4, 5, 6]), nodes(away));
+            let of_other = NodeFigures { away: nodes(also_away), ..NodeFigures::default() };
+            let figures = others.iter().map(|node| (*node, of_other.clone())).collect();
+            for _ in 0..minutes {
+                self.now += Duration::from_secs(60);
+                self.absences.observe(self.now, Duration::from_secs(600), &others, &away, &figures);
+            }
+            self.absences.dead.iter().map(|node| node.0).collect()
+        }
+    }
+
+    #[test]
+    fn one_node_after_another_is_dead_until_it_returns() {
+        let mut observer = Observer::new();
+        assert_eq!(observer.run(10, &[5, 6], &[5, 6]), [0; 0]);
+        assert_eq!(observer.run(1, &[5, 6], &[5, 6]), [5, 6]);
+        assert_eq!(observer.run(11, &[4, 5, 6], &[4, 5, 6]), [4, 5, 6]);
+        assert_eq!(observer.run(1, &[4, 6], &[4, 6]), [4, 6]);
+    }
+
+    #[test]
+    fn no_node_is_dead_while_half_of_them_are_cut_off_nor_while_they_return() {
+        let mut observer = Observer::new();
+        assert_eq!(observer.run(60, &[4, 5, 6], &[4, 5, 6]), [0; 0]);
+        assert_eq!(observer.run(5, &[6], &[6]), [0; 0]);
+    }
+
+    #[test]
+    fn a_node_that_others_reach_is_not_dead() {
+        assert_eq!(Observer::new().run(60, &[6], &[]), [0; 0]);
+    }
+}

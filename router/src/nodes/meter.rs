@@ -1,0 +1,224 @@
+//! Turns the counters of the shards that a node leads into their figures.
+//!
+//! Invariant: figures describe a whole period under one leader and with one range. Until a new leader has measured
+//! for that long, those of its predecessor stay in use.
+//!
+//! What is absent: clocks, and sending the figures.
+
+use super::figures::{Declined, ShardFigures};
+use super::policy::Policy;
+use flotilla_shard::{GroupId, ShardReading};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// Writes are averaged over about so many periods: rows are copied because of them, which a burst does not justify.
+const WRITES_PERIODS: u64 = 16;
+
+/// An order that has failed is declined for so many periods.
+const DECLINED_PERIODS: u32 = 6;
+
+/// Measures the shards that one node leads.
+#[derive(Debug)]
+pub struct Meter {
+    policy: Policy,
+    shards: BTreeMap<GroupId, Measured>,
+}
+
+#[derive(Debug)]
+struct Measured {
+    /// The beginning of the period, and the counters then.
+    since: Instant,
+    start: ShardReading,
+    /// `None` until the first period has ended.
+    figures: Option<ShardFigures>,
+    small_since: Option<Instant>,
+    declined: Declined,
+    declined_until: Instant,
+}
+
+impl Meter {
+    /// A meter that has seen no shard.
+    pub fn new(policy: Policy) -> Meter {
+        Meter { policy, shards: BTreeMap::new() }
+    }
+
+    /// Takes the counters of all shards that are led here, ordered by group, and returns the figures that have changed.
+    /// `inherited` returns those of a shard's previous leader.
+    pub fn measure(
+        &mut self,
+        now: Instant,
+        readings: &[ShardReading],
+        inherited: impl Fn(GroupId) -> Option<ShardFigures>,
+    ) -> Vec<ShardFigures> {
+        self.shards.retain(|group, _| readings.binary_search_by_key(group, |it| it.group).is_ok());
+        let mut changed = Vec::new();
+        for reading in readings {
+            let shard = self.shards.entry(reading.group).or_insert(Measured::new(now, *reading));
+            if shard.start.version != reading.version || reading.is_handing_over {
+                (shard.since, shard.start) = (now, *reading);
+            }
+            let before = shard.figures;
+            if now.duration_since(shard.since) >= self.policy.period {
+                let earlier = before.or_else(|| inherited(reading.group)).unwrap_or_default();
+                shard.end_period(now, *reading, earlier, &self.policy);
+            }
+            if now >= shard.declined_until {
+                shard.declined = Declined::default();
+            }
+            if let Some(figures) = &mut shard.figures {
+                let all = Declined { transfer: true, split_by_load: true, handover: true };
+                figures.declined = if reading.is_handing_over { all } else { shard.declined };
+            }
+            changed.extend(shard.figures.filter(|figures| before != Some(*figures)));
+        }
+        changed
+    }
+
+    /// The latest figures of all shards that are led here.
+    pub fn all(&self) -> Vec<ShardFigures> {
+        self.shards.values().filter_map(|shard| shard.figures).collect()
+    }
+
+    /// The orders that `group` declines now; `None` if it is not led here.
+    pub fn declined(&self, group: GroupId) -> Option<Declined> {
+        self.shards.get(&group).map(|shard| shard.declined)
+    }
+
+    /// An order has failed: `mark` sets its kind among those that `group` declines.
+    pub fn decline(&mut self, now: Instant, group: GroupId, mark: impl FnOnce(&mut Declined)) {
+        if let Some(shard) = self.shards.get_mut(&group) {
+            if shard.declined == Declined::default() {
+                shard.declined_until = now + self.policy.period * DECLINED_PERIODS;
+            }
+            mark(&mut shard.declined);
+        }
+    }
+}
+
+impl Measured {
+    fn new(now: Instant, start: ShardReading) -> Measured {
+        let declined = Declined::default();
+        Measured {
+            since: now,
+            start,
+            figures: None,
+            small_since: None,
+            declined,
+            declined_until: now,
+        }
+    }
+
+    fn end_period(
+        &mut self,
+        now: Instant,
+        reading: ShardReading,
+        earlier: ShardFigures,
+        policy: &Policy,
+    ) {
+        let elapsed = now.duration_since(self.since);
+        let writes = rate(reading.written.saturating_sub(self.start.written), elapsed);
+        let load = writes + rate(reading.read.saturating_sub(self.start.read), elapsed);
+        let is_small = policy.is_small(reading.bytes, load);
+        self.small_since = self.small_since.or(Some(self.since)).filter(|_| is_small);
+        let has_stayed = |since| earlier.is_small || now - since >= policy.merge_after;
+        self.figures = Some(ShardFigures {
+            group: reading.group,
+            version: reading.version,
+            bytes: reading.bytes,
+            load,
+            writes: earlier.writes.saturating_mul(WRITES_PERIODS - 1).saturating_add(writes)
+                / WRITES_PERIODS,
+            is_busy: policy.is_busy(load, earlier.is_busy),
+            is_small: self.small_since.is_some_and(has_stayed),
+            declined: self.declined,
+        });
+        (self.since, self.start) = (now, reading);
+    }
+}
+
+fn rate(count: u64, elapsed: Duration) -> u64 {
+    (count as f64 / elapsed.as_secs_f64()) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One shard, and a meter that looks at it every ten seconds.
+    struct Watched {
+        meter: Meter,
+        now: Instant,
+        reading: ShardReading,
+    }
+
+    impl Watched {
+        fn new() -> Watched {
+            let reading = ShardReading {
+                group: GroupId(1),
+                version: 1,
+                bytes: 10 << 20,
+                read: 0,
+                written: 0,
+                is_handing_over: false,
+            };
+            let meter = Meter::new(Policy::default());
+            let mut watched = Watched { meter, now: Instant::now(), reading };
+            assert_eq!(watched.run(1, 0), [], "its first period has just begun");
+            watched
+        }
+
+        /// The figures that were sent in so many periods with this load.
+        fn run(&mut self, periods: u32, load: u64) -> Vec<ShardFigures> {
+            let mut sent = Vec::new();
+            for _ in 0..periods {
+                self.now += Duration::from_secs(10);
+                self.reading.read += 10 * load;
+                sent.extend(self.meter.measure(self.now, &[self.reading], |_| None));
+            }
+            sent
+        }
+    }
+
+    #[test]
+    fn an_idle_shard_is_reported_once_and_again_when_it_may_be_merged() {
+        let mut watched = Watched::new();
+        assert!(matches!(watched.run(359, 0)[..], [ShardFigures { is_small: false, .. }]));
+        assert!(matches!(watched.run(1000, 0)[..], [ShardFigures { is_small: true, .. }]));
+    }
+
+    #[test]
+    fn a_small_shard_with_load_is_never_reported_for_a_merge() {
+        let sent = Watched::new().run(1000, 10_000);
+        let [figures] = sent[..] else { panic!("{sent:?}") };
+        assert_eq!((figures.load, figures.is_busy, figures.is_small), (10_000, true, false));
+    }
+
+    #[test]
+    fn a_new_range_is_measured_for_a_whole_period() {
+        let mut watched = Watched::new();
+        watched.run(1, 30_000);
+        watched.reading.version = 2;
+        assert_eq!(watched.run(1, 30_000), []);
+        let sent = watched.run(1, 15_000);
+        assert!(matches!(sent[..], [ShardFigures { version: 2, load: 15_000, .. }]), "{sent:?}");
+    }
+
+    #[test]
+    fn a_shard_declines_all_orders_during_a_handover() {
+        let mut watched = Watched::new();
+        watched.run(1, 30_000);
+        watched.reading.is_handing_over = true;
+        let sent = watched.run(5, 100);
+        let [figures] = sent[..] else { panic!("{sent:?}") };
+        assert!(figures.load == 30_000 && figures.declined.handover && figures.declined.transfer);
+    }
+
+    #[test]
+    fn a_failed_order_is_declined_for_a_minute() {
+        let mut watched = Watched::new();
+        watched.run(1, 0);
+        watched.meter.decline(watched.now, GroupId(1), |declined| declined.handover = true);
+        assert!(watched.run(5, 0).iter().map(|sent| sent.declined.handover).eq([true]));
+        assert!(watched.run(1, 0).iter().map(|sent| sent.declined.handover).eq([false]));
+    }
+}

@@ -1,0 +1,68 @@
+//! What the plan asks of the node that leads a shard, besides placements, and its bytes.
+
+use flotilla_shard::{DecodeError, GroupId, NodeId, Reader, Writer};
+
+/// An order to the leader of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Order {
+    /// The shard.
+    pub group: GroupId,
+    /// The version of its range. At any other the order has no effect, so it can be repeated.
+    pub version: u64,
+    /// What is to be done.
+    pub duty: Duty,
+}
+
+/// The content of an [`Order`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Duty {
+    /// Transfer the leadership to the replica on this node.
+    Transfer(NodeId),
+    /// Split into halves with as many bytes.
+    SplitBySize,
+    /// Split into halves with as many requests.
+    SplitByLoad,
+    /// Hand all keys to this neighbour.
+    Merge(GroupId),
+}
+
+const TRANSFER: u8 = 1;
+const SPLIT_BY_SIZE: u8 = 2;
+const SPLIT_BY_LOAD: u8 = 3;
+const MERGE: u8 = 4;
+
+impl Order {
+    /// The number of bytes of an encoded order.
+    pub const ENCODED_BYTES: usize = 8 + 8 + 1 + 8;
+
+    /// Appends the order's bytes to `out`.
+    pub fn encode(&self, out: &mut Writer<'_>) {
+        let (kind, argument) = match self.duty {
+            Duty::Transfer(node) => (TRANSFER, node.0),
+            Duty::SplitBySize => (SPLIT_BY_SIZE, 0),
+            Duty::SplitByLoad => (SPLIT_BY_LOAD, 0),
+            Duty::Merge(taker) => (MERGE, taker.0),
+        };
+        out.u64(self.group.0);
+        out.u64(self.version);
+        out.u8(kind);
+        out.u64(argument);
+    }
+
+    /// Reads the bytes that [`Order::encode`] wrote.
+    ///
+    /// # Errors
+    ///
+    /// [`DecodeError`] when bytes are missing or invalid.
+    pub fn decode(input: &mut Reader) -> Result<Order, DecodeError> {
+        let (group, version) = (GroupId(input.u64()?), input.u64()?);
+        let duty = match (input.u8()?, input.u64()?) {
+            (TRANSFER, node) => Duty::Transfer(NodeId(node)),
+            (SPLIT_BY_SIZE, 0) => Duty::SplitBySize,
+            (SPLIT_BY_LOAD, 0) => Duty::SplitByLoad,
+            (MERGE, taker) => Duty::Merge(GroupId(taker)),
+            _ => return Err(DecodeError("an unknown order to the leader of a shard")),
+        };
+        Ok(Order { group, version, duty })
+    }
+}

@@ -1,0 +1,62 @@
+//! Spreads the leaders of busy shards by their load.
+//!
+//! A leadership moves only if its new node then has less load than the old one had, by a margin that ordinary
+//! fluctuations do not reach. The sum of the squares of the nodes' loads falls with each transfer, so transfers end.
+//!
+//! What is absent: shards that are not busy. Nodes return those to their preferred leaders without a plan.
+
+use super::Planner;
+use super::outlook::{Outlook, Steady};
+use super::step::{Action, Reason, Step};
+use crate::nodes::order::{Duty, Order};
+use flotilla_shard::NodeId;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// The margin is this part of the load of both nodes: measurements that are off by less cause no transfer.
+const MARGIN_PART: u64 = 10;
+
+/// At most one transfer from each node.
+pub(super) fn plan(
+    outlook: &Outlook<'_>,
+    planner: &Planner<'_>,
+    steady: &[Steady<'_>],
+) -> Vec<Step> {
+    let mut loads: BTreeMap<NodeId, u64> = planner.ready.iter().map(|node| (*node, 0)).collect();
+    let busy = outlook.figures.shards.values().filter(|figures| figures.is_busy);
+    for figures in busy.filter(|figures| outlook.view.shards.contains_key(&figures.group)) {
+        let leader = outlook.leaders.get(&figures.group);
+        if let Some(load) = leader.and_then(|leader| loads.get_mut(leader)) {
+            *load += figures.load;
+        }
+    }
+    let mut led: BTreeMap<NodeId, Vec<&Steady<'_>>> = BTreeMap::new();
+    for shard in steady.iter().filter(|it| it.figures.is_busy && !it.figures.declined.transfer) {
+        if loads.contains_key(&shard.leader) {
+            led.entry(shard.leader).or_default().push(shard);
+        }
+    }
+    let mut led: Vec<_> = led.into_iter().collect();
+    led.sort_by_key(|(node, _)| Reverse(loads[node]));
+    let mut steps = Vec::new();
+    for (from, shards) in led {
+        let choices = shards.into_iter().flat_map(|shard| {
+            let voters = shard.report.members.voters.iter().map(|voter| voter.node);
+            let able = voters.filter(|node| outlook.figures.nodes[node].takes_leaderships);
+            able.map(move |to| (shard, to))
+        });
+        let gains = choices.filter_map(|(shard, to)| {
+            let load = shard.figures.load;
+            let ahead = loads[&from].checked_sub(loads[&to] + load)?;
+            let gain = u128::from(ahead) * u128::from(load);
+            (ahead > (loads[&from] + loads[&to]) / MARGIN_PART).then_some((gain, shard, to))
+        });
+        let Some((_, shard, to)) = gains.max_by_key(|(gain, ..)| *gain) else { continue };
+        let (group, version) = (shard.figures.group, shard.figures.version);
+        let action = Action::Order(from, Order { group, version, duty: Duty::Transfer(to) });
+        steps.push(Step { group, action, reason: Reason::Leads(loads[&from], loads[&to]) });
+        loads.entry(from).and_modify(|load| *load -= shard.figures.load);
+        loads.entry(to).and_modify(|load| *load += shard.figures.load);
+    }
+    steps
+}

@@ -1,0 +1,103 @@
+//! Chooses the shards that split, and those that merge.
+//!
+//! A shard splits above a limit, and two merge below a quarter of it together. So neither undoes the other unless
+//! sizes or load change by a factor of four.
+//!
+//! What is absent: the key at which a shard splits (its leader chooses it), and handing keys over.
+
+use super::Planner;
+use super::outlook::{Outlook, Steady};
+use super::step::{Action, Reason, Step};
+use crate::nodes::order::{Duty, Order};
+use flotilla_shard::{GroupId, NodeId};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// A shard is split by load only if it has more than so many tenths of a lane's even share of all load. Smaller
+/// shards can be spread evenly as they are.
+const LANE_TENTHS: u64 = 6;
+
+/// At most one split and one merge for each node, of shards that it leads.
+pub(super) fn plan(
+    outlook: &Outlook<'_>,
+    planner: &Planner<'_>,
+    steady: &[Steady<'_>],
+) -> Vec<Step> {
+    let mut due = due_splits(outlook, planner, steady);
+    due.sort_by_key(|(shard, _)| Reverse((shard.figures.load, shard.figures.bytes)));
+    let mut occupied: BTreeSet<NodeId> = BTreeSet::new();
+    due.retain(|(shard, _)| occupied.insert(shard.leader));
+    let splits = due.into_iter().map(|(shard, (duty, reason))| step(shard, duty, reason));
+    splits.chain(merges(outlook, steady)).collect()
+}
+
+/// The shards that split as soon as their leaders have time.
+pub(super) fn waiting(
+    outlook: &Outlook<'_>,
+    planner: &Planner<'_>,
+    steady: &[Steady<'_>],
+) -> BTreeSet<GroupId> {
+    due_splits(outlook, planner, steady).iter().map(|(shard, _)| shard.figures.group).collect()
+}
+
+fn due_splits<'s, 'v>(
+    outlook: &Outlook<'_>,
+    planner: &Planner<'_>,
+    shards: &'s [Steady<'v>],
+) -> Vec<(&'s Steady<'v>, (Duty, Reason))> {
+    let (policy, nodes) = (outlook.policy, &outlook.figures.nodes);
+    let lanes: u64 = planner.ready.iter().map(|node| u64::from(nodes[node].lanes)).sum();
+    let known = outlook.figures.shards.values();
+    let existing = known.filter(|figures| outlook.view.shards.contains_key(&figures.group));
+    let total: u64 = existing.map(|figures| figures.load).sum();
+    let load_max = match lanes > 1 && policy.split_load > 0 {
+        true => policy.split_load.max(total / lanes * LANE_TENTHS / 10),
+        false => u64::MAX,
+    };
+    let split = |shard: &Steady<'_>| {
+        let figures = shard.figures;
+        if figures.load > load_max && !figures.declined.split_by_load {
+            return Some((Duty::SplitByLoad, Reason::Hot(figures.load)));
+        }
+        let is_large = (1..figures.bytes).contains(&policy.split_bytes);
+        is_large.then_some((Duty::SplitBySize, Reason::Large(figures.bytes)))
+    };
+    let due = shards.iter().filter_map(|shard| Some((shard, split(shard)?)));
+    // Rows are copied before the old ones are deleted.
+    due.filter(|(shard, _)| !shard.figures.declined.handover && has_room(outlook, shard)).collect()
+}
+
+fn merges(outlook: &Outlook<'_>, shards: &[Steady<'_>]) -> Vec<Step> {
+    let small = shards.iter().filter(|it| it.figures.is_small && !it.figures.declined.handover);
+    let mut small: Vec<&Steady<'_>> = small.collect();
+    small.sort_unstable_by_key(|shard| &shard.report.descriptor.range.start);
+    let mut occupied: BTreeSet<NodeId> = BTreeSet::new();
+    let (mut steps, mut rest) = (Vec::new(), &small[..]);
+    while let [left, right, ..] = rest {
+        let border = &right.report.descriptor.range.start;
+        let bytes = left.figures.bytes + right.figures.bytes;
+        // The one with fewer rows gives them.
+        let (giver, taker) =
+            if left.figures.bytes < right.figures.bytes { (left, right) } else { (right, left) };
+        let merges = left.report.descriptor.range.end.as_ref() == Some(border)
+            && outlook.borders.binary_search(border).is_err()
+            && outlook.policy.is_small(bytes, left.figures.load + right.figures.load)
+            && has_room(outlook, taker)
+            && occupied.insert(giver.leader);
+        if merges {
+            steps.push(step(giver, Duty::Merge(taker.figures.group), Reason::Small(bytes)));
+        }
+        rest = &rest[1 + usize::from(merges)..];
+    }
+    steps
+}
+
+fn has_room(outlook: &Outlook<'_>, shard: &Steady<'_>) -> bool {
+    let mut voters = shard.report.members.voters.iter();
+    voters.all(|voter| outlook.figures.nodes[&voter.node].takes_replicas)
+}
+
+fn step(shard: &Steady<'_>, duty: Duty, reason: Reason) -> Step {
+    let (group, version) = (shard.figures.group, shard.figures.version);
+    Step { group, action: Action::Order(shard.leader, Order { group, version, duty }), reason }
+}

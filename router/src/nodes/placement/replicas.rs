@@ -1,0 +1,300 @@
+//! Spreads replicas over zones, and over nodes by their writes, bytes and number.
+//!
+//! Each of the three has a line above the mean of the nodes, and the number also one below it. A replica moves
+//!
+//! 1. out of a zone that has more voters of its shard than another one would have,
+//! 2. from a node above a line, if it has at least an average replica's part of that quantity there,
+//! 3. or from a node with more replicas than the mean to one below the lower line.
+//!
+//! The last two put no more voters into one zone, and lift no node above a line; only a replica that moves because of
+//! its writes or bytes may exceed the number, since a light one can make room afterwards. So each move lowers one of
+//! these, and raises none before it: the voters that share zones, writes and bytes above the lines, replicas above
+//! their line, replicas missing below the lower one. Therefore moves end.
+//!
+//! A move under way shows as a learner that its shard does not need. The plan finds the voter to replace anew each time.
+
+use super::outlook::{Outlook, Steady};
+use super::step::{Action, Reason, Step};
+use super::{META_GROUP, Planner, mix};
+use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What a replica adds to its node: writes, bytes, and one replica.
+type Weights = [u64; 3];
+const WRITES: usize = 0;
+const BYTES: usize = 1;
+const COUNT: usize = 2;
+
+/// Writes and bytes are counted in such parts of the limits for a split. Less is no reason to copy anything.
+const UNITS: u64 = 32;
+
+/// Most replicas that move to a node at the same time, and most that move away from it.
+const MOVES_MAX: usize = 2;
+
+/// Only so many of the emptiest nodes are considered for a move, which bounds the time of a plan.
+const TARGETS_MAX: usize = 32;
+
+/// A node that responds, as it will be after all moves that are under way.
+#[derive(Default)]
+struct Host {
+    total: Weights,
+    arriving: usize,
+    leaving: usize,
+}
+
+/// The replicas of all nodes.
+pub(super) struct Spread<'p, 'v> {
+    outlook: &'p Outlook<'v>,
+    planner: &'p Planner<'p>,
+    hosts: BTreeMap<NodeId, Host>,
+    /// The upper lines.
+    lines: Weights,
+    /// A node must be so far above them: writes fluctuate, and one that was filled to the line is not to give them back.
+    slack: Weights,
+    /// The mean number of replicas, rounded down, and the lower line.
+    count_mean: u64,
+    count_min: u64,
+    moved: BTreeSet<GroupId>,
+}
+
+impl<'p, 'v> Spread<'p, 'v> {
+    /// Counts the replicas as they will be after the `repairs`.
+    pub(super) fn new(
+        outlook: &'p Outlook<'v>,
+        planner: &'p Planner<'p>,
+        repairs: &[Step],
+    ) -> Self {
+        let hosts = planner.ready.iter().map(|node| (*node, Host::default())).collect();
+        let (lines, slack, moved) = (Weights::default(), Weights::default(), BTreeSet::new());
+        let mut spread =
+            Spread { outlook, planner, hosts, lines, slack, count_mean: 0, count_min: 0, moved };
+        let repaired: BTreeMap<GroupId, &Action> =
+            repairs.iter().map(|step| (step.group, &step.action)).collect();
+        let (mut sum, mut heaviest) = (Weights::default(), Weights::default());
+        for (group, report) in outlook.view.shards {
+            let weights = spread.weights(*group);
+            heaviest = std::array::from_fn(|at| heaviest[at].max(weights[at]));
+            let mut count = |node: NodeId| {
+                let Some(host) = spread.hosts.get_mut(&node) else { return };
+                host.total = plus(host.total, weights);
+                host.arriving += usize::from(!voters(report).any(|voter| voter == node));
+                sum = plus(sum, weights);
+            };
+            match repaired.get(group) {
+                Some(Action::Place(placement)) => placement.voters.iter().copied().for_each(count),
+                _ => voters(report).for_each(&mut count),
+            }
+        }
+        let nodes = spread.hosts.len().max(1) as u64;
+        let mean = sum.map(|sum| sum / nodes);
+        // A node at the mean can take any replica.
+        spread.lines = std::array::from_fn(|at| mean[at] + heaviest[at].max(mean[at] / 10));
+        spread.slack[WRITES] = mean[WRITES] / 20;
+        (spread.count_mean, spread.count_min) = (mean[COUNT], mean[COUNT] - mean[COUNT] / 10);
+        spread
+    }
+
+    /// Goes on with the move for which the shard has its learner, or gives it up if it helps no node any more.
+    pub(super) fn finish(&mut self, report: &ShardReport) -> Step {
+        let (group, to) = (report.descriptor.group, report.members.learners[0].node);
+        let weights = self.weights(group);
+        let source = |from: NodeId| {
+            let gain = self.zone_gain(report, from, to)?;
+            let (old, new) = (&self.hosts[&from].total, &self.hosts[&to].total);
+            let relieved = (0..3).find(|at| self.relieves(from, weights, *at));
+            // Weaker than the rules that begin a move, so that small changes do not waste a copy.
+            let evened = (0..3).rfind(|at| weights[*at] > 0 && old[*at] > new[*at] + weights[*at]);
+            let reason = match (relieved, evened) {
+                _ if gain > 0 => Reason::Zone(from),
+                (None, Some(COUNT)) => Reason::Few(to),
+                (Some(at), _) | (None, Some(at)) => too_much(from, at),
+                (None, None) => return None,
+            };
+            Some(((gain, relieved.is_some(), old[COUNT]), from, reason))
+        };
+        match voters(report).filter_map(source).max_by_key(|(rank, ..)| *rank) {
+            Some((_, from, reason)) => self.step(report, from, to, reason),
+            None => placed(report, voters(report).collect(), Reason::Surplus),
+        }
+    }
+
+    /// Begins as many moves as the nodes take at a time.
+    pub(super) fn begin(&mut self, steady: &[Steady<'v>]) -> Vec<Step> {
+        let movable = steady.iter().map(|shard| shard.report);
+        let movable: Vec<&ShardReport> =
+            movable.filter(|it| self.planner.is_complete(it)).collect();
+        let mut steps = self.spread_over_zones(&movable);
+        let has_poor = self.hosts.values().any(|host| host.total[COUNT] < self.count_min);
+        let gives = |host: &Host| {
+            (0..3).any(|at| self.is_above(&host.total, at))
+                || has_poor && host.total[COUNT] > self.count_mean
+        };
+        let sources = self.hosts.iter().filter(|(_, host)| gives(host));
+        let mut sources: BTreeMap<NodeId, Vec<(&ShardReport, Weights)>> =
+            sources.map(|(node, _)| (*node, Vec::new())).collect();
+        for report in movable {
+            for node in voters(report) {
+                let Some(replicas) = sources.get_mut(&node) else { continue };
+                replicas.push((report, self.weights(report.descriptor.group)));
+            }
+        }
+        let mut sources: Vec<_> = sources.into_iter().collect();
+        sources.sort_by_key(|(node, _)| std::cmp::Reverse(self.hosts[node].total[COUNT]));
+        for (from, mut replicas) in sources {
+            // Neighbours in key order are often busy together, so they should not move to one node.
+            replicas.sort_unstable_by_key(|(report, _)| mix(report.descriptor.group, from));
+            while self.hosts[&from].leaving < MOVES_MAX
+                && let Some((report, to, reason)) = self.next_move(from, &replicas)
+            {
+                steps.push(self.step(report, from, to, reason));
+            }
+        }
+        steps
+    }
+
+    fn spread_over_zones(&mut self, movable: &[&'v ShardReport]) -> Vec<Step> {
+        let (planner, mut steps) = (self.planner, Vec::new());
+        if !planner.zones.are_used() {
+            return steps;
+        }
+        let meta = self.outlook.view.shards.get(&META_GROUP);
+        let meta = meta.filter(|meta| planner.is_complete(meta) && planner.is_at_rest(meta));
+        let mut open = self.open(COUNT);
+        let mut zones = planner.zones.one_of_each(&open);
+        for report in meta.into_iter().chain(movable.iter().copied()) {
+            let crowded = voters(report).filter(|from| {
+                let gains = |to: &NodeId| self.zone_gain(report, *from, *to) > Some(0);
+                planner.zones.shared(*from, voters(report)) > 1
+                    && self.hosts[from].leaving < MOVES_MAX
+                    && zones.iter().any(gains)
+            });
+            let Some(from) = crowded.max_by_key(|from| self.hosts[from].total[COUNT]) else {
+                continue;
+            };
+            let free = open.iter().copied().filter(|to| !voters(report).any(|voter| voter == *to));
+            let best = free.rev().max_by_key(|to| self.zone_gain(report, from, *to));
+            if let Some(to) = best.filter(|to| self.zone_gain(report, from, *to) > Some(0)) {
+                steps.push(self.step(report, from, to, Reason::Zone(from)));
+                open = self.open(COUNT);
+                zones = planner.zones.one_of_each(&open);
+            }
+        }
+        steps
+    }
+
+    /// The next of these `replicas` that should leave `from`, its new node, and the reason.
+    fn next_move<'r>(
+        &self,
+        from: NodeId,
+        replicas: &[(&'r ShardReport, Weights)],
+    ) -> Option<(&'r ShardReport, NodeId, Reason)> {
+        let first = |targets: Vec<NodeId>, at: usize, helps: &dyn Fn(Weights) -> bool| {
+            let helping: Vec<_> = replicas.iter().filter(|(_, weights)| helps(*weights)).collect();
+            let mut lines = self.lines;
+            lines[COUNT] += if at == COUNT { 0 } else { MOVES_MAX as u64 };
+            targets.into_iter().take(TARGETS_MAX).find_map(|to| {
+                let fits = |(report, weights): &&&(&ShardReport, Weights)| {
+                    let total = plus(self.hosts[&to].total, *weights);
+                    (0..3).all(|at| weights[at] == 0 || total[at] <= lines[at])
+                        && !voters(report).any(|voter| voter == to)
+                        && !self.moved.contains(&report.descriptor.group)
+                        && self.zone_gain(report, from, to).is_some()
+                };
+                helping.iter().find(fits).map(|(report, _)| (*report, to))
+            })
+        };
+        let total = self.hosts[&from].total;
+        for at in (0..3).filter(|at| self.is_above(&total, *at)) {
+            // If only their number is too high, those leave that are no heavier than the average.
+            let is_light = |it: Weights| (0..3).all(|at| it[at] * total[COUNT] <= total[at]);
+            let helps = |it| self.relieves(from, it, at) && (at != COUNT || is_light(it));
+            if let Some((report, to)) = first(self.open(at), at, &helps) {
+                return Some((report, to, too_much(from, at)));
+            }
+        }
+        if total[COUNT] <= self.count_mean {
+            return None;
+        }
+        let mut poor = self.open(COUNT);
+        poor.retain(|node| self.hosts[node].total[COUNT] < self.count_min);
+        first(poor, COUNT, &|_| true).map(|(report, to)| (report, to, Reason::Few(to)))
+    }
+
+    /// The nodes that take another replica now, those with the least of one quantity first.
+    fn open(&self, at: usize) -> Vec<NodeId> {
+        let open = self.hosts.iter().filter(|(node, host)| {
+            host.arriving < MOVES_MAX && self.outlook.figures.nodes[node].takes_replicas
+        });
+        let mut open: Vec<_> = open.map(|(node, host)| (host.total[at], *node)).collect();
+        open.sort_unstable();
+        open.into_iter().map(|(_, node)| node).collect()
+    }
+
+    /// True if `node` is above a line, and a replica with these weights has at least an average part in that. Else
+    /// a node with one hot shard would lose all its cold ones.
+    fn relieves(&self, node: NodeId, weights: Weights, at: usize) -> bool {
+        let total = &self.hosts[&node].total;
+        self.is_above(total, at) && weights[at] * total[COUNT] >= total[at]
+    }
+
+    fn is_above(&self, total: &Weights, at: usize) -> bool {
+        total[at] > self.lines[at] + self.slack[at]
+    }
+
+    /// With how many fewer voters the replica would share its zone after the move; `None`: with more.
+    fn zone_gain(&self, report: &ShardReport, from: NodeId, to: NodeId) -> Option<usize> {
+        let shared =
+            |node| self.planner.zones.shared(node, voters(report).filter(|it| *it != from));
+        shared(from).checked_sub(shared(to))
+    }
+
+    fn weights(&self, group: GroupId) -> Weights {
+        let mut weights = Weights::default();
+        weights[COUNT] = u64::from(group != META_GROUP);
+        if let Some(figures) = self.outlook.figures.shards.get(&group) {
+            let policy = self.outlook.policy;
+            let units = |of: u64, limit: u64| of.checked_div(limit.div_ceil(UNITS)).unwrap_or(0);
+            weights[WRITES] = units(figures.writes, policy.split_load);
+            weights[BYTES] = units(figures.bytes, policy.split_bytes);
+        }
+        weights
+    }
+
+    /// Counts a move as done.
+    fn step(&mut self, report: &ShardReport, from: NodeId, to: NodeId, reason: Reason) -> Step {
+        let weights = self.weights(report.descriptor.group);
+        self.hosts.entry(from).and_modify(|host| {
+            host.total = std::array::from_fn(|at| host.total[at] - weights[at]);
+            host.leaving += 1;
+        });
+        self.hosts.entry(to).and_modify(|host| {
+            host.total = plus(host.total, weights);
+            host.arriving += 1;
+        });
+        self.moved.insert(report.descriptor.group);
+        placed(report, voters(report).filter(|node| *node != from).chain([to]).collect(), reason)
+    }
+}
+
+fn voters(report: &ShardReport) -> impl Iterator<Item = NodeId> {
+    report.members.voters.iter().map(|voter| voter.node)
+}
+
+fn plus(one: Weights, other: Weights) -> Weights {
+    std::array::from_fn(|at| one[at] + other[at])
+}
+
+fn too_much(node: NodeId, at: usize) -> Reason {
+    match at {
+        WRITES => Reason::Writes(node),
+        BYTES => Reason::Bytes(node),
+        _ => Reason::Many(node),
+    }
+}
+
+fn placed(report: &ShardReport, mut voters: Vec<NodeId>, reason: Reason) -> Step {
+    voters.sort_unstable();
+    let (group, epoch) = (report.descriptor.group, report.descriptor.epoch);
+    let placement = Placement { group, epoch, voters, learners: Vec::new() };
+    Step { group, action: Action::Place(placement), reason }
+}

@@ -1,0 +1,147 @@
+//! One step of the plan, and its reason in words.
+
+use crate::nodes::order::{Duty, Order};
+use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
+use std::fmt;
+
+/// What should happen to one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// The shard.
+    pub group: GroupId,
+    /// What its leader is sent.
+    pub action: Action,
+    /// Why.
+    pub reason: Reason,
+}
+
+/// What the leader of a shard is sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// The nodes of its replicas.
+    Place(Placement),
+    /// Any other order, and the node that leads the shard.
+    Order(NodeId, Order),
+}
+
+/// Why a step is planned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reason {
+    /// A change of the voters has begun.
+    Unfinished,
+    /// The shard was founded by a split, and waits for its copies.
+    New,
+    /// It has too few replicas.
+    Missing,
+    /// It has a replica that it does not need.
+    Surplus,
+    /// An operator has given up this node.
+    Lost(NodeId),
+    /// This node has been away for too long.
+    Dead(NodeId),
+    /// This node is being drained.
+    Draining(NodeId),
+    /// Another voter is in the zone of this node.
+    Zone(NodeId),
+    /// This node has too few replicas.
+    Few(NodeId),
+    /// This node has too many replicas.
+    Many(NodeId),
+    /// This node has too many bytes.
+    Bytes(NodeId),
+    /// This node applies too many writes.
+    Writes(NodeId),
+    /// The shards that its leader leads have this load, and those of the new one that.
+    Leads(u64, u64),
+    /// The shard has so many bytes.
+    Large(u64),
+    /// So many of its keys are read or written each second.
+    Hot(u64),
+    /// It has so many bytes together with its neighbour.
+    Small(u64),
+}
+
+impl Step {
+    /// The shard that takes the keys, if this is a merge.
+    pub(super) fn taker(&self) -> Option<GroupId> {
+        match self.action {
+            Action::Order(_, Order { duty: Duty::Merge(taker), .. }) => Some(taker),
+            _ => None,
+        }
+    }
+}
+
+impl Action {
+    /// What it does to the shard of `report`, for operators.
+    pub fn describe(&self, report: &ShardReport) -> String {
+        match self {
+            Action::Place(placement) => describe(placement, report),
+            Action::Order(from, order) => match order.duty {
+                Duty::Transfer(to) => format!("move the leadership from node {from} to node {to}"),
+                Duty::SplitBySize | Duty::SplitByLoad => "split".to_owned(),
+                Duty::Merge(taker) => format!("merge into shard {}", taker.0),
+            },
+        }
+    }
+}
+
+fn describe(placement: &Placement, report: &ShardReport) -> String {
+    let members = &report.members;
+    let stays =
+        |node: &NodeId| placement.voters.contains(node) || placement.learners.contains(node);
+    let left = members.all().into_iter().map(|member| member.node).filter(|node| !stays(node));
+    let votes = |node: &&NodeId| members.voters.iter().any(|voter| voter.node == **node);
+    let new_voters = placement.voters.iter().filter(|node| !votes(node));
+    let new_learners = placement.learners.iter().filter(|node| members.on(**node).is_none());
+    match (listed(left), listed(new_voters.chain(new_learners).copied())) {
+        (Some(from), Some(to)) => format!("move a replica from {from} to {to}"),
+        (None, Some(to)) => format!("copy to {to}"),
+        (Some(from), None) => format!("remove from {from}"),
+        (None, None) => "change the voters".to_owned(),
+    }
+}
+
+fn listed(nodes: impl Iterator<Item = NodeId>) -> Option<String> {
+    match &nodes.map(|node| node.to_string()).collect::<Vec<_>>()[..] {
+        [] => None,
+        [node] => Some(format!("node {node}")),
+        nodes => Some(format!("nodes {}", nodes.join(", "))),
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mib = |bytes: &u64| *bytes as f64 / f64::from(1 << 20);
+        match self {
+            Reason::Unfinished => write!(f, "the change has begun"),
+            Reason::New => write!(f, "a split waits for the copies of the new shard"),
+            Reason::Missing => write!(f, "it lacks copies"),
+            Reason::Surplus => write!(f, "it has more replicas than it needs"),
+            Reason::Lost(node) => write!(f, "node {node} was given up"),
+            Reason::Dead(node) => {
+                write!(f, "node {node} has been away for longer than placement.replace_after")
+            }
+            Reason::Draining(node) => write!(f, "node {node} is being drained"),
+            Reason::Zone(node) => write!(f, "another replica is in the zone of node {node}"),
+            Reason::Few(node) => write!(f, "node {node} has fewer replicas than the others"),
+            Reason::Many(node) => write!(f, "node {node} has more replicas than the others"),
+            Reason::Bytes(node) => write!(f, "node {node} has more bytes than the others"),
+            Reason::Writes(node) => write!(f, "node {node} applies more writes than the others"),
+            Reason::Leads(from, to) => {
+                write!(f, "they lead shards with {from} and {to} keys a second")
+            }
+            Reason::Large(bytes) => {
+                write!(f, "it has {:.1} MiB, more than placement.split_bytes", mib(bytes))
+            }
+            Reason::Hot(load) => {
+                write!(f, "it serves {load} keys a second, more than placement.split_load")
+            }
+            Reason::Small(bytes) => write!(
+                f,
+                "both have {:.1} MiB together, and have been small and quiet for placement.merge_after",
+                mib(bytes)
+            ),
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! What sizes, load, zones and dead nodes ask for.
+
+use super::cluster::Cluster;
+use crate::nodes::MemberState;
+use crate::nodes::figures::{Figures, NodeFigures, ShardFigures};
+use crate::nodes::order::Duty;
+use crate::nodes::placement::{Action, Outlook, Step};
+use crate::nodes::policy::Policy;
+use bytes::Bytes;
+use flotilla_shard::{GroupId, KeyRange, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+
+const MIB: u64 = 1 << 20;
+
+/// A cluster with its figures.
+struct Measured {
+    cluster: Cluster,
+    figures: Figures,
+    leaders: BTreeMap<GroupId, NodeId>,
+    dead: BTreeSet<NodeId>,
+    borders: Vec<Bytes>,
+    is_paused: bool,
+}
+
+impl Measured {
+    /// Members with one lane, over which empty shards are spread evenly.
+    fn new(nodes: u64, shards: u64) -> Measured {
+        let mut cluster = Cluster::new(3, nodes - 3, shards);
+        (1..=nodes).for_each(|node| cluster.state(node, MemberState::Member));
+        let (mut figures, mut leaders) = (Figures::default(), BTreeMap::new());
+        for shard in 1..=shards {
+            let (group, voters) =
+                (GroupId(shard), [0, 1, 2].map(|at| (shard - 1 + at) % nodes + 1));
+            cluster.set(shard, &voters, &[]);
+            leaders.insert(group, NodeId(voters[0]));
+            figures.shards.insert(group, ShardFigures { group, version: 1, ..Default::default() });
+        }
+        let (takes_replicas, takes_leaderships) = (true, true);
+        let node =
+            NodeFigures { lanes: 1, takes_replicas, takes_leaderships, ..Default::default() };
+        figures.nodes = (1..=nodes).map(|id| (NodeId(id), node.clone())).collect();
+        cluster.finish(16);
+        let (dead, borders) = (BTreeSet::new(), Vec::new());
+        Measured { cluster, figures, leaders, dead, borders, is_paused: false }
+    }
+
+    fn shard(&mut self, group: u64) -> &mut ShardFigures {
+        self.figures.shards.get_mut(&GroupId(group)).unwrap()
+    }
+
+    fn node(&mut self, node: u64) -> &mut NodeFigures {
+        self.figures.nodes.get_mut(&NodeId(node)).unwrap()
+    }
+
+    fn look<T>(&self, look: impl FnOnce(&Outlook<'_>) -> T) -> T {
+        let Measured { figures, leaders, dead, borders, is_paused, .. } = self;
+        let (policy, is_paused) = (&Policy::default(), *is_paused);
+        self.cluster.view(|view| {
+            look(&Outlook { view: *view, leaders, figures, dead, borders, policy, is_paused })
+        })
+    }
+
+    /// The next steps as operators read them.
+    fn plan(&self) -> Vec<String> {
+        let text = |step: Step| {
+            let action = step.action.describe(&self.cluster.shards[&step.group]);
+            format!("{}: {action}: {}", step.group.0, step.reason)
+        };
+        self.look(|outlook| outlook.steps()).into_iter().map(text).collect()
+    }
+
+    /// Executes moves and transfers until there are none.
+    fn finish(&mut self) {
+        for _ in 0..1000 {
+            let steps = self.look(|outlook| outlook.steps());
+            if steps.is_empty() {
+                return;
+            }
+            for step in steps {
+                match step.action {
+                    Action::Place(placement) => assert!(self.cluster.step(&placement)),
+                    Action::Order(_, order) => {
+                        let Duty::Transfer(to) = order.duty else { panic!("{order:?}") };
+                        self.leaders.insert(order.group, to);
+                    }
+                }
+            }
+        }
+        panic!("steps do not end: {:?}", self.plan());
+    }
+
+    /// The number of replicas on each node, without those of the meta group.
+    fn replicas(&self) -> Vec<usize> {
+        let shards = || self.cluster.shards.values().skip(1);
+        let on = |node: &NodeId| shards().filter(|it| it.members.on(*node).is_some()).count();
+        self.cluster.list.nodes.keys().map(on).collect()
+    }
+}
+
+#[test]
+fn a_dead_node_is_replaced_unless_paused_and_gets_replicas_when_it_returns() {
+    let mut measured = Measured::new(20, 200);
+    measured.cluster.down.insert(NodeId(20));
+    assert_eq!(measured.plan(), [""; 0], "it may only restart");
+    (measured.dead, measured.is_paused) = ([NodeId(20)].into(), true);
+    assert_eq!(measured.plan(), [""; 0]);
+    measured.is_paused = false;
+    assert!(measured.plan()[0].ends_with("away for longer than placement.replace_after"));
+    measured.finish();
+    assert_eq!(measured.replicas()[19], 0);
+    measured.cluster.check_finished();
+
+    measured.cluster.down.clear();
+    measured.dead.clear();
+    assert_eq!(measured.plan().len(), 2, "it takes two at a time");
+    measured.finish();
+    assert_eq!(measured.replicas()[19], 27, "a tenth below the mean");
+}
+
+#[test]
+fn a_dead_node_keeps_its_replicas_if_no_other_can_take_them() {
+    let mut measured = Measured::new(3, 4);
+    (measured.cluster.down, measured.dead) = ([NodeId(3)].into(), [NodeId(3)].into());
+    assert_eq!(measured.plan(), [""; 0]);
+}
+
+#[test]
+fn one_hot_key_moves_no_replica() {
+    let mut measured = Measured::new(5, 100);
+    (1..=100).for_each(|shard| measured.shard(shard).writes = 700);
+    let hot = measured.shard(1);
+    (hot.load, hot.writes, hot.is_busy) = (100_000, 100_000, true);
+    assert_eq!(measured.plan().len(), 1, "its leader is to look for a key that divides the load");
+    measured.shard(1).declined.split_by_load = true;
+    assert_eq!(measured.plan(), [""; 0]);
+}
+
+#[test]
+fn large_shards_leave_the_nodes_that_have_too_many_of_them() {
+    let mut measured = Measured::new(6, 60);
+    (1..=60).step_by(6).for_each(|shard| measured.shard(shard).bytes = 200 * MIB);
+    assert!(measured.plan()[0].ends_with("has more bytes than the others"));
+    measured.finish();
+    for node in (1..=6).map(NodeId) {
+        let large = (1..=60).step_by(6).map(|shard| &measured.cluster.shards[&GroupId(shard)]);
+        assert!(large.filter(|report| report.members.on(node).is_some()).count() <= 6);
+    }
+}
+
+#[test]
+fn replicas_spread_over_zones_and_stay_there() {
+    let mut measured = Measured::new(6, 30);
+    for (node, zone) in (1..).zip(["a", "a", "a", "b", "b", "c"]) {
+        measured.node(node).zone = zone.to_owned();
+    }
+    measured.finish();
+    let replicas = measured.replicas();
+    assert_eq!((replicas[3] + replicas[4], replicas[5]), (30, 30), "{replicas:?}");
+    (measured.cluster.down, measured.dead) = ([NodeId(4)].into(), [NodeId(4)].into());
+    measured.finish();
+    assert_eq!(measured.replicas()[3..], [0, 30, 30]);
+    measured.cluster.state(1, MemberState::Joining);
+    assert_eq!(measured.look(|outlook| outlook.settled()), [NodeId(1)], "it has no equal share");
+}
+
+#[test]
+fn leaders_of_busy_shards_spread_over_the_nodes_that_take_them() {
+    let mut measured = Measured::new(3, 8);
+    for shard in 1..=8 {
+        (measured.shard(shard).load, measured.shard(shard).is_busy) = (5000, true);
+        measured.leaders.insert(GroupId(shard), NodeId(1));
+    }
+    let led = |measured: &mut Measured| {
+        measured.finish();
+        [1, 2, 3].map(|node| measured.leaders.values().filter(|leader| leader.0 == node).count())
+    };
+    measured.node(3).takes_leaderships = false;
+    assert_eq!(led(&mut measured), [4, 4, 0]);
+    measured.node(3).takes_leaderships = true;
+    assert_eq!(led(&mut measured), [3, 3, 2]);
+}
+
+#[test]
+fn each_node_splits_one_shard_at_a_time_by_current_figures() {
+    let mut measured = Measured::new(3, 4);
+    (measured.shard(1).bytes, measured.shard(4).bytes) = (300 * MIB, 400 * MIB);
+    assert_eq!(measured.plan(), ["4: split: it has 400.0 MiB, more than placement.split_bytes"]);
+    measured.shard(4).declined.handover = true;
+    assert_eq!(measured.plan(), ["1: split: it has 300.0 MiB, more than placement.split_bytes"]);
+    measured.node(2).takes_replicas = false;
+    assert_eq!(measured.plan(), [""; 0], "a disk has no room for the copy");
+    measured.node(2).takes_replicas = true;
+    measured.cluster.shards.get_mut(&GroupId(1)).unwrap().descriptor.epoch.version += 1;
+    assert_eq!(measured.plan(), [""; 0], "it was measured with another range");
+}
+
+#[test]
+fn load_splits_only_shards_that_have_much_of_a_lane() {
+    let mut measured = Measured::new(3, 6);
+    (1..=6).for_each(|shard| measured.shard(shard).load = 30_000);
+    assert_eq!(measured.plan(), [""; 0]);
+    measured.shard(2).load = 60_000;
+    let split = "2: split: it serves 60000 keys a second, more than placement.split_load";
+    assert_eq!(measured.plan(), [split]);
+}
+
+#[test]
+fn small_neighbours_merge_except_over_borders_of_the_bootstrap() {
+    let mut measured = Measured::new(3, 3);
+    let merges = |measured: &Measured| -> Vec<String> {
+        let plan = measured.plan();
+        plan.iter().map(|step| step.split(": both").next().unwrap().to_owned()).collect()
+    };
+    for (shard, bytes) in [(1, MIB), (2, 40 * MIB), (3, 30 * MIB)] {
+        (measured.shard(shard).bytes, measured.shard(shard).is_small) = (bytes, true);
+    }
+    assert_eq!(merges(&measured), ["1: merge into shard 2"]);
+    measured.borders = vec![measured.cluster.shards[&GroupId(2)].descriptor.range.start.clone()];
+    assert_eq!(merges(&measured), [""; 0], "the other two are too large together");
+    measured.shard(3).bytes = 20 * MIB;
+    assert_eq!(merges(&measured), ["3: merge into shard 2"]);
+    measured.shard(2).is_small = false;
+    assert_eq!(merges(&measured), [""; 0]);
+}
+
+#[test]
+fn the_new_shard_of_a_split_gets_its_copies_first_also_while_paused() {
+    let mut measured = Measured::new(3, 40);
+    measured.is_paused = true;
+    (1..=40).for_each(|shard| measured.cluster.set(shard, &[1], &[]));
+    let empty = KeyRange::new("m", Some(Bytes::from("m")));
+    measured.cluster.shards.get_mut(&GroupId(40)).unwrap().descriptor.range = empty;
+    let first = "40: copy to nodes 2, 3: a split waits for the copies of the new shard";
+    assert_eq!(measured.plan()[0], first);
+}

@@ -1,0 +1,134 @@
+//! The whole plan: repairs first, and then what sizes, load and zones ask for.
+//!
+//! As [`plan`](super::plan) it depends only on what is there. Each part has a quantity that all its steps lower, so
+//! that they end while the load stays as it is: see `replicas`, `leaders` and `ranges`.
+//!
+//! Invariants:
+//!
+//! * A shard gets one step at most.
+//! * While placement is paused the plan has repairs only, and no node counts as dead.
+
+use super::outlook::{Outlook, Steady};
+use super::replicas::Spread;
+use super::step::{Action, Reason, Step};
+use super::zones::Zones;
+use super::{PlanView, Planner, leaders, ranges};
+use crate::nodes::{MemberState, NodeList};
+use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
+use std::collections::BTreeSet;
+
+/// Most shards that are repaired at the same time, unless there are more nodes.
+const REPAIRS_MAX: usize = 16;
+
+impl<'v> Outlook<'v> {
+    /// What should happen now, the most urgent first. Send each step to the leader of its shard, and plan again every
+    /// few seconds.
+    pub fn steps(&self) -> Vec<Step> {
+        let zones = Zones::new(self.figures);
+        let nodes = self.nodes(&zones);
+        let mut planner = Planner::new(PlanView { nodes: &nodes, ..self.view });
+        planner.zones = zones;
+        let is_automatic = !self.is_paused && self.silent().is_empty();
+        let moving: Vec<&ShardReport> = match is_automatic {
+            true => self.view.shards.values().filter(|it| planner.is_moving(it)).collect(),
+            false => Vec::new(),
+        };
+        planner.placed.extend(moving.iter().map(|report| report.descriptor.group));
+        let repairs = planner.repairs(REPAIRS_MAX.max(planner.ready.len()));
+        let mut steps: Vec<Step> = repairs.into_iter().map(|it| self.explain(it)).collect();
+        if !is_automatic {
+            return steps;
+        }
+        let mut steady: Vec<Steady<'v>> =
+            self.view.shards.values().filter_map(|report| self.steady(&planner, report)).collect();
+        let mut spread = Spread::new(self, &planner, &steps);
+        steps.extend(moving.into_iter().map(|report| spread.finish(report)));
+        let mut add = |steady: &mut Vec<Steady<'v>>, new: Vec<Step>| {
+            let taken = new.iter().flat_map(|step| step.taker().into_iter().chain([step.group]));
+            let taken: BTreeSet<GroupId> = taken.collect();
+            steady.retain(|shard| !taken.contains(&shard.report.descriptor.group));
+            steps.extend(new);
+        };
+        let new = ranges::plan(self, &planner, &steady);
+        add(&mut steady, new);
+        let new = leaders::plan(self, &planner, &steady);
+        add(&mut steady, new);
+        // A shard that waits for its split is not worth copying.
+        let waiting = ranges::waiting(self, &planner, &steady);
+        steady.retain(|shard| !waiting.contains(&shard.figures.group));
+        // Joining nodes get their share first, from the fullest nodes.
+        if planner.joining().next().is_none() {
+            steps.extend(spread.begin(&steady));
+        }
+        steps
+    }
+
+    /// The joining nodes that become members.
+    pub fn settled(&self) -> Vec<NodeId> {
+        let nodes = self.nodes(&Zones::new(self.figures));
+        let has_joined = |node: &&NodeId| {
+            self.view.nodes.nodes[node].state == MemberState::Joining
+                && nodes.nodes[node].state == MemberState::Member
+        };
+        let mut settled = super::settled(&PlanView { nodes: &nodes, ..self.view });
+        settled.extend(nodes.nodes.keys().filter(has_joined));
+        settled
+    }
+
+    /// The nodes that respond and have sent no figures yet. Only repairs are planned while there are any.
+    pub fn silent(&self) -> Vec<NodeId> {
+        let reachable = self.view.nodes.usable().filter(|node| self.view.reachable.contains(node));
+        reachable.filter(|node| !self.figures.nodes.contains_key(node)).collect()
+    }
+
+    /// The list with the states by which replicas are placed.
+    fn nodes(&self, zones: &Zones) -> NodeList {
+        let mut list = self.view.nodes.clone();
+        for (node, listed) in list.nodes.iter_mut().filter(|_| !self.is_paused) {
+            if self.dead.contains(node) && !listed.state.has_left() {
+                listed.state = MemberState::Lost;
+            } else if listed.state == MemberState::Joining && zones.are_used() {
+                // An equal share may be impossible without two replicas in one zone. It is filled like any empty node.
+                listed.state = MemberState::Member;
+            }
+        }
+        list
+    }
+
+    fn steady(&self, planner: &Planner<'_>, report: &'v ShardReport) -> Option<Steady<'v>> {
+        let descriptor = &report.descriptor;
+        let figures = self.figures.shards.get(&descriptor.group)?;
+        let leader = *self.leaders.get(&descriptor.group)?;
+        let is_steady = figures.version == descriptor.epoch.version
+            && !descriptor.range.is_empty()
+            && planner.is_at_rest(report);
+        is_steady.then_some(Steady { report, figures, leader })
+    }
+
+    /// A repair with its reason.
+    fn explain(&self, placement: Placement) -> Step {
+        let report = &self.view.shards[&placement.group];
+        let members = &report.members;
+        let state = |node: &NodeId| self.view.nodes.nodes.get(node).map(|listed| listed.state);
+        let before = members.voters.iter().chain(&members.learners).map(|member| member.node);
+        let after = || placement.voters.iter().chain(&placement.learners);
+        let left = before.clone().find(|node| !after().any(|stays| stays == node));
+        let votes = |node: &&NodeId| members.voters.iter().any(|voter| voter.node == **node);
+        let promoted = placement.voters.iter().find(|node| !votes(node));
+        let reason = match (left, promoted) {
+            _ if members.is_joint() => Reason::Unfinished,
+            (None, _) if report.descriptor.range.is_empty() => Reason::New,
+            (None, _) => Reason::Missing,
+            (Some(node), _) if state(&node).is_some_and(MemberState::has_left) => {
+                Reason::Lost(node)
+            }
+            (Some(node), _) if state(&node) == Some(MemberState::Draining) => {
+                Reason::Draining(node)
+            }
+            (Some(node), _) if self.dead.contains(&node) => Reason::Dead(node),
+            (Some(_), Some(node)) => Reason::Few(*node),
+            (Some(_), None) => Reason::Surplus,
+        };
+        Step { group: placement.group, action: Action::Place(placement), reason }
+    }
+}

@@ -1,0 +1,62 @@
+//! How much clients ask of a replica: counters, and a sample of the keys on request.
+//!
+//! One thread counts, the replica's lane. No key is copied unless a sample is wanted.
+//!
+//! What is absent: rates, which the reader of the counters computes.
+
+use crate::request::{Operation, Target};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+
+/// The keys that requests to one replica have named.
+#[derive(Debug, Default)]
+pub(crate) struct Demand {
+    read: AtomicU64,
+    written: AtomicU64,
+    /// So many keys are still to be sampled.
+    wanted: AtomicU32,
+    sample: Mutex<Vec<Bytes>>,
+}
+
+impl Demand {
+    /// Counts the keys of a request. A range counts as its first key.
+    pub(crate) fn count(&self, operation: &Operation) {
+        let mut keys = 0;
+        let mut count = |key: &Bytes| {
+            keys += 1;
+            if self.wanted.load(Relaxed) > 0 {
+                self.keep(key);
+            }
+        };
+        match operation.target() {
+            Target::Keys(keys) => keys.iter().for_each(count),
+            Target::Range(range) => count(&range.start),
+            Target::Write(write) => write.for_each_key(count),
+        }
+        let counter = if operation.is_write() { &self.written } else { &self.read };
+        counter.store(counter.load(Relaxed) + keys, Relaxed);
+    }
+
+    #[cold]
+    fn keep(&self, key: &[u8]) {
+        let mut sample = self.sample.lock();
+        if let Some(wanted) = self.wanted.load(Relaxed).checked_sub(1) {
+            self.wanted.store(wanted, Relaxed);
+            // A slice would keep the whole request in memory.
+            sample.push(Bytes::copy_from_slice(key));
+        }
+    }
+
+    /// The numbers of keys that were read and written since the replica was opened.
+    pub(crate) fn counts(&self) -> (u64, u64) {
+        (self.read.load(Relaxed), self.written.load(Relaxed))
+    }
+
+    /// Returns the keys that were sampled since the last call, and samples the `next` ones.
+    pub(crate) fn sample(&self, next: u32) -> Vec<Bytes> {
+        let mut sample = self.sample.lock();
+        self.wanted.store(next, Relaxed);
+        std::mem::take(&mut sample)
+    }
+}

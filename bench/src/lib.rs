@@ -13,6 +13,7 @@
 //! * [`faults`]: the commands that break a cluster under load and check its promises.
 //! * [`judge`]: histories, the linearizability checker and a simpler model for keys with one writer.
 //! * [`sim`]: simulated lives of whole clusters, replayed from a seed.
+//! * [`placement`]: the planner on a large cluster that exists only as numbers.
 //! * [`spec_trace`]: traces of the Raft core as events of a TLA+ specification.
 //!
 //! Folders use each other in one direction: [`load`] knows no other folder, [`judge`] and [`report`]
@@ -30,6 +31,7 @@ pub mod faults;
 pub mod judge;
 pub mod load;
 pub mod measure;
+pub mod placement;
 pub mod report;
 pub mod sim;
 pub mod spec_trace;

@@ -23,7 +23,7 @@ use flotilla_bench::faults::{
 use flotilla_bench::judge::check;
 use flotilla_bench::load::drive::{Rate, Spacing};
 use flotilla_bench::measure::disk;
-use flotilla_bench::sim;
+use flotilla_bench::{placement, sim};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The allocator of the server's binary, because this program also runs as server.
@@ -87,6 +87,8 @@ enum Command {
     /// Run simulated clusters: the product's code in virtual time with every kind of fault,
     /// reproducible from a seed.
     Sim(sim::SimArgs),
+    /// Run the planner on a large cluster without IO: its steps must end, and must not oscillate.
+    Placement(placement::PlacementArgs),
     /// Write traces of Raft replicas as events of etcd's TLA+ specification.
     SpecTrace(flotilla_bench::spec_trace::SpecTraceArgs),
     /// Check a recorded history for linearizability, key by key. Exit codes: 0 linearizable, 1 not,
@@ -182,6 +184,7 @@ fn start(command: Command) -> anyhow::Result<ExitCode> {
         Command::ServeNode(args) => return Ok(serve_node(args)),
         Command::SpecTrace(args) => return flotilla_bench::spec_trace::run(args),
         Command::Sim(args) => return sim::run(args),
+        Command::Placement(args) => return placement::run(args).map(|()| ExitCode::SUCCESS),
         _ => {}
     }
     let runtime = tokio::runtime::Runtime::new().context("cannot start threads")?;
@@ -269,7 +272,7 @@ async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode
         Command::Shards(args) => shards::run(&args).await,
         Command::Backup(args) => backups::run(&args).await,
         Command::Edges(args) => edges::run(&args).await,
-        Command::Check(_) | Command::ServeNode(_) | Command::Sim(_) => {
+        Command::Check(_) | Command::Placement(_) | Command::ServeNode(_) | Command::Sim(_) => {
             unreachable!("these commands need no runtime")
         }
         Command::SpecTrace(_) => unreachable!("this command needs no runtime"),

@@ -82,6 +82,7 @@ const PLACES: [(&str, &str, Arrows); 6] = [
             ("benchmark", &["cluster", "judge", "load", "measure", "report"]),
             ("faults", &["clients", "cluster", "judge", "load", "measure", "report"]),
             ("sim", &["judge"]),
+            ("placement", &[]),
             ("spec_trace", &[]),
         ],
     ),

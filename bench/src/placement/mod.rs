@@ -1,0 +1,135 @@
+//! `flotilla-bench placement`: the planner on a large cluster that exists only as numbers.
+//!
+//! The product's meter and plan run once in each period of virtual time. The load is constant but for noise. The run
+//! fails if a split or merge is undone, if a replica makes the same move twice, or if more than one in a hundred of all
+//! steps fall into its last quarter. Replicas and leaderships that return to a node are counted: other steps may have
+//! made room there.
+//!
+//! What is absent: Raft, rows, and faults (see [`sim`](crate::sim)).
+
+mod args;
+mod model;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use flotilla_router::nodes::placement::Step;
+use flotilla_router::nodes::policy::Policy;
+
+pub use self::args::PlacementArgs;
+use self::model::{Done, Model};
+
+/// What has happened in a run.
+#[derive(Debug, Default)]
+struct Outcome {
+    /// The time of each plan.
+    times: Vec<Duration>,
+    /// By kind: the number of the plan that has completed each step.
+    steps: BTreeMap<&'static str, Vec<usize>>,
+    done: BTreeSet<Done>,
+    /// Steps that show an oscillation.
+    wasted: Vec<Step>,
+    replicas_returned: usize,
+    leaderships_returned: usize,
+    /// The spread over the nodes before and after.
+    spread: [String; 2],
+}
+
+/// Runs the simulation and prints its result.
+///
+/// # Errors
+///
+/// If steps oscillate, or have not ended.
+pub fn run(args: &PlacementArgs) -> anyhow::Result<()> {
+    ensure!(
+        (Duration::from_secs(1)..=args.duration).contains(&args.period),
+        "--period must be at least 1s, and no longer than --for"
+    );
+    let outcome = simulate(args);
+    println!("{outcome}");
+    outcome.judge()
+}
+
+fn simulate(args: &PlacementArgs) -> Outcome {
+    let mut model = Model::new(args, Policy { period: args.period, ..Policy::default() });
+    let mut outcome = Outcome::default();
+    outcome.spread[0] = model.spread();
+    for plan in 1..=(args.duration.as_secs() / args.period.as_secs()) as usize {
+        model.measure();
+        let began = Instant::now();
+        let steps = model.plan();
+        outcome.times.push(began.elapsed());
+        for step in steps {
+            let Some(done) = model.execute(&step) else { continue };
+            outcome.steps.entry(done.kind()).or_default().push(plan);
+            let is_undoing = done.opposite().is_some_and(|it| outcome.done.contains(&it));
+            match done {
+                Done::Transfer(..) => outcome.leaderships_returned += usize::from(is_undoing),
+                Done::Move(..) if outcome.done.contains(&done) => outcome.wasted.push(step),
+                Done::Move(..) => outcome.replicas_returned += usize::from(is_undoing),
+                _ => outcome.wasted.extend(is_undoing.then_some(step)),
+            }
+            outcome.done.insert(done);
+        }
+    }
+    outcome.spread[1] = model.spread();
+    outcome.times.sort_unstable();
+    outcome
+}
+
+impl Outcome {
+    /// How many of these plans lie in each quarter of the run.
+    fn by_quarter(&self, plans: &[usize]) -> [usize; 4] {
+        let quarter = |plan: &usize| (plan - 1) * 4 / self.times.len();
+        [0, 1, 2, 3].map(|at| plans.iter().filter(|plan| quarter(plan) == at).count())
+    }
+
+    fn judge(&self) -> anyhow::Result<()> {
+        ensure!(self.wasted.is_empty(), "steps oscillate, first {:?}", self.wasted[0]);
+        let all: Vec<usize> = self.steps.values().flatten().copied().collect();
+        let late = self.by_quarter(&all)[3];
+        ensure!(late * 100 <= all.len(), "{late} steps fall into the last quarter of the run");
+        Ok(())
+    }
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plans = self.times.len();
+        let (median, longest) = (self.times[plans / 2], self.times[plans - 1]);
+        writeln!(f, "{plans} plans: median {median:.1?}, longest {longest:.1?}")?;
+        writeln!(f, "before: {}\nafter:  {}", self.spread[0], self.spread[1])?;
+        for (kind, plans) in &self.steps {
+            let (count, most) = (plans.len(), plans[plans.len() * 99 / 100]);
+            let quarters = self.by_quarter(plans);
+            writeln!(f, "{count:>7} {kind}: 99 % by plan {most}, by quarters {quarters:?}")?;
+        }
+        writeln!(f, "{:>7} splits or merges undone, or moves repeated", self.wasted.len())?;
+        let (replicas, leaderships) = (self.replicas_returned, self.leaderships_returned);
+        write!(
+            f,
+            "{replicas:>7} replicas and {leaderships} leaderships returned to where they were"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn under_constant_load_steps_end_and_do_not_oscillate() {
+        for (seed, zones) in [(1, 0), (2, 3), (3, 5)] {
+            let (duration, period) = (Duration::from_secs(24 * 3600), Duration::from_secs(300));
+            let args =
+                PlacementArgs { nodes: 15, shards: 300, zones, duration, period, noise: 10, seed };
+            let outcome = simulate(&args);
+            outcome.judge().unwrap_or_else(|error| panic!("seed {seed}: {error}\n{outcome}"));
+            for kind in ["moves", "transfers", "splits", "merges"] {
+                assert!(outcome.steps.contains_key(kind), "seed {seed}: no {kind}\n{outcome}");
+            }
+        }
+    }
+}

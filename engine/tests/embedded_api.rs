@@ -214,30 +214,6 @@ async fn subscribers_are_notified_of_leaders_and_of_the_end() {
     while status.changed().await.is_ok() {}
 }
 
-/// Eight even shards are split by the first bytes, permanently: a directory keeps the shards of its
-/// bootstrap.
-#[tokio::test]
-async fn the_status_hints_when_text_keys_leave_even_shards_empty() {
-    let directory = directory();
-    let db = Engine::builder(directory.path()).shards(8).start().await.unwrap();
-    assert_eq!(db.status().hints(), [""; 0]);
-    let mut users = flotilla::WriteBatch::new();
-    for n in 0..2000 {
-        users.put(format!("user/{n}"), "x");
-    }
-    db.write(users).await.unwrap();
-    // The statistics are updated after the reply.
-    let told = async {
-        while db.status().hints().is_empty() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), told).await.expect("a hint");
-    let hints = db.status().hints();
-    assert!(hints.len() == 1 && hints[0].contains("split_at"), "{hints:?}");
-    db.shutdown().await.unwrap();
-}
-
 /// With this many shards a lane does not visit all of them at every tick.
 #[tokio::test]
 async fn a_hundred_shards_on_one_lane_elect_leaders_and_expire_their_keys() {

@@ -167,7 +167,7 @@ impl Builder {
     ///
     /// This suits keys that begin with random bytes. Text uses few of the 256 values of a byte: of eight
     /// shards, one would hold all keys that begin with a small letter. Use [`Builder::split_at`] for such
-    /// keys. [`Status::hints`](crate::Status::hints) reports when nearly all keys lie in few shards.
+    /// keys, or leave it to the cluster: shards split by themselves when they grow or get busy.
     pub fn shards(mut self, shards: u32) -> Builder {
         self.shards = Some(shards);
         self

@@ -1,12 +1,8 @@
 //! The status of a node and its shards.
 
 use crate::health::Health;
-use crate::splits::escape_key;
 use flotilla_router::nodes::MemberState;
 use flotilla_shard::{GroupId, KeyRange, NodeId, Role, ShardStatus};
-
-/// With fewer keys than this, [`Status::hints`] does not evaluate their distribution.
-const KEYS_JUDGED_MIN: u64 = 1000;
 
 /// The status of a node and its shards. The values of different shards may come from slightly different
 /// times.
@@ -124,34 +120,16 @@ impl Status {
     }
 
     /// Recommendations for the operator, one sentence each: about keys that are closed while a backup is
-    /// being restored, and about nearly all keys lying in few of the shards. Usually empty.
+    /// being restored. Usually empty.
     pub fn hints(&self) -> Vec<String> {
-        if !self.health.restoring.is_empty() {
-            return vec![
-                "A backup is being restored, and requests for its keys are refused meanwhile. If no restore is \
-                 running, repeat it, or end it with `flotilla backup restore --cancel`"
-                    .to_owned(),
-            ];
-        }
-        let keys: u64 = self.shards.iter().map(|shard| shard.keys_estimate).sum();
-        let mut fullest: Vec<&ShardStatus> = self.shards.iter().collect();
-        fullest.sort_by_key(|shard| std::cmp::Reverse(shard.keys_estimate));
-        let few = &fullest[..(fullest.len() / 4).max(1).min(fullest.len())];
-        let held: u64 = few.iter().map(|shard| shard.keys_estimate).sum();
-        if fullest.len() < 2 || keys < KEYS_JUDGED_MIN || held < keys - keys / 10 {
+        if self.health.restoring.is_empty() {
             return Vec::new();
         }
-        let starts: Vec<String> =
-            few.iter().map(|shard| format!("`{}`", escape_key(&shard.range.start))).collect();
-        vec![format!(
-            "{} % of the keys lie in {} of {} shards (from {}): the others hold almost nothing. Shards are fixed \
-             when a cluster is created, and a number of shards divides the key space evenly, not your keys. Choose \
-             where they begin (`split_at`, `--split-at`) in a new cluster, and copy the keys there",
-            held * 100 / keys,
-            few.len(),
-            fullest.len(),
-            starts.join(", "),
-        )]
+        vec![
+            "A backup is being restored, and requests for its keys are refused meanwhile. If no restore is \
+             running, repeat it, or end it with `flotilla backup restore --cancel`"
+                .to_owned(),
+        ]
     }
 
     /// Number of shards that this node leads.
@@ -160,49 +138,5 @@ impl Status {
             return 0;
         }
         self.shards.iter().filter(|shard| shard.role == Role::Leader).count()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use bytes::Bytes;
-    use flotilla_shard::{Epoch, GroupId, KeyRange};
-
-    fn status(keys: &[u64]) -> Status {
-        let shards = keys.iter().zip(1u8..).map(|(keys, group)| ShardStatus {
-            group: GroupId(group.into()),
-            range: KeyRange { start: Bytes::copy_from_slice(&[b'a' + group]), end: None },
-            epoch: Epoch::FIRST,
-            role: Role::Leader,
-            leader: Some(NodeId(1)),
-            term: 1,
-            last_index: 1,
-            commit_index: 1,
-            applied_index: 1,
-            persisted_index: 1,
-            keys_estimate: *keys,
-            suspect: false,
-            needs_snapshot: false,
-            installing: false,
-            leased: false,
-            nodes: vec![NodeId(1)],
-        });
-        let health = Health::default();
-        let (shards, nodes) = (shards.collect(), vec![(NodeId(1), MemberState::Member)]);
-        Status::new(NodeId(1), "a", NodeState::Running, shards, Vec::new(), nodes, health)
-    }
-
-    #[test]
-    fn nearly_empty_shards_are_reported_with_advice() {
-        for well in [&[][..], &[5000], &[999, 0], &[2000, 300], &[500, 500, 500, 500, 0, 0, 0, 0]] {
-            assert_eq!(status(well).hints(), [""; 0], "{well:?}");
-        }
-        let hints = status(&[0, 0, 40, 2000, 0, 0, 0, 3000]).hints();
-        let [hint] = &hints[..] else { panic!("one hint: {hints:?}") };
-        for words in ["99 %", "2 of 8 shards", "`i`, `e`", "split_at"] {
-            assert!(hint.contains(words), "{hint}");
-        }
-        assert_eq!(status(&[1000, 0]).hints().len(), 1);
     }
 }

@@ -16,6 +16,7 @@ mod typed;
 
 use std::net::TcpListener;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -376,6 +377,34 @@ fn status_fails_if_no_node_responds() {
 }
 
 #[test]
+fn placement_is_paused_shows_what_would_follow_and_is_resumed() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("flotilla.toml");
+    std::fs::write(&file, "[placement]\nsplit_bytes = 1000\nload_period = '1s'").unwrap();
+    let node = Node::serve(&dir.path().join("data"), &["--config", file.to_str().unwrap()]);
+    node.await_ready();
+    let placement = |action| {
+        let ended = run_with(&["placement", action, "--admin-addr", &node.admin]);
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+        ended.stdout
+    };
+    assert!(placement("pause").starts_with("Placement is paused"));
+    for key in ["a", "b"] {
+        assert_eq!(node.redis(&format!("SET {key} {}", key.repeat(800))), "+OK\r\n");
+    }
+    let until = Instant::now() + Duration::from_secs(60);
+    let await_plan = |words| {
+        while !placement("plan").contains(words) {
+            assert!(Instant::now() < until, "the plan does not say {words:?}");
+        }
+    };
+    await_plan("more than placement.split_bytes");
+    assert!(placement("resume").starts_with("Placement is automatic"));
+    await_plan("nothing to do");
+    assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
+}
+
+#[test]
 fn the_demo_ends_by_itself_and_leaves_nothing() {
     let temporary = tempfile::tempdir().unwrap();
     let ended =
@@ -387,6 +416,22 @@ fn the_demo_ends_by_itself_and_leaves_nothing() {
         assert!(ended.stdout.contains(words), "no {words:?} in\n{}", ended.stdout);
     }
     assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn the_demo_shows_a_split_and_a_node_that_joins_and_starts_that_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let arguments = ["demo", "--dir", dir.path().to_str().unwrap(), "--keys", "6000"];
+    let mut demo = Process::start(flotilla(&arguments).args(["--join-after", "0s"]));
+    let (mut has_split, mut has_share) = (false, false);
+    demo.await_line(|line| {
+        has_split |= line.ends_with("shards: 2");
+        has_share |= line.contains(", node 4 ") && !line.ends_with("/0");
+        (has_split && has_share).then_some(())
+    });
+    assert_eq!(demo.end_by(Signal::INT).code, Some(0));
+    let again = run(flotilla(&arguments).args(["--for", "1s"]));
+    assert!(again.code == Some(0) && again.stdout.contains("node 4"), "{again:?}");
 }
 
 #[test]

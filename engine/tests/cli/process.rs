@@ -68,7 +68,7 @@ impl Process {
     }
 
     /// Waits for a line on standard output for which `wanted` returns a value.
-    pub fn await_line<T>(&mut self, wanted: impl Fn(&str) -> Option<T>) -> T {
+    pub fn await_line<T>(&mut self, mut wanted: impl FnMut(&str) -> Option<T>) -> T {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());

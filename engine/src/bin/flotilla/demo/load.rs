@@ -35,11 +35,17 @@ impl Progress {
         Progress { bar }
     }
 
-    fn running() -> Progress {
+    /// A line that is redrawn.
+    pub fn running() -> Progress {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
         let style = "{spinner} {msg}";
         bar.set_style(ProgressStyle::with_template(style).expect("a constant template is valid"));
         Progress { bar }
+    }
+
+    /// Hides the bar while `print` runs.
+    pub fn suspend(&self, print: impl FnOnce()) {
+        self.bar.suspend(print);
     }
 
     /// Removes the bar.
@@ -109,13 +115,14 @@ impl Load {
     }
 
     /// Runs the light load, verifies the values that it reads, and reports throughput and latency:
-    /// on one line that is redrawn, or through `report` every `interval`. Ends at `until`, if
-    /// given.
+    /// on the line of `progress`, or on a new one every `interval`, with the time since `began`. Ends at
+    /// `until`, if given.
     pub async fn keep(
         &self,
+        began: Instant,
         until: Option<Instant>,
         interval: Option<Duration>,
-        report: &dyn Fn(&str),
+        progress: &Progress,
     ) -> Result<Totals, String> {
         let workers = (0..WORKERS).map(|worker| Box::pin(self.work(worker)));
         let workers = futures_util::future::try_join_all(workers);
@@ -127,7 +134,7 @@ impl Load {
         };
         tokio::select! {
             worked = workers => worked.map(|_| ())?,
-            () = self.report(interval, report) => {}
+            () = self.report(began, interval, progress) => {}
             () = over => {}
         }
         Ok(Totals {
@@ -162,11 +169,9 @@ impl Load {
     }
 
     /// Reports every second, or every `interval`, forever.
-    async fn report(&self, interval: Option<Duration>, report: &dyn Fn(&str)) {
-        let began = Instant::now();
-        let progress = Progress::running();
+    async fn report(&self, began: Instant, interval: Option<Duration>, progress: &Progress) {
         let period = interval.unwrap_or(Duration::from_secs(1));
-        let mut ticks = tokio::time::interval_at(began + period, period);
+        let mut ticks = tokio::time::interval_at(Instant::now() + period, period);
         loop {
             ticks.tick().await;
             let mut latencies =
@@ -185,7 +190,7 @@ impl Load {
                 self.retries.load(Ordering::Relaxed)
             );
             match interval {
-                Some(_) => report(&line),
+                Some(_) => say!("{line}"),
                 None => progress.bar.set_message(line),
             }
             progress.bar.tick();

@@ -1,8 +1,9 @@
 //! `flotilla demo`: a whole cluster in one process, with real sockets, under load.
 //!
-//! Only the keys are special to the demo: the nodes are those of `flotilla serve`, each with its
+//! Only the keys and the small size at which shards split are special to the demo: the nodes are those of `flotilla serve`, each with its
 //! own directory, journal, store, lanes and ports.
 
+mod changes;
 mod data;
 mod load;
 
@@ -18,6 +19,7 @@ use flotilla::settings::{Peers, Settings, Size, typed};
 use flotilla::splits::escape_key;
 use tokio::time::Instant;
 
+use self::changes::Changes;
 use self::load::{Load, Progress};
 use crate::tables;
 use flotilla::server::admin::Verdict;
@@ -28,6 +30,9 @@ const READY_POLL: Duration = Duration::from_millis(20);
 /// Interval of load reports where no line can be redrawn.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Shards split so that the keys end in about this many.
+const SHARDS_AT_LAST: u64 = 8;
+
 /// Arguments of `flotilla demo`.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
@@ -35,8 +40,8 @@ pub struct DemoArgs {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
 
-    /// Number of shards, split evenly over keys that begin with two letters.
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=i64::from(data::SHARDS_MAX)))]
+    /// Number of shards to begin with, split evenly over keys that begin with two letters.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(data::SHARDS_MAX)))]
     shards: u32,
 
     /// Redis port of node 1; the other nodes use the next ones. Default: free ports.
@@ -54,6 +59,10 @@ pub struct DemoArgs {
     /// Stop after this time, like 10s or 2m. Default: run until Ctrl-C.
     #[arg(long = "for", value_name = "DURATION", value_parser = typed::seconds)]
     duration: Option<Duration>,
+
+    /// Another node joins so long after the keys are loaded, unless there is only one.
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = typed::seconds)]
+    join_after: Duration,
 
     /// Number of keys to load first.
     #[arg(long, value_name = "N", default_value_t = 20_000)]
@@ -117,9 +126,11 @@ async fn demo(args: &DemoArgs, dir: &Path) -> Result<(), Failure> {
             return Ok(());
         }
     };
-    let nodes = started?;
+    let (mut nodes, peers) = started?;
+    let mut joined = None;
+    let joining = join(args, dir, &peers, nodes.len(), &mut joined);
     let shown = tokio::select! {
-        shown = show(args, &nodes, began) => shown,
+        shown = show(args, &nodes, began, joining) => shown,
         signal = signals.next() => {
             say!("\n{signal}: stopping.");
             Ok(())
@@ -128,6 +139,7 @@ async fn demo(args: &DemoArgs, dir: &Path) -> Result<(), Failure> {
             Err(Failure::runtime(format!("a node stopped itself: {reason}")))
         }
     };
+    nodes.extend(joined);
     let stopped = tokio::select! {
         stopped = stop(nodes) => stopped,
         signal = signals.next() => {
@@ -137,36 +149,24 @@ async fn demo(args: &DemoArgs, dir: &Path) -> Result<(), Failure> {
     shown.and(stopped)
 }
 
-async fn start(args: &DemoArgs, dir: &Path) -> Result<Vec<RunningNode>, Failure> {
+/// Starts the nodes. Returns them, and the peer addresses of those that founded the cluster.
+async fn start(args: &DemoArgs, dir: &Path) -> Result<(Vec<RunningNode>, Vec<String>), Failure> {
     // Bind all sockets first: the nodes need each other's ports.
+    let mut sockets: Vec<(Settings, Listeners)> =
+        (1..=args.nodes).map(|id| prepare(args, dir, id)).collect::<Result<_, _>>()?;
+    let addresses: Vec<String> = sockets.iter().map(|(it, _)| it.peer_addr.clone()).collect();
     let mut peers = Peers::default();
-    let mut sockets: Vec<(Settings, Listeners)> = Vec::new();
-    for (id, offset) in (1..=u64::from(args.nodes)).zip(0..) {
-        let listen = |key, base: Option<u16>| {
-            bind(key, &format!("127.0.0.1:{}", base.map_or(0, |port| port + offset)))
-        };
-        let peer = listen("peer_addr", None)?;
-        peers.insert(id, &address_of(&peer)?).map_err(Failure::runtime)?;
-        let resp = listen("--resp-port", args.resp_port)?;
-        let admin = listen("--admin-port", args.admin_port)?;
-
-        let mut settings = Settings::default();
-        settings.cluster_name = "demo".to_owned();
-        settings.node_id = id;
-        settings.data_dir = dir.join(format!("node{id}"));
-        settings.resp_addr = address_of(&resp)?;
-        settings.admin_addr = address_of(&admin)?;
-        settings.split_at = data::splits(args.shards).iter().map(|key| escape_key(key)).collect();
-        // All nodes share this machine, so each gets less memory than a server.
-        settings.storage.memtable_bytes = Size::mib(32);
-        settings.storage.cache_bytes = Size::mib(32);
-        settings.storage.segment_bytes = Size::mib(16);
-        let peer = (args.nodes > 1).then_some(peer);
-        sockets.push((settings, Listeners::bound(peer, resp, admin)));
+    for (id, address) in (1..).zip(&addresses) {
+        peers.insert(id, address).map_err(Failure::runtime)?;
     }
     for (settings, _) in &mut sockets {
         settings.peers = peers.clone();
+        settings.split_at = data::splits(args.shards).iter().map(|key| escape_key(key)).collect();
         settings.check().map_err(Failure::usage)?;
+    }
+    // It has joined in an earlier run.
+    if directory(dir, args.nodes + 1).exists() {
+        sockets.push(prepare_joining(args, dir, &addresses)?);
     }
     let starting = sockets
         .into_iter()
@@ -174,7 +174,72 @@ async fn start(args: &DemoArgs, dir: &Path) -> Result<Vec<RunningNode>, Failure>
     let nodes: Vec<RunningNode> =
         futures_util::future::join_all(starting).await.into_iter().collect::<Result<_, _>>()?;
     ready(&nodes).await?;
-    Ok(nodes)
+    Ok((nodes, addresses))
+}
+
+fn directory(dir: &Path, node: u16) -> PathBuf {
+    dir.join(format!("node{node}"))
+}
+
+/// The settings and sockets of the node `id`, without its place in the cluster.
+fn prepare(args: &DemoArgs, dir: &Path, id: u16) -> Result<(Settings, Listeners), Failure> {
+    let listen = |key, base: Option<u16>| {
+        bind(key, &format!("127.0.0.1:{}", base.map_or(0, |port| port + (id - 1))))
+    };
+    let peer = listen("peer_addr", None)?;
+    let resp = listen("--resp-port", args.resp_port)?;
+    let admin = listen("--admin-port", args.admin_port)?;
+
+    let mut settings = Settings::default();
+    settings.cluster_name = "demo".to_owned();
+    settings.node_id = u64::from(id);
+    settings.data_dir = directory(dir, id);
+    settings.peer_addr = address_of(&peer)?;
+    settings.resp_addr = address_of(&resp)?;
+    settings.admin_addr = address_of(&admin)?;
+    // All nodes share this machine, so each gets less memory than a server.
+    settings.storage.memtable_bytes = Size::mib(32);
+    settings.storage.cache_bytes = Size::mib(32);
+    settings.storage.segment_bytes = Size::mib(16);
+    settings.placement.split_bytes = split_bytes(args);
+    settings.placement.load_period = Duration::from_secs(1);
+    let peer = (args.nodes > 1).then_some(peer);
+    Ok((settings, Listeners::bound(peer, resp, admin)))
+}
+
+fn prepare_joining(
+    args: &DemoArgs,
+    dir: &Path,
+    members: &[String],
+) -> Result<(Settings, Listeners), Failure> {
+    let (mut settings, listeners) = prepare(args, dir, args.nodes + 1)?;
+    settings.join = members.to_vec();
+    Ok((settings, listeners))
+}
+
+/// Half as much again as each of the last shards has, in whole MiB.
+fn split_bytes(args: &DemoArgs) -> Size {
+    let row_bytes = (data::key(0).len() + data::value(0).len()) as u64;
+    let bytes = args.keys.saturating_mul(row_bytes) / SHARDS_AT_LAST * 3 / 2;
+    Size::mib(bytes.div_ceil(1 << 20).max(1))
+}
+
+/// Lets one more node join when it is time, unless it is among the `running` ones. Returns what to say about it.
+async fn join(
+    args: &DemoArgs,
+    dir: &Path,
+    members: &[String],
+    running: usize,
+    joined: &mut Option<RunningNode>,
+) -> Result<String, Failure> {
+    if args.nodes == 1 || running > members.len() {
+        return std::future::pending().await;
+    }
+    tokio::time::sleep(args.join_after).await;
+    let (settings, listeners) = prepare_joining(args, dir, members)?;
+    let node = joined.insert(RunningNode::start(&settings, listeners).await?);
+    let (id, redis, admin) = (settings.node_id, node.resp_address(), node.admin_address());
+    Ok(format!("node {id} has joined, and gets its share: redis {redis}, admin http://{admin}"))
 }
 
 fn address_of(listener: &TcpListener) -> Result<String, Failure> {
@@ -200,8 +265,13 @@ async fn ready(nodes: &[RunningNode]) -> Result<(), Failure> {
     }
 }
 
-/// Loads the keys, prints the status, and runs a light load until the end.
-async fn show(args: &DemoArgs, nodes: &[RunningNode], began: Instant) -> Result<(), Failure> {
+/// Loads the keys, prints the status, and runs a light load until the end. Meanwhile `joining` adds a node.
+async fn show(
+    args: &DemoArgs,
+    nodes: &[RunningNode],
+    began: Instant,
+    joining: impl Future<Output = Result<String, Failure>>,
+) -> Result<(), Failure> {
     say!("Ready after {:.1} s. Loading {} keys ...", began.elapsed().as_secs_f64(), args.keys);
     let load = Load::new(nodes.iter().map(|node| node.engine().clone()).collect(), args.keys);
     let progress = Progress::loading(args.keys);
@@ -218,14 +288,32 @@ async fn show(args: &DemoArgs, nodes: &[RunningNode], began: Instant) -> Result<
     print_status(nodes);
     print_next_steps(args, nodes);
 
+    say!(
+        "Shards split at {} here; a server waits for {}.",
+        split_bytes(args),
+        Settings::default().placement.split_bytes
+    );
     let until = args.duration.map(|duration| began + duration);
     match until {
         Some(_) => say!("Keeping a light load until the time is over; Ctrl-C ends it earlier."),
         None => say!("Keeping a light load; Ctrl-C ends it."),
     }
-    let report = |line: &str| say!("{line}");
+    let progress = Progress::running();
+    let report = |line: &str| progress.suspend(|| say!("{line}"));
     let interval = if std::io::stderr().is_terminal() { None } else { Some(REPORT_INTERVAL) };
-    let totals = load.keep(until, interval, &report).await.map_err(Failure::runtime)?;
+    let mut changes = Changes::new(nodes[0].engine().clone(), began);
+    let growing = async {
+        let joined = joining.await?;
+        report(&format!("{:>5} s  {joined}", began.elapsed().as_secs()));
+        std::future::pending().await
+    };
+    let totals = tokio::select! {
+        totals = load.keep(began, until, interval, &progress) => totals.map_err(Failure::runtime),
+        failed = growing => failed,
+        () = changes.follow(&report) => unreachable!("it follows for ever"),
+    };
+    progress.finish();
+    let totals = totals?;
     say!("Done: {totals}.");
     Ok(())
 }
@@ -267,6 +355,8 @@ fn print_next_steps(args: &DemoArgs, nodes: &[RunningNode]) {
     say!("  curl -s http://{}/status", first.admin_address());
     say!("  curl -s http://{}/metrics | grep ^flotilla_shards", first.admin_address());
     say!("  {program} status --admin-addr {}", admins.join(","));
+    say!("  {program} shard list --admin-addr {}", first.admin_address());
+    say!("  {program} placement plan --admin-addr {}", first.admin_address());
     say!("  redis-benchmark -p {} -t set,get -c 64 -n 100000", first.resp_address().port());
     if args.dir.is_none() {
         say!("The data is deleted at the end: use --dir DIR to keep it.");

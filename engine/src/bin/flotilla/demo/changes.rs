@@ -1,0 +1,59 @@
+//! Says what the cluster does by itself: shards that split and merge, and replicas that move.
+
+use std::time::Duration;
+
+use flotilla::{ClusterNode, ClusterShard, Engine};
+use tokio::time::Instant;
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Replicas and leaders change several times for each split: they are shown after so many equal looks.
+const STEADY_LOOKS: u32 = 4;
+
+/// The changes of a cluster, as one of its nodes sees them.
+pub struct Changes {
+    engine: Engine,
+    began: Instant,
+    /// The last line about the shards, and that about the nodes.
+    said: [String; 2],
+}
+
+impl Changes {
+    /// Times are counted from `began`.
+    pub fn new(engine: Engine, began: Instant) -> Changes {
+        Changes { engine, began, said: Default::default() }
+    }
+
+    /// Passes a line to `say` whenever shards or replicas have come to rest in a new way. Never returns.
+    pub async fn follow(&mut self, say: &dyn Fn(&str)) {
+        let mut looks = tokio::time::interval(LOOK_INTERVAL);
+        let (mut seen, mut equal) = (None, 0);
+        loop {
+            looks.tick().await;
+            let shards = self.engine.shards().await.ok().and_then(|shards| of_shards(&shards));
+            let nodes = self.engine.nodes().await.ok().and_then(|nodes| of_nodes(&nodes.nodes));
+            equal = if nodes == seen { equal + 1 } else { 1 };
+            seen.clone_from(&nodes);
+            let nodes = nodes.filter(|_| equal >= STEADY_LOOKS);
+            for (said, line) in self.said.iter_mut().zip([shards, nodes]) {
+                let Some(line) = line.filter(|line| line != said) else { continue };
+                say(&format!("{:>5} s  {line}", self.began.elapsed().as_secs()));
+                *said = line;
+            }
+        }
+    }
+}
+
+/// `None` while keys are on their way.
+fn of_shards(shards: &[ClusterShard]) -> Option<String> {
+    let moves = |shard: &ClusterShard| shard.range.is_empty() || shard.takes_from.is_some();
+    (!shards.iter().any(moves)).then(|| format!("shards: {}", shards.len()))
+}
+
+/// `None` while replicas are on their way.
+fn of_nodes(nodes: &[ClusterNode]) -> Option<String> {
+    let held = |node: &ClusterNode| format!("node {} {}/{}", node.id, node.leaders, node.replicas);
+    let held: Vec<String> = nodes.iter().map(held).collect();
+    let is_at_rest = nodes.iter().all(|node| node.left_to_move == 0);
+    is_at_rest.then(|| format!("leaders/replicas: {}", held.join(", ")))
+}

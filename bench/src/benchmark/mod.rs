@@ -2,6 +2,7 @@
 //!
 //! * [`run`]: one workload against one store.
 //! * [`scale`]: the same workload over numbers of shards and of clients.
+//! * [`idle`]: what shards without requests cost.
 //! * [`peers`]: the same workloads against several stores in turn.
 //! * [`compare`]: a regression check between two results or two builds.
 //! * [`interrupt`]: ends a series of rounds early and keeps the results of the completed ones.
@@ -10,6 +11,7 @@
 //! ([`crate::report`]).
 
 pub mod compare;
+pub mod idle;
 pub mod interrupt;
 pub mod peers;
 pub mod run;

@@ -74,7 +74,10 @@ pub use format::{
     FORMAT_WITH_LIMITS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
     FORMAT_WITH_USERS, FRAMES_NEWEST, Format, frames_format, is_readable, stored_format,
 };
-pub use heartbeats::{LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness, LivenessOptions};
+pub use heartbeats::{
+    Contact, Cover, Departures, LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness,
+    LivenessOptions, Offer,
+};
 pub use inventory::{Found, Inventory, LatestReplica, Presence, Present};
 pub use lane::Wiring;
 pub use lanes::{LaneCompletion, LaneOptions, Lanes, Leadership, ShardReading};

@@ -309,9 +309,23 @@ pub struct SharedStatus {
     pub members: Arc<Members>,
     /// The atomics.
     pub status: Arc<PublishedStatus>,
+    /// The node of [`Descriptor::preferred`], which a walk over all shards finds here without a cache miss.
+    pub(crate) preferred: NodeId,
 }
 
 impl SharedStatus {
+    /// Of a replica whose shard is as described by `report`.
+    pub(crate) fn new(report: ShardReport, status: Arc<PublishedStatus>) -> SharedStatus {
+        let ShardReport { descriptor, members } = report;
+        let preferred = descriptor.preferred().node;
+        SharedStatus {
+            descriptor: Arc::new(descriptor),
+            members: Arc::new(members),
+            status,
+            preferred,
+        }
+    }
+
     /// The group with its members.
     pub(crate) fn report(&self) -> ShardReport {
         ShardReport {

@@ -200,8 +200,9 @@ impl Life {
         let (events, for_all) = self.mailbox.take_events();
         let mut bags: BTreeMap<GroupId, Vec<Event>> = BTreeMap::new();
         for notice in for_all {
-            for group in self.replicas.keys() {
+            for (group, hosted) in &self.replicas {
                 let event = match notice {
+                    ForAll::Unreachable(_) if !hosted.replica.is_sending() => continue,
                     ForAll::Unreachable(node) => Event::Unreachable(node),
                     ForAll::MayLead(may_lead) => Event::MayLead(may_lead),
                 };
@@ -308,7 +309,7 @@ impl Life {
         for (node, heartbeat) in self.liveness.heartbeats_due(now.time) {
             Outbox::send(&self.mailbox, node, vec![OutboundMessage::LaneHeartbeat(heartbeat)]);
         }
-        let has_lost = self.liveness.take_lost();
+        let woken = self.liveness.take_woken(now.time, false);
         let freeze = self.wants_freeze(scene, now);
         let heartbeat = scene.options.heartbeat_interval;
         let trim = now.conditions.log_keep_bytes < u64::MAX;
@@ -320,7 +321,7 @@ impl Life {
                 }
             };
             push(hosted.is_eager(now.time.0), Event::Raft(raft::Event::Campaign));
-            let due = has_lost || hosted.replica.is_due(now);
+            let due = woken.contains(group) || hosted.replica.is_due(now);
             push(due, Event::Tick);
             push(freeze, Event::Freeze);
             push(trim, Event::Trim);

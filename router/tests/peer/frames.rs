@@ -15,9 +15,9 @@ use flotilla_router::upgrade::Report;
 use flotilla_router::users::UserList;
 use flotilla_shard::snapshot::{AbortReason, DeclineReason, Offer, Summary, TransferId};
 use flotilla_shard::{
-    Answer, BatchChange, Consistency, Descriptor, Entry, Epoch, GroupId, GroupMessage, KeyRange,
-    LaneGeneration, LaneGenerations, LaneHeartbeat, Members, Message, NodeId, Operation, Origin,
-    Piggyback, Placement, Refusal, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote,
+    Answer, BatchChange, Consistency, Departures, Descriptor, Entry, Epoch, GroupId, GroupMessage,
+    KeyRange, LaneGeneration, LaneGenerations, LaneHeartbeat, Members, Message, NodeId, Operation,
+    Origin, Piggyback, Placement, Refusal, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote,
     ShardReport, SnapshotMessage, Write, WriteOutcome,
 };
 use proptest::collection::vec;
@@ -142,7 +142,10 @@ fn message() -> impl Strategy<Value = PeerMessage> {
         (any::<u16>(), any::<u64>(), any::<u64>()).prop_map(|(lane, number, epoch)| {
             let generations =
                 LaneGenerations { leader: LaneGeneration(epoch), follower: LaneGeneration(!epoch) };
-            PeerMessage::LaneHeartbeat(LaneHeartbeat { lane, number, generations })
+            let groups = vec![GroupId(number); (epoch % 3) as usize];
+            let departed = Departures { generation: LaneGeneration(epoch), groups };
+            let departures = (lane % 2 == 0).then(|| vec![departed; (number % 3) as usize]);
+            PeerMessage::LaneHeartbeat(LaneHeartbeat { lane, number, generations, departures })
         }),
         forwarded().prop_map(|(id, operation, consistency, timeout_ms)| {
             let body = ForwardedRequest {

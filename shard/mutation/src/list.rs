@@ -46,6 +46,8 @@ mutations! {
     LeaseBeyondDrift "serve a lease read beyond clock drift",
     /// A lane keeps its generation although one of its followers follows another leader.
     KeepGenerationOnLeave "keep a lane generation when a follower leaves",
+    /// A lane does not wake the groups that rely on another lane when that one is silent.
+    SleepThroughSilence "a sleeping group that nobody wakes",
     /// A follower acts before it has processed the promise that its lane made for it.
     IgnoreLanePromise "act before applying the promise of the lane",
     /// A shard that goes on after the loss of most voters gives versions that these may have given.

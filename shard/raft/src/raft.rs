@@ -157,7 +157,7 @@ impl Raft {
         {
             node.core.evict();
             node.core.has_ready = false;
-            node.quiesce(now);
+            node.schedule_heartbeat(now);
         }
     }
 

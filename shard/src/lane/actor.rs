@@ -58,7 +58,7 @@ impl ReplicaActor {
         }
         if !self.replica.needs_turn() {
             if let Some(now) = handled_at {
-                self.slot.next_tick.set(self.replica.next_tick());
+                self.slot.note_timers(&self.replica, now.time);
                 self.slot.postponed.borrow_mut().note(&self.replica);
                 self.lane.schedule(&self.slot, &now);
             }
@@ -66,7 +66,7 @@ impl ReplicaActor {
         }
         let now = handled_at.unwrap_or_else(|| self.lane.now());
         self.lane.with_effects(|effects| self.replica.turn(&now, effects));
-        self.slot.note(&self.replica, &now);
+        self.lane.note_turn(&self.slot, &self.replica, &now);
         self.slot.postponed.borrow_mut().note(&self.replica);
         self.lane.schedule(&self.slot, &now);
         self.lane.note_reaping(self.replica.group(), self.replica.wants_to_reap(&now));

@@ -25,6 +25,10 @@ pub(crate) enum LaneEvent {
     Replicas(Vec<(GroupId, Event)>),
     /// For every replica on the lane.
     AllReplicas(Box<dyn Fn() -> Event + Send>),
+    /// The node's reasons not to lead have changed.
+    Eligibility,
+    /// [`Event::Unreachable`] for the replicas that it concerns.
+    Unreachable(NodeId),
     /// Each is an [`Event::Request`] for its group. Like the next two, they come in large numbers, and are
     /// shorter than events.
     Requests(Vec<Request>),

@@ -32,7 +32,7 @@ impl Lane {
                 change: Change::Birth { meta: record },
             });
         });
-        self.host(start);
+        self.host(vec![start]);
     }
 
     /// The death of the group's replica is durable in the journal.
@@ -61,8 +61,7 @@ impl Lane {
                     // Fails only if the actor died, which has halted the node already.
                     let _ = address.send(Close).await;
                 }
-                // The replica's last turn has used it.
-                lane.schedule.borrow_mut().remove(slot.place);
+                lane.forget(&slot);
             }
             // Everything that the replica still had to write precedes its death.
             lane.with_effects(|effects| {

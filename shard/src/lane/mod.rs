@@ -11,21 +11,24 @@
 //! | `wiring` | the services that a lane uses |
 //! | `actor` | the actix actor around a replica |
 //! | `freeze` | which memtables are frozen for a checkpoint |
-//! | `schedule` | when groups are due |
+//! | `schedule`, `elections` | when groups are due; the pace of campaigns |
+//! | `eligibility` | telling replicas whether the node may lead |
 //! | `slot` | the lane's copy of a replica's state |
 //! | `lifecycle`, `lifecycle_events` | replicas that begin and end while the node runs |
-//! | `tick` | periodic work |
+//! | `timer`, `tick` | periodic work: when, and what |
 //! | `perform` | performing effects |
 //!
 //! Invariants:
 //!
-//! * One timer per lane; a group that needs no tick gets none.
+//! * One timer per lane; a group that needs no tick gets none, and is not looked at.
 //! * After a halt no effect leaves the lane: no acknowledgement, no vote.
 //!
 //! What is absent: the logic of groups (`replica`), and the assignment of groups to lanes
 //! (`lanes`).
 
 mod actor;
+mod elections;
+mod eligibility;
 mod freeze;
 mod inbox;
 mod lifecycle;
@@ -34,12 +37,14 @@ pub(crate) mod perform;
 mod schedule;
 mod slot;
 mod tick;
+mod timer;
 mod wiring;
 
 pub(crate) use inbox::{Inbox, LaneEvent};
 pub(crate) use slot::GroupSlot;
 pub use wiring::Wiring;
 
+use elections::Elections;
 use schedule::Schedule;
 
 use crate::admission::responses::LargeResponse;
@@ -47,12 +52,14 @@ use crate::clock;
 use crate::descriptor::NodeId;
 use crate::heartbeats::{LaneHeartbeat, Liveness};
 use crate::lane::actor::{Close, Events, ReplicaActor};
+use crate::lanes::load::Load;
 use crate::lanes::shared::LanesShared;
 use crate::outbox::OutboundMessage;
 use crate::replica::effects::{self, Effects, Event, Now};
 use crate::replica::reads::{ColdRead, ReadRequest};
 use crate::replica::{Replica, ReplicaStart};
 use crate::request::{Refusal, SharedReply};
+use crate::status::SharedStatus;
 use crate::supervise::supervise;
 use actix::Actor;
 use flotilla_raft::{self as raft, Ticket, Time};
@@ -82,8 +89,16 @@ pub(crate) struct Lane {
     /// When the groups were last asked to compact their logs.
     trimmed_at: Cell<Instant>,
     schedule: RefCell<Schedule>,
-    /// Number of ticks so far.
-    ticks: Cell<usize>,
+    elections: RefCell<Elections>,
+    /// Replicas that may not know yet whether the node may lead, and whether they led. The last is told first.
+    untold: RefCell<Vec<(bool, GroupId)>>,
+    /// The lane leaves out ticks until then, unless it is roused.
+    dozes_until: Cell<Time>,
+    roused: Notify,
+    /// Requests have arrived since the last tick.
+    has_requests: Cell<bool>,
+    /// What the replicas held after their last turns.
+    load: RefCell<Load>,
     /// The last round of freezes that this lane has carried out.
     frozen_round: Cell<u64>,
     /// Reads that wait until fewer replies are in flight.
@@ -114,7 +129,12 @@ impl Lane {
             dirty: Notify::new(),
             trimmed_at: Cell::new(Instant::now()),
             schedule: RefCell::default(),
-            ticks: Cell::new(0),
+            elections: RefCell::new(Elections::new()),
+            untold: RefCell::default(),
+            dozes_until: Cell::new(Time(0)),
+            roused: Notify::new(),
+            has_requests: Cell::new(false),
+            load: RefCell::default(),
             frozen_round: Cell::new(0),
             deferred_reads: RefCell::default(),
             cold_replies: RefCell::default(),
@@ -194,14 +214,29 @@ impl Lane {
             batches.entry(group).or_insert_with(|| Vec::with_capacity(room)).push(event);
         };
         match event {
-            LaneEvent::Replica(group, event) => add(group, event),
+            LaneEvent::Replica(group, event) => {
+                if matches!(event, Event::Request(_)) {
+                    self.note_requests();
+                }
+                add(group, event);
+            }
             LaneEvent::Replicas(events) => {
                 events.into_iter().for_each(|(group, event)| add(group, event));
             }
             LaneEvent::AllReplicas(event) => {
                 self.slots.borrow().keys().for_each(|group| add(*group, event()));
             }
+            LaneEvent::Eligibility => {
+                self.deliver(batches, self.now());
+                self.eligibility_changed();
+            }
+            LaneEvent::Unreachable(node) => {
+                let slots = self.slots.borrow();
+                let sending = slots.iter().filter(|(_, slot)| slot.is_sending.get());
+                sending.for_each(|(group, _)| add(*group, Event::Unreachable(node)));
+            }
             LaneEvent::Requests(requests) => {
+                self.note_requests();
                 for request in requests {
                     add(request.group, Event::Request(request));
                 }
@@ -251,6 +286,7 @@ impl Lane {
                 });
             }
         }
+        self.rouse(self.liveness.next_tick());
     }
 
     fn deliver(&self, batches: &mut Batches, now: Now) {
@@ -277,6 +313,7 @@ impl Lane {
         });
         if let Some(at) = postponed.due_at(self.shared.options.heartbeat_interval) {
             self.schedule.borrow_mut().hasten(slot.place, at);
+            self.rouse(at);
         }
         is_postponed
     }
@@ -315,39 +352,48 @@ impl Lane {
     fn open(self: &Rc<Self>, wiring: Wiring, replicas: Vec<ReplicaStart>) {
         *self.wiring.borrow_mut() = Some(wiring);
         self.dirty.notify_one();
-        replicas.into_iter().for_each(|start| self.host(start));
+        self.host(replicas);
     }
 
     /// Publishes a replica's descriptor, which has changed.
     pub(super) fn publish(&self, replica: &Replica) {
         // A replica that is ending is not published any more.
         if self.slots.borrow().contains_key(&replica.group()) {
-            self.shared.publish(replica.report(), replica.status());
+            self.shared.publish(&[SharedStatus::new(replica.report(), replica.status())]);
         }
     }
 
-    /// Starts a replica on this lane.
-    fn host(self: &Rc<Self>, start: ReplicaStart) {
+    /// Starts replicas on this lane.
+    fn host(self: &Rc<Self>, starts: Vec<ReplicaStart>) {
+        let statuses: Vec<_> = starts.into_iter().map(|start| self.start(start)).collect();
+        self.shared.publish(&statuses);
+    }
+
+    fn start(self: &Rc<Self>, start: ReplicaStart) -> SharedStatus {
         let mut replica = Replica::new(start, self.now());
         replica.attach_liveness(self.liveness.clone());
         replica.attach_account(self.shared.write_account());
-        if !self.shared.may_lead() {
-            let mut effects = self.effects.borrow_mut();
-            replica.handle(&self.now(), Event::MayLead(false), &mut effects);
-        }
-        if self.shared.is_reluctant() {
-            let mut effects = self.effects.borrow_mut();
-            replica.handle(&self.now(), Event::Reluctant(true), &mut effects);
-        }
         let group = replica.group();
         let place = self.schedule.borrow_mut().add(group);
         let now = self.now();
         let slot = Rc::new(GroupSlot::new(&replica, &now, self.shared.freeze_round(), place));
+        for event in self.eligibility_events(&slot) {
+            replica.handle(&now, event, &mut self.effects.borrow_mut());
+        }
+        self.load.borrow_mut().include(&slot.held());
+        self.note_turn(&slot, &replica, &now);
         self.schedule(&slot, &now);
-        self.shared.publish(replica.report(), replica.status());
+        let status = SharedStatus::new(replica.report(), replica.status());
         let address = ReplicaActor::new(replica, self.clone(), slot.clone()).start();
         *slot.address.borrow_mut() = Some(address);
         self.slots.borrow_mut().insert(group, slot);
+        status
+    }
+
+    /// The replica of `slot` has had its last turn.
+    fn forget(&self, slot: &GroupSlot) {
+        self.schedule.borrow_mut().remove(slot.place);
+        self.load.borrow_mut().exclude(&slot.held());
     }
 
     fn close(self: &Rc<Self>, closed: oneshot::Sender<()>) {
@@ -367,6 +413,7 @@ impl Lane {
                     // Fails only if the actor died, which has halted the node already.
                     let _ = address.send(Close).await;
                 }
+                lane.forget(&slot);
             }
             lane.flush();
             let _ = closed.send(());
@@ -411,15 +458,6 @@ impl Lane {
                 }
             }
             perform::perform(self.number, &self.inbox, wiring, effects);
-        }
-    }
-
-    async fn tick_forever(self: Rc<Self>, tick_interval: Duration) {
-        let mut interval = tokio::time::interval(tick_interval);
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            interval.tick().await;
-            self.tick();
         }
     }
 

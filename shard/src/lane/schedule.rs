@@ -1,17 +1,23 @@
 //! When the groups of a lane need its clock, and which of them want to search for expired rows.
 //!
-//! A lane looks at this at every tick, however many groups it has, so the times of all groups lie side by
-//! side. The rest of their state is visited only when they are due, or from time to time.
+//! A lane looks at this at every tick, however many groups it has, and busy groups change their times at every
+//! turn. So the times lie side by side in blocks, and a tick reads only the blocks in which one may be due.
 
 use flotilla_raft::Time;
 use flotilla_storage::GroupId;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+/// Places in a block.
+const BLOCK: usize = 64;
+
 /// The times at which groups are due.
 #[derive(Default)]
 pub(super) struct Schedule {
     due_at: Vec<Time>,
+    /// For each block: none of its groups is due before this time.
+    earliest: Vec<Time>,
+    free: Vec<usize>,
     /// The group at each place; `None`: the place is free.
     groups: Vec<Option<GroupId>>,
     reaping: BTreeSet<GroupId>,
@@ -22,10 +28,10 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Adds `group`, and returns its place.
     pub(super) fn add(&mut self, group: GroupId) -> usize {
-        let free = self.groups.iter().position(Option::is_none);
-        let place = free.unwrap_or_else(|| {
+        let place = self.free.pop().unwrap_or_else(|| {
             self.due_at.push(Time::NEVER);
             self.groups.push(None);
+            self.earliest.resize(self.groups.len().div_ceil(BLOCK), Time::NEVER);
             self.groups.len() - 1
         });
         self.groups[place] = Some(group);
@@ -37,23 +43,45 @@ impl Schedule {
         self.due_at[place] = Time::NEVER;
         if let Some(group) = self.groups[place].take() {
             self.reaping.remove(&group);
+            self.free.push(place);
         }
     }
 
     /// The group at `place` is due at `at`.
     pub(super) fn set(&mut self, place: usize, at: Time) {
         self.due_at[place] = at;
+        self.earliest[place / BLOCK] = self.earliest[place / BLOCK].min(at);
     }
 
     /// The group at `place` is due at `at`, or before.
     pub(super) fn hasten(&mut self, place: usize, at: Time) {
-        self.due_at[place] = self.due_at[place].min(at);
+        self.set(place, self.due_at[place].min(at));
     }
 
     /// The groups that are due at `now`.
-    pub(super) fn due(&self, now: Time) -> Vec<GroupId> {
-        let due = self.due_at.iter().zip(&self.groups).filter(|(at, _)| **at <= now);
-        due.filter_map(|(_, group)| *group).collect()
+    pub(super) fn due(&mut self, now: Time) -> Vec<GroupId> {
+        let mut due = Vec::new();
+        let blocks = self.earliest.iter_mut().enumerate();
+        for (block, earliest) in blocks.filter(|(_, earliest)| **earliest <= now) {
+            *earliest = Time::NEVER;
+            for place in block * BLOCK..self.due_at.len().min((block + 1) * BLOCK) {
+                *earliest = self.due_at[place].min(*earliest);
+                if self.due_at[place] <= now {
+                    due.extend(self.groups[place]);
+                }
+            }
+        }
+        due
+    }
+
+    /// No group is due before this time.
+    pub(super) fn earliest(&self) -> Time {
+        self.earliest.iter().copied().min().unwrap_or(Time::NEVER)
+    }
+
+    /// True if some group wants to search for expired rows.
+    pub(super) fn is_reaping(&self) -> bool {
+        !self.reaping.is_empty()
     }
 
     /// Notes whether `group` wants to search for expired rows.

@@ -1,13 +1,16 @@
 //! A lane's copy of the replica's state that it needs without a message to the actor.
 
-use crate::descriptor::Epoch;
+use crate::descriptor::{Epoch, NodeId};
+use crate::format::Format;
 use crate::lane::actor::{Events, ReplicaActor};
+use crate::lane::elections::Urgency;
 use crate::lane::freeze::{FREEZE_ROUNDS_MAX, Freeze};
-use crate::lanes::load::Load;
+use crate::lanes::LaneOptions;
+use crate::lanes::load::Held;
 use crate::postponed::Postponed;
 use crate::replica::Replica;
 use crate::replica::effects::{Conditions, Now};
-use crate::status::PublishedStatus;
+use crate::status::{PublishedStatus, Role};
 use actix::Addr;
 use flotilla_raft::Time;
 use std::cell::{Cell, RefCell};
@@ -25,11 +28,22 @@ const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct GroupSlot {
     pub(super) address: RefCell<Option<Addr<ReplicaActor>>>,
     pub(super) postponed: RefCell<Postponed>,
-    pub(crate) next_tick: Cell<Time>,
+    next_tick: Cell<Time>,
+    /// See [`Replica::election`].
+    election: Cell<Option<(Time, Time)>>,
+    /// The replica waits for its turn to campaign, and gets no ticks meanwhile.
+    waits_as: Cell<Option<Urgency>>,
+    is_preferred: bool,
+    /// What the replica was told about its node.
+    pub(super) may_lead: Cell<bool>,
+    pub(super) is_reluctant: Cell<bool>,
     waiting_until: Cell<Option<Instant>>,
-    pressure_bytes: Cell<u64>,
-    log_bytes: Cell<u64>,
-    log_cache_bytes: Cell<u64>,
+    held: Cell<Held>,
+    /// See [`Replica::is_sending`].
+    pub(super) is_sending: Cell<bool>,
+    /// The leader's node and the shard's format, as last noted.
+    leader: Cell<(Option<NodeId>, Format)>,
+    wants_to_freeze: Cell<bool>,
     can_freeze: Cell<bool>,
     is_merging: Cell<bool>,
     /// The latest round of the next freeze, and the time of the last one.
@@ -47,14 +61,20 @@ pub(crate) struct GroupSlot {
 impl GroupSlot {
     pub(super) fn new(replica: &Replica, now: &Now, freeze_round: u64, place: usize) -> GroupSlot {
         let campaign_at = if replica.is_preferred() { now.time } else { Time::NEVER };
-        let slot = GroupSlot {
+        GroupSlot {
             address: RefCell::new(None),
             postponed: RefCell::new(Postponed::new(replica.group())),
             next_tick: Cell::new(replica.next_tick()),
+            election: Cell::new(None),
+            waits_as: Cell::new(None),
+            may_lead: Cell::new(true),
+            is_reluctant: Cell::new(false),
+            is_preferred: replica.is_preferred(),
             waiting_until: Cell::new(None),
-            pressure_bytes: Cell::new(0),
-            log_bytes: Cell::new(0),
-            log_cache_bytes: Cell::new(0),
+            held: Cell::default(),
+            is_sending: Cell::new(false),
+            leader: Cell::default(),
+            wants_to_freeze: Cell::new(false),
             can_freeze: Cell::new(false),
             is_merging: Cell::new(false),
             // Those that are never among the largest do not all freeze in the same round.
@@ -67,20 +87,77 @@ impl GroupSlot {
             epoch: Cell::new(replica.descriptor().epoch),
             campaign_at: Cell::new(campaign_at),
             campaign_early_until: now.time + CAMPAIGN_EARLY_FOR,
-        };
-        slot.note(replica, now);
-        slot
+        }
+    }
+
+    /// Copies the state that events change without a turn.
+    pub(super) fn note_timers(&self, replica: &Replica, now: Time) {
+        self.next_tick.set(replica.next_tick());
+        self.election.set(replica.election());
+        self.is_sending.set(replica.is_sending());
+        if self.waits_as.get().is_some() && self.waits_as.get() != self.urgency(now) {
+            self.waits_as.set(None);
+        }
+    }
+
+    /// True if the replica was in use a moment ago, or is the only voter.
+    pub(super) fn is_busy(&self, now: Time) -> bool {
+        self.election.get().is_none_or(|(_, busy_until)| now < busy_until)
+    }
+
+    pub(super) fn leads(&self) -> bool {
+        self.status.role() == Role::Leader
+    }
+
+    /// `None` unless the replica is about to campaign, and must have a turn for that.
+    fn urgency(&self, now: Time) -> Option<Urgency> {
+        let (at, busy_until) = self.election.get()?;
+        let is_early = self.campaign_at.get() <= now && self.status.leader_node().is_none();
+        let idle = if self.is_preferred { Urgency::Preferred } else { Urgency::Idle };
+        (at <= now || is_early).then_some(if now < busy_until { Urgency::Busy } else { idle })
+    }
+
+    /// Begins to wait for a turn to campaign, if that is due and the replica does not wait yet.
+    pub(super) fn begin_wait(&self, now: Time) -> Option<Urgency> {
+        if self.waits_as.get().is_some() {
+            return None;
+        }
+        self.waits_as.set(self.urgency(now));
+        self.waits_as.get()
+    }
+
+    /// True if the replica was waiting for its turn.
+    pub(super) fn end_wait(&self) -> bool {
+        self.waits_as.take().is_some()
     }
 
     /// Copies the state from the replica, after its turn.
-    pub(crate) fn note(&self, replica: &Replica, now: &Now) {
-        self.next_tick.set(replica.next_tick());
+    pub(super) fn note(&self, replica: &Replica, now: &Now, age_max: Duration) {
+        self.note_timers(replica, now.time);
         self.waiting_until.set(replica.waiting_until(now.instant));
-        self.pressure_bytes.set(replica.checkpoint_pressure_bytes());
         self.can_freeze.set(replica.can_freeze());
         self.is_merging.set(replica.is_merging());
-        self.log_bytes.set(replica.log_bytes());
-        self.log_cache_bytes.set(replica.log_cache_bytes());
+        self.held.set(Held {
+            pressure_bytes: replica.checkpoint_pressure_bytes(),
+            memtable_bytes: self.status.memory_bytes(),
+            log_bytes: replica.log_bytes(),
+            log_cache_bytes: replica.log_cache_bytes(),
+            is_stalled: self.status.is_stalled(),
+        });
+        if !self.wants_to_freeze.replace(replica.wants_to_freeze()) && self.wants_to_freeze.get() {
+            // As if the empty memtable had been frozen whenever it was old: shards that are rarely
+            // written to stay in step, and share their checkpoints.
+            let (round, at) = self.freeze_by.get();
+            let age = now.instant.duration_since(at).as_nanos() % age_max.as_nanos().max(1);
+            let age = Duration::from_nanos(u64::try_from(age).unwrap_or(0));
+            self.freeze_by.set((round, now.instant - age));
+        }
+    }
+
+    /// True if the leader or the format has changed since the last call.
+    pub(super) fn note_leader(&self) -> bool {
+        let leader = (self.status.leader_node(), self.status.format());
+        self.leader.replace(leader) != leader
     }
 
     /// Passes `events` to the replica, if it has not ended.
@@ -93,7 +170,7 @@ impl GroupSlot {
 
     /// True if the replica needs a tick.
     pub(super) fn is_due(&self, now: &Now) -> bool {
-        self.next_tick.get() <= now.time
+        self.next_tick.get() <= now.time && self.waits_as.get().is_none()
             || self.waiting_until.get().is_some_and(|until| until <= now.instant)
     }
 
@@ -103,31 +180,38 @@ impl GroupSlot {
     }
 
     /// When the lane has to look at this group again, as far as is known now.
-    pub(super) fn due_at(&self, now: &Now, heartbeat: Duration) -> Time {
+    pub(super) fn due_at(&self, now: &Now, options: &LaneOptions) -> Time {
         let waiting = self.waiting_until.get();
         let waiting = waiting.map(|at| now.time + at.saturating_duration_since(now.instant));
-        let late = self.postponed.borrow().due_at(heartbeat);
+        let late = self.postponed.borrow().due_at(options.heartbeat_interval);
+        let freezes = self.wants_to_freeze.get() && self.can_freeze.get() && !self.is_merging.get();
+        let old = freezes.then(|| {
+            let age = now.instant.duration_since(self.freeze_by.get().1);
+            now.time + options.checkpoint_age_max.saturating_sub(age)
+        });
         let own = self.next_tick.get().min(self.campaign_at.get());
-        waiting.into_iter().chain(late).fold(own, Time::min)
+        let own = if self.waits_as.get().is_some() { Time::NEVER } else { own };
+        waiting.into_iter().chain(late).chain(old).fold(own, Time::min)
     }
 
     /// The need for a checkpoint: see [`Replica::checkpoint_pressure_bytes`].
     pub(super) fn pressure_bytes(&self) -> u64 {
-        self.pressure_bytes.get()
+        self.held().pressure_bytes
     }
 
     /// The same, or 0 if the memtable cannot be frozen now.
     pub(super) fn freezable_bytes(&self) -> u64 {
-        if self.can_freeze.get() { self.pressure_bytes.get() } else { 0 }
+        if self.can_freeze.get() { self.pressure_bytes() } else { 0 }
     }
 
-    /// Adds the resources that the replica holds to `load`.
-    pub(super) fn add_to(&self, load: &mut Load) {
-        load.pressure_bytes += self.pressure_bytes.get();
-        load.memtable_bytes += self.status.memory_bytes();
-        load.logs.count(self.log_bytes.get());
-        load.log_cache_bytes += self.log_cache_bytes.get();
-        load.stalled += u64::from(self.status.is_stalled());
+    /// The resources that the replica holds.
+    pub(super) fn held(&self) -> Held {
+        self.held.get()
+    }
+
+    /// False if neither a round of freezes nor the limits for logs concern the replica.
+    pub(super) fn holds_any(&self, conditions: &Conditions) -> bool {
+        self.wants_to_freeze.get() || self.must_trim(conditions)
     }
 
     /// Decides whether the replica freezes its memtable now, and notes it.
@@ -135,8 +219,9 @@ impl GroupSlot {
         let (latest_round, at) = self.freeze_by.get();
         let is_old =
             freeze.round >= latest_round || now.instant.duration_since(at) >= freeze.age_max;
-        let bytes = self.pressure_bytes.get();
-        let freezes = self.can_freeze.get() && freeze.takes(bytes, is_old, self.is_merging.get());
+        let freezes = self.wants_to_freeze.get()
+            && self.can_freeze.get()
+            && freeze.takes(self.pressure_bytes(), is_old, self.is_merging.get());
         if freezes {
             self.freeze_by.set((freeze.round + FREEZE_ROUNDS_MAX, now.instant));
         }
@@ -145,13 +230,13 @@ impl GroupSlot {
 
     /// True if the replica holds more log than it may, in the journal or in memory.
     pub(super) fn must_trim(&self, conditions: &Conditions) -> bool {
-        self.log_bytes.get() > conditions.log_keep_bytes
-            || self.log_cache_bytes.get() > conditions.log_cache_bytes_max
+        self.held().log_bytes > conditions.log_keep_bytes
+            || self.held().log_cache_bytes > conditions.log_cache_bytes_max
     }
 
     /// True if the replica should campaign at once.
     pub(super) fn should_campaign(&self, now: Time) -> bool {
-        if now < self.campaign_at.get() {
+        if now < self.campaign_at.get() || self.waits_as.get().is_some() {
             return false;
         }
         if now > self.campaign_early_until || self.status.leader_node().is_some() {

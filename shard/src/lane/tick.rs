@@ -4,7 +4,7 @@
 use super::freeze::{Freeze, least_of_largest};
 use super::{GroupSlot, Lane};
 use crate::lane::actor::Events;
-use crate::lanes::load::Load;
+use crate::replica::Replica;
 use crate::replica::effects::{self, Event, Now};
 use crate::request::Refusal;
 use flotilla_raft as raft;
@@ -16,22 +16,11 @@ use tokio::sync::oneshot;
 /// How often groups are asked to compact their logs while these are too large.
 const TRIM_INTERVAL: Duration = Duration::from_millis(500);
 
-/// With more groups than these, not all are visited at every tick, but those that are due.
-const GROUPS_PER_TICK: usize = 64;
-
-/// All groups are visited after this many ticks at the latest: memtables and logs are measured then.
-const TICKS_PER_VISIT_MAX: usize = 8;
-
-/// All `groups` of a lane are visited once in this many ticks.
-fn ticks_per_visit(groups: usize) -> usize {
-    (1 + groups / GROUPS_PER_TICK).min(TICKS_PER_VISIT_MAX)
-}
-
 /// What the replicas get at a tick.
 struct Visit {
     now: Now,
-    /// Heartbeats on behalf of groups were lost.
-    has_lost: bool,
+    /// The groups that can no longer rely on the heartbeats of lanes, in order.
+    woken: Vec<GroupId>,
     freeze: Freeze,
     trim: bool,
     /// The group that searches for expired rows.
@@ -40,13 +29,14 @@ struct Visit {
 
 impl Visit {
     fn concerns_all(&self) -> bool {
-        self.has_lost || self.trim || self.freeze.bytes_min.is_some()
+        self.trim || self.freeze.bytes_min.is_some()
     }
 }
 
 impl Lane {
-    /// Does what is due.
-    pub(super) fn tick(self: &Rc<Self>) {
+    /// Does what is due. A lane that `is_late` for its tick is overloaded, and puts off what idle groups
+    /// need.
+    pub(super) fn tick(self: &Rc<Self>, is_late: bool) {
         if self.is_halted() && !self.closed.get() {
             // Callers in this process get a reply; nothing is sent to other nodes.
             self.close(oneshot::channel().0);
@@ -57,33 +47,48 @@ impl Lane {
         self.mark_old_copy();
         let now = self.now();
         self.send_heartbeats(now.time);
-        let has_lost = self.liveness.take_lost();
+        self.tell_untold(&now, is_late);
+        let woken = self.liveness.take_woken(now.time, is_late);
         let freeze = self.next_to_freeze();
         let trim = self.shared.must_trim() && self.trimmed_at.get().elapsed() >= TRIM_INTERVAL;
         if trim {
             self.trimmed_at.set(Instant::now());
         }
         let visit =
-            Visit { now, has_lost, freeze, trim, reap: self.schedule.borrow_mut().next_to_reap() };
+            Visit { now, woken, freeze, trim, reap: self.schedule.borrow_mut().next_to_reap() };
         let slots = self.slots.borrow();
-        let ticks = self.ticks.replace(self.ticks.get().wrapping_add(1));
-        let is_full = visit.concerns_all() || ticks.is_multiple_of(ticks_per_visit(slots.len()));
-        if !is_full {
-            let mut due = self.schedule.borrow().due(now.time);
-            let reaps_only = visit.reap.filter(|group| !due.contains(group));
-            due.extend(reaps_only);
-            due.iter().filter_map(|group| slots.get_key_value(group)).for_each(|(group, slot)| {
-                self.visit(*group, slot, &visit);
-            });
-            self.shared.sample(self.number);
-            return;
-        }
-        let mut load = Load::default();
-        for (group, slot) in slots.iter() {
-            slot.add_to(&mut load);
-            load.pressure_bytes -= self.visit(*group, slot, &visit);
+        self.liveness.set_replicas(slots.len() * self.shared.options.lanes);
+        let mut load = *self.load.borrow();
+        for group in self.to_visit(&visit, is_late) {
+            let frozen = slots.get(&group).map_or(0, |slot| self.visit(group, slot, &visit));
+            load.pressure_bytes -= frozen;
         }
         self.shared.report(self.number, load);
+    }
+
+    /// The groups that may need something at this tick, each once.
+    fn to_visit(&self, visit: &Visit, is_late: bool) -> Vec<GroupId> {
+        let mut groups = self.schedule.borrow_mut().due(visit.now.time);
+        groups.extend(visit.woken.iter().chain(&visit.reap));
+        let (slots, now) = (self.slots.borrow(), visit.now.time);
+        if visit.concerns_all() {
+            let holding = slots.iter().filter(|(_, slot)| slot.holds_any(&visit.now.conditions));
+            groups.extend(holding.map(|(group, _)| *group));
+        }
+        let mut elections = self.elections.borrow_mut();
+        for group in &groups {
+            if let Some(urgency) = slots.get(group).and_then(|slot| slot.begin_wait(now)) {
+                elections.wait(*group, urgency, now);
+            }
+        }
+        elections.tick(is_late, |group| {
+            let waited = slots.get(&group).is_some_and(|slot| slot.end_wait());
+            groups.extend(waited.then_some(group));
+            waited
+        });
+        groups.sort_unstable();
+        groups.dedup();
+        groups
     }
 
     /// The memtables to freeze. A round takes only the largest, a part of all, while the others grow: so
@@ -91,7 +96,8 @@ impl Lane {
     fn next_to_freeze(&self) -> Freeze {
         let round = self.shared.freeze_round();
         let is_new = self.frozen_round.replace(round) != round;
-        let sizes = || self.slots.borrow().values().map(|slot| slot.freezable_bytes()).collect();
+        let slots = self.slots.borrow();
+        let sizes = || slots.values().map(|it| it.freezable_bytes()).filter(|it| *it > 0).collect();
         let bytes_min = is_new.then(|| least_of_largest(sizes()));
         Freeze { round, bytes_min, age_max: self.shared.options.checkpoint_age_max }
     }
@@ -102,14 +108,15 @@ impl Lane {
         let heartbeat = self.shared.options.heartbeat_interval;
         let now = visit.now;
         let freezes = slot.must_freeze(&now, &visit.freeze);
-        let mut events = Vec::new();
+        let is_untold = !self.untold.borrow().is_empty();
+        let mut events = if is_untold { self.eligibility_events(slot) } else { Vec::new() };
         let mut push = |wanted, event| {
             if wanted {
                 events.push(event);
             }
         };
         push(slot.should_campaign(now.time), Event::Raft(raft::Event::Campaign));
-        push(visit.has_lost || slot.is_due(&now), Event::Tick);
+        push(slot.is_due(&now) || visit.woken.binary_search(&group).is_ok(), Event::Tick);
         push(freezes, Event::Freeze);
         push(visit.trim && slot.must_trim(&now.conditions), Event::Trim);
         push(visit.reap == Some(group), Event::Reap);
@@ -123,8 +130,20 @@ impl Lane {
 
     /// Notes when `slot` needs the lane's clock next.
     pub(super) fn schedule(&self, slot: &GroupSlot, now: &Now) {
-        let at = slot.due_at(now, self.shared.options.heartbeat_interval);
+        let at = slot.due_at(now, &self.shared.options);
         self.schedule.borrow_mut().set(slot.place, at);
+        self.rouse(at);
+    }
+
+    /// Copies the state of `replica` after its turn, and adds the difference to the lane's load.
+    pub(super) fn note_turn(&self, slot: &GroupSlot, replica: &Replica, now: &Now) {
+        let mut load = self.load.borrow_mut();
+        load.exclude(&slot.held());
+        slot.note(replica, now, self.shared.options.checkpoint_age_max);
+        load.include(&slot.held());
+        if slot.note_leader() {
+            self.shared.note_change();
+        }
     }
 
     pub(super) fn note_reaping(&self, group: GroupId, wants: bool) {

@@ -1,10 +1,10 @@
 //! Control of all replicas of a node: whether they lead, transferring leaderships, and a full disk.
 
+use super::Lanes;
 use super::shared::LanesShared;
-use super::{Lanes, tell_all};
-use crate::descriptor::NodeId;
+use crate::descriptor::{META_GROUP, NodeId};
 use crate::format::Format;
-use crate::lane::Inbox;
+use crate::lane::{Inbox, LaneEvent};
 use crate::replica::effects::Event;
 use crate::status::{Role, SharedStatus};
 use flotilla_storage::GroupId;
@@ -46,7 +46,7 @@ pub(super) fn set_may_lead(
         } else {
             tracing::info!("this node is eligible for leadership again");
         }
-        tell_all(inboxes, move || Event::MayLead(!is_forbidden));
+        inboxes.iter().for_each(|inbox| inbox.put(LaneEvent::Eligibility));
     });
 }
 
@@ -99,7 +99,7 @@ impl Lanes {
             } else {
                 tracing::info!(reason, "this node no longer prefers other nodes as leaders");
             }
-            tell_all(&inner.inboxes, move || Event::Reluctant(is_reluctant));
+            inner.inboxes.iter().for_each(|inbox| inbox.put(LaneEvent::Eligibility));
         });
     }
 
@@ -127,7 +127,10 @@ impl Lanes {
     /// Raises every shard that is led here, and has a lower one, to `format`. To be repeated until
     /// [`Lanes::formats`] shows that all shards have risen.
     pub fn raise_format(&self, format: Format) {
-        tell_all(&self.inner.inboxes, move || Event::RaiseFormat(format));
+        let statuses = self.inner.shared.statuses.load();
+        let lower = statuses.iter().filter(|(_, entry)| entry.status.format() < format);
+        let led = lower.filter(|(_, entry)| entry.status.role() == Role::Leader);
+        self.tell_many(led.map(|(group, _)| (*group, Event::RaiseFormat(format))).collect());
     }
 
     /// The lowest and the highest format of the shards on this node; `None` until all replicas are
@@ -156,12 +159,12 @@ impl Lanes {
     /// For each shard with a replica on this node: its leader and its preferred leader.
     pub fn leaderships(&self) -> Vec<Leadership> {
         let statuses = self.inner.shared.statuses.load();
-        let leadership = |entry: &SharedStatus| Leadership {
-            group: entry.descriptor.group,
-            preferred: entry.descriptor.preferred().node,
+        let leadership = |(group, entry): (&GroupId, &SharedStatus)| Leadership {
+            group: *group,
+            preferred: entry.preferred,
             leader: entry.status.leader_node(),
         };
-        statuses.values().filter(|entry| entry.is_shard()).map(leadership).collect()
+        statuses.iter().filter(|(group, _)| **group != META_GROUP).map(leadership).collect()
     }
 
     /// Transfers all leaderships for good, before the node stops, and waits until every proposal

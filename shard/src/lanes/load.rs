@@ -2,6 +2,16 @@
 
 use super::log_sizes::LogSizes;
 
+/// The resources that one replica holds: see [`Load`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Held {
+    pub(crate) pressure_bytes: u64,
+    pub(crate) memtable_bytes: u64,
+    pub(crate) log_bytes: u64,
+    pub(crate) log_cache_bytes: u64,
+    pub(crate) is_stalled: bool,
+}
+
 /// The resources that all groups of a lane hold.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Load {
@@ -15,6 +25,26 @@ pub(crate) struct Load {
     pub(crate) log_cache_bytes: u64,
     /// Number of groups whose writes wait for the store.
     pub(crate) stalled: u64,
+}
+
+impl Load {
+    /// Counts one more replica.
+    pub(crate) fn include(&mut self, held: &Held) {
+        self.pressure_bytes += held.pressure_bytes;
+        self.memtable_bytes += held.memtable_bytes;
+        self.logs.count(held.log_bytes);
+        self.log_cache_bytes += held.log_cache_bytes;
+        self.stalled += u64::from(held.is_stalled);
+    }
+
+    /// Takes back [`Load::include`].
+    pub(crate) fn exclude(&mut self, held: &Held) {
+        self.pressure_bytes -= held.pressure_bytes;
+        self.memtable_bytes -= held.memtable_bytes;
+        self.logs.discount(held.log_bytes);
+        self.log_cache_bytes -= held.log_cache_bytes;
+        self.stalled -= u64::from(held.is_stalled);
+    }
 }
 
 impl std::ops::Add for Load {

@@ -19,13 +19,22 @@ pub(crate) struct LogSizes {
     bytes: [u64; CLASSES],
 }
 
+fn class_of(bytes: u64) -> usize {
+    let class = (bytes / FIRST_CLASS_BYTES).checked_ilog2().map_or(0, |power| power + 1);
+    (class as usize).min(CLASSES - 1)
+}
+
 impl LogSizes {
     /// Adds one log.
     pub(crate) fn count(&mut self, bytes: u64) {
-        let class = (bytes / FIRST_CLASS_BYTES).checked_ilog2().map_or(0, |power| power + 1);
-        let class = (class as usize).min(CLASSES - 1);
-        self.counts[class] += 1;
-        self.bytes[class] += bytes;
+        self.counts[class_of(bytes)] += 1;
+        self.bytes[class_of(bytes)] += bytes;
+    }
+
+    /// Removes one log that was added with this size.
+    pub(crate) fn discount(&mut self, bytes: u64) {
+        self.counts[class_of(bytes)] -= 1;
+        self.bytes[class_of(bytes)] -= bytes;
     }
 
     /// The total size of all logs.

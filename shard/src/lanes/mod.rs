@@ -55,6 +55,7 @@ use flotilla_storage::GroupId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use tokio::runtime::Handle;
@@ -201,6 +202,12 @@ impl Lanes {
         self.inner.shared.lifecycle_events().inspect(|events| events.founded(descriptor));
     }
 
+    /// A number that grows whenever a replica here begins or ends, or has another leader, descriptor
+    /// or format. What was derived from these after reading the number holds while it stays the same.
+    pub fn changes(&self) -> u64 {
+        self.inner.shared.changes.load(Ordering::Acquire)
+    }
+
     /// The groups that are led here, with the epochs of their descriptors.
     pub fn led(&self) -> BTreeMap<GroupId, Epoch> {
         let statuses = self.inner.shared.statuses.load();
@@ -228,6 +235,13 @@ impl Lanes {
         led.map(SharedStatus::report).collect()
     }
 
+    /// The same for one shard; `None` unless it is led here.
+    pub fn report(&self, group: GroupId) -> Option<ShardReport> {
+        let statuses = self.inner.shared.statuses.load();
+        let led = statuses.get(&group).filter(|entry| entry.status.role() == Role::Leader);
+        led.map(SharedStatus::report)
+    }
+
     /// Delivers heartbeats of another node's lanes to all lanes here.
     pub fn receive_heartbeats(&self, from: NodeId, heartbeats: &[LaneHeartbeat]) {
         self.inner
@@ -238,7 +252,7 @@ impl Lanes {
 
     /// Messages to `node` were lost, or its connection is gone.
     pub fn unreachable(&self, node: NodeId) {
-        tell_all(&self.inner.inboxes, move || Event::Unreachable(node));
+        self.inner.inboxes.iter().for_each(|inbox| inbox.put(LaneEvent::Unreachable(node)));
     }
 
     /// Freezes all memtables for a checkpoint now.

@@ -14,11 +14,10 @@ use super::stalls::Stalls;
 use crate::admission::{Account, Budget, Part};
 use crate::clock;
 use crate::lane::lifecycle_events::LifecycleEvents;
-use crate::members::ShardReport;
 use crate::metrics::ShardMetrics;
 use crate::replica::Overdue;
 use crate::replica::effects::Conditions;
-use crate::status::{PublishedStatus, SharedStatus};
+use crate::status::SharedStatus;
 use crate::throttle::{Filling, Throttle, WriteAccount, full_bytes};
 use arc_swap::ArcSwap;
 use flotilla_raft::Time;
@@ -54,17 +53,16 @@ const LOG_CACHE_BYTES_MAX: u64 = 1 << 20;
 /// After a longer pause of the lane its shards get no more than for this time.
 const REFILL_MAX: Duration = Duration::from_millis(100);
 
-/// The latest rate of writes, and what it is derived from.
+/// What the rate of writes is derived from.
 struct WriteRate {
     throttle: Throttle,
-    bytes_per_second: Option<u64>,
     refilled_at: Instant,
 }
 
 impl WriteRate {
     fn new() -> WriteRate {
         let throttle = Throttle::new();
-        WriteRate { throttle, bytes_per_second: None, refilled_at: Instant::now() }
+        WriteRate { throttle, refilled_at: Instant::now() }
     }
 }
 
@@ -95,6 +93,9 @@ impl Accounts {
 pub(crate) struct LanesShared {
     pub(crate) options: LaneOptions,
     pub(super) statuses: ArcSwap<BTreeMap<GroupId, SharedStatus>>,
+    pub(super) changes: AtomicU64,
+    /// Until this time lanes leave out no ticks.
+    requests_until: AtomicU64,
     /// Until the router takes them.
     pub(crate) overdue: Mutex<Vec<Overdue>>,
     pub(crate) handovers: Mutex<Vec<crate::descriptor::Descriptor>>,
@@ -149,6 +150,8 @@ impl LanesShared {
         LanesShared {
             options,
             statuses: ArcSwap::default(),
+            changes: AtomicU64::new(0),
+            requests_until: AtomicU64::new(0),
             overdue: Mutex::default(),
             handovers: Mutex::default(),
             halted: AtomicBool::new(false),
@@ -232,16 +235,19 @@ impl LanesShared {
         }
     }
 
-    /// Makes a replica visible to other threads, with its shard as described by `report`.
-    pub(crate) fn publish(&self, report: ShardReport, status: Arc<PublishedStatus>) {
-        let ShardReport { descriptor, members } = report;
-        let (descriptor, members) = (Arc::new(descriptor), Arc::new(members));
-        let entry = SharedStatus { descriptor, members, status };
+    /// Makes replicas visible to other threads. Each call copies the list of all.
+    pub(crate) fn publish(&self, entries: &[SharedStatus]) {
         self.statuses.rcu(|statuses| {
             let mut statuses = BTreeMap::clone(statuses);
-            statuses.insert(entry.descriptor.group, entry.clone());
+            statuses.extend(entries.iter().map(|entry| (entry.descriptor.group, entry.clone())));
             statuses
         });
+        self.note_change();
+    }
+
+    /// See [`Lanes::changes`](super::Lanes::changes). To be called after the change is visible.
+    pub(crate) fn note_change(&self) {
+        self.changes.fetch_add(1, AcqRel);
     }
 
     /// The replica of `group` has ended.
@@ -251,6 +257,7 @@ impl LanesShared {
             statuses.remove(&group);
             statuses
         });
+        self.note_change();
     }
 
     /// The node's data is an old copy: lanes notify their replicas at the next tick.
@@ -306,6 +313,15 @@ impl LanesShared {
         self.log_keep_bytes.load(Relaxed) < u64::MAX || self.is_cache_over.load(Relaxed)
     }
 
+    /// A lane has had requests, and more may follow until `until`.
+    pub(crate) fn expect_requests(&self, until: Time) {
+        self.requests_until.fetch_max(until.0, Relaxed);
+    }
+
+    pub(crate) fn expects_requests(&self, now: Time) -> bool {
+        now.0 < self.requests_until.load(Relaxed)
+    }
+
     pub(crate) fn freeze_round(&self) -> u64 {
         self.freeze_round.load(Acquire)
     }
@@ -315,8 +331,8 @@ impl LanesShared {
         self.write_account.clone()
     }
 
-    /// Adds to the account what may be written until the next tick. `sum`: the load, if it was counted.
-    fn refill_account(&self, sum: Option<&Load>) {
+    /// Adds to the account what may be written until the next tick.
+    fn refill_account(&self, sum: &Load) {
         let checkpoints = self.accounts.get().and_then(|accounts| accounts.checkpoints.as_ref());
         let Some(checkpoints) = checkpoints else { return };
         let progress = checkpoints.progress();
@@ -325,19 +341,16 @@ impl LanesShared {
         let elapsed = now.saturating_duration_since(rate.refilled_at);
         rate.refilled_at = now;
         rate.throttle.measure(elapsed, checkpoints.is_merging(), progress.written_bytes());
-        if let Some(sum) = sum {
-            let (commit_written_bytes, commit_left_bytes) = progress.commit_bytes();
-            rate.bytes_per_second = rate.throttle.writes(&Filling {
-                limit_bytes: self.options.memtable_bytes_max,
-                held_bytes: sum.memtable_bytes,
-                pressure_bytes: sum.pressure_bytes,
-                commit_written_bytes,
-                commit_left_bytes,
-            });
-        }
+        let (commit_written_bytes, commit_left_bytes) = progress.commit_bytes();
+        let bytes_per_second = rate.throttle.writes(&Filling {
+            limit_bytes: self.options.memtable_bytes_max,
+            held_bytes: sum.memtable_bytes,
+            pressure_bytes: sum.pressure_bytes,
+            commit_written_bytes,
+            commit_left_bytes,
+        });
         let elapsed = elapsed.min(REFILL_MAX).as_secs_f64();
-        self.write_account
-            .refill(rate.bytes_per_second.map(|bytes| (bytes as f64 * elapsed) as u64));
+        self.write_account.refill(bytes_per_second.map(|bytes| (bytes as f64 * elapsed) as u64));
     }
 
     /// Takes the load of a lane's groups, without the need for a checkpoint of those that freeze now.
@@ -358,21 +371,13 @@ impl LanesShared {
         }
     }
 
-    /// Counts completed requests, at the ticks between two reports of the first lane.
-    pub(crate) fn sample(&self, lane: usize) {
-        if let Some(accounts) = self.accounts.get().filter(|_| lane == 0) {
-            accounts.budget.sample(Instant::now());
-            self.refill_account(None);
-        }
-    }
-
     /// Derives the conditions of the node from the load of all lanes.
     fn conclude(&self, sum: Load) {
         // Rows that are overwritten again and again take no memory, but the log of them grows.
         let waiting_bytes = sum.memtable_bytes.max(sum.pressure_bytes);
         self.is_memory_full
             .store(waiting_bytes > full_bytes(self.options.memtable_bytes_max), Relaxed);
-        self.refill_account(Some(&sum));
+        self.refill_account(&sum);
         let retain = self.options.log_retain_bytes;
         self.log_share_bytes.store(retain / sum.logs.groups().max(1), Relaxed);
         let log_bytes = sum.logs.total_bytes();

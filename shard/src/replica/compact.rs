@@ -64,6 +64,15 @@ impl Replica {
             && !self.is_replacing_rows()
     }
 
+    /// True if [`Event::Freeze`](crate::effects::Event::Freeze) may have something to do: entries
+    /// are not in a checkpoint, or a leader keeps some that its followers may have by now.
+    pub fn wants_to_freeze(&self) -> bool {
+        let kept = self.checkpointed.0.saturating_sub(self.log.base());
+        let is_long =
+            kept >= self.options.compact_entries_min || self.log.bytes() >= COMPACTED_BYTES_MIN;
+        self.apply_queue.applied().index != self.frozen_through || self.leads() && is_long
+    }
+
     /// True while a frozen memtable is on its way to the store.
     pub fn is_merging(&self) -> bool {
         let shard = self.machine.shard();

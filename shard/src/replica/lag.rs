@@ -22,6 +22,8 @@ pub(super) struct Lag {
     observed: (Time, Index),
     /// The index that every replica should have reached by now.
     due: Index,
+    /// This leader has followers that lack entries which are not due yet.
+    has_late: bool,
 }
 
 impl Lag {
@@ -38,6 +40,13 @@ impl Lag {
             self.due = self.observed.1;
             self.observed = (now, self.committed);
         }
+        let below = |index| raft.followers_below(index).count();
+        self.has_late = below(self.committed) > below(self.due);
+    }
+
+    /// When a turn is needed to find that a follower lags behind.
+    pub(super) fn next_tick(&self) -> Time {
+        if self.has_late { self.observed.0 + LAG_MIN } else { Time::NEVER }
     }
 
     /// Number of committed entries that are not applied here, if this replica lags behind; else 0.

@@ -31,6 +31,14 @@ impl Replica {
         let GroupMessage { from, message, generations, piggyback, .. } = message;
         let (named, context) =
             (ReceivedGenerations::of(&message, generations), self.context_of(&message));
+        match message {
+            Message::Append { .. } | Message::Heartbeat { .. } => {
+                self.note_leader_message(now.time)
+            }
+            // Its node may be back, and it must not wait for its turn to be woken.
+            Message::RequestVote { .. } => self.note_absent(now.time),
+            _ => {}
+        }
         self.raft.step(now.time, Event::Receive { from, message });
         if let Some(named) = named {
             self.receive_generations(now.time, from, named);

@@ -239,8 +239,8 @@ impl Replica {
     /// [`Replica::waiting_until`].
     pub fn next_tick(&self) -> Time {
         let membership = if self.suspect { Time::NEVER } else { self.membership.next_tick() };
-        let own =
-            self.raft.next_tick().min(self.clock_tick()).min(membership).min(self.locks_tick());
+        let own = self.raft_tick().min(self.clock_tick()).min(membership).min(self.locks_tick());
+        let own = if self.suspect { Time::NEVER } else { own.min(self.lag.next_tick()) };
         let own = own.min(self.handover_tick());
         self.cuts.next_tick().map_or(own, |moments| own.min(moments))
     }
@@ -299,12 +299,15 @@ impl Replica {
 
     /// Handles an event. Its effects are returned at once or by the next [`Replica::turn`].
     pub fn handle(&mut self, now: &Now, event: Event, effects: &mut Effects) {
-        self.apply_lane_heartbeats();
+        self.apply_lane_heartbeats(now.time);
         self.handle_event(now, event, effects);
         self.end_lane_reliance();
+        self.note_sleep();
     }
 
     fn tick(&mut self, now: &Now, effects: &mut Effects) {
+        self.note_absent(now.time);
+        self.set_pause(now.time);
         self.raft.step(now.time, raft::Event::Tick);
         // The tick that completes the last waiting request needs a turn, too.
         let had_waiting = self.has_waiting();
@@ -316,12 +319,15 @@ impl Replica {
             || had_waiting
             || self.clock_needs_turn(now)
             || self.handover_tick() <= now.time
-            || self.membership.next_tick() <= now.time;
+            || self.membership.next_tick().min(self.lag.next_tick()) <= now.time;
     }
 
     fn handle_event(&mut self, now: &Now, event: Event, effects: &mut Effects) {
         match &event {
-            Event::Request(request) => self.needs_turn |= request.operation.is_write(),
+            Event::Request(request) => {
+                self.needs_turn |= request.operation.is_write();
+                self.note_request(now.time);
+            }
             // Raft reports whether it needs a turn.
             Event::Message(..) | Event::Tick => {}
             Event::Raft(raft::Event::Persisted(_) | raft::Event::Answered(_)) => {}
@@ -461,6 +467,7 @@ impl Replica {
         self.start_calls(now, effects);
         self.tend_handover(now, effects);
         self.hand_over_frozen(effects);
+        self.end_lane_reliance();
         self.publish(now.time);
         self.status.publish_stall(self.is_stalled(now));
         self.ask_to_end(now, effects);

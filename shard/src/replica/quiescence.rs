@@ -5,16 +5,18 @@
 //! * Before a replica handles any event, and before it leaves its lane's generation, it takes in
 //!   the heartbeats that its lane has received: it is bound by every reply that was sent on its
 //!   behalf.
-//! * A replica that has put a lane generation on a message reports when it no longer holds: a
-//!   leader when it steps down, a follower when it stops following or has to exchange heartbeats
-//!   with its leader directly.
+//! * A replica that has put a lane generation on a message departs when that no longer holds: a
+//!   leader when it steps down or its members change, a follower when it stops following or has to
+//!   exchange heartbeats with its leader directly.
+//! * A replica does without a timer only while its lane would wake it.
 //!
 //! What is absent: the exchange between lanes, and why it is correct (`heartbeats`).
 
 use super::Replica;
-use crate::heartbeats::{LaneGeneration, LaneGenerations, Liveness};
+use crate::descriptor::NodeId;
+use crate::heartbeats::{LaneGeneration, LaneGenerations, Liveness, PAUSE_MIN};
 use crate::replica::effects::Now;
-use crate::replica::state::quiescence::Leader;
+use crate::replica::state::quiescence::{Leader, Offered};
 use flotilla_raft::{Message, ReplicaId, Role, Term, Time};
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,9 +25,20 @@ use std::time::Duration;
 /// heartbeats from its leader: those of lanes carry no commit index.
 const BOUNDED_READS_EXPECTED: Duration = Duration::from_secs(10);
 
-/// A follower relies on lane heartbeats for this long after the last heartbeat of the leader
-/// itself: twice the longest pause that a leader makes between those.
-const LANE_TRUSTED_MAX: Duration = Duration::from_secs(5);
+/// A follower relies on lane heartbeats for this many pauses after the last heartbeat of the leader
+/// itself, which makes two at most. If the leader's node has more replicas, and so longer pauses,
+/// the follower departs, and that wakes the leader.
+const PAUSES_TRUSTED: u32 = 5;
+
+/// The pause of a leader whose rows may expire. Its heartbeats carry the shard's clock, which is
+/// corrected for no more than twice this time between two readings.
+const EXPIRING_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// A group is busy for this long after a sign of use: longer than the pauses of a leader that is awake.
+const BUSY_FOR: Duration = Duration::from_secs(3);
+
+/// Messages of the leader are such a sign once they have gone on for this long.
+const BUSY_AFTER: Duration = Duration::from_millis(1500);
 
 impl Replica {
     /// Attaches the heartbeats of the lane, which cover this replica while it is idle.
@@ -34,42 +47,47 @@ impl Replica {
     }
 
     /// Takes in the heartbeats and replies that the lane has received.
-    pub(super) fn apply_lane_heartbeats(&mut self) {
-        if let Some(leader) = &mut self.quiescence.leader
-            && leader.lane.received_at() > leader.received_at
-        {
-            leader.received_at = leader.lane.received_at();
-            self.raft.record_leader_contact(leader.term, leader.received_at);
-            if leader.received_at.since(leader.own_heartbeat_at) > LANE_TRUSTED_MAX {
+    pub(super) fn apply_lane_heartbeats(&mut self, now: Time) {
+        if let Some(leader) = &mut self.quiescence.leader {
+            let received_at = leader.cover.contact().received_at;
+            if received_at > leader.received_at {
+                leader.received_at = received_at;
+                self.raft.record_leader_contact(leader.term, received_at);
+            }
+            if leader.cover.has_ended() || now >= leader.trusted_until {
                 self.end_quiescence();
             }
         }
         let raft = &mut self.raft;
-        self.quiescence.followers.retain(|(id, follower_lane)| {
-            // Also if the generation is over: a leader that was quiescent for long would assume
-            // that it is cut off, and step down.
-            let (sent_at, received_at) = follower_lane.last_acknowledged();
-            raft.record_follower_contact(*id, sent_at, received_at);
-            let goes_on = follower_lane.acknowledged().is_some();
-            if !goes_on {
+        self.quiescence.followers.retain(|(id, cover)| {
+            // Also if the cover has ended: a leader that was quiescent for long would assume that
+            // it is cut off, and step down.
+            let contact = cover.contact();
+            raft.record_follower_contact(*id, contact.sent_at, contact.received_at);
+            if !cover.holds() {
                 raft.set_covered(*id, false);
             }
-            goes_on
+            cover.holds()
         });
     }
 
-    /// Retires generations that no longer hold after an event.
+    /// Departs from generations that no longer hold after an event or a turn.
     pub(super) fn end_lane_reliance(&mut self) {
-        let Some(liveness) = &self.quiescence.liveness else { return };
         let (role, term) = (self.raft.role(), self.raft.term());
-        // A suspect replica never leads, whatever its role was before.
-        let leads = role == Role::Leader && !self.suspect;
-        if let Some((offered, generation)) = self.quiescence.offered
-            && (!leads || term != offered)
+        if let Some(offered) = &self.quiescence.offered {
+            // A suspect replica never leads, whatever its role was before.
+            if role != Role::Leader || self.suspect || term != offered.term {
+                self.quiescence.offered = None;
+                self.quiescence.followers.clear();
+            }
+        }
+        if let Some(offered) = &mut self.quiescence.offered
+            && let Some(liveness) = &self.quiescence.liveness
+            && offered.members != self.raft.configuration_index()
         {
-            liveness.leader_stepped_down(generation);
-            self.quiescence.offered = None;
-            self.quiescence.followers.clear();
+            // A replica that was removed gets no more messages, and must notice that.
+            let (members, _offer) = (self.raft.configuration_index(), liveness.lead(self.group));
+            *offered = Offered { term, members, _offer };
         }
         if let Some(leader) = &self.quiescence.leader
             && (role != Role::Follower
@@ -81,17 +99,102 @@ impl Replica {
         }
     }
 
-    /// This follower leaves its lane's generation and exchanges heartbeats with its leader
+    /// This follower departs from its lane's generation and exchanges heartbeats with its leader
     /// directly.
     pub(super) fn end_quiescence(&mut self) {
-        if let (Some(liveness), Some(leader)) =
-            (&self.quiescence.liveness, self.quiescence.leader.take())
-        {
+        if let Some(leader) = self.quiescence.leader.take() {
             // The lane may have replied for this replica since the last event, and the leader
             // relies on that.
-            self.raft.record_leader_contact(leader.term, leader.lane.received_at());
-            liveness.follower_left(&leader.lane);
+            self.raft.record_leader_contact(leader.term, leader.cover.contact().received_at);
         }
+    }
+
+    /// When Raft needs a tick. A covered follower has no election timer.
+    pub(super) fn raft_tick(&self) -> Time {
+        match &self.quiescence.leader {
+            _ if self.suspect => Time::NEVER,
+            Some(leader) if leader.cover.holds() => {
+                self.raft.next_tick_while_led().min(leader.trusted_until)
+            }
+            _ => self.raft.next_tick(),
+        }
+    }
+
+    /// Tells Raft how long this leader may sleep.
+    pub(super) fn set_pause(&mut self, now: Time) {
+        let Some(liveness) = self.quiescence.liveness.as_ref().filter(|_| self.leads()) else {
+            return;
+        };
+        let followers = &self.quiescence.followers;
+        let is_older = followers.iter().any(|(_, cover)| !cover.lists_departures());
+        let pause = if is_older || now < self.quiescence.busy_until {
+            PAUSE_MIN
+        } else if self.machine.may_expire_after(self.machine.stamp_ms()) {
+            liveness.pause().min(EXPIRING_PAUSE_MAX)
+        } else {
+            liveness.pause()
+        };
+        self.raft.set_pause(pause);
+    }
+
+    /// Lets this leader do without the followers whose nodes are silent, until these are back.
+    pub(super) fn note_absent(&mut self, now: Time) {
+        let Some(liveness) = &self.quiescence.liveness else { return };
+        for id in self.raft.unresponsive_followers(now) {
+            let is_silent = |node| liveness.await_node(now, node, self.group);
+            self.raft.set_absent(id, self.node_of(id).is_some_and(is_silent));
+        }
+    }
+
+    /// A leader that falls asleep takes a turn: its published status must last until it wakes.
+    pub(super) fn note_sleep(&mut self) {
+        let slept = std::mem::replace(&mut self.quiescence.sleeps, self.raft.is_asleep());
+        self.needs_turn |= self.quiescence.sleeps && !slept;
+    }
+
+    /// True if a broken connection concerns this replica: it leads, and is not asleep.
+    pub fn is_sending(&self) -> bool {
+        self.leads() && !self.raft.is_asleep()
+    }
+
+    /// The group is in use: if its leader is lost now, the election must not wait for those of idle
+    /// groups.
+    fn note_busy(&mut self, now: Time) {
+        self.quiescence.busy_until = now + BUSY_FOR;
+        if let Some(leader) = &self.quiescence.leader {
+            leader.cover.set_busy_until(self.quiescence.busy_until);
+        }
+    }
+
+    /// The leader has sent an append or a heartbeat. A few of them are no sign of use: each election
+    /// ends with some, and a sleeping leader sends one now and then.
+    pub(super) fn note_leader_message(&mut self, now: Time) {
+        let (first, last) = self.quiescence.messages_at;
+        let first = if now.since(last) < BUSY_FOR { first } else { now };
+        self.quiescence.messages_at = (first, now);
+        if now.since(first) >= BUSY_AFTER {
+            self.note_busy(now);
+        }
+    }
+
+    /// A request has arrived. Followers see nothing of reads under a lease, so a leader that has
+    /// more than an occasional one stays awake: its heartbeats show them that the group is busy.
+    pub(super) fn note_request(&mut self, now: Time) {
+        let before = std::mem::replace(&mut self.quiescence.requested_at, now);
+        if !self.leads() || now.since(before) < PAUSE_MIN {
+            self.note_busy(now);
+            if self.quiescence.sleeps {
+                self.set_pause(now);
+            }
+        }
+    }
+
+    /// When this replica campaigns if it hears of no leader, and until when its group counts as
+    /// busy. `None` for the only voter, whose election costs the others nothing.
+    pub fn election(&self) -> Option<(Time, Time)> {
+        let is_covered = self.quiescence.leader.as_ref().is_some_and(|it| it.cover.holds());
+        let at = if self.leads() || is_covered { Time::NEVER } else { self.raft_tick() };
+        (self.leads() || self.has_others()).then_some((at, self.quiescence.busy_until))
     }
 
     /// A read with a staleness bound has arrived. `knows` is false if this follower did not know
@@ -122,8 +225,10 @@ impl Replica {
             Message::Heartbeat { term, .. }
                 if self.raft.role() == Role::Leader && self.raft.term() == *term =>
             {
+                let (term, members) = (*term, self.raft.configuration_index());
+                let offered = || Offered { term, members, _offer: liveness.lead(self.group) };
+                self.quiescence.offered.get_or_insert_with(offered);
                 let leader = liveness.offer(now.time, node);
-                self.quiescence.offered = Some((*term, leader));
                 LaneGenerations { leader, follower: LaneGeneration::NONE }
             }
             Message::HeartbeatReply { term, .. } => self.join(now, to, *term, &liveness, node),
@@ -137,7 +242,7 @@ impl Replica {
         to: ReplicaId,
         term: Term,
         liveness: &Liveness,
-        node: crate::descriptor::NodeId,
+        node: NodeId,
     ) -> LaneGenerations {
         let needs_direct =
             now.time < self.quiescence.bounded_reads_until || self.is_replacing_rows();
@@ -150,22 +255,25 @@ impl Replica {
         let follows = self.raft.role() == Role::Follower
             && self.raft.term() == term
             && self.raft.leader() == Some(to);
-        let Some(lane) = liveness.follow(node, generation).filter(|_| follows) else {
+        if !follows {
+            return LaneGenerations::default();
+        }
+        if let Some(known) = self.quiescence.leader.as_ref().filter(|it| it.cover.is_of(generation))
+        {
+            return known.cover.generations();
+        }
+        let Some(cover) = liveness.follow(node, generation, self.group) else {
             return LaneGenerations::default();
         };
-        let generations = lane.generations();
-        // The same lane: nothing has changed.
-        let is_known =
-            self.quiescence.leader.as_ref().is_some_and(|known| Rc::ptr_eq(&known.lane, &lane));
-        if !is_known {
-            self.apply_lane_heartbeats();
-            // `received_at` starts at 0 so that everything that the lane has recorded counts, from
-            // before this moment too: its reply may prove more than the heartbeat that is replied
-            // to here.
-            let leader =
-                Leader { id: to, term, lane, received_at: Time(0), own_heartbeat_at: now.time };
-            self.quiescence.leader = Some(leader);
-        }
+        self.end_quiescence();
+        cover.set_busy_until(self.quiescence.busy_until);
+        let generations = cover.generations();
+        let trusted_until = now.time + liveness.pause() * PAUSES_TRUSTED;
+        // `received_at` starts at 0 so that everything that the lane has recorded counts, from
+        // before this moment too: its reply may prove more than the heartbeat that is replied to
+        // here.
+        self.quiescence.leader =
+            Some(Leader { id: to, term, cover, received_at: Time(0), trusted_until });
         generations
     }
 
@@ -181,24 +289,26 @@ impl Replica {
         if term != self.raft.term() {
             return;
         }
+        let Some(liveness) = &self.quiescence.liveness else { return };
         match self.raft.role() {
             Role::Follower if !is_reply && self.raft.leader() == Some(from) => {
                 self.quiescence.leader_generation = Some((from, term, generations.leader));
                 if let Some(leader) = &mut self.quiescence.leader {
-                    leader.own_heartbeat_at = now;
+                    leader.trusted_until = now + liveness.pause() * PAUSES_TRUSTED;
                 }
             }
             Role::Leader if is_reply => {
                 let Some(node) = self.node_of(from) else { return };
-                let Some(liveness) = &self.quiescence.liveness else { return };
-                let is_offered = self.quiescence.offered == Some((term, generations.leader));
-                let follower_lane =
-                    liveness.follower_lane(node, generations).filter(|_| is_offered);
-                self.quiescence.followers.retain(|(id, _)| *id != from);
-                self.raft.set_covered(from, follower_lane.is_some());
-                self.quiescence
-                    .followers
-                    .extend(follower_lane.map(|follower_lane| (from, follower_lane)));
+                let followers = &mut self.quiescence.followers;
+                let named = generations.follower;
+                if followers.iter().any(|(id, cover)| *id == from && cover.is_of(named)) {
+                    return;
+                }
+                followers.retain(|(id, _)| *id != from);
+                let is_offered = self.quiescence.offered.as_ref().is_some_and(|it| it.term == term);
+                let cover = is_offered.then(|| liveness.rely_on(node, named, self.group)).flatten();
+                self.raft.set_covered(from, cover.is_some());
+                followers.extend(cover.map(|cover| (from, cover)));
             }
             _ => {}
         }

@@ -19,7 +19,7 @@ fn quiescent_group() -> (Group, u64) {
     (group, leader)
 }
 
-fn get(group: &mut Group, n: u64) -> Waiter {
+pub fn get(group: &mut Group, n: u64) -> Waiter {
     group.request(n, Operation::Get { key: key("a") }, Duration::from_secs(5))
 }
 
@@ -29,7 +29,7 @@ pub fn status(group: &mut Group, n: u64) -> ShardStatus {
 }
 
 /// The leader among the other replicas, if there is one.
-fn successor(group: &mut Group, old: u64) -> Option<u64> {
+pub fn successor(group: &mut Group, old: u64) -> Option<u64> {
     (1..=3).filter(|n| *n != old).find(|n| status(group, *n).role == Role::Leader)
 }
 
@@ -169,8 +169,7 @@ fn a_leader_stays_when_another_one_on_its_lane_steps_down() {
     for _ in 0..20 {
         group.pass(MS * 1130);
         let lane = group.lanes[leader as usize - 1].clone();
-        let generation = lane.offer(group.now().time, NodeId(leader % 3 + 1));
-        lane.leader_stepped_down(generation);
+        drop(lane.lead(GroupId(99)));
     }
     group.pass(MS * 1000);
     let now = status(&mut group, leader);

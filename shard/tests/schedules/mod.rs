@@ -30,7 +30,7 @@ use std::{env, panic};
 
 use schedule::{Counts, Schedule};
 
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 8;
 
 fn number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().expect("a number of seeds"))

@@ -102,6 +102,8 @@ impl Schedule {
         let size = if random.one_in(4) { 5 } else { 3 };
         let mut group = Group::new(size);
         group.attach_liveness();
+        // With many replicas on their nodes, idle groups sleep.
+        group.lanes.iter().for_each(|lane| lane.set_replicas(seed as usize % 2 * 10_000));
         group.network_held = true;
         for n in 1..=size {
             group.member(n).journal.stalled = true;
@@ -299,9 +301,9 @@ impl Schedule {
         for (to, heartbeat) in lane.heartbeats_due(now.time) {
             self.send(0, n, to.0, Mail::LaneHeartbeat(heartbeat));
         }
-        let has_lost = lane.take_lost();
+        let is_woken = !lane.take_woken(now.time, false).is_empty();
         let replica = &self.group.member(n).replica;
-        if has_lost || replica.is_due(&now) {
+        if is_woken || replica.is_due(&now) {
             events.push(Event::Tick);
         }
     }

@@ -125,7 +125,7 @@ macro_rules! fields {
 }
 
 fields! {
-    LaneHeartbeat: 1, |_| 0;
+    LaneHeartbeat: 1, LaneHeartbeat::payload_bytes;
     SnapshotMessage: 1, SnapshotMessage::payload_bytes;
     ReplicaNote: 1, |note| match &note.news {
         ReplicaNews::Birth { meta } => meta.len(),

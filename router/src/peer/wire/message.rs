@@ -248,6 +248,9 @@ impl PeerMessage {
         match self {
             PeerMessage::Request { body, .. } => return fit_operation(&mut body.operation, reads),
             PeerMessage::Raft(message) if reads < FORMAT_10 => message.piggyback = None,
+            PeerMessage::LaneHeartbeat(heartbeat) if reads < FORMAT_WITH_SPLITS => {
+                heartbeat.departures = None;
+            }
             PeerMessage::Reply { result: Ok(answer), .. } if reads < FORMAT_10 => {
                 answer.for_each_entry(&mut |entry| entry.left_ms = None);
             }

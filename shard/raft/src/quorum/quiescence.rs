@@ -15,6 +15,11 @@
 //! A caller that can no longer guarantee this calls [`Raft::set_covered`] with `false`, and regular
 //! heartbeats resume.
 //!
+//! A leader *sleeps* once its followers have confirmed its commit index: nothing is left to repeat,
+//! and its heartbeats are as rare as the caller allows ([`Raft::set_pause`]). Followers that are
+//! *absent* do not keep it awake while the covered ones are a quorum: the caller watches for their
+//! return.
+//!
 //! What is absent: that exchange.
 
 use std::time::Duration;
@@ -24,7 +29,7 @@ use flotilla_mutation::{Mutation, planted};
 use crate::{
     quorum::lease::lease_length,
     raft::{Raft, State},
-    replication::progress::ProgressState,
+    replication::progress::{Progress, ProgressState},
     role::leader::Leader,
     role::node::Node,
     types::{ReplicaId, Term, Time},
@@ -97,16 +102,65 @@ impl Raft {
             }
         }
     }
+
+    /// The followers of this leader that are not covered, and have not answered for an election
+    /// timeout.
+    pub fn unresponsive_followers(&self, now: Time) -> Vec<ReplicaId> {
+        let State::Leader(node) = &self.state else { return Vec::new() };
+        let followers = node.role.followers.iter();
+        let found = followers.filter(|it| !it.is_covered && !it.is_active(&node.core, now));
+        found.map(|follower| follower.id).collect()
+    }
+
+    /// Sets whether the caller watches for the return of this follower, which does not answer. Its
+    /// next response ends that too. When it ends, the next tick sends a heartbeat.
+    pub fn set_absent(&mut self, follower: ReplicaId, is_absent: bool) {
+        let State::Leader(node) = &mut self.state else { return };
+        if let Some(known) = node.role.followers.iter_mut().find(|known| known.id == follower)
+            && std::mem::replace(&mut known.is_absent, is_absent)
+            && !is_absent
+        {
+            node.role.heartbeat_at = Time(0);
+        }
+    }
+
+    /// Sets the shortest time between two heartbeats of this leader while it sleeps; the longest is
+    /// twice that. It applies from the next heartbeat on; a second or less ends the sleep at once.
+    pub fn set_pause(&mut self, pause: Duration) {
+        let wakes = pause <= QUIESCENT_INTERVAL && self.is_asleep();
+        if let State::Leader(Node { role, .. }) = &mut self.state {
+            role.pause = pause;
+            if wakes {
+                role.heartbeat_at = role.heartbeat_latest_at;
+                role.sleep_until = role.heartbeat_latest_at;
+            }
+        }
+    }
+
+    /// True for a leader whose next heartbeat is later than that of a quiescent one.
+    pub fn is_asleep(&self) -> bool {
+        let State::Leader(Node { role, .. }) = &self.state else { return false };
+        role.heartbeat_at == role.sleep_until && role.sleep_until > role.heartbeat_latest_at
+    }
+
+    /// [`Raft::next_tick`] of a follower without its election timeout, for a caller that sends a
+    /// tick as soon as the leader's contacts end.
+    pub fn next_tick_while_led(&self) -> Time {
+        self.core().fetching.retry_at().unwrap_or(Time::NEVER)
+    }
 }
 
 impl Node<Leader> {
-    /// Longest time until the heartbeat after the one that is sent now.
-    pub(crate) fn draw_quiescence(&mut self) -> Duration {
+    /// Draws the latest times of the heartbeat after the one that is sent now.
+    pub(crate) fn draw_quiescence(&mut self, now: Time) {
+        let (random, role) = (&mut self.core.random, &mut self.role);
         // Without covered followers there is no quiescence, and no random number is needed.
-        match self.role.followers.first() {
-            Some(follower) if follower.is_covered => self.core.random.timeout(QUIESCENT_INTERVAL),
-            _ => QUIESCENT_INTERVAL,
-        }
+        let is_covered = role.followers.first().is_some_and(|follower| follower.is_covered);
+        let drawn =
+            if is_covered { random.timeout(QUIESCENT_INTERVAL) } else { QUIESCENT_INTERVAL };
+        role.heartbeat_latest_at = now + drawn;
+        role.sleep_until =
+            now + if role.pause > QUIESCENT_INTERVAL { random.timeout(role.pause) } else { drawn };
     }
 
     /// Defers the next heartbeat if none is needed; true if so.
@@ -122,6 +176,7 @@ impl Node<Leader> {
     fn quiescent_until(&self, now: Time) -> Option<Time> {
         let (core, role) = (&self.core, &self.role);
         let last = core.log.last().index;
+        let present = || role.followers.iter().filter(|follower| !follower.is_absent);
         let is_calm = role.heartbeat_at > Time(0)
             && !core.configuration().is_joint()
             && core.configuration().is_voter(core.id())
@@ -132,22 +187,35 @@ impl Node<Leader> {
             && !core.reluctant
             && core.persistence.oldest_write().is_none()
             && self.knows_commit()
-            && role.followers.iter().all(|follower| {
+            && present().all(|follower| {
                 follower.is_covered
                     && follower.state() == ProgressState::Replicate
                     && follower.matched() == last
                     && !follower.is_stalled()
                     && !follower.needs_snapshot
             });
-        let is_commit_sent =
-            role.followers.iter().all(|follower| follower.commit_sent >= core.commit());
-        let commit_due_at = role.commit_sent_at + core.options.election_timeout;
-        let until = if is_commit_sent {
+        if !is_calm || !self.is_quorum_present() {
+            return None;
+        }
+        // A voter that would not take over may change its mind, which only a response shows.
+        let has_confirmed = |follower: &Progress| {
+            follower.commit_known >= last
+                && (follower.may_lead || !core.configuration().is_voter(follower.id))
+        };
+        let until = if role.round_commit == last && present().all(has_confirmed) {
+            role.sleep_until
+        } else if present().all(|follower| follower.commit_sent >= core.commit()) {
             role.heartbeat_latest_at
         } else {
-            role.heartbeat_latest_at.min(commit_due_at)
+            role.heartbeat_latest_at.min(role.commit_sent_at + core.options.election_timeout)
         };
-        (is_calm && now < until).then_some(until)
+        (now < until).then_some(until)
+    }
+
+    fn is_quorum_present(&self) -> bool {
+        let followers = &self.role.followers;
+        let is_absent = |id| followers.iter().any(|it| it.id == id && it.is_absent);
+        self.core.configuration().has_quorum(|id| !is_absent(id))
     }
 
     /// Ends a turn: unless this leader is quiescent, the next check follows within a heartbeat

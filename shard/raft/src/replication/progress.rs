@@ -39,6 +39,10 @@ pub(crate) struct Progress {
     pub(crate) promise: Duration,
     /// Lane heartbeats cover this follower: the caller reports when it was in contact.
     pub(crate) is_covered: bool,
+    /// It does not answer, and the caller reports when it may again.
+    pub(crate) is_absent: bool,
+    /// Its commit index, as far as its heartbeat responses prove it.
+    pub(crate) commit_known: Index,
     /// Highest commit index sent to it while it had everything committed, or together with the
     /// missing entries.
     pub(crate) commit_sent: Index,
@@ -94,6 +98,8 @@ impl Progress {
             promised_until: Time(0),
             promise: Duration::ZERO,
             is_covered: false,
+            is_absent: false,
+            commit_known: Index(0),
             commit_sent: Index(0),
             probes_sent: 0,
             may_lead: true,
@@ -146,6 +152,12 @@ impl Progress {
         self.next = last.next();
         self.inflight.push_back((last, bytes));
         self.inflight_bytes += bytes;
+    }
+
+    /// Records that a response has arrived.
+    pub(crate) fn answered(&mut self, now: Time) {
+        self.contact_at = self.contact_at.max(now);
+        self.is_absent = false;
     }
 
     /// Records a probe.

@@ -42,7 +42,7 @@ impl Node<Leader> {
                 ProgressState::Probe { .. } | ProgressState::Snapshot => {}
             }
         }
-        if self.role.followers.iter().all(|follower| follower.commit_sent >= commit) {
+        if self.role.followers.iter().all(|it| it.is_absent || it.commit_sent >= commit) {
             self.role.commit_sent_at = now;
         }
     }

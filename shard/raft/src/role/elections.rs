@@ -32,7 +32,7 @@ impl Raft {
                 self.follow(now, self.core().term(), None);
             } else if now >= node.role.heartbeat_at {
                 node.role.heartbeat_at = now + node.core.options.heartbeat_interval;
-                node.role.heartbeat_latest_at = now + node.draw_quiescence();
+                node.draw_quiescence(now);
                 node.begin_round(now);
                 node.repeat_transfer();
             }

@@ -30,10 +30,16 @@ pub(crate) struct Leader {
     pub(crate) heartbeat_at: Time,
     /// Latest time of the next heartbeat, even if the group is quiescent.
     pub(crate) heartbeat_latest_at: Time,
+    /// The same if it sleeps.
+    pub(crate) sleep_until: Time,
+    /// See [`Raft::set_pause`](crate::Raft::set_pause).
+    pub(crate) pause: Duration,
     /// When all followers had last been sent the commit index of that time.
     pub(crate) commit_sent_at: Time,
     /// Number of the latest heartbeat round.
     pub(crate) round: Round,
+    /// The commit index that it carried.
+    pub(crate) round_commit: Index,
     /// When recent rounds were sent.
     pub(crate) sent: SentRounds,
     /// End of the lease: until then a quorum votes for no other candidate.
@@ -111,8 +117,11 @@ impl Node<Candidate> {
             term_start: next,
             heartbeat_at: now + core.options.heartbeat_interval,
             heartbeat_latest_at: now,
+            sleep_until: now,
+            pause: Duration::ZERO,
             commit_sent_at: now,
             round: Round(1),
+            round_commit: Index(0),
             sent: SentRounds::default(),
             lease_until: Time(0),
             reads: Reads::default(),
@@ -238,7 +247,7 @@ impl Node<Leader> {
     pub(crate) fn append_reply(&mut self, now: Time, from: ReplicaId, outcome: AppendOutcome) {
         let Some(at) = self.find(from) else { return };
         let follower = &mut self.role.followers[at];
-        follower.contact_at = follower.contact_at.max(now);
+        follower.answered(now);
         match outcome {
             AppendOutcome::Accepted { matched } => self.acknowledged(at, matched),
             AppendOutcome::Rejected { prev, hint, first } => {
@@ -276,7 +285,10 @@ impl Node<Leader> {
         }
         let Some(at) = self.find(from) else { return };
         let follower = &mut self.role.followers[at];
-        follower.contact_at = follower.contact_at.max(now);
+        follower.answered(now);
+        if round == self.role.round {
+            follower.commit_known = self.role.round_commit.min(received);
+        }
         follower.round = follower.round.max(round);
         follower.may_lead = report.may_lead;
         follower.needs_snapshot = report.needs_snapshot;
@@ -384,6 +396,7 @@ impl Node<Leader> {
         let core = &mut self.core;
         let (term, round) = (core.term(), self.role.round);
         let commit = core.commit();
+        self.role.round_commit = commit;
         for follower in self.role.followers.iter_mut().filter(|it| it.member_since <= commit) {
             // A follower that lacks entries commits only as far as its log reaches.
             if follower.matched() >= commit {

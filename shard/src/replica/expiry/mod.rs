@@ -196,16 +196,20 @@ impl Replica {
         }
     }
 
-    /// The next time at which a leader must check the clock.
+    /// The next time at which a leader must check the clock, or search for expired rows again.
     pub(super) fn clock_tick(&self) -> Time {
         if !self.leads() {
             return Time::NEVER;
         }
-        match self.expiring.waiting_since {
+        let clock = match self.expiring.waiting_since {
             Some(waiting_since) if !self.expiring.knows_time() => waiting_since + COMPARED_INTERVAL,
-            _ if self.tracks_offset() => self.expiring.looked_at + AHEAD_INTERVAL,
+            // One that sleeps checks it with its heartbeats.
+            _ if self.tracks_offset() && !self.raft.is_asleep() => {
+                self.expiring.looked_at + AHEAD_INTERVAL
+            }
             _ => Time::NEVER,
-        }
+        };
+        clock.min(self.expiring.search_at.unwrap_or(Time::NEVER))
     }
 
     fn tracks_offset(&self) -> bool {
@@ -213,16 +217,17 @@ impl Replica {
             && self.machine.may_expire_after(self.machine.stamp_ms())
     }
 
-    /// True if a tick needs a turn because of the clock.
+    /// True if a tick needs a turn because of the clock, or because the next search is due.
     pub(super) fn clock_needs_turn(&mut self, now: &Now) -> bool {
-        self.leads() && !self.expiring.knows_time() || self.must_log_offset(now)
+        let searches = self.expiring.search_at.take_if(|at| *at <= now.time).is_some();
+        searches || self.leads() && !self.expiring.knows_time() || self.must_log_offset(now)
     }
 
     /// True if the search for expired rows should continue.
     pub fn wants_to_reap(&self, now: &Now) -> bool {
         self.machine.may_hold_expired()
             && !self.expiring.is_searching
-            && now.time >= self.expiring.search_at
+            && self.expiring.search_at.is_none_or(|at| now.time >= at)
             && self.apply_queue.applied().index >= self.expiring.removed_at
             && self.leads_settled()
             && !self.is_replacing_rows()
@@ -250,7 +255,7 @@ impl Replica {
         self.expiring.found += keys.len();
         if rest.is_none() {
             let found = std::mem::take(&mut self.expiring.found);
-            self.expiring.search_at = now.time + if found > 0 { PAUSE } else { IDLE_PAUSE };
+            self.expiring.search_at = Some(now.time + if found > 0 { PAUSE } else { IDLE_PAUSE });
         }
         self.expiring.rest = rest;
         if !keys.is_empty() {

@@ -21,7 +21,8 @@ pub struct Expiring {
     pub found: usize,
     /// The log index of the last proposed removal.
     pub removed_at: Index,
-    pub search_at: Time,
+    /// The end of the pause after a search; `None`: there is no pause.
+    pub search_at: Option<Time>,
 }
 
 impl Expiring {
@@ -30,7 +31,7 @@ impl Expiring {
         self.waiting_since = None;
         self.ahead_ms = None;
         self.rest = None;
-        self.search_at = Time(0);
+        self.search_at = None;
         self.removed_at = Index(0);
     }
 

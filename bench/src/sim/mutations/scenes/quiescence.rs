@@ -1,19 +1,21 @@
 //! Quiescent groups, kept alive by lane heartbeats: a response of a lane binds the voters that it
-//! covers, and covers no replica that has left.
+//! covers, and covers no replica that has left; a lane that is silent wakes its groups.
 //!
-//! In lives, pre-vote and check-quorum hide both bugs.
+//! In lives, pre-vote and check-quorum hide the first two bugs.
 
 use std::time::Duration;
 
 use flotilla_shard::raft::{Raft, ReplicaId, Term, Time};
-use flotilla_shard::{LaneHeartbeat, Liveness, LivenessOptions, NodeId};
+use flotilla_shard::{Contact, Cover, GroupId, LaneHeartbeat, Liveness, LivenessOptions, NodeId};
 
-use super::super::super::judges::Violation;
+use super::super::super::judges::{Rule, Violation};
 use super::reads::{depose_1, must_see};
 use super::trio::{TIMEOUT, Trio};
 
 /// The term in which 1 leads at first.
 const TERM: Term = Term(1);
+
+const GROUP: GroupId = GroupId(1);
 
 /// Time passes for all three.
 fn pass(trio: &mut Trio, duration: Duration) {
@@ -50,12 +52,22 @@ pub fn who_was_answered_for_is_bound() -> Result<(), Violation> {
     if trio.leads(2) { read_after_deposing_1(&mut trio) } else { Ok(()) }
 }
 
+fn lane(seed: u64) -> Liveness {
+    Liveness::new(LivenessOptions::new(0, Duration::from_millis(100), TIMEOUT), seed)
+}
+
+/// 3 joins its lane, which has responded to that of 1.
+fn follow(leaders: &Liveness, followers: &Liveness, now: Time) -> Cover {
+    let offered = leaders.offer(now, NodeId(3));
+    followers.follow(NodeId(1), offered, GROUP).expect("it has received a heartbeat")
+}
+
 /// The lane of 1 sends a heartbeat, and that of 3 responds.
 fn beat(leaders: &Liveness, followers: &Liveness, now: Time) -> LaneHeartbeat {
     leaders.offer(now, NodeId(3));
     let beats = leaders.heartbeats_due(now);
     let (_, heartbeat) = beats.first().expect("a beat is due");
-    followers.receive(now, NodeId(1), *heartbeat).expect("a beat is answered")
+    followers.receive(now, NodeId(1), heartbeat.clone()).expect("a beat is answered")
 }
 
 /// 3 relied on the lane of 1, and now follows 2. Its lane still receives heartbeats from that of 1.
@@ -65,14 +77,12 @@ fn beat(leaders: &Liveness, followers: &Liveness, now: Time) -> LaneHeartbeat {
 /// If 1 counts a response of that lane as one of 3, and reads by a lease without a quorum.
 pub fn who_has_left_is_not_answered_for() -> Result<(), Violation> {
     let mut trio = Trio::under_1(true, 2);
-    let lane =
-        |seed| Liveness::new(LivenessOptions::new(0, Duration::from_millis(100), TIMEOUT), seed);
     let (of_1, of_3) = (lane(1), lane(1 << 32));
     let now = trio.with(1, |_, now| now);
     of_1.receive(now, NodeId(3), beat(&of_1, &of_3, now));
-    let joined =
-        of_3.follow(NodeId(1), of_1.offer(now, NodeId(3))).expect("it has received a heartbeat");
-    let support = of_1.follower_lane(NodeId(3), joined.generations()).expect("it has answered one");
+    let joined = follow(&of_1, &of_3, now);
+    let support = of_1.rely_on(NodeId(3), joined.generations().follower, GROUP);
+    let support = support.expect("it has answered one");
     trio.with(1, |raft, _| raft.set_covered(ReplicaId(3), true));
 
     // 1 is paused before the next response arrives.
@@ -80,14 +90,28 @@ pub fn who_has_left_is_not_answered_for() -> Result<(), Violation> {
     let late = beat(&of_1, &of_3, trio.with(1, |_, now| now));
     pass(&mut trio, TIMEOUT * 3 / 2);
     let committed = depose_1(&mut trio);
-    of_3.follower_left(&joined);
+    drop(joined);
     let now = trio.with(1, |_, now| now);
     of_1.receive(now, NodeId(3), late);
     of_1.receive(now, NodeId(3), beat(&of_1, &of_3, now));
-    if let Some((sent_at, heard_at)) = support.acknowledged() {
-        trio.with(1, |raft: &mut Raft, _| {
-            raft.record_follower_contact(ReplicaId(3), sent_at, heard_at)
-        });
-    }
+    let Contact { sent_at, received_at } = support.contact();
+    trio.with(1, |raft: &mut Raft, _| {
+        raft.record_follower_contact(ReplicaId(3), sent_at, received_at)
+    });
     trio.lease_read(1).map_or(Ok(()), |served| must_see(committed, served))
+}
+
+/// 3 relies on the lane of 1 and has no timer. Then that lane falls silent.
+///
+/// # Errors
+///
+/// If 3 is not woken by the time at which it may campaign.
+pub fn who_has_no_timer_is_woken() -> Result<(), Violation> {
+    let (of_1, of_3, now) = (lane(1), lane(1 << 32), Time(1));
+    beat(&of_1, &of_3, now);
+    let _joined = follow(&of_1, &of_3, now);
+    if of_3.take_woken(now + TIMEOUT, false) == [GROUP] {
+        return Ok(());
+    }
+    Err(Violation::new(Rule::Liveness, "replica 3 sleeps although its leader's lane is silent"))
 }

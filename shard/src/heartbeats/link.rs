@@ -1,0 +1,188 @@
+//! What a lane knows of one lane of another node, and the replicas that rely on it.
+//!
+//! Invariants:
+//!
+//! * A cover that has ended keeps the last contact that counted for it.
+//! * A follower's cover cannot end without a departure, which the next reply lists.
+//! * Every replica whose cover the other side ends is woken, and so is every replica of a link that
+//!   stays silent.
+
+use super::message::{LaneGeneration, LaneGenerations, LaneHeartbeat};
+use super::succession::Succession;
+use flotilla_mutation::{Mutation, planted};
+use flotilla_raft::Time;
+use flotilla_storage::GroupId;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// The latest exchange between two lanes, by this node's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Contact {
+    /// When this lane sent its part: the heartbeat that was replied to, or the reply.
+    pub sent_at: Time,
+    /// When the other lane's part arrived.
+    pub received_at: Time,
+}
+
+/// What a link and a [`Cover`] share.
+#[derive(Debug, Default)]
+struct Covered {
+    /// The last contact that counts, once later ones do not.
+    ended: Cell<Option<Contact>>,
+    busy_until: Cell<Time>,
+}
+
+/// One lane of another node: of followers or of leaders.
+#[derive(Debug)]
+pub(super) struct Link {
+    /// The other lane's generation.
+    pub(super) remote: Cell<LaneGeneration>,
+    /// On the side of the followers: the generations of their replies.
+    pub(super) own: Option<RefCell<Succession>>,
+    pub(super) contact: Cell<Contact>,
+    pub(super) is_silent: Cell<bool>,
+    /// The other lane lists its departures.
+    lists: Cell<bool>,
+    covered: RefCell<BTreeMap<GroupId, Rc<Covered>>>,
+    /// Groups that have not yet been woken because of the silence.
+    pub(super) unwoken: RefCell<Vec<GroupId>>,
+}
+
+impl Link {
+    pub(super) fn new(remote: LaneGeneration, own: Option<Succession>, contact: Contact) -> Link {
+        Link {
+            remote: Cell::new(remote),
+            own: own.map(RefCell::new),
+            contact: Cell::new(contact),
+            is_silent: Cell::new(false),
+            lists: Cell::new(false),
+            covered: RefCell::default(),
+            unwoken: RefCell::default(),
+        }
+    }
+
+    /// Goes on with the generation `remote` that `message` names, and adds the groups for which it
+    /// does not count to `woken`. False if it counts for none: the link is over.
+    pub(super) fn succeed(
+        &self,
+        remote: LaneGeneration,
+        message: &LaneHeartbeat,
+        woken: &mut Vec<GroupId>,
+    ) -> bool {
+        let known = self.remote.replace(remote);
+        if known == remote {
+            return true;
+        }
+        let departed: Option<Vec<_>> = message.departed_since(known).map(Iterator::collect);
+        let goes_on = departed.is_some();
+        let ended = departed.unwrap_or_else(|| self.covered.borrow().keys().copied().collect());
+        woken.extend(ended.into_iter().filter(|group| self.uncover(*group)));
+        goes_on
+    }
+
+    /// Records the `contact` that `message` proves. Groups that have slept through a silence need
+    /// not learn of it.
+    pub(super) fn record(&self, contact: Contact, message: &LaneHeartbeat) {
+        self.contact.set(contact);
+        self.lists.set(message.departures.is_some());
+        if self.is_silent.replace(false) {
+            self.unwoken.take();
+        }
+    }
+
+    /// Notes that the other lane is silent, and adds the busy groups to `woken`. The others wait in
+    /// an order that depends on `seed`: two followers of a group that woke together would split
+    /// their votes.
+    pub(super) fn fall_silent(&self, now: Time, seed: u64, woken: &mut Vec<GroupId>) {
+        if self.is_silent.replace(true) || planted(Mutation::SleepThroughSilence) {
+            return;
+        }
+        let mut unwoken = self.unwoken.borrow_mut();
+        for (group, covered) in &*self.covered.borrow() {
+            let list = if now < covered.busy_until.get() { &mut *woken } else { &mut *unwoken };
+            list.push(*group);
+        }
+        unwoken.sort_by_key(|group| (group.0 ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    }
+
+    /// True if some replica relies on it.
+    pub(super) fn is_used(&self) -> bool {
+        !self.covered.borrow().is_empty()
+    }
+
+    /// Later contacts count for the replica of `group`.
+    pub(super) fn cover(self: &Rc<Link>, group: GroupId) -> Cover {
+        self.uncover(group);
+        let covered = Rc::new(Covered::default());
+        self.covered.borrow_mut().insert(group, covered.clone());
+        Cover { link: self.clone(), group, covered }
+    }
+
+    /// Later contacts do not count for the replica of `group`. False if they did not before.
+    fn uncover(&self, group: GroupId) -> bool {
+        let Some(covered) = self.covered.borrow_mut().remove(&group) else { return false };
+        covered.ended.set(Some(self.contact.get()));
+        if let Some(own) = self.own.as_ref().filter(|_| !planted(Mutation::KeepGenerationOnLeave)) {
+            own.borrow_mut().depart(group);
+        }
+        true
+    }
+}
+
+/// One replica's reliance on the heartbeats between its lane and another one. A follower departs by
+/// dropping it.
+#[derive(Debug)]
+pub struct Cover {
+    link: Rc<Link>,
+    group: GroupId,
+    covered: Rc<Covered>,
+}
+
+impl Cover {
+    /// The latest contact that counts for the replica. It stays valid after the cover has ended.
+    pub fn contact(&self) -> Contact {
+        self.covered.ended.get().unwrap_or(self.link.contact.get())
+    }
+
+    /// True once later contacts do not count for the replica.
+    pub fn has_ended(&self) -> bool {
+        self.covered.ended.get().is_some()
+    }
+
+    /// True while the replica needs no timer to notice that the other one is gone: it will be woken.
+    pub fn holds(&self) -> bool {
+        !self.has_ended() && !self.link.is_silent.get()
+    }
+
+    /// True if the other lane lists its departures. Older releases, which do not, also expect a
+    /// heartbeat of each leader every few seconds.
+    pub fn lists_departures(&self) -> bool {
+        self.link.lists.get()
+    }
+
+    /// The generations that a follower puts on its heartbeat replies.
+    pub fn generations(&self) -> LaneGenerations {
+        let follower = self.link.own.as_ref().map(|own| own.borrow().present());
+        LaneGenerations { leader: self.link.remote.get(), follower: follower.unwrap_or_default() }
+    }
+
+    /// True if it has not ended, and the other lane has this generation.
+    pub fn is_of(&self, generation: LaneGeneration) -> bool {
+        !self.has_ended() && self.link.remote.get() == generation
+    }
+
+    /// Until then the replica is woken as soon as the link is silent: clients would notice a late
+    /// election.
+    pub fn set_busy_until(&self, until: Time) {
+        self.covered.busy_until.set(until);
+    }
+}
+
+impl Drop for Cover {
+    fn drop(&mut self) {
+        if !self.has_ended() {
+            self.link.uncover(self.group);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! A lane's own generation, and the departures that have led to it.
+//!
+//! Invariants:
+//!
+//! * No message names a generation after a replica has departed from it.
+//! * The listed generations follow each other without a gap, up to the present one, and each is
+//!   listed with all its departures. Listing fewer generations is always safe: a lane that does not
+//!   find the one that it knows relies on nothing any more.
+
+use super::message::{Departures, LaneGeneration};
+use flotilla_storage::GroupId;
+use std::collections::{BTreeSet, VecDeque};
+
+/// A generation that has ended is listed in this many messages, which replaces a confirmation.
+const REPEATS: u64 = 16;
+
+/// The most groups in one message.
+const GROUPS_MAX: usize = 4096;
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub(super) struct Succession {
+    present: LaneGeneration,
+    /// Since the last message.
+    departed: BTreeSet<GroupId>,
+    /// Each with the number of the first message that listed it.
+    ended: VecDeque<(u64, Departures)>,
+    messages: u64,
+}
+
+impl Succession {
+    pub(super) fn new(present: LaneGeneration) -> Succession {
+        Succession { present, departed: BTreeSet::new(), ended: VecDeque::new(), messages: 0 }
+    }
+
+    /// The generation that the last message named.
+    pub(super) fn present(&self) -> LaneGeneration {
+        self.present
+    }
+
+    /// True for the present generation and those that are listed.
+    pub(super) fn includes(&self, generation: LaneGeneration) -> bool {
+        self.present == generation || self.ended.iter().any(|(_, it)| it.generation == generation)
+    }
+
+    /// The next message does not count for the replica of `group`.
+    pub(super) fn depart(&mut self, group: GroupId) {
+        if self.departed.len() <= GROUPS_MAX {
+            self.departed.insert(group);
+        }
+    }
+
+    /// Prepares a message, and returns its list. If replicas have departed, `next` gives the
+    /// generation that begins.
+    pub(super) fn announce(&mut self, next: impl FnOnce() -> LaneGeneration) -> Vec<Departures> {
+        self.messages += 1;
+        if !self.departed.is_empty() {
+            let generation = std::mem::replace(&mut self.present, next());
+            let groups = std::mem::take(&mut self.departed).into_iter().collect();
+            self.ended.push_back((self.messages, Departures { generation, groups }));
+        }
+        while self.ended.front().is_some_and(|(first, _)| first + REPEATS <= self.messages)
+            || self.ended.iter().map(|(_, it)| it.groups.len()).sum::<usize>() > GROUPS_MAX
+        {
+            self.ended.pop_front();
+        }
+        self.ended.iter().map(|(_, departures)| departures.clone()).collect()
+    }
+}

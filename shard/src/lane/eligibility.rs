@@ -1,0 +1,63 @@
+//! Tells the replicas of a lane whether their node may lead, and whether it is reluctant.
+//!
+//! Each leader that hears of it hands over, and each follower wakes its leader. Thousands of those
+//! at once would overload the lanes of all nodes, so idle replicas are told in turns, leaders first.
+//!
+//! Invariant: a replica that gets a tick, and so may campaign, is told before.
+
+use super::{GroupSlot, Lane};
+use crate::lane::actor::Events;
+use crate::replica::effects::{Event, Now};
+
+/// Idle replicas that are told at once.
+const TOLD_AT_ONCE: usize = 256;
+
+/// Those that are told at each later tick. Followers are in no hurry, and their leaders stay awake.
+const LEADERS_PER_TICK: usize = 24;
+const FOLLOWERS_PER_TICK: usize = 1;
+
+impl Lane {
+    /// The node's reasons not to lead have changed.
+    pub(super) fn eligibility_changed(&self) {
+        let (now, slots) = (self.now(), self.slots.borrow());
+        let mut idle = Vec::new();
+        for (group, slot) in slots.iter() {
+            match slot.is_busy(now.time) {
+                true => self.tell_eligibility(slot, &now),
+                false => idle.push((slot.leads(), *group)),
+            }
+        }
+        idle.sort_unstable();
+        *self.untold.borrow_mut() = idle;
+        self.tell_next(TOLD_AT_ONCE, &now);
+        self.rouse(now.time);
+    }
+
+    /// Tells those whose turn it is at a tick.
+    pub(super) fn tell_untold(&self, now: &Now, is_late: bool) {
+        let Some((leads, _)) = self.untold.borrow().last().copied() else { return };
+        self.tell_next(if leads && !is_late { LEADERS_PER_TICK } else { FOLLOWERS_PER_TICK }, now);
+    }
+
+    fn tell_next(&self, count: usize, now: &Now) {
+        let (slots, mut untold) = (self.slots.borrow(), self.untold.borrow_mut());
+        let groups = std::iter::from_fn(|| untold.pop()).take(count);
+        let next = groups.filter_map(|(_, group)| slots.get(&group));
+        next.for_each(|slot| self.tell_eligibility(slot, now));
+    }
+
+    fn tell_eligibility(&self, slot: &GroupSlot, now: &Now) {
+        let events = self.eligibility_events(slot);
+        if !events.is_empty() {
+            slot.send(Events { events, now: *now });
+        }
+    }
+
+    /// The events that the replica of `slot` lacks. It must get them.
+    pub(super) fn eligibility_events(&self, slot: &GroupSlot) -> Vec<Event> {
+        let (may_lead, is_reluctant) = (self.shared.may_lead(), self.shared.is_reluctant());
+        let may = (slot.may_lead.replace(may_lead) != may_lead).then_some(Event::MayLead(may_lead));
+        let is_new = slot.is_reluctant.replace(is_reluctant) != is_reluctant;
+        may.into_iter().chain(is_new.then_some(Event::Reluctant(is_reluctant))).collect()
+    }
+}

@@ -7,7 +7,7 @@ use super::survey::Survey;
 use crate::groups::GroupList;
 use crate::users::Users;
 use arc_swap::ArcSwapOption;
-use flotilla_shard::{Descriptor, Epoch, Format, GroupId, NodeId, ShardReport};
+use flotilla_shard::{Descriptor, Epoch, Format, GroupId, NodeId, ReplicaId, ShardReport};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -122,6 +122,14 @@ impl ClusterView {
     /// The newest reports of all shards, by group.
     pub fn shards(&self) -> BTreeMap<GroupId, ShardReport> {
         self.shards.lock().clone()
+    }
+
+    /// Those of `replicas` that their groups have removed, with the newest reports of these.
+    pub fn removing(&self, replicas: &[(GroupId, ReplicaId)]) -> Vec<(ShardReport, ReplicaId)> {
+        let shards = self.shards.lock();
+        let known = replicas.iter().filter_map(|(group, id)| Some((shards.get(group)?, *id)));
+        let removed = known.filter(|(report, id)| report.members.has_removed(*id));
+        removed.map(|(report, id)| (report.clone(), id)).collect()
     }
 
     /// The leaders of the shards that other nodes have reported.

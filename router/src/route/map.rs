@@ -159,6 +159,14 @@ impl RangeMap {
     pub fn learn(&self, descriptors: impl IntoIterator<Item = Descriptor>) -> Option<RangeMap> {
         let mut descriptors: Vec<Descriptor> =
             descriptors.into_iter().filter(|descriptor| !descriptor.range.is_empty()).collect();
+        // Leaders repeat what is known, which is not worth a copy of the map.
+        descriptors.retain(|it| {
+            let piece = self.pieces.get(self.first_touching(&it.range.start));
+            !piece.is_some_and(|piece| piece.range == it.range && *piece.descriptor == *it)
+        });
+        if descriptors.is_empty() {
+            return None;
+        }
         // In key order, the first update of an empty map only appends.
         descriptors.sort_by(|a, b| a.range.start.cmp(&b.range.start));
         let mut learned = self.clone();

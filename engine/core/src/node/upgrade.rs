@@ -97,6 +97,8 @@ struct Driver {
     started: Instant,
     /// True after a failed write: the directory may contain the old or the new marks.
     is_unknown: bool,
+    /// The lowest format of this node's shards, as of a value of [`Lanes::changes`].
+    lowest: (u64, Format),
 }
 
 impl Upgrades {
@@ -122,6 +124,7 @@ impl Upgrades {
             gauges,
             started,
             is_unknown: false,
+            lowest: (0, 0),
         };
         let (orders, received) = channel();
         let thread = std::thread::Builder::new()
@@ -210,7 +213,11 @@ impl Driver {
 
     /// Takes the steps that are due. Returns the lowest format of this node's shards.
     fn tick(&mut self) -> Format {
-        let lowest = self.parts.lanes.formats().map_or(0, |(lowest, _)| lowest);
+        let changes = self.parts.lanes.changes();
+        if self.lowest.0 != changes {
+            self.lowest = (changes, self.parts.lanes.formats().map_or(0, |(lowest, _)| lowest));
+        }
+        let (_, lowest) = self.lowest;
         if self.restore().is_err() {
             return lowest;
         }

@@ -2,17 +2,21 @@
 //! leads.
 //!
 //! Everything is sent once after each connection and after each change, and again after a while, since
-//! messages may be lost.
+//! messages may be lost. While nothing changes, the work does not grow with the number of shards.
 
 use flotilla_router::nodes::NodeList;
 use flotilla_router::peer::PeerMessage;
 use flotilla_router::users::UserList;
-use flotilla_shard::{Epoch, GroupId, NodeId, ShardReport};
-use std::collections::BTreeMap;
+use flotilla_shard::{Epoch, GroupId, Lanes, NodeId, ShardReport};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::time::{Duration, Instant};
 
-/// After this time everything is sent again.
+/// After this time the lists are sent again, and some of the shards.
 const REPEATED_AFTER: Duration = Duration::from_secs(30);
+
+/// Most shards that are sent again at a time. They take turns.
+const REPEATED_MAX: usize = 1024;
 
 /// Most reports in one message.
 const REPORTS_MAX: usize = 256;
@@ -23,13 +27,20 @@ struct Sent {
     list_version: u64,
     /// The version of the list of users; `None`: no list.
     users_version: Option<u64>,
-    shards: BTreeMap<GroupId, Epoch>,
+    /// The shards that it is to be sent next.
+    unsent: BTreeSet<GroupId>,
+    /// The next repetition begins here.
+    repeats_from: Bound<GroupId>,
 }
 
 /// What all nodes were sent.
 #[derive(Default)]
 pub(super) struct Gossip {
     nodes: BTreeMap<NodeId, Sent>,
+    /// The shards that are led here,
+    led: BTreeMap<GroupId, Epoch>,
+    /// as of this value of [`Lanes::changes`].
+    changes: u64,
 }
 
 impl Gossip {
@@ -38,36 +49,52 @@ impl Gossip {
         self.nodes.remove(&node);
     }
 
-    /// True if `node` lacks something: `led` are the shards that are led here.
-    pub(super) fn lacks(
-        &self,
-        node: NodeId,
-        list: &NodeList,
-        users: Option<&UserList>,
-        led: &BTreeMap<GroupId, Epoch>,
-    ) -> bool {
-        let Some(sent) = self.nodes.get(&node) else { return true };
-        sent.list_version < list.version
-            || sent.users_version < users.map(|users| users.version)
-            || sent.since.elapsed() >= REPEATED_AFTER
-            || led.iter().any(|(group, epoch)| sent.shards.get(group) != Some(epoch))
+    /// Looks at the shards that are led here. Returns the reports of those that are new or have changed.
+    pub(super) fn look(&mut self, lanes: &Lanes) -> Vec<ShardReport> {
+        let changes = lanes.changes();
+        if std::mem::replace(&mut self.changes, changes) == changes {
+            return Vec::new();
+        }
+        let before = std::mem::replace(&mut self.led, lanes.led());
+        let new = self.led.iter().filter(|(group, epoch)| before.get(group) != Some(epoch));
+        let new: BTreeSet<GroupId> = new.map(|(group, _)| *group).collect();
+        self.nodes.values_mut().for_each(|sent| sent.unsent.extend(&new));
+        self.reports(lanes, new)
     }
 
-    /// The messages that bring `node` up to date.
+    /// The reports of `groups`. One that is no longer led here counts as new if it is led here again.
+    fn reports(&mut self, lanes: &Lanes, groups: BTreeSet<GroupId>) -> Vec<ShardReport> {
+        let mut reports = Vec::with_capacity(groups.len());
+        for group in groups {
+            match lanes.report(group) {
+                Some(report) => reports.push(report),
+                None => drop(self.led.remove(&group)),
+            }
+        }
+        reports
+    }
+
+    /// The messages that bring `node` up to date; none if it is.
     pub(super) fn messages(
         &mut self,
         node: NodeId,
         list: &NodeList,
         users: Option<&UserList>,
-        reports: &[ShardReport],
+        lanes: &Lanes,
     ) -> Vec<PeerMessage> {
-        let sent = self.nodes.remove(&node);
-        let mut sent = sent.filter(|sent| sent.since.elapsed() < REPEATED_AFTER).unwrap_or(Sent {
+        let sent = self.nodes.entry(node).or_insert_with(|| Sent {
             since: Instant::now(),
             list_version: 0,
             users_version: None,
-            shards: BTreeMap::new(),
+            unsent: self.led.keys().copied().collect(),
+            repeats_from: Bound::Unbounded,
         });
+        if sent.since.elapsed() >= REPEATED_AFTER {
+            (sent.since, sent.list_version, sent.users_version) = (Instant::now(), 0, None);
+            let mut next = self.led.range((sent.repeats_from, Bound::Unbounded)).map(|it| *it.0);
+            sent.unsent.extend(next.by_ref().take(REPEATED_MAX));
+            sent.repeats_from = next.next().map_or(Bound::Unbounded, Bound::Included);
+        }
         let mut messages = Vec::new();
         if sent.list_version < list.version {
             sent.list_version = list.version;
@@ -77,17 +104,10 @@ impl Gossip {
             sent.users_version = Some(users.version);
             messages.push(PeerMessage::Users(users.clone()));
         }
-        let epoch = |report: &ShardReport| (report.descriptor.group, report.descriptor.epoch);
-        let new = reports.iter().filter(|report| {
-            let (group, epoch) = epoch(report);
-            sent.shards.get(&group) != Some(&epoch)
-        });
-        let new: Vec<ShardReport> = new.cloned().collect();
-        for part in new.chunks(REPORTS_MAX) {
+        let unsent = std::mem::take(&mut sent.unsent);
+        for part in self.reports(lanes, unsent).chunks(REPORTS_MAX) {
             messages.push(PeerMessage::Shards(part.to_vec()));
         }
-        sent.shards = reports.iter().map(epoch).collect();
-        self.nodes.insert(node, sent);
         messages
     }
 }

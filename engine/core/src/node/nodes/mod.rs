@@ -377,10 +377,10 @@ impl Worker {
 
     /// Sends to each connected node what it lacks.
     fn tell_others(&mut self) {
-        let led = self.parts.lanes.led();
+        let changed = self.gossip.look(&self.parts.lanes);
+        self.parts.changes.router.cluster().receive_shards(changed);
         let (list, users) = (self.list(), self.parts.changes.router.cluster().users().list());
         let users = users.as_deref();
-        let mut reports: Option<Vec<ShardReport>> = None;
         for node in self.parts.changes.others.get() {
             let transport = &self.parts.changes.transport;
             let reads = transport.reads(node).is_some_and(|reads| reads >= FORMAT_10);
@@ -389,18 +389,15 @@ impl Worker {
             }
             if !reads || !transport.is_connected(node) {
                 self.gossip.forget(node);
-            } else if self.gossip.lacks(node, &list, users, &led) {
-                let reports = reports.get_or_insert_with(|| self.parts.lanes.reports());
-                let mut messages = self.gossip.messages(node, &list, users, reports);
+                continue;
+            }
+            let mut messages = self.gossip.messages(node, &list, users, &self.parts.lanes);
+            if !messages.is_empty() {
                 // Others need it to connect, and before that no reply reaches this node.
                 messages.extend(self.new_address(&list).map(PeerMessage::Address));
                 // What is lost is sent again.
                 let _ = transport.send(node, messages);
             }
-        }
-        let known = self.parts.changes.router.cluster();
-        if led.iter().any(|(group, epoch)| known.epoch_of(*group) != Some(*epoch)) {
-            known.receive_shards(reports.unwrap_or_else(|| self.parts.lanes.reports()));
         }
     }
 
@@ -452,12 +449,9 @@ impl Worker {
     /// Asks members of groups that seem to have removed their replica on this node. Only a member's
     /// answer ends it.
     fn question(&self) {
-        let known = self.parts.changes.router.cluster().shards();
-        for (group, replica) in self.parts.lanes.present() {
-            let Some(report) = known.get(&group) else { continue };
-            if !report.members.has_removed(replica) {
-                continue;
-            }
+        let known = self.parts.changes.router.cluster();
+        for (report, replica) in known.removing(&self.parts.lanes.present()) {
+            let group = report.descriptor.group;
             let note = ReplicaNote { group, replica, news: ReplicaNews::Question };
             for voter in &report.members.voters {
                 let message = PeerMessage::Note(note.clone());

@@ -11,9 +11,9 @@ use flotilla_shard::KeyRange;
 
 /// Maximum number of shards of a new cluster.
 ///
-/// Each shard costs every node a Raft group with timers and a memtable. A larger number is more likely a
-/// typing error. Two key bytes would allow 65,536.
-pub const SHARDS_MAX: u32 = 4096;
+/// Each shard costs every node a Raft group in memory, and an election at the start. Two key bytes would
+/// allow 65,536.
+pub const SHARDS_MAX: u32 = 16_384;
 
 /// Why split keys are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -33,17 +33,16 @@
 #![forbid(unsafe_code)]
 
 #[doc(inline)]
-pub use flotilla_engine::ClusterShard;
 #[doc(inline)]
 pub use flotilla_engine::{
     BlockingEngine, BlockingScan, BlockingSession, BlockingSnapshot, BlockingSnapshotScan,
-    BlockingTransaction, Builder, Bytes, Cas, ClockDrift, ClusterNode, ClusterNodes, Consistency,
-    Engine, EngineCollector, Entry, Epoch, Error, Expect, FORMATS, FollowersBehind, GroupId,
-    Health, KEY_BYTES_MAX, KeyRange, KeyValue, Lag, Limits, Link, MemberState, NodeId, NodeOrder,
-    NodeState, PlacementPlan, PlacementStep, PutCondition, PutExpiry, PutOptions, REQUEST_TIMEOUT,
-    ReadMode, ReadOptions, Registry, Role, Scan, Session, SessionName, ShardStatus, Snapshot,
-    SnapshotScan, Status, Transaction, UpgradeOrder, UpgradeStatus, VALUE_BYTES_MAX, Version,
-    WriteBatch, WriteName, backup, splits,
+    BlockingTransaction, Builder, Bytes, Cas, ClockDrift, ClusterNode, ClusterNodes, ClusterShard,
+    Consistency, Engine, EngineCollector, Entry, Epoch, Error, Expect, FORMATS, FollowersBehind,
+    GroupId, Health, KEY_BYTES_MAX, KeyRange, KeyValue, Lag, Limits, Link, MemberState, NodeId,
+    NodeOrder, NodeState, PlacementPlan, PlacementStep, PutCondition, PutExpiry, PutOptions,
+    REQUEST_TIMEOUT, ReadMode, ReadOptions, Registry, Role, Scan, Session, SessionName,
+    ShardStatus, Snapshot, SnapshotScan, Status, Transaction, UpgradeOrder, UpgradeStatus,
+    VALUE_BYTES_MAX, Version, WriteBatch, WriteName, backup, splits,
 };
 #[cfg(feature = "server")]
 #[doc(inline)]

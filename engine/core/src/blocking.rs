@@ -15,7 +15,7 @@ use crate::scan::Scan;
 use crate::session::{Session, SessionName, WriteName};
 use crate::snapshot::{Snapshot, SnapshotScan};
 use crate::status::Status;
-use crate::{Builder, Consistency, Engine, Transaction};
+use crate::{Builder, ClusterShard, Consistency, Engine, GroupId, Transaction};
 use bytes::Bytes;
 use std::future::ready;
 use std::net::SocketAddr;
@@ -239,26 +239,22 @@ impl BlockingEngine {
     }
 
     /// As [`Engine::shards`].
-    pub fn shards(&self) -> Result<Vec<crate::ClusterShard>, Error> {
+    pub fn shards(&self) -> Result<Vec<ClusterShard>, Error> {
         wait(self.engine.shards())
     }
 
     /// As [`Engine::split`].
-    pub fn split(&self, key: impl AsRef<[u8]>) -> Result<crate::GroupId, Error> {
+    pub fn split(&self, key: impl AsRef<[u8]>) -> Result<GroupId, Error> {
         wait(self.engine.split(key))
     }
 
     /// As [`Engine::split_in_halves`].
-    pub fn split_in_halves(&self, shard: crate::GroupId) -> Result<crate::GroupId, Error> {
+    pub fn split_in_halves(&self, shard: GroupId) -> Result<GroupId, Error> {
         wait(self.engine.split_in_halves(shard))
     }
 
     /// As [`Engine::merge`].
-    pub fn merge(
-        &self,
-        one: crate::GroupId,
-        other: crate::GroupId,
-    ) -> Result<crate::GroupId, Error> {
+    pub fn merge(&self, one: GroupId, other: GroupId) -> Result<GroupId, Error> {
         wait(self.engine.merge(one, other))
     }
 

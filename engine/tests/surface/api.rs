@@ -109,6 +109,7 @@ fn engine(db: &Engine, directory: &Path) {
     backups(db, directory);
     future::<Result<ClusterNodes, Error>>(db.order_node(NodeOrder::Copies(3)));
     placement(db);
+    shards(db);
     let _: fn(&Engine, SocketAddr) -> Result<SocketAddr, Error> = Engine::listen;
     future::<String>(db.failed());
     future::<Result<(), Error>>(db.shutdown());
@@ -376,6 +377,18 @@ fn nodes(nodes: ClusterNodes, status: Status) {
     let node = NodeId(1);
     let _ = [NodeOrder::Drain(node), NodeOrder::Undrain(node), NodeOrder::Remove(node)];
     let _ = [NodeOrder::Replace { node, accept_data_loss: false }, NodeOrder::Copies(3)];
+}
+
+fn shards(db: &Engine) {
+    future::<Result<Vec<flotilla::ClusterShard>, Error>>(db.shards());
+    future::<Result<GroupId, Error>>(db.split("key"));
+    future::<Result<GroupId, Error>>(db.split_in_halves(GroupId(1)));
+    future::<Result<GroupId, Error>>(db.merge(GroupId(1), GroupId(2)));
+    let _ = |db: &BlockingEngine| -> Result<GroupId, Error> {
+        let flotilla::ClusterShard { id, range, voters, leader, .. } = db.shards()?.remove(0);
+        let _: (Vec<NodeId>, Option<NodeId>) = (voters, leader);
+        db.merge(db.split(range.start)?, db.split_in_halves(id)?)
+    };
 }
 
 fn placement(db: &Engine) {

@@ -24,7 +24,7 @@ use super::listener::Caller;
 const OPEN: [&str; 2] = ["/healthz", "/readyz"];
 
 /// Orders that are short texts.
-const DESCRIBED: [&str; 4] = ["/nodes", "/placement", "/upgrade", "/backup"];
+const DESCRIBED: [&str; 5] = ["/nodes", "/placement", "/shards", "/upgrade", "/backup"];
 
 /// The longest of them, and what is recorded of it.
 const ORDER_BYTES_MAX: usize = 256 << 10;
@@ -149,7 +149,7 @@ fn right(method: &Method, path: &str) -> &'static str {
     match path {
         _ if method != Method::POST => READ,
         "/backup" => "flotilla.backup",
-        "/nodes" | "/placement" | "/recover" | "/upgrade" => "flotilla.operate",
+        "/nodes" | "/placement" | "/recover" | "/shards" | "/upgrade" => "flotilla.operate",
         _ => "flotilla.admin",
     }
 }

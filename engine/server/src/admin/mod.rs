@@ -18,7 +18,7 @@
 //!
 //! Invariants:
 //!
-//! * Only `/nodes`, `/placement`, `/restore`, `/recover` and `/upgrade` change anything, and no key that clients have written.
+//! * Only `/nodes`, `/placement`, `/restore`, `/recover`, `/shards` and `/upgrade` change anything, and no key that clients have written.
 //! * Metrics are gathered on a blocking thread and never delay the lanes.
 //! * The number of connections is limited and idle ones are closed, so that probes can always
 //!   connect.
@@ -248,7 +248,7 @@ async fn not_found() -> HttpResponse {
         "error": "not found",
         "paths": [
             "/healthz", "/readyz", "/metrics", "/status", "/nodes", "/placement", "/backup", "/recover",
-            "/restore", "/upgrade"
+            "/restore", "/shards", "/upgrade"
         ],
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()

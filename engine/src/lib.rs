@@ -33,7 +33,6 @@
 #![forbid(unsafe_code)]
 
 #[doc(inline)]
-#[doc(inline)]
 pub use flotilla_engine::{
     BlockingEngine, BlockingScan, BlockingSession, BlockingSnapshot, BlockingSnapshotScan,
     BlockingTransaction, Builder, Bytes, Cas, ClockDrift, ClusterNode, ClusterNodes, ClusterShard,

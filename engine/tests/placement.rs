@@ -128,7 +128,7 @@ async fn a_shard_splits_when_it_grows_and_merges_when_it_is_emptied() {
 async fn a_hot_range_is_split_where_its_load_is_and_led_by_several_nodes() {
     let directory = directory();
     let builder = Engine::builder(directory.path()).replicas(3).split_load(20);
-    let engine = builder.load_period(SECOND).start().await.unwrap();
+    let engine = builder.split_idle_percent(0).load_period(SECOND).start().await.unwrap();
     let mut rows = WriteBatch::new();
     for key in 0..=255u8 {
         rows.put([key], "cold");

@@ -312,6 +312,13 @@ impl Builder {
         self
     }
 
+    /// Splits no shard because of its load while less than this percentage of the processor time is idle on all nodes: more
+    /// shards would only make each request dearer. 0: splits whatever is idle. Default: 25.
+    pub fn split_idle_percent(mut self, percent: u8) -> Builder {
+        self.options.placement.idle_percent = percent;
+        self
+    }
+
     /// Sets the time over which the load of shards is measured: from a second to an hour. Default: 10 seconds.
     pub fn load_period(mut self, period: Duration) -> Builder {
         self.options.placement.period = period;

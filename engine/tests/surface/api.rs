@@ -403,6 +403,7 @@ fn placement(db: &Engine) {
     let _: [fn(Builder, Duration) -> Builder; 3] =
         [Builder::load_period, Builder::merge_after, Builder::replace_after];
     let _: fn(Builder, String) -> Builder = Builder::zone;
+    let _: fn(Builder, u8) -> Builder = Builder::split_idle_percent;
     let _ = |plan: flotilla::PlacementPlan, step: flotilla::PlacementStep| {
         let _: (bool, Vec<NodeId>, Option<String>) = (plan.is_paused, plan.dead, plan.waits_for);
         let _: (Vec<_>, GroupId, String, String) =

@@ -28,6 +28,8 @@ pub struct NodeFigures {
     pub takes_replicas: bool,
     /// It has run for a while, and has no reason to leave leading to others.
     pub takes_leaderships: bool,
+    /// Its machine has no processor time to spare.
+    pub is_saturated: bool,
     /// It makes the plan, and placement is not paused.
     pub is_planning: bool,
     /// The members to which it has no connection.
@@ -79,7 +81,7 @@ impl Declined {
 
 impl NodeFigures {
     /// The least number of bytes of encoded figures.
-    pub const ENCODED_BYTES_MIN: usize = 4 + 4 + 3 + 4;
+    pub const ENCODED_BYTES_MIN: usize = 4 + 4 + 4 + 4;
 
     /// Appends the bytes of the figures to `out`.
     pub fn encode(&self, out: &mut Writer<'_>) {
@@ -87,6 +89,7 @@ impl NodeFigures {
         out.u32(self.lanes);
         out.bool(self.takes_replicas);
         out.bool(self.takes_leaderships);
+        out.bool(self.is_saturated);
         out.bool(self.is_planning);
         out.list(&self.away, |node, out| out.u64(node.0));
     }
@@ -103,6 +106,7 @@ impl NodeFigures {
             lanes: input.u32()?,
             takes_replicas: input.bool()?,
             takes_leaderships: input.bool()?,
+            is_saturated: input.bool()?,
             is_planning: input.bool()?,
             away: input.list(8, |input| input.u64().map(NodeId))?,
         })

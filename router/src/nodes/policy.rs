@@ -9,6 +9,8 @@ pub struct Policy {
     pub split_bytes: u64,
     /// A shard of which more keys are read or written each second is split. 0: load counts for nothing.
     pub split_load: u64,
+    /// A node is saturated while less of its machine's processor time is idle. While all are, load splits nothing.
+    pub idle_percent: u8,
     /// Load is measured over this time.
     pub period: Duration,
     /// Neighbours are merged that have been small and quiet for this long.
@@ -22,6 +24,7 @@ impl Default for Policy {
         Policy {
             split_bytes: 256 << 20,
             split_load: 20_000,
+            idle_percent: 25,
             period: Duration::from_secs(10),
             merge_after: Duration::from_secs(3600),
             replace_after: Duration::from_secs(600),

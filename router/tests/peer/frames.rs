@@ -233,7 +233,16 @@ fn figures_or_orders() -> impl Strategy<Value = PeerMessage> {
         (".{0,9}", any::<u32>(), any::<[bool; 3]>(), vec(any::<u64>().prop_map(NodeId), 0..4));
     let node =
         node.prop_map(|(zone, lanes, [takes_replicas, takes_leaderships, is_planning], away)| {
-            NodeFigures { zone, lanes, takes_replicas, takes_leaderships, is_planning, away }
+            let is_saturated = lanes % 2 == 0;
+            NodeFigures {
+                zone,
+                lanes,
+                takes_replicas,
+                takes_leaderships,
+                is_saturated,
+                is_planning,
+                away,
+            }
         });
     let shard = any::<([u64; 5], [bool; 5])>().prop_map(|(numbers, flags)| {
         let [group, version, bytes, load, writes] = numbers;

@@ -14,7 +14,9 @@ use crate::load::resp::Reply;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
-    let cluster = start_with(&args.cluster, "merge_after", args.after).await?;
+    // The nodes share one machine, which the load saturates.
+    let settings = [format!("MERGE_AFTER={}s", args.after), "SPLIT_IDLE_PERCENT=0".to_owned()];
+    let cluster = start_with(&args.cluster, &settings).await?;
     fill(&cluster, args.keys, KeyFormat::Redis).await?;
     let (hot, end) = (args.keys / 100, End::After(Duration::from_secs(args.seconds)));
     watch(&cluster, puts(&cluster, hot, KeyFormat::Redis, end)).await?;

@@ -15,7 +15,7 @@ use crate::load::keys::KeyFormat;
 const VOTERS: usize = 3;
 
 pub(super) async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
-    let cluster = start_with(&args.cluster, "replace_after", args.after).await?;
+    let cluster = start_with(&args.cluster, &[format!("REPLACE_AFTER={}s", args.after)]).await?;
     fill(&cluster, args.keys, KeyFormat::Spread).await?;
     let shards = cluster.layout().shards();
     let mut trial = Trial::of(cluster, Writer::spread(shards.max(64), shards, 256));

@@ -21,15 +21,11 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Starts a cluster whose nodes have `placement.NAME` set to so many seconds.
-pub(super) async fn start_with(
-    args: &ClusterArgs,
-    name: &str,
-    seconds: u64,
-) -> anyhow::Result<Cluster> {
+/// Starts a cluster whose nodes have these settings of the section `placement`.
+pub(super) async fn start_with(args: &ClusterArgs, settings: &[String]) -> anyhow::Result<Cluster> {
     let mut placement = Placement::loopback(args.nodes)?;
-    let setting = format!("FLOTILLA_PLACEMENT__{}={seconds}s", name.to_uppercase());
-    let wrapper = vec!["env".to_owned(), setting];
+    let settings = settings.iter().map(|setting| format!("FLOTILLA_PLACEMENT__{setting}"));
+    let wrapper: Vec<String> = std::iter::once("env".to_owned()).chain(settings).collect();
     placement.wrappers = (1..=args.nodes).map(|node| (node, wrapper.clone())).collect();
     Cluster::start_at(args, placement).await
 }

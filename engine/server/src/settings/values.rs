@@ -175,6 +175,9 @@ pub struct PlacementSettings {
     /// A shard of which more keys are read or written each second is split. 0: load counts for nothing.
     #[serde(with = "text::number")]
     pub split_load: u64,
+    /// Load splits no shard while less of the processor time is idle on all nodes.
+    #[serde(with = "text::number")]
+    pub split_idle_percent: u8,
     /// The time over which load is measured.
     #[serde(with = "text::duration")]
     pub load_period: Duration,
@@ -203,7 +206,7 @@ pub struct LimitSettings {
 }
 
 /// All keys with their sections, in the order in which they are printed.
-pub(super) const KEYS: [&str; 47] = [
+pub(super) const KEYS: [&str; 48] = [
     "cluster_name",
     "node_id",
     "data_dir",
@@ -244,6 +247,7 @@ pub(super) const KEYS: [&str; 47] = [
     "placement.zone",
     "placement.split_bytes",
     "placement.split_load",
+    "placement.split_idle_percent",
     "placement.load_period",
     "placement.merge_after",
     "placement.replace_after",
@@ -329,6 +333,7 @@ impl Default for PlacementSettings {
             zone: engine.zone,
             split_bytes: Size::bytes(engine.placement.split_bytes),
             split_load: engine.placement.split_load,
+            split_idle_percent: engine.placement.idle_percent,
             load_period: engine.placement.period,
             merge_after: engine.placement.merge_after,
             replace_after: engine.placement.replace_after,
@@ -399,6 +404,7 @@ impl Settings {
             .zone(&self.placement.zone)
             .split_bytes(self.placement.split_bytes.get())
             .split_load(self.placement.split_load)
+            .split_idle_percent(self.placement.split_idle_percent)
             .load_period(self.placement.load_period)
             .merge_after(self.placement.merge_after)
             .replace_after(self.placement.replace_after)

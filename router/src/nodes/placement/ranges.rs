@@ -50,7 +50,8 @@ fn due_splits<'s, 'v>(
     let known = outlook.figures.shards.values();
     let existing = known.filter(|figures| outlook.view.shards.contains_key(&figures.group));
     let total: u64 = existing.map(|figures| figures.load).sum();
-    let load_max = match lanes > 1 && policy.split_load > 0 {
+    let has_spare = planner.ready.iter().any(|node| !nodes[node].is_saturated);
+    let load_max = match lanes > 1 && has_spare && policy.split_load > 0 {
         true => policy.split_load.max(total / lanes * LANE_TENTHS / 10),
         false => u64::MAX,
     };

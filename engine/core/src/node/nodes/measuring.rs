@@ -5,6 +5,7 @@
 //! each period, and those of all its shards every few periods.
 
 use super::placing::Placing;
+use super::saturation::Saturation;
 use flotilla_router::nodes::absence::Absences;
 use flotilla_router::nodes::figures::{NodeFigures, ShardFigures};
 use flotilla_router::nodes::meter::Meter;
@@ -34,6 +35,7 @@ pub(super) struct Measuring {
     traits: Traits,
     pub(super) meter: Meter,
     absences: Absences,
+    saturation: Saturation,
     look_at: Instant,
     looks: u32,
     /// The node's figures as they were last sent.
@@ -49,6 +51,7 @@ impl Measuring {
             placing,
             traits,
             absences: Absences::default(),
+            saturation: Saturation::default(),
             look_at: Instant::now(),
             looks: 0,
             own: NodeFigures::default(),
@@ -72,7 +75,8 @@ impl Measuring {
                 tracing::warn!(%node, "a node has been away for longer than placement.replace_after");
             }
             survey.set_dead(dead);
-            news = self.look(now, self.describe(away, is_planning));
+            let own = self.describe(away, is_planning);
+            news = self.look(now, own);
         }
         for node in connected {
             if changes.transport.reads(node) < Some(FORMAT_WITH_SPLITS) {
@@ -103,7 +107,7 @@ impl Measuring {
         (is_due || !changed.is_empty()).then_some(changed)
     }
 
-    fn describe(&self, away: Vec<NodeId>, is_planning: bool) -> NodeFigures {
+    fn describe(&mut self, away: Vec<NodeId>, is_planning: bool) -> NodeFigures {
         let lanes = &self.placing.lanes;
         let has_run_a_period = self.looks >= LOOKS_PER_PERIOD;
         let is_willing = lanes.forbidden().is_empty() && lanes.reluctant().is_empty();
@@ -112,6 +116,9 @@ impl Measuring {
             lanes: lanes.count() as u32,
             takes_replicas: !lanes.lacks_space(),
             takes_leaderships: self.traits.balances_leaders && has_run_a_period && is_willing,
+            is_saturated: self
+                .saturation
+                .look(self.placing.policy.idle_percent, LOOKS_PER_PERIOD as usize),
             is_planning,
             away,
         }

@@ -28,6 +28,7 @@ mod orders;
 pub(super) mod placing;
 mod planning;
 mod sample;
+mod saturation;
 mod seek;
 mod users;
 

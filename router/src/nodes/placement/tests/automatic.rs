@@ -201,7 +201,10 @@ fn load_splits_only_shards_that_have_much_of_a_lane() {
     assert_eq!(measured.plan(), [""; 0]);
     measured.shard(2).load = 60_000;
     let split = "2: split: it serves 60000 keys a second, more than placement.split_load";
+    (1..=2).for_each(|node| measured.node(node).is_saturated = true);
     assert_eq!(measured.plan(), [split]);
+    measured.node(3).is_saturated = true;
+    assert_eq!(measured.plan(), [""; 0], "no core is free for another shard");
 }
 
 #[test]

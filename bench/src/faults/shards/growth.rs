@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::ShardsArgs;
+use super::args::ShardsArgs;
 use super::watch::{are_still, puts, shards, until, watch};
 use crate::cluster::{Cluster, ClusterArgs};
 use crate::load::drive::End;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flotilla::splits::parse_key;
 
-use super::ShardsArgs;
+use super::args::ShardsArgs;
 use super::watch::{fill, puts, shards, start_with, until, watch};
 use crate::load::connection::{Connection, WriteResult};
 use crate::load::drive::End;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use flotilla::server::admin::shards::ClusterShardView;
 
-use super::ShardsArgs;
+use super::args::ShardsArgs;
 use super::watch::{WINDOW, fill, held_by, shards, start_with, until};
 use crate::clients::writers::Writer;
 use crate::cluster::{Cluster, READY_TIMEOUT};

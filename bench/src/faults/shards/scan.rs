@@ -10,7 +10,7 @@ use flotilla::splits::{escape_key, parse_key};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::ShardsArgs;
+use super::args::ShardsArgs;
 use super::watch::{are_still, fill, held_by, shards, until};
 use crate::cluster::{Cluster, borders};
 use crate::load::connection::Connection;

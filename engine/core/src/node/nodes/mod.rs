@@ -57,7 +57,7 @@ use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_10, FORMAT_FOUNDED, FORMAT_WITH_USERS, Format, KeyRange, Lanes,
     LifecycleHandle, META_GROUP, NodeId, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote,
-    Role, ShardReport,
+    Role,
 };
 use gossip::Gossip;
 use std::collections::BTreeMap;

@@ -478,7 +478,7 @@ fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<L
     let lane = LivenessOptions::new(0, options.heartbeat_interval, options.election_timeout);
     let seed = mailbox.random();
     let liveness = Rc::new(Liveness::new(lane, seed));
-    // As if the node had so many: in most runs a group that nobody wakes sleeps until the end.
+    // As if the node had so many: in most runs a group that is not woken sleeps until the end.
     liveness.set_replicas([1, 200, 100_000, 100_000][(seed % 4) as usize]);
     let router = router_of(at, options.piece_bytes, &mailbox)?;
     Ok(Life {

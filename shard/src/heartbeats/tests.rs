@@ -1,3 +1,5 @@
+//! Two lanes without replicas: which covers a message ends, and which groups are woken.
+
 use super::*;
 
 const MS: Duration = Duration::from_millis(1);

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //!
-//! * Nobody waits while few replicas campaign, and nobody waits for ever while busy ones leave room.
+//! * No replica waits while few campaign, and none waits for ever while busy ones leave room.
 //! * Idle groups never use up the turns that busy ones would need if a node failed now.
 
 use flotilla_raft::Time;

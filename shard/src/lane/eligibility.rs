@@ -1,24 +1,25 @@
 //! Tells the replicas of a lane whether their node may lead, and whether it is reluctant.
 //!
 //! Each leader that hears of it hands over, and each follower wakes its leader. Thousands of those
-//! at once would overload the lanes of all nodes, so idle replicas are told in turns, leaders first.
+//! at once would overload the lanes of all nodes, so idle replicas get it in turns, leaders first.
 //!
-//! Invariant: a replica that gets a tick, and so may campaign, is told before.
+//! Invariant: a replica that gets a tick, and so may campaign, gets it before.
 
-use super::{GroupSlot, Lane};
+use super::{Batches, GroupSlot, Lane};
 use crate::lane::actor::Events;
 use crate::replica::effects::{Event, Now};
 
-/// Idle replicas that are told at once.
+/// Idle replicas that get it at once.
 const TOLD_AT_ONCE: usize = 256;
 
-/// Those that are told at each later tick. Followers are in no hurry, and their leaders stay awake.
+/// Those that get it at each later tick. Followers are in no hurry, and their leaders stay awake.
 const LEADERS_PER_TICK: usize = 24;
 const FOLLOWERS_PER_TICK: usize = 1;
 
 impl Lane {
-    /// The node's reasons not to lead have changed.
-    pub(super) fn eligibility_changed(&self) {
+    /// The node's reasons not to lead have changed, after the events in `earlier`.
+    pub(super) fn eligibility_changed(&self, earlier: &mut Batches) {
+        self.deliver(earlier, self.now());
         let (now, slots) = (self.now(), self.slots.borrow());
         let mut idle = Vec::new();
         for (group, slot) in slots.iter() {

@@ -53,6 +53,12 @@ pub(crate) enum LaneEvent {
     Close(oneshot::Sender<()>),
 }
 
+impl LaneEvent {
+    pub(super) fn has_requests(&self) -> bool {
+        matches!(self, LaneEvent::Requests(_) | LaneEvent::Replica(_, Event::Request(_)))
+    }
+}
+
 /// The ticket of a death. Replicas never use it: they count from 1.
 pub(super) const DEATH: u64 = u64::MAX;
 

@@ -90,7 +90,7 @@ pub(crate) struct Lane {
     trimmed_at: Cell<Instant>,
     schedule: RefCell<Schedule>,
     elections: RefCell<Elections>,
-    /// Replicas that may not know yet whether the node may lead, and whether they led. The last is told first.
+    /// Replicas that may not know yet whether the node may lead, and whether they led. The last one is next.
     untold: RefCell<Vec<(bool, GroupId)>>,
     /// The lane leaves out ticks until then, unless it is roused.
     dozes_until: Cell<Time>,
@@ -198,6 +198,9 @@ impl Lane {
             self.inbox.take(&mut arrived);
             let count = arrived.len();
             for event in arrived.drain(..) {
+                if event.has_requests() {
+                    self.note_requests();
+                }
                 self.sort(event, count, &mut batches);
             }
             // Read once for all: it is later than these events, and earlier than their effects.
@@ -214,29 +217,18 @@ impl Lane {
             batches.entry(group).or_insert_with(|| Vec::with_capacity(room)).push(event);
         };
         match event {
-            LaneEvent::Replica(group, event) => {
-                if matches!(event, Event::Request(_)) {
-                    self.note_requests();
-                }
-                add(group, event);
-            }
+            LaneEvent::Replica(group, event) => add(group, event),
             LaneEvent::Replicas(events) => {
                 events.into_iter().for_each(|(group, event)| add(group, event));
             }
             LaneEvent::AllReplicas(event) => {
                 self.slots.borrow().keys().for_each(|group| add(*group, event()));
             }
-            LaneEvent::Eligibility => {
-                self.deliver(batches, self.now());
-                self.eligibility_changed();
-            }
+            LaneEvent::Eligibility => self.eligibility_changed(batches),
             LaneEvent::Unreachable(node) => {
-                let slots = self.slots.borrow();
-                let sending = slots.iter().filter(|(_, slot)| slot.is_sending.get());
-                sending.for_each(|(group, _)| add(*group, Event::Unreachable(node)));
+                self.sending().into_iter().for_each(|group| add(group, Event::Unreachable(node)));
             }
             LaneEvent::Requests(requests) => {
-                self.note_requests();
                 for request in requests {
                     add(request.group, Event::Request(request));
                 }
@@ -260,9 +252,7 @@ impl Lane {
             LaneEvent::Birth(record, start) => self.begin(record, *start),
             LaneEvent::Death(group) => self.end(group),
             LaneEvent::RowsRemoved(group) => self.store_has_removed(group),
-            LaneEvent::LaneHeartbeats(from, heartbeats) => {
-                self.receive_heartbeats(from, heartbeats)
-            }
+            LaneEvent::LaneHeartbeats(from, all) => self.receive_heartbeats(from, all),
             LaneEvent::ReadDeferred(read) => self.deferred_reads.borrow_mut().push(*read),
             LaneEvent::DeferredReadsTried => self.is_retrying_reads.set(false),
             LaneEvent::Open(wiring, replicas, opened) => {
@@ -275,6 +265,12 @@ impl Lane {
                 self.close(closed);
             }
         }
+    }
+
+    /// The groups whose replicas a broken connection concerns.
+    fn sending(&self) -> Vec<GroupId> {
+        let slots = self.slots.borrow();
+        slots.iter().filter(|(_, slot)| slot.is_sending.get()).map(|(group, _)| *group).collect()
     }
 
     fn receive_heartbeats(&self, from: NodeId, heartbeats: Vec<LaneHeartbeat>) {

@@ -34,7 +34,7 @@ pub(crate) struct GroupSlot {
     /// The replica waits for its turn to campaign, and gets no ticks meanwhile.
     waits_as: Cell<Option<Urgency>>,
     is_preferred: bool,
-    /// What the replica was told about its node.
+    /// What the replica knows about its node.
     pub(super) may_lead: Cell<bool>,
     pub(super) is_reluctant: Cell<bool>,
     waiting_until: Cell<Option<Instant>>,

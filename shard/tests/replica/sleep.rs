@@ -17,12 +17,12 @@ fn sleeping_group() -> (Group, u64, [u64; 2]) {
     let leader = group.elect();
     assert!(group.answer(leader, Operation::Write(put("a", "1"))).is_ok());
     let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
-    assert_falls_asleep(&mut group, &[1, 2, 3]);
+    assert_sleeping(&mut group, &[1, 2, 3]);
     (group, leader, followers)
 }
 
 /// Soon the replicas on `nodes` have no timers for minutes, and send nothing.
-fn assert_falls_asleep(group: &mut Group, nodes: &[u64]) {
+fn assert_sleeping(group: &mut Group, nodes: &[u64]) {
     group.pass(SECOND * 8);
     let (before, later) = (group.delivered, group.now().time + SECOND * 200);
     group.pass(SECOND * 10);
@@ -57,7 +57,7 @@ fn reads_keep_a_group_busy_in_the_eyes_of_its_followers() {
         let (_, busy_until) = group.member(follower).replica.election().expect("it has peers");
         assert!(reads < 15 || busy_until > group.now().time, "after {reads} reads");
     }
-    assert_falls_asleep(&mut group, &[1, 2, 3]);
+    assert_sleeping(&mut group, &[1, 2, 3]);
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_sleeping_leader_that_is_lost_is_replaced_in_time_and_the_others_sleep_again
     let new = successor(&mut group, old).expect("an election");
     assert!(group.answer(new, Operation::Write(put("a", "2"))).is_ok());
     assert!(!matches!(get(&mut group, old).try_recv(), Ok(Ok(_))), "a stale read");
-    assert_falls_asleep(&mut group, &followers);
+    assert_sleeping(&mut group, &followers);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn a_follower_that_was_away_while_its_group_slept_is_reported_and_catches_up() {
     group.cut = vec![NodeId(away)];
     group.pass(SECOND);
     assert!(group.answer(leader, Operation::Write(put("a", "2"))).is_ok());
-    assert_falls_asleep(&mut group, &[leader, other]);
+    assert_sleeping(&mut group, &[leader, other]);
     let behind = |group: &mut Group| {
         let now = group.now().time;
         let replica = &group.member(leader).replica;
@@ -87,7 +87,7 @@ fn a_follower_that_was_away_while_its_group_slept_is_reported_and_catches_up() {
     group.cut.clear();
     group.pass(MS * 500);
     assert_eq!(status(&mut group, away).applied_index, status(&mut group, leader).applied_index);
-    assert_falls_asleep(&mut group, &[1, 2, 3]);
+    assert_sleeping(&mut group, &[1, 2, 3]);
     assert_eq!(behind(&mut group), []);
 }
 
@@ -95,7 +95,7 @@ fn a_follower_that_was_away_while_its_group_slept_is_reported_and_catches_up() {
 fn a_leader_does_not_sleep_without_a_quorum() {
     let (mut group, leader, [first, second]) = sleeping_group();
     group.cut = vec![NodeId(first)];
-    assert_falls_asleep(&mut group, &[leader, second]);
+    assert_sleeping(&mut group, &[leader, second]);
     group.cut.push(NodeId(second));
     group.pass(MS * 500);
     assert_ne!(status(&mut group, leader).role, Role::Leader);
@@ -135,7 +135,7 @@ fn a_leadership_moves_with_a_handful_of_messages() {
     let (mut group, leader, [heir, _]) = sleeping_group();
     let before = group.delivered;
     group.event(leader, Event::TransferIfReady(NodeId(heir)));
-    assert_falls_asleep(&mut group, &[1, 2, 3]);
+    assert_sleeping(&mut group, &[1, 2, 3]);
     assert_eq!(status(&mut group, heir).role, Role::Leader);
     assert!(group.delivered - before <= 40, "{} messages", group.delivered - before);
 }

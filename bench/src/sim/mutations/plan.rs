@@ -61,9 +61,7 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::LeaseBeforeCommit => lives_or(read_by_lease, reads::before_the_first_entry),
         Mutation::ForgetPromiseOnRestart => lives_or(long_promises, reads::after_a_restart),
         Mutation::KeepGenerationOnLeave => scene(quiescence::who_has_left_is_not_answered_for),
-        Mutation::SleepThroughSilence => {
-            lives_or(read_by_lease, quiescence::who_has_no_timer_is_woken)
-        }
+        Mutation::SleepThroughSilence => scene(quiescence::who_has_no_timer_is_woken),
         Mutation::IgnoreLanePromise => scene(quiescence::who_was_answered_for_is_bound),
         Mutation::OneMajority => scene(members::the_old_voters_must_agree),
         Mutation::CountLearners => scene(members::a_learner_does_not_count),

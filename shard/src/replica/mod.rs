@@ -57,8 +57,8 @@ mod state;
 pub mod writes;
 
 use crate::descriptor::Descriptor;
-use crate::machine::Machine;
 use crate::machine::apply_queue::ApplyQueue;
+use crate::machine::{Fetched, Machine};
 use crate::replica::effects::{Effects, Event, Now, RowsUnread, answer, refuse};
 use crate::replica::reads::Reads;
 use crate::replica::writes::absent_keys::AbsentKeys;
@@ -357,23 +357,9 @@ impl Replica {
                 self.log_unread(now, from, &error, effects);
                 self.raft.step(now.time, raft::Event::FetchFailed { from });
             }
-            Event::RowsRead { serial, generation, rows } if RowChecks::is_own(serial) => {
-                self.rows_checked(now, (serial, generation), rows, effects);
+            Event::RowsRead { serial, generation, rows } => {
+                self.rows_read(now, (serial, generation), rows, effects);
             }
-            // For a replica that has ended here, or from before a snapshot was installed.
-            Event::RowsRead { generation, .. }
-                if generation < self.machine.shard().generation() => {}
-            Event::RowsRead { serial, generation, rows } => match rows {
-                Err(RowsUnread::Damaged(error)) if self.has_others() => {
-                    self.rows_damaged(now, generation, &error, effects);
-                }
-                Err(RowsUnread::Damaged(error)) => {
-                    tracing::error!(group = self.group.0, %error, "a command needs a damaged row");
-                    self.has_damage = true;
-                    self.apply_queue.met_damage(serial);
-                }
-                rows => self.apply_queue.fetched(serial, rows.map_err(|error| error.to_string())),
-            },
             Event::ReadDamaged { generation, reply, error } => {
                 self.read_damaged(now, generation, reply, error, effects);
             }
@@ -421,6 +407,31 @@ impl Replica {
                 }
                 self.expired(now, keys, rest);
             }
+        }
+    }
+
+    fn rows_read(
+        &mut self,
+        now: &Now,
+        (serial, generation): (u64, u64),
+        rows: Result<Fetched, RowsUnread>,
+        effects: &mut Effects,
+    ) {
+        match rows {
+            rows if RowChecks::is_own(serial) => {
+                self.rows_checked(now, (serial, generation), rows, effects)
+            }
+            // For a replica that has ended here, or from before a snapshot was installed.
+            _ if generation < self.machine.shard().generation() => {}
+            Err(RowsUnread::Damaged(error)) if self.has_others() => {
+                self.rows_damaged(now, generation, &error, effects);
+            }
+            Err(RowsUnread::Damaged(error)) => {
+                tracing::error!(group = self.group.0, %error, "a command needs a damaged row");
+                self.has_damage = true;
+                self.apply_queue.met_damage(serial);
+            }
+            rows => self.apply_queue.fetched(serial, rows.map_err(|error| error.to_string())),
         }
     }
 

@@ -164,6 +164,12 @@ impl fmt::Display for Verdict {
                 more => write!(f, "{word}: survives the loss of {more} nodes")?,
             }
         }
+        self.write_details(f)
+    }
+}
+
+impl Verdict {
+    fn write_details(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (nodes, words) in [
             (&self.missing_nodes, "not reached"),
             (&self.stopping_nodes, "stopping"),

@@ -330,9 +330,6 @@ impl ClusterReport {
             behind.extend(shard.behind.iter().filter(|node| self.works(shard, **node)));
             survives = Some(survives.map_or(spare, |least| least.min(spare)));
         }
-        if !unavailable.is_empty() {
-            survives = None;
-        }
         let hosts = |node: &u64| self.shards.values().any(|shard| shard.nodes.contains(node));
         let replaced_nodes = self.left.iter().copied().filter(|node| hosts(node)).collect();
         // A node that was drained may be stopped.
@@ -344,7 +341,7 @@ impl ClusterReport {
             lost: self.lost(),
             unowned: Vec::new(),
             replaced_nodes,
-            survives_losses: survives,
+            survives_losses: survives.filter(|_| unavailable.is_empty()),
             unavailable,
             degraded,
             read_only,

@@ -90,6 +90,7 @@ impl World {
                 }
                 Some(what) => {
                     self.scene.trace.describe(self.scene.now, format_args!("not well: {what}"));
+                    self.end_interrupted_restore();
                     let most = nanos(self.scene.options.liveness_max());
                     if self.scene.now - self.healed_at > most {
                         self.scene.judges.must_have_ended();

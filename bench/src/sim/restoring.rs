@@ -39,9 +39,27 @@ impl World {
     /// Restores the rows of a backup, unless two restores are under way.
     pub(super) fn restore(&mut self, rows: &Rows) {
         let free = self.restores.restores.iter().position(Option::is_none);
-        let Some(at) = free.filter(|_| matches!(self.phase, Phase::Faults | Phase::Healed)) else {
-            return;
+        if let Some(at) = free.filter(|_| matches!(self.phase, Phase::Faults | Phase::Healed)) {
+            self.begin_restore(at, rows);
+        }
+    }
+
+    /// Handovers wait for a restore that was interrupted. As the manual says, the operator makes another one.
+    pub(super) fn end_interrupted_restore(&mut self) {
+        let is_closed = |group| {
+            let hosted = self.hosted(group);
+            hosted.iter().any(|(_, it)| it.is_leader() && it.status.is_restoring())
         };
+        if self.restores.restores.iter().all(Option::is_none)
+            && self.unfinished_handover().is_some()
+            && self.groups().into_iter().any(is_closed)
+        {
+            self.scene.count("restores that ended an interrupted one");
+            self.begin_restore(0, &Rows::default());
+        }
+    }
+
+    fn begin_restore(&mut self, at: usize, rows: &Rows) {
         let mut lasting = Vec::new();
         for (at, (key, stored)) in rows.iter().enumerate() {
             let row = row_of(key, stored).expect("the rows are whole");

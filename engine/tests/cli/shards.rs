@@ -83,6 +83,11 @@ fn a_split_goes_on_after_all_nodes_were_killed_in_its_middle() {
         assert!(Instant::now() < until, "{:?}", listed(&nodes[2]));
     }
     assert_eq!(nodes[2].redis("DBSIZE"), format!(":{KEYS}\r\n"));
+
+    let [first, second, third] = <[Node; 3]>::try_from(nodes).ok().unwrap();
+    third.process.end_by(Signal::TERM);
+    [&first, &second].iter().for_each(|node| node.await_body("/status", r#""connected":false"#));
+    says(&first, &["split", "--at", "k30"], 1, "only while 3 nodes respond");
 }
 
 /// Node 1 has the keys below `m`, and the only copy of the others is on node 2, which is lost. Node 1 is stopped.

@@ -24,7 +24,7 @@ use flotilla_shard::effects::Event;
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_WITH_SPLITS, GroupId, Handover, HandoverAnswer, HandoverOutcome,
     HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, META_GROUP, Members,
-    Operation, ReplicaDescriptor, ReplicaId, ShardReport,
+    NodeId, Operation, ReplicaDescriptor, ReplicaId, ShardReport,
 };
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -34,6 +34,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a new group may take to answer before it is founded again.
 const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long a split waits for nodes that may just be connecting.
+const CONNECTING_MAX: Duration = Duration::from_secs(3);
 
 /// A handover that goes on changes the map more often.
 const STRANDED_AFTER: Duration = Duration::from_secs(3);
@@ -69,6 +72,17 @@ pub enum HandoverError {
     /// Other shards lie between the two, or they are the same.
     #[error("shards {} and {} are no neighbours: `flotilla shard list` shows their order", .0.0, .1.0)]
     Apart(GroupId, GroupId),
+    /// The new shard would have fewer copies than the old one.
+    #[error(
+        "shard {} splits only while {copies} nodes respond, one for each copy of the new shard: start those that `flotilla status` \
+         does not reach, or let another one join", .group.0
+    )]
+    TooFewNodes {
+        /// The shard.
+        group: GroupId,
+        /// The number of its voters.
+        copies: usize,
+    },
     /// It did not begin.
     #[error(
         "no key has left shard {}: it has changed meanwhile or keeps keys locked, or the shard that was to take them \
@@ -107,6 +121,7 @@ impl Router {
         if key == giver.range.start || !giver.range.contains(&key) {
             return Err(HandoverError::Outside(group));
         }
+        self.await_nodes(&giver, deadline).await?;
         let node = core.options.node;
         let child = Descriptor {
             group: core.reserve_groups(1, core.soon().min(deadline)).await?,
@@ -242,6 +257,22 @@ impl Router {
             _ if state.is_restoring => Err(RouteError::Restoring.into()),
             _ => Ok(state.report.descriptor),
         }
+    }
+
+    /// Fails unless there are nodes for as many copies as `giver` has.
+    async fn await_nodes(
+        &self,
+        giver: &Descriptor,
+        deadline: Instant,
+    ) -> Result<(), HandoverError> {
+        let (core, copies) = (&self.core, giver.replicas.len());
+        let until = deadline.min(core.environment.now() + CONNECTING_MAX);
+        let is_connected = |node: &&NodeId| core.transport.is_connected(**node);
+        while 1 + core.other_nodes().iter().filter(is_connected).count() < copies {
+            let paused = self.look_again(giver.group, until).await;
+            paused.map_err(|_| HandoverError::TooFewNodes { group: giver.group, copies })?;
+        }
+        Ok(())
     }
 
     async fn await_handover(

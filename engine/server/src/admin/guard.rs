@@ -135,6 +135,14 @@ async fn describe(request: Request) -> Result<(Request, Option<String>), axum::E
             let step = order.as_ref().and_then(|order| order["step"].as_str());
             step.filter(|step| step.starts_with("begin")).map(str::to_owned)
         }
+        "/shards" => {
+            let mut order: Value = serde_json::from_slice(&body).unwrap_or_default();
+            // The key of a split is not recorded.
+            order.as_object_mut().into_iter().for_each(|it| {
+                it.retain(|name, _| ["order", "shard", "shards"].contains(&&**name))
+            });
+            Some(order.to_string().chars().take(RECORDED_BYTES).collect())
+        }
         _ => Some(String::from_utf8_lossy(&body[..body.len().min(RECORDED_BYTES)]).into_owned()),
     };
     Ok((Request::from_parts(parts, Body::from(body)), order))

@@ -325,6 +325,9 @@ impl Settings {
             let after = humantime::format_duration(placement.replace_after);
             problems.push(format!("placement.replace_after {after} is too short: at least 1s"));
         }
+        if placement.split_idle_percent > 100 {
+            problems.push("placement.split_idle_percent is out of range: 0 to 100".to_owned());
+        }
         if placement.zone.len() > ZONE_BYTES_MAX {
             problems.push(format!("placement.zone is too long: at most {ZONE_BYTES_MAX} bytes"));
         }

@@ -126,8 +126,8 @@ fn show<'a>(shards: impl Iterator<Item = &'a ClusterShardView>) {
         };
         table.add_row([
             shard.shard.to_string(),
-            from.to_owned(),
-            to.to_owned(),
+            visible(from),
+            visible(to),
             shard.keys_estimate.map_or("?".to_owned(), |keys| keys.to_string()),
             shard.voters.iter().map(node).collect::<Vec<_>>().join(" "),
             match (shard.gives_to, shard.takes_from) {
@@ -138,6 +138,11 @@ fn show<'a>(shards: impl Iterator<Item = &'a ClusterShardView>) {
         ]);
     }
     say!("{table}\n* leads");
+}
+
+/// Spaces at the ends of a key would not show in a table.
+fn visible(key: &str) -> String {
+    if key.trim() == key { key.to_owned() } else { key.replace(' ', "\\x20") }
 }
 
 fn split(args: &SplitArgs) -> Result<(), Failure> {

@@ -344,11 +344,11 @@ impl Replica {
             return;
         }
         self.membership.committed_before = None;
-        tracing::warn!(
-            group = self.group.0,
-            replica = replica.0,
-            "a member has lost its state: it is replaced"
-        );
+        // The replicas of a shard that has merged end one after the other.
+        if !self.descriptor().range.is_empty() {
+            let (group, replica) = (self.group.0, replica.0);
+            tracing::warn!(group, replica, "a member has lost its state: it is replaced");
+        }
         let nodes = |list: &[ReplicaDescriptor]| list.iter().map(|it| it.node).collect();
         self.membership.goal.get_or_insert_with(|| Goal {
             voters: nodes(&members.voters),

@@ -25,7 +25,7 @@
 //!   and of all shards.
 //! * `filters`: keys that a table certainly lacks.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -311,7 +311,7 @@ impl RedbFile {
 
         let Committed { states, removed, replaced, table_next } = committed;
         let has_records = !states.is_empty() || !removed.is_empty();
-        let mut shards: HashMap<GroupId, Arc<ShardState>> =
+        let mut shards: BTreeMap<GroupId, Arc<ShardState>> =
             current.states().map(|state| (state.group, state.clone())).collect();
         for group in &removed {
             shards.remove(group);

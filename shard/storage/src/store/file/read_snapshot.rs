@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
+use foldhash::fast::FixedState;
 use redb::ReadTransaction;
 
 use super::filters::KnownTables;
@@ -26,7 +27,8 @@ pub(crate) type Generations = BTreeMap<GroupId, u64>;
 /// The state of the file as of one read transaction.
 pub(crate) struct ReadSnapshot {
     pub(crate) transaction: Arc<ReadTransaction>,
-    shards: HashMap<GroupId, ShardEntry>,
+    /// Their order decides which levels are merged first, and must be the same in each run of a simulation.
+    shards: HashMap<GroupId, ShardEntry, FixedState>,
     pub(crate) generations: Arc<Generations>,
     health: Arc<Health>,
     known: Arc<KnownTables>,

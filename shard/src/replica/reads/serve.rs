@@ -66,6 +66,7 @@ pub enum ColdReadOutcome {
 }
 
 /// The result of trying to serve a read from memory.
+#[expect(clippy::large_enum_variant, reason = "it is taken apart at once")]
 pub enum Served {
     /// It was served from memory.
     Now {

@@ -17,8 +17,8 @@ mod leases;
 mod meeting;
 mod nodes;
 mod old_copies;
-#[cfg(feature = "server")]
 mod placement;
+#[cfg(feature = "server")]
 mod protection;
 #[cfg(feature = "server")]
 mod recover;

@@ -46,6 +46,8 @@ impl World {
 
     /// Handovers wait for a restore that was interrupted. As the manual says, the operator makes another one.
     pub(super) fn end_interrupted_restore(&mut self) {
+        // Nothing wakes one whose node has died.
+        (0..RESTORES.len()).for_each(|at| self.go_on_with_restore(at));
         let is_closed = |group| {
             let hosted = self.hosted(group);
             hosted.iter().any(|(_, it)| it.is_leader() && it.status.is_restoring())

@@ -144,3 +144,38 @@ fn a_shard_that_was_merged_away_is_no_loss() {
     node.await_ready();
     assert_eq!(node.redis("EXISTS a b"), ":2\r\n");
 }
+
+/// Whether the new shard has got its other copies by then or not.
+#[test]
+fn a_node_that_is_lost_as_it_begins_a_split_leaves_no_shard_without_keys() {
+    let (dir, [a, b, c]) = (tempfile::tempdir().unwrap(), free_addresses());
+    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &format!("1={a},2={b},3={c}"));
+    nodes.iter().for_each(Node::await_ready);
+    assert_eq!(nodes[0].redis("MSET a 1 z 2"), "+OK\r\n");
+    let third = nodes.pop().unwrap();
+    let words = ["shard", "split", "--at", "m", "--admin-addr", &third.admin];
+    let ordering = Process::start(&mut flotilla(&words));
+    let until = Instant::now() + Duration::from_secs(120);
+    let shards = || serde_json::from_slice::<Value>(&nodes[0].get("/shards").body).unwrap();
+    while shards()["shards"][4].is_null() {
+        assert!(Instant::now() < until, "{:?}", shards());
+    }
+    third.process.end_by(Signal::KILL);
+    ordering.end_by(Signal::KILL);
+
+    nodes[0].await_body("/status", r#""connected":false"#);
+    let ask = |words: &[&str]| run_with(&[words, &["--admin-addr", &nodes[0].admin]].concat());
+    let plan = ask(&["recover", "--lost", "3"]);
+    assert!(!plan.stdout.contains("keys are lost"), "{plan:?}");
+    let fourth = Node::serve(&dir.path().join("4"), &["--join", &a]);
+    fourth.await_ready();
+    // A learner of the new shard can go on with it; else it ends with its node.
+    if ask(&["recover", "--lost", "3", "--apply"]).code != Some(0) {
+        let replaced = ask(&["node", "replace", "3"]);
+        assert_eq!(replaced.code, Some(0), "{replaced:?}");
+    }
+    while listed(&nodes[0]).iter().any(|shard| shard["start"] == shard["end"]) {
+        assert!(Instant::now() < until, "{:?}", listed(&nodes[0]));
+    }
+    assert_eq!(fourth.redis("EXISTS a z"), ":2\r\n");
+}

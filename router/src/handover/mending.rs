@@ -49,6 +49,9 @@ impl Router {
         let (mut before, mut skipped_to) = (Vec::new(), None);
         loop {
             let plan = self.look_at_remains(lost, false, deadline).await?.plan;
+            for group in &plan.stillborn {
+                core.end_group(*group).await?;
+            }
             let highest = plan.shards.values().map(|it| it.epoch.version).max().unwrap_or(0);
             if highest <= Epoch::FIRST.version {
                 return Ok(Vec::new());
@@ -141,10 +144,6 @@ impl RouterCore {
                     descriptor: state.report.descriptor.clone(),
                     state: Some(state),
                 });
-            }
-            // It was founded on a lost node, and has taken nothing that anyone knows of.
-            if descriptor.range.is_empty() {
-                self.end_group(*group).await?;
             }
             Ok::<_, RouteError>(Left { descriptor, state: None })
         });

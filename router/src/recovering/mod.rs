@@ -160,6 +160,7 @@ impl Router {
         let list_version = looks.values().map(|look| look.stored).min().unwrap_or(0);
         let mut plan = Plan::of(lost, looks);
         plan.shards.retain(|group, _| !core.cluster.has_ended(*group));
+        plan.stillborn.retain(|group| !core.cluster.has_ended(*group));
         if core.cluster.risen() >= FORMAT_WITH_SPLITS {
             let shards = plan.shards.iter().filter(|(group, _)| **group != META_GROUP);
             plan.unowned = KeyRange::gaps_between(shards.map(|(_, shard)| &shard.range));

@@ -42,6 +42,9 @@ pub struct Plan {
     pub shards: BTreeMap<GroupId, LeftShard>,
     /// Keys of which no shard is known: it was only on lost nodes, or they are on their way to it.
     pub unowned: Vec<KeyRange>,
+    /// Groups that were founded for a split on a lost node, and have taken no key that the others know of. They are not
+    /// among the shards: nothing is lost with them, or else `unowned` has it.
+    pub(crate) stillborn: Vec<GroupId>,
     /// The format to which the cluster has risen. A shard without a leader may not have applied that yet.
     risen: Format,
     /// No node that is left has had a connection to a lost one for so long.
@@ -119,10 +122,14 @@ impl Plan {
             let fate = fate(&members, &copies);
             (group, LeftShard { range, members, copies, fate, epoch })
         });
+        let (stillborn, shards): (BTreeMap<_, _>, _) = shards.partition(|(group, shard)| {
+            *group != META_GROUP && shard.range.is_empty() && shard.fate.has_no_copy()
+        });
         let silence = Duration::from_millis(silent_ms);
         Plan {
             lost: lost.clone(),
-            shards: shards.collect(),
+            shards,
+            stillborn: stillborn.into_keys().collect(),
             unowned: Vec::new(),
             left,
             risen,
@@ -505,6 +512,14 @@ mod tests {
     fn nodes_must_have_been_silent_also_if_no_copy_is_left() {
         let plan = plan(&[3, 4, 5], vec![copy(1, &[], 0, 0, &[3, 4, 5])]);
         assert_eq!(plan.silence(), Some(Duration::from_secs(3)));
+    }
+
+    #[test]
+    fn a_shard_that_was_founded_on_a_lost_node_and_has_no_keys_is_no_loss() {
+        let mut newborn = copy(1, &[], 0, 0, &[3]);
+        newborn.descriptor.range = KeyRange::empty();
+        let plan = plan(&[3], vec![newborn]);
+        assert_eq!((plan.dead().count(), plan.stillborn), (0, vec![GroupId(1)]));
     }
 
     #[test]

@@ -200,14 +200,16 @@ impl Taking {
             return Ok(Break(WAITING_PAUSE));
         }
         let left = self.beyond_next_piece(rest).await?;
-        let one_end = "what is left lies at one end";
-        let step = HandoverStep::Give(
-            self.handover.clone(),
-            self.handover.range.without(&left).expect(one_end),
-        );
+        let (Some(gone), Some(piece)) = (self.handover.range.without(&left), rest.without(&left))
+        else {
+            let words =
+                "the rest of the giver's page lies at no end of the keys that it is to give";
+            return Err(RouteError::Corrupt(words.to_owned()));
+        };
+        let step = HandoverStep::Give(self.handover.clone(), gone);
         if core.step(&self.giver, step, core.soon()).await? == HandoverOutcome::Done {
             self.put_off_since = None;
-            return Ok(Continue(rest.without(&left).expect(one_end)));
+            return Ok(Continue(piece));
         }
         let since = *self.put_off_since.get_or_insert(now);
         let is_stuck = self.put_off_since.take_if(|_| now >= since + LOCKED_MAX).is_some();

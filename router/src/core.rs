@@ -5,6 +5,7 @@
 use crate::environment::Environment;
 use crate::error::RouteError;
 use crate::forward::questions::{Answers, Positions, Questions, Topic};
+use crate::forward::sweep::Alarm;
 use crate::forward::table::Forwards;
 use crate::metrics::RouterMetrics;
 use crate::nodes::view::ClusterView;
@@ -49,6 +50,7 @@ pub(crate) struct RouterCore {
     pub(crate) budget: Budget,
     pub(crate) metrics: RouterMetrics,
     pub(crate) forwards: Forwards,
+    pub(crate) alarm: Arc<Alarm>,
     /// The other nodes of this process.
     pub(crate) in_process: ArcSwap<BTreeMap<NodeId, Weak<RouterCore>>>,
     pub(crate) map: ArcSwap<RangeMap>,
@@ -109,6 +111,7 @@ impl RouterCore {
             // A random start keeps the ids of two runs of a node apart.
             forwards: Forwards::new(environment.random(), metrics.clone()),
             metrics,
+            alarm: Arc::default(),
             in_process: ArcSwap::default(),
             map: ArcSwap::default(),
             learning: Mutex::new(()),
@@ -244,6 +247,7 @@ impl RouterCore {
         deadline: Instant,
     ) -> Option<oneshot::Receiver<Option<Bytes>>> {
         let answer = self.questions.enter(node, topic, deadline);
+        self.alarm.ring();
         // Checked after the registration, so that a concurrent shutdown ends this question.
         let is_sent = !self.closed.load(Ordering::Acquire)
             && self.transport.send(node, vec![message]).dropped == 0;

@@ -76,6 +76,11 @@ impl Questions {
         self.waiting.lock().retain(|(asked, _), _| *asked != node);
     }
 
+    /// True if no question waits.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.lock().is_empty()
+    }
+
     /// Ends all questions.
     pub(crate) fn lose_all(&self) {
         self.waiting.lock().clear();

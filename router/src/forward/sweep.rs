@@ -1,12 +1,38 @@
 //! The task that ends forwarded requests which are overdue. Without it callers would hang, so its panic
 //! halts the node.
+//!
+//! On an idle node, waking the thread is most of the cost. So the task dozes while nothing waits for it.
 
 use crate::core::RouterCore;
 use flotilla_shard::supervise;
-use std::sync::Weak;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
+
+/// The task dozes after so many sweeps without work.
+const IDLE_SWEEPS: u32 = 10;
+
+/// The longest doze. What leaders report, overdue transactions and handovers, waits for its end.
+const DOZE_MAX: Duration = Duration::from_millis(500);
+
+/// Keeps the task awake.
+#[derive(Debug, Default)]
+pub(crate) struct Alarm {
+    has_rung: AtomicBool,
+    bell: Notify,
+}
+
+impl Alarm {
+    /// Something may wait for the next sweep. Costs one load, except for the first call between two sweeps.
+    pub(crate) fn ring(&self) {
+        if !self.has_rung.load(Ordering::Relaxed) {
+            self.has_rung.store(true, Ordering::Relaxed);
+            self.bell.notify_one();
+        }
+    }
+}
 
 /// Runs until the router is dropped.
 pub(crate) async fn run(core: Weak<RouterCore>, interval: Duration) {
@@ -22,11 +48,22 @@ pub(crate) async fn run(core: Weak<RouterCore>, interval: Duration) {
 async fn sweep(core: Weak<RouterCore>, interval: Duration) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let Some(alarm) = core.upgrade().map(|core| Arc::clone(&core.alarm)) else { return };
+    let mut idle_sweeps = 0;
     loop {
-        ticks.tick().await;
-        match core.upgrade() {
-            Some(core) if !core.closed.load(Ordering::Acquire) => core.sweep(),
-            _ => return,
+        if idle_sweeps < IDLE_SWEEPS {
+            ticks.tick().await;
+        } else {
+            // Rung or not, a sweep follows.
+            let _ = tokio::time::timeout(DOZE_MAX, alarm.bell.notified()).await;
+            ticks.reset();
         }
+        let Some(core) = core.upgrade().filter(|core| !core.closed.load(Ordering::Acquire)) else {
+            return;
+        };
+        let has_rung = alarm.has_rung.swap(false, Ordering::Relaxed);
+        core.sweep();
+        let is_needed = has_rung || !core.in_flight.is_none() || !core.questions.is_empty();
+        idle_sweeps = if is_needed { 0 } else { IDLE_SWEEPS.min(idle_sweeps + 1) };
     }
 }

@@ -65,7 +65,11 @@ impl RouterCore {
             let left = deadline.saturating_duration_since(self.environment.now());
             deadline - left / SERVED_WITHIN_PART
         };
-        self.budget.admit(group, cost_bytes(operation), until)
+        let admission = self.budget.admit(group, cost_bytes(operation), until);
+        if matches!(admission, Admission::Waits(_)) {
+            self.alarm.ring();
+        }
+        admission
     }
 
     /// The error of a request for which there is no room.
@@ -87,6 +91,10 @@ impl RouterCore {
     ) -> (Prepared, ReplyReceiver) {
         let Terms { origin, consistency, entered, deadline, .. } = *terms;
         let is_own = node == self.options.node;
+        // The node that plans reads the meta group every second, also while all clients are idle.
+        if !(is_own && terms.is_meta) {
+            self.alarm.ring();
+        }
         if is_own || self.is_in_process(node) {
             let (reply, receiver) = oneshot::channel();
             let reply = Reply::Oneshot(reply);

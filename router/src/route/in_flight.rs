@@ -27,6 +27,11 @@ impl InFlight {
         }
     }
 
+    /// True if no request is in flight.
+    pub(crate) fn is_none(&self) -> bool {
+        self.count.load(Ordering::Relaxed) == 0
+    }
+
     /// Returns when no request is in flight.
     pub(crate) async fn none(&self) {
         loop {

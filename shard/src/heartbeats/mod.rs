@@ -72,7 +72,7 @@ const WOKEN_PER_TICK: usize = 16;
 
 /// Each replica on a node lengthens the pause between the heartbeats of all its idle leaders by
 /// this, so that together they cost the same however many they are.
-const PAUSE_PER_REPLICA: Duration = Duration::from_millis(25);
+const PAUSE_PER_REPLICA: Duration = Duration::from_millis(100);
 
 /// The limits of that pause.
 pub(crate) const PAUSE_MIN: Duration = Duration::from_secs(1);

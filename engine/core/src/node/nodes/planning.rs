@@ -1,6 +1,9 @@
 //! The duties of the node that leads the meta group: it makes the plan, and sends each step to its shard's leader.
 //!
-//! Invariant: while the plan is empty and nothing changes, no shard is visited except at long intervals.
+//! Invariants:
+//!
+//! * While the plan is empty and nothing changes, no shard is visited except at long intervals.
+//! * Empty plans take a small part of a core, however many shards there are. A change of the nodes never waits for that.
 //!
 //! What is absent: the plan itself ([`flotilla_router::nodes::placement`]).
 
@@ -19,22 +22,41 @@ use std::time::{Duration, Instant};
 /// An empty plan is made again after this time, although nothing seems to have changed.
 const REPEATED_AFTER: Duration = Duration::from_secs(60);
 
+/// After an empty plan, changes of shards wait this long for each shard: 500 times as long as the plan takes.
+const REST_PER_SHARD: Duration = Duration::from_millis(2);
+
 /// Makes and sends plans.
 pub(super) struct Planning {
     placing: Placing,
-    /// What the last plan came from and when, if it was empty.
-    idle: Option<(Inputs, Instant)>,
+    /// The last plan, if it was empty.
+    idle: Option<Idle>,
     /// This node has made the last plan, and placement was not paused.
     is_automatic: bool,
 }
 
-/// Changes with everything that a plan depends on.
+/// An empty plan.
+struct Idle {
+    inputs: Inputs,
+    /// The changes of shards and figures by then.
+    changes: u64,
+    at: Instant,
+    rest: Duration,
+}
+
+impl Idle {
+    fn stands(&self, inputs: &Inputs, changes: u64) -> bool {
+        let rest = if changes == self.changes { REPEATED_AFTER } else { self.rest };
+        self.inputs == *inputs && self.at.elapsed() < rest.min(REPEATED_AFTER)
+    }
+}
+
+/// Changes with everything that a plan depends on, except for the shards.
 #[derive(PartialEq, Eq)]
 struct Inputs {
     /// The versions of the node list: in the meta group, and the newest known one.
     versions: (Option<u64>, u64),
-    changes: u64,
     reachable: BTreeSet<NodeId>,
+    dead: BTreeSet<NodeId>,
     is_paused: bool,
 }
 
@@ -68,11 +90,9 @@ impl Planning {
         let is_paused = wait(placing.is_paused(deadline))?;
         self.is_automatic = !is_paused;
         let versions = (stored, changes.known().version);
-        let inputs =
-            Inputs { versions, changes: changes.router.cluster().changes(), reachable, is_paused };
-        let is_same =
-            |(last, at): &(Inputs, Instant)| *last == inputs && at.elapsed() < REPEATED_AFTER;
-        if self.idle.as_ref().is_some_and(is_same) {
+        let (cluster, counted) = (changes.router.cluster(), changes.router.cluster().changes());
+        let inputs = Inputs { versions, reachable, dead: cluster.survey().dead(), is_paused };
+        if self.idle.as_ref().is_some_and(|idle| idle.stands(&inputs, counted)) {
             return Ok(());
         }
         let situation = placing.situation();
@@ -87,7 +107,8 @@ impl Planning {
             }
         }))?;
         let steps = situation.outlook(&list, &inputs.reachable, is_paused).steps();
-        self.idle = steps.is_empty().then(|| (inputs, Instant::now()));
+        let (at, rest) = (Instant::now(), REST_PER_SHARD * situation.shards.len() as u32);
+        self.idle = steps.is_empty().then_some(Idle { inputs, changes: counted, at, rest });
         send(placing, &situation, steps);
         Ok(())
     }

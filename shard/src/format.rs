@@ -17,6 +17,7 @@
 //! | 14 | users with rights: data directories have a list of them, and frames exchange it |
 //! | 15 | transactions over several shards: their steps in logs, their locks in shard records; batches with conditions |
 //! | 16 | shards that split and merge: handovers in logs and shard records; what the planner and idle shards send |
+//! | 17 | batches with counters; watched ranges and their latest changes in logs and shard records; clients without data |
 //!
 //! No release reads 2 to 9 as its newest format, and shards rise from 1 to 10 in one step.
 //! [`FORMAT_FOUNDED`] is the only one of them in data.
@@ -63,11 +64,17 @@ pub const FORMAT_WITH_TRANSACTIONS: Format = 15;
 /// From this format on shards hand keys over to each other, so that they split and merge.
 pub const FORMAT_WITH_SPLITS: Format = 16;
 
+/// From this format on shards keep the changes of watched keys, and batches may have counters.
+pub const FORMAT_WITH_WATCHES: Format = 17;
+
+/// From this format on nodes serve clients without data on their peer ports.
+pub const FORMAT_WITH_CLIENTS: Format = 17;
+
 /// The highest format of logs and stores that this release reads and writes.
-pub const FORMAT_NEWEST: Format = FORMAT_WITH_SPLITS;
+pub const FORMAT_NEWEST: Format = FORMAT_WITH_WATCHES;
 
 /// The highest format whose frames this release reads.
-pub const FRAMES_NEWEST: Format = FORMAT_WITH_SPLITS;
+pub const FRAMES_NEWEST: Format = FORMAT_WITH_CLIENTS;
 
 /// The formats that changed only frames. A node that reads one stores the latest format before it.
 const FRAMES_ONLY: [Format; 1] = [FORMAT_WITH_INQUIRIES];

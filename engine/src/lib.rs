@@ -8,18 +8,15 @@
 //! ```
 //! use flotilla::{Engine, Error};
 //!
-//! async fn count_visits(db: &Engine) -> Result<u64, Error> {
-//!     let seen = db.get("visits").await?;
-//!     let visits = seen.map_or(0, |text| String::from_utf8_lossy(&text).parse().unwrap_or(0)) + 1;
-//!     db.put("visits", visits.to_string()).await?;
-//!     Ok(visits)
+//! async fn count_visit(db: &Engine, page: &str) -> Result<i64, Error> {
+//!     db.keyspace("visits").add(page, 1).await
 //! }
 //!
 //! # tokio::runtime::Runtime::new().unwrap().block_on(async {
 //! # let directory = tempfile::tempdir().unwrap();
 //! let db = Engine::open(directory.path()).await?;
-//! assert_eq!(count_visits(&db).await?, 1);
-//! assert_eq!(count_visits(&db).await?, 2);
+//! assert_eq!(count_visit(&db, "home").await?, 1);
+//! assert_eq!(count_visit(&db, "home").await?, 2);
 //! db.shutdown().await
 //! # }).unwrap();
 //! ```
@@ -34,14 +31,16 @@
 
 #[doc(inline)]
 pub use flotilla_engine::{
-    BlockingEngine, BlockingScan, BlockingSession, BlockingSnapshot, BlockingSnapshotScan,
-    BlockingTransaction, Builder, Bytes, Cas, ClockDrift, ClusterNode, ClusterNodes, ClusterShard,
-    Consistency, Engine, EngineCollector, Entry, Epoch, Error, Expect, FORMATS, FollowersBehind,
-    GroupId, Health, KEY_BYTES_MAX, KeyRange, KeyValue, Lag, Limits, Link, MemberState, NodeId,
-    NodeOrder, NodeState, PlacementPlan, PlacementStep, PutCondition, PutExpiry, PutOptions,
-    REQUEST_TIMEOUT, ReadMode, ReadOptions, Registry, Role, Scan, Session, SessionName,
-    ShardStatus, Snapshot, SnapshotScan, Status, Transaction, UpgradeOrder, UpgradeStatus,
-    VALUE_BYTES_MAX, Version, WriteBatch, WriteName, backup, splits,
+    Applied, BlockingEngine, BlockingKeyspace, BlockingScan, BlockingSession, BlockingSnapshot,
+    BlockingSnapshotScan, BlockingTransaction, BlockingTyped, BlockingTypedScan, BlockingWatch,
+    Builder, Bytes, Cas, Change, ClockDrift, ClusterNode, ClusterNodes, ClusterShard, Consistency,
+    Engine, EngineCollector, Entry, Epoch, Error, Expect, FORMATS, FollowersBehind, GroupId,
+    Health, KEY_BYTES_MAX, KeyRange, KeyValue, Keys, Keyspace, Lag, Limits, Link, MemberState,
+    NodeId, NodeOrder, NodeState, PlacementPlan, PlacementStep, PutCondition, PutExpiry,
+    PutOptions, REQUEST_TIMEOUT, ReadMode, ReadOptions, Registry, Role, Scan, Session, SessionName,
+    ShardStatus, Snapshot, SnapshotScan, Status, StepResult, Transaction, UpgradeOrder,
+    UpgradeStatus, VALUE_BYTES_MAX, Version, Watch, WatchPosition, WriteBatch, WriteName, backup,
+    splits, typed,
 };
 #[cfg(feature = "server")]
 #[doc(inline)]

@@ -94,8 +94,8 @@ pub enum RouteError {
 impl RouteError {
     /// For a request that the cluster's format does not have.
     pub(crate) fn older_format() -> RouteError {
-        let text = "scans in transactions, and batches with conditions or expiries, need a complete upgrade: `flotilla upgrade finish`, or \
-                    `Engine::upgrade`";
+        let text = "watches, scans in transactions, and batches with conditions, expiries, counters or ranges need a complete \
+                    upgrade: `flotilla upgrade finish`, or `Engine::upgrade`";
         RouteError::Unfit(text.to_owned())
     }
 

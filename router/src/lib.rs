@@ -31,6 +31,7 @@ pub mod change_users;
 mod core;
 pub mod cursors;
 pub mod cut;
+mod direct;
 mod environment;
 mod error;
 mod forward;
@@ -53,6 +54,7 @@ pub mod tls;
 pub mod transaction;
 pub mod upgrade;
 pub mod users;
+pub mod watch;
 
 pub use self::core::Removal;
 pub use environment::Environment;

@@ -254,9 +254,9 @@ impl RouterMetrics {
         Ok(metrics)
     }
 
-    pub(crate) fn ended(&self, kind: OperationKind, outcome: Outcome, took: Duration) {
+    pub(crate) fn ended(&self, kind: OperationKind, outcome: Outcome, took: Option<Duration>) {
         self.requests[kind as usize][outcome as usize].inc();
-        self.durations[kind as usize].observe(took.as_secs_f64());
+        took.inspect(|took| self.durations[kind as usize].observe(took.as_secs_f64()));
         // The write of a step has an outcome of its own.
         if outcome == Outcome::InDoubt && kind != OperationKind::Transaction {
             self.in_doubt.inc();
@@ -284,8 +284,12 @@ mod tests {
     fn every_label_has_its_child() {
         let registry = Registry::new();
         let metrics = RouterMetrics::register(&registry).unwrap();
-        metrics.ended(OperationKind::DeleteRange, Outcome::Abandoned, Duration::from_millis(1));
-        metrics.ended(OperationKind::Get, Outcome::Ok, Duration::from_millis(1));
+        metrics.ended(
+            OperationKind::DeleteRange,
+            Outcome::Abandoned,
+            Some(Duration::from_millis(1)),
+        );
+        metrics.ended(OperationKind::Get, Outcome::Ok, Some(Duration::from_millis(1)));
         metrics.retried(Cause::TimedOut);
         let families = registry.gather();
         let requests =

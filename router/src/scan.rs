@@ -111,14 +111,22 @@ impl Router {
         consistency: Consistency,
         deadline: Instant,
     ) -> Option<(KeyRange, Pending)> {
+        let (part, page) = self.next_page(range, options)?;
+        Some((part, self.start_read(page, consistency, deadline)))
+    }
+
+    /// The part of `range` in its next shard, and the read of a page there.
+    pub(crate) fn next_page(
+        &self,
+        range: &KeyRange,
+        options: PageOptions,
+    ) -> Option<(KeyRange, Operation)> {
         let PageOptions { rows_max, bytes_max, reverse, keys_only } = options;
-        let map = self.map();
+        let map = self.core.map.load();
         let part = if reverse { map.last_part(range) } else { map.first_part(range) }?;
         // A page without rows would make no progress.
-        let rows_max = rows_max.max(1);
-        let range = part.clone();
-        let operation = Operation::Page { range, rows_max, bytes_max, reverse, keys_only };
-        Some((part, self.start_read(operation, consistency, deadline)))
+        let (range, rows_max) = (part.clone(), rows_max.max(1));
+        Some((part, Operation::Page { range, rows_max, bytes_max, reverse, keys_only }))
     }
 
     /// Counts the keys in `range`, over all shards; not one snapshot.
@@ -453,7 +461,7 @@ fn in_order(parts: Vec<(Vec<usize>, Answer)>, count: usize) -> Vec<Option<Entry>
 /// Awaits all parts. A part whose shard was split meanwhile is divided again and repeated.
 ///
 /// All parts are awaited even after a failure, because their results decide which error is returned.
-async fn gather<P: Send>(
+pub(crate) async fn gather<P: Send>(
     mut started: Vec<(P, Pending)>,
     cut: impl Fn(&[P]) -> Vec<(P, Pending)> + Send,
 ) -> Result<Vec<(P, Answer)>, RouteError> {
@@ -515,6 +523,6 @@ pub(crate) fn remaining(
 }
 
 /// Panics: the answer's type does not match the operation, which is a bug in the shard.
-fn unexpected(answer: &Answer) -> ! {
+pub(crate) fn unexpected(answer: &Answer) -> ! {
     panic!("the answer's type does not match the operation: {answer:?}")
 }

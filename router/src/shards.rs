@@ -4,8 +4,8 @@
 
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
-    Descriptor, GroupId, GroupMessage, LaneHeartbeat, Lanes, NodeId, Overdue, Request,
-    SnapshotMessage,
+    Answer, Descriptor, GroupId, GroupMessage, LaneHeartbeat, Lanes, NodeId, Operation, Overdue,
+    Request, SnapshotMessage,
 };
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
@@ -16,6 +16,13 @@ pub trait LocalShards: Send + Sync + 'static {
     fn submit(&self, request: Request);
     /// Passes several requests and wakes each thread once. Order within a group is kept.
     fn submit_all(&self, requests: Vec<Request>);
+    /// Serves a get or a page on this thread, if the replica of `group` allows that now. Unless it `may_block`, only rows in
+    /// memory are found.
+    fn read_directly(&self, group: GroupId, read: &Operation, may_block: bool) -> Option<Answer> {
+        let _ = (group, read, may_block);
+        None
+    }
+
     /// Delivers Raft messages of the node `from`.
     fn deliver(&self, from: NodeId, messages: Vec<GroupMessage>);
     /// Passes all other events to the replicas of their groups.
@@ -66,6 +73,10 @@ impl LocalShards for Lanes {
 
     fn submit_all(&self, requests: Vec<Request>) {
         Lanes::submit_all(self, requests);
+    }
+
+    fn read_directly(&self, group: GroupId, read: &Operation, may_block: bool) -> Option<Answer> {
+        Lanes::read_directly(self, group, read, may_block)
     }
 
     fn deliver(&self, from: NodeId, messages: Vec<GroupMessage>) {

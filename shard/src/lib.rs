@@ -32,6 +32,7 @@ pub mod command;
 mod demand;
 pub mod descriptor;
 pub mod format;
+mod grant;
 pub mod heartbeats;
 pub mod inventory;
 pub mod lane;
@@ -58,11 +59,11 @@ pub use admission::{Account, Budget, Pace, Part, Permit, Rule};
 pub use birth::Birth;
 pub use codec::{DecodeError, Reader, Writer};
 pub use command::{
-    BatchChange, Call, Called, CalledRow, Command, CommandFailure, Condition, Decision, Entry,
-    Expect, ExpireCondition, Expiry, Guard, HandedPiece, Handover, HandoverOutcome, HandoverRole,
-    HandoverStep, Lock, Locked, NewRow, Origin, Requirement, RestoreStep, Restores, Restoring,
-    Step, StepOutcome, Transaction, TransactionId, TransactionOutcome, TransactionStep, Write,
-    WriteOutcome,
+    BatchChange, Call, Called, CalledRow, Changes, Command, CommandFailure, Condition, Decision,
+    Entry, Expect, ExpireCondition, Expiry, Guard, HandedPiece, Handover, HandoverOutcome,
+    HandoverRole, HandoverStep, Happened, KeyChange, Lock, Locked, NewRow, Origin, Requirement,
+    RestoreStep, Restores, Restoring, Seen, Step, StepOutcome, Transaction, TransactionId,
+    TransactionOutcome, TransactionStep, Write, WriteOutcome,
 };
 pub use descriptor::{Descriptor, Epoch, META_GROUP, NodeId, ReplicaDescriptor};
 pub use flotilla_raft as raft;

@@ -6,7 +6,9 @@
 use crate::demand::Demand;
 use crate::descriptor::{Descriptor, Epoch, META_GROUP, NodeId};
 use crate::format::Format;
+use crate::grant::GrantPlace;
 use crate::members::{Members, ShardReport};
+use crate::request::{Answer, Operation};
 use flotilla_raft::{Index, Raft, ReplicaId, Role as RaftRole, Time};
 use flotilla_storage::store::Shard;
 use flotilla_storage::{GroupId, KeyRange};
@@ -107,6 +109,7 @@ pub struct PublishedStatus {
     bytes_estimate: AtomicU64,
     memory_bytes: AtomicU64,
     pub(crate) demand: Demand,
+    pub(crate) grant: GrantPlace,
     suspect: AtomicBool,
     needs_snapshot: AtomicBool,
     installing: AtomicBool,
@@ -141,6 +144,12 @@ impl PublishedStatus {
             0 => None,
             node => Some(NodeId(node)),
         }
+    }
+
+    /// The answer to a get or a page that began before `now`, if the replica lets this thread read its rows. Unless it
+    /// `may_block`, only rows in memory are found.
+    pub fn read_directly(&self, now: Time, read: &Operation, may_block: bool) -> Option<Answer> {
+        self.grant.read(now, read, may_block)
     }
 
     /// The replica's role.

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
+use std::time::Instant;
 use tokio::sync::oneshot;
 
 /// Runs the future that `make` returns on a new thread named `name`. The thread starts with this call, and
@@ -49,6 +50,11 @@ where
 
 /// Parks the thread until `future` is complete.
 pub(crate) fn wait<F: Future>(future: F) -> F::Output {
+    wait_until(future, None).expect("there is no deadline")
+}
+
+/// The same; `None` if the `deadline` comes first.
+pub(crate) fn wait_until<F: Future>(future: F, deadline: Option<Instant>) -> Option<F::Output> {
     struct Unpark(Thread);
 
     impl Wake for Unpark {
@@ -58,12 +64,19 @@ pub(crate) fn wait<F: Future>(future: F) -> F::Output {
     }
 
     let mut future = pin!(future);
+    // Rows of a page and direct reads are there at once, and need no waker.
+    if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        return Some(output);
+    }
     let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
     let mut context = Context::from_waker(&waker);
     loop {
-        match future.as_mut().poll(&mut context) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => std::thread::park(),
+        match (future.as_mut().poll(&mut context), deadline) {
+            (Poll::Ready(output), _) => return Some(output),
+            (Poll::Pending, None) => std::thread::park(),
+            (Poll::Pending, Some(at)) => {
+                std::thread::park_timeout(at.checked_duration_since(Instant::now())?)
+            }
         }
     }
 }

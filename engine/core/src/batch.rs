@@ -1,26 +1,77 @@
-//! Batches of writes that take effect together or not at all.
+//! Batches of writes that take effect together or not at all, and their results.
 
-use crate::entry::Expect;
-use crate::options::{PutCondition, PutOptions};
+use crate::entry::{Expect, Version};
+use crate::error::{Error, unexpected};
+use crate::keys::{Keys, with_prefix};
+use crate::options::{PutCondition, PutExpiry, PutOptions};
+use crate::session::{SessionName, WriteName};
 use bytes::Bytes;
-use flotilla_shard::{BatchChange, Expiry, NewRow, Requirement, Write};
+use flotilla_shard::{
+    BatchChange, CommandFailure, Condition, ExpireCondition, Expiry, KeyRange, NewRow, Requirement,
+    StepOutcome, Write, WriteOutcome,
+};
+use std::time::Duration;
 
-/// Writes that [`Engine::write`](crate::Engine::write) applies atomically, in order, in whichever shards their keys lie.
+/// Writes that are applied atomically, in order, in whichever shards their keys lie: by
+/// [`Engine::write`](crate::Engine::write), by [`Engine::apply`](crate::Engine::apply), which returns a result for each, or as a
+/// part of a [`Transaction`](crate::Transaction).
 ///
-/// If a key occurs more than once, its last write counts. Conditions are about the rows before the batch: if one does not
-/// hold, nothing is written. Keys and sizes are checked when the batch is written.
+/// Each step sees those before it. Conditions are about the rows before the batch. If one does not hold, or a step fails,
+/// nothing is written. Keys and sizes are checked when the batch is written.
 ///
 /// ```
 /// # use flotilla_engine as flotilla;
 /// let mut batch = flotilla::WriteBatch::new();
-/// batch.put("account/1", "90").put("account/2", "110").delete("transfer/7");
+/// batch.add("account/1", -10).add("account/2", 10).delete("transfer/7");
 /// batch.require("transfer/7", flotilla::Expect::Value(b"open"));
 /// assert_eq!(batch.len(), 3);
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
-    pub(crate) rows: Vec<NewRow>,
+    pub(crate) steps: Vec<Step>,
     pub(crate) requirements: Vec<Requirement>,
+    pub(crate) name: Option<(SessionName, WriteName)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Row(NewRow),
+    Add(Bytes, i64),
+    Expire(Bytes, Expiry),
+    DeleteRange(KeyRange),
+}
+
+/// What a batch has done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Applied {
+    /// The version of all values that it stored.
+    pub version: Version,
+    /// A result for each write, in their order. Conditions have none.
+    pub steps: Vec<StepResult>,
+}
+
+/// The result of one write of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StepResult {
+    /// Of a put.
+    Stored,
+    /// Of [`WriteBatch::delete`]: true if the key was present.
+    Deleted(bool),
+    /// Of [`WriteBatch::add`]: the new number.
+    Sum(i64),
+    /// Of [`WriteBatch::expire`]: true if the key is present.
+    Expires(bool),
+    /// Of the deletion of a range.
+    Cleared,
+}
+
+impl StepResult {
+    /// The new number, if the step was [`WriteBatch::add`].
+    pub fn sum(self) -> Option<i64> {
+        if let StepResult::Sum(sum) = self { Some(sum) } else { None }
+    }
 }
 
 impl WriteBatch {
@@ -36,11 +87,10 @@ impl WriteBatch {
 
     /// Adds a write that stores `value` under `key`, without copying.
     pub fn put_bytes(&mut self, key: Bytes, value: Bytes) -> &mut WriteBatch {
-        self.rows.push(NewRow { key, value: Some(value), expiry: Expiry::Never });
-        self
+        self.push(Step::Row(NewRow { key, value: Some(value), expiry: Expiry::Never }))
     }
 
-    /// As [`WriteBatch::put`], with the expiry of `options`. Their condition is one of the whole batch; their timeout is
+    /// As [`WriteBatch::put`], with the expiry of `options`. Their conditions are those of the whole batch; their timeout is
     /// not used.
     pub fn put_with(
         &mut self,
@@ -48,51 +98,183 @@ impl WriteBatch {
         value: impl AsRef<[u8]>,
         options: &PutOptions,
     ) -> &mut WriteBatch {
-        let key = Bytes::copy_from_slice(key.as_ref());
-        if options.condition != PutCondition::Always {
-            let is_absent = options.condition == PutCondition::IfAbsent;
-            let expect = is_absent.then_some(flotilla_shard::Expect::Absent);
-            self.requirements.push(Requirement { key: key.clone(), expect });
+        if options.condition == PutCondition::IfAbsent {
+            self.require(&key, Expect::Absent);
+        } else if options.condition == PutCondition::IfPresent {
+            self.require_present(&key);
         }
-        let value = Some(Bytes::copy_from_slice(value.as_ref()));
-        self.rows.push(NewRow { key, value, expiry: options.expiry.to_shard() });
-        self
+        if let Some(version) = options.version {
+            self.require(&key, Expect::Version(version));
+        }
+        let (key, value) = (copy(key), Some(copy(value)));
+        self.push(Step::Row(NewRow { key, value, expiry: options.expiry.to_shard() }))
     }
 
     /// Adds the deletion of `key`, which may be absent.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut WriteBatch {
-        let key = Bytes::copy_from_slice(key.as_ref());
-        self.rows.push(NewRow { key, value: None, expiry: Expiry::Never });
-        self
+        self.push(Step::Row(NewRow { key: copy(key), value: None, expiry: Expiry::Never }))
+    }
+
+    /// Adds the deletion of all keys in `range`. They are locked and deleted one by one, which suits some ten thousand.
+    /// [`Engine::delete_range`](crate::Engine::delete_range) takes no longer for millions.
+    pub fn delete_range<K>(&mut self, range: impl Keys<K>) -> &mut WriteBatch {
+        self.push(Step::DeleteRange(range.into_range()))
+    }
+
+    /// As [`WriteBatch::delete_range`], for the keys that begin with `prefix`.
+    pub fn delete_prefix(&mut self, prefix: impl AsRef<[u8]>) -> &mut WriteBatch {
+        self.delete_range(with_prefix(prefix))
+    }
+
+    /// Adds a write that does what [`Engine::add`](crate::Engine::add) does.
+    pub fn add(&mut self, key: impl AsRef<[u8]>, number: i64) -> &mut WriteBatch {
+        self.push(Step::Add(copy(key), number))
+    }
+
+    /// Adds a write that lets the value of `key` expire after `ttl`, if it has one.
+    pub fn expire(&mut self, key: impl AsRef<[u8]>, ttl: Duration) -> &mut WriteBatch {
+        self.push(Step::Expire(copy(key), PutExpiry::In(ttl).to_shard()))
     }
 
     /// Adds a condition on `key`, which need not be written.
     pub fn require(&mut self, key: impl AsRef<[u8]>, expect: Expect<'_>) -> &mut WriteBatch {
-        let key = Bytes::copy_from_slice(key.as_ref());
-        self.requirements.push(Requirement { key, expect: Some(expect.to_shard()) });
+        self.requirements.push(Requirement { key: copy(key), expect: Some(expect.to_shard()) });
+        self
+    }
+
+    /// Adds the condition that `key` has some value.
+    pub fn require_present(&mut self, key: impl AsRef<[u8]>) -> &mut WriteBatch {
+        self.requirements.push(Requirement { key: copy(key), expect: None });
+        self
+    }
+
+    /// Names the batch, so that it has one effect however often it is written, by whichever process: see
+    /// [`Session`](crate::Session). A transaction refuses a batch with a name.
+    pub fn name(&mut self, session: SessionName, write: WriteName) -> &mut WriteBatch {
+        self.name = Some((session, write));
         self
     }
 
     /// Number of writes in the batch.
     pub fn len(&self) -> usize {
-        self.rows.len()
+        self.steps.len()
     }
 
     /// True if the batch contains no writes.
     pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
+        self.steps.is_empty()
     }
 
-    /// Without conditions and expiries it is a write that all formats have.
-    pub(crate) fn into_write(self) -> Write {
-        let WriteBatch { rows, requirements } = self;
-        if !requirements.is_empty() || rows.iter().any(|row| row.expiry != Expiry::Never) {
-            return Write::Conditional { requirements, rows };
+    fn push(&mut self, step: Step) -> &mut WriteBatch {
+        self.steps.push(step);
+        self
+    }
+
+    /// The write of the oldest format that can express it; that of deletions reads no rows. `with_results`: a write that has a
+    /// result for each step.
+    pub(crate) fn into_write(self, with_results: bool) -> Write {
+        let WriteBatch { steps, requirements, .. } = self;
+        if with_results || !steps.iter().all(|step| matches!(step, Step::Row(_))) {
+            let steps = steps.into_iter().map(|step| step.into_write(with_results)).collect();
+            return Write::Steps { requirements, steps };
         }
-        let change = |NewRow { key, value, .. }| match value {
-            Some(value) => BatchChange::Put { key, value },
-            None => BatchChange::Delete { key },
+        let row = |step| if let Step::Row(row) = step { Some(row) } else { None };
+        write_of_rows(requirements, steps.into_iter().filter_map(row).collect())
+    }
+}
+
+/// Without conditions and expiries it is a write that all formats have.
+pub(crate) fn write_of_rows(requirements: Vec<Requirement>, rows: Vec<NewRow>) -> Write {
+    if !requirements.is_empty() || rows.iter().any(|row| row.expiry != Expiry::Never) {
+        return Write::Conditional { requirements, rows };
+    }
+    let change = |NewRow { key, value, .. }| match value {
+        Some(value) => BatchChange::Put { key, value },
+        None => BatchChange::Delete { key },
+    };
+    Write::Batch { changes: rows.into_iter().map(change).collect(), if_all_absent: false }
+}
+
+fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(bytes.as_ref())
+}
+
+impl Step {
+    /// Its key; a range has none.
+    pub(crate) fn key(&self) -> Option<&Bytes> {
+        match self {
+            Step::Row(NewRow { key, .. }) | Step::Add(key, _) | Step::Expire(key, _) => Some(key),
+            Step::DeleteRange(_) => None,
+        }
+    }
+
+    fn into_write(self, with_result: bool) -> Write {
+        match self {
+            Step::Row(NewRow { key, value: Some(value), expiry }) => Write::Put {
+                key,
+                value,
+                condition: Condition::Always,
+                return_previous: false,
+                expiry,
+            },
+            Step::Row(NewRow { key, .. }) if with_result => Write::Delete { keys: vec![key] },
+            Step::Row(row) => write_of_rows(Vec::new(), vec![row]),
+            Step::Add(key, delta) => Write::Add { key, delta },
+            Step::Expire(key, expiry) => Write::Expire {
+                key,
+                expiry,
+                condition: ExpireCondition::Always,
+                return_value: false,
+            },
+            Step::DeleteRange(range) => Write::DeleteRange { range },
+        }
+    }
+}
+
+/// The keys of the counters of a batch, by the places of their steps: errors name them.
+pub(crate) struct Counters(Vec<(usize, Bytes)>);
+
+impl Counters {
+    pub(crate) fn of(batch: &WriteBatch) -> Counters {
+        let sums = batch.steps.iter().enumerate().filter(|(_, step)| matches!(step, Step::Add(..)));
+        Counters(sums.filter_map(|(at, step)| Some((at, step.key()?.clone()))).collect())
+    }
+
+    /// The result of the batch, from its outcome. That has no steps unless it was a [`Write::Steps`].
+    pub(crate) fn applied(&self, outcome: WriteOutcome) -> Result<Applied, Error> {
+        let (version, outcomes) = match outcome {
+            WriteOutcome::Batch { version, .. } => (version, Vec::new()),
+            WriteOutcome::Atomic { version, outcomes: Some(outcomes) } => (version, outcomes),
+            WriteOutcome::Unmet { key } => return Err(Error::Unmet { key }),
+            other => unexpected(&other),
         };
-        Write::Batch { changes: rows.into_iter().map(change).collect(), if_all_absent: false }
+        let steps = outcomes.into_iter().enumerate().map(|(at, outcome)| self.result(at, outcome));
+        Ok(Applied { version: Version(version), steps: steps.collect::<Result<_, _>>()? })
+    }
+
+    fn result(&self, at: usize, outcome: StepOutcome) -> Result<StepResult, Error> {
+        let StepOutcome::Written(outcome) = outcome else { unexpected(&outcome) };
+        Ok(match outcome {
+            WriteOutcome::Put { .. } => StepResult::Stored,
+            WriteOutcome::Deleted { count, .. } => StepResult::Deleted(count > 0),
+            WriteOutcome::Number(sum) => StepResult::Sum(sum),
+            WriteOutcome::Expired { changed, .. } => StepResult::Expires(changed),
+            WriteOutcome::Batch { .. } => StepResult::Cleared,
+            WriteOutcome::Failed(failure) => {
+                let counter = self.0.iter().find(|(place, _)| *place == at);
+                // Else another batch has had this name.
+                return Err(counter.map_or(Error::NameTaken, |(_, key)| of_sum(&failure, key)));
+            }
+            other => unexpected(&other),
+        })
+    }
+}
+
+/// The error of a sum that has failed.
+pub(crate) fn of_sum(failure: &CommandFailure, key: &Bytes) -> Error {
+    match failure {
+        CommandFailure::NotAnInteger => Error::NotANumber { key: key.clone() },
+        CommandFailure::Overflow => Error::Overflow { key: key.clone() },
+        other => Error::of_failure(other),
     }
 }

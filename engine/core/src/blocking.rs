@@ -3,11 +3,18 @@
 //! A call parks its thread while the engine's threads work. In an async runtime this would block other
 //! tasks of the thread: use [`Engine`] there.
 
+mod keyspace;
+mod watch;
+
+pub use keyspace::{BlockingKeyspace, BlockingTyped, BlockingTypedScan};
+pub use watch::BlockingWatch;
+
 use crate::background::wait;
 use crate::backup::{BackupError, BackupFile, BackupInfo, BackupOptions, Cancelled, Source};
-use crate::batch::WriteBatch;
+use crate::batch::{Applied, StepResult, WriteBatch};
 use crate::entry::{Cas, Entry, Expect, KeyValue, Version};
 use crate::error::Error;
+use crate::keys::Keys;
 use crate::nodes::{ClusterNodes, NodeOrder};
 use crate::options::{PutOptions, ReadOptions};
 use crate::placement::PlacementPlan;
@@ -19,7 +26,6 @@ use crate::{Builder, ClusterShard, Consistency, Engine, GroupId, Transaction};
 use bytes::Bytes;
 use std::future::ready;
 use std::net::SocketAddr;
-use std::ops::RangeBounds;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
@@ -27,7 +33,8 @@ use tokio::sync::watch;
 /// An [`Engine`] with blocking calls. Each method has the effect, result and errors of the method of the
 /// same name there.
 ///
-/// Do not call it on the threads of an async runtime.
+/// Do not call it on the threads of an async runtime. Its gets and scans read the store on the caller's thread, unless they
+/// have a timeout of their own: see [`Engine::with_blocking_reads`].
 ///
 /// ```
 /// # use flotilla_engine as flotilla;
@@ -42,6 +49,8 @@ use tokio::sync::watch;
 #[derive(Clone, Debug)]
 pub struct BlockingEngine {
     engine: Engine,
+    /// The same, with blocking reads.
+    reader: Engine,
 }
 
 impl Engine {
@@ -53,7 +62,7 @@ impl Engine {
 
 impl BlockingEngine {
     pub(crate) fn new(engine: Engine) -> BlockingEngine {
-        BlockingEngine { engine }
+        BlockingEngine { reader: engine.with_blocking_reads(), engine }
     }
 
     /// As [`Engine::open`].
@@ -64,6 +73,11 @@ impl BlockingEngine {
     /// The engine for async code.
     pub fn engine(&self) -> &Engine {
         &self.engine
+    }
+
+    /// As [`Engine::with_timeout`].
+    pub fn with_timeout(&self, timeout: Duration) -> BlockingEngine {
+        BlockingEngine::new(self.engine.with_timeout(timeout))
     }
 
     /// As [`Engine::backup_to`].
@@ -101,7 +115,7 @@ impl BlockingEngine {
 
     /// As [`Engine::get`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
-        wait(self.engine.get(key))
+        wait(self.reader.get(key))
     }
 
     /// As [`Engine::get_with`].
@@ -110,7 +124,27 @@ impl BlockingEngine {
         key: impl AsRef<[u8]>,
         options: &ReadOptions,
     ) -> Result<Option<Entry>, Error> {
-        wait(self.engine.get_with(key, options))
+        wait(self.reader.get_with(key, options))
+    }
+
+    /// As [`Engine::contains_key`].
+    pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        wait(self.reader.contains_key(key))
+    }
+
+    /// As [`Engine::first`].
+    pub fn first<K>(&self, range: impl Keys<K>) -> Result<Option<KeyValue>, Error> {
+        wait(self.reader.first(range))
+    }
+
+    /// As [`Engine::last`].
+    pub fn last<K>(&self, range: impl Keys<K>) -> Result<Option<KeyValue>, Error> {
+        wait(self.reader.last(range))
+    }
+
+    /// As [`Engine::count`].
+    pub fn count<K>(&self, range: impl Keys<K>) -> Result<u64, Error> {
+        wait(self.engine.count(range))
     }
 
     /// As [`Engine::get_many`].
@@ -156,7 +190,7 @@ impl BlockingEngine {
     }
 
     /// As [`Engine::delete_range`].
-    pub fn delete_range(&self, range: impl RangeBounds<Vec<u8>>) -> Result<(), Error> {
+    pub fn delete_range<K>(&self, range: impl Keys<K>) -> Result<(), Error> {
         wait(self.engine.delete_range(range))
     }
 
@@ -173,6 +207,29 @@ impl BlockingEngine {
     /// As [`Engine::persist`].
     pub fn persist(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         wait(self.engine.persist(key))
+    }
+
+    /// As [`Engine::expire_with`].
+    pub fn expire_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: &PutOptions,
+    ) -> Result<Option<Version>, Error> {
+        wait(self.engine.expire_with(key, options))
+    }
+
+    /// As [`Engine::add`].
+    pub fn add(&self, key: impl AsRef<[u8]>, number: i64) -> Result<i64, Error> {
+        wait(self.engine.add(key, number))
+    }
+
+    /// As [`Engine::update`].
+    pub fn update(
+        &self,
+        key: impl AsRef<[u8]>,
+        change: impl FnMut(Option<&[u8]>) -> Option<Bytes>,
+    ) -> Result<Option<Bytes>, Error> {
+        wait(self.reader.update(key, change))
     }
 
     /// As [`Engine::read_modify_write`].
@@ -213,18 +270,23 @@ impl BlockingEngine {
         wait(self.engine.write(batch))
     }
 
+    /// As [`Engine::apply`].
+    pub fn apply(&self, batch: WriteBatch) -> Result<Applied, Error> {
+        wait(self.engine.apply(batch))
+    }
+
     /// As [`Engine::scan`], as an iterator.
-    pub fn scan(&self, range: impl RangeBounds<Vec<u8>>) -> BlockingScan {
-        BlockingScan { scan: self.engine.scan(range) }
+    pub fn scan<K>(&self, range: impl Keys<K>) -> BlockingScan {
+        BlockingScan { scan: self.reader.scan(range) }
     }
 
     /// As [`Engine::scan_prefix`], as an iterator.
     pub fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> BlockingScan {
-        BlockingScan { scan: self.engine.scan_prefix(prefix) }
+        BlockingScan { scan: self.reader.scan_prefix(prefix) }
     }
 
     /// As [`Engine::snapshot`].
-    pub fn snapshot(&self, range: impl RangeBounds<Vec<u8>>) -> Result<BlockingSnapshot, Error> {
+    pub fn snapshot<K>(&self, range: impl Keys<K>) -> Result<BlockingSnapshot, Error> {
         Ok(BlockingSnapshot { snapshot: wait(self.engine.snapshot(range))? })
     }
 
@@ -315,7 +377,7 @@ impl BlockingSnapshot {
     }
 
     /// As [`Snapshot::scan`], as an iterator.
-    pub fn scan(&self, range: impl RangeBounds<Vec<u8>>) -> BlockingSnapshotScan {
+    pub fn scan<K>(&self, range: impl Keys<K>) -> BlockingSnapshotScan {
         BlockingSnapshotScan { scan: self.snapshot.scan(range) }
     }
 
@@ -360,9 +422,9 @@ impl BlockingTransaction {
     }
 
     /// As [`Transaction::scan`].
-    pub fn scan(
+    pub fn scan<K>(
         &self,
-        range: impl RangeBounds<Vec<u8>>,
+        range: impl Keys<K>,
         rows_max: u32,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
         wait(self.transaction.scan(range, rows_max))
@@ -385,6 +447,16 @@ impl BlockingTransaction {
     /// As [`Transaction::delete`].
     pub fn delete(&self, key: impl AsRef<[u8]>) {
         self.transaction.delete(key);
+    }
+
+    /// As [`Transaction::add`].
+    pub fn add(&self, key: impl AsRef<[u8]>, number: i64) -> Result<i64, Error> {
+        wait(self.transaction.add(key, number))
+    }
+
+    /// As [`Transaction::apply`].
+    pub fn apply(&self, batch: WriteBatch) -> Result<Vec<StepResult>, Error> {
+        wait(self.transaction.apply(batch))
     }
 
     /// As [`Transaction::write`].
@@ -467,6 +539,16 @@ impl BlockingScan {
         BlockingScan { scan: self.scan.limit(rows) }
     }
 
+    /// As [`Scan::after`].
+    pub fn after(self, key: impl AsRef<[u8]>) -> BlockingScan {
+        BlockingScan { scan: self.scan.after(key) }
+    }
+
+    /// As [`Scan::keys_only`].
+    pub fn keys_only(self) -> BlockingScan {
+        BlockingScan { scan: self.scan.keys_only() }
+    }
+
     /// As [`Scan::reverse`].
     pub fn reverse(self) -> BlockingScan {
         BlockingScan { scan: self.scan.reverse() }
@@ -488,5 +570,11 @@ impl Iterator for BlockingScan {
 
     fn next(&mut self) -> Option<Self::Item> {
         wait(self.scan.next())
+    }
+}
+
+impl DoubleEndedIterator for BlockingScan {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        wait(self.scan.next_back())
     }
 }

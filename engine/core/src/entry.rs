@@ -8,10 +8,38 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The version of a value: identifies the write that stored it.
 ///
-/// Versions are opaque. They can be compared for equality, kept in memory, and used in [`Expect::Version`].
-/// Two values of one key with the same version are identical. Versions of different keys are unrelated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// Two values of one key with the same version are identical, and the later one of two has the higher version, also after a
+/// deletion: it can serve as a fencing token. Only a restored backup brings earlier ones back. Versions of different keys are
+/// unrelated.
+///
+/// ```
+/// # use flotilla_engine as flotilla;
+/// let db = flotilla::BlockingEngine::temporary()?;
+/// let etag = db.put("page", "1")?.to_string();
+/// let version = flotilla::Version::from(etag.parse::<u64>().unwrap());
+/// assert!(db.put_with("page", "2", &flotilla::PutOptions::new().if_version(version))?.is_some());
+/// # db.shutdown()
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub(crate) u64);
+
+impl From<u64> for Version {
+    fn from(number: u64) -> Version {
+        Version(number)
+    }
+}
+
+impl From<Version> for u64 {
+    fn from(version: Version) -> u64 {
+        version.0
+    }
+}
+
+impl std::fmt::Display for Version {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 /// A value with its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +91,12 @@ pub struct KeyValue {
     pub version: Version,
     /// Time of expiry; `None`: never.
     pub expires_at: Option<SystemTime>,
+}
+
+impl KeyValue {
+    pub(crate) fn of(key: Bytes, Entry { value, version, expires_at }: Entry) -> KeyValue {
+        KeyValue { key, value, version, expires_at }
+    }
 }
 
 /// The condition of a compare-and-swap.

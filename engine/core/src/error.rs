@@ -2,6 +2,7 @@
 
 use crate::splits::SplitError;
 use flotilla_router::RouteError;
+use flotilla_shard::machine::ATOMIC_BYTES_MAX;
 use flotilla_shard::{CommandFailure, GroupId};
 use std::fmt;
 use std::io;
@@ -63,11 +64,32 @@ pub enum Error {
         /// The key of the first such condition.
         key: bytes::Bytes,
     },
+    /// The value of a counter is no decimal 64-bit integer. Without effect.
+    NotANumber {
+        /// Its key.
+        key: bytes::Bytes,
+    },
+    /// A sum would leave the range of `i64`. Without effect.
+    Overflow {
+        /// The key of the counter.
+        key: bytes::Bytes,
+    },
+    /// A row does not have the types of the keyspace through which it was read. Without effect.
+    WrongType {
+        /// Its whole key.
+        key: bytes::Bytes,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// An argument cannot be used; the text says why. Without effect.
+    InvalidArgument(String),
+    /// The shards no longer have all changes that a watch lacks. Begin a new one, and read the keys again.
+    FellBehind,
     /// The key is not in the range of the snapshot.
     OutsideSnapshot,
     /// A node does not keep the rows of the snapshot any more: it has ended, or had no room for them. Take a new one.
     SnapshotOver,
-    /// Concurrent writes changed the value during every attempt to replace it. Without effect.
+    /// Others had the keys of a transaction until its timeout. Without effect.
     Conflict {
         /// Number of attempts.
         attempts: u32,
@@ -170,6 +192,11 @@ impl Error {
             | Error::InvalidKey { .. }
             | Error::EmptyBatch
             | Error::Unmet { .. }
+            | Error::NotANumber { .. }
+            | Error::Overflow { .. }
+            | Error::WrongType { .. }
+            | Error::InvalidArgument(_)
+            | Error::FellBehind
             | Error::OutsideSnapshot
             | Error::SnapshotOver
             | Error::Conflict { .. }
@@ -250,16 +277,6 @@ impl fmt::Display for Error {
             Error::InvalidKey { bytes, bytes_max } => {
                 write!(f, "a key must have 1 to {bytes_max} bytes, this one has {bytes}")
             }
-            Error::EmptyBatch => f.write_str("the batch is empty"),
-            Error::Unmet { key } => write!(f, "the condition on `{}` is unmet", key.escape_ascii()),
-            Error::OutsideSnapshot => f.write_str("the key is not in the range of the snapshot"),
-            Error::SnapshotOver => f.write_str("a node has let the snapshot go: take a new one"),
-            Error::Conflict { attempts } => {
-                write!(
-                    f,
-                    "other writes changed the value during each of {attempts} attempts to replace it"
-                )
-            }
             Error::Forgotten { why } => write!(
                 f,
                 "the shard no longer knows whether this write of the session was made before: {why}"
@@ -293,12 +310,39 @@ impl fmt::Display for Error {
                 write!(f, "data directory {}: {problem}", directory.display())
             }
             Error::Cluster(text) => write!(f, "cluster: {text}"),
-            shared => shared.as_route_error().map_or(Ok(()), |error| error.fmt(f)),
+            other => other.fmt_of_call(f),
         }
     }
 }
 
 impl Error {
+    /// The texts of errors that lie in a call, or in the rows that it has met; and those of the router.
+    fn fmt_of_call(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::EmptyBatch => f.write_str("the batch is empty"),
+            Error::Unmet { key } => write!(f, "the condition on `{}` is unmet", key.escape_ascii()),
+            Error::NotANumber { key } => {
+                write!(f, "`{}` is no counter: store a decimal integer there, or delete it", key.escape_ascii())
+            }
+            Error::Overflow { key } => {
+                write!(f, "the counter `{}` would leave the range of 64-bit integers", key.escape_ascii())
+            }
+            Error::WrongType { key, why } => {
+                write!(f, "the row `{}` does not have the types of its keyspace: {why}", key.escape_ascii())
+            }
+            Error::InvalidArgument(text) => f.write_str(text),
+            Error::FellBehind => f.write_str(
+                "the watch has fallen behind the changes that are kept: begin a new one, and read the keys again",
+            ),
+            Error::OutsideSnapshot => f.write_str("the key is not in the range of the snapshot"),
+            Error::SnapshotOver => f.write_str("a node has let the snapshot go: take a new one"),
+            Error::Conflict { attempts } => {
+                write!(f, "other writes changed the value during each of {attempts} attempts to replace it")
+            }
+            shared => shared.as_route_error().map_or(Ok(()), |error| fmt::Display::fmt(&error, f)),
+        }
+    }
+
     /// The error for a write that committed without effect.
     pub(crate) fn of_failure(failure: &CommandFailure) -> Error {
         match failure {
@@ -306,6 +350,10 @@ impl Error {
                 Error::Forgotten { why: failure.to_string() }
             }
             CommandFailure::RowDamaged => Error::Corrupt(failure.to_string()),
+            CommandFailure::TooLarge => {
+                let bytes_max = ATOMIC_BYTES_MAX;
+                Error::TooLarge { bytes: bytes_max + 1, bytes_max }
+            }
             // The engine sends no writes with other failures.
             other => panic!("unexpected failure of a write: {other}"),
         }

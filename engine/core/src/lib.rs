@@ -18,6 +18,8 @@ mod entry;
 mod error;
 mod health;
 pub mod host;
+mod keys;
+mod keyspace;
 mod leases;
 mod memory;
 pub mod metrics;
@@ -40,12 +42,14 @@ mod snapshot;
 pub mod splits;
 mod start;
 mod status;
+pub mod typed;
 mod upgrade;
+mod watch;
 
-pub use batch::WriteBatch;
+pub use batch::{Applied, StepResult, WriteBatch};
 pub use blocking::{
-    BlockingEngine, BlockingScan, BlockingSession, BlockingSnapshot, BlockingSnapshotScan,
-    BlockingTransaction,
+    BlockingEngine, BlockingKeyspace, BlockingScan, BlockingSession, BlockingSnapshot,
+    BlockingSnapshotScan, BlockingTransaction, BlockingTyped, BlockingTypedScan, BlockingWatch,
 };
 pub use builder::Builder;
 pub use bytes::Bytes;
@@ -55,6 +59,8 @@ pub use error::Error;
 pub use flotilla_router::nodes::MemberState;
 pub use flotilla_shard::{Consistency, Epoch, GroupId, KeyRange, NodeId, Role, ShardStatus};
 pub use health::{FollowersBehind, Health, Lag, Link};
+pub use keys::Keys;
+pub use keyspace::Keyspace;
 pub use leases::{ClockDrift, ReadMode};
 pub use nodes::{ClusterNode, ClusterNodes, NodeOrder};
 pub use options::{
@@ -68,3 +74,4 @@ pub use session::{Session, SessionName, WriteName};
 pub use snapshot::{Snapshot, SnapshotScan};
 pub use status::{NodeState, Status};
 pub use upgrade::{FORMATS, UpgradeOrder, UpgradeStatus};
+pub use watch::{Change, Watch, WatchPosition};

@@ -3,7 +3,7 @@
 //! Each option states its default. The options of a call are structs with a `Default`, so that new options
 //! break no caller.
 
-use crate::entry::ms_of;
+use crate::entry::{Version, ms_of};
 use flotilla_shard::{Consistency, Expiry};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -58,6 +58,8 @@ impl ReadOptions {
 pub struct PutOptions {
     /// The condition for writing the value. Default: none.
     pub condition: PutCondition,
+    /// The version that the present value must have. Default: any.
+    pub version: Option<Version>,
     /// The expiry of the value. Default: never.
     pub expiry: PutExpiry,
     /// The timeout; `None`: the engine's request timeout.
@@ -79,6 +81,12 @@ impl PutOptions {
     /// Writes only if the key is present.
     pub fn if_present(mut self) -> PutOptions {
         self.condition = PutCondition::IfPresent;
+        self
+    }
+
+    /// Writes only if the present value has this version.
+    pub fn if_version(mut self, version: Version) -> PutOptions {
+        self.version = Some(version);
         self
     }
 
@@ -152,10 +160,11 @@ impl PutExpiry {
     }
 }
 
-/// The deadline of a call with this timeout. Timeouts longer than a day count as a day, since the clock's
-/// range is limited.
+/// Longer timeouts count as this, since the clock's range is limited.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The deadline of a call with this timeout.
 pub(crate) fn deadline_after(timeout: Duration) -> Instant {
-    const WAIT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
     Instant::now() + timeout.min(WAIT_MAX)
 }
 

@@ -8,12 +8,14 @@
 use crate::entry::{Entry, KeyValue};
 use crate::error::Error;
 use crate::options::deadline_after;
+use bytes::Bytes;
 use flotilla_router::{Page, PageOptions, RouteError, Router};
 use flotilla_shard::{Consistency, KeyRange};
 use futures_core::Stream;
+use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 /// Maximum number of rows per page: enough to make the round trip negligible.
@@ -33,33 +35,81 @@ pub struct Scan {
     /// The range that was not read yet.
     rest: Option<KeyRange>,
     reverse: bool,
-    /// Number of rows up to the limit.
-    rows_left: u64,
+    keys_only: bool,
+    /// The key behind which it begins, until it does.
+    after: Option<Bytes>,
+    /// The prefix that is cut off all keys.
+    prefix: Bytes,
+    /// Number of rows up to the limit; `None`: there is none.
+    rows_left: Option<u64>,
     timeout: Duration,
+    may_block: bool,
     consistency: Consistency,
-    page: std::vec::IntoIter<(bytes::Bytes, flotilla_shard::Entry)>,
-    fetching: Option<PageFuture>,
+    /// The rows that were read at the front and at the back, each from its end inwards.
+    pages: [VecDeque<(Bytes, flotilla_shard::Entry)>; 2],
+    fetching: Option<(End, PageFuture)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Front,
+    Back,
 }
 
 type PageFuture = Pin<Box<dyn Future<Output = Result<Page, RouteError>> + Send>>;
 
 impl Scan {
-    pub(crate) fn new(router: Router, range: KeyRange, timeout: Duration) -> Scan {
+    pub(crate) fn new(router: Router, range: KeyRange, timeout: Duration, may_block: bool) -> Scan {
         Scan {
             router,
             rest: (!range.is_empty()).then_some(range),
             reverse: false,
-            rows_left: u64::MAX,
+            keys_only: false,
+            after: None,
+            prefix: Bytes::new(),
+            rows_left: None,
             timeout,
+            may_block,
             consistency: Consistency::Linearizable,
-            page: Vec::new().into_iter(),
+            pages: Default::default(),
             fetching: None,
         }
     }
 
+    /// Cuts `prefix`, which all keys of the range have, off those that it takes and returns.
+    pub(crate) fn below(self, prefix: Bytes) -> Scan {
+        Scan { prefix, ..self }
+    }
+
+    /// Begins behind `key`, in the direction of the scan: where an earlier one has stopped.
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let db = flotilla::Engine::temporary().await?;
+    /// for key in ["a", "b", "c"] {
+    ///     db.put(key, "value").await?;
+    /// }
+    /// let page = db.scan(..).keys_only().limit(2).into_vec().await?;
+    /// let next = db.scan(..).after(&page[1].key).limit(2).into_vec().await?;
+    /// assert_eq!((next.len(), &next[0].key[..]), (1, &b"c"[..]));
+    /// # db.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    pub fn after(mut self, key: impl AsRef<[u8]>) -> Scan {
+        self.after = Some([&self.prefix[..], key.as_ref()].concat().into());
+        self
+    }
+
+    /// Leaves the values empty: they are neither copied nor sent.
+    pub fn keys_only(mut self) -> Scan {
+        self.keys_only = true;
+        self
+    }
+
     /// Ends the scan after `rows` rows.
     pub fn limit(mut self, rows: u64) -> Scan {
-        self.rows_left = rows;
+        self.rows_left = Some(rows);
         self
     }
 
@@ -71,7 +121,7 @@ impl Scan {
 
     /// Sets the timeout of each page. Default: the engine's request timeout.
     pub fn timeout(mut self, timeout: Duration) -> Scan {
-        self.timeout = timeout;
+        (self.timeout, self.may_block) = (timeout, false);
         self
     }
 
@@ -90,23 +140,119 @@ impl Scan {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
-    /// Ends the stream and frees its buffers.
-    fn end(&mut self) {
-        self.rows_left = 0;
-        self.rest = None;
-        self.page = Vec::new().into_iter();
+    /// Returns the last row that is left. The two ends never pass each other. With a limit, all its rows are read first.
+    ///
+    /// # Errors
+    ///
+    /// As [`Scan::next`].
+    pub async fn next_back(&mut self) -> Option<Result<KeyValue, Error>> {
+        std::future::poll_fn(|context| self.poll_end(End::Back, context)).await
     }
 
-    fn fetch(&mut self, range: KeyRange) -> PageFuture {
-        let rows_max = self.rows_left.min(PAGE_ROWS_MAX);
-        let options = PageOptions {
-            rows_max: u32::try_from(rows_max).expect("a page is small"),
-            bytes_max: PAGE_BYTES_MAX,
-            reverse: self.reverse,
-            keys_only: false,
+    /// Reads all rows that are left.
+    ///
+    /// # Errors
+    ///
+    /// As [`Scan::next`].
+    pub async fn into_vec(mut self) -> Result<Vec<KeyValue>, Error> {
+        let mut rows = Vec::new();
+        while let Some(row) = self.next().await {
+            rows.push(row?);
+        }
+        Ok(rows)
+    }
+
+    fn poll_end(
+        &mut self,
+        end: End,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<KeyValue, Error>>> {
+        loop {
+            let [front, back] = &mut self.pages;
+            let lacking = self.rows_left.map(|rows| rows.saturating_sub(front.len() as u64));
+            let is_all = lacking == Some(0) || self.rest.is_none() && self.fetching.is_none();
+            let row = match (end, self.rows_left) {
+                (_, Some(0)) => return Poll::Ready(None),
+                (End::Front, _) => front.pop_front().or_else(|| is_all.then(|| back.pop_back())?),
+                (End::Back, None) => {
+                    back.pop_front().or_else(|| is_all.then(|| front.pop_back())?)
+                }
+                (End::Back, Some(rows)) if is_all => {
+                    front.truncate(usize::try_from(rows).unwrap_or(usize::MAX));
+                    front.pop_back()
+                }
+                (End::Back, Some(_)) => None,
+            };
+            if let Some((mut key, entry)) = row {
+                self.rows_left = self.rows_left.map(|rows| rows - 1);
+                bytes::Buf::advance(&mut key, self.prefix.len());
+                return Poll::Ready(Some(Ok(KeyValue::of(
+                    key,
+                    Entry::to_keep(entry, self.router.budget()),
+                ))));
+            }
+            if is_all {
+                return Poll::Ready(None);
+            }
+            let end = if lacking.is_some() { End::Front } else { end };
+            if let Err(error) = ready!(self.poll_page(end, lacking, context)) {
+                (self.rows_left, self.pages) = (Some(0), Default::default());
+                return Poll::Ready(Some(Err(error.into())));
+            }
+        }
+    }
+
+    /// Reads the next page at `end`, of `rows_max` at most; or the one that is under way.
+    fn poll_page(
+        &mut self,
+        end: End,
+        rows_max: Option<u64>,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<(), RouteError>> {
+        if self.fetching.is_none()
+            && let Some(range) = self.take_rest()
+        {
+            let options = PageOptions {
+                rows_max: rows_max.unwrap_or(u64::MAX).min(PAGE_ROWS_MAX) as u32,
+                bytes_max: PAGE_BYTES_MAX,
+                reverse: self.reverse != (end == End::Back),
+                keys_only: self.keys_only,
+            };
+            if let Some(page) =
+                self.may_block.then(|| self.router.page_directly(&range, options)).flatten()
+            {
+                self.add(end, page);
+                return Poll::Ready(Ok(()));
+            }
+            let page = self.router.page_with(
+                range,
+                options,
+                self.consistency,
+                deadline_after(self.timeout),
+            );
+            self.fetching = Some((end, Box::pin(page)));
+        }
+        let Some((end, fetching)) = &mut self.fetching else { return Poll::Ready(Ok(())) };
+        let (end, page) = (*end, ready!(fetching.as_mut().poll(context)));
+        self.fetching = None;
+        Poll::Ready(page.map(|page| self.add(end, page)))
+    }
+
+    fn take_rest(&mut self) -> Option<KeyRange> {
+        let behind = match self.after.take() {
+            None => return self.rest.take(),
+            Some(key) if self.reverse => KeyRange::new("", Some(key)),
+            Some(key) => KeyRange::new(KeyRange::successor(&key), None),
         };
-        let deadline = deadline_after(self.timeout);
-        Box::pin(self.router.page_with(range, options, self.consistency, deadline))
+        self.rest.take()?.clip(&behind)
+    }
+
+    fn add(&mut self, end: End, Page { rows, rest }: Page) {
+        match &mut self.pages[end as usize] {
+            page if page.is_empty() => *page = rows.into(),
+            page => page.extend(rows),
+        }
+        self.rest = rest;
     }
 }
 
@@ -114,40 +260,7 @@ impl Stream for Scan {
     type Item = Result<KeyValue, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let this = &mut *self;
-        loop {
-            if this.rows_left == 0 {
-                return Poll::Ready(None);
-            }
-            if let Some((key, entry)) = this.page.next() {
-                this.rows_left -= 1;
-                let entry = Entry::to_keep(entry, this.router.budget());
-                let Entry { value, version, expires_at } = entry;
-                return Poll::Ready(Some(Ok(KeyValue { key, value, version, expires_at })));
-            }
-            let mut fetching = match (this.fetching.take(), this.rest.take()) {
-                (Some(fetching), rest) => {
-                    this.rest = rest;
-                    fetching
-                }
-                (None, Some(range)) => this.fetch(range),
-                (None, None) => return Poll::Ready(None),
-            };
-            match fetching.as_mut().poll(context) {
-                Poll::Pending => {
-                    this.fetching = Some(fetching);
-                    return Poll::Pending;
-                }
-                Poll::Ready(Ok(page)) => {
-                    this.page = page.rows.into_iter();
-                    this.rest = page.rest;
-                }
-                Poll::Ready(Err(error)) => {
-                    this.end();
-                    return Poll::Ready(Some(Err(error.into())));
-                }
-            }
-        }
+        self.poll_end(End::Front, context)
     }
 }
 

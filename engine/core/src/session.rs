@@ -9,14 +9,14 @@
 //! What is absent: choosing and storing the names.
 
 use crate::batch::WriteBatch;
-use crate::engine::{Engine, outcome_of, version_of};
+use crate::engine::{Engine, outcome_of, put_of, version_of_put};
 use crate::entry::{Cas, Expect, Version, ms_of};
 use crate::error::{Error, unexpected};
-use crate::options::{PutCondition, PutOptions};
+use crate::options::PutOptions;
 use bytes::Bytes;
-use flotilla_shard::{Condition, Expiry, Operation, Origin, Write, WriteOutcome};
+use flotilla_shard::{Expiry, Operation, Origin, Write, WriteOutcome};
 use std::num::NonZeroU64;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// The name of a session: a unique random number and its time of creation. To repeat a call, the program
 /// needs both.
@@ -129,17 +129,8 @@ impl Session {
         let key = self.engine.copy_key(key.as_ref())?;
         self.engine.check_value(value.as_ref())?;
         let value = Bytes::copy_from_slice(value.as_ref());
-        let condition = match options.condition {
-            PutCondition::Always => Condition::Always,
-            PutCondition::IfAbsent => Condition::IfAbsent,
-            PutCondition::IfPresent => Condition::IfPresent,
-        };
-        let expiry = options.expiry.to_shard();
-        let write = Write::Put { key, value, condition, return_previous: false, expiry };
-        match self.change(name, write, options).await? {
-            WriteOutcome::Put { version, written, .. } => Ok(written.then_some(Version(version))),
-            other => unexpected(&other),
-        }
+        let Some(write) = put_of(key, value, options) else { return Ok(None) };
+        Ok(version_of_put(self.change(name, write, options.timeout).await?))
     }
 
     /// As [`Engine::delete`]. Dropping the future does not cancel the write; repeat it under the same name.
@@ -150,7 +141,7 @@ impl Session {
     pub async fn delete(&self, name: WriteName, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let key = self.engine.copy_key(key.as_ref())?;
         let write = Write::Delete { keys: vec![key] };
-        match self.change(name, write, &PutOptions::default()).await? {
+        match self.change(name, write, None).await? {
             WriteOutcome::Deleted { count, .. } => Ok(count > 0),
             other => unexpected(&other),
         }
@@ -178,7 +169,7 @@ impl Session {
         }
         let expect = expect.to_shard();
         let write = Write::CompareAndSwap { key, expect, new, expiry: Expiry::Never };
-        Cas::of(self.change(name, write, &PutOptions::default()).await?)
+        Cas::of(self.change(name, write, None).await?)
     }
 
     /// As [`Engine::write`]. Dropping the future does not cancel the write; repeat it under the same name.
@@ -186,15 +177,16 @@ impl Session {
     /// # Errors
     ///
     /// As [`Engine::write`], and those of [`Session::put`].
-    pub async fn write(&self, name: WriteName, batch: WriteBatch) -> Result<Version, Error> {
-        version_of(self.change(name, self.engine.write_of(batch)?, &PutOptions::default()).await?)
+    pub async fn write(&self, name: WriteName, mut batch: WriteBatch) -> Result<Version, Error> {
+        batch.name(self.name, name);
+        self.engine.write(batch).await
     }
 
-    async fn change(
+    pub(crate) async fn change(
         &self,
         name: WriteName,
         write: Write,
-        options: &PutOptions,
+        timeout: Option<Duration>,
     ) -> Result<WriteOutcome, Error> {
         let WriteName { sequence, lowest_unacknowledged } = name;
         if sequence == 0 || lowest_unacknowledged > sequence {
@@ -206,7 +198,7 @@ impl Session {
             sequence,
             lowest_unacknowledged,
         };
-        let deadline = self.engine.deadline(options.timeout);
+        let deadline = self.engine.deadline(timeout);
         let operation = Operation::Write(write);
         outcome_of(self.engine.router().start_as(origin, operation, deadline).await?)
     }

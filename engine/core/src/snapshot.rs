@@ -9,9 +9,10 @@
 //!
 //! What is absent: reading backwards, which the steps of a cut do not offer.
 
-use crate::engine::{Engine, key_range};
+use crate::engine::Engine;
 use crate::entry::{KeyValue, Version, time_of};
 use crate::error::Error;
+use crate::keys::Keys;
 use crate::options::deadline_after;
 use bytes::Bytes;
 use flotilla_router::cut::{Cut, CutError};
@@ -21,7 +22,6 @@ use flotilla_shard::replica::shift_ms;
 use flotilla_storage::store::{row_of, rows_of};
 use futures_core::Stream;
 use futures_util::future::try_join_all;
-use std::ops::RangeBounds;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -88,8 +88,8 @@ impl Engine {
     /// # db.shutdown().await
     /// # }).unwrap();
     /// ```
-    pub async fn snapshot(&self, range: impl RangeBounds<Vec<u8>>) -> Result<Snapshot, Error> {
-        let (range, deadline) = (key_range(range), deadline_after(self.request_timeout()));
+    pub async fn snapshot<K>(&self, range: impl Keys<K>) -> Result<Snapshot, Error> {
+        let (range, deadline) = (range.into_range(), deadline_after(self.request_timeout()));
         self.learn_shards()?;
         let cut = self.router().take_cut_in(&range, deadline).await?;
         let taken_ms = crate::entry::ms_of(SystemTime::now());
@@ -135,8 +135,8 @@ impl Snapshot {
     }
 
     /// The rows of `range` at that moment, in key order, as a stream. It keeps the snapshot.
-    pub fn scan(&self, range: impl RangeBounds<Vec<u8>>) -> SnapshotScan {
-        self.scan_range(&key_range(range))
+    pub fn scan<K>(&self, range: impl Keys<K>) -> SnapshotScan {
+        self.scan_range(&range.into_range())
     }
 
     /// The rows whose keys begin with `prefix`: see [`Snapshot::scan`].

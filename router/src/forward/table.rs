@@ -64,13 +64,13 @@ pub(crate) struct Sent {
 struct Entry {
     sent: Sent,
     reply: ReplySender,
-    permit: Permit,
+    permit: Option<Permit>,
 }
 
 impl Entry {
     /// Ends the entry without a reply. Only a write may have had an effect.
     fn lose(mut self) {
-        self.permit.note_unserved();
+        self.permit.iter_mut().for_each(Permit::note_unserved);
         let maybe_committed = self.sent.is_write && !planted(Mutation::LostForwardIsRefused);
         let _ = self.reply.send(Err(Refusal::Timeout { maybe_committed }));
     }
@@ -87,7 +87,7 @@ impl Forwards {
     }
 
     /// Registers a request that is about to be sent. Returns its id and the receiver of its result.
-    pub(crate) fn enter(&self, sent: Sent, permit: Permit) -> (u64, ReplyReceiver) {
+    pub(crate) fn enter(&self, sent: Sent, permit: Option<Permit>) -> (u64, ReplyReceiver) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (reply, receiver) = oneshot::channel();
         let mut stripe = self.stripe(id).lock();
@@ -109,7 +109,7 @@ impl Forwards {
             let mut entry = stripe.entries.remove(&id).expect("the entry exists");
             drop(stripe);
             if result.is_err() {
-                entry.permit.note_unserved();
+                entry.permit.iter_mut().for_each(Permit::note_unserved);
             }
             self.metrics.forwards_pending.dec();
             let _ = entry.reply.send(result);
@@ -119,7 +119,7 @@ impl Forwards {
     /// Removes a request that the transport refused: it was certainly not sent.
     pub(crate) fn retract(&self, id: u64) {
         if let Some(mut entry) = self.stripe(id).lock().entries.remove(&id) {
-            entry.permit.note_unserved();
+            entry.permit.iter_mut().for_each(Permit::note_unserved);
             self.metrics.forwards_pending.dec();
         }
     }
@@ -224,7 +224,7 @@ mod tests {
         let (forwards, budget) = forwards();
         let later = Instant::now() + Duration::from_secs(60);
         let permit = budget.acquire(10).unwrap();
-        let (id, mut receiver) = forwards.enter(sent(2, true, later), permit);
+        let (id, mut receiver) = forwards.enter(sent(2, true, later), Some(permit));
         forwards.complete(NodeId(3), id, Ok(Answer::Count(3)));
         assert_eq!(receiver.try_recv(), Err(TryRecvError::Empty));
         forwards.complete(NodeId(2), id, Ok(Answer::Count(2)));
@@ -237,9 +237,8 @@ mod tests {
     fn a_lost_connection_leaves_writes_in_doubt_and_reads_not() {
         let (forwards, budget) = forwards();
         let later = Instant::now() + Duration::from_secs(60);
-        let enter = |node, is_write| {
-            forwards.enter(sent(node, is_write, later), budget.acquire(1).unwrap()).1
-        };
+        let enter =
+            |node, is_write| forwards.enter(sent(node, is_write, later), budget.acquire(1)).1;
         let (mut write, mut read, mut other) = (enter(2, true), enter(2, false), enter(3, true));
         forwards.lose_node(NodeId(2));
         assert_eq!(write.try_recv(), Ok(IN_DOUBT));
@@ -256,7 +255,7 @@ mod tests {
         let now = Instant::now();
         let enter = |after_ms| {
             let deadline = now + Duration::from_millis(after_ms);
-            forwards.enter(sent(2, true, deadline), budget.acquire(1).unwrap()).1
+            forwards.enter(sent(2, true, deadline), budget.acquire(1)).1
         };
         let mut receivers: Vec<_> = (0..100).map(|n| enter(n * 10)).collect();
         forwards.sweep(now + Duration::from_millis(500));
@@ -276,7 +275,7 @@ mod tests {
         let (leader, deadline) = (Some(NodeId(2)), now + Duration::from_secs(60));
         let enter = |node, is_write| {
             let sent = Sent { leader, at: now, ..sent(node, is_write, deadline) };
-            forwards.enter(sent, budget.acquire(1).unwrap()).1
+            forwards.enter(sent, budget.acquire(1)).1
         };
         // The third went to a node that the local replica did not take for the leader, because of a hint.
         let (mut write, mut read, mut hinted) = (enter(2, true), enter(2, false), enter(3, true));
@@ -303,7 +302,7 @@ mod tests {
     fn a_retracted_request_is_gone() {
         let (forwards, budget) = forwards();
         let permit = budget.acquire(10).unwrap();
-        let (id, mut receiver) = forwards.enter(sent(2, true, Instant::now()), permit);
+        let (id, mut receiver) = forwards.enter(sent(2, true, Instant::now()), Some(permit));
         forwards.retract(id);
         assert_eq!(receiver.try_recv(), Err(TryRecvError::Closed));
         assert_eq!((budget.used_bytes(), forwards.metrics.forwards_pending.get()), (0, 0));

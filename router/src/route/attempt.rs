@@ -5,6 +5,7 @@
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::forward::table::Sent;
+use crate::metrics::Outcome;
 use crate::peer::{ForwardedRequest, PeerMessage};
 use flotilla_shard::request::OperationKind;
 use flotilla_shard::{
@@ -52,7 +53,30 @@ pub(crate) struct Terms {
     pub(crate) is_meta: bool,
 }
 
+impl Terms {
+    /// True for a watcher. It waits by design, so it counts neither as work in flight nor in latencies.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.kind == OperationKind::Changes
+    }
+}
+
 impl RouterCore {
+    /// A request begins.
+    pub(crate) fn note_start(&self, terms: &Terms) {
+        if !terms.is_waiting() {
+            self.in_flight.enter();
+        }
+    }
+
+    /// It ends.
+    pub(crate) fn note_end(&self, terms: &Terms, outcome: Outcome) {
+        if terms.is_waiting() {
+            return self.metrics.ended(terms.kind, outcome, None);
+        }
+        self.in_flight.leave();
+        self.metrics.ended(terms.kind, outcome, Some(terms.entered.elapsed()));
+    }
+
     /// Reserves memory for `operation` until the permit is dropped, or lets it wait for that. One shard
     /// cannot use up the budget of all.
     pub(crate) fn admit(
@@ -118,6 +142,7 @@ impl RouterCore {
         let (is_write, leader) = (operation.is_write(), self.lanes.leader(group));
         let at = self.environment.now();
         let sent = Sent { node, group, leader, is_write, at, deadline };
+        let permit = (!terms.is_waiting()).then_some(permit);
         let (id, receiver) = self.forwards.enter(sent, permit);
         let timeout = deadline.saturating_duration_since(at);
         let body = ForwardedRequest { group, epoch, operation, consistency, origin, timeout };

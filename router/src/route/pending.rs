@@ -162,7 +162,7 @@ impl Pending {
         let kind = operation.kind();
         let consistency = Consistency::Linearizable;
         let terms = Terms { kind, origin, consistency, entered: now, deadline, is_meta: false };
-        core.in_flight.enter();
+        core.note_start(&terms);
         Pending {
             core,
             operation,
@@ -224,13 +224,17 @@ impl Pending {
             self.fail(self.out_of_time());
             return None;
         }
-        if let Operation::Write(write @ Write::Conditional { .. }) = &self.operation
+        if let Operation::Write(
+            write @ (Write::Conditional { .. } | Write::Steps { .. } | Write::Watch { .. }),
+        ) = &self.operation
             && self.core.cluster.risen() < write.format()
         {
             self.await_format(RouteError::older_format());
             return None;
         }
-        if self.needs_locks {
+        let has_ranges =
+            matches!(&self.operation, Operation::Write(it) if it.step_ranges().next().is_some());
+        if self.needs_locks || has_ranges {
             self.coordinate();
             return None;
         }
@@ -278,6 +282,7 @@ impl Pending {
                 write,
                 Write::Batch { .. }
                     | Write::Conditional { .. }
+                    | Write::Steps { .. }
                     | Write::Rename { .. }
                     | Write::Copy { .. }
                     | Write::Atomic { .. }
@@ -629,11 +634,9 @@ impl Pending {
         if self.in_doubt && result.is_ok() {
             self.core.metrics.doubts_resolved.inc();
         }
-        self.core.in_flight.leave();
         self.ticket = None;
         self.permit = None;
-        let took = self.terms.entered.elapsed();
-        self.core.metrics.ended(self.terms.kind, Outcome::of(&result), took);
+        self.core.note_end(&self.terms, Outcome::of(&result));
         Poll::Ready(result)
     }
 }
@@ -696,9 +699,7 @@ impl Drop for Pending {
             if let Some(permit) = &mut self.permit {
                 permit.note_unserved();
             }
-            self.core.in_flight.leave();
-            let took = self.terms.entered.elapsed();
-            self.core.metrics.ended(self.terms.kind, Outcome::Abandoned, took);
+            self.core.note_end(&self.terms, Outcome::Abandoned);
         }
     }
 }

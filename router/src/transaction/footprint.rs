@@ -30,6 +30,7 @@ impl Footprint {
             }
             _ => {}
         }
+        footprint.ranges.extend(write.step_ranges().filter(|it| !it.is_empty()).cloned());
         write.for_each_read(&mut |key| _ = footprint.reads.insert(key.clone()));
         write.for_each_key(|key| {
             if !footprint.reads.contains(key) {

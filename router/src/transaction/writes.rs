@@ -12,10 +12,11 @@ use super::footprint::Footprint;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::router::Router;
+use bytes::Bytes;
 use flotilla_shard::calls::{CallEnd, RunCalls};
 use flotilla_shard::machine::{LockedRows, Trial, Unlocked};
 use flotilla_shard::{
-    Answer, Call, CommandFailure, Guard, NewRow, Origin, Permit, Step, StepOutcome,
+    Answer, BatchChange, Call, CommandFailure, Guard, NewRow, Origin, Permit, Step, StepOutcome,
     TransactionOutcome, Write, WriteOutcome,
 };
 use std::sync::Arc;
@@ -171,10 +172,28 @@ fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> Ran {
     }
     // The size is checked at the commit, which knows it.
     let mut trial = Trial::over_locked(rows, usize::MAX);
-    let Ok(StepOutcome::Written(outcome)) = trial.execute(Step::Write(write.clone())) else {
+    let write = without_ranges(write.clone(), &trial);
+    let Ok(StepOutcome::Written(outcome)) = trial.execute(Step::Write(write)) else {
         unreachable!("locked rows are all there, and can be read")
     };
     trial.keep();
     let (rows, unlocked) = trial.into_rows();
     Ran { outcome, rows, unlocked, is_cut_off: false }
+}
+
+/// `write` with steps that delete keys in place of those that delete their ranges.
+fn without_ranges(mut write: Write, trial: &Trial) -> Write {
+    let Write::Steps { steps, .. } = &mut write else { return write };
+    for at in 0..steps.len() {
+        let Write::DeleteRange { range } = &steps[at] else { continue };
+        let mut changes = Vec::new();
+        let mut delete = |key: &Bytes| {
+            changes.extend(range.contains(key).then(|| BatchChange::Delete { key: key.clone() }));
+            true
+        };
+        steps[..at].iter().for_each(|earlier| earlier.for_each_key(|key| _ = delete(key)));
+        trial.keys(range, &mut delete).expect("locked keys are all there");
+        steps[at] = Write::Batch { changes, if_all_absent: false };
+    }
+    write
 }

@@ -184,6 +184,12 @@ mutations! {
     ReadGivenKeys "read keys that were handed over",
     /// A new replica applies the whole log to today's range.
     BearWithPresentRange "begin a replica with today's range",
+    /// Other threads go on reading a leader's rows after it has locked keys, given them away, or transferred the leadership.
+    KeepGrant "never revoke a grant to read",
+    /// A replica drops old changes, and serves watchers as if there had been none.
+    DropChangesSilently "drop changes without telling watchers",
+    /// The taker does not learn that its new keys are watched.
+    TakeWithoutHistory "hand keys over without their changes",
 }
 
 impl Mutation {

@@ -220,6 +220,14 @@ impl Raft {
         }
     }
 
+    /// The end of this leader's lease, if it has one that serves reads: see [`Raft::lease_read`].
+    pub fn lease(&self) -> Option<Time> {
+        match &self.state {
+            State::Leader(node) => node.lease(),
+            _ => None,
+        }
+    }
+
     /// While paused, [`Ready::apply`] stays empty and no entries are fetched for it, so that the
     /// caller need not buffer the log for a state machine that cannot continue. Entries are still
     /// committed.

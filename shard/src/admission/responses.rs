@@ -80,6 +80,7 @@ pub(crate) fn is_large(answer: &Answer) -> bool {
         | Answer::Cut(_)
         | Answer::HasKeys(_)
         | Answer::Handover(_)
+        | Answer::Changes(_)
         | Answer::Restoring { .. } => false,
     }
 }
@@ -130,6 +131,7 @@ pub fn charge_response(mut answer: Answer, account: &Account) -> Answer {
         | Answer::Cut(_)
         | Answer::HasKeys(_)
         | Answer::Handover(_)
+        | Answer::Changes(_)
         | Answer::Restoring { .. } => {}
     }
     answer

@@ -38,7 +38,8 @@ pub struct HandedPiece {
     pub range: KeyRange,
     /// The rows.
     pub rows: Vec<(Bytes, Row)>,
-    /// The giver's session table: writes of these keys may be repeated at the taker.
+    /// The giver's session table: writes of these keys may be repeated at the taker. From format 17 on the history of these
+    /// keys follows, if they are watched.
     pub sessions: Bytes,
     /// The giver's counter of versions. Deleted rows may have had higher ones than those that are left.
     pub rows_version: u64,

@@ -16,6 +16,7 @@
 //! | `rows` | what these, and batches with conditions, write |
 //! | `restore` | bringing back the rows of a backup |
 //! | `handover` | keys that move to a neighbour, when shards split or merge |
+//! | `seen`, `changes` | how far a watcher has got, and what it gets next |
 //! | `wire` | the encoding |
 //!
 //! Invariants:
@@ -29,6 +30,7 @@
 
 mod bundle;
 mod call;
+mod changes;
 mod decision;
 mod handover;
 mod members;
@@ -37,12 +39,14 @@ mod parts;
 mod properties;
 mod restore;
 mod rows;
+mod seen;
 mod times;
 mod transaction;
 mod wire;
 
 pub use bundle::{BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Commands};
 pub use call::{Call, Called, CalledRow};
+pub use changes::{Changes, Happened, KeyChange};
 pub use decision::{Decision, Locked, TransactionOutcome};
 pub use handover::{HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
 pub use members::{MembersChange, configuration_in};
@@ -54,6 +58,7 @@ pub(crate) use restore::range_bytes;
 pub use restore::{RestoreStep, Restores, Restoring};
 pub(crate) use rows::rows_bytes;
 pub use rows::{NewRow, Requirement};
+pub use seen::Seen;
 pub use transaction::{Lock, Transaction, TransactionId, TransactionStep};
 
 use crate::codec::{DecodeError, Reader, Writer};
@@ -271,6 +276,21 @@ pub enum Write {
     },
     /// A step by which keys move between two shards. It is addressed to a group. From format 16 on.
     Handover(Box<HandoverStep>),
+    /// Several writes in order, if all requirements hold before; none if one of them fails. Its outcome is that of an atomic
+    /// write, up to the step that has failed. From format 17 on.
+    Steps {
+        /// Conditions on keys.
+        requirements: Vec<Requirement>,
+        /// Puts, deletions, batches, sums and expiries. The router also takes deletions of ranges: it locks these, and
+        /// deletes their keys one by one.
+        steps: Vec<Write>,
+    },
+    /// Has the shard keep the changes of a range for an hour. Its outcome is that of a batch, with the shard's version.
+    /// From format 17 on.
+    Watch {
+        /// The part that the shard holds.
+        range: KeyRange,
+    },
 }
 
 /// One step of [`Write::Atomic`].

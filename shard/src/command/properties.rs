@@ -4,7 +4,9 @@ use super::{
     BatchChange, Condition, Expect, Expiry, Guard, Lock, Requirement, RestoreStep, Step,
     StepOutcome, TransactionStep, Write, WriteOutcome, range_bytes, rows_bytes,
 };
-use crate::format::{FORMAT_OLDEST, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS, Format};
+use crate::format::{
+    FORMAT_OLDEST, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_WATCHES, Format,
+};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
@@ -52,8 +54,18 @@ impl Write {
         match self {
             Write::Conditional { .. } | Write::Transaction { .. } => FORMAT_WITH_TRANSACTIONS,
             Write::Handover(_) => FORMAT_WITH_SPLITS,
+            Write::Steps { .. } | Write::Watch { .. } => FORMAT_WITH_WATCHES,
             _ => FORMAT_OLDEST,
         }
+    }
+
+    /// The ranges that steps of the write delete. Only a transaction can do such a write.
+    pub fn step_ranges(&self) -> impl Iterator<Item = &KeyRange> {
+        let steps = if let Write::Steps { steps, .. } = self { &steps[..] } else { &[] };
+        steps.iter().filter_map(|step| match step {
+            Write::DeleteRange { range } => Some(range),
+            _ => None,
+        })
     }
 
     /// The first result of `find` for what the write claims.
@@ -84,6 +96,7 @@ impl Write {
             Write::DeleteRange { .. }
             | Write::Restore { .. }
             | Write::Call(_)
+            | Write::Watch { .. }
             | Write::Handover(_) => false,
             Write::Called(called) => !called.guards.is_empty(),
             Write::Conditional { requirements, rows } => {
@@ -103,6 +116,7 @@ impl Write {
             | Write::Rename { .. }
             | Write::Copy { .. }
             | Write::Atomic { .. }
+            | Write::Steps { .. }
             | Write::Reap { .. } => true,
         }
     }
@@ -115,7 +129,9 @@ impl Write {
             | Write::Take { .. }
             | Write::DeleteRange { .. }
             | Write::Reap { .. }
+            | Write::Watch { .. }
             | Write::CompareAndSwap { new: None, .. } => true,
+            Write::Steps { steps, .. } => steps.iter().all(Write::is_delete_only),
             Write::Conditional { rows, .. } => rows.iter().all(|row| row.value.is_none()),
             // The lock has asked for the room that the later steps need.
             Write::Transaction { .. } => self.as_lock().is_none_or(|lock| !lock.stores),
@@ -148,7 +164,8 @@ impl Write {
             | (Write::Restore { .. }, WriteOutcome::Restored)
             | (Write::Handover(_), WriteOutcome::Handover(_))
             | (Write::Call(_), WriteOutcome::Called { .. } | WriteOutcome::Elsewhere { .. })
-            | (Write::Called(_), WriteOutcome::Batch { .. })
+            | (Write::Called(_) | Write::Watch { .. }, WriteOutcome::Batch { .. })
+            | (Write::Steps { .. }, WriteOutcome::Unmet { .. })
             | (Write::Expire { .. }, WriteOutcome::Expired { .. })
             | (Write::Take { .. }, WriteOutcome::Taken(_))
             | (Write::Rename { .. }, WriteOutcome::Renamed { .. })
@@ -160,6 +177,9 @@ impl Write {
             )
             | (Write::Reap { .. }, WriteOutcome::Reaped { .. }) => true,
             (Write::Transaction { step, .. }, outcome) => step.is_answered_by(outcome),
+            (Write::Steps { steps, .. }, WriteOutcome::Atomic { outcomes: Some(all), .. }) => {
+                are_steps_answered(steps, all)
+            }
             (
                 Write::Atomic { steps, .. },
                 WriteOutcome::Atomic { outcomes: Some(outcomes), .. },
@@ -227,7 +247,11 @@ impl Write {
                 let locked = self.as_lock().into_iter().flat_map(Lock::all_keys);
                 locked.chain(step.rows().iter().map(|row| &row.key)).for_each(visit);
             }
-            Write::DeleteRange { .. } | Write::Handover(_) => {}
+            Write::Steps { requirements, steps } => {
+                requirements.iter().for_each(|requirement| visit(&requirement.key));
+                steps.iter().for_each(|step| step.visit_keys(visit));
+            }
+            Write::DeleteRange { .. } | Write::Handover(_) | Write::Watch { .. } => {}
         }
     }
 
@@ -251,6 +275,10 @@ impl Write {
             Write::Transaction { .. } => {
                 self.as_lock().into_iter().flat_map(Lock::read_keys).for_each(visit);
             }
+            Write::Steps { requirements, steps } => {
+                requirements.iter().for_each(|requirement| visit(&requirement.key));
+                steps.iter().for_each(|step| step.for_each_read(visit));
+            }
             write if write.needs_previous() => write.visit_keys(visit),
             _ => {}
         }
@@ -268,7 +296,8 @@ impl Write {
             | Write::Reap { .. }
             | Write::DeleteRange { .. } => {}
             Write::Restore { .. } => self.visit_keys(visit),
-            Write::Call(_) | Write::Handover(_) => {}
+            Write::Call(_) | Write::Handover(_) | Write::Watch { .. } => {}
+            Write::Steps { steps, .. } => steps.iter().for_each(|step| step.for_each_filled(visit)),
             Write::Conditional { rows, .. } => {
                 rows.iter().filter(|row| row.value.is_some()).for_each(|row| visit(&row.key));
             }
@@ -342,8 +371,22 @@ impl Write {
             }
             Write::Transaction { step, .. } => step.payload_bytes(),
             Write::Handover(step) => step.payload_bytes(),
-            Write::DeleteRange { range } => range_bytes(range),
+            Write::Steps { requirements, steps } => {
+                requirements.iter().map(Requirement::payload_bytes).sum::<usize>()
+                    + steps.iter().map(Write::payload_bytes).sum::<u64>() as usize
+            }
+            Write::DeleteRange { range } | Write::Watch { range } => range_bytes(range),
         };
         bytes as u64
     }
+}
+
+fn are_steps_answered(steps: &[Write], outcomes: &[StepOutcome]) -> bool {
+    let has_failed = matches!(outcomes.last(), Some(StepOutcome::Written(WriteOutcome::Failed(_))));
+    (steps.len() == outcomes.len() || has_failed && steps.len() > outcomes.len())
+        && steps.iter().zip(outcomes).all(|pair| match pair {
+            (Write::DeleteRange { .. }, StepOutcome::Written(WriteOutcome::Batch { .. })) => true,
+            (step, StepOutcome::Written(outcome)) => step.is_answered_by(outcome),
+            (_, StepOutcome::Value(_)) => false,
+        })
 }

@@ -23,6 +23,9 @@ impl Write {
                 }
                 return;
             }
+            Write::Steps { steps, .. } => {
+                return steps.iter_mut().for_each(|step| step.for_each_expiry(visit));
+            }
             Write::Conditional { rows, .. } => rows,
             Write::Transaction { step, .. } => match &mut **step {
                 // The rows of other shards are converted when they are sent there.

@@ -42,6 +42,8 @@ const CALLED: u8 = 21;
 const CONDITIONAL: u8 = 22;
 const TRANSACTION: u8 = 23;
 const HANDOVER: u8 = 24;
+const STEPS: u8 = 25;
+const WATCH: u8 = 26;
 
 impl Write {
     /// Appends the write's bytes to `out`.
@@ -148,6 +150,13 @@ impl Write {
                 out.u8(REAP);
                 out.keys(keys);
             }
+            other => other.encode_risen_kind(out),
+        }
+    }
+
+    /// Encodes the kinds that only shards have that have risen.
+    fn encode_risen_kind(&self, out: &mut Writer<'_>) {
+        match self {
             Write::Call(call) => {
                 out.u8(CALL);
                 call.encode(out);
@@ -176,13 +185,16 @@ impl Write {
                 out.u8(HANDOVER);
                 step.encode(out);
             }
-            Write::Put { .. }
-            | Write::Delete { .. }
-            | Write::CompareAndSwap { .. }
-            | Write::Add { .. }
-            | Write::Append { .. }
-            | Write::Batch { .. }
-            | Write::DeleteRange { .. } => unreachable!("kinds of the first format"),
+            Write::Steps { requirements, steps } => {
+                out.u8(STEPS);
+                out.list(requirements, Requirement::encode);
+                out.list(steps, Write::encode);
+            }
+            Write::Watch { range } => {
+                out.u8(WATCH);
+                out.range(range);
+            }
+            earlier => unreachable!("{earlier:?} has no encoding"),
         }
     }
 
@@ -239,6 +251,12 @@ impl Write {
             }
             ATOMIC => decode_atomic(input)?,
             REAP => Write::Reap { keys: input.keys()? },
+            later => Write::decode_risen_kind(later, input)?,
+        })
+    }
+
+    fn decode_risen_kind(kind: u8, input: &mut Reader) -> Result<Write, DecodeError> {
+        Ok(match kind {
             CALL => Write::Call(Box::new(Call::decode(input)?)),
             CALLED => Write::Called(Box::new(Called::decode(input)?)),
             RESTORE => Write::Restore {
@@ -255,6 +273,16 @@ impl Write {
                 step: Box::new(TransactionStep::decode(input)?),
             },
             HANDOVER => Write::Handover(Box::new(HandoverStep::decode(input)?)),
+            STEPS => Write::Steps {
+                requirements: input.list(5, Requirement::decode)?,
+                steps: input.list(5, |input| match input.peek() {
+                    Some(PUT | PUT_EXPIRING | DELETE | BATCH | ADD | EXPIRE) => {
+                        Write::decode(input)
+                    }
+                    _ => Err(DecodeError("a step of a batch that cannot be one")),
+                })?,
+            },
+            WATCH => Write::Watch { range: input.range()? },
             _ => return Err(DecodeError("unknown kind of write")),
         })
     }

@@ -113,6 +113,8 @@ pub(crate) struct Lane {
     notified_of_old_copy: Cell<bool>,
     /// Heartbeats on behalf of all groups.
     liveness: Rc<Liveness>,
+    /// Counts the replicas that keep changes for watchers.
+    keepers: Rc<()>,
 }
 
 impl Lane {
@@ -142,6 +144,7 @@ impl Lane {
             closed: Cell::new(false),
             notified_of_old_copy: Cell::new(false),
             liveness,
+            keepers: Rc::default(),
         })
     }
 
@@ -368,6 +371,7 @@ impl Lane {
     fn start(self: &Rc<Self>, start: ReplicaStart) -> SharedStatus {
         let mut replica = Replica::new(start, self.now());
         replica.attach_liveness(self.liveness.clone());
+        replica.attach_keepers(&self.keepers);
         replica.attach_account(self.shared.write_account());
         let group = replica.group();
         let place = self.schedule.borrow_mut().add(group);

@@ -46,7 +46,7 @@ use crate::members::ShardReport;
 use crate::outbox::GroupMessage;
 use crate::replica::ReplicaStart;
 use crate::replica::effects::Event;
-use crate::request::Request;
+use crate::request::{Answer, Operation, Request};
 use crate::snapshot::{SnapshotEvent, SnapshotHandle, SnapshotSink};
 use crate::status::{Role, ShardLag, ShardStatus, SharedStatus};
 use bytes::Bytes;
@@ -155,6 +155,21 @@ impl Lanes {
     /// Sends a request to its group.
     pub fn submit(&self, request: Request) {
         self.tell(request.group, Event::Request(request));
+    }
+
+    /// Serves a get or a page on this thread, if the replica of `group` allows that now. Unless it `may_block`, only rows in
+    /// memory are found.
+    pub fn read_directly(
+        &self,
+        group: GroupId,
+        read: &Operation,
+        may_block: bool,
+    ) -> Option<Answer> {
+        let shared = &self.inner.shared;
+        let statuses = shared.statuses.load();
+        let answer = statuses.get(&group)?.status.read_directly(clock::now(), read, may_block)?;
+        shared.count_direct_read();
+        (!shared.is_halted()).then_some(answer)
     }
 
     /// Sends requests to their groups, with one wake-up for each lane.

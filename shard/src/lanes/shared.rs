@@ -208,6 +208,10 @@ impl LanesShared {
         assert!(self.accounts.set(accounts).is_ok(), "lanes are opened once");
     }
 
+    pub(super) fn count_direct_read(&self) {
+        self.accounts.get().inspect(|accounts| accounts.metrics.reads_by_lease.inc());
+    }
+
     pub(super) fn expired_keys(&self) -> u64 {
         self.accounts.get().map_or(0, |accounts| accounts.metrics.expired_keys.get())
     }

@@ -193,6 +193,11 @@ impl ApplyQueue {
         (last.ends_entry, last.payload_bytes) = (true, payload_bytes);
     }
 
+    /// The write that is applied next, if the next entry has one.
+    pub(crate) fn next_write(&self) -> Option<&Write> {
+        self.queue.front()?.write()
+    }
+
     /// Number of committed writes in the queue.
     pub fn queued(&self) -> usize {
         self.queue.len()

@@ -10,11 +10,12 @@
 //!
 //! What is absent: the order of the steps (the router's), and clocks (`replica::handovers`).
 
-use super::Machine;
 use super::sessions::SessionTable;
-use crate::codec::Reader;
+use super::{History, Machine};
+use crate::codec::{DecodeError, Reader};
 use crate::command::{Claim, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
 use crate::descriptor::{Descriptor, Epoch};
+use crate::format::FORMAT_WITH_WATCHES;
 use HandoverOutcome::{Done, Later, Refused};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::KeyRange;
@@ -71,6 +72,7 @@ impl Machine {
                 if *version == self.descriptor.epoch.version && next_version > version =>
             {
                 self.shard.apply_above(*rows_version, Vec::new());
+                self.history.keep(&[]);
                 self.change_range(range.clone(), *next_version);
                 self.delete_given();
                 self.handovers.role = HandoverRole::Idle;
@@ -122,8 +124,13 @@ impl Machine {
         }
         let is_whole = piece.rows.iter().all(|(key, _)| piece.range.contains(key));
         let range = self.descriptor.range.adjoin(&piece.range).filter(|_| is_next && is_whole);
-        let sessions = SessionTable::decode(&mut Reader::new(piece.sessions.clone()));
-        let (Some(range), Ok(sessions)) = (range, sessions) else { return Refused };
+        let (Some(range), Ok((sessions, history))) = (range, passed_with(piece)) else {
+            return Refused;
+        };
+        // A record of an earlier format has no room for it: then watchers have to read again.
+        if self.format >= FORMAT_WITH_WATCHES {
+            self.history.absorb(history, &piece.range);
+        }
         self.change_range(range, self.descriptor.epoch.version.max(piece.range_version) + 1);
         self.store_piece(piece, stamp_ms);
         if !planted(Mutation::TakeWithoutSessions) {
@@ -158,6 +165,7 @@ impl Machine {
         let above = end.map(|end| KeyRange::new(end, None));
         let outside = [Some(KeyRange::new("", Some(start))), above].into_iter().flatten();
         let outside = outside.filter(|range| !range.is_empty());
+        self.history.keep(std::slice::from_ref(&self.descriptor.range));
         self.shard.note_eviction();
         self.shard.apply(outside.map(RowChange::DeleteRange).collect());
     }
@@ -174,4 +182,11 @@ impl Machine {
         self.handovers.first.get_or_insert((before, self.descriptor.epoch.version));
         self.descriptor.epoch.version = version;
     }
+}
+
+/// What the giver has passed besides the rows.
+fn passed_with(piece: &HandedPiece) -> Result<(SessionTable, History), DecodeError> {
+    let input = &mut Reader::new(piece.sessions.clone());
+    let sessions = SessionTable::decode(input)?;
+    Ok((sessions, if input.remaining() > 0 { History::decode(input)? } else { History::default() }))
 }

@@ -10,10 +10,10 @@ use crate::command::Restores;
 use crate::descriptor::Descriptor;
 use crate::format::{
     FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
-    Format, is_readable,
+    FORMAT_WITH_WATCHES, Format, is_readable,
 };
-use crate::machine::Transactions;
 use crate::machine::sessions::SessionTable;
+use crate::machine::{History, Transactions};
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
 use flotilla_raft::{Configuration, Index};
@@ -45,6 +45,8 @@ pub struct ShardMeta {
     pub transactions: Transactions,
     /// Keys that move to or from a neighbour. Kept from format 16 on.
     pub handovers: Handovers,
+    /// The keys that are watched, and their newest changes. Kept from format 17 on.
+    pub history: History,
 }
 
 /// The version with the shard's format, of shards that have risen.
@@ -91,6 +93,7 @@ impl ShardMeta {
             sessions: SessionTable::default(),
             transactions: Transactions::default(),
             handovers: Handovers::default(),
+            history: History::default(),
         }
     }
 
@@ -143,6 +146,9 @@ impl ShardMeta {
         }
         if self.format >= FORMAT_WITH_SPLITS {
             self.handovers.encode(&mut out);
+        }
+        if self.format >= FORMAT_WITH_WATCHES {
+            self.history.encode(&mut out);
         }
         buffer.freeze()
     }
@@ -203,6 +209,9 @@ impl ShardMeta {
         }
         if format >= FORMAT_WITH_SPLITS {
             meta.handovers = Handovers::decode(&mut input)?;
+        }
+        if format >= FORMAT_WITH_WATCHES {
+            meta.history = History::decode(&mut input)?;
         }
         input.finish()?;
         Ok(meta)

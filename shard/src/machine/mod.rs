@@ -16,6 +16,7 @@
 //! | `restoring` | a backup that is being restored |
 //! | `transactions`, `unfinished`, `locks` | the steps of writes over several shards, and what is kept between them |
 //! | `handovers` | keys that leave for a neighbour, or come from one |
+//! | `history` | the latest changes of watched keys |
 //! | `trial` | what writes would do, for programs of clients |
 //! | `meta` | the shard's record in a checkpoint |
 //!
@@ -30,6 +31,7 @@
 pub mod apply_queue;
 mod float;
 mod handovers;
+mod history;
 mod keys;
 mod locks;
 mod lost_rows;
@@ -44,11 +46,13 @@ mod trial;
 mod unfinished;
 
 pub use float::Float;
+pub use history::{History, WATCHED_FOR_MS};
 pub use locks::Locks;
 pub(crate) use locks::hash;
 pub(crate) use lost_rows::{is_lost, lost_row};
 pub use meta::Handovers;
 pub use meta::ShardMeta;
+pub use run::ATOMIC_BYTES_MAX;
 pub use strings::parse_integer;
 pub use trial::{LockedRows, Trial, TrialClock, TrialError, Unlocked};
 pub use unfinished::Transactions;
@@ -109,6 +113,7 @@ pub struct Machine {
     transactions: Transactions,
     recent_writes: RecentWrites,
     handovers: Handovers,
+    history: History,
 }
 
 impl Machine {
@@ -129,6 +134,7 @@ impl Machine {
             transactions: meta.transactions,
             recent_writes: RecentWrites::default(),
             handovers: meta.handovers,
+            history: meta.history,
         }
     }
 
@@ -192,6 +198,7 @@ impl Machine {
             sessions: self.sessions.clone(),
             transactions: self.transactions.clone(),
             handovers: self.handovers.clone(),
+            history: self.history.newest_of(&KeyRange::whole()),
         }
     }
 
@@ -201,11 +208,25 @@ impl Machine {
         self.members.as_ref()
     }
 
-    /// The session table, for a shard that takes keys of this one.
-    pub(crate) fn sessions_to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::new();
-        self.sessions.encode(&mut Writer::new(&mut buffer));
+    /// The session table and the history of `range`, for a shard that takes these keys.
+    pub(crate) fn sessions_to_bytes(&self, range: &KeyRange) -> Bytes {
+        let (mut buffer, history) = (BytesMut::new(), self.history.newest_of(range));
+        let out = &mut Writer::new(&mut buffer);
+        self.sessions.encode(out);
+        if !history.is_empty() && !planted(Mutation::TakeWithoutHistory) {
+            history.encode(out);
+        }
         buffer.freeze()
+    }
+
+    /// The latest changes of watched keys.
+    pub(crate) fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// Drops the oldest of them beyond `bytes_max`.
+    pub(crate) fn trim_history(&mut self, bytes_max: usize) {
+        self.history.trim(bytes_max);
     }
 
     /// Looks up a write by its name, as of the last applied command.
@@ -271,6 +292,7 @@ impl Machine {
             },
         };
         self.sessions.advance(self.stamp_ms, stamp_ms);
+        self.history.advance(self.stamp_ms, stamp_ms);
         self.stamp_ms = stamp_ms;
         applied
     }
@@ -336,7 +358,9 @@ impl Machine {
     /// in the shard that holds its key now.
     fn obstacle(&self, write: &Write) -> Option<CommandFailure> {
         let mut outside = match write {
-            Write::DeleteRange { range } | Write::Restore { range, .. } => !self.has_range(range),
+            Write::DeleteRange { range }
+            | Write::Restore { range, .. }
+            | Write::Watch { range } => !self.has_range(range),
             _ => {
                 write.as_lock().is_some_and(|lock| !lock.ranges.iter().all(|it| self.has_range(it)))
             }
@@ -361,6 +385,11 @@ impl Machine {
     ) -> Result<WriteOutcome, Missing> {
         match write {
             Write::DeleteRange { range } => return Ok(self.delete_range(range)),
+            Write::Watch { range } => {
+                let (own, version) = (&self.descriptor.range, self.shard.version());
+                range.clip(own).inspect(|range| self.history.watch(range, own, version, stamp_ms));
+                return Ok(WriteOutcome::Batch { version, written: true });
+            }
             Write::Restore { restore, step, .. } => {
                 self.expect_format(FORMAT_10);
                 return Ok(self.restore(*restore, step, stamp_ms));
@@ -382,7 +411,9 @@ impl Machine {
         let (changes, expiring_until_ms) = run.finish();
         self.expiring_until_ms = self.expiring_until_ms.max(expiring_until_ms);
         if let Some(changes) = changes {
-            self.shard.apply(changes);
+            // Watchers know when rows expire. Many are never reaped, so none is reported.
+            let is_reap = matches!(write, Write::Reap { .. });
+            _ = if is_reap { self.shard.apply(changes) } else { self.change_rows(changes) };
             if planted(Mutation::RuleBeforeRaise) && self.format < self.newest {
                 // As if the newer format counted versions differently.
                 self.shard.apply(Vec::new());
@@ -396,6 +427,16 @@ impl Machine {
             outcome = WriteOutcome::Failed(CommandFailure::RowDamaged);
         }
         Ok(outcome)
+    }
+
+    /// Applies the changes that clients have made, and returns their version.
+    fn change_rows(&mut self, changes: Vec<RowChange>) -> u64 {
+        let watched = self.history.watched(&changes);
+        let version = self.shard.apply(changes);
+        if !watched.is_empty() {
+            self.history.record(version, watched);
+        }
+        version
     }
 
     /// Keeps the replies to programs, for repetitions.
@@ -418,9 +459,11 @@ impl Machine {
             None => self.shard.version(),
             Some(part) if part == self.descriptor.range && !keeps_given_rows => {
                 self.expiring_until_ms = 0;
-                self.shard.clear()
+                let version = self.shard.clear();
+                self.history.record(version, self.history.watched(&[RowChange::DeleteRange(part)]));
+                version
             }
-            Some(part) => self.shard.apply(vec![RowChange::DeleteRange(part)]),
+            Some(part) => self.change_rows(vec![RowChange::DeleteRange(part)]),
         };
         WriteOutcome::RangeDeleted { version }
     }

@@ -64,6 +64,7 @@ impl Machine {
             }
             RestoreStep::Complete { refuse_until_ms } => own.complete = Some(*refuse_until_ms),
             RestoreStep::Open { refuse_until_ms } => {
+                self.history.keep(&KeyRange::gaps_between(std::iter::once(&own.range)));
                 if own.complete.is_some() {
                     *opened = restore;
                 }
@@ -90,6 +91,8 @@ impl Machine {
             RestoreStep::Begin { range, .. } if closes(range) => CLOSED,
             RestoreStep::Begin { backup, range } => {
                 *latest = restore;
+                // Its rows are no changes: watchers have to read again.
+                self.history.keep(&KeyRange::gaps_between(std::iter::once(range)));
                 let (backup, range) = (*backup, range.clone());
                 let (rows, last, complete) = (0, None, None);
                 let begun = Restoring { restore, backup, range, rows, last, complete };
@@ -113,6 +116,8 @@ impl Machine {
             && let [(key, row)] = &rows[..]
             && skipping_key(&self.descriptor.range).as_ref() == Some(key)
         {
+            // Watchers may have seen changes that are lost.
+            self.history.keep(&[]);
             self.shard.apply(vec![RowChange::Restore { key: key.clone(), row: row.clone() }]);
             self.shard.apply(vec![RowChange::Delete { key: key.clone() }]);
         }

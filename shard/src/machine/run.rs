@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 
 /// The most bytes that the steps of one atomic write may store and return together. Part of the
 /// format: the limit must be the same on all replicas.
-pub(super) const ATOMIC_BYTES_MAX: u64 = 48 << 20;
+pub const ATOMIC_BYTES_MAX: u64 = 48 << 20;
 
 /// Rows of these keys must be read first.
 #[derive(Debug)]
@@ -164,12 +164,14 @@ impl<'a> Run<'a> {
             Write::Atomic { guards, steps } => self.atomic(guards, steps),
             Write::Called(called) => self.called(called),
             Write::Conditional { requirements, rows } => self.conditional(requirements, rows),
+            Write::Steps { requirements, steps } => self.steps(requirements, steps),
             Write::Transaction { .. } => {
                 self.read_locked(write.as_lock().expect("the machine applies the other steps"))
             }
             Write::DeleteRange { .. }
             | Write::Restore { .. }
             | Write::Call(_)
+            | Write::Watch { .. }
             | Write::Handover(_) => {
                 unreachable!("the machine applies it")
             }
@@ -249,11 +251,8 @@ impl<'a> Run<'a> {
         Ok(WriteOutcome::Batch { version: self.version, written: true })
     }
 
-    fn conditional(
-        &mut self,
-        requirements: &[Requirement],
-        rows: &[NewRow],
-    ) -> Result<WriteOutcome, Missing> {
+    /// The outcome if one of the `requirements` does not hold.
+    fn unmet(&self, requirements: &[Requirement]) -> Result<Option<WriteOutcome>, Missing> {
         for Requirement { key, expect } in requirements {
             let current = self.present(key)?;
             let holds = match expect {
@@ -262,8 +261,56 @@ impl<'a> Run<'a> {
             };
             if !holds {
                 // A copy: the session table keeps it, and must not keep the entry of the log.
-                return Ok(WriteOutcome::Unmet { key: Bytes::copy_from_slice(key) });
+                return Ok(Some(WriteOutcome::Unmet { key: Bytes::copy_from_slice(key) }));
             }
+        }
+        Ok(None)
+    }
+
+    fn steps(
+        &mut self,
+        requirements: &[Requirement],
+        steps: &[Write],
+    ) -> Result<WriteOutcome, Missing> {
+        if let Some(unmet) = self.unmet(requirements)? {
+            return Ok(unmet);
+        }
+        self.latest = Some(BTreeMap::new());
+        let (mut outcomes, mut answer_bytes) = (Vec::with_capacity(steps.len()), 0);
+        for step in steps {
+            let outcome = self.write(step)?;
+            answer_bytes += outcome.payload_bytes();
+            if answer_bytes + self.put_bytes > ATOMIC_BYTES_MAX {
+                self.forget_changes();
+                return failed(CommandFailure::TooLarge);
+            }
+            let has_failed = matches!(outcome, WriteOutcome::Failed(_));
+            outcomes.push(StepOutcome::Written(outcome));
+            if has_failed {
+                self.forget_changes();
+                break;
+            }
+        }
+        Ok(self.outcome_of_steps(outcomes))
+    }
+
+    fn forget_changes(&mut self) {
+        (self.changes, self.takes_version, self.expiring_until_ms) = (Vec::new(), false, 0);
+    }
+
+    fn outcome_of_steps(&self, outcomes: Vec<StepOutcome>) -> WriteOutcome {
+        let changed = self.takes_version || !self.changes.is_empty();
+        let version = if changed { self.version } else { self.version_before() };
+        WriteOutcome::Atomic { version, outcomes: Some(outcomes) }
+    }
+
+    fn conditional(
+        &mut self,
+        requirements: &[Requirement],
+        rows: &[NewRow],
+    ) -> Result<WriteOutcome, Missing> {
+        if let Some(unmet) = self.unmet(requirements)? {
+            return Ok(unmet);
         }
         self.latest = Some(BTreeMap::new());
         for NewRow { key, value, expiry } in rows {
@@ -295,6 +342,8 @@ impl<'a> Run<'a> {
                     | Write::Call(_)
                     | Write::Called(_)
                     | Write::Conditional { .. }
+                    | Write::Steps { .. }
+                    | Write::Watch { .. }
                     | Write::Handover(_)
                     | Write::Transaction { .. },
                 ) => {
@@ -305,15 +354,12 @@ impl<'a> Run<'a> {
             };
             answer_bytes += outcome.payload_bytes();
             if answer_bytes + self.put_bytes > ATOMIC_BYTES_MAX {
-                (self.changes, self.takes_version) = (Vec::new(), false);
-                self.expiring_until_ms = 0;
+                self.forget_changes();
                 return failed(CommandFailure::TooLarge);
             }
             outcomes.push(outcome);
         }
-        let changed = self.takes_version || !self.changes.is_empty();
-        let version = if changed { self.version } else { self.version_before() };
-        Ok(WriteOutcome::Atomic { version, outcomes: Some(outcomes) })
+        Ok(self.outcome_of_steps(outcomes))
     }
 
     /// Applies what programs have done, if no key that they read has changed since.

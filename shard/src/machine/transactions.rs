@@ -204,7 +204,7 @@ impl Machine {
             let row = Row { version, flags: 0, expires_at_ms, value };
             changes.push(RowChange::Restore { key, row });
         }
-        let written_at = self.shard.apply(changes);
+        let written_at = self.change_rows(changes);
         self.recent_writes.note(&mut self.transactions, rows, written_at);
     }
 }

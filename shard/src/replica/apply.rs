@@ -104,6 +104,7 @@ impl Replica {
             self.apply_queue.forget_lost();
         }
         loop {
+            self.check_grant_before_entry();
             match self.apply_queue.step(&mut self.machine) {
                 ApplyStep::Applied { position, part, outcome } => {
                     self.recount = true;
@@ -139,6 +140,7 @@ impl Replica {
                 ApplyStep::Idle => break,
             }
         }
+        self.tend_watchers(now, effects);
         proposed
     }
 }

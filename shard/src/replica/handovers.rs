@@ -183,7 +183,7 @@ impl Replica {
         HandedPiece {
             range: range.clone(),
             rows: Vec::new(),
-            sessions: self.machine.sessions_to_bytes(),
+            sessions: self.machine.sessions_to_bytes(range),
             rows_version: self.version(),
             range_version: self.descriptor().epoch.version,
             latest_restore: self.machine.restores().latest,

@@ -10,6 +10,8 @@
 //! | `start`, `state` | what a replica starts from, and what it keeps for each subject below |
 //! | `apply` | handling Raft's output, and applying committed entries |
 //! | `writes`, `reads`, `calls` | from a request to its reply |
+//! | `granting` | reads on other threads |
+//! | `watchers` | waiting for changes |
 //! | `locks` | waiting for transactions over several shards |
 //! | `handovers` | keys that move to or from a neighbour |
 //! | `expiry` | the shard's clock, and rows that expire |
@@ -40,6 +42,7 @@ mod compact;
 mod cuts;
 pub mod effects;
 mod expiry;
+mod granting;
 mod handovers;
 mod jobs;
 mod lag;
@@ -54,6 +57,7 @@ pub mod reads;
 mod snapshots;
 mod start;
 mod state;
+mod watchers;
 pub mod writes;
 
 use crate::descriptor::Descriptor;
@@ -92,6 +96,7 @@ use state::quiescence::Quiescence;
 use state::raising::Raising;
 use state::row_checks::RowChecks;
 use state::snapshots::Snapshots;
+use state::watchers::Watchers;
 
 /// The reason to replace rows whose damage the store has reported.
 const DAMAGE_FOUND: &str = "the store found damaged rows";
@@ -140,6 +145,9 @@ pub struct Replica {
     calls: Calls,
     locking: Locking,
     handing: Handing,
+    watchers: Watchers,
+    /// Other threads may read the rows until then.
+    granted_until: Option<Time>,
     /// The node may lead, as last reported: a sole voter leads in any case.
     may_lead: bool,
     suspect: bool,
@@ -200,6 +208,8 @@ impl Replica {
             calls: Calls::default(),
             locking: Locking::default(),
             handing: Handing::default(),
+            watchers: Watchers::default(),
+            granted_until: None,
             may_lead: true,
             suspect,
             rows_lost,
@@ -241,7 +251,7 @@ impl Replica {
         let membership = if self.suspect { Time::NEVER } else { self.membership.next_tick() };
         let own = self.raft_tick().min(self.clock_tick()).min(membership).min(self.locks_tick());
         let own = if self.suspect { Time::NEVER } else { own.min(self.lag.next_tick()) };
-        let own = own.min(self.handover_tick());
+        let own = own.min(self.handover_tick()).min(self.watchers_tick());
         self.cuts.next_tick().map_or(own, |moments| own.min(moments))
     }
 
@@ -315,6 +325,7 @@ impl Replica {
         self.check_cuts(now);
         self.check_locks(now, effects);
         self.expire(now, effects);
+        self.tend_watchers(now, effects);
         self.needs_turn |= self.raft.has_ready()
             || had_waiting
             || self.clock_needs_turn(now)
@@ -479,6 +490,7 @@ impl Replica {
         self.tend_handover(now, effects);
         self.hand_over_frozen(effects);
         self.end_lane_reliance();
+        self.check_grant();
         self.publish(now.time);
         self.status.publish_stall(self.is_stalled(now));
         self.ask_to_end(now, effects);
@@ -517,6 +529,8 @@ impl Replica {
     /// Completes all waiting requests. Proposed writes may still take effect, all others certainly
     /// do not.
     fn answer_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
+        self.revoke_grant();
+        self.refuse_watchers(refusal, effects);
         for waiting in self.proposals.drain() {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);

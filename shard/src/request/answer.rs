@@ -6,7 +6,7 @@
 use super::cut::CutAnswer;
 use super::handover::HandoverAnswer;
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::command::{Entry, Restores, WriteOutcome};
+use crate::command::{Changes, Entry, Restores, WriteOutcome};
 use crate::descriptor::{Descriptor, NodeId};
 use crate::format::Format;
 use bytes::Bytes;
@@ -52,6 +52,8 @@ pub enum Answer {
     },
     /// Of [`Operation::Handover`](super::Operation::Handover).
     Handover(HandoverAnswer),
+    /// Of [`Operation::Changes`](super::Operation::Changes).
+    Changes(Changes),
 }
 
 /// What shows a reader of several shards that it has not seen half of a transaction.
@@ -78,6 +80,7 @@ impl Answer {
                 entries.iter_mut().flatten().for_each(visit)
             }
             Answer::Page { rows, .. } => rows.iter_mut().map(|(_, entry)| entry).for_each(visit),
+            Answer::Changes(changes) => changes.for_each_entry(visit),
             Answer::Count(_)
             | Answer::Cut(_)
             | Answer::HasKeys(_)
@@ -257,6 +260,10 @@ fn encode_answer(answer: &Answer, out: &mut Writer<'_>) {
             out.u8(28);
             answer.encode(out);
         }
+        Answer::Changes(changes) => {
+            out.u8(29);
+            changes.encode(out);
+        }
     }
 }
 
@@ -290,6 +297,7 @@ fn decode_answer(input: &mut Reader) -> Result<Answer, DecodeError> {
             Answer::Restoring { format: input.u8()?, restores: Box::new(Restores::decode(input)?) }
         }
         28 => Answer::Handover(HandoverAnswer::decode(input)?),
+        29 => Answer::Changes(Changes::decode(input)?),
         _ => return Err(DecodeError("unknown answer")),
     })
 }

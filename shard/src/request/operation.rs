@@ -7,7 +7,7 @@ use super::answer::Answer;
 use super::cut::CutStep;
 use super::handover::HandoverQuery;
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::command::{Claim, Write, range_bytes};
+use crate::command::{Claim, Seen, Write, range_bytes};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
@@ -101,6 +101,15 @@ pub enum Operation {
     },
     /// A read for a split or a merge. From format 16 on.
     Handover(HandoverQuery),
+    /// The next changes of keys that are [watched](Write::Watch). From format 17 on.
+    Changes {
+        /// The keys, and what the watcher has.
+        seen: Box<Seen>,
+        /// Stop after the change with which they reach this many bytes.
+        bytes_max: u32,
+        /// How long to wait while there are none.
+        wait_ms: u32,
+    },
 }
 
 /// What an operation concerns.
@@ -142,11 +151,13 @@ pub enum OperationKind {
     Call,
     Transaction,
     Handover,
+    Watch,
+    Changes,
 }
 
 impl OperationKind {
     /// Their names in metrics, in this order.
-    pub const NAMES: [&'static str; 24] = [
+    pub const NAMES: [&'static str; 26] = [
         "get",
         "get_many",
         "page",
@@ -171,6 +182,8 @@ impl OperationKind {
         "call",
         "transaction_step",
         "handover_step",
+        "watch",
+        "changes",
     ];
 }
 
@@ -197,6 +210,7 @@ impl Operation {
             (Operation::Get { .. }, Answer::Value(_))
             | (Operation::Page { .. } | Operation::LockedPage { .. }, Answer::Page { .. })
             | (Operation::Count { .. }, Answer::Count(_))
+            | (Operation::Changes { .. }, Answer::Changes(_))
             | (Operation::HasKeys { .. }, Answer::HasKeys(_))
             | (Operation::Restoring { .. }, Answer::Restoring { .. }) => true,
             (Operation::Cut { step, .. }, Answer::Cut(answer)) => step.is_answered_by(answer),
@@ -217,6 +231,8 @@ impl Operation {
             Operation::Page { .. } | Operation::LockedPage { .. } => Kind::Page,
             Operation::Count { .. } => Kind::Count,
             Operation::Cut { .. } => Kind::Cut,
+            Operation::Changes { .. } => Kind::Changes,
+            Operation::Write(Write::Watch { .. }) => Kind::Watch,
             Operation::Handover(_) | Operation::Write(Write::Handover(_)) => Kind::Handover,
             Operation::HasKeys { .. }
             | Operation::Restoring { .. }
@@ -226,7 +242,9 @@ impl Operation {
             Operation::Write(Write::CompareAndSwap { .. }) => Kind::CompareAndSwap,
             Operation::Write(Write::Add { .. }) => Kind::Add,
             Operation::Write(Write::Append { .. }) => Kind::Append,
-            Operation::Write(Write::Batch { .. } | Write::Conditional { .. }) => Kind::Batch,
+            Operation::Write(
+                Write::Batch { .. } | Write::Conditional { .. } | Write::Steps { .. },
+            ) => Kind::Batch,
             Operation::Write(Write::Transaction { .. }) => Kind::Transaction,
             Operation::Write(Write::DeleteRange { .. }) => Kind::DeleteRange,
             Operation::Write(Write::AddFloat { .. }) => Kind::AddFloat,
@@ -247,6 +265,7 @@ impl Operation {
             Operation::Write(
                 Write::DeleteRange { range }
                 | Write::Restore { range, .. }
+                | Write::Watch { range }
                 | Write::Transaction { range, .. },
             )
             | Operation::Page { range, .. }
@@ -255,6 +274,7 @@ impl Operation {
             | Operation::Cut { range, .. }
             | Operation::HasKeys { range }
             | Operation::Restoring { range } => Target::Range(range),
+            Operation::Changes { seen, .. } => Target::Range(seen.range()),
             Operation::Write(write) => Target::Write(write),
             Operation::Handover(_) => Target::Keys(&[]),
             Operation::Get { key } => Target::Keys(std::slice::from_ref(key)),
@@ -367,6 +387,12 @@ impl Operation {
                 out.u8(13);
                 query.encode(out);
             }
+            Operation::Changes { seen, bytes_max, wait_ms } => {
+                out.u8(14);
+                seen.encode(out);
+                out.u32(*bytes_max);
+                out.u32(*wait_ms);
+            }
         }
     }
 
@@ -413,6 +439,11 @@ impl Operation {
                 keys_only: input.bool()?,
             },
             13 => Operation::Handover(HandoverQuery::decode(input)?),
+            14 => Operation::Changes {
+                seen: Box::new(Seen::decode(input)?),
+                bytes_max: input.u32()?,
+                wait_ms: input.u32()?,
+            },
             _ => return Err(DecodeError("unknown operation")),
         })
     }

@@ -6,6 +6,7 @@
 //! | file or folder | subject |
 //! | --- | --- |
 //! | `reads`, `writes`, `update`, `transaction` | the calls of the public API |
+//! | `chains` | concurrent updates of one key |
 //! | `nodes`, `lifecycle` | the nodes of an engine; status and shutdown |
 //! | `cluster` | the nodes of the cluster |
 //! | `subscribers`, `collector` | status changes and metrics for the program |
@@ -13,11 +14,12 @@
 //! Invariants:
 //!
 //! * The sizes of keys and values are checked here, before anything is sent.
-//! * Retries happen in the router: a call returns what the router reports. Only
-//!   [`Engine::read_modify_write`] and [`Engine::transaction`] make further attempts, when other writes interfere.
+//! * Retries happen in the router: a call returns what the router reports. Only updates and
+//!   [`Engine::transaction`] make further attempts, when other writes interfere.
 //!
 //! What is absent: routing, and the parts of a node.
 
+mod chains;
 mod cluster;
 mod collector;
 mod lifecycle;
@@ -31,23 +33,24 @@ mod transaction;
 mod update;
 mod writes;
 
-use crate::batch::WriteBatch;
+use crate::batch::{Step, WriteBatch};
 use crate::data::takeover::Ending;
-use crate::entry::Version;
 use crate::error::{Error, unexpected};
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};
 use bytes::Bytes;
 pub use collector::EngineCollector;
 use flotilla_router::Router;
-use flotilla_shard::{Answer, Expect, NodeId, Operation, Requirement, Write, WriteOutcome};
+use flotilla_shard::{
+    Answer, Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome,
+};
 pub(crate) use nodes::Member;
 use nodes::Nodes;
-pub(crate) use reads::key_range;
 pub use shards::ClusterShard;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub use transaction::Transaction;
+pub(crate) use writes::{put_of, version_of_put};
 
 /// A durable, ordered, replicated map from keys to values.
 ///
@@ -91,6 +94,9 @@ pub use transaction::Transaction;
 #[derive(Clone)]
 pub struct Engine {
     pub(crate) shared: Arc<EngineShared>,
+    request_timeout: Duration,
+    /// Reads may wait for the disk on the caller's thread.
+    may_block: bool,
 }
 
 /// State that the handles share.
@@ -98,7 +104,7 @@ pub(crate) struct EngineShared {
     nodes: Arc<Nodes>,
     router: Router,
     limits: Limits,
-    request_timeout: Duration,
+    chains: chains::Chains,
 }
 
 impl Engine {
@@ -110,8 +116,10 @@ impl Engine {
                 nodes: Nodes::new(nodes),
                 router,
                 limits,
-                request_timeout,
+                chains: chains::Chains::default(),
             }),
+            request_timeout,
+            may_block: false,
         }
     }
 
@@ -122,11 +130,33 @@ impl Engine {
 
     /// The timeout of calls that have none of their own.
     pub fn request_timeout(&self) -> Duration {
-        self.shared.request_timeout
+        self.request_timeout
+    }
+
+    /// A handle to the same engine with another [request timeout](Engine::request_timeout).
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let db = flotilla::Engine::temporary().await?;
+    /// db.with_timeout(std::time::Duration::from_secs(30)).add("visits", 1).await?;
+    /// # db.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    pub fn with_timeout(&self, timeout: Duration) -> Engine {
+        Engine { request_timeout: timeout, ..self.clone() }
+    }
+
+    /// A handle to the same engine whose gets and scans also read the store on the caller's thread, as those of a
+    /// [`BlockingEngine`](crate::BlockingEngine) do. That saves two changes of threads for each row that is not in a memtable.
+    /// But the task blocks while the disk is read, beyond any timeout: use it where the data fit into memory. Reads with a timeout of
+    /// their own never do so.
+    pub fn with_blocking_reads(&self) -> Engine {
+        Engine { may_block: true, ..self.clone() }
     }
 
     /// The first node in this process.
-    pub(crate) fn first(&self) -> &Node {
+    pub(crate) fn first_node(&self) -> &Node {
         &self.shared.nodes.first().node
     }
 
@@ -145,7 +175,7 @@ impl Engine {
     }
 
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Instant {
-        deadline_after(timeout.unwrap_or(self.shared.request_timeout))
+        deadline_after(timeout.unwrap_or(self.request_timeout))
     }
 
     async fn change(&self, write: Write, deadline: Instant) -> Result<WriteOutcome, Error> {
@@ -166,18 +196,22 @@ impl Engine {
     }
 
     /// The write for a batch, if it is valid.
-    pub(crate) fn write_of(&self, batch: WriteBatch) -> Result<Write, Error> {
+    pub(crate) fn write_of(&self, batch: WriteBatch, with_results: bool) -> Result<Write, Error> {
         if batch.is_empty() {
             return Err(Error::EmptyBatch);
         }
         self.check_batch(&batch)?;
-        Ok(batch.into_write())
+        Ok(batch.into_write(with_results))
     }
 
     fn check_batch(&self, batch: &WriteBatch) -> Result<(), Error> {
-        for row in &batch.rows {
-            self.check_key(&row.key)?;
-            row.value.iter().try_for_each(|value| self.check_value(value))?;
+        for step in &batch.steps {
+            step.key().into_iter().try_for_each(|key| self.check_key(key))?;
+            match step {
+                Step::Row(row) => row.value.iter().try_for_each(|value| self.check_value(value))?,
+                Step::DeleteRange(range) => self.check_range(range)?,
+                Step::Add(..) | Step::Expire(..) => {}
+            }
         }
         for Requirement { key, expect } in &batch.requirements {
             self.check_key(key)?;
@@ -186,6 +220,13 @@ impl Engine {
             }
         }
         Ok(())
+    }
+
+    /// For a range that shards store. Its ends may be a byte longer than a key.
+    pub(crate) fn check_range(&self, range: &KeyRange) -> Result<(), Error> {
+        let bytes = range.start.len().max(range.end.as_ref().map_or(0, Bytes::len)) as u64;
+        let bytes_max = self.shared.limits.key_bytes_max;
+        if bytes > bytes_max + 1 { Err(Error::InvalidKey { bytes, bytes_max }) } else { Ok(()) }
     }
 
     pub(crate) fn check_value(&self, value: &[u8]) -> Result<(), Error> {
@@ -213,15 +254,6 @@ pub(crate) fn outcome_of(answer: Answer) -> Result<WriteOutcome, Error> {
     match answer {
         Answer::Written(WriteOutcome::Failed(failure)) => Err(Error::of_failure(&failure)),
         Answer::Written(outcome) => Ok(outcome),
-        other => unexpected(&other),
-    }
-}
-
-/// The version of a batch, from its outcome.
-pub(crate) fn version_of(outcome: WriteOutcome) -> Result<Version, Error> {
-    match outcome {
-        WriteOutcome::Batch { version, .. } => Ok(Version(version)),
-        WriteOutcome::Unmet { key } => Err(Error::Unmet { key }),
         other => unexpected(&other),
     }
 }

@@ -1,13 +1,14 @@
 //! Reads of single keys, several keys, and ranges.
 
 use super::Engine;
-use crate::entry::Entry;
+use crate::entry::{Entry, KeyValue};
 use crate::error::{Error, unexpected};
+use crate::keys::{Keys, with_prefix};
 use crate::options::ReadOptions;
 use crate::scan::Scan;
 use bytes::Bytes;
-use flotilla_shard::{Answer, KeyRange, Operation};
-use std::ops::{Bound, RangeBounds};
+use flotilla_shard::{Answer, Operation};
+use std::time::Instant;
 
 impl Engine {
     /// Reads the value of `key`; `None` if the key is absent.
@@ -48,15 +49,45 @@ impl Engine {
         key: impl AsRef<[u8]>,
         options: &ReadOptions,
     ) -> Result<Option<Entry>, Error> {
-        let key = self.copy_key(key.as_ref())?;
-        let deadline = self.deadline(options.timeout);
-        let read = Operation::Get { key };
-        match self.router().start_read(read, options.consistency, deadline).await? {
-            Answer::Value(entry) => {
-                Ok(entry.map(|entry| Entry::to_keep(entry, self.router().budget())))
+        self.read(self.copy_key(key.as_ref())?, None, options).await
+    }
+
+    /// Reads on this thread if it can; else by a request, until `deadline` or the timeout of `options`.
+    pub(super) async fn read(
+        &self,
+        key: Bytes,
+        deadline: Option<Instant>,
+        options: &ReadOptions,
+    ) -> Result<Option<Entry>, Error> {
+        let (router, read) = (self.router(), Operation::Get { key });
+        let may_block = self.may_block && options.timeout.is_none();
+        let answer = match router.read_directly(&read, may_block) {
+            Some(answer) => answer,
+            None => {
+                let deadline = deadline.unwrap_or_else(|| self.deadline(options.timeout));
+                // Most reads never get here, and need no room for a request.
+                Box::pin(router.start_read(read, options.consistency, deadline)).await?
             }
+        };
+        match answer {
+            Answer::Value(entry) => Ok(entry.map(|entry| Entry::to_keep(entry, router.budget()))),
             other => unexpected(&other),
         }
+    }
+
+    /// True if `key` has a value. That is not sent, however large it is.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::get`].
+    pub async fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        let (router, key) = (self.router(), self.copy_key(key.as_ref())?);
+        let get = Operation::Get { key: key.clone() };
+        if let Some(Answer::Value(entry)) = router.read_directly(&get, self.may_block) {
+            return Ok(entry.is_some());
+        }
+        let found = router.get_within(vec![key], u64::MAX, true, self.deadline(None)).await?;
+        Ok(found.iter().any(Option::is_some))
     }
 
     /// Reads the values of `keys`, in their order; `None` for absent keys. Sends one request per shard. The
@@ -126,7 +157,7 @@ impl Engine {
     /// for key in ["a", "b", "c", "d"] {
     ///     db.put(key, key.to_uppercase()).await?;
     /// }
-    /// let mut scan = db.scan(b"b".to_vec()..).reverse().limit(2);
+    /// let mut scan = db.scan("b"..).reverse().limit(2);
     /// let mut keys = Vec::new();
     /// while let Some(row) = scan.next().await {
     ///     keys.push(row?.key);
@@ -135,28 +166,56 @@ impl Engine {
     /// # db.shutdown().await
     /// # }).unwrap();
     /// ```
-    pub fn scan(&self, range: impl RangeBounds<Vec<u8>>) -> Scan {
-        Scan::new(self.router().clone(), key_range(range), self.shared.request_timeout)
+    pub fn scan<K>(&self, range: impl Keys<K>) -> Scan {
+        Scan::new(self.router().clone(), range.into_range(), self.request_timeout, self.may_block)
     }
 
     /// Reads the rows whose keys begin with `prefix`, in key order, as a stream; see [`Engine::scan`].
     pub fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> Scan {
-        let range = KeyRange::prefix(Bytes::copy_from_slice(prefix.as_ref()));
-        Scan::new(self.router().clone(), range, self.shared.request_timeout)
+        self.scan(with_prefix(prefix))
     }
-}
 
-/// Converts a range to the store's form: start inclusive, end exclusive.
-pub(crate) fn key_range(range: impl RangeBounds<Vec<u8>>) -> KeyRange {
-    let start = match range.start_bound() {
-        Bound::Included(start) => Bytes::copy_from_slice(start),
-        Bound::Excluded(start) => KeyRange::successor(start),
-        Bound::Unbounded => Bytes::new(),
-    };
-    let end = match range.end_bound() {
-        Bound::Included(end) => Some(KeyRange::successor(end)),
-        Bound::Excluded(end) => Some(Bytes::copy_from_slice(end)),
-        Bound::Unbounded => None,
-    };
-    KeyRange { start, end }
+    /// The first row of `range`; `None` if it has none.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::get`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let db = flotilla::Engine::temporary().await?;
+    /// for key in ["a", "b", "c"] {
+    ///     db.put(key, "").await?;
+    /// }
+    /// assert_eq!(db.first(..).await?.unwrap().key, "a");
+    /// assert_eq!(db.last(.."c").await?.unwrap().key, "b");
+    /// assert_eq!(db.count("b"..).await?, 2);
+    /// assert!(!db.contains_key("d").await?);
+    /// # db.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    pub async fn first<K>(&self, range: impl Keys<K>) -> Result<Option<KeyValue>, Error> {
+        self.scan(range).limit(1).next().await.transpose()
+    }
+
+    /// The last row of `range`; `None` if it has none.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::get`].
+    pub async fn last<K>(&self, range: impl Keys<K>) -> Result<Option<KeyValue>, Error> {
+        self.scan(range).reverse().limit(1).next().await.transpose()
+    }
+
+    /// The number of keys in `range`. Each shard counts its own, at one moment, a few million a second.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::get`].
+    pub async fn count<K>(&self, range: impl Keys<K>) -> Result<u64, Error> {
+        Ok(self.router().count(range.into_range(), self.deadline(None)).await?)
+    }
 }

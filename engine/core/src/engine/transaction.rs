@@ -13,19 +13,19 @@
 //! What is absent: locking and committing (the router's `transaction`).
 
 use super::Engine;
-use super::reads::key_range;
-use crate::batch::WriteBatch;
+use crate::batch::{self, StepResult, WriteBatch, write_of_rows};
 use crate::error::{Error, unexpected};
+use crate::keys::Keys;
 use bytes::Bytes;
 use flotilla_router::transaction::{Coordinator, Footprint};
 use flotilla_router::{Page, PageOptions, RouteError};
+use flotilla_shard::machine::parse_integer;
 use flotilla_shard::{
     Condition, Entry, Expect, Expiry, FORMAT_WITH_TRANSACTIONS, Guard, KeyRange, NewRow,
     Requirement, Step, Write, WriteOutcome, detach_value,
 };
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
-use std::ops::RangeBounds;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::Arc;
 use std::time::Instant;
@@ -96,12 +96,12 @@ impl Transaction {
     /// # Errors
     ///
     /// As [`Transaction::get`].
-    pub async fn scan(
+    pub async fn scan<K>(
         &self,
-        range: impl RangeBounds<Vec<u8>>,
+        range: impl Keys<K>,
         rows_max: u32,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.scan_range(key_range(range), rows_max).await
+        self.scan_range(range.into_range(), rows_max).await
     }
 
     /// As [`Transaction::scan`], for the keys that begin with `prefix`.
@@ -123,7 +123,7 @@ impl Transaction {
         rows_max: u32,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
         let mut run = self.shared.run.lock().await;
-        self.catch_up(&mut run).await?.scan(range, rows_max).await
+        self.catch_up(&mut run).await?.scan(range, rows_max, false).await
     }
 
     /// Stores `value` under `key` when the closure has ended well. Copies both.
@@ -142,6 +142,30 @@ impl Transaction {
         self.shared.batches.lock().push(batch);
     }
 
+    /// As [`Transaction::write`], at once, with a result for each step. If it fails, the transaction does too.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Engine::apply`] and of [`Transaction::get`].
+    pub async fn apply(&self, batch: WriteBatch) -> Result<Vec<StepResult>, Error> {
+        let mut run = self.shared.run.lock().await;
+        let run = self.catch_up(&mut run).await?;
+        run.refused = Some(Error::Timeout { maybe_committed: false });
+        let results = run.write(batch, true).await;
+        run.refused = results.as_ref().err().cloned();
+        results
+    }
+
+    /// As [`Engine::add`], as a write of this run.
+    ///
+    /// # Errors
+    ///
+    /// As [`Transaction::apply`].
+    pub async fn add(&self, key: impl AsRef<[u8]>, number: i64) -> Result<i64, Error> {
+        let results = self.apply(std::mem::take(WriteBatch::new().add(key, number))).await?;
+        Ok(results[0].sum().expect("the step is a sum"))
+    }
+
     /// The run, with all that was written so far.
     async fn catch_up<'a>(&self, run: &'a mut Option<Run>) -> Result<&'a mut Run, Error> {
         let run = run.as_mut().ok_or(Error::Conflict { attempts: 0 })?;
@@ -149,7 +173,13 @@ impl Transaction {
         if run.refused.is_none() && !batches.is_empty() {
             // Stays if this future is dropped, with some of the batches.
             run.refused = Some(Error::Timeout { maybe_committed: false });
-            run.refused = run.write(batches).await.err();
+            let written = async {
+                for batch in batches {
+                    run.write(batch, false).await?;
+                }
+                Ok(())
+            };
+            run.refused = written.await.err();
         }
         run.refused.clone().map_or(Ok(run), Err)
     }
@@ -193,7 +223,12 @@ impl Run {
         Ok(())
     }
 
-    async fn scan(&mut self, range: KeyRange, rows_max: u32) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    async fn scan(
+        &mut self,
+        range: KeyRange,
+        rows_max: u32,
+        keys_only: bool,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
         if range.is_empty() {
             return Ok(Vec::new());
         }
@@ -210,7 +245,7 @@ impl Run {
         while let Some(left) = rest.filter(|_| found.len() < rows_max as usize) {
             let rows_max = rows_max - found.len() as u32;
             let options =
-                PageOptions { rows_max, bytes_max: PAGE_BYTES, reverse: false, keys_only: false };
+                PageOptions { rows_max, bytes_max: PAGE_BYTES, reverse: false, keys_only };
             let Page { rows, rest: after } = match &self.locks {
                 None => router.page(left, options, self.deadline).await?,
                 Some(locks) => locks.page(&left, options).await?,
@@ -225,26 +260,76 @@ impl Run {
         Ok(found.into_iter().take(rows_max as usize).collect())
     }
 
-    async fn write(&mut self, batches: Vec<WriteBatch>) -> Result<(), Error> {
-        for batch in batches {
-            self.engine.check_batch(&batch)?;
-            let keeping =
-                batch.rows.iter().filter(|row| row.expiry == Expiry::Keep).map(|row| &row.key);
-            self.fetch(batch.requirements.iter().map(|it| &it.key).chain(keeping).collect())
-                .await?;
-            if let Some(unmet) = batch.requirements.iter().find(|it| !self.meets(it)) {
-                return Err(Error::Unmet { key: unmet.key.clone() });
-            }
-            for mut row in batch.rows {
-                if row.expiry == Expiry::Keep {
-                    let stored = || self.stored(&row.key)?.expires_at_ms.map(Expiry::At);
-                    let own = self.written.get(&row.key).map(|own| own.expiry);
-                    row.expiry = own.or_else(stored).unwrap_or(Expiry::Never);
-                }
-                self.written.insert(row.key.clone(), row);
-            }
+    /// Unless it is `with_results`, deleted keys are not read.
+    async fn write(
+        &mut self,
+        batch: WriteBatch,
+        with_results: bool,
+    ) -> Result<Vec<StepResult>, Error> {
+        self.engine.check_batch(&batch)?;
+        if batch.name.is_some() {
+            let words = "a batch in a transaction can have no name: require a key that the transaction writes";
+            return Err(Error::InvalidArgument(words.to_owned()));
         }
-        Ok(())
+        let reads = |step: &&batch::Step| match step {
+            batch::Step::Row(row) => {
+                row.expiry == Expiry::Keep || with_results && row.value.is_none()
+            }
+            _ => true,
+        };
+        let read = batch.steps.iter().filter(reads).filter_map(batch::Step::key);
+        self.fetch(batch.requirements.iter().map(|it| &it.key).chain(read).collect()).await?;
+        if let Some(unmet) = batch.requirements.iter().find(|it| !self.meets(it)) {
+            return Err(Error::Unmet { key: unmet.key.clone() });
+        }
+        let mut results = Vec::with_capacity(batch.len());
+        for step in batch.steps {
+            results.push(self.step(step).await?);
+        }
+        Ok(results)
+    }
+
+    async fn step(&mut self, step: batch::Step) -> Result<StepResult, Error> {
+        let present = step.key().and_then(|key| self.value(key)).cloned();
+        Ok(match step {
+            batch::Step::Row(NewRow { key, value, expiry }) => {
+                let deleted = value.is_none().then_some(StepResult::Deleted(present.is_some()));
+                self.set(key, value, expiry);
+                deleted.unwrap_or(StepResult::Stored)
+            }
+            batch::Step::Add(key, number) => {
+                let before = present.map_or(Some(0), |text| parse_integer(&text));
+                let before = before.ok_or_else(|| Error::NotANumber { key: key.clone() })?;
+                let sum = before
+                    .checked_add(number)
+                    .ok_or_else(|| Error::Overflow { key: key.clone() })?;
+                self.set(key, Some(sum.to_string().into()), Expiry::Keep);
+                StepResult::Sum(sum)
+            }
+            batch::Step::Expire(_, _) if present.is_none() => StepResult::Expires(false),
+            batch::Step::Expire(key, expiry) => {
+                self.set(key, present, expiry);
+                StepResult::Expires(true)
+            }
+            batch::Step::DeleteRange(range) => {
+                for (key, _) in self.scan(range, u32::MAX, true).await? {
+                    self.set(key, None, Expiry::Never);
+                }
+                StepResult::Cleared
+            }
+        })
+    }
+
+    fn set(&mut self, key: Bytes, value: Option<Bytes>, mut expiry: Expiry) {
+        if expiry == Expiry::Keep {
+            let stored = || self.stored(&key)?.expires_at_ms.map(Expiry::At);
+            let own = self.written.get(&key).map(|own| own.expiry);
+            expiry = own.or_else(stored).unwrap_or(Expiry::Never);
+        }
+        // As in a shard, a value without any time is gone for the steps behind it.
+        let (value, expiry) =
+            if expiry == Expiry::After(0) { (None, Expiry::Never) } else { (value, expiry) };
+        self.written.insert(key.clone(), NewRow { key, value, expiry });
     }
 
     fn meets(&self, Requirement { key, expect }: &Requirement) -> bool {
@@ -301,8 +386,7 @@ impl Run {
         };
         let (lasting, expiring): (Vec<_>, Vec<_>) =
             rows.into_iter().partition(|row| row.expiry == Expiry::Never);
-        let batch = (!lasting.is_empty())
-            .then(|| WriteBatch { rows: lasting, requirements: Vec::new() }.into_write());
+        let batch = (!lasting.is_empty()).then(|| write_of_rows(Vec::new(), lasting));
         let put = |NewRow { key, value, expiry }| {
             Some(Write::Put {
                 key,

@@ -1,14 +1,15 @@
 //! Writes: single keys, batches, deletions of ranges, and expiry.
 
-use super::reads::key_range;
-use super::{Engine, version_of};
-use crate::batch::WriteBatch;
+use super::Engine;
+use crate::batch::{Applied, Counters, WriteBatch};
 use crate::entry::{Cas, Expect, Version};
 use crate::error::{Error, unexpected};
+use crate::keys::Keys;
 use crate::options::{PutCondition, PutExpiry, PutOptions};
 use bytes::Bytes;
-use flotilla_shard::{Condition, ExpireCondition, Expiry, Write, WriteOutcome};
-use std::ops::RangeBounds;
+use flotilla_shard::{
+    Condition, ExpireCondition, Expiry, Guard, Step, StepOutcome, Write, WriteOutcome,
+};
 use std::time::{Duration, Instant, SystemTime};
 
 impl Engine {
@@ -87,17 +88,8 @@ impl Engine {
         value: Bytes,
         options: &PutOptions,
     ) -> Result<Option<Version>, Error> {
-        let condition = match options.condition {
-            PutCondition::Always => Condition::Always,
-            PutCondition::IfAbsent => Condition::IfAbsent,
-            PutCondition::IfPresent => Condition::IfPresent,
-        };
-        let expiry = options.expiry.to_shard();
-        let write = Write::Put { key, value, condition, return_previous: false, expiry };
-        match self.change(write, self.deadline(options.timeout)).await? {
-            WriteOutcome::Put { version, written, .. } => Ok(written.then_some(Version(version))),
-            other => unexpected(&other),
-        }
+        let Some(write) = put_of(key, value, options) else { return Ok(None) };
+        Ok(version_of_put(self.change(write, self.deadline(options.timeout)).await?))
     }
 
     /// Deletes `key`. True if it was present.
@@ -180,7 +172,7 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// [`Error::Unmet`] if a condition does not hold, [`Error::EmptyBatch`],
+    /// [`Error::Unmet`] if a condition does not hold, [`Error::EmptyBatch`], those of [`Engine::add`],
     /// [`Error::InvalidKey`], [`Error::TooLarge`], or another [`Error`], which says whether the batch may
     /// have taken effect.
     ///
@@ -198,7 +190,42 @@ impl Engine {
     /// # }).unwrap();
     /// ```
     pub async fn write(&self, batch: WriteBatch) -> Result<Version, Error> {
-        version_of(self.change(self.write_of(batch)?, self.deadline(None)).await?)
+        Ok(self.write_batch(batch, false).await?.version)
+    }
+
+    /// As [`Engine::write`], with a result for each step.
+    ///
+    /// Dropping the future does not cancel the write; see [Dropping a future](Engine#dropping-a-future).
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::write`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let db = flotilla::Engine::temporary().await?;
+    /// use flotilla::StepResult::{Deleted, Stored, Sum};
+    ///
+    /// let mut batch = flotilla::WriteBatch::new();
+    /// batch.put("order/1", "bolt").add("orders", 1).delete("cart/17");
+    /// assert_eq!(db.apply(batch).await?.steps, [Stored, Sum(1), Deleted(false)]);
+    /// # db.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    pub async fn apply(&self, batch: WriteBatch) -> Result<Applied, Error> {
+        self.write_batch(batch, true).await
+    }
+
+    async fn write_batch(&self, batch: WriteBatch, with_results: bool) -> Result<Applied, Error> {
+        let (name, counters) = (batch.name, Counters::of(&batch));
+        let write = self.write_of(batch, with_results)?;
+        counters.applied(match name {
+            None => self.change(write, self.deadline(None)).await?,
+            Some((session, name)) => self.session(session).change(name, write, None).await?,
+        })
     }
 
     /// Deletes all keys in `range`: atomically within each shard, not over several shards.
@@ -209,8 +236,8 @@ impl Engine {
     ///
     /// [`Error::Partial`] if some shards deleted their keys and others did not, or perhaps not; or another
     /// [`Error`], which says whether keys may have been deleted.
-    pub async fn delete_range(&self, range: impl RangeBounds<Vec<u8>>) -> Result<(), Error> {
-        let range = key_range(range);
+    pub async fn delete_range<K>(&self, range: impl Keys<K>) -> Result<(), Error> {
+        let range = range.into_range();
         if range.is_empty() {
             return Ok(());
         }
@@ -273,14 +300,88 @@ impl Engine {
         self.set_expiry(key.as_ref(), PutExpiry::Never).await
     }
 
+    /// Gives the value of `key` the expiry of `options`, if their conditions hold, and returns its new version. `None`: they do
+    /// not hold, or the key is absent. So only the holder of a lock renews it.
+    ///
+    /// Dropping the future does not cancel the write; see [Dropping a future](Engine#dropping-a-future).
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::expire`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let db = flotilla::Engine::temporary().await?;
+    /// let minute = flotilla::PutOptions::new().expires_in(std::time::Duration::from_secs(60));
+    /// let taken = db.put_with("lock", "me", &minute.if_absent()).await?.expect("it was free");
+    /// let renewed = db.expire_with("lock", &minute.if_version(taken)).await?.expect("it is mine");
+    /// assert!(renewed > taken);
+    /// assert_eq!(db.expire_with("lock", &minute.if_version(taken)).await?, None);
+    /// # db.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    pub async fn expire_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: &PutOptions,
+    ) -> Result<Option<Version>, Error> {
+        let key = self.copy_key(key.as_ref())?;
+        if options.condition == PutCondition::IfAbsent {
+            return Ok(None);
+        }
+        let guards = options.version.iter().map(|it| Guard { key: key.clone(), version: it.0 });
+        let steps = vec![Step::Write(expire_of(key.clone(), options.expiry))];
+        let write = Write::Atomic { guards: guards.collect(), steps };
+        match self.change(write, self.deadline(options.timeout)).await? {
+            WriteOutcome::Atomic { outcomes, .. } => Ok(match outcomes.as_deref() {
+                Some(&[StepOutcome::Written(WriteOutcome::Expired { version, .. })]) => {
+                    (version > 0).then_some(Version(version))
+                }
+                _ => None,
+            }),
+            other => unexpected(&other),
+        }
+    }
+
     async fn set_expiry(&self, key: &[u8], expiry: PutExpiry) -> Result<bool, Error> {
-        let key = self.copy_key(key)?;
-        let condition = ExpireCondition::Always;
-        let expiry = expiry.to_shard();
-        let write = Write::Expire { key, expiry, condition, return_value: false };
-        match self.change(write, self.deadline(None)).await? {
+        match self.change(expire_of(self.copy_key(key)?, expiry), self.deadline(None)).await? {
             WriteOutcome::Expired { changed, .. } => Ok(changed),
             other => unexpected(&other),
         }
+    }
+}
+
+fn expire_of(key: Bytes, expiry: PutExpiry) -> Write {
+    let (expiry, condition) = (expiry.to_shard(), ExpireCondition::Always);
+    Write::Expire { key, expiry, condition, return_value: false }
+}
+
+/// The write for a put; `None` if its conditions contradict each other.
+pub(crate) fn put_of(key: Bytes, value: Bytes, options: &PutOptions) -> Option<Write> {
+    let expiry = options.expiry.to_shard();
+    let condition = match (options.condition, options.version) {
+        (PutCondition::IfAbsent, Some(_)) => return None,
+        (_, Some(version)) => {
+            let expect = Expect::Version(version).to_shard();
+            return Some(Write::CompareAndSwap { key, expect, new: Some(value), expiry });
+        }
+        (PutCondition::Always, None) => Condition::Always,
+        (PutCondition::IfAbsent, None) => Condition::IfAbsent,
+        (PutCondition::IfPresent, None) => Condition::IfPresent,
+    };
+    Some(Write::Put { key, value, condition, return_previous: false, expiry })
+}
+
+/// The version of its value; `None` if it has stored none.
+pub(crate) fn version_of_put(outcome: WriteOutcome) -> Option<Version> {
+    match outcome {
+        WriteOutcome::Put { version, written, .. }
+        | WriteOutcome::Swap { version, swapped: written, .. } => {
+            written.then_some(Version(version))
+        }
+        other => unexpected(&other),
     }
 }

@@ -274,6 +274,9 @@ pub(super) fn result_bytes(
             piece.payload_bytes() + piece.rows.len() * 24
         }
         Ok(Answer::Handover(_)) => 512,
+        Ok(Answer::Changes(changes)) => {
+            16 + changes.list().iter().map(|change| change.bytes()).sum::<usize>()
+        }
         Ok(Answer::Written(_) | Answer::Count(_) | Answer::Cut(_) | Answer::HasKeys(_)) => 16,
         Ok(Answer::Value(entry)) => entry_bytes(entry, value_bytes),
         Ok(Answer::Values(entries) | Answer::Marked { values: entries, .. }) => {

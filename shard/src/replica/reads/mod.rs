@@ -74,6 +74,7 @@ impl Replica {
         let is_applied = index <= self.apply_queue.applied().index;
         if is_applied || planted(Mutation::ReadBeforeApplied) {
             let clock = self.read_clock(now, read.is_timed);
+            self.grant_if_wanted(now, clock);
             self.serve(now, read, clock, effects);
         } else {
             self.needs_turn = true;
@@ -154,6 +155,9 @@ impl Replica {
         }
         if matches!(read.operation, Operation::Handover(_)) {
             return self.serve_handover(now, read, effects);
+        }
+        if matches!(read.operation, Operation::Changes { .. }) {
+            return self.serve_changes(now, read, effects);
         }
         if matches!(read.operation, Operation::Cut { .. }) {
             self.serve_cut(now, read, effects);

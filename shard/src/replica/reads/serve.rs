@@ -118,7 +118,9 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
             }
             None
         }
-        Operation::Cut { .. } | Operation::Handover(_) => unreachable!("the replica serves it"),
+        Operation::Cut { .. } | Operation::Handover(_) | Operation::Changes { .. } => {
+            unreachable!("the replica serves it")
+        }
         Operation::LockedPage { .. } => unreachable!("it has become a page"),
         Operation::Write(_) => unreachable!("writes are proposed, not served"),
     };
@@ -317,6 +319,7 @@ impl ColdRead {
             }
             Operation::Handover(query) => Answer::Handover(self.find_handed(query)?),
             Operation::Cut { .. }
+            | Operation::Changes { .. }
             | Operation::LockedPage { .. }
             | Operation::Restoring { .. }
             | Operation::Write(_) => {

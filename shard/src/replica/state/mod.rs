@@ -12,3 +12,4 @@ pub mod quiescence;
 pub mod raising;
 pub mod row_checks;
 pub mod snapshots;
+pub mod watchers;

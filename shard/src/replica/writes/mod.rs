@@ -303,9 +303,10 @@ impl Replica {
         let payload = Command::encode_write(origin, stamp_ms, self.options.value_bytes_max, write);
         // A single value may come from a node with a higher limit. Several are bounded by the one here.
         let bytes_max = match write {
-            Write::Batch { .. } | Write::Atomic { .. } | Write::Conditional { .. } => {
-                self.entry_bytes_max()
-            }
+            Write::Batch { .. }
+            | Write::Atomic { .. }
+            | Write::Conditional { .. }
+            | Write::Steps { .. } => self.entry_bytes_max(),
             // What the anchor has taken fits elsewhere, too.
             Write::Transaction { step, .. }
                 if !matches!(**step, TransactionStep::Release { .. }) =>

@@ -250,6 +250,13 @@ impl ShardReader {
         View::load(&self.shared)
     }
 
+    /// See [`Shard::lookup`].
+    pub fn lookup(&self, key: &[u8]) -> Lookup {
+        let stack = self.shared.stack();
+        let all = std::iter::once(&stack.active).chain(&stack.frozen).chain(&stack.merged);
+        all.map(|it| it.get(key)).find(|found| *found != Lookup::Below).unwrap_or(Lookup::Below)
+    }
+
     /// See [`Shard::keys_estimate`].
     pub fn keys_estimate(&self) -> u64 {
         self.shared.keys_estimate()

@@ -1,0 +1,181 @@
+//! Keyspaces with blocking calls, with and without types.
+
+use super::{BlockingEngine, BlockingScan, BlockingWatch};
+use crate::background::wait;
+use crate::entry::{Entry, KeyValue, Version};
+use crate::error::Error;
+use crate::keys::Keys;
+use crate::keyspace::Keyspace;
+use crate::options::{PutOptions, ReadOptions};
+use crate::typed::{Key, Typed, TypedScan, Value};
+use crate::watch::WatchPosition;
+use bytes::Bytes;
+use flotilla_shard::KeyRange;
+use std::ops::RangeBounds;
+
+/// A [`Keyspace`] with blocking calls.
+///
+/// ```
+/// # use flotilla_engine as flotilla;
+/// let db = flotilla::BlockingEngine::temporary()?;
+/// let stock = db.keyspace("stock");
+/// assert_eq!(stock.add("bolt", 3)?, 3);
+/// let names = db.keyspace("names").typed::<u64, String>();
+/// names.put(&7, &"bolt".to_owned())?;
+/// assert_eq!(names.scan(..10).collect::<Result<Vec<_>, _>>()?, [(7, "bolt".to_owned())]);
+/// # db.shutdown()
+/// ```
+#[derive(Clone, Debug)]
+pub struct BlockingKeyspace {
+    keyspace: Keyspace,
+}
+
+impl BlockingEngine {
+    /// As [`Engine::keyspace`](crate::Engine::keyspace).
+    pub fn keyspace(&self, name: impl AsRef<[u8]>) -> BlockingKeyspace {
+        BlockingKeyspace { keyspace: self.reader.keyspace(name) }
+    }
+}
+
+/// Methods that wait for those of the same name of a field.
+macro_rules! waiting {
+    ($field:ident: $owner:literal; $(fn $name:ident$(<$kind:ident>)?($($argument:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        #[doc = concat!("As [`", $owner, "::", stringify!($name), "`].")]
+        pub fn $name$(<$kind>)?(&self, $($argument: $type),*) -> Result<$result, Error> {
+            wait(self.$field.$name($($argument),*))
+        }
+    )*};
+}
+
+impl BlockingKeyspace {
+    waiting! {
+        keyspace: "Keyspace";
+        fn get(key: impl AsRef<[u8]>) -> Option<Bytes>;
+        fn get_with(key: impl AsRef<[u8]>, options: &ReadOptions) -> Option<Entry>;
+        fn contains_key(key: impl AsRef<[u8]>) -> bool;
+        fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Version;
+        fn put_with(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, options: &PutOptions) -> Option<Version>;
+        fn expire_with(key: impl AsRef<[u8]>, options: &PutOptions) -> Option<Version>;
+        fn delete(key: impl AsRef<[u8]>) -> bool;
+        fn add(key: impl AsRef<[u8]>, number: i64) -> i64;
+        fn update(key: impl AsRef<[u8]>, change: impl FnMut(Option<&[u8]>) -> Option<Bytes>) -> Option<Bytes>;
+        fn first<K>(range: impl Keys<K>) -> Option<KeyValue>;
+        fn last<K>(range: impl Keys<K>) -> Option<KeyValue>;
+        fn count<K>(range: impl Keys<K>) -> u64;
+        fn delete_range<K>(range: impl Keys<K>) -> ();
+        fn clear() -> ();
+    }
+
+    /// As [`Keyspace::keyspace`].
+    pub fn keyspace(&self, name: impl AsRef<[u8]>) -> BlockingKeyspace {
+        BlockingKeyspace { keyspace: self.keyspace.keyspace(name) }
+    }
+
+    /// As [`Keyspace::typed`].
+    pub fn typed<K: Key, V: Value>(&self) -> BlockingTyped<K, V> {
+        BlockingTyped { typed: self.keyspace.typed() }
+    }
+
+    /// As [`Keyspace::key`].
+    pub fn key(&self, key: impl AsRef<[u8]>) -> Bytes {
+        self.keyspace.key(key)
+    }
+
+    /// As [`Keyspace::range`].
+    pub fn range<K>(&self, range: impl Keys<K>) -> KeyRange {
+        self.keyspace.range(range)
+    }
+
+    /// As [`Keyspace::scan`], as an iterator.
+    pub fn scan<K>(&self, range: impl Keys<K>) -> BlockingScan {
+        BlockingScan { scan: self.keyspace.scan(range) }
+    }
+
+    /// As [`Keyspace::scan_prefix`], as an iterator.
+    pub fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> BlockingScan {
+        BlockingScan { scan: self.keyspace.scan_prefix(prefix) }
+    }
+
+    /// As [`Keyspace::watch`].
+    pub fn watch<K>(&self, range: impl Keys<K>) -> Result<BlockingWatch, Error> {
+        Ok(BlockingWatch { watch: wait(self.keyspace.watch(range))? })
+    }
+
+    /// As [`Keyspace::watch_from`].
+    pub fn watch_from(&self, position: &WatchPosition) -> Result<BlockingWatch, Error> {
+        Ok(BlockingWatch { watch: wait(self.keyspace.watch_from(position))? })
+    }
+}
+
+/// A [`Typed`] keyspace with blocking calls.
+#[derive(Clone, Debug)]
+pub struct BlockingTyped<K, V> {
+    typed: Typed<K, V>,
+}
+
+impl<K: Key, V: Value> BlockingTyped<K, V> {
+    waiting! {
+        typed: "Typed";
+        fn get(key: &K) -> Option<V>;
+        fn put(key: &K, value: &V) -> Version;
+        fn delete(key: &K) -> bool;
+        fn update(key: &K, change: impl FnMut(Option<V>) -> Option<V>) -> Option<V>;
+    }
+
+    /// As [`Typed::keyspace`].
+    pub fn keyspace(&self) -> BlockingKeyspace {
+        BlockingKeyspace { keyspace: self.typed.keyspace().clone() }
+    }
+
+    /// As [`Typed::key`].
+    pub fn key(&self, key: &K) -> Bytes {
+        self.typed.key(key)
+    }
+
+    /// As [`Typed::decode`].
+    pub fn decode(&self, row: &KeyValue) -> Result<(K, V), Error> {
+        self.typed.decode(row)
+    }
+
+    /// As [`Typed::scan`], as an iterator.
+    pub fn scan(&self, range: impl RangeBounds<K>) -> BlockingTypedScan<K, V> {
+        BlockingTypedScan { scan: self.typed.scan(range) }
+    }
+
+    /// As [`Typed::scan_prefix`], as an iterator.
+    pub fn scan_prefix(&self, first: &impl Key) -> BlockingTypedScan<K, V> {
+        BlockingTypedScan { scan: self.typed.scan_prefix(first) }
+    }
+}
+
+/// A [`TypedScan`] as an iterator.
+#[must_use = "a scan reads nothing until it is iterated"]
+#[derive(Debug)]
+pub struct BlockingTypedScan<K, V> {
+    scan: TypedScan<K, V>,
+}
+
+impl<K: Key, V: Value> BlockingTypedScan<K, V> {
+    /// As [`TypedScan::limit`].
+    pub fn limit(self, rows: u64) -> BlockingTypedScan<K, V> {
+        BlockingTypedScan { scan: self.scan.limit(rows) }
+    }
+
+    /// As [`TypedScan::reverse`].
+    pub fn reverse(self) -> BlockingTypedScan<K, V> {
+        BlockingTypedScan { scan: self.scan.reverse() }
+    }
+
+    /// As [`TypedScan::after`].
+    pub fn after(self, key: &K) -> BlockingTypedScan<K, V> {
+        BlockingTypedScan { scan: self.scan.after(key) }
+    }
+}
+
+impl<K: Key, V: Value> Iterator for BlockingTypedScan<K, V> {
+    type Item = Result<(K, V), Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        wait(self.scan.next())
+    }
+}

@@ -1,0 +1,180 @@
+//! Keyspaces: the keys with one prefix, as a map of their own.
+
+use crate::engine::Engine;
+use crate::entry::{Entry, KeyValue, Version};
+use crate::error::Error;
+use crate::keys::{Keys, with_prefix};
+use crate::options::{PutOptions, ReadOptions};
+use crate::scan::Scan;
+use crate::watch::{Watch, WatchPosition};
+use bytes::Bytes;
+use flotilla_shard::KeyRange;
+
+/// The keys that begin with a name and a slash. Its calls take and return keys without these.
+///
+/// Nothing is stored about a keyspace: it is there as long as it has keys. For batches and transactions, also over several
+/// keyspaces, [`Keyspace::key`] and [`Keyspace::range`] give the whole keys.
+///
+/// ```
+/// # use flotilla_engine as flotilla;
+/// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+/// # let db = flotilla::Engine::temporary().await?;
+/// let (jobs, done) = (db.keyspace("jobs"), db.keyspace("done"));
+/// jobs.put("17", "mail").await?;
+/// assert_eq!(db.get("jobs/17").await?, jobs.get("17").await?);
+///
+/// let mut batch = flotilla::WriteBatch::new();
+/// batch.delete(jobs.key("17")).put(done.key("17"), "sent");
+/// db.write(batch).await?;
+/// assert_eq!((jobs.count(..).await?, done.first(..).await?.unwrap().key), (0, "17".into()));
+/// # db.shutdown().await
+/// # }).unwrap();
+/// ```
+#[derive(Clone, Debug)]
+pub struct Keyspace {
+    pub(crate) engine: Engine,
+    prefix: Bytes,
+}
+
+impl Engine {
+    /// The keys that begin with `name` and a slash. So the keyspace `a` contains the keyspace `a/b`.
+    pub fn keyspace(&self, name: impl AsRef<[u8]>) -> Keyspace {
+        Keyspace { engine: self.clone(), prefix: [name.as_ref(), b"/"].concat().into() }
+    }
+}
+
+#[allow(clippy::missing_errors_doc, reason = "they are those of the engine's methods")]
+impl Keyspace {
+    /// A keyspace within this one.
+    pub fn keyspace(&self, name: impl AsRef<[u8]>) -> Keyspace {
+        self.engine.keyspace(self.key(name))
+    }
+
+    /// The whole key, for the engine, its batches and its transactions.
+    pub fn key(&self, key: impl AsRef<[u8]>) -> Bytes {
+        [&self.prefix[..], key.as_ref()].concat().into()
+    }
+
+    /// The same for a range.
+    pub fn range<K>(&self, range: impl Keys<K>) -> KeyRange {
+        let KeyRange { start, end } = range.into_range();
+        let end = end.map(|end| self.key(end)).or_else(|| with_prefix(&self.prefix).end);
+        KeyRange::new(self.key(start), end)
+    }
+
+    /// As [`Engine::get`].
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
+        self.engine.get(self.key(key)).await
+    }
+
+    /// As [`Engine::get_with`].
+    pub async fn get_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: &ReadOptions,
+    ) -> Result<Option<Entry>, Error> {
+        self.engine.get_with(self.key(key), options).await
+    }
+
+    /// As [`Engine::contains_key`].
+    pub async fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        self.engine.contains_key(self.key(key)).await
+    }
+
+    /// As [`Engine::put`].
+    pub async fn put(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Version, Error> {
+        self.engine.put(self.key(key), value).await
+    }
+
+    /// As [`Engine::put_with`].
+    pub async fn put_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        options: &PutOptions,
+    ) -> Result<Option<Version>, Error> {
+        self.engine.put_with(self.key(key), value, options).await
+    }
+
+    /// As [`Engine::expire_with`].
+    pub async fn expire_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: &PutOptions,
+    ) -> Result<Option<Version>, Error> {
+        self.engine.expire_with(self.key(key), options).await
+    }
+
+    /// As [`Engine::delete`].
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        self.engine.delete(self.key(key)).await
+    }
+
+    /// As [`Engine::add`].
+    pub async fn add(&self, key: impl AsRef<[u8]>, number: i64) -> Result<i64, Error> {
+        self.engine.add(self.key(key), number).await
+    }
+
+    /// As [`Engine::update`].
+    pub async fn update(
+        &self,
+        key: impl AsRef<[u8]>,
+        change: impl FnMut(Option<&[u8]>) -> Option<Bytes>,
+    ) -> Result<Option<Bytes>, Error> {
+        self.engine.update(self.key(key), change).await
+    }
+
+    /// As [`Engine::scan`].
+    pub fn scan<K>(&self, range: impl Keys<K>) -> Scan {
+        self.engine.scan(self.range(range)).below(self.prefix.clone())
+    }
+
+    /// As [`Engine::scan_prefix`].
+    pub fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> Scan {
+        self.scan(with_prefix(prefix))
+    }
+
+    /// As [`Engine::first`].
+    pub async fn first<K>(&self, range: impl Keys<K>) -> Result<Option<KeyValue>, Error> {
+        self.scan(range).limit(1).next().await.transpose()
+    }
+
+    /// As [`Engine::last`].
+    pub async fn last<K>(&self, range: impl Keys<K>) -> Result<Option<KeyValue>, Error> {
+        self.scan(range).reverse().limit(1).next().await.transpose()
+    }
+
+    /// As [`Engine::count`]; `count(..)` is the size of the keyspace.
+    pub async fn count<K>(&self, range: impl Keys<K>) -> Result<u64, Error> {
+        self.engine.count(self.range(range)).await
+    }
+
+    /// As [`Engine::delete_range`].
+    pub async fn delete_range<K>(&self, range: impl Keys<K>) -> Result<(), Error> {
+        self.engine.delete_range(self.range(range)).await
+    }
+
+    /// Deletes all its keys, as [`Engine::delete_range`] does.
+    pub async fn clear(&self) -> Result<(), Error> {
+        self.delete_range(..).await
+    }
+
+    /// As [`Engine::watch`].
+    pub async fn watch<K>(&self, range: impl Keys<K>) -> Result<Watch, Error> {
+        Ok(self.engine.watch(self.range(range)).await?.below(self.prefix.clone()))
+    }
+
+    /// As [`Engine::watch_from`]; [`Error::InvalidArgument`] for the position of a watch of other keys.
+    pub async fn watch_from(&self, position: &WatchPosition) -> Result<Watch, Error> {
+        if !self.range(..).covers(position.range()) {
+            let words =
+                "the position is that of a watch outside of this keyspace: give it to the engine";
+            return Err(Error::InvalidArgument(words.to_owned()));
+        }
+        Ok(self.engine.watch_from(position).await?.below(self.prefix.clone()))
+    }
+}

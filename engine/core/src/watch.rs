@@ -1,0 +1,210 @@
+//! Watches: the changes of a range of keys as a stream, and the position from which another watch goes on.
+//!
+//! What is absent: finding and keeping the changes (the router's `watch`, and the shards).
+
+use crate::engine::Engine;
+use crate::entry::{Entry, KeyValue};
+use crate::error::Error;
+use crate::keys::{Keys, with_prefix};
+use crate::options::WAIT_MAX;
+use bytes::{Bytes, BytesMut};
+use flotilla_router::watch::{WatchError, Watcher};
+use flotilla_shard::{Happened, KeyRange, Reader, Seen, Writer};
+use futures_core::Stream;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+/// The first byte of a position.
+const POSITION_VERSION: u8 = 1;
+
+/// What has happened to watched keys.
+///
+/// A value that expires is no change: its [`KeyValue::expires_at`] says when it ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// The key has got this value, or a new expiry.
+    Put(KeyValue),
+    /// The key is absent now. A batch or a transaction may have deleted one that was absent before.
+    Delete(Bytes),
+    /// All these keys are absent now.
+    DeleteRange(KeyRange),
+}
+
+/// The keys of a [`Watch`], and which of their changes it has returned.
+///
+/// Each shard counts versions by itself, so this has one for each. It holds for any engine of the same cluster, also after
+/// shards have split, merged or moved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WatchPosition(Seen);
+
+/// The changes of a range of keys: each once, and those of a key in their order. Created by [`Engine::watch`].
+///
+/// It implements [`futures_core::Stream`]; programs without the `futures` crates can call [`Watch::next`].
+#[must_use = "a watch returns nothing until it is polled"]
+#[derive(Debug)]
+pub struct Watch {
+    watcher: Watcher,
+    /// The prefix that is cut off all keys.
+    prefix: Bytes,
+    /// Why it has ended.
+    end: Option<Error>,
+}
+
+impl Engine {
+    /// Watches the keys of `range`: the stream has all their changes after this call has returned, through restarts of nodes,
+    /// changes of leaders, splits and merges. To know the keys, watch first and read then.
+    ///
+    /// A slow reader delays no write. The shards keep the latest changes, 16 MiB each at most, until an hour after the last
+    /// watch of these keys; beyond that the stream ends with [`Error::FellBehind`].
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Cluster`] before an upgrade is complete, or another [`Error`]. No key is changed.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let db = flotilla::Engine::temporary().await?;
+    /// use flotilla::Change;
+    ///
+    /// let mut watch = db.watch("a".."c").await?;
+    /// db.put("b", "1").await?;
+    /// db.delete("b").await?;
+    /// assert!(matches!(watch.next().await, Some(Ok(Change::Put(row))) if row.value == "1"));
+    ///
+    /// // Another watch goes on from there, perhaps in another process.
+    /// let position = watch.position().to_bytes();
+    /// let mut watch = db.watch_from(&flotilla::WatchPosition::from_bytes(&position)?).await?;
+    /// assert_eq!(watch.next().await, Some(Ok(Change::Delete("b".into()))));
+    /// # db.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    pub async fn watch<K>(&self, range: impl Keys<K>) -> Result<Watch, Error> {
+        let range = range.into_range();
+        self.check_range(&range)?;
+        let timeout = self.request_timeout().min(WAIT_MAX);
+        Ok(Watch::new(self.router().watch_range(range, timeout).await.map_err(without_effect)?))
+    }
+
+    /// As [`Engine::watch`], for the keys that begin with `prefix`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::watch`].
+    pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, Error> {
+        self.watch(with_prefix(prefix)).await
+    }
+
+    /// Goes on where an earlier watch was at `position`. If the shards no longer have what followed, the stream says so.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::watch`].
+    pub async fn watch_from(&self, position: &WatchPosition) -> Result<Watch, Error> {
+        self.check_range(position.range())?;
+        let (seen, timeout) = (position.0.clone(), self.request_timeout().min(WAIT_MAX));
+        Ok(Watch::new(self.router().watch_from(seen, timeout).await.map_err(without_effect)?))
+    }
+}
+
+fn without_effect(error: flotilla_router::RouteError) -> Error {
+    if error.maybe_committed() { Error::Timeout { maybe_committed: false } } else { error.into() }
+}
+
+impl Watch {
+    fn new(watcher: Watcher) -> Watch {
+        Watch { watcher, prefix: Bytes::new(), end: None }
+    }
+
+    /// Cuts `prefix`, which all watched keys have, off those that it returns.
+    pub(crate) fn below(self, prefix: Bytes) -> Watch {
+        Watch { prefix, ..self }
+    }
+
+    /// Waits for the next change. Dropping the future loses none.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::FellBehind`] and [`Error::Shutdown`]: the next call returns `None`.
+    /// * Another [`Error`] if a shard was out of reach for the engine's request timeout. The next call tries again, and no
+    ///   change is missed.
+    pub async fn next(&mut self) -> Option<Result<Change, Error>> {
+        std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// The position behind the last change that was returned.
+    pub fn position(&self) -> WatchPosition {
+        WatchPosition(self.watcher.seen())
+    }
+
+    pub(crate) fn end(&self) -> Option<&Error> {
+        self.end.as_ref()
+    }
+
+    fn change_of(&self, happened: Happened) -> Change {
+        let cut = |key: Bytes| key.slice(self.prefix.len()..);
+        match happened {
+            Happened::Put(key, entry) => Change::Put(KeyValue::of(cut(key), Entry::from(entry))),
+            Happened::Deleted(key) => Change::Delete(cut(key)),
+            Happened::Cleared(KeyRange { start, end }) => {
+                let end = end.filter(|end| end.starts_with(&self.prefix));
+                Change::DeleteRange(KeyRange::new(cut(start), end.map(cut)))
+            }
+        }
+    }
+}
+
+impl Stream for Watch {
+    type Item = Result<Change, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.end.is_some() {
+            return Poll::Ready(None);
+        }
+        let result = match ready!(self.watcher.poll_next(context)) {
+            Ok(change) => Ok(self.change_of(change.what)),
+            Err(WatchError::Behind) => Err(Error::FellBehind),
+            Err(WatchError::Route(error)) => Err(error.into()),
+        };
+        if let Err(end @ (Error::FellBehind | Error::Shutdown)) = &result {
+            self.end = Some(end.clone());
+        }
+        Poll::Ready(Some(result))
+    }
+}
+
+impl WatchPosition {
+    /// The watched keys.
+    pub fn range(&self) -> &KeyRange {
+        self.0.range()
+    }
+
+    /// Bytes to store, for [`WatchPosition::from_bytes`] of this or any later release.
+    pub fn to_bytes(&self) -> Bytes {
+        let mut bytes = BytesMut::from(&[POSITION_VERSION][..]);
+        self.0.encode(&mut Writer::new(&mut bytes));
+        let checksum = crc32c::crc32c(&bytes);
+        bytes.extend_from_slice(&checksum.to_le_bytes());
+        bytes.freeze()
+    }
+
+    /// Reads what [`WatchPosition::to_bytes`] has returned.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidArgument`] for other bytes.
+    pub fn from_bytes(bytes: &[u8]) -> Result<WatchPosition, Error> {
+        let read = || {
+            let (body, checksum) = bytes.split_last_chunk()?;
+            let is_sound = crc32c::crc32c(body) == u32::from_le_bytes(*checksum);
+            let seen = body.strip_prefix(&[POSITION_VERSION]).filter(|_| is_sound)?;
+            Seen::decode(&mut Reader::new(Bytes::copy_from_slice(seen))).ok()
+        };
+        let words =
+            "these bytes are no position of a watch: store those of `WatchPosition::to_bytes`";
+        read().map(WatchPosition).ok_or_else(|| Error::InvalidArgument(words.to_owned()))
+    }
+}

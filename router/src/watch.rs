@@ -1,0 +1,277 @@
+//! Follows the changes of a range of keys, in whichever shards they lie and wherever these are led.
+//!
+//! A watcher keeps one request under way for each shard, which waits at the leader until there are changes. All that it knows
+//! is what it has [seen](Seen), so a request may be repeated or dropped at will.
+//!
+//! Invariants:
+//!
+//! * Each change is returned once, and those of a key in their order. After a gap nothing is returned.
+//! * It holds one answer for each shard at most. While its caller is slow it asks for no more.
+//!
+//! What is absent: keeping the changes (the shards do that), and an order between keys of different shards.
+
+use crate::core::RouterCore;
+use crate::error::RouteError;
+use crate::route::map::RangeMap;
+use crate::route::pending::Pending;
+use crate::router::Router;
+use crate::scan::{gather, unexpected};
+use bytes::Bytes;
+use flotilla_shard::machine::WATCHED_FOR_MS;
+use flotilla_shard::{
+    Answer, Changes, KeyChange, KeyRange, Operation, Origin, Seen, Write, WriteOutcome,
+};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// How long a request waits at the leader. It is sent again then, which shows that the leader lives.
+const WAIT_MS: u32 = 2_000;
+
+/// The answers of all shards have so many bytes together, about; and each at least so many.
+const ANSWERS_BYTES: [usize; 2] = [16 << 20, 16 << 10];
+
+/// How often the shards hear that the keys are still watched. Several times may fail.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(WATCHED_FOR_MS / 12);
+
+/// Why a watcher returns no change.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WatchError {
+    /// A shard no longer has changes that the watcher lacks. It is of no more use.
+    #[error("the watcher has fallen behind")]
+    Behind,
+    /// A shard cannot be reached. The watcher may be asked again, and misses nothing.
+    #[error(transparent)]
+    Route(#[from] RouteError),
+}
+
+/// See the module's documentation.
+pub struct Watcher {
+    core: Arc<RouterCore>,
+    /// How long a shard may be out of reach before the caller hears of it.
+    timeout: Duration,
+    /// Without `page`.
+    seen: Seen,
+    page: Option<Page>,
+    /// The map by which the range is divided.
+    map: Option<Arc<RangeMap>>,
+    /// By their first keys: the parts of the range, each with the number of the request that counts for it.
+    parts: BTreeMap<Bytes, (KeyRange, u64)>,
+    requests: u64,
+    answers: FuturesUnordered<BoxFuture<'static, Answered>>,
+    renewed_at: Instant,
+}
+
+/// The first key of a part, the number of a request, and its result.
+type Answered = (Bytes, u64, Result<Answer, RouteError>);
+
+/// The answer whose changes are being returned.
+struct Page {
+    range: KeyRange,
+    changes: Vec<KeyChange>,
+    returned: usize,
+    through: Option<u64>,
+}
+
+impl Router {
+    /// Watches `range` from now on.
+    ///
+    /// # Errors
+    ///
+    /// [`RouteError`] if a shard cannot be reached within `timeout`, or the cluster has an older format.
+    pub async fn watch_range(
+        &self,
+        range: KeyRange,
+        timeout: Duration,
+    ) -> Result<Watcher, RouteError> {
+        let mut seen = Seen::new(range.clone(), 0);
+        for (part, version) in self.core.have_kept(range, timeout).await? {
+            seen.raise(&part, version);
+        }
+        Ok(Watcher::new(self.core.clone(), seen, timeout))
+    }
+
+    /// Goes on where a watcher, of any node, had `seen` so much.
+    ///
+    /// # Errors
+    ///
+    /// As [`Router::watch_range`].
+    pub async fn watch_from(&self, seen: Seen, timeout: Duration) -> Result<Watcher, RouteError> {
+        self.core.have_kept(seen.range().clone(), timeout).await?;
+        Ok(Watcher::new(self.core.clone(), seen, timeout))
+    }
+}
+
+impl RouterCore {
+    /// Has the shards keep the changes of `range`. Returns their parts and present versions.
+    async fn have_kept(
+        self: &Arc<Self>,
+        range: KeyRange,
+        timeout: Duration,
+    ) -> Result<Vec<(KeyRange, u64)>, RouteError> {
+        if self.refuses_new() {
+            return Err(self.refusal());
+        }
+        let deadline = self.environment.now() + timeout;
+        let start = |range: KeyRange| {
+            let write = Operation::Write(Write::Watch { range: range.clone() });
+            (range, Pending::step(self.clone(), write, Some(Origin::default()), deadline))
+        };
+        let cut = |ranges: &[KeyRange]| -> Vec<_> {
+            let map = self.map.load();
+            ranges.iter().flat_map(|range| map.split(range)).map(start).collect()
+        };
+        let answers = gather(cut(&[range]), cut).await.map_err(|error| match error {
+            // No key is changed.
+            RouteError::Partial { cause } => *cause,
+            error => error,
+        })?;
+        let version_of = |(part, answer)| match answer {
+            Answer::Written(WriteOutcome::Batch { version, .. }) => (part, version),
+            other => unexpected(&other),
+        };
+        Ok(answers.into_iter().map(version_of).collect())
+    }
+}
+
+impl Watcher {
+    fn new(core: Arc<RouterCore>, seen: Seen, timeout: Duration) -> Watcher {
+        let (renewed_at, parts, answers) =
+            (core.environment.now(), BTreeMap::new(), FuturesUnordered::new());
+        Watcher {
+            core,
+            timeout,
+            seen,
+            page: None,
+            map: None,
+            parts,
+            requests: 0,
+            answers,
+            renewed_at,
+        }
+    }
+
+    /// All that was returned so far.
+    pub fn seen(&self) -> Seen {
+        let mut seen = self.seen.clone();
+        self.page.iter().for_each(|page| page.add_to(&mut seen));
+        seen
+    }
+
+    /// The next change.
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<KeyChange, WatchError>> {
+        loop {
+            if let Some(page) = &mut self.page
+                && let Some(change) = page.changes.get(page.returned)
+            {
+                page.returned += 1;
+                return Poll::Ready(Ok(change.clone()));
+            }
+            if let Some(page) = self.page.take() {
+                page.add_to(&mut self.seen);
+                self.ask(page.range);
+            }
+            self.follow_map();
+            self.renew();
+            // A range without keys has no parts, and never changes.
+            let Some((start, number, result)) = ready!(self.answers.poll_next_unpin(context))
+            else {
+                return Poll::Pending;
+            };
+            if let Some((range, _)) = self.parts.get(&start).filter(|(_, own)| *own == number) {
+                self.take_answer(range.clone(), result)?;
+            }
+        }
+    }
+
+    fn take_answer(
+        &mut self,
+        range: KeyRange,
+        result: Result<Answer, RouteError>,
+    ) -> Result<(), WatchError> {
+        let error = match result {
+            Ok(Answer::Changes(Changes::Next { changes, through })) => {
+                self.page = Some(Page { range, changes, returned: 0, through });
+                return Ok(());
+            }
+            Ok(Answer::Changes(Changes::Gone)) => WatchError::Behind,
+            Ok(other) => unexpected(&other),
+            Err(error) => WatchError::Route(error),
+        };
+        // The part is asked for again by the next call, within the borders of that time.
+        self.parts.remove(&range.start);
+        self.map = None;
+        if error == WatchError::Route(RouteError::CrossShard) { Ok(()) } else { Err(error) }
+    }
+
+    /// Divides the range as the shards do. Requests for other parts no longer count.
+    fn follow_map(&mut self) {
+        let map = self.core.map.load_full();
+        if self.map.as_ref().is_some_and(|known| Arc::ptr_eq(known, &map)) {
+            return;
+        }
+        let (mut before, mut new) = (std::mem::take(&mut self.parts), Vec::new());
+        for range in map.split(self.seen.range()) {
+            let same = before.remove(&range.start).filter(|(asked, _)| *asked == range);
+            new.extend(same.is_none().then(|| range.clone()));
+            self.parts.insert(range.start.clone(), same.unwrap_or((range, 0)));
+        }
+        new.into_iter().for_each(|range| self.ask(range));
+        self.map = Some(map);
+    }
+
+    /// The request is a task of its own: it has a deadline, and the caller may pause for long.
+    fn ask(&mut self, range: KeyRange) {
+        let bytes_max = (ANSWERS_BYTES[0] / self.parts.len().max(1)).max(ANSWERS_BYTES[1]) as u32;
+        let seen = Box::new(self.seen.clip(&range));
+        let changes = Operation::Changes { seen, bytes_max, wait_ms: WAIT_MS };
+        let wait = Duration::from_millis(WAIT_MS.into());
+        let deadline = self.core.environment.now() + wait + self.timeout;
+        let asked = Pending::step(self.core.clone(), changes, None, deadline);
+        let (sender, answer) = oneshot::channel();
+        self.core.spawn(asked.map(|result| drop(sender.send(result))));
+        self.requests += 1;
+        let (start, number) = (range.start.clone(), self.requests);
+        self.parts.insert(start.clone(), (range, number));
+        let answer = answer.map(move |it| (start, number, it.unwrap_or(Err(RouteError::Shutdown))));
+        self.answers.push(answer.boxed());
+    }
+
+    fn renew(&mut self) {
+        let now = self.core.environment.now();
+        if now >= self.renewed_at + RENEWAL_INTERVAL {
+            self.renewed_at = now;
+            let (core, range, timeout) =
+                (self.core.clone(), self.seen.range().clone(), self.timeout);
+            // If it fails, the requests for changes do too, and tell the caller.
+            self.core.spawn(async move { drop(core.have_kept(range, timeout).await) });
+        }
+    }
+}
+
+impl Page {
+    /// Adds the changes that were returned.
+    fn add_to(&self, seen: &mut Seen) {
+        let last = self.changes[..self.returned].last();
+        match (self.through.filter(|_| self.returned == self.changes.len()), last) {
+            (Some(version), _) => seen.raise(&self.range, version),
+            // Its command may have changed further keys, which come behind it.
+            (None, Some(last)) => {
+                seen.raise(&self.range, last.version.saturating_sub(1));
+                seen.raise(&KeyRange::new(self.range.start.clone(), last.end()), last.version);
+            }
+            (None, None) => {}
+        }
+    }
+}
+
+impl std::fmt::Debug for Watcher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Watcher").field("range", self.seen.range()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,293 @@
+//! The latest changes of the keys that are watched. A shard without watchers keeps nothing.
+//!
+//! An entry in the log says which keys are watched, so all replicas keep their changes, and the next leader goes on where
+//! this one has ended. How many they keep is their own matter: no outcome of a command depends on it.
+//!
+//! Invariants:
+//!
+//! * Each span has all changes of its keys above its floor. Whatever drops a change raises floors, or ends spans.
+//! * Changes are in the order of their versions, and those of one version in the order of their keys, each key once.
+//!
+//! What is absent: watchers, and waiting for changes (`replica::watchers`).
+
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::command::{Changes, Entry, Happened, KeyChange, Seen};
+use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
+use flotilla_storage::KeyRange;
+use flotilla_storage::store::RowChange;
+use std::collections::VecDeque;
+
+/// Keys count as watched for so long after a watcher has last said so.
+pub const WATCHED_FOR_MS: u64 = 3_600_000;
+
+/// So many bytes of the newest changes are in a checkpoint, a snapshot, or a piece of a handover.
+const PASSED_BYTES_MAX: usize = 1 << 20;
+
+/// With more spans all keys of the shard count as watched. With four times as many, which only handovers bring, neighbours
+/// become one.
+const SPANS_MAX: usize = 256;
+
+/// See the module's documentation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    /// In key order, without overlap.
+    spans: Vec<Span>,
+    changes: VecDeque<KeyChange>,
+    bytes: usize,
+}
+
+/// Keys that are watched.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Span {
+    range: KeyRange,
+    floor: u64,
+    until_ms: u64,
+}
+
+impl History {
+    /// True while no key is watched.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.spans.is_empty()
+    }
+
+    /// The version of the newest change; 0 without one.
+    pub(crate) fn latest(&self) -> u64 {
+        self.changes.back().map_or(0, |change| change.version)
+    }
+
+    /// Keeps the changes of `range` after `version`, in a shard that has the keys of `shard`.
+    pub(super) fn watch(
+        &mut self,
+        range: &KeyRange,
+        shard: &KeyRange,
+        version: u64,
+        stamp_ms: u64,
+    ) {
+        let range = if self.spans.len() < SPANS_MAX { range } else { shard };
+        let until_ms = stamp_ms.saturating_add(WATCHED_FOR_MS);
+        let watched = self.places_in(range);
+        self.spans[watched].iter_mut().for_each(|span| span.until_ms = until_ms);
+        let gaps = KeyRange::gaps_between(self.spans.iter().map(|span| &span.range));
+        let new = gaps.iter().filter_map(|gap| gap.clip(range));
+        self.spans.extend(new.map(|range| Span { range: owned(&range), floor: version, until_ms }));
+        self.join_spans();
+    }
+
+    fn join_spans(&mut self) {
+        self.spans.sort_by(|one, other| one.range.start.cmp(&other.range.start));
+        let are_many = self.spans.len() > 4 * SPANS_MAX;
+        self.spans.dedup_by(|next, span| {
+            let is_alike = (span.floor, span.until_ms) == (next.floor, next.until_ms);
+            let joined = span.range.adjoin(&next.range).filter(|_| is_alike || are_many);
+            let (floor, until_ms) = (span.floor.max(next.floor), span.until_ms.max(next.until_ms));
+            joined.map(|range| *span = Span { range, floor, until_ms }).is_some()
+        });
+    }
+
+    /// The places of the spans that have keys of `range`.
+    fn places_in(&self, range: &KeyRange) -> std::ops::Range<usize> {
+        let first = self.first_behind(&range.start);
+        let begins_inside =
+            |span: &Span| range.end.as_ref().is_none_or(|end| span.range.start < end);
+        first..self.spans.partition_point(begins_inside).max(first)
+    }
+
+    fn places_of(&self, key: &[u8]) -> std::ops::Range<usize> {
+        let at = self.first_behind(key);
+        at..at + usize::from(self.spans.get(at).is_some_and(|span| span.range.start <= key))
+    }
+
+    /// The place of the first span that ends behind `key`.
+    fn first_behind(&self, key: &[u8]) -> usize {
+        self.spans.partition_point(|span| span.range.end.as_ref().is_some_and(|end| end <= key))
+    }
+
+    /// Ends the spans that no watcher has asked for in time. Looks once in a minute of the shard's clock.
+    pub(super) fn advance(&mut self, from_ms: u64, to_ms: u64) {
+        if !self.is_empty() && from_ms / 60_000 != to_ms / 60_000 {
+            self.spans.retain(|span| span.until_ms > to_ms);
+            self.free_if_empty();
+        }
+    }
+
+    fn free_if_empty(&mut self) {
+        if self.is_empty() {
+            *self = History::default();
+        }
+    }
+
+    /// Copies of those of `changes` that are watched: slices would keep whole entries of the log in memory. A row of version 0
+    /// gets that of its command.
+    pub(super) fn watched(&self, changes: &[RowChange]) -> Vec<Happened> {
+        if self.is_empty() {
+            return Vec::new();
+        }
+        let own =
+            |key: &Bytes| (!self.places_of(key).is_empty()).then(|| Bytes::copy_from_slice(key));
+        let put = |key, value: &Bytes, version, expires_at_ms| {
+            let (key, value) = (own(key)?, Bytes::copy_from_slice(value));
+            Some(Happened::Put(key, Entry { value, version, expires_at_ms, left_ms: None }))
+        };
+        let watched = changes.iter().filter_map(|change| match change {
+            RowChange::Put { key, value, expires_at_ms, .. } => put(key, value, 0, *expires_at_ms),
+            RowChange::Restore { key, row } => put(key, &row.value, row.version, row.expires_at_ms),
+            RowChange::Delete { key } => own(key).map(Happened::Deleted),
+            RowChange::DeleteRange(range) => {
+                (!self.places_in(range).is_empty()).then(|| Happened::Cleared(owned(range)))
+            }
+        });
+        watched.collect()
+    }
+
+    /// Adds what the command with `version` has done.
+    pub(super) fn record(&mut self, version: u64, watched: Vec<Happened>) {
+        // Backwards, so that the last change of a key is the one that stays.
+        let mut changes: Vec<_> =
+            watched.into_iter().rev().map(|what| KeyChange { version, what }).collect();
+        changes.sort_by(|one, other| one.start().cmp(other.start()));
+        changes.dedup_by(|earlier, last| earlier.start() == last.start());
+        for mut change in changes {
+            if let Happened::Put(_, Entry { version: own @ 0, .. }) = &mut change.what {
+                *own = version;
+            }
+            self.bytes += change.bytes();
+            self.changes.push_back(change);
+        }
+    }
+
+    /// Drops the oldest changes beyond `bytes_max`.
+    pub(crate) fn trim(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max
+            && let Some(change) = self.changes.pop_front()
+        {
+            self.bytes -= change.bytes();
+            self.raise_floors(&change);
+        }
+    }
+
+    fn raise_floors(&mut self, dropped: &KeyChange) {
+        let places = match &dropped.what {
+            _ if planted(Mutation::DropChangesSilently) => return,
+            Happened::Cleared(range) => self.places_in(range),
+            _ => self.places_of(dropped.start()),
+        };
+        self.spans[places].iter_mut().for_each(|span| span.floor = span.floor.max(dropped.version));
+    }
+
+    /// What is passed on about `range`.
+    pub(crate) fn newest_of(&self, range: &KeyRange) -> History {
+        let mut part = History { spans: self.spans_in(range).collect(), ..History::default() };
+        let mut changes = self.changes.iter().rev().filter_map(|change| change.clip(range));
+        for change in changes.by_ref() {
+            if part.bytes + change.bytes() > PASSED_BYTES_MAX {
+                part.raise_floors(&change);
+                break;
+            }
+            part.bytes += change.bytes();
+            part.changes.push_front(change);
+        }
+        changes.for_each(|change| part.raise_floors(&change));
+        part
+    }
+
+    fn spans_in(&self, range: &KeyRange) -> impl Iterator<Item = Span> {
+        let spans = self.spans[self.places_in(range)].iter();
+        spans.filter_map(|span| Some(Span { range: span.range.clip(range)?, ..*span }))
+    }
+
+    /// Keeps only what concerns `ranges`, which are in key order.
+    pub(super) fn keep(&mut self, ranges: &[KeyRange]) {
+        self.spans = ranges.iter().flat_map(|range| self.spans_in(range)).collect();
+        let parts = |change: KeyChange| ranges.iter().filter_map(move |range| change.clip(range));
+        self.changes = std::mem::take(&mut self.changes).into_iter().flat_map(parts).collect();
+        self.bytes = self.changes.iter().map(KeyChange::bytes).sum();
+        self.free_if_empty();
+    }
+
+    /// Takes what another shard has kept about `range`, whose keys come from there. Nothing may be kept about them here.
+    pub(super) fn absorb(&mut self, mut other: History, range: &KeyRange) {
+        other.keep(std::slice::from_ref(range));
+        if other.is_empty() {
+            return;
+        }
+        self.spans.extend(other.spans);
+        self.join_spans();
+        self.bytes += other.bytes;
+        self.changes.extend(other.changes);
+        let order = |one: &KeyChange, next: &KeyChange| {
+            (one.version, one.start()).cmp(&(next.version, next.start()))
+        };
+        self.changes.make_contiguous().sort_by(order);
+    }
+
+    /// The next changes that a watcher lacks, in a shard that has `version`: up to the one that reaches `bytes_max`.
+    pub(crate) fn next(&self, seen: &Seen, version: u64, bytes_max: usize) -> Changes {
+        if !seen.parts().all(|(range, seen)| seen <= version && self.has_all(&range, seen)) {
+            return Changes::Gone;
+        }
+        let lowest = seen.parts().map(|(_, seen)| seen).min().unwrap_or(version);
+        let first = self.changes.partition_point(|change| change.version <= lowest);
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        for change in self.changes.range(first..) {
+            if bytes >= bytes_max.max(1) {
+                return Changes::Next { changes, through: None };
+            }
+            let before = changes.len();
+            match &change.what {
+                Happened::Cleared(range) => {
+                    let lacking = seen.parts_in(range).filter(|(_, seen)| *seen < change.version);
+                    changes.extend(lacking.filter_map(|(part, _)| change.clip(&part)));
+                }
+                _ if seen.lacks(change.start(), change.version) => changes.push(change.clone()),
+                _ => {}
+            }
+            bytes += changes[before..].iter().map(KeyChange::bytes).sum::<usize>();
+        }
+        Changes::Next { changes, through: Some(version) }
+    }
+
+    /// True if all changes of `range` after `version` are there.
+    fn has_all(&self, range: &KeyRange, version: u64) -> bool {
+        let mut spans = self.spans_in(range);
+        let kept = spans.try_fold(KeyRange::empty(), |kept, span| {
+            kept.adjoin(&span.range).filter(|_| span.floor <= version)
+        });
+        kept.is_some_and(|kept| kept.covers(range))
+    }
+
+    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
+        out.list(&self.spans, |span, out| {
+            out.range(&span.range);
+            out.u64(span.floor);
+            out.u64(span.until_ms);
+        });
+        out.u32(self.changes.len() as u32);
+        self.changes.iter().for_each(|change| change.encode(out));
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<History, DecodeError> {
+        let spans = input.list(5 + 16, |input| {
+            Ok(Span { range: owned(&input.range()?), floor: input.u64()?, until_ms: input.u64()? })
+        })?;
+        let copy = |mut change: KeyChange| {
+            match &mut change.what {
+                Happened::Put(key, entry) => {
+                    *key = Bytes::copy_from_slice(key);
+                    entry.value = Bytes::copy_from_slice(&entry.value);
+                }
+                Happened::Deleted(key) => *key = Bytes::copy_from_slice(key),
+                Happened::Cleared(range) => *range = owned(range),
+            }
+            change
+        };
+        let changes: VecDeque<_> = KeyChange::decode_list(input)?.into_iter().map(copy).collect();
+        Ok(History { spans, bytes: changes.iter().map(KeyChange::bytes).sum(), changes })
+    }
+}
+
+/// A copy that keeps no entry of the log in memory.
+fn owned(range: &KeyRange) -> KeyRange {
+    let end = range.end.as_deref().map(Bytes::copy_from_slice);
+    KeyRange::new(Bytes::copy_from_slice(&range.start), end)
+}

@@ -1,0 +1,108 @@
+//! Watchers ask the leader for the changes that they lack, and wait there while there are none.
+//!
+//! Invariants:
+//!
+//! * A watcher gets only changes that are applied, and only of keys that the shard has at that moment.
+//! * A replica that no longer leads sends its watchers on. One that has not noticed that yet only delays them.
+//!
+//! What is absent: which changes are kept (`machine::history`), and watchers of several shards (the router's `watch`).
+
+use super::Replica;
+use crate::command::Changes;
+use crate::replica::effects::{Effects, Now, answer, refuse};
+use crate::replica::reads::ReadRequest;
+use crate::replica::state::watchers::Watcher;
+use crate::request::{Answer, Operation, Refusal};
+use flotilla_raft::Time;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The bytes of changes that one replica keeps, and that those of a lane share.
+const KEPT_BYTES_MAX: usize = 16 << 20;
+const LANE_BYTES_MAX: usize = 64 << 20;
+
+/// The longest wait, the largest answer, and the most watchers that wait, whatever they ask for.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+const WAITING_MAX: usize = 65_536;
+
+impl Replica {
+    /// Has the replica share the memory for changes with all others that got the same `keepers`.
+    pub(crate) fn attach_keepers(&mut self, keepers: &Rc<()>) {
+        self.watchers.keepers = Rc::downgrade(keepers);
+    }
+
+    /// Serves a read that is confirmed, or lets it wait.
+    pub(super) fn serve_changes(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
+        let Operation::Changes { seen, bytes_max, wait_ms } = read.operation else {
+            unreachable!("only watchers come here")
+        };
+        if self.watchers.waiting.len() >= WAITING_MAX {
+            let busy = Refusal::Busy { retry_after: self.options.retry_after };
+            return refuse(read.reply, read.permit, busy, effects);
+        }
+        let left = read.deadline.saturating_duration_since(now.instant);
+        let wait = Duration::from_millis(wait_ms.into()).min(WAIT_MAX).min(left / 2);
+        let bytes_max = (bytes_max as usize).min(ANSWER_BYTES_MAX);
+        self.serve_watcher(
+            now,
+            Watcher { seen, bytes_max, until: now.time + wait, reply: read.reply },
+            effects,
+        );
+    }
+
+    fn serve_watcher(&mut self, now: &Now, mut watcher: Watcher, effects: &mut Effects) {
+        if !self.machine.has_range(watcher.seen.range()) {
+            let refusal = Refusal::OutOfRange { descriptor: self.descriptor().clone() };
+            return answer(watcher.reply, Err(refusal), effects);
+        }
+        if self.machine.restoring().is_some_and(|it| it.range.clip(watcher.seen.range()).is_some())
+        {
+            return answer(watcher.reply, Err(Refusal::Restoring), effects);
+        }
+        let version = self.version();
+        let mut changes = self.machine.history().next(&watcher.seen, version, watcher.bytes_max);
+        if changes != Changes::Gone && changes.list().is_empty() && now.time < watcher.until {
+            // The next look begins here.
+            let range = watcher.seen.range().clone();
+            watcher.seen.raise(&range, version);
+            self.watchers.due = Some(watcher.until.min(self.watchers_tick()));
+            return self.watchers.waiting.push(watcher);
+        }
+        let clock = self.read_clock(now, true);
+        changes.for_each_entry(&mut |entry| clock.convert_times(entry));
+        answer(watcher.reply, Ok(Answer::Changes(changes)), effects);
+    }
+
+    /// When [`Replica::tend_watchers`] is needed next, unless entries are applied.
+    pub(super) fn watchers_tick(&self) -> Time {
+        self.watchers.due.unwrap_or(Time::NEVER)
+    }
+
+    /// Answers the watchers for which there is news, or whose time is over. Then drops the changes that exceed the limit.
+    pub(super) fn tend_watchers(&mut self, now: &Now, effects: &mut Effects) {
+        if self.machine.history().is_empty() && self.watchers.waiting.is_empty() {
+            self.watchers.keeping = None;
+            return;
+        }
+        let state = (self.machine.history().latest(), self.descriptor().epoch.version);
+        let has_news = std::mem::replace(&mut self.watchers.looked, state) != state;
+        if has_news || self.watchers_tick() <= now.time {
+            self.watchers.due = None;
+            for watcher in std::mem::take(&mut self.watchers.waiting) {
+                self.serve_watcher(now, watcher, effects);
+            }
+        }
+        self.watchers.keeping = self.watchers.keepers.upgrade();
+        let keepers = self.watchers.keepers.strong_count().saturating_sub(1).max(1);
+        self.machine.trim_history(KEPT_BYTES_MAX.min(LANE_BYTES_MAX / keepers));
+    }
+
+    /// Refuses all watchers that wait.
+    pub(super) fn refuse_watchers(&mut self, refusal: &Refusal, effects: &mut Effects) {
+        self.watchers.due = None;
+        for watcher in self.watchers.waiting.drain(..) {
+            answer(watcher.reply, Err(refusal.clone()), effects);
+        }
+    }
+}

@@ -16,13 +16,18 @@ const NOBODY: u32 = 65534;
 /// Runs the test of this name again, in a process that `prepare` has changed. Returns true in that
 /// process.
 fn is_alone(test: &str, prepare: impl FnOnce(&mut Command)) -> bool {
+    runs_alone(&format!("embedded_places::{test}"), prepare)
+}
+
+/// The same for a test of any module, by its whole name.
+pub fn runs_alone(test: &str, prepare: impl FnOnce(&mut Command)) -> bool {
     const ALONE: &str = "FLOTILLA_TEST_ALONE";
     if std::env::var_os(ALONE).is_some() {
         return true;
     }
     // Not by its path, which the other user may be unable to enter.
     let mut command = Command::new("/proc/self/exe");
-    command.args(["--exact", &format!("embedded_places::{test}")]).env(ALONE, "1");
+    command.args(["--exact", test]).env(ALONE, "1");
     prepare(&mut command);
     let output = command.output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
@@ -55,7 +60,7 @@ fn a_program_may_change_its_current_directory() {
     assert_eq!(fs::read_dir(&elsewhere).unwrap().count(), 0, "nothing is written there");
 
     std::env::set_current_dir(home.path().join("data")).unwrap();
-    let db = BlockingEngine::open("").unwrap();
+    let db = BlockingEngine::open(".").unwrap();
     for n in 0..12 {
         assert_eq!(db.get([n]).unwrap().unwrap(), vec![n; 1 << 20]);
     }
@@ -121,7 +126,7 @@ fn a_directory_may_lie_where_its_user_cannot_list() {
 }
 
 /// All files below `directory`.
-fn files(directory: &Path) -> Vec<PathBuf> {
+pub fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let below = |path: PathBuf| if path.is_dir() { files(&path) } else { vec![path] };
     entries.flat_map(below).collect()

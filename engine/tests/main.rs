@@ -9,6 +9,7 @@ mod embedded;
 mod embedded_api;
 mod embedded_cluster;
 mod embedded_ends;
+mod embedded_lifecycle;
 mod embedded_places;
 mod embedded_transactions;
 mod full_disk;

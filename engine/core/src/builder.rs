@@ -66,6 +66,8 @@ pub struct Builder {
     pub(crate) memtable_bytes: Option<u64>,
     pub(crate) merged_memtable_bytes: Option<u64>,
     pub(crate) cache_bytes: Option<usize>,
+    /// The start creates the directory, and the end removes it.
+    pub(crate) is_temporary: bool,
 }
 
 impl fmt::Debug for Builder {
@@ -96,6 +98,7 @@ impl Builder {
             memtable_bytes: None,
             merged_memtable_bytes: None,
             cache_bytes: None,
+            is_temporary: false,
         }
     }
 

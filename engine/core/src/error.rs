@@ -281,6 +281,11 @@ impl fmt::Display for Error {
                  without it",
                 losses.join("; ")
             ),
+            Error::DiskFull => f.write_str(
+                "the disk of the shard's leader is full, or has less free than its reserve: only reads and \
+                 deletes are served; free some space, or lower the reserve (256 MiB by default) with \
+                 Builder::disk_reserve_bytes or the setting storage.disk_reserve",
+            ),
             Error::Shutdown => f.write_str("the engine is shut down"),
             Error::Options(text) => write!(f, "cannot start: {text}"),
             Error::DirectoryInUse { directory } => write!(

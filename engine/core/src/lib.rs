@@ -40,6 +40,7 @@ mod snapshot;
 pub mod splits;
 mod start;
 mod status;
+mod temporary;
 mod upgrade;
 
 pub use batch::WriteBatch;

@@ -4,6 +4,7 @@
 //! (`options`).
 
 use crate::builder::Builder;
+use crate::data::temporary::TemporaryDirectory;
 use crate::leases::{ClockDrift, ReadMode};
 use crate::memory::Sizes;
 use crate::options::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -117,6 +118,8 @@ pub struct NodeOptions {
     /// The other nodes are lost, and the directory is a copy that no other process uses: its replicas go on alone. Takes
     /// what the start finds.
     pub alone: Option<Arc<Mutex<Remaining>>>,
+    /// The directory that is removed once all nodes in it have stopped.
+    pub temporary: Option<Arc<TemporaryDirectory>>,
 }
 
 /// What a node that goes on alone has of its cluster.
@@ -171,6 +174,7 @@ impl NodeOptions {
             accept_data_loss: false,
             accept_old_copies: false,
             alone: None,
+            temporary: None,
         }
     }
 

@@ -10,6 +10,7 @@ use crate::builder::Builder;
 use crate::data::directory::JOURNAL;
 use crate::data::owner::Owner;
 use crate::data::takeover;
+use crate::data::temporary::TemporaryDirectory;
 use crate::engine::{Engine, Member};
 use crate::error::Error;
 use crate::memory::Sizes;
@@ -23,6 +24,7 @@ use flotilla_router::tls::Tls;
 use flotilla_shard::NodeId;
 use prometheus::Registry;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Maximum number of nodes of [`Builder::replicas`].
 const REPLICAS_MAX: u64 = 9;
@@ -36,6 +38,7 @@ impl Engine {
     ///
     /// # Errors
     ///
+    /// * [`Error::Options`] if the path is empty.
     /// * [`Error::DirectoryInUse`] if another engine uses the directory.
     /// * [`Error::Directory`] if it belongs to another node or cluster.
     /// * [`Error::DataLost`], [`Error::Storage`] and [`Error::Corrupt`] if it cannot be read.
@@ -113,6 +116,10 @@ impl Builder {
 
     /// The options of each node of this process.
     fn nodes(mut self) -> Result<Vec<NodeOptions>, Error> {
+        if self.is_temporary {
+            let created = TemporaryDirectory::create(&self.options.directory)?;
+            self.options.temporary = Some(Arc::new(created));
+        }
         // Only a node that completed its bootstrap has a journal.
         let has_journal = |directory: &Path| directory.join(JOURNAL).exists();
         let folder = |id: u64| self.options.directory.join(format!("node-{id}"));
@@ -142,6 +149,7 @@ impl Builder {
             zone: self.options.zone.clone(),
             tls: Tls::default(),
             alone: None,
+            temporary: self.options.temporary.clone(),
             ..self.options
         };
         Ok((1..=count).map(node).collect())
@@ -197,10 +205,15 @@ impl Builder {
     }
 }
 
-/// Makes the path absolute, in case the program changes its current directory. An empty path means that
-/// one.
+/// Makes the path absolute, in case the program changes its current directory.
 fn absolute(directory: &Path) -> Result<PathBuf, Error> {
-    let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
+    // Usually a variable that is not set: the data would land wherever the program was started.
+    if directory.as_os_str().is_empty() {
+        return refuse(
+            "the path of the data directory is empty: name a directory, \".\" for the current one, or use \
+             Engine::temporary() in a test",
+        );
+    }
     std::path::absolute(directory).map_err(|error| {
         Error::Storage(format!(
             "the data directory {} is relative, and the current directory is gone: {error}",

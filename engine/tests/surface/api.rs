@@ -94,6 +94,9 @@ fn traits() {
 fn engine(db: &Engine, directory: &Path) {
     future::<Result<Engine, Error>>(Engine::open(directory));
     let _: Builder = Engine::builder(directory);
+    future::<Result<Engine, Error>>(Engine::temporary());
+    let _: fn() -> Builder = Builder::temporary;
+    let _: fn() -> Result<BlockingEngine, Error> = BlockingEngine::temporary;
     let _: fn(&Engine) -> Limits = Engine::limits;
     let _: fn(&Engine) -> Duration = Engine::request_timeout;
     let _: fn(&Engine) -> BlockingEngine = Engine::blocking;

@@ -6,7 +6,7 @@
 //! * [`sealed`] reads and replaces small files; [`lists`] has those of replicas and of nodes.
 //! * [`starts`] remembers the last start of each peer, [`lineage`] those of the directory itself: so copies of
 //!   directories are recognized.
-//! * [`marks`] names the replicas of an old copy.
+//! * [`marks`] names the replicas of an old copy; [`temporary`] removes the directory of a test.
 //! * [`disk`] measures free space and write latency while the node runs, and [`speed`] judges its syncs.
 
 pub(crate) mod directory;
@@ -21,3 +21,4 @@ pub(crate) mod sealed;
 pub(crate) mod speed;
 pub(crate) mod starts;
 pub(crate) mod takeover;
+pub(crate) mod temporary;

@@ -110,6 +110,7 @@ impl Engine {
 
 impl Drop for EngineShared {
     fn drop(&mut self) {
+        super::dropped::end_if_temporary(&self.nodes);
         if self.nodes.begin_stop() {
             tracing::warn!(
                 "an engine was dropped without shutdown(); it ends in the background, and its directory \

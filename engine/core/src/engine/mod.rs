@@ -20,6 +20,7 @@
 
 mod cluster;
 mod collector;
+mod dropped;
 mod lifecycle;
 mod nodes;
 mod placement;

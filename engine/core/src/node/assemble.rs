@@ -37,7 +37,7 @@ use flotilla_shard::{
 };
 use flotilla_storage::fs::{RealFs, free_bytes};
 use flotilla_storage::journal::{
-    Completion, Journal, JournalHealth, JournalMetrics, JournalOptions, JournalThread,
+    Completion, Journal, JournalError, JournalHealth, JournalMetrics, JournalOptions, JournalThread,
 };
 use flotilla_storage::store::{
     CheckpointCompletion, CheckpointHandle, Checkpointer, ReadPool, Store, StoreMetrics,
@@ -102,14 +102,15 @@ pub(super) async fn assemble(
 
     let slot = TransportSlot::new();
     let budget = Budget::paced(options.budget_bytes, Pace::of_budget(options.budget_bytes));
+    let (outbox, routed) = (Arc::new(slot.clone()), RouterMetrics::register(&registry));
+    let routing = router_options(&options);
     let router = Router::new(
-        router_options(&options),
+        routing,
         lanes.clone(),
-        Arc::new(slot.clone()),
+        outbox.clone(),
         budget.clone(),
-        RouterMetrics::register(&registry).map_err(failed)?,
+        routed.map_err(failed)?,
     );
-    let outbox = Arc::new(slot.clone());
     let to_pack = (store.clone(), checkpointer.handle());
     let (snapshot_handle, snapshots) =
         start_snapshots(&options, &directory, to_pack, &outbox, &lanes, metrics.snapshots)?;
@@ -154,6 +155,7 @@ pub(super) async fn assemble(
         directory: path,
         port: port.clone(),
         health,
+        is_temporary: options.temporary.is_some(),
         parts: Mutex::new(Some(NodeHandles { upgrade: upgrades.handle(), changes, opener })),
         running: Mutex::new(Some(Running {
             router,
@@ -170,6 +172,7 @@ pub(super) async fn assemble(
             lifecycle,
             nodes,
             upgrades,
+            temporary: options.temporary,
         })),
         ends_with_process: AtomicBool::new(false),
     })
@@ -465,7 +468,7 @@ fn open_disk(
     };
     let (journal, recovery) =
         Journal::open(Arc::new(RealFs), directory.path().join(JOURNAL), journal_options)
-            .map_err(|error| Error::Storage(error.to_string()))?;
+            .map_err(journal_failed)?;
     let usual = StoreOptions::default();
     let store_options = StoreOptions {
         cache_bytes: options.cache_bytes,
@@ -484,6 +487,17 @@ fn open_disk(
     let opened =
         recovery::recover(options, directory, bootstrap, journal, recovery, store, states)?;
     Ok((opened, metrics))
+}
+
+/// A first start on a small disk ends here, before the reserve is looked at.
+fn journal_failed(error: JournalError) -> Error {
+    match error {
+        JournalError::Full { .. } => Error::Storage(format!(
+            "{error}; a small disk needs smaller journal files (Builder::segment_bytes, storage.segment_bytes) and \
+             a smaller reserve (Builder::disk_reserve_bytes, storage.disk_reserve)"
+        )),
+        other => failed(other),
+    }
 }
 
 fn router_options(options: &NodeOptions) -> RouterOptions {

@@ -89,6 +89,7 @@ pub(crate) struct Node {
     running: Mutex<Option<Running>>,
     /// The process ends after the shutdown: see [`stop`].
     ends_with_process: AtomicBool,
+    is_temporary: bool,
 }
 
 /// Handles to parts of a running node, for its operators.
@@ -248,6 +249,11 @@ impl Node {
     /// The data directory.
     pub(crate) fn directory(&self) -> &std::path::Path {
         &self.directory
+    }
+
+    /// True if the data directory is removed at the end.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.is_temporary
     }
 
     /// The router, for operations on any shard.

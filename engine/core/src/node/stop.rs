@@ -29,6 +29,7 @@ use super::upgrade::Upgrades;
 use crate::data::directory::Directory;
 use crate::data::disk::DiskMonitor;
 use crate::data::takeover::Ending;
+use crate::data::temporary::TemporaryDirectory;
 use crate::error::Error;
 use flotilla_router::Router;
 use flotilla_router::peer::LocalNetwork;
@@ -66,6 +67,7 @@ pub(super) struct Running {
     pub(super) lifecycle: LifecycleService,
     pub(super) nodes: NodesService,
     pub(super) upgrades: Upgrades,
+    pub(super) temporary: Option<Arc<TemporaryDirectory>>,
 }
 
 impl Node {
@@ -183,9 +185,15 @@ impl Running {
         self.lifecycle.stop();
         self.snapshots.shutdown();
         let journaled = self.journal.shutdown();
-        let Running { checkpointer, lanes, pool, .. } = self;
-        let rest =
-            StoreThreads { checkpointer, lanes, pool, _directory: directory, _ending: ending };
+        let Running { checkpointer, lanes, pool, temporary, .. } = self;
+        let rest = StoreThreads {
+            checkpointer,
+            lanes,
+            pool,
+            _directory: directory,
+            _ending: ending,
+            _temporary: temporary,
+        };
         (rest, journaled.map_err(|error| Error::Storage(error.to_string())))
     }
 }
@@ -199,6 +207,8 @@ struct StoreThreads {
     _directory: Option<Directory>,
     /// A successor waits as long as this stands.
     _ending: Ending,
+    /// Removed when nothing writes to it any more.
+    _temporary: Option<Arc<TemporaryDirectory>>,
 }
 
 impl StoreThreads {

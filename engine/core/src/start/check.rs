@@ -91,7 +91,8 @@ impl Builder {
             return refuse("key_bytes_max must be at least 1");
         }
         let segment_bytes_min = segment_bytes_min(options.value_bytes_max);
-        if options.segment_bytes < segment_bytes_min {
+        // The journal lengthens its files for long entries, which takes space that was not allocated in advance.
+        if options.segment_bytes < segment_bytes_min && !self.is_temporary {
             return refuse(format!(
                 "segment_bytes {} is too small for value_bytes_max {}: at least {segment_bytes_min}",
                 options.segment_bytes, options.value_bytes_max

@@ -1,0 +1,86 @@
+//! The beginning and the end of an embedded engine: temporary directories, and what is left after a shutdown.
+
+use crate::embedded_places::{files, runs_alone};
+use flotilla::{
+    BlockingEngine, Builder, Engine, Error, KEY_BYTES_MAX, VALUE_BYTES_MAX, WriteBatch,
+};
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+
+/// Runs the test again in a process with an empty directory for temporary files. Returns true in that process.
+fn has_own_temporary_files(test: &str) -> bool {
+    let directory = tempfile::tempdir().unwrap();
+    runs_alone(&format!("embedded_lifecycle::{test}"), |command| {
+        command.env("TMPDIR", directory.path());
+    })
+}
+
+fn temporary_directories() -> usize {
+    fs::read_dir(std::env::temp_dir()).unwrap().count()
+}
+
+#[test]
+fn a_temporary_engine_is_small_and_leaves_nothing() {
+    if !has_own_temporary_files("a_temporary_engine_is_small_and_leaves_nothing") {
+        return;
+    }
+    let (db, other) = (BlockingEngine::temporary().unwrap(), BlockingEngine::temporary().unwrap());
+    db.put("key", "value").unwrap();
+    assert_eq!((other.get("key").unwrap(), temporary_directories()), (None, 2));
+    other.shutdown().unwrap();
+    assert_eq!(temporary_directories(), 1, "although a handle is left");
+
+    let sizes = files(&std::env::temp_dir()).into_iter().flat_map(fs::metadata);
+    let taken: u64 = sizes.map(|file| file.blocks() * 512).sum();
+    assert!(taken < 8 << 20, "{taken} bytes");
+
+    let last = db.clone();
+    drop(db);
+    assert!(last.get("key").unwrap().is_some());
+    drop(last);
+    assert_eq!(temporary_directories(), 0);
+
+    let replicated = Builder::temporary().replicas(3).start_blocking().unwrap();
+    replicated.put("key", "value").unwrap();
+    drop(replicated);
+    assert!(Builder::temporary().segment_bytes(1).start_blocking().is_err());
+    assert_eq!(temporary_directories(), 0, "also after a start that failed");
+
+    fs::remove_dir(std::env::temp_dir()).unwrap();
+    let refused = BlockingEngine::temporary().unwrap_err();
+    assert_eq!(refused.io_kind(), Some(ErrorKind::NotFound));
+    assert!(refused.to_string().contains("TMPDIR"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_temporary_engine_has_the_usual_limits() {
+    for replicas in [1, 3] {
+        let builder = Builder::temporary().replicas(replicas);
+        let db = builder.request_timeout(std::time::Duration::from_secs(60)).start().await.unwrap();
+        let (key, value) = (vec![1; KEY_BYTES_MAX as usize], vec![2; VALUE_BYTES_MAX as usize]);
+        db.put(key.clone(), value.clone()).await.unwrap();
+        let mut batch = WriteBatch::new();
+        batch.put("a", value.clone()).put("b", value.clone()).put("c", value.clone());
+        db.write(batch).await.unwrap();
+        for key in [&key[..], b"c"] {
+            assert!(db.get(key).await.unwrap().unwrap() == value);
+        }
+        db.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn an_empty_path_is_refused() {
+    let Err(Error::Options(text)) = Engine::open("").await else { panic!("it is not refused") };
+    assert!(text.contains("is empty") && text.contains("Engine::temporary()"), "{text}");
+}
+
+#[tokio::test]
+async fn a_disk_with_less_than_the_reserve_names_its_setting() {
+    let db = Builder::temporary().disk_reserve_bytes(u64::MAX).start().await.unwrap();
+    let refused = db.put("key", "value").await.unwrap_err();
+    assert_eq!(refused, Error::DiskFull);
+    let text = refused.to_string();
+    assert!(text.contains("disk_reserve_bytes") && text.contains("storage.disk_reserve"), "{text}");
+}

@@ -42,6 +42,7 @@ mod snapshot;
 pub mod splits;
 mod start;
 mod status;
+mod temporary;
 pub mod typed;
 mod upgrade;
 mod watch;

@@ -22,6 +22,7 @@
 mod chains;
 mod cluster;
 mod collector;
+mod dropped;
 mod lifecycle;
 mod nodes;
 mod placement;

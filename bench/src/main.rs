@@ -14,7 +14,7 @@ use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
 use flotilla::server::process::{ServeArgs, arguments, outlives_terminal, serve};
 use flotilla_bench::benchmark::interrupt::Interrupt;
-use flotilla_bench::benchmark::{compare, idle, peers, run, scale};
+use flotilla_bench::benchmark::{compare, embedded, idle, peers, run, scale};
 use flotilla_bench::cluster::{Cluster, ClusterArgs};
 use flotilla_bench::faults::{
     absence, backups, chaos, crash, edges, elastic, endurance, failover, increments, overload,
@@ -48,6 +48,8 @@ enum Command {
     Scale(Box<scale::ScaleArgs>),
     /// Measure the CPU time and memory of idle shards: after the start, later, and with a dead node.
     Idle(idle::IdleArgs),
+    /// Measure the engine inside of a program, beside redb and fjall; and check its watches.
+    Embedded(embedded::EmbeddedArgs),
     /// Check for regressions between two stored results, or two builds that run alternately.
     Compare(Box<compare::CompareArgs>),
     /// Run a node, like `flotilla serve`.
@@ -260,6 +262,7 @@ async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode
         },
         Command::Scale(args) => scale::run(&args, interrupt).await,
         Command::Idle(args) => idle::run(&args).await,
+        Command::Embedded(args) => embedded::run(&args).await,
         Command::Peers(args) => peers::run(&args, interrupt).await,
         Command::Cluster(args) => keep_cluster(&args).await,
         Command::Failover(args) => failover::run(&args).await,

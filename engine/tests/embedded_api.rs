@@ -118,18 +118,19 @@ async fn updates_from_many_lose_nothing() {
     assert_eq!(db.get("count").await.unwrap(), None);
     assert_eq!(db.read_modify_write("count", |_| None).await.unwrap(), None);
 
-    // Another write interferes with every attempt.
+    // Another write interferes: the second run has locked the key.
     let blocking = db.blocking();
-    let mut calls = 0;
-    let fought_over = db.read_modify_write("count", |_| {
-        calls += 1;
-        blocking.put("count", calls.to_string()).unwrap();
+    let mut seen = Vec::new();
+    let fought_over = db.read_modify_write("count", |entry| {
+        seen.push(entry.map(|entry| entry.value.clone()));
+        if entry.is_none() {
+            blocking.put("count", "other").unwrap();
+        }
         Some("mine".into())
     });
-    let error = fought_over.await.unwrap_err();
-    assert_eq!(error, Error::Conflict { attempts: 64 });
-    assert!(error.is_retryable() && !error.maybe_committed());
-    assert_eq!(db.get("count").await.unwrap().as_deref(), Some(&b"64"[..]));
+    let version = fought_over.await.unwrap();
+    assert_eq!(seen.last(), Some(&Some("other".into())));
+    assert_eq!(entry(&db, "count").await.map(|entry| entry.version), version);
     db.shutdown().await.unwrap();
 }
 

@@ -12,7 +12,7 @@ use flotilla_shard::{Answer, KeyRange, Operation};
 use std::sync::atomic::Ordering;
 
 impl Router {
-    /// The linearizable answer to a get, if this thread can find it now. Unless it `may_block`, the disk is not read.
+    /// The linearizable answer to a get, or to a page of one shard, if this thread can find it now. Unless it `may_block`, the disk is not read.
     pub fn read_directly(&self, read: &Operation, may_block: bool) -> Option<Answer> {
         let (core, begun) = (&self.core, self.core.environment.now());
         if core.refuses_new() || core.closed.load(Ordering::Acquire) {

@@ -257,16 +257,8 @@ impl Watcher {
 impl Page {
     /// Adds the changes that were returned.
     fn add_to(&self, seen: &mut Seen) {
-        let last = self.changes[..self.returned].last();
-        match (self.through.filter(|_| self.returned == self.changes.len()), last) {
-            (Some(version), _) => seen.raise(&self.range, version),
-            // Its command may have changed further keys, which come behind it.
-            (None, Some(last)) => {
-                seen.raise(&self.range, last.version.saturating_sub(1));
-                seen.raise(&KeyRange::new(self.range.start.clone(), last.end()), last.version);
-            }
-            (None, None) => {}
-        }
+        let through = self.through.filter(|_| self.returned == self.changes.len());
+        seen.pass(&self.range, self.changes[..self.returned].last(), through);
     }
 }
 

@@ -49,8 +49,27 @@ fn write() -> impl Strategy<Value = Write> {
             .prop_map(|(requirements, rows)| Write::Conditional { requirements, rows }),
         3 => (range(), transaction_step())
             .prop_map(|(range, step)| Write::Transaction { range, step: Box::new(step) }),
+        1 => range().prop_map(|range| Write::Watch { range }),
+        1 => (vec(requirement(), 0..3), vec(simple_write(), 0..9)).prop_map(|(requirements, mut steps)| {
+            steps.retain(|it| matches!(it, Write::Put { .. } | Write::Add { .. } | Write::Expire { .. }));
+            Write::Steps { requirements, steps }
+        }),
         2 => handover_step().prop_map(|step| Write::Handover(Box::new(step))),
     ]
+}
+
+fn changes() -> impl Strategy<Value = Changes> {
+    let entry = |value, version| Entry { value, version, expires_at_ms: None, left_ms: None };
+    let what = prop_oneof![
+        (bytes(), bytes(), any::<u64>())
+            .prop_map(move |(key, value, at)| Happened::Put(key, entry(value, at))),
+        bytes().prop_map(Happened::Deleted),
+        range().prop_map(Happened::Cleared),
+    ];
+    let change = (any::<u64>(), what).prop_map(|(version, what)| KeyChange { version, what });
+    let next = (vec(change, 0..4), any::<Option<u64>>())
+        .prop_map(|(changes, through)| Changes::Next { changes, through });
+    prop_oneof![1 => Just(Changes::Gone), 4 => next]
 }
 
 fn guards() -> impl Strategy<Value = Vec<Guard>> {
@@ -334,6 +353,9 @@ fn operation() -> impl Strategy<Value = Operation> {
         }),
         range().prop_map(|range| Operation::Count { range }),
         handover_query().prop_map(Operation::Handover),
+        (range(), any::<(u64, u32, u32)>()).prop_map(|(range, (version, bytes_max, wait_ms))| {
+            Operation::Changes { seen: Box::new(Seen::new(range, version)), bytes_max, wait_ms }
+        }),
         range().prop_map(|range| Operation::HasKeys { range }),
         range().prop_map(|range| Operation::Restoring { range }),
     ]
@@ -461,6 +483,7 @@ fn result() -> impl Strategy<Value = Result<Answer, Refusal>> {
         (vec(row, 0..4), option::of(range())).prop_map(|(rows, rest)| Answer::Page { rows, rest }),
         any::<u64>().prop_map(Answer::Count),
         handover_answer().prop_map(Answer::Handover),
+        changes().prop_map(Answer::Changes),
         any::<bool>().prop_map(Answer::HasKeys),
         (any::<u8>(), restores())
             .prop_map(|(format, restores)| Answer::Restoring { format, restores }),

@@ -80,7 +80,7 @@ impl World {
         let call = client.call.as_ref().expect("it is about to be asked");
         let (operation, origin): (Operation, _) = (call.operation.clone(), call.origin);
         let mut asked = None;
-        self.with_life(at, None, |life, _, now| {
+        self.with_life(at, None, |life, scene, now| {
             let deadline = now.instant + patience;
             asked = Some::<ResponseFuture>(match (origin, operation) {
                 (Some(origin), operation) => {
@@ -89,7 +89,18 @@ impl World {
                 (None, Operation::GetMany { keys }) => {
                     Box::pin(life.router.get_many(keys, deadline).map_ok(Answer::Values))
                 }
-                (None, operation) => Box::pin(life.router.start(operation, deadline)),
+                // Half of the clients are on threads of the node.
+                (None, operation) => match number
+                    .is_multiple_of(2)
+                    .then(|| life.router.read_directly(&operation, true))
+                    .flatten()
+                {
+                    Some(answer) => {
+                        scene.count("direct reads");
+                        Box::pin(std::future::ready(Ok(answer)))
+                    }
+                    None => Box::pin(life.router.start(operation, deadline)),
+                },
             });
             true
         });

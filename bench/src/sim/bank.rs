@@ -59,10 +59,14 @@ impl Bank {
         let amount = random.between(1, 99) as i64;
         let amount = |at: usize| if at == 0 { amount * (1 - keys.len() as i64) } else { amount };
         let changes = (0..keys.len()).map(|at| ledger::change(amount(at)));
-        let add = |(key, delta): (&Bytes, i64)| Step::Write(Write::Add { key: key.clone(), delta });
+        let add = |(key, delta): (&Bytes, i64)| Write::Add { key: key.clone(), delta };
         let atomic = |steps| Operation::Write(Write::Atomic { guards: Vec::new(), steps });
         let (operation, is_transfer) = match random.below(10) {
-            0..3 => (atomic(keys.iter().zip(changes).map(add).collect()), true),
+            0 => {
+                let steps = keys.iter().zip(changes).map(add).collect();
+                (Operation::Write(Write::Steps { requirements: Vec::new(), steps }), true)
+            }
+            1..3 => (atomic(keys.iter().zip(changes).map(add).map(Step::Write).collect()), true),
             3..5 => (program(&keys, changes), true),
             5 => (program(&keys, std::iter::repeat(0)), false),
             6 => (Operation::GetMany { keys }, false),

@@ -11,7 +11,7 @@ use flotilla_router::cut::CutError;
 use flotilla_router::handover::HandoverError;
 use flotilla_router::recovering::RecoveringError;
 use flotilla_router::restore::RestoreError;
-use flotilla_shard::{GroupId, NodeId};
+use flotilla_shard::{GroupId, Happened, NodeId};
 
 use super::clock::Nanos;
 use super::judges::Seen;
@@ -30,6 +30,26 @@ pub const RECOVERIES: [usize; 2] = [usize::MAX - 4, usize::MAX - 5];
 
 /// The numbers of the operators who split and merge shards.
 pub const HANDOVERS: [usize; 2] = [usize::MAX - 6, usize::MAX - 7];
+
+/// The number of the watcher.
+pub const WATCHER: usize = usize::MAX - 8;
+
+/// The watcher of counters.
+#[derive(Default)]
+pub struct Watching {
+    /// What the judges know of; `None`: it begins anew.
+    pub seen: Option<flotilla_shard::Seen>,
+    /// `None` during a pause.
+    pub errand: Option<Errand<Watched>>,
+}
+
+/// What the watcher has got between two pauses.
+pub struct Watched {
+    /// In their order.
+    pub changes: Vec<Happened>,
+    /// As [`Watching::seen`].
+    pub seen: Option<flotilla_shard::Seen>,
+}
 
 /// An errand under way.
 pub struct Errand<T> {

@@ -17,9 +17,9 @@ use flotilla_shard::effects::Event;
 use flotilla_shard::raft::{self, Position, Ticket};
 use flotilla_shard::status::PublishedStatus;
 use flotilla_shard::{
-    Descriptor, Format, GroupId, GroupMessage, LaneHeartbeat, NodeId, OutboundMessage, Outbox,
-    Overdue, ReplicaId, ReplicaNote, ReplicaStart, Request, SnapshotEvent, SnapshotHandle,
-    SnapshotMessage, SnapshotSink,
+    Answer, Descriptor, Format, GroupId, GroupMessage, LaneHeartbeat, NodeId, Operation,
+    OutboundMessage, Outbox, Overdue, ReplicaId, ReplicaNote, ReplicaStart, Request, SnapshotEvent,
+    SnapshotHandle, SnapshotMessage, SnapshotSink,
 };
 use flotilla_storage::store::{CheckpointCompletion, Checkpointed, StoreError};
 use futures_util::future::BoxFuture;
@@ -256,6 +256,11 @@ impl LocalShards for Mailbox {
 
     fn submit_all(&self, requests: Vec<Request>) {
         requests.into_iter().for_each(|request| self.submit(request));
+    }
+
+    fn read_directly(&self, group: GroupId, read: &Operation, may_block: bool) -> Option<Answer> {
+        let status = self.lock().shards.get(&group)?.1.clone();
+        status.read_directly(raft::Time(self.clock.local()), read, may_block)
     }
 
     fn deliver(&self, from: NodeId, messages: Vec<GroupMessage>) {

@@ -12,7 +12,7 @@
 //! * `checkpointing` checks that every node can write its store at the end.
 //! * `planner` moves replicas to the places in `plans`, between nodes that come and go;
 //!   `lifecycle_steps` starts and ends them.
-//! * `operator` has nodes do the errands in `errand`: `backing_up` and `restoring`.
+//! * `operator` has nodes do the errands in `errand`: `backing_up`, `restoring` and `watching`.
 //! * `worst_day` loses most nodes at the end.
 //! * `client` and `asking` are the clients, and `bank` their transactions; `watch` and `overheard` report observations to the
 //!   [`judges`].
@@ -57,6 +57,7 @@ mod tasks;
 mod trace;
 mod upgrading;
 mod watch;
+mod watching;
 mod world;
 mod worst_day;
 

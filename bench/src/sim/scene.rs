@@ -98,6 +98,8 @@ pub enum Happening {
     Change,
     /// A shard splits, or two merge.
     HandOver,
+    /// The watcher goes on.
+    Watch,
     /// The planner looks whether replicas are where they should be.
     Plan,
     /// A node that is down starts again.

@@ -21,7 +21,8 @@ use tokio::runtime::Handle;
 use super::client::{Client, HistoryClock, Keys, Woken};
 use super::clock::{Nanos, nanos};
 use super::errand::{
-    BACKUP, BackingUp, HANDOVERS, HandingOver, LOOK, RECOVERIES, RESTORES, Restores, WorstDay,
+    BACKUP, BackingUp, HANDOVERS, HandingOver, LOOK, RECOVERIES, RESTORES, Restores, WATCHER,
+    Watching, WorstDay,
 };
 use super::journaling::GoOn;
 use super::judges::{Group, Replica};
@@ -63,6 +64,7 @@ pub struct World {
     pub(super) requests: u64,
     pub(super) backup: Option<BackingUp>,
     pub(super) restores: Restores,
+    pub(super) watching: Watching,
     pub(super) handovers: [Option<HandingOver>; 2],
     /// By group the last entry that clients may know of, when most nodes are about to be lost.
     pub(super) eve: Option<BTreeMap<GroupId, u64>>,
@@ -112,6 +114,7 @@ impl World {
             requests: 0,
             backup: None,
             restores: Restores::default(),
+            watching: Watching::default(),
             handovers: [None, None],
             eve: None,
             worst_day: None,
@@ -144,6 +147,7 @@ impl World {
         scene.after(Duration::from_secs(1), Happening::Chance);
         scene.after(Duration::from_secs(2), Happening::Compare);
         scene.after(Duration::from_secs(1), Happening::BackUp);
+        scene.after(Duration::from_secs(1), Happening::Watch);
         scene.after(scene.options.life, Happening::Review);
         scene.after(PLAN_INTERVAL, Happening::Plan);
         if scene.options.changes.interval_max > Duration::ZERO {
@@ -167,6 +171,7 @@ impl World {
             for client in woken {
                 match client {
                     BACKUP => self.go_on_with_backup(),
+                    WATCHER => self.go_on_watching(),
                     LOOK => self.go_on_looking(),
                     tasks if (TASKS..TASKS + self.nodes.len()).contains(&tasks) => {
                         self.run_tasks(tasks - TASKS, true);
@@ -268,6 +273,7 @@ impl World {
             Happening::Client(client) => self.go_on(client),
             Happening::Chance => self.chance_if_any(),
             Happening::Change => self.change(),
+            Happening::Watch => self.watch_counters(),
             Happening::HandOver => self.hand_over(),
             Happening::Plan => self.plan(),
             Happening::Cure(cure) => self.cure(cure),

@@ -4,10 +4,10 @@
 //! tasks of the thread: use [`Engine`] there.
 
 mod keyspace;
-mod watch;
+mod watching;
 
 pub use keyspace::{BlockingKeyspace, BlockingTyped, BlockingTypedScan};
-pub use watch::BlockingWatch;
+pub use watching::BlockingWatch;
 
 use crate::background::wait;
 use crate::backup::{BackupError, BackupFile, BackupInfo, BackupOptions, Cancelled, Source};

@@ -78,23 +78,23 @@ impl Host for Engine {
     }
 
     fn directory(&self) -> &Path {
-        self.first().directory()
+        self.first_node().directory()
     }
 
     fn handles(&self) -> &[tokio::runtime::Handle] {
-        self.first().handles()
+        self.first_node().handles()
     }
 
     fn scripts(&self) -> &Scripts {
-        self.first().scripts()
+        self.first_node().scripts()
     }
 
     fn expired_keys(&self) -> u64 {
-        self.first().expired_keys()
+        self.first_node().expired_keys()
     }
 
     fn is_halted(&self) -> bool {
-        self.first().is_halted()
+        self.first_node().is_halted()
     }
 
     fn announce_end(&self) -> Vec<Ending> {

@@ -186,10 +186,8 @@ mutations! {
     BearWithPresentRange "begin a replica with today's range",
     /// Other threads go on reading a leader's rows after it has locked keys, given them away, or transferred the leadership.
     KeepGrant "never revoke a grant to read",
-    /// A replica drops old changes, and serves watchers as if there had been none.
-    DropChangesSilently "drop changes without telling watchers",
-    /// The taker does not learn that its new keys are watched.
-    TakeWithoutHistory "hand keys over without their changes",
+    /// The taker learns that its new keys are watched, but not what has happened to them.
+    TakeWithoutChanges "hand keys over without their changes",
 }
 
 impl Mutation {

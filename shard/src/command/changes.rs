@@ -49,7 +49,7 @@ impl KeyChange {
     }
 
     /// The first key behind those that it concerns.
-    pub fn end(&self) -> Option<Bytes> {
+    pub(crate) fn end(&self) -> Option<Bytes> {
         match &self.what {
             Happened::Put(key, _) | Happened::Deleted(key) => Some(KeyRange::successor(key)),
             Happened::Cleared(range) => range.end.clone(),

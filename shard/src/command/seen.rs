@@ -2,6 +2,7 @@
 //!
 //! The versions stay true when keys move, because a shard that takes keys counts on above the one that gave them.
 
+use super::KeyChange;
 use crate::codec::{DecodeError, Reader, Writer};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
@@ -66,6 +67,19 @@ impl Seen {
         let end = inner_end.map_or(usize::MAX, |end| self.divide_at(end)).min(self.parts.len());
         self.parts[first..end].iter_mut().for_each(|(_, seen)| *seen = version.max(*seen));
         self.parts.dedup_by_key(|(_, version)| *version);
+    }
+
+    /// The watcher has got the changes of `range` up to the `last` one, and with it all `through` a version if that is known.
+    pub fn pass(&mut self, range: &KeyRange, last: Option<&KeyChange>, through: Option<u64>) {
+        match (through, last) {
+            (Some(version), _) => self.raise(range, version),
+            // Its command may have changed further keys, which come behind it.
+            (None, Some(last)) => {
+                self.raise(range, last.version.saturating_sub(1));
+                self.raise(&KeyRange::new(range.start.clone(), last.end()), last.version);
+            }
+            (None, None) => {}
+        }
     }
 
     /// Has a part begin at `key`, and returns its place.

@@ -168,7 +168,6 @@ impl History {
 
     fn raise_floors(&mut self, dropped: &KeyChange) {
         let places = match &dropped.what {
-            _ if planted(Mutation::DropChangesSilently) => return,
             Happened::Cleared(range) => self.places_in(range),
             _ => self.places_of(dropped.start()),
         };
@@ -213,6 +212,9 @@ impl History {
         }
         self.spans.extend(other.spans);
         self.join_spans();
+        if planted(Mutation::TakeWithoutChanges) {
+            return;
+        }
         self.bytes += other.bytes;
         self.changes.extend(other.changes);
         let order = |one: &KeyChange, next: &KeyChange| {
@@ -291,3 +293,6 @@ fn owned(range: &KeyRange) -> KeyRange {
     let end = range.end.as_deref().map(Bytes::copy_from_slice);
     KeyRange::new(Bytes::copy_from_slice(&range.start), end)
 }
+
+#[cfg(test)]
+mod tests;

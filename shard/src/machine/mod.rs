@@ -213,7 +213,7 @@ impl Machine {
         let (mut buffer, history) = (BytesMut::new(), self.history.newest_of(range));
         let out = &mut Writer::new(&mut buffer);
         self.sessions.encode(out);
-        if !history.is_empty() && !planted(Mutation::TakeWithoutHistory) {
+        if !history.is_empty() {
             history.encode(out);
         }
         buffer.freeze()

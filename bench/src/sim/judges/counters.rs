@@ -2,7 +2,7 @@
 //!
 //! Each response is the counter's value after the increment, so no two responses for a counter are
 //! equal. A value is at least the number of increments acknowledged before it was read, and at most
-//! the number of those requested and not certainly refused.
+//! the number of those requested and not certainly refused. A watcher gets each value, in order, until it falls behind.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +13,7 @@ struct Counter {
     asked: u64,
     refused: u64,
     answers: BTreeSet<u64>,
+    watched: Option<u64>,
 }
 
 impl Counter {
@@ -59,6 +60,19 @@ impl Counters {
             return Err(broken(key, text));
         }
         Ok(())
+    }
+
+    pub(super) fn watched(&mut self, key: &[u8], value: u64) -> Result<(), Violation> {
+        match self.counter(key).watched.replace(value) {
+            Some(last) if value != last + 1 => {
+                Err(broken(key, format!("a watcher got {value} after {last}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn forget_watched(&mut self) {
+        self.counters.values_mut().for_each(|counter| counter.watched = None);
     }
 
     /// The value of the counter when no operation is in flight any more.

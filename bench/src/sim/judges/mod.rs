@@ -311,6 +311,17 @@ impl Judges {
         self.keep(outcome);
     }
 
+    /// The watcher got this value of a counter.
+    pub fn counter_watched(&mut self, key: &[u8], value: u64) {
+        let outcome = self.counters.watched(key, value);
+        self.keep(outcome);
+    }
+
+    /// The watcher has learned that it has missed changes.
+    pub fn watcher_fell_behind(&mut self) {
+        self.counters.forget_watched();
+    }
+
     /// The increment that returned this value was called and ended at these times of the history.
     pub fn increment_lasted(&mut self, key: &[u8], value: u64, called: u64, ended: u64) {
         self.moments.increment_lasted(key, value, called, ended);

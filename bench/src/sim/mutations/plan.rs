@@ -123,6 +123,8 @@ fn of_requests(mutation: Mutation) -> Plan {
         | Mutation::TakePieceAgain
         | Mutation::TakeWithoutSessions
         | Mutation::ReadGivenKeys
+        | Mutation::KeepGrant
+        | Mutation::TakeWithoutChanges
         | Mutation::BearWithPresentRange => lives(handovers),
         other => unreachable!("{other:?} has no plan"),
     }

@@ -48,6 +48,7 @@ impl Steps {
             | Operation::Count { .. }
             | Operation::Cut { .. }
             | Operation::HasKeys { .. }
+            | Operation::Changes { .. }
             | Operation::Handover(_)
             | Operation::Restoring { .. } => {
                 unreachable!("no command plans it as a single operation")

@@ -123,6 +123,7 @@ impl State {
             Operation::Cut { .. }
             | Operation::HasKeys { .. }
             | Operation::Restoring { .. }
+            | Operation::Changes { .. }
             | Operation::Handover(_) => {
                 unreachable!("no command makes or restores backups")
             }

@@ -1,0 +1,158 @@
+//! Watches: each change once and in order, through restarts, splits, merges and changes of leaders; or a clear end.
+
+use crate::embedded_batches::start;
+use flotilla::{
+    Builder, Change, Engine, Error, KeyRange, PutOptions, Role, Watch, WatchPosition, WriteBatch,
+};
+use futures_util::future::{join_all, try_join_all};
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::time::Duration;
+
+async fn next(watch: &mut Watch) -> String {
+    match watch.next().await.unwrap().unwrap() {
+        Change::Put(row) => format!("{}={}", row.key.escape_ascii(), row.value.escape_ascii()),
+        Change::Delete(key) => format!("-{}", key.escape_ascii()),
+        Change::DeleteRange(KeyRange { start, end }) => {
+            format!("-{}..{end:?}", start.escape_ascii())
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+fn stored(watch: &Watch) -> WatchPosition {
+    WatchPosition::from_bytes(&watch.position().to_bytes()).unwrap()
+}
+
+#[tokio::test]
+async fn all_kinds_of_writes_are_changes_and_any_place_between_them_is_a_position() {
+    let db = start(Builder::temporary().split_at(["r"])).await;
+    let queue = db.keyspace("queue");
+    queue.put("before", "").await.unwrap();
+    let mut watch = queue.watch(..).await.unwrap();
+    let version = queue.put("a", "1").await.unwrap();
+    db.put("other", "").await.unwrap();
+    queue.add("a", 1).await.unwrap();
+    queue.expire_with("a", &PutOptions::new().expires_in(Duration::from_secs(3600))).await.unwrap();
+    db.write(WriteBatch::new().put("queue/c", "0").put("queue/b", "3").put("queue/c", "4").clone())
+        .await
+        .unwrap();
+    db.write(WriteBatch::new().delete("queue/b").put("z", "elsewhere").add("queue/d", 5).clone())
+        .await
+        .unwrap();
+    db.delete_range(..).await.unwrap();
+    queue.put("last", "").await.unwrap();
+
+    assert!(matches!(watch.next().await, Some(Ok(Change::Put(row))) if row.version == version));
+    for wanted in ["a=2", "a=2", "b=3", "c=4", "-b", "d=5", "-..None", "last="] {
+        let mut resumed = queue.watch_from(&stored(&watch)).await.unwrap();
+        assert_eq!([next(&mut watch).await, next(&mut resumed).await], [wanted; 2]);
+    }
+    let elsewhere = db.keyspace("jobs").watch_from(&watch.position()).await;
+    assert!(matches!(elsewhere, Err(Error::InvalidArgument(_))));
+    let mut bytes = watch.position().to_bytes().to_vec();
+    bytes[9] ^= 1;
+    assert!(WatchPosition::from_bytes(&bytes).is_err() && WatchPosition::from_bytes(b"").is_err());
+
+    db.shutdown().await.unwrap();
+    assert_eq!((watch.next().await, watch.next().await), (Some(Err(Error::Shutdown)), None));
+}
+
+#[tokio::test]
+async fn a_watch_goes_on_after_a_restart_with_what_was_written_meanwhile() {
+    let directory = tempfile::tempdir().unwrap();
+    let db = start(Engine::builder(directory.path())).await;
+    let position = stored(&db.watch_prefix("k").await.unwrap());
+    db.put("k", "1").await.unwrap();
+    db.shutdown().await.unwrap();
+    let db = start(Engine::builder(directory.path())).await;
+    db.put("k", "2").await.unwrap();
+    let mut watch = db.watch_from(&position).await.unwrap();
+    assert_eq!([next(&mut watch).await, next(&mut watch).await], ["k=1", "k=2"]);
+    db.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_slow_watcher_is_told_to_read_again_and_one_of_quiet_keys_is_not() {
+    let db = start(Builder::temporary()).await;
+    let (mut slow, mut quiet) =
+        (db.watch_prefix("big").await.unwrap(), db.watch_prefix("quiet").await.unwrap());
+    db.put("big", "first").await.unwrap();
+    for _ in 0..20 {
+        db.put("big", vec![0; 1 << 20]).await.unwrap();
+    }
+    db.put("quiet", "1").await.unwrap();
+    assert_eq!((slow.next().await, slow.next().await), (Some(Err(Error::FellBehind)), None));
+    assert_eq!(next(&mut quiet).await, "quiet=1");
+    db.shutdown().await.unwrap();
+}
+
+const KEYS: usize = 8;
+const ROUNDS: u64 = 40;
+
+async fn count_up(db: &Engine, rounds: u64) {
+    let counter = |key| async move {
+        for _ in 0..rounds {
+            db.add(format!("n{key}"), 1).await.unwrap();
+        }
+    };
+    join_all((0..KEYS).map(counter)).await;
+}
+
+/// Each counter must come with each value from its `last` one on, `rounds` times.
+async fn follow(watch: &mut Watch, last: &mut BTreeMap<String, u64>, rounds: u64) {
+    for _ in 0..KEYS as u64 * rounds {
+        let change = next(watch).await;
+        let (key, value) = change.split_once('=').unwrap();
+        let last = last.entry(key.to_owned()).or_default();
+        *last += 1;
+        assert_eq!(value, last.to_string(), "{key}");
+    }
+}
+
+#[tokio::test]
+async fn changes_follow_their_keys_through_splits_and_merges() {
+    let db = start(Builder::temporary()).await;
+    let (mut live, mut late) =
+        (db.watch_prefix("n").await.unwrap(), db.watch_prefix("n").await.unwrap());
+    let moves = async {
+        for _ in 0..2 {
+            let first = db.shards().await.unwrap()[0].id;
+            let (upper, middle) = (db.split("n6").await.unwrap(), db.split("n3").await.unwrap());
+            db.merge(first, db.merge(middle, upper).await.unwrap()).await.unwrap();
+            count_up(&db, ROUNDS).await;
+        }
+        db.split("n4").await.unwrap();
+    };
+    let mut last = BTreeMap::new();
+    tokio::join!(count_up(&db, 3 * ROUNDS), moves, follow(&mut live, &mut last, 5 * ROUNDS));
+    follow(&mut late, &mut BTreeMap::new(), 5 * ROUNDS).await;
+    db.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_next_leader_goes_on_where_the_last_one_has_ended() {
+    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let peers: Vec<_> =
+        (1..).zip(listeners.iter().map(|it| it.local_addr().unwrap().to_string())).collect();
+    let starts = (1..).zip(listeners).map(|(id, listener)| {
+        let builder = Builder::temporary().request_timeout(Duration::from_secs(60));
+        builder.node_id(id).peer_listener(listener).peers(peers.clone()).start()
+    });
+    let mut nodes = try_join_all(starts).await.unwrap();
+    let mut watches = try_join_all(nodes.iter().map(|node| node.watch_prefix("n"))).await.unwrap();
+    count_up(&nodes[0], ROUNDS).await;
+    let leader =
+        nodes.iter().position(|node| node.status().shards[0].role == Role::Leader).unwrap_or(0);
+    let (leader, mut of_leader, mut seen) =
+        (nodes.remove(leader), watches.remove(leader), BTreeMap::new());
+    follow(&mut of_leader, &mut seen, ROUNDS / 2).await;
+
+    let mut last = BTreeMap::new();
+    let follows = follow(&mut watches[0], &mut last, 2 * ROUNDS);
+    tokio::join!(count_up(&nodes[0], ROUNDS), follows, leader.shutdown()).2.unwrap();
+    let mut resumed = nodes[1].watch_from(&stored(&of_leader)).await.unwrap();
+    follow(&mut resumed, &mut seen, ROUNDS * 3 / 2).await;
+    assert_eq!(seen, last);
+    try_join_all(nodes.iter().map(Engine::shutdown)).await.unwrap();
+}

@@ -91,6 +91,11 @@ struct Readme;
 #[doc = include_str!("../../docs/embedding.md")]
 struct EmbeddingGuide;
 
+/// The same for its reference.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/embedding-reference.md")]
+struct EmbeddingReference;
+
 /// The example of the page about serving Redis clients, compiled and run as a test.
 #[cfg(all(doctest, feature = "server"))]
 #[doc = include_str!("../../docs/redis-server.md")]

@@ -66,7 +66,9 @@ impl Recovering<'_> {
         let (router, deadline) = (self.0.router(), Instant::now() + TIMEOUT);
         // Nodes do not listen to the lost ones after the preparation, which would harm a healthy cluster.
         let plan = self.plan(lost).await?;
-        if plan.dead().next().is_none() && plan.unowned.is_empty() && !self.0.has_given_up(lost) {
+        let is_whole =
+            plan.dead().next().is_none() && plan.unowned.is_empty() && plan.stillborn.is_empty();
+        if is_whole && !self.0.has_given_up(lost) {
             return Err(Error::Cluster(
                 "all shards have a majority: run `flotilla node replace` for each of the lost nodes"
                     .to_owned(),

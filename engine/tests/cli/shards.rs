@@ -169,7 +169,7 @@ fn a_node_that_is_lost_as_it_begins_a_split_leaves_no_shard_without_keys() {
     assert!(!plan.stdout.contains("keys are lost"), "{plan:?}");
     let fourth = Node::serve(&dir.path().join("4"), &["--join", &a]);
     fourth.await_ready();
-    // A learner of the new shard can go on with it; else it ends with its node.
+    // Refused if the new shard has a majority by now.
     if ask(&["recover", "--lost", "3", "--apply"]).code != Some(0) {
         let replaced = ask(&["node", "replace", "3"]);
         assert_eq!(replaced.code, Some(0), "{replaced:?}");

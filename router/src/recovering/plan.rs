@@ -44,7 +44,7 @@ pub struct Plan {
     pub unowned: Vec<KeyRange>,
     /// Groups that were founded for a split on a lost node, and have taken no key that the others know of. They are not
     /// among the shards: nothing is lost with them, or else `unowned` has it.
-    pub(crate) stillborn: Vec<GroupId>,
+    pub stillborn: Vec<GroupId>,
     /// The format to which the cluster has risen. A shard without a leader may not have applied that yet.
     risen: Format,
     /// No node that is left has had a connection to a lost one for so long.
@@ -164,7 +164,8 @@ impl Plan {
             Some(copy) => self.silence.min(Duration::from_millis(copy.leaderless_ms)),
             None => self.silence,
         };
-        let of_unowned = self.unowned.first().map(|_| self.silence);
+        let has_others = !self.unowned.is_empty() || !self.stillborn.is_empty();
+        let of_unowned = has_others.then_some(self.silence);
         self.dead().map(|(_, shard)| of(shard)).chain(of_unowned).min()
     }
 

@@ -239,7 +239,11 @@ impl History {
             match &change.what {
                 Happened::Cleared(range) => {
                     let lacking = seen.parts_in(range).filter(|(_, seen)| *seen < change.version);
-                    changes.extend(lacking.filter_map(|(part, _)| change.clip(&part)));
+                    let mut parts: Vec<KeyRange> = lacking.map(|(part, _)| part).collect();
+                    parts.dedup_by(|next, part| {
+                        part.adjoin(next).map(|both| *part = both).is_some()
+                    });
+                    changes.extend(parts.iter().filter_map(|part| change.clip(part)));
                 }
                 _ if seen.lacks(change.start(), change.version) => changes.push(change.clone()),
                 _ => {}

@@ -42,6 +42,9 @@ pub struct RecoverView {
     /// Keys of which no shard is known, in words: it was only on lost nodes, or they are on their way to it.
     #[serde(default)]
     pub unowned: Vec<String>,
+    /// Shards that a split has begun on a lost node, and that have no keys. They end.
+    #[serde(default)]
+    pub without_keys: Vec<u64>,
 }
 
 /// What is left of a shard.
@@ -106,6 +109,7 @@ impl RecoverView {
         RecoverView {
             shards: plan.shards.iter().map(|(group, it)| LeftView::of(*group, it)).collect(),
             unowned: plan.unowned.iter().map(escape_range).collect(),
+            without_keys: plan.stillborn.iter().map(|group| group.0).collect(),
         }
     }
 }

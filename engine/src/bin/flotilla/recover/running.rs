@@ -49,6 +49,9 @@ pub fn run(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<
              keys come back only from a backup."
         );
     }
+    for shard in view.without_keys.iter().filter(|_| !order.apply) {
+        say!("Shard {shard} was begun for a split, and has no keys. --apply ends it.");
+    }
     for keys in &view.unowned {
         let fate = match (order.apply, order.begin_empty) {
             (false, _) => "Unless the shard that they were leaving still has them, they are lost.",

@@ -6,8 +6,12 @@
 //! * A group is listed as ended only when no key can be in it any more. A node that learns that deletes its replica, without
 //!   asking a member: there may be none left.
 
+use bytes::Bytes;
 use flotilla_shard::{DecodeError, GroupId, Reader, Writer};
 use std::collections::BTreeMap;
+
+/// The row of the meta group that has the list.
+pub(crate) const ROW: Bytes = Bytes::from_static(b"groups");
 
 /// See the module's documentation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

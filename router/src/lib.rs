@@ -6,7 +6,7 @@
 //! * [`transaction`] makes writes over several shards atomic.
 //! * [`handover`] splits and merges shards.
 //! * [`cursors`] resolves scan cursors that another node issued.
-//! * [`peer`] connects the nodes.
+//! * [`peer`] connects the nodes; a [`client`] uses them without being one.
 //! * [`questions`] are those of one node's servers to the other nodes'.
 //! * [`nodes`] lists the nodes of the cluster, [`users`] its users, which [`change_users`] changes.
 //! * [`bootstrap`] lets the nodes of a new cluster agree on its identity, members and shards.
@@ -28,6 +28,7 @@
 pub mod access;
 pub mod bootstrap;
 pub mod change_users;
+pub mod client;
 mod core;
 pub mod cursors;
 pub mod cut;

@@ -18,6 +18,7 @@ const PLACES: [(&str, &str, Arrows); 6] = [
             ("tls", &[]),
             ("bootstrap", &["peer", "tls"]),
             ("peer", &["bootstrap", "nodes", "tls"]),
+            ("client", &["peer", "tls"]),
             ("forward", &["peer"]),
             ("nodes", &["bootstrap"]),
             ("route", &["forward", "peer"]),

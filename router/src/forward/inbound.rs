@@ -59,6 +59,7 @@ impl Inbound for RouterInbound {
                 }
                 PeerMessage::Figures { node, shards } => survey.receive(from, node, &shards),
                 PeerMessage::Orders(orders) => survey.receive_orders(orders),
+                PeerMessage::Leading { .. } => {} // Clients take it before their routers.
                 PeerMessage::Users(list) => core.cluster.users().receive(list),
                 PeerMessage::Address(address) => core.cluster.receive_address(from, address),
                 PeerMessage::CursorLookup { cursor } => {

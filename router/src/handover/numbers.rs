@@ -4,9 +4,9 @@
 
 use crate::core::RouterCore;
 use crate::error::RouteError;
-use crate::groups::GroupList;
+use crate::groups::{GroupList, ROW};
 use crate::route::pending::Pending;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
     Answer, Expect, Expiry, FORMAT_WITH_SPLITS, GroupId, META_GROUP, Operation, Origin, Reader,
@@ -15,9 +15,6 @@ use flotilla_shard::{
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// The row of the meta group that has the list.
-const ROW: Bytes = Bytes::from_static(b"groups");
 
 /// How often a node looks for groups that have ended: after a change of its map, and at least. An order to bear a replica
 /// may arrive long after the end of its group.

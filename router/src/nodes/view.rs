@@ -77,7 +77,7 @@ impl ClusterView {
     }
 
     /// True if a request that needs a newer format should wait for it.
-    pub(crate) fn is_rising(&self) -> bool {
+    pub fn is_rising(&self) -> bool {
         self.is_rising.load(Relaxed)
     }
 

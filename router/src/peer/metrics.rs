@@ -24,6 +24,7 @@ pub struct PeerMetrics {
     connections: IntGaugeVec,
     pub(crate) connections_inbound: IntGauge,
     pub(crate) connections_outbound: IntGauge,
+    pub(crate) clients: IntGauge,
     pub(crate) reconnects: IntCounter,
     pub(crate) rejected_handshakes: IntCounter,
     pub(crate) foreign_connections: IntCounter,
@@ -44,6 +45,9 @@ impl PeerMetrics {
     pub fn new() -> PeerMetrics {
         let counter = |name: &str, help: &str| {
             IntCounter::new(format!("flotilla_peer_{name}"), help).expect("a valid name")
+        };
+        let gauge = |name: &str, help: &str| {
+            IntGauge::new(format!("flotilla_peer_{name}"), help).expect("a valid name")
         };
         let dropped_messages = IntCounterVec::new(
             Opts::new(
@@ -79,6 +83,7 @@ impl PeerMetrics {
             connections_inbound: connections.with_label_values(&["inbound"]),
             connections_outbound: connections.with_label_values(&["outbound"]),
             connections,
+            clients: gauge("clients", "Connected clients without data."),
             reconnects: counter(
                 "reconnects_total",
                 "Connections to other nodes that were restored after a loss.",
@@ -95,11 +100,7 @@ impl PeerMetrics {
                 "malformed_frames_total",
                 "Incoming connections that were closed because of invalid frames.",
             ),
-            outbox_bytes: IntGauge::new(
-                "flotilla_peer_outbox_bytes",
-                "Bytes of messages that wait for a socket.",
-            )
-            .expect("a valid name"),
+            outbox_bytes: gauge("outbox_bytes", "Bytes of messages that wait for a socket."),
             clock_offset: Gauge::new(
                 "flotilla_peer_clock_offset_seconds",
                 "Wall clock of the node that differs most, minus that of this node; 0 without peers.",
@@ -123,6 +124,7 @@ impl PeerMetrics {
         registry.register(Box::new(self.dropped_messages.clone()))?;
         registry.register(Box::new(self.refused_requests.clone()))?;
         registry.register(Box::new(self.connections.clone()))?;
+        registry.register(Box::new(self.clients.clone()))?;
         registry.register(Box::new(self.reconnects.clone()))?;
         registry.register(Box::new(self.rejected_handshakes.clone()))?;
         registry.register(Box::new(self.foreign_connections.clone()))?;

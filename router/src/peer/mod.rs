@@ -12,6 +12,7 @@
 //!   [`TransportSlot`] (`slot`) stands in until a transport exists.
 //! * [`join()`] lets a new node ask a member for admission (`admission`).
 //! * [`settings_of`] (`settings`) lets nodes compare settings.
+//! * A [`ClientService`] (`clients`) admits clients without data, each over one connection for both directions (`duplex/`).
 //! * [`frame`] encodes and decodes frames; `wire/` has all bytes of a connection.
 //! * [`Starts`] (`starts`) detects nodes that run on copies of data directories.
 //!
@@ -23,13 +24,15 @@
 //! * The queue for each peer and class is bounded in bytes. A slow or absent peer does not delay the
 //!   others.
 //! * No message is accepted before the handshake has shown that the peer belongs to this cluster and has
-//!   the incarnation that the node list has for it.
+//!   the incarnation that the node list has for it. Clients can only send requests.
 //!
 //! What is absent: routing, retries, and the meaning of messages. Messages may be lost, and reordered
 //! between classes, but they are never duplicated. Within a class of one connection, the messages of a
 //! group stay in order.
 
 mod admission;
+mod clients;
+mod duplex;
 mod join;
 mod local;
 mod metrics;
@@ -41,10 +44,13 @@ mod transport;
 mod wire;
 
 pub use admission::{Admission, AdmissionFuture, JoinAnswer, JoinRequest};
+pub use clients::{ClientService, Layout};
+pub(crate) use duplex::{Allowance, Ended, Queue, Side, exchange};
 pub(crate) use join::is_oneself;
 pub use join::{JoinError, join};
 pub use local::{LocalNetwork, LocalTransport};
 pub use metrics::PeerMetrics;
+pub(crate) use settings::decode as decode_settings;
 pub use settings::{SharedSettings, settings_of};
 pub use slot::TransportSlot;
 pub use starts::{Lineage, OldCopy, SaveStarts, Start, Starts};
@@ -53,6 +59,7 @@ pub use tcp::{
     PeerAddress, PeerError, PeerStatus, TcpTransport, TransportOptions, TransportTiming,
 };
 pub use transport::{Inbound, SendReport, Transport};
+pub(crate) use wire::client::{CLIENT_HELLO, ClientWelcome};
 pub use wire::frame;
 pub use wire::handshake::removal_notice;
 pub use wire::handshake::{

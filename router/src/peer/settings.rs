@@ -45,7 +45,7 @@ pub(super) fn encode(settings: &SharedSettings) -> Bytes {
     buffer.freeze()
 }
 
-fn decode(payload: Bytes) -> Result<SharedSettings, DecodeError> {
+pub(crate) fn decode(payload: Bytes) -> Result<SharedSettings, DecodeError> {
     let mut input = Reader::new(payload);
     let mut settings = SharedSettings::new();
     for _ in 0..input.count(4 + 8)? {

@@ -258,6 +258,9 @@ fn figures_or_orders() -> impl Strategy<Value = PeerMessage> {
     prop_oneof![
         (node, vec(shard, 0..5)).prop_map(|(node, shards)| PeerMessage::Figures { node, shards }),
         vec(order, 0..5).prop_map(PeerMessage::Orders),
+        (any::<(u8, bool)>(), vec(any::<u64>().prop_map(GroupId), 0..5)).prop_map(
+            |((risen, is_rising), groups)| PeerMessage::Leading { risen, is_rising, groups }
+        ),
     ]
 }
 

@@ -1,5 +1,6 @@
 //! What all tasks of a transport share.
 
+use super::clients::Clients;
 use super::options::TransportOptions;
 use super::peers::{Peer, PeerSet};
 use super::standstill::Standstill;
@@ -41,6 +42,8 @@ pub(crate) struct TransportCore {
     pub(crate) bootstrap_view: Option<Bytes>,
     /// One permit for each request of a new node that waits for a decision.
     pub(super) joining: Arc<Semaphore>,
+    /// `None` if the node serves no clients without data.
+    pub(super) clients: Option<Arc<Clients>>,
     /// Added to the ids of this node's requests and subtracted in replies, so that a reply to an earlier
     /// run of this node matches no request.
     pub(super) salt: u64,

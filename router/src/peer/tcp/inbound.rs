@@ -16,12 +16,14 @@
 
 use super::admission;
 use super::admission::Joining;
+use super::clients::Entered;
 use super::clock::wall_us;
 use super::core::{TaskScope, TransportCore};
 use super::foreign::ForeignTraffic;
 use super::peers::Peer;
 use super::pulse::Pulse;
 use super::rivals::Way;
+use super::serving;
 use crate::bootstrap::VIEW_BYTES_MAX;
 use crate::peer::admission::JoinRequest;
 use crate::peer::metrics::Counted;
@@ -129,6 +131,9 @@ pub(crate) async fn accept(shared: Arc<TransportCore>, port: Port, scope: TaskSc
                 Ok((Greeted::Joining(joining), stream)) => {
                     admission::answer(&shared, stream, from, joining).await;
                 }
+                Ok((Greeted::Client(client), stream)) => {
+                    serving::start(shared, client, stream, scope);
+                }
                 Ok((Greeted::Answered, _)) => {}
                 Err(error) => {
                     if matches!(error, HandshakeError::Foreign) {
@@ -148,6 +153,8 @@ enum Greeted {
     Peer(Arc<Peer>, Class, Arc<Pulse>),
     /// A new node waits for the decision of the cluster.
     Joining(Joining),
+    /// The connection is that of a client without data.
+    Client(Entered),
     /// The exchange is complete, and the connection is not needed.
     Answered,
 }
@@ -192,7 +199,9 @@ async fn answer(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted, 
         Err(HandshakeError::Refused(_)) => return Err(MISPLACED),
         greeting => greeting?,
     };
-    if shared.options.tls.is_required() && !stream.is_encrypted() {
+    // Clients get a refusal of their own.
+    let is_client = greeting.kind == Kind::ClientHello;
+    if shared.options.tls.is_required() && !stream.is_encrypted() && !is_client {
         return Err(HandshakeError::Refused(without_tls()));
     }
     match greeting.kind {
@@ -233,9 +242,10 @@ async fn answer(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted, 
             let joining = admission::check(shared, request).map_err(HandshakeError::Refused)?;
             Ok(Greeted::Joining(joining))
         }
-        Kind::Welcome | Kind::Refused | Kind::Admitted | Kind::Finding | Kind::Settings => {
-            Err(MISPLACED)
+        Kind::ClientHello => {
+            serving::welcome(shared, stream, greeting.reads).await.map(Greeted::Client)
         }
+        _ => Err(MISPLACED),
     }
 }
 

@@ -7,12 +7,14 @@
 //! * [`pulse`] has the signs of life of a peer's starts, [`rivals`] decides which of them is the real one, [`removal`] whether this node was removed.
 //! * [`standstill`] notices that the process stood still.
 //! * [`admission`] answers new nodes that want to join the cluster.
+//! * [`clients`] lists the clients without data, and [`serving`] handles their connections.
 //! * [`timing`] has the timeouts; [`foreign`] logs connections of other programs.
 //!
 //! All tasks of one peer run on one runtime; peers are distributed over the runtimes. No task blocks its
 //! thread.
 
 mod admission;
+mod clients;
 mod clock;
 mod core;
 mod foreign;
@@ -24,6 +26,7 @@ mod peers;
 mod pulse;
 mod removal;
 mod rivals;
+mod serving;
 mod standstill;
 mod status;
 mod tasks;
@@ -34,6 +37,7 @@ pub use options::{PeerAddress, PeerError, TransportOptions};
 pub use status::PeerStatus;
 pub use timing::TransportTiming;
 
+use self::clients::Clients;
 use self::core::{Outranked, TaskScope, TransportCore};
 use self::peers::Peer;
 use self::tasks::PeerTasks;
@@ -112,6 +116,7 @@ impl TcpTransport {
             metrics,
             bootstrap_view,
             joining: Arc::new(Semaphore::new(admission::JOINING_MAX)),
+            clients: options.clients.clone().map(|it| Clients::new(it, runtimes.clone())),
             salt: rand::random(),
             options,
         });
@@ -214,6 +219,9 @@ impl Transport for TcpTransport {
     fn send(&self, to: NodeId, mut messages: Vec<PeerMessage>) -> SendReport {
         let peers = self.shared.peers.load();
         let Some(peer) = peers.listed.get(&to) else {
+            if let Some(queue) = self.shared.clients.as_ref().and_then(|it| it.queue(to)) {
+                return serving::reply(&self.shared, &queue, messages);
+            }
             let mut report = SendReport::default();
             messages.iter().for_each(|message| report.refuse(message));
             return report;

@@ -3,6 +3,7 @@
 use super::timing::TransportTiming;
 use crate::bootstrap::BootstrapRecord;
 use crate::peer::admission::Admission;
+use crate::peer::clients::ClientService;
 use crate::peer::settings::SharedSettings;
 use crate::peer::starts::{Lineage, Start, Starts};
 use crate::peer::wire::message::node_name;
@@ -30,6 +31,8 @@ pub struct TransportOptions {
     pub bootstrap: Option<BootstrapRecord>,
     /// Admits new nodes to the cluster. `None`: they are refused.
     pub admission: Option<Arc<dyn Admission>>,
+    /// Serves clients without data. `None`: they are refused.
+    pub clients: Option<Arc<dyn ClientService>>,
     /// Queue limit per peer and class.
     pub outbox_bytes_max: usize,
     /// Maximum length of a frame, sent or received. Must be the same on all nodes.
@@ -79,6 +82,7 @@ impl TransportOptions {
             peers: BTreeMap::new(),
             bootstrap: None,
             admission: None,
+            clients: None,
             outbox_bytes_max: 64 << 20,
             frame_bytes_max: 64 << 20,
             data_frame_bytes: 64 << 10,

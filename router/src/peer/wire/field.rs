@@ -32,6 +32,38 @@ pub(super) trait Field: Sized {
     }
 }
 
+impl Field for u8 {
+    fn encode(&self, out: &mut Writer<'_>) {
+        out.u8(*self);
+    }
+
+    fn decode(input: &mut Reader) -> Result<u8, DecodeError> {
+        input.u8()
+    }
+}
+
+impl Field for bool {
+    fn encode(&self, out: &mut Writer<'_>) {
+        out.bool(*self);
+    }
+
+    fn decode(input: &mut Reader) -> Result<bool, DecodeError> {
+        input.bool()
+    }
+}
+
+impl Field for GroupId {
+    const BYTES_MIN: usize = 8;
+
+    fn encode(&self, out: &mut Writer<'_>) {
+        out.u64(self.0);
+    }
+
+    fn decode(input: &mut Reader) -> Result<GroupId, DecodeError> {
+        input.u64().map(GroupId)
+    }
+}
+
 impl Field for u64 {
     fn encode(&self, out: &mut Writer<'_>) {
         out.u64(*self);

@@ -49,6 +49,9 @@ pub(crate) enum Kind {
     /// About settings that should be the same on all nodes, and the answer. As above.
     SettingsQuestion = 9,
     Settings = 10,
+    /// From a client without data, and the answer. Releases that do not read format 17 refuse it as malformed.
+    ClientHello = 11,
+    ClientWelcome = 12,
 }
 
 /// The dialer's request.
@@ -104,6 +107,8 @@ pub enum RefusalReason {
     Rival,
     /// The cluster has gone on without the dialer after the loss of most nodes.
     GivenUp,
+    /// A client needs a certificate, or another one.
+    NeedsCertificate,
     /// A reason of a newer release.
     Other(u8),
 }
@@ -125,6 +130,7 @@ impl RefusalReason {
             RefusalReason::NotAdmitted => 12,
             RefusalReason::Rival => 13,
             RefusalReason::GivenUp => 14,
+            RefusalReason::NeedsCertificate => 15,
             RefusalReason::Other(code) => code,
         }
     }
@@ -145,6 +151,7 @@ impl RefusalReason {
             12 => RefusalReason::NotAdmitted,
             13 => RefusalReason::Rival,
             14 => RefusalReason::GivenUp,
+            15 => RefusalReason::NeedsCertificate,
             code => RefusalReason::Other(code),
         }
     }
@@ -363,6 +370,8 @@ pub(crate) async fn read_greeting(
         8 => Kind::Finding,
         9 => Kind::SettingsQuestion,
         10 => Kind::Settings,
+        11 => Kind::ClientHello,
+        12 => Kind::ClientWelcome,
         _ => return Err(HandshakeError::Malformed("unknown kind of message")),
     };
     let length_max = match kind {

@@ -15,11 +15,12 @@ use crate::users::UserList;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_shard::raft::Index;
 use flotilla_shard::{
-    Answer, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_OLDEST, FORMAT_WITH_LIMITS,
-    FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS, Format, GroupId, GroupMessage,
-    LaneGeneration, LaneGenerations, LaneHeartbeat, Message, NodeId, Operation, Origin,
-    OutboundMessage, Piggyback, Placement, Reader, Refusal, ReplicaId, ReplicaNote, ShardReport,
-    SnapshotMessage, Write, Writer, is_counted,
+    Answer, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_OLDEST,
+    FORMAT_WITH_CLIENTS, FORMAT_WITH_LIMITS, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
+    FORMAT_WITH_USERS, Format, GroupId, GroupMessage, LaneGeneration, LaneGenerations,
+    LaneHeartbeat, Message, NodeId, Operation, Origin, OutboundMessage, Piggyback, Placement,
+    Reader, Refusal, ReplicaId, ReplicaNote, ShardReport, SnapshotMessage, Write, Writer,
+    is_counted,
 };
 use std::time::Duration;
 
@@ -159,6 +160,15 @@ pub enum PeerMessage {
     },
     /// From the planner to the leader of these shards. May be lost: they are repeated.
     Orders(Vec<Order>),
+    /// From a node to a client without data, after each change. Lost only with the connection.
+    Leading {
+        /// The format to which the cluster has risen.
+        risen: Format,
+        /// True if it is about to rise.
+        is_rising: bool,
+        /// All groups that the sender leads.
+        groups: Vec<GroupId>,
+    },
 }
 
 impl From<OutboundMessage> for PeerMessage {
@@ -236,6 +246,7 @@ kinds! {
     19 FORMAT_WITH_USERS Users { 0: list }
     20 FORMAT_WITH_SPLITS Figures { node: node, shards: shards }
     21 FORMAT_WITH_SPLITS Orders { 0: orders }
+    22 FORMAT_WITH_CLIENTS Leading { risen: risen, is_rising: is_rising, groups: groups }
 }
 
 impl PeerMessage {

@@ -1,0 +1,97 @@
+//! The open connections of a client, and what their nodes lead.
+//!
+//! Invariant: a node counts as the leader of a group only while it is connected and says so itself. Each connection keeps
+//! the order of its reports, so a late report of a former leader is corrected by its next one.
+
+use crate::peer::{PeerMessage, Queue, SendReport, Transport};
+use flotilla_shard::{Format, GroupId, NodeId};
+use parking_lot::RwLock;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// See the module's documentation.
+#[derive(Debug, Default)]
+pub(super) struct Links {
+    queues: RwLock<BTreeMap<NodeId, Arc<Queue>>>,
+    /// The nodes that say that they lead each group, the latest last. A deposed leader notices only after a while.
+    leaders: RwLock<BTreeMap<GroupId, Vec<NodeId>>>,
+}
+
+impl Links {
+    /// Sends to `node` through `queue` from now on. False: it has a connection already.
+    pub(super) fn open(&self, node: NodeId, queue: &Arc<Queue>) -> bool {
+        Arc::ptr_eq(self.queues.write().entry(node).or_insert_with(|| queue.clone()), queue)
+    }
+
+    pub(super) fn close(&self, node: NodeId) {
+        self.note_led(node, Vec::new());
+        self.queues.write().remove(&node);
+    }
+
+    /// The nodes with a connection, in ascending order.
+    pub(super) fn connected(&self) -> Vec<NodeId> {
+        self.queues.read().keys().copied().collect()
+    }
+
+    /// `node` leads these groups, and no others.
+    pub(super) fn note_led(&self, node: NodeId, groups: Vec<GroupId>) {
+        let mut new: BTreeSet<GroupId> = groups.into_iter().collect();
+        let mut leaders = self.leaders.write();
+        leaders.retain(|group, nodes| {
+            nodes.retain(|known| *known != node || new.remove(group));
+            !nodes.is_empty()
+        });
+        new.into_iter().for_each(|group| leaders.entry(group).or_default().push(node));
+    }
+
+    pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.leaders.read().get(&group)?.last().copied()
+    }
+
+    pub(super) fn leaders(&self) -> BTreeMap<GroupId, NodeId> {
+        let leaders = self.leaders.read();
+        leaders.iter().filter_map(|(group, nodes)| Some((*group, *nodes.last()?))).collect()
+    }
+}
+
+impl Transport for Links {
+    fn send(&self, to: NodeId, messages: Vec<PeerMessage>) -> SendReport {
+        if let Some(queue) = self.queues.read().get(&to) {
+            return queue.push(messages);
+        }
+        let mut report = SendReport::default();
+        messages.iter().for_each(|message| report.refuse(message));
+        report
+    }
+
+    fn is_connected(&self, node: NodeId) -> bool {
+        self.queues.read().contains_key(&node)
+    }
+
+    fn reads(&self, node: NodeId) -> Option<Format> {
+        Some(self.queues.read().get(&node)?.reads)
+    }
+
+    fn clock_offsets(&self) -> BTreeMap<NodeId, i64> {
+        BTreeMap::new()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_report_of_a_former_leader_is_corrected_by_its_next_one() {
+        let (links, group) = (Links::default(), GroupId(5));
+        links.note_led(NodeId(2), vec![group]);
+        links.note_led(NodeId(1), vec![group]);
+        // Repeating a report does not make it a newer one.
+        links.note_led(NodeId(2), vec![group, GroupId(6)]);
+        assert_eq!(links.leader(group), Some(NodeId(1)));
+        links.note_led(NodeId(1), Vec::new());
+        assert_eq!(links.leader(group), Some(NodeId(2)));
+        links.close(NodeId(2));
+        assert!(links.leaders().is_empty());
+    }
+}

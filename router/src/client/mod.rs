@@ -1,0 +1,142 @@
+//! A client without data: a [`Router`] that has no replicas, and one connection to the peer port of each node.
+//!
+//! Retries, names of writes, scans and transactions are those of any router. Each node reports the shards that it leads, so
+//! that a request goes to its leader in one hop.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `seeds`, `dial`, `error` | the first contact, one handshake, and why they fail |
+//! | `keeper` | connects to all nodes, again and again |
+//! | `links` | the open connections, as the router's transport |
+//! | `no_shards` | what the router has instead of replicas |
+//!
+//! What is absent: the node's side ([`ClientService`](crate::peer::ClientService)), and the thread.
+
+mod dial;
+mod error;
+mod keeper;
+mod links;
+mod no_shards;
+mod seeds;
+
+pub use error::{ConnectError, ConnectFailure};
+
+use crate::metrics::RouterMetrics;
+use crate::options::RouterOptions;
+use crate::peer::{SharedSettings, decode_settings};
+use crate::router::Router;
+use crate::tls::Tls;
+use flotilla_shard::{Budget, FORMAT_WITH_CLIENTS, GroupId, META_GROUP, NodeId, supervise};
+use keeper::Keeper;
+use links::Links;
+use no_shards::NoShards;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+/// Stands for the client where its router names its own node. Nodes count from 1.
+pub const CLIENT: NodeId = NodeId(0);
+
+/// How long connecting waits for the leaders of all shards. Without some of them the others can still be used.
+const SHARDS_AWAITED: Duration = Duration::from_secs(2);
+
+/// How often the pace of requests is measured: while there are some, and while there are none.
+const MEASURE_INTERVALS: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(250)];
+
+/// Options of a [`Client`].
+#[derive(Debug)]
+pub struct ClientOptions {
+    /// Peer ports of some nodes, each `host:port`.
+    pub addresses: BTreeSet<String>,
+    /// The name that the cluster must have; `None`: any.
+    pub cluster_name: Option<String>,
+    /// Protects the connections.
+    pub tls: Tls,
+    /// How long nodes may say that they are not ready.
+    pub patience: Duration,
+    /// Memory for requests in flight.
+    pub budget: Budget,
+}
+
+/// A client that has found its cluster. Clones share all state.
+#[derive(Clone, Debug)]
+pub struct Client {
+    /// Takes the requests.
+    pub router: Router,
+    /// The name of the cluster.
+    pub cluster_name: String,
+    /// The settings that its nodes share, as one of them has them.
+    pub settings: SharedSettings,
+    /// The reason why the client cannot go on: one of its tasks has panicked.
+    pub failure: watch::Receiver<Option<String>>,
+    links: Arc<Links>,
+}
+
+impl Client {
+    /// Connects to a cluster. The client's tasks run on the present runtime, which must have one thread, and end with it.
+    ///
+    /// # Errors
+    ///
+    /// [`ConnectError`] if no node admits the client, or if one is of another cluster.
+    pub async fn connect(
+        options: ClientOptions,
+        metrics: RouterMetrics,
+    ) -> Result<Client, ConnectError> {
+        let ClientOptions { addresses: seeds, cluster_name, tls, patience, budget } = options;
+        let opened = seeds::find(&tls, &seeds, cluster_name.as_deref(), patience).await?;
+        let (address, first) = opened.first_key_value().expect("a connection was found");
+        let welcome = first.welcome.clone();
+        let settings = decode_settings(welcome.settings).map_err(|error| ConnectError {
+            cause: ConnectFailure::NotAPeerPort,
+            problem: format!("{address}: its settings are malformed: {error}"),
+        })?;
+
+        tokio::spawn(measure(budget.clone()));
+        let (links, (failed, failure)) = (Arc::new(Links::default()), watch::channel(None));
+        let shards = NoShards { links: links.clone(), runtime: Handle::current(), failure: failed };
+        let router =
+            Router::new(RouterOptions::new(CLIENT), shards, links.clone(), budget, metrics);
+        // No node admits a client before.
+        router.cluster().note_risen(FORMAT_WITH_CLIENTS);
+        let (news, mut reported) = watch::channel(());
+        tokio::spawn(tls.clone().watch());
+        let keeper = Arc::new(Keeper {
+            router: router.clone(),
+            sink: router.sink(),
+            links: links.clone(),
+            tls,
+            cluster_id: welcome.cluster_id,
+            seeds,
+            addresses: Default::default(),
+            news,
+        });
+        let sink = router.sink();
+        tokio::spawn(supervise(keeper.run(opened), move || sink.panicked("the client")));
+
+        let informed = reported.wait_for(|()| router.map().covers_all_keys());
+        drop(tokio::time::timeout(SHARDS_AWAITED.min(patience), informed).await);
+        Ok(Client { router, cluster_name: welcome.cluster_name, settings, failure, links })
+    }
+
+    /// The nodes with a connection, in ascending order.
+    pub fn connected(&self) -> Vec<NodeId> {
+        self.links.connected()
+    }
+
+    /// The leaders of all shards, as far as they are connected.
+    pub fn leaders(&self) -> BTreeMap<GroupId, NodeId> {
+        let mut leaders = self.links.leaders();
+        leaders.remove(&META_GROUP);
+        leaders
+    }
+}
+
+/// Lets `budget` admit as much as the cluster completes in time. On a node the lanes do that.
+async fn measure(budget: Budget) {
+    loop {
+        tokio::time::sleep(MEASURE_INTERVALS[usize::from(budget.used_bytes() == 0)]).await;
+        budget.sample(Instant::now());
+    }
+}

@@ -1,0 +1,91 @@
+//! What a node offers to clients without data: who gets in, what they may ask, and what they learn about the cluster.
+//!
+//! What is absent: their connections (`tcp/clients.rs`), and the client itself ([`crate::client`]).
+
+use super::wire::handshake::HandshakeRefusal;
+use super::wire::message::{ForwardedRequest, PeerMessage};
+use crate::groups;
+use crate::nodes::NodeList;
+use flotilla_shard::{
+    Budget, Format, GroupId, HandoverQuery, META_GROUP, Operation, ShardReport, Write,
+};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+/// Most reports in one message.
+const REPORTS_MAX: usize = 256;
+
+/// The node behind a peer port, as the connections of clients use it. Called on transport threads, ten times a second for
+/// each client: implementations must not block.
+pub trait ClientService: fmt::Debug + Send + Sync {
+    /// Decides whether a client is served now. One that `is_certified` has shown a certificate for nodes of the cluster.
+    ///
+    /// # Errors
+    ///
+    /// The refusal. An open connection is closed.
+    fn admit(&self, is_certified: bool) -> Result<(), HandshakeRefusal>;
+
+    /// What clients need to find their shards.
+    fn layout(&self) -> Layout;
+
+    /// The node's memory budget, in which unread replies count.
+    fn budget(&self) -> &Budget;
+}
+
+/// What a node knows about the way to the shards. Its parts are shared by all clients.
+#[derive(Clone, Debug, Default)]
+pub struct Layout {
+    /// The newest list of nodes.
+    pub nodes: Option<Arc<NodeList>>,
+    /// The groups that the node leads.
+    pub led: Arc<BTreeMap<GroupId, ShardReport>>,
+    /// The format to which the cluster has risen.
+    pub risen: Format,
+    /// True if it is about to rise.
+    pub is_rising: bool,
+}
+
+impl Layout {
+    /// The messages for a client that knows `sent`. The connection loses none, so nothing is repeated.
+    pub(super) fn news(&self, sent: &Layout) -> Vec<PeerMessage> {
+        let mut messages = Vec::new();
+        if let Some(list) = &self.nodes
+            && sent.nodes.as_ref().is_none_or(|sent| sent.version < list.version)
+        {
+            messages.push(PeerMessage::Nodes(NodeList::clone(list)));
+        }
+        let mut has_changed = (self.risen, self.is_rising) != (sent.risen, sent.is_rising);
+        if !Arc::ptr_eq(&self.led, &sent.led) {
+            let new = self.led.iter().filter(|(group, it)| sent.led.get(group) != Some(it));
+            let new: Vec<ShardReport> = new.map(|(_, report)| report.clone()).collect();
+            messages.extend(new.chunks(REPORTS_MAX).map(|it| PeerMessage::Shards(it.to_vec())));
+            has_changed |= !self.led.keys().eq(sent.led.keys());
+        }
+        if has_changed {
+            let (risen, is_rising) = (self.risen, self.is_rising);
+            let groups = self.led.keys().copied().collect();
+            messages.push(PeerMessage::Leading { risen, is_rising, groups });
+        }
+        messages
+    }
+}
+
+/// True if a client may send `request`: it reads or writes keys, or asks about shards. The meta group has the users and the
+/// nodes; of it a client reads only which shards have ended.
+pub(super) fn is_for_clients(request: &ForwardedRequest) -> bool {
+    match &request.operation {
+        Operation::Get { key } if request.group == META_GROUP => *key == groups::ROW,
+        _ if request.group == META_GROUP => false,
+        Operation::Handover(query) => matches!(query, HandoverQuery::State),
+        Operation::Write(write) => !matches!(
+            write,
+            Write::Handover(_)
+                | Write::Restore { .. }
+                | Write::Reap { .. }
+                | Write::Call(_)
+                | Write::Called(_)
+        ),
+        _ => true,
+    }
+}

@@ -1,0 +1,64 @@
+//! The handshake of a client without data: it asks for admission, and the node describes its cluster.
+//!
+//! The client decides whether that is the cluster which it wants, so that its request needs no fields.
+
+use bytes::{Bytes, BytesMut};
+use flotilla_shard::{DecodeError, NodeId, Reader, Writer};
+
+/// The payload of a client's request. Redis and HTTP servers answer at the end of a line, so that a wrong port shows at once
+/// and not by a timeout.
+pub(crate) const CLIENT_HELLO: &[u8] = b"\r\n\r\n";
+
+/// A node's answer to a client that it admits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClientWelcome {
+    pub(crate) node: NodeId,
+    pub(crate) cluster_id: u128,
+    pub(crate) cluster_name: String,
+    /// The settings that the node shares with others, encoded as for them.
+    pub(crate) settings: Bytes,
+}
+
+impl ClientWelcome {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut buffer = BytesMut::new();
+        let mut out = Writer::new(&mut buffer);
+        out.u64(self.node.0);
+        out.u64(self.cluster_id as u64);
+        out.u64((self.cluster_id >> 64) as u64);
+        out.bytes(self.cluster_name.as_bytes());
+        out.bytes(&self.settings);
+        buffer.freeze()
+    }
+
+    /// Ignores the rest, which a later release may add: programs are upgraded after their clusters.
+    pub(crate) fn decode(payload: Bytes) -> Result<ClientWelcome, DecodeError> {
+        let mut input = Reader::new(payload);
+        Ok(ClientWelcome {
+            node: NodeId(input.u64()?),
+            cluster_id: u128::from(input.u64()?) | u128::from(input.u64()?) << 64,
+            cluster_name: String::from_utf8_lossy(&input.bytes()?).into_owned(),
+            settings: input.bytes()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_welcome_arrives_whole_or_not_at_all() {
+        let welcome = ClientWelcome {
+            node: NodeId(3),
+            cluster_id: u128::MAX - 7,
+            cluster_name: "shop".to_owned(),
+            settings: Bytes::from_static(&[0; 4]),
+        };
+        let bytes = welcome.encode();
+        assert_eq!(ClientWelcome::decode(bytes.clone()), Ok(welcome));
+        for end in 0..bytes.len() {
+            assert!(ClientWelcome::decode(bytes.slice(..end)).is_err(), "{end}");
+        }
+    }
+}

@@ -43,6 +43,8 @@ pub use flotilla_engine::{
     ShardStatus, Snapshot, SnapshotScan, Status, Transaction, UpgradeOrder, UpgradeStatus,
     VALUE_BYTES_MAX, Version, WriteBatch, WriteName, backup, splits,
 };
+#[doc(inline)]
+pub use flotilla_engine::{ClientBuilder, ConnectFailure};
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use flotilla_server::settings;
@@ -91,6 +93,11 @@ struct Readme;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/embedding.md")]
 struct EmbeddingGuide;
+
+/// The example of the page about clients without data, compiled as a test.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/client.md")]
+struct ClientGuide;
 
 /// The example of the page about serving Redis clients, compiled and run as a test.
 #[cfg(all(doctest, feature = "server"))]

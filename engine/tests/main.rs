@@ -7,6 +7,7 @@ mod config;
 mod disks;
 mod embedded;
 mod embedded_api;
+mod embedded_client;
 mod embedded_cluster;
 mod embedded_ends;
 mod embedded_places;

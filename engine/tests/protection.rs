@@ -13,7 +13,7 @@ use crate::cli::process::{Ended, Node, free_addresses, run_with};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates an authority and the certificate of all nodes; returns their folder.
-fn certificates(directory: &Path) -> PathBuf {
+pub fn certificates(directory: &Path) -> PathBuf {
     let folder = directory.join("certs");
     for command in ["ca", "node"] {
         let ended = run_with(&["cert", command, "--certs", text(&folder)]);
@@ -26,7 +26,7 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn password(directory: &Path) -> PathBuf {
+pub fn password(directory: &Path) -> PathBuf {
     let file = directory.join("password");
     std::fs::write(&file, "open sesame\nthe next one\n").unwrap();
     #[cfg(unix)]

@@ -2,6 +2,7 @@
 
 use crate::splits::SplitError;
 use flotilla_router::RouteError;
+use flotilla_router::client::ConnectFailure;
 use flotilla_shard::{CommandFailure, GroupId};
 use std::fmt;
 use std::io;
@@ -125,6 +126,18 @@ pub enum Error {
     },
     /// The other nodes of the cluster were not reached, or refused this one.
     Cluster(String),
+    /// A [client without data](crate::Engine::connect) was not admitted by any node.
+    Connect {
+        /// What prevents it.
+        cause: ConnectFailure,
+        /// What has happened at each address, and what to do.
+        problem: String,
+    },
+    /// The call needs a node, and the engine is a [client without data](crate::Engine::connect). Without effect.
+    NeedsNode {
+        /// The command of `flotilla` that does the same, if there is one.
+        command: Option<&'static str>,
+    },
 }
 
 impl Error {
@@ -141,6 +154,7 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Conflict { .. } => true,
+            Error::Connect { cause, .. } => *cause == ConnectFailure::Unreachable,
             other => other.as_route_error().is_some_and(|error| error.is_retryable()),
         }
     }
@@ -179,6 +193,8 @@ impl Error {
             | Error::Options(_)
             | Error::DirectoryInUse { .. }
             | Error::Directory { .. }
+            | Error::Connect { .. }
+            | Error::NeedsNode { .. }
             | Error::Cluster(_) => return None,
         })
     }
@@ -210,6 +226,7 @@ impl Error {
             | Error::Corrupt(words)
             | Error::Options(words)
             | Error::Cluster(words)
+            | Error::Connect { problem: words, .. }
             | Error::Directory { problem: words, .. } => quoted_os_error(words),
             _ => None,
         }
@@ -293,9 +310,16 @@ impl fmt::Display for Error {
                 write!(f, "data directory {}: {problem}", directory.display())
             }
             Error::Cluster(text) => write!(f, "cluster: {text}"),
+            Error::Connect { problem, .. } => write!(f, "cannot connect: {problem}"),
+            Error::NeedsNode { command } => needs_node(*command, f),
             shared => shared.as_route_error().map_or(Ok(()), |error| error.fmt(f)),
         }
     }
+}
+
+fn needs_node(command: Option<&str>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    f.write_str("a client without data cannot do this: use the engine of a node")?;
+    command.map_or(Ok(()), |command| write!(f, ", or `flotilla {command}`"))
 }
 
 impl Error {

@@ -26,14 +26,17 @@ pub mod protection {
 use crate::backup::BackupError;
 use crate::builder::Builder;
 use crate::engine::Engine;
+use crate::node::Node;
 use crate::scripts::Scripts;
 use flotilla_router::Router;
 use flotilla_router::tls::Tls;
 use std::path::Path;
 
-/// Lets an engine use certificates that its servers use too.
-pub fn protect(mut builder: Builder, tls: Tls) -> Builder {
+/// Lets an engine use certificates that its servers use too. If they ask for a password, its peer port must not offer a way
+/// around that.
+pub fn protect(mut builder: Builder, tls: Tls, has_password: bool) -> Builder {
     builder.options.tls = tls;
+    builder.options.has_password = has_password;
     builder
 }
 
@@ -42,14 +45,14 @@ pub trait Host {
     /// The router, for operations on any shard.
     fn router(&self) -> &Router;
 
-    /// The data directory of the first node in this process.
+    /// The data directory of the first node in this process; empty for a client.
     fn directory(&self) -> &Path;
 
     /// Runtimes of the node's threads, on which servers run their connections.
     fn handles(&self) -> &[tokio::runtime::Handle];
 
-    /// Runs scripts for the shards that the first node leads.
-    fn scripts(&self) -> &Scripts;
+    /// Runs scripts for the shards that the first node leads; `None` for a client.
+    fn scripts(&self) -> Option<&Scripts>;
 
     /// Keys that the first node's leaders have removed because they had expired.
     fn expired_keys(&self) -> u64;
@@ -78,23 +81,23 @@ impl Host for Engine {
     }
 
     fn directory(&self) -> &Path {
-        self.first().directory()
+        self.first().map_or(Path::new(""), Node::directory)
     }
 
     fn handles(&self) -> &[tokio::runtime::Handle] {
-        self.first().handles()
+        self.runtimes()
     }
 
-    fn scripts(&self) -> &Scripts {
-        self.first().scripts()
+    fn scripts(&self) -> Option<&Scripts> {
+        self.first().map(Node::scripts)
     }
 
     fn expired_keys(&self) -> u64 {
-        self.first().expired_keys()
+        self.first().map_or(0, Node::expired_keys)
     }
 
     fn is_halted(&self) -> bool {
-        self.first().is_halted()
+        self.first().is_some_and(Node::is_halted)
     }
 
     fn announce_end(&self) -> Vec<Ending> {

@@ -60,6 +60,8 @@ pub struct NodeOptions {
     pub network: Network,
     /// Protects the connections to other nodes.
     pub tls: Tls,
+    /// Its servers ask for a password, so that clients on the peer port need a certificate.
+    pub has_password: bool,
     /// The first keys of a new cluster's shards; `None`: as created, or one shard.
     pub split_keys: Option<Vec<Bytes>>,
     /// The number of voters of a new cluster's shards; `None`: as [`NodeList::copies`] describes.
@@ -140,6 +142,7 @@ impl NodeOptions {
             cluster_name: "flotilla".to_owned(),
             network: Network::Alone,
             tls: Tls::default(),
+            has_password: false,
             split_keys: None,
             copies: None,
             lanes: default_lanes(1),

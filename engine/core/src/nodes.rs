@@ -5,9 +5,10 @@
 
 use crate::error::Error;
 use crate::node::NodeChanges;
+use flotilla_router::client::Client;
 use flotilla_router::nodes::progress::Progress;
 use flotilla_router::nodes::{self, ChangeRefused, Facts, MemberState, NodeList, PlanView};
-use flotilla_shard::{GroupId, META_GROUP, NodeId};
+use flotilla_shard::{GroupId, META_GROUP, NodeId, ShardReport};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -124,7 +125,24 @@ impl ClusterNodes {
         list: &NodeList,
         leaders: &BTreeMap<GroupId, NodeId>,
     ) -> ClusterNodes {
-        let (shards, facts) = (changes.shards(), changes.facts(list));
+        ClusterNodes::of_reports(list, changes.shards(), changes.facts(list), leaders)
+    }
+
+    /// The nodes as a client without data knows them.
+    pub(crate) fn of_client(client: &Client) -> Result<ClusterNodes, Error> {
+        let cluster = client.router.cluster();
+        let missing = || Error::Cluster("no node has sent the list of nodes yet".to_owned());
+        let (list, shards) = (cluster.nodes().ok_or_else(missing)?, cluster.shards());
+        let facts = Facts::of(&list, &shards, client.connected().into_iter().collect());
+        Ok(ClusterNodes::of_reports(&list, shards, facts, &client.leaders()))
+    }
+
+    fn of_reports(
+        list: &NodeList,
+        shards: BTreeMap<GroupId, ShardReport>,
+        facts: Facts,
+        leaders: &BTreeMap<GroupId, NodeId>,
+    ) -> ClusterNodes {
         let reachable = facts.reachable;
         let view = PlanView { nodes: list, shards: &shards, reachable: &reachable, catching_up: 0 };
         let progress = Progress::of(&view, Some(leaders));

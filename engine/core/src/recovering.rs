@@ -38,7 +38,7 @@ impl Recovering<'_> {
     }
 
     async fn plan(&self, lost: &BTreeSet<NodeId>) -> Result<Plan, Error> {
-        self.0.learn_shards()?;
+        self.0.node("recover")?.learn_shards()?;
         if let Some(node) = self.0.unknown_callers().first() {
             return Err(Error::Cluster(format!(
                 "node {node} has joined while this one was away, and only those that are lost could have told it: ask node \

@@ -26,11 +26,13 @@ pub struct RestoreSteps<'a>(pub &'a Engine);
 impl RestoreSteps<'_> {
     /// As [`RestoreTarget::cancel`](crate::backup::RestoreTarget::cancel).
     pub async fn cancel(&self, only: Option<u64>) -> Result<Cancelled, BackupError> {
+        self.0.node_for_backups()?;
         Ok(self.0.router().cancel_restore(only, step_deadline()).await?)
     }
 
     /// As [`RestoreTarget::begin`](crate::backup::RestoreTarget::begin).
     pub async fn begin(&self, backup: u64, prefix: &Bytes) -> Result<Begun, BackupError> {
+        self.0.node_for_backups()?;
         let range = KeyRange::prefix(prefix.clone());
         Ok(self.0.router().begin_restore(backup, &range, step_deadline()).await?)
     }

@@ -9,6 +9,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 impl ServedNode for Engine {
+    fn is_node(&self) -> bool {
+        self.first().is_some()
+    }
+
     fn access(&self) -> NodeAccess {
         let limits = self.limits();
         NodeAccess {
@@ -24,7 +28,7 @@ impl ServedNode for Engine {
 
 impl ServerInfo for Engine {
     fn subscriptions(&self) -> Arc<Subscriptions> {
-        self.scripts().0.subscriptions().clone()
+        self.scripts().map(|scripts| scripts.0.subscriptions().clone()).unwrap_or_default()
     }
 
     fn host(&self) -> String {
@@ -58,7 +62,7 @@ impl ServerInfo for Engine {
     }
 
     fn end_scripts(&self) -> bool {
-        self.scripts().0.kill()
+        self.scripts().is_some_and(|scripts| scripts.0.kill())
     }
 
     fn facts(&self) -> ServerFacts {

@@ -4,7 +4,7 @@
 //! compressed, with their rows as text and the repeatable writes with ids. `docs/releasing.md`
 //! explains how to create the next one.
 
-mod archive;
+pub mod archive;
 mod history;
 mod write;
 

@@ -270,6 +270,29 @@ fn builder<A: Into<String>, K: Into<Bytes>>(builder: Builder, peer: A, key: K) {
     future::<Result<Engine, Error>>(builder.start());
 }
 
+fn client<A: Into<String> + Copy + Send>(address: A, error: Error) {
+    use flotilla::{ClientBuilder, ConnectFailure};
+    future::<Result<Engine, Error>>(Engine::connect([address]));
+    is::<Result<BlockingEngine, Error>>(BlockingEngine::connect([address]));
+    let client: ClientBuilder = Engine::client([address]).cluster_name("shop").certs("folder");
+    future::<Result<Engine, Error>>(client.clone().request_timeout(Duration::MAX).connect());
+    is::<Result<BlockingEngine, Error>>(client.connect_blocking());
+    let _ = (kept::<ClientBuilder>(), plain::<ConnectFailure>(), copied::<ConnectFailure>());
+    is::<[ConnectFailure; 6]>([
+        ConnectFailure::Unreachable,
+        ConnectFailure::NotAPeerPort,
+        ConnectFailure::OlderRelease,
+        ConnectFailure::Tls,
+        ConnectFailure::OtherCluster,
+        ConnectFailure::Refused,
+    ]);
+    match error {
+        Error::Connect { cause, problem } => is::<(ConnectFailure, String)>((cause, problem)),
+        Error::NeedsNode { command } => is::<Option<&'static str>>(command),
+        _ => {}
+    }
+}
+
 fn options() {
     let _: fn() -> ReadOptions = ReadOptions::new;
     let _: fn(ReadOptions, Duration) -> ReadOptions = ReadOptions::timeout;
@@ -493,7 +516,7 @@ fn every_future_is_polled_by_any_thread() {
     let used: Vec<&str> =
         include_str!("api.rs").lines().filter(|line| line.contains("future::<")).collect();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("core/src");
-    let files = ["scan.rs", "session.rs", "start.rs"].map(|name| source.join(name));
+    let files = ["connect.rs", "scan.rs", "session.rs", "start.rs"].map(|name| source.join(name));
     let folder = std::fs::read_dir(source.join("engine")).unwrap();
     let mut offered = std::collections::BTreeMap::new();
     for file in folder.map(|entry| entry.unwrap().path()).chain(files) {

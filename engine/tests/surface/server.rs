@@ -136,6 +136,7 @@ fn resp(server: &RespServer, options: RespOptions, error: StartError) {
     match error {
         StartError::Listener(error) => is::<io::Error>(error),
         StartError::Metrics(error) => is::<prometheus::Error>(error),
+        StartError::NeedsNode => {}
         _ => {}
     }
     let facts: ServerFacts = ServerFacts { node_id: 1, ..ServerFacts::default() };

@@ -4,6 +4,7 @@ use super::Engine;
 use crate::backup::source::CutSource;
 use crate::backup::{BackupError, BackupFile, BackupOptions, BackupStream, create};
 use crate::error::Error;
+use crate::node::Node;
 use crate::nodes::{ClusterNodes, NodeOrder};
 use flotilla_shard::{GroupId, NodeId};
 use std::collections::BTreeSet;
@@ -26,7 +27,13 @@ impl Engine {
     ///
     /// [`Error::Shutdown`] if the engine has ended.
     pub async fn nodes(&self) -> Result<ClusterNodes, Error> {
-        let node = &self.shared.nodes.first().node;
+        if let Some(client) = self.shared.nodes.client() {
+            return match self.shared.nodes.have_stopped() {
+                true => Err(Error::Shutdown),
+                false => ClusterNodes::of_client(&client.client),
+            };
+        }
+        let node = self.node("node")?;
         Ok(ClusterNodes::look(&node.node_changes()?, &node.leaders()).await)
     }
 
@@ -57,24 +64,28 @@ impl Engine {
     /// * [`Error::Cluster`] if the order is refused, with what to do instead, or if too few nodes respond.
     /// * [`Error::Shutdown`] if the engine has ended.
     pub async fn order_node(&self, order: NodeOrder) -> Result<ClusterNodes, Error> {
-        let node = &self.shared.nodes.first().node;
+        let node = self.node("node")?;
         let deadline = self.deadline(None);
         ClusterNodes::order(&node.node_changes()?, &node.leaders(), order, deadline).await
     }
 
-    /// Has the router know all shards, also those of which no node reports anything.
+    /// Has the router know all shards, also those of which no node reports anything. A client has only the reports.
     pub(crate) fn learn_shards(&self) -> Result<(), Error> {
-        self.shared.nodes.first().node.learn_shards()
+        match self.first() {
+            Some(node) => node.learn_shards(),
+            None if self.shared.nodes.have_stopped() => Err(Error::Shutdown),
+            None => Ok(()),
+        }
     }
 
     /// Nodes that have joined without this one, and that it does not know yet.
     pub(crate) fn unknown_callers(&self) -> Vec<NodeId> {
-        self.shared.nodes.first().node.unknown_callers()
+        self.first().map_or_else(Vec::new, Node::unknown_callers)
     }
 
     /// True if the list of nodes has all of these as given up.
     pub(crate) fn has_given_up(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        let listed = self.shared.nodes.first().node.listed();
+        let listed = self.first().map_or_else(Vec::new, Node::listed);
         let has_left =
             |id: &NodeId| listed.iter().any(|(node, state)| node == id && state.has_left());
         nodes.iter().all(has_left)
@@ -86,7 +97,7 @@ impl Engine {
         lost: &BTreeSet<NodeId>,
         deadline: Instant,
     ) -> Result<u64, Error> {
-        let changes = self.shared.nodes.first().node.node_changes()?;
+        let changes = self.node("recover")?.node_changes()?;
         let known = changes.known();
         let list =
             changes.change(deadline, |list, facts| list.give_up(lost, facts, &known)).await?;
@@ -142,6 +153,11 @@ impl Engine {
         receiver.await.map_err(ended)?
     }
 
+    /// The first node. Backups contain the users of the cluster, which a client does not get.
+    pub(crate) fn node_for_backups(&self) -> Result<&Node, BackupError> {
+        self.node("backup").map_err(|error| BackupError::Refused(error.to_string()))
+    }
+
     /// Keeps the rows of all shards as of one moment.
     pub(crate) async fn take_cut(&self) -> Result<CutSource, BackupError> {
         self.take_cut_of(None, MOMENT_TIMEOUT).await
@@ -149,7 +165,7 @@ impl Engine {
 
     /// As [`Engine::take_cut`], without the shards that have no majority.
     pub(crate) async fn take_partial_cut(&self) -> Result<CutSource, BackupError> {
-        let node = &self.shared.nodes.first().node;
+        let node = self.node_for_backups()?;
         node.learn_shards().map_err(|error| BackupError::Node(error.to_string()))?;
         let answering = node.router().answering_shards(Instant::now() + ANSWER_TIMEOUT).await?;
         if answering.is_empty() {
@@ -165,7 +181,7 @@ impl Engine {
         remaining: Option<&BTreeSet<GroupId>>,
         timeout: Duration,
     ) -> Result<CutSource, BackupError> {
-        let node = &self.shared.nodes.first().node;
+        let node = self.node_for_backups()?;
         let (cluster, deadline) =
             ((node.cluster_id(), node.cluster_name()), Instant::now() + timeout);
         Ok(CutSource::begin(node.router(), cluster, remaining, deadline).await?)
@@ -184,6 +200,7 @@ impl Engine {
     /// * [`Error::Cluster`] if the node has a peer port already, or shares the process with others.
     /// * [`Error::Shutdown`] if the engine has ended.
     pub fn listen(&self, address: SocketAddr) -> Result<SocketAddr, Error> {
+        let node = self.first().ok_or(Error::NeedsNode { command: None })?;
         if self.shared.nodes.members().len() > 1 {
             return Err(Error::Cluster(
                 "all nodes of this cluster run in one process, and no other can join them"
@@ -200,7 +217,7 @@ impl Engine {
         }
         let listener = TcpListener::bind(address).map_err(cannot)?;
         let bound = listener.local_addr().map_err(cannot)?;
-        self.shared.nodes.first().node.listen(listener)?;
+        node.listen(listener)?;
         Ok(bound)
     }
 }

@@ -6,7 +6,9 @@
 //! What is absent: metrics of the process (`process_*`), which belong to the program.
 
 use super::Engine;
-use super::nodes::{Member, Nodes};
+use super::nodes::Nodes;
+use flotilla_shard::NodeId;
+use prometheus::Registry;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{LabelPair, MetricFamily};
 use std::fmt;
@@ -56,12 +58,10 @@ impl Engine {
 }
 
 impl EngineCollector {
-    fn families_of(&self, member: &Member, has_others: bool) -> Vec<MetricFamily> {
+    fn families_of(&self, registry: &Registry, replica: Option<NodeId>) -> Vec<MetricFamily> {
         let mut own = vec![label("engine", self.name.clone())];
-        if has_others {
-            own.push(label("replica", member.node.id().to_string()));
-        }
-        let mut families = member.registry.gather();
+        own.extend(replica.map(|node| label("replica", node.to_string())));
+        let mut families = registry.gather();
         families.retain(|family| !family.name().starts_with("process_"));
         for metric in families.iter_mut().flat_map(|family| family.mut_metric()) {
             let mut labels = metric.take_label();
@@ -82,7 +82,10 @@ impl Collector for EngineCollector {
             return Vec::new();
         };
         let members = nodes.members();
-        members.iter().flat_map(|member| self.families_of(member, members.len() > 1)).collect()
+        if members.len() < 2 {
+            return self.families_of(nodes.registries()[0], None);
+        }
+        members.iter().flat_map(|it| self.families_of(&it.registry, Some(it.node.id()))).collect()
     }
 }
 

@@ -10,14 +10,13 @@ use tokio::sync::watch;
 impl Engine {
     /// The present status of the node and its shards. With several nodes in one process: of the first.
     pub fn status(&self) -> Status {
-        self.shared.nodes.status_of(self.shared.nodes.first())
+        self.shared.nodes.status()
     }
 
     /// The present status of all nodes of this engine. There are several only with
     /// [`Builder::replicas`](crate::Builder::replicas).
     pub fn statuses(&self) -> Vec<Status> {
-        let nodes = &self.shared.nodes;
-        nodes.members().iter().map(|member| nodes.status_of(member)).collect()
+        self.shared.nodes.statuses()
     }
 
     /// Subscribes to [`Engine::status`]: the receiver gets the present status, and a new one after each
@@ -65,31 +64,30 @@ impl Engine {
     /// * [`Error::Storage`] if the order cannot be stored.
     /// * [`Error::Shutdown`] if the engine has ended.
     pub fn upgrade(&self, order: UpgradeOrder) -> Result<Vec<UpgradeStatus>, Error> {
+        self.node("upgrade")?;
         self.shared.nodes.members().iter().map(|member| member.node.order_upgrade(order)).collect()
     }
 
     /// The engine's metrics. With several nodes in one process: those of the first.
     pub fn registry(&self) -> &Registry {
-        &self.shared.nodes.first().registry
+        self.shared.nodes.registries()[0]
     }
 
     /// The metrics of each node of this engine, in the order of [`Engine::statuses`].
     pub fn registries(&self) -> Vec<&Registry> {
-        self.shared.nodes.members().iter().map(|member| &member.registry).collect()
+        self.shared.nodes.registries()
     }
 
     /// The reason why a node of this engine has stopped itself, such as a failed sync; `None` if none has.
     /// No acknowledged write is lost. Open the engine again once the cause is removed.
     pub fn failure(&self) -> Option<String> {
-        self.shared.nodes.members().iter().find_map(|member| member.node.failure())
+        self.shared.nodes.failure()
     }
 
     /// Waits until a node of this engine stops itself, and returns the reason. Never returns otherwise,
     /// also after [`Engine::shutdown`].
     pub async fn failed(&self) -> String {
-        let nodes = self.shared.nodes.members().iter();
-        let waits = nodes.map(|member| Box::pin(member.node.failed()));
-        futures_util::future::select_all(waits).await.0
+        self.shared.nodes.failed().await
     }
 
     /// Shuts the engine down: refuses new calls, transfers leaderships to other nodes, waits up to three
@@ -110,7 +108,7 @@ impl Engine {
 
 impl Drop for EngineShared {
     fn drop(&mut self) {
-        if self.nodes.begin_stop() {
+        if self.nodes.begin_stop() && self.nodes.client().is_none() {
             tracing::warn!(
                 "an engine was dropped without shutdown(); it ends in the background, and its directory \
                  stays locked until then"

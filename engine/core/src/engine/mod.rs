@@ -32,6 +32,7 @@ mod update;
 mod writes;
 
 use crate::batch::WriteBatch;
+use crate::client::RunningClient;
 use crate::data::takeover::Ending;
 use crate::entry::Version;
 use crate::error::{Error, unexpected};
@@ -107,12 +108,19 @@ impl Engine {
         router.share_process_with(nodes[1..].iter().map(|other| other.node.router()));
         Engine {
             shared: Arc::new(EngineShared {
-                nodes: Nodes::new(nodes),
+                nodes: Nodes::new(nodes, None),
                 router,
                 limits,
                 request_timeout,
             }),
         }
+    }
+
+    /// An engine without nodes.
+    pub(crate) fn of_client(client: RunningClient, request_timeout: Duration) -> Engine {
+        let (router, limits) = (client.client.router.clone(), client.limits());
+        let nodes = Nodes::new(Vec::new(), Some(client));
+        Engine { shared: Arc::new(EngineShared { nodes, router, limits, request_timeout }) }
     }
 
     /// The limits for the size of keys and values.
@@ -125,9 +133,22 @@ impl Engine {
         self.shared.request_timeout
     }
 
-    /// The first node in this process.
-    pub(crate) fn first(&self) -> &Node {
-        &self.shared.nodes.first().node
+    /// The first node in this process; `None` for a client without data.
+    pub(crate) fn first(&self) -> Option<&Node> {
+        self.shared.nodes.members().first().map(|member| &member.node)
+    }
+
+    /// The first node, for a call that a client leaves to this `command` of `flotilla`.
+    pub(crate) fn node(&self, command: &'static str) -> Result<&Node, Error> {
+        self.first().ok_or(Error::NeedsNode { command: Some(command) })
+    }
+
+    /// Runtimes of the engine's own threads.
+    pub(crate) fn runtimes(&self) -> &[tokio::runtime::Handle] {
+        match self.shared.nodes.client() {
+            Some(client) => std::slice::from_ref(&client.runtime),
+            None => self.shared.nodes.members()[0].node.handles(),
+        }
     }
 
     /// Announces that the directories and ports of all nodes in this process will be free soon.
@@ -201,8 +222,12 @@ impl std::fmt::Debug for Engine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let members = self.shared.nodes.members();
         let nodes: Vec<NodeId> = members.iter().map(|member| member.node.id()).collect();
+        let name = match self.shared.nodes.client() {
+            Some(client) => &client.client.cluster_name,
+            None => members[0].node.cluster_name(),
+        };
         f.debug_struct("Engine")
-            .field("cluster_name", &members[0].node.cluster_name())
+            .field("cluster_name", &name)
             .field("nodes", &nodes)
             .finish_non_exhaustive()
     }

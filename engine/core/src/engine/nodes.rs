@@ -1,4 +1,4 @@
-//! The nodes of an engine, and their shutdown.
+//! The nodes of an engine, or the client that it has instead, and their shutdown.
 //!
 //! A call of `shutdown`, or the drop of the last handle, starts one thread that stops all nodes. It
 //! continues if the call is dropped.
@@ -7,6 +7,7 @@
 
 use super::subscribers::Subscribers;
 use crate::background::on_own_thread;
+use crate::client::RunningClient;
 use crate::data::takeover::Ending;
 use crate::error::Error;
 use crate::node::Node;
@@ -21,8 +22,9 @@ pub(crate) struct Member {
 }
 
 pub(super) struct Nodes {
-    /// All nodes of the cluster if they run in this process, else one.
+    /// All nodes of the cluster if they run in this process, else one. None if there is a client.
     members: Vec<Member>,
+    client: Option<RunningClient>,
     phase: watch::Sender<Phase>,
     pub(super) subscribers: Subscribers,
 }
@@ -35,23 +37,55 @@ enum Phase {
 }
 
 impl Nodes {
-    pub(super) fn new(members: Vec<Member>) -> Arc<Nodes> {
+    pub(super) fn new(members: Vec<Member>, client: Option<RunningClient>) -> Arc<Nodes> {
         let (phase, _) = watch::channel(Phase::Running);
-        Arc::new(Nodes { members, phase, subscribers: Subscribers::default() })
+        Arc::new(Nodes { members, client, phase, subscribers: Subscribers::default() })
     }
 
     pub(super) fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// The node that serves the engine's calls.
-    pub(super) fn first(&self) -> &Member {
-        &self.members[0]
+    pub(super) fn client(&self) -> Option<&RunningClient> {
+        self.client.as_ref()
     }
 
-    pub(super) fn status_of(&self, member: &Member) -> Status {
+    /// The status of what serves the engine's calls: the first node, or the client.
+    pub(super) fn status(&self) -> Status {
+        match &self.client {
+            Some(client) => client.status(self.state_of(client.failure())),
+            None => self.status_of(&self.members[0]),
+        }
+    }
+
+    /// The status of each node, or that of the client.
+    pub(super) fn statuses(&self) -> Vec<Status> {
+        let members = self.members.iter().map(|member| self.status_of(member));
+        members.chain(self.client.iter().map(|_| self.status())).collect()
+    }
+
+    /// The metrics in the same order. There is at least one registry.
+    pub(super) fn registries(&self) -> Vec<&Registry> {
+        let members = self.members.iter().map(|member| &member.registry);
+        members.chain(self.client.iter().map(|client| &client.registry)).collect()
+    }
+
+    pub(super) fn failure(&self) -> Option<String> {
+        let of_node = self.members.iter().find_map(|member| member.node.failure());
+        of_node.or_else(|| self.client.as_ref()?.failure())
+    }
+
+    pub(super) async fn failed(&self) -> String {
+        if let Some(client) = &self.client {
+            return client.failed().await;
+        }
+        let waits = self.members.iter().map(|member| Box::pin(member.node.failed()));
+        futures_util::future::select_all(waits).await.0
+    }
+
+    fn status_of(&self, member: &Member) -> Status {
         let node = &member.node;
-        let state = self.state_of(node);
+        let state = self.state_of(node.failure());
         let mut connected = Vec::new();
         if !state.is_over() {
             let peers = node.peers().into_iter();
@@ -68,8 +102,8 @@ impl Nodes {
         Status { copies: node.copies(), unreached, unowned, ..status }
     }
 
-    fn state_of(&self, node: &Node) -> NodeState {
-        match (node.failure(), &*self.phase.borrow()) {
+    fn state_of(&self, failure: Option<String>) -> NodeState {
+        match (failure, &*self.phase.borrow()) {
             (Some(reason), _) => NodeState::Failed { reason },
             (None, Phase::Running) => NodeState::Running,
             (None, Phase::Stopping) => NodeState::Stopping,
@@ -101,7 +135,10 @@ impl Nodes {
             let mut stopping = Stopping { nodes: self.clone(), result: Err(failed), endings };
             // Not awaited: the caller may be dropped, or be one of the engine's own threads.
             drop(on_own_thread("flotilla-stop", move || async move {
-                let result = stop(&stopping.nodes.members).await;
+                let result = match &stopping.nodes.client {
+                    Some(client) => client.shutdown().await,
+                    None => stop(&stopping.nodes.members).await,
+                };
                 stopping.set_result(result);
             }));
         }

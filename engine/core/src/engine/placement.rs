@@ -12,7 +12,7 @@ impl Engine {
     /// * [`Error::Cluster`] if too few nodes respond.
     /// * [`Error::Shutdown`] if the engine has ended.
     pub async fn placement_plan(&self) -> Result<PlacementPlan, Error> {
-        let placing = self.shared.nodes.first().node.placing()?;
+        let placing = self.node("placement")?.placing()?;
         PlacementPlan::look(&placing, self.deadline(None)).await
     }
 
@@ -24,7 +24,7 @@ impl Engine {
     /// * [`Error::Cluster`] if too few nodes respond, or the cluster has not risen to the data format of this release.
     /// * [`Error::Shutdown`] if the engine has ended.
     pub async fn pause_placement(&self) -> Result<(), Error> {
-        self.shared.nodes.first().node.placing()?.set_paused(true, self.deadline(None)).await
+        self.node("placement")?.placing()?.set_paused(true, self.deadline(None)).await
     }
 
     /// Lets shards split, merge and move by themselves. New clusters begin so; those of earlier releases begin paused.
@@ -33,6 +33,6 @@ impl Engine {
     ///
     /// As [`Engine::pause_placement`].
     pub async fn resume_placement(&self) -> Result<(), Error> {
-        self.shared.nodes.first().node.placing()?.set_paused(false, self.deadline(None)).await
+        self.node("placement")?.placing()?.set_paused(false, self.deadline(None)).await
     }
 }

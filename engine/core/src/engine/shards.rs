@@ -53,7 +53,10 @@ impl Engine {
             (known, state.ok())
         });
         let answers: Vec<_> = asked.buffer_unordered(ASKED_MAX).collect().await;
-        let leaders = self.shared.nodes.first().node.leaders();
+        let leaders = match self.shared.nodes.client() {
+            Some(client) => client.client.leaders(),
+            None => self.node("shard")?.leaders(),
+        };
         let shards = answers.into_iter().map(|(known, state)| {
             let leader = leaders.get(&known.descriptor.group).copied();
             ClusterShard::of(known, state, leader)
@@ -86,6 +89,7 @@ impl Engine {
     ///   minutes.
     /// * As [`Engine::get`] for the key, and if the shard has no leader.
     pub async fn split(&self, key: impl AsRef<[u8]>) -> Result<GroupId, Error> {
+        self.node("shard split")?;
         self.check_key(key.as_ref())?;
         let (router, key) = (self.router(), Bytes::copy_from_slice(key.as_ref()));
         let shard = router.shard_of(&key, self.deadline(None)).await?;
@@ -102,6 +106,7 @@ impl Engine {
     ///
     /// As [`Engine::split`].
     pub async fn split_in_halves(&self, shard: GroupId) -> Result<GroupId, Error> {
+        self.node("shard split")?;
         let deadline = Instant::now() + HANDOVER_TIMEOUT;
         self.router().split(shard, SplitAt::Middle, deadline).await.map_err(refused)
     }
@@ -112,6 +117,7 @@ impl Engine {
     ///
     /// As [`Engine::split`].
     pub async fn merge(&self, one: GroupId, other: GroupId) -> Result<GroupId, Error> {
+        self.node("shard merge")?;
         let (router, soon) = (self.router(), self.deadline(None));
         let keys_of_one = router.shard_state(one, soon).await.map_err(refused)?.keys_estimate;
         let keys_of_other = router.shard_state(other, soon).await.map_err(refused)?.keys_estimate;

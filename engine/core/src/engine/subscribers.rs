@@ -54,7 +54,7 @@ impl Nodes {
     /// Subscribes to the status of the first node.
     pub(super) fn subscribe(self: &Arc<Nodes>) -> watch::Receiver<Status> {
         let mut subscribers = self.subscribers.inner.lock();
-        let now = self.status_of(self.first());
+        let now = self.status();
         let is_over = now.state.is_over();
         let (sender, receiver) = watch::channel(now);
         if is_over {
@@ -76,7 +76,7 @@ impl Nodes {
 
     fn notify_subscribers(&self) {
         while let Some(senders) = self.subscribers.take() {
-            let now = self.status_of(self.first());
+            let now = self.status();
             for sender in &senders {
                 sender.send_if_modified(|known| {
                     let is_news = !known.is_alike(&now);

@@ -265,6 +265,7 @@ fn port_opener(
         )),
         settings: agreed::own(options),
         tls: options.tls.clone(),
+        has_password: options.has_password,
         lanes: lanes.clone(),
         registry: registry.clone(),
         port: PeerPort::default(),

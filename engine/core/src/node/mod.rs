@@ -6,6 +6,7 @@
 //!
 //! * [`assemble`] starts the parts, [`stop`] stops them; [`bootstrap`] determines the cluster.
 //! * [`agreed`] compares settings with other nodes.
+//! * [`clients`] admits clients without data.
 //! * [`ancestry`] excludes the replicas of an old copy of a data directory.
 //! * [`original`] keeps a copy of a directory away from the node on the original.
 //! * [`balance`] spreads leaders, [`clock`] compares clocks, [`upgrade`] changes the data format.
@@ -23,6 +24,7 @@ mod ancestry;
 mod assemble;
 mod balance;
 mod bootstrap;
+mod clients;
 mod clock;
 mod join;
 mod nodes;

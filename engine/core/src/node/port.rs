@@ -1,6 +1,7 @@
 //! Opens the node's peer port: at its start, or while it runs.
 
 use super::ancestry::Ancestry;
+use super::clients::NodeForClients;
 use super::nodes::PeerPort;
 use super::nodes::change::NodeChanges;
 use super::nodes::placing::Placing;
@@ -30,6 +31,7 @@ pub(super) struct PortOpener {
     /// Settings that other nodes should have too.
     pub(super) settings: SharedSettings,
     pub(super) tls: Tls,
+    pub(super) has_password: bool,
     pub(super) lanes: Lanes,
     pub(super) registry: Registry,
     pub(super) port: PeerPort,
@@ -73,6 +75,8 @@ impl PortOpener {
         options.tls = self.tls.clone();
         options.outbox_account = Some(router.budget().account(Part::Outboxes));
         options.admission = Some(Arc::new(self.changes.clone()));
+        let clients = NodeForClients::new(router.clone(), self.lanes.clone(), self.has_password);
+        options.clients = Some(Arc::new(clients));
         let runtimes = self.lanes.handles().to_vec();
         let transport = TcpTransport::start(options, listener, router.sink(), runtimes, metrics);
         let transport = transport.map_err(|error| cannot(&error))?;

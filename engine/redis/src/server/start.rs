@@ -31,6 +31,11 @@ const INFORMED_PAUSE: Duration = Duration::from_millis(10);
 pub trait ServedNode: ServerInfo {
     /// What the server uses of the node.
     fn access(&self) -> NodeAccess;
+
+    /// False for a client without data. It does not know the users of its cluster, so that no server starts on it.
+    fn is_node(&self) -> bool {
+        true
+    }
 }
 
 /// What a server uses of its node.
@@ -59,6 +64,9 @@ pub enum StartError {
     /// The engine already has such a server.
     #[error("cannot register the metrics of a RESP server, is there one already? {0}")]
     Metrics(#[from] prometheus::Error),
+    /// The engine is a client without data.
+    #[error("a client without data cannot serve Redis clients: start the server on a node")]
+    NeedsNode,
 }
 
 impl RespServer {
@@ -142,6 +150,9 @@ fn start(
     connections_max: usize,
     handover: Handover,
 ) -> Result<RespServer, StartError> {
+    if !engine.is_node() {
+        return Err(StartError::NeedsNode);
+    }
     let access = engine.access();
     let options = RespOptions {
         request_timeout: access.request_timeout,

@@ -452,7 +452,7 @@ async fn start_engine(
     })?;
     let mut builder =
         settings.configure(Engine::builder(&settings.data_dir)).map_err(Failure::usage)?;
-    builder = host::protect(builder, tls);
+    builder = host::protect(builder, tls, !settings.password_file.as_os_str().is_empty());
     let joins = joins(settings);
     if !joins {
         builder = builder.node_id(settings.node_id);

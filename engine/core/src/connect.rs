@@ -1,0 +1,181 @@
+//! Engines without data: clients of a cluster that runs elsewhere. `docs/client.md` is their manual.
+
+use crate::background::wait;
+use crate::blocking::BlockingEngine;
+use crate::client::RunningClient;
+use crate::engine::Engine;
+use crate::error::Error;
+use crate::memory::Sizes;
+use crate::options::REQUEST_TIMEOUT;
+use crate::protection;
+use flotilla_router::client::ClientOptions;
+use flotilla_router::tls::Tls;
+use flotilla_shard::{Budget, Pace};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The name of a cluster that was given none.
+const CLUSTER_NAME: &str = "flotilla";
+
+/// Configures a client without data, and connects it. See [`Engine::connect`].
+///
+/// # Examples
+///
+/// ```no_run
+/// # use flotilla_engine as flotilla;
+/// # async fn connect() -> Result<(), flotilla::Error> {
+/// let db = flotilla::Engine::client(["db-1.example.com:7101", "db-2.example.com:7101"])
+///     .cluster_name("shop")
+///     .certs("/etc/shop/flotilla")
+///     .request_timeout(std::time::Duration::from_secs(2))
+///     .connect()
+///     .await?;
+/// # db.shutdown().await
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "nothing happens before connect()"]
+pub struct ClientBuilder {
+    addresses: BTreeSet<String>,
+    cluster_name: Option<String>,
+    certs: Option<PathBuf>,
+    request_timeout: Duration,
+}
+
+impl Engine {
+    /// Connects to a cluster as a client: an engine without data, directory or listening port. `addresses` are the peer
+    /// ports of some nodes, each `host:port`. One that answers is enough; it names the others.
+    ///
+    /// The client sends each request to the leader of its shard, and follows leaders, shards and nodes as they change. Reads
+    /// and writes have the same guarantees as on a node. Calls that change nodes, shards or formats, and backups, need a node:
+    /// see [`Error::NeedsNode`].
+    ///
+    /// A client acts without a user, like an embedded engine. So a cluster with a password or users admits it only with a
+    /// [certificate for nodes](ClientBuilder::certs).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let directory = tempfile::tempdir().unwrap();
+    /// let node = flotilla::Engine::open(directory.path()).await?;
+    /// let address = node.listen("127.0.0.1:0".parse().expect("an address"))?;
+    ///
+    /// let db = flotilla::Engine::connect([address.to_string()]).await?;
+    /// db.put("fruit/apple", "red").await?;
+    /// assert_eq!(node.get("fruit/apple").await?.as_deref(), Some(&b"red"[..]));
+    /// db.shutdown().await?;
+    /// # node.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Connect`] if no node admits the client, or the addresses lead to different clusters.
+    /// * [`Error::Options`] if there is no address, or one without a port.
+    pub async fn connect<A: Into<String>>(
+        addresses: impl IntoIterator<Item = A>,
+    ) -> Result<Engine, Error> {
+        Engine::client(addresses).connect().await
+    }
+
+    /// Configures a client with other options than those of [`Engine::connect`].
+    pub fn client<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ClientBuilder {
+        ClientBuilder {
+            addresses: addresses.into_iter().map(Into::into).collect(),
+            cluster_name: None,
+            certs: None,
+            request_timeout: REQUEST_TIMEOUT,
+        }
+    }
+}
+
+impl BlockingEngine {
+    /// As [`Engine::connect`].
+    ///
+    /// ```no_run
+    /// # use flotilla_engine as flotilla;
+    /// let db = flotilla::BlockingEngine::connect(["10.0.0.1:7101", "10.0.0.2:7101"])?;
+    /// db.put("key", "value")?;
+    /// db.shutdown()?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    pub fn connect<A: Into<String>>(
+        addresses: impl IntoIterator<Item = A>,
+    ) -> Result<BlockingEngine, Error> {
+        Engine::client(addresses).connect_blocking()
+    }
+}
+
+impl ClientBuilder {
+    /// Refuses a cluster with another name. Default: any name; with [`ClientBuilder::certs`], `flotilla`.
+    pub fn cluster_name(mut self, name: impl Into<String>) -> ClientBuilder {
+        self.cluster_name = Some(name.into());
+        self
+    }
+
+    /// Encrypts the connections. `folder` has the same files as for [`Builder::certs`](crate::Builder::certs): a certificate
+    /// for any node of the cluster, as `flotilla cert node` creates it. Its holder is trusted like a node. New files are taken
+    /// up while the client runs. Default: plain text.
+    pub fn certs(mut self, folder: impl Into<PathBuf>) -> ClientBuilder {
+        self.certs = Some(folder.into());
+        self
+    }
+
+    /// Sets the timeout of calls that have none of their own. Connecting waits as long for nodes that say that they are
+    /// starting. Default: 5 seconds.
+    pub fn request_timeout(mut self, timeout: Duration) -> ClientBuilder {
+        self.request_timeout = timeout;
+        self
+    }
+
+    /// Connects to the cluster.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::connect`]; [`Error::Options`] also if the certificates cannot be used.
+    pub async fn connect(self) -> Result<Engine, Error> {
+        self.check().map_err(Error::Options)?;
+        let name = self.cluster_name.as_deref().unwrap_or(CLUSTER_NAME);
+        let tls = match &self.certs {
+            Some(folder) => {
+                protection::certificates(folder, name, false).map_err(Error::Options)?
+            }
+            None => Tls::default(),
+        };
+        let budget_bytes = Sizes::here(1).budget_bytes;
+        let options = ClientOptions {
+            addresses: self.addresses,
+            cluster_name: self.cluster_name,
+            tls,
+            patience: self.request_timeout,
+            budget: Budget::paced(budget_bytes, Pace::of_budget(budget_bytes)),
+        };
+        Ok(Engine::of_client(RunningClient::start(options).await?, self.request_timeout))
+    }
+
+    /// As [`ClientBuilder::connect`], for programs without async.
+    pub fn connect_blocking(self) -> Result<BlockingEngine, Error> {
+        wait(self.connect()).map(BlockingEngine::new)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let is_valid = |address: &&String| {
+            address.rsplit_once(':').is_some_and(|(host, port)| {
+                !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok()
+            })
+        };
+        if let Some(address) = self.addresses.iter().find(|address| !is_valid(address)) {
+            return Err(format!("{address:?} is no address of a peer port: write HOST:PORT"));
+        }
+        if self.addresses.is_empty() {
+            return Err("a client needs the address of at least one node".to_owned());
+        }
+        if self.request_timeout.is_zero() {
+            return Err("request_timeout must not be zero".to_owned());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,373 @@
+//! Clients without data, connected to nodes over sockets.
+
+use flotilla::backup::{BackupError, BackupOptions};
+use flotilla::{
+    BlockingEngine, Builder, Bytes, Cas, ConnectFailure, Consistency, Engine, Error, Expect,
+    NodeId, NodeOrder, NodeState, ReadOptions, Registry, SessionName, UpgradeOrder, WriteBatch,
+    WriteName,
+};
+use futures_util::TryStreamExt;
+use futures_util::future::{join, join_all, try_join_all};
+use std::net::TcpListener;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+#[cfg(feature = "server")]
+mod processes;
+#[cfg(feature = "server")]
+mod wire;
+
+/// Only the order of events matters here, also on a machine that stalls.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn directories<const COUNT: usize>() -> [TempDir; COUNT] {
+    [(); COUNT].map(|()| tempfile::tempdir().unwrap())
+}
+
+/// A node with a peer port, and its address.
+fn node(directory: &TempDir) -> (Builder, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    (Engine::builder(directory.path()).peer_listener(listener).request_timeout(TIMEOUT), address)
+}
+
+async fn single(directory: &TempDir) -> (Engine, String) {
+    let (builder, address) = node(directory);
+    (builder.start().await.unwrap(), address)
+}
+
+/// Three nodes, and three shards that begin at the first key, at `h` and at `q`.
+async fn cluster(directories: &[TempDir; 3]) -> (Vec<Engine>, Vec<String>) {
+    let (builders, addresses): (Vec<_>, Vec<_>) = directories.iter().map(node).unzip();
+    let starts = builders.into_iter().zip(1..).map(|(builder, id)| {
+        builder.node_id(id).peers((1..).zip(&addresses)).split_at(["h", "q"]).start()
+    });
+    (try_join_all(starts).await.unwrap(), addresses)
+}
+
+async fn connect(address: &str) -> Engine {
+    Engine::client([address]).request_timeout(TIMEOUT).connect().await.unwrap()
+}
+
+async fn shut_down(engines: impl IntoIterator<Item = Engine>) {
+    try_join_all(engines.into_iter().map(async |it| it.shutdown().await)).await.unwrap();
+}
+
+/// Waits until `is_true`; there is no notification for most changes.
+async fn wait(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
+    let until = Instant::now() + TIMEOUT;
+    let mut looks = tokio::time::interval(Duration::from_millis(5));
+    while !is_true().await {
+        assert!(Instant::now() < until, "{what} has not happened in a minute");
+        looks.tick().await;
+    }
+}
+
+/// The sum of a counter or gauge over all its labels.
+fn metric(engine: &Engine, name: &str) -> u64 {
+    let families = engine.registry().gather();
+    let metrics = families.iter().filter(|it| it.name() == name).flat_map(|it| it.get_metric());
+    metrics.map(|it| it.get_counter().get_value() + it.get_gauge().get_value()).sum::<f64>() as u64
+}
+
+#[track_caller]
+fn assert_refused(result: Result<Engine, Error>, expected: ConnectFailure, words: &str) {
+    let error = result.unwrap_err();
+    assert!(matches!(&error, Error::Connect { cause, .. } if *cause == expected), "{error:?}");
+    assert!(error.to_string().contains(words), "{error}");
+    assert_eq!(error.is_retryable(), expected == ConnectFailure::Unreachable);
+}
+
+fn number(value: Option<&Bytes>) -> u64 {
+    value.map_or(0, |text| String::from_utf8_lossy(text).parse().unwrap())
+}
+
+/// Increments counters through a client. No call may fail, and each must count once.
+struct Load<'a> {
+    db: &'a Engine,
+    rounds: AtomicU64,
+    is_over: AtomicBool,
+}
+
+impl Load<'_> {
+    async fn during(db: &Engine, events: impl AsyncFnOnce(&Load<'_>)) {
+        let load = Load { db, rounds: AtomicU64::new(0), is_over: AtomicBool::new(false) };
+        let events = async {
+            load.goes_on().await;
+            events(&load).await;
+            load.goes_on().await;
+            load.is_over.store(true, Relaxed);
+        };
+        join(join_all(["a", "d", "k", "t"].map(|key| load.count(key))), events).await;
+        let shared = db.get_many(["b/all", "x/all"]).await.unwrap();
+        assert!(shared.iter().all(|it| number(it.as_ref()) == load.rounds.load(Relaxed)));
+    }
+
+    /// Increments `key`, and in a transaction two counters that all tasks share.
+    async fn count(&self, key: &str) {
+        let mut rounds = 0;
+        while !self.is_over.load(Relaxed) {
+            let increment = self.db.read_modify_write(key, |entry| {
+                Some((number(entry.map(|it| &it.value)) + 1).to_string().into())
+            });
+            increment.await.unwrap();
+            let both = self.db.transaction(async |tx| {
+                for key in ["b/all", "x/all"] {
+                    tx.put(key, (number(tx.get(key).await?.as_ref()) + 1).to_string());
+                }
+                Ok(())
+            });
+            both.await.unwrap();
+            rounds += 1;
+            self.rounds.fetch_add(1, Relaxed);
+            assert_eq!(number(self.db.get(key).await.unwrap().as_ref()), rounds);
+        }
+    }
+
+    async fn goes_on(&self) {
+        let goal = self.rounds.load(Relaxed) + 20;
+        wait("progress", async || self.rounds.load(Relaxed) >= goal).await;
+    }
+}
+
+#[tokio::test]
+async fn all_kinds_of_calls_work_through_a_client() {
+    let directories = directories();
+    let (nodes, addresses) = cluster(&directories).await;
+    let db = connect(&addresses[1]).await;
+    let version = db.put("apple", "red").await.unwrap();
+    assert_eq!(nodes[2].get("apple").await.unwrap().unwrap(), "red");
+    let swap = || db.compare_and_swap("apple", Expect::Version(version), Some("green".into()));
+    assert!(matches!(swap().await, Ok(Cas::Swapped { .. })));
+    assert!(matches!(swap().await, Ok(Cas::Mismatch { .. })));
+    assert_eq!(db.expire("apple", TIMEOUT * 60).await, Ok(true));
+    assert_eq!(db.persist("apple").await, Ok(true));
+
+    let mut batch = WriteBatch::new();
+    batch.put("kiwi", "brown").put("tomato", "red").require("plum", Expect::Absent);
+    db.write(batch).await.unwrap();
+    let values = db.get_many(["tomato", "plum", "apple"]).await.unwrap();
+    assert_eq!(values, [Some("red".into()), None, Some("green".into())]);
+    let local = ReadOptions::new().consistency(Consistency::Local);
+    wait("a local read", async || db.get_with("kiwi", &local).await.unwrap().is_some()).await;
+
+    let snapshot = db.snapshot(..).await.unwrap();
+    assert_eq!(db.delete("kiwi").await, Ok(true));
+    assert_eq!(snapshot.get("kiwi").await.unwrap().unwrap(), "brown");
+    let rows: Vec<_> = db.scan(..).try_collect().await.unwrap();
+    assert_eq!(rows.iter().map(|row| &row.key).collect::<Vec<_>>(), ["apple", "tomato"]);
+
+    // Another client repeats a named write.
+    let (session, name) = (SessionName::new(), WriteName { sequence: 1, lowest_unacknowledged: 1 });
+    let first = db.session(session).put(name, "once", "1").await.unwrap();
+    let other = connect(&addresses[0]).await;
+    assert_eq!(other.session(session).put(name, "once", "1").await, Ok(first));
+
+    let large = vec![7; 8 << 20];
+    db.put("large", &large).await.unwrap();
+    let reads = try_join_all((0..6).map(|_| db.get("large"))).await.unwrap();
+    assert!(reads.iter().all(|value| value.as_deref() == Some(&large[..])));
+    db.delete_range(..).await.unwrap();
+    assert_eq!(other.scan(..).try_collect::<Vec<_>>().await, Ok(Vec::new()));
+
+    assert_eq!(db.shards().await.unwrap().len(), 3);
+    wait("connecting", async || db.status().connected.len() == 3).await;
+    let listed = db.nodes().await.unwrap().nodes;
+    assert!(listed.iter().map(|node| &node.address).eq(&addresses), "{listed:?}");
+    assert!(listed.iter().all(|node| node.is_connected && node.replicas == 3), "{listed:?}");
+    drop(snapshot);
+    shut_down([db, other]).await;
+    wait("leaving", async || metric(&nodes[0], "flotilla_peer_clients") == 0).await;
+    shut_down(nodes).await;
+}
+
+#[tokio::test]
+async fn calls_that_need_a_node_say_so_and_all_others_work() {
+    let [directory, backups] = directories();
+    let (builder, address) = node(&directory);
+    let node = builder.cluster_name("shop").key_bytes_max(20).value_bytes_max(999);
+    let node = node.start().await.unwrap();
+    let db = connect(&address).await;
+    assert_eq!(db.limits(), node.limits());
+    assert_eq!(db.put("k", [0; 1000]).await, Err(Error::TooLarge { bytes: 1000, bytes_max: 999 }));
+
+    let shard = db.shards().await.unwrap()[0].id;
+    for result in [
+        db.listen("127.0.0.1:0".parse().unwrap()).map(drop),
+        db.upgrade(UpgradeOrder::Finish).map(drop),
+        db.order_node(NodeOrder::Copies(3)).await.map(drop),
+        db.placement_plan().await.map(drop),
+        db.pause_placement().await,
+        db.resume_placement().await,
+        db.split("m").await.map(drop),
+        db.split_in_halves(shard).await.map(drop),
+        db.merge(shard, shard).await.map(drop),
+    ] {
+        assert!(matches!(result, Err(Error::NeedsNode { .. })), "{result:?}");
+    }
+    let file = backups.path().join("keys.backup");
+    node.backup_to(&file, BackupOptions::default()).await.unwrap();
+    for result in [
+        db.backup().await.map(drop),
+        db.backup_to(backups.path(), BackupOptions::default()).await.map(drop),
+        db.restore_backup(&file, "old/").await.map(drop),
+        db.cancel_restore().await.map(drop),
+    ] {
+        let says_so = |text: &str| text.contains("`flotilla backup`");
+        assert!(matches!(&result, Err(BackupError::Refused(text)) if says_so(text)), "{result:?}");
+    }
+    #[cfg(feature = "server")]
+    {
+        use flotilla::server::resp::{RespServer, StartError};
+        let started = RespServer::start(db.clone(), TcpListener::bind("127.0.0.1:0").unwrap(), 9);
+        assert!(matches!(started, Err(StartError::NeedsNode)));
+    }
+
+    let (status, mut changes) = (db.status(), db.subscribe());
+    assert!(status.is_ready() && status.shards.is_empty() && status.cluster_name == "shop");
+    assert_eq!((status.node_id, status.connected), (NodeId(0), vec![NodeId(1)]));
+    assert_eq!((db.statuses().len(), db.registries().len(), db.failure()), (1, 1, None));
+    assert!(db.upgrade_status().is_empty() && format!("{db:?}").contains("shop"));
+    assert!(futures_util::poll!(Box::pin(db.failed())).is_pending());
+    let registry = Registry::new();
+    registry.register(Box::new(db.collector("client"))).unwrap();
+    assert!(!registry.gather().is_empty());
+
+    db.shutdown().await.unwrap();
+    changes.wait_for(|status| status.state == NodeState::Stopped).await.unwrap();
+    assert_eq!((db.get("k").await, db.shutdown().await), (Err(Error::Shutdown), Ok(())));
+    node.shutdown().await.unwrap();
+}
+
+#[test]
+fn a_client_needs_no_runtime_and_ends_with_its_last_handle() {
+    let [directory] = directories();
+    let (builder, address) = node(&directory);
+    let node = builder.start_blocking().unwrap();
+    node.put("key", "value").unwrap();
+    let db = BlockingEngine::connect([address]).unwrap();
+    assert_eq!(db.get("key").unwrap().unwrap(), "value");
+    drop(db);
+    let left = wait("leaving", async || metric(node.engine(), "flotilla_peer_clients") == 0);
+    tokio::runtime::Runtime::new().unwrap().block_on(left);
+    node.shutdown().unwrap();
+}
+
+#[tokio::test]
+async fn requests_go_to_their_leaders_in_one_hop() {
+    let directories = directories();
+    let (nodes, addresses) = cluster(&directories).await;
+    let db = connect(&addresses[0]).await;
+    let sent = || metric(&db, "flotilla_router_forwarded_total");
+    // A round during which leaders change may need more attempts.
+    wait("a round with one attempt for each request", async || {
+        let before = sent();
+        for key in ["a", "k", "t"].repeat(20) {
+            db.put(key, "value").await.unwrap();
+        }
+        sent() - before == 60 && nodes.iter().all(|node| node.status().shards_led() == 1)
+    })
+    .await;
+    for node in &nodes {
+        assert!(metric(node, "flotilla_router_served_forwards_total") >= 20);
+        // What a node forwards by itself concerns the list of nodes.
+        assert!(metric(node, "flotilla_router_forwarded_total") < 20);
+    }
+    shut_down(nodes.into_iter().chain([db])).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn counters_stay_exact_while_leaders_stop_and_return_elsewhere() {
+    let directories = directories();
+    let (mut nodes, addresses) = cluster(&directories).await;
+    // The only address that the client was given ends first.
+    let db = connect(&addresses[0]).await;
+    Load::during(&db, async |load| {
+        for at in [0, 1] {
+            wait("leading", async || nodes[at].status().shards_led() > 0).await;
+            nodes[at].shutdown().await.unwrap();
+            load.goes_on().await;
+            nodes[at] = single(&directories[at]).await.0;
+            wait("reconnecting", async || db.status().connected.len() == 3).await;
+        }
+    })
+    .await;
+    shut_down(nodes.into_iter().chain([db])).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn counters_stay_exact_while_shards_split_merge_and_move_to_a_new_node() {
+    let [one, two] = directories();
+    let (builder, address) = node(&one);
+    let first = builder.copies(1).start().await.unwrap();
+    let db = connect(&address).await;
+    let shards = async || db.shards().await.unwrap();
+    let mut second = None;
+    Load::during(&db, async |load| {
+        let (middle, upper) = (first.split("c").await.unwrap(), first.split("m").await.unwrap());
+        load.goes_on().await;
+        wait("splitting", async || shards().await.len() == 3).await;
+        first.merge(middle, upper).await.unwrap();
+        load.goes_on().await;
+        wait("merging", async || shards().await.len() == 2).await;
+
+        let second = second.insert(node(&two).0.join([&address]).start().await.unwrap());
+        second.order_node(NodeOrder::Drain(NodeId(1))).await.unwrap();
+        wait("moving", async || first.order_node(NodeOrder::Remove(NodeId(1))).await.is_ok()).await;
+        wait("leaving", async || db.status().connected == [NodeId(2)]).await;
+        first.shutdown().await.unwrap();
+    })
+    .await;
+    assert!(shards().await.iter().all(|shard| shard.leader == Some(NodeId(2))));
+    shut_down(second.into_iter().chain([db])).await;
+}
+
+#[tokio::test]
+async fn wrong_addresses_and_other_clusters_are_refused() {
+    for addresses in [vec![], vec!["127.0.0.1"], vec!["redis://127.0.0.1:1"]] {
+        let error = Engine::connect(addresses).await.unwrap_err();
+        assert!(matches!(error, Error::Options(_)), "{error}");
+    }
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent = silent.local_addr().unwrap().to_string();
+    assert_refused(Engine::connect([&silent]).await, ConnectFailure::Unreachable, "timed out");
+
+    let [one, two] = directories();
+    let ((first, here), (second, there)) = join(single(&one), single(&two)).await;
+    // Both are ready, and one node that answers is enough.
+    let ready = Engine::client([&silent, &here]).request_timeout(TIMEOUT).connect().await;
+    shut_down([ready.unwrap(), connect(&there).await]).await;
+    let other = ConnectFailure::OtherCluster;
+    assert_refused(Engine::connect([&here, &there]).await, other, "different clusters");
+    assert_refused(Engine::client([&here]).cluster_name("shop").connect().await, other, "\"shop\"");
+    shut_down([first, second]).await;
+}
+
+#[tokio::test]
+async fn a_new_cluster_at_the_same_address_gets_no_request() {
+    let [one, two] = directories();
+    // The port stays bound, so that no other test gets it.
+    let port = TcpListener::bind("127.0.0.1:0").unwrap();
+    let start = async |directory: &TempDir| {
+        let builder = Engine::builder(directory.path()).peer_listener(port.try_clone().unwrap());
+        builder.start().await.unwrap()
+    };
+    let old = start(&one).await;
+    let db = connect(&port.local_addr().unwrap().to_string()).await;
+    db.put("key", "old").await.unwrap();
+    old.shutdown().await.unwrap();
+
+    let new = start(&two).await;
+    let soon = ReadOptions::new().timeout(Duration::from_millis(100));
+    wait("the refusal", async || {
+        let error = db.get_with("key", &soon).await.unwrap_err();
+        matches!(error, Error::Cluster(text) if text.contains("belongs to cluster"))
+    })
+    .await;
+    new.shutdown().await.unwrap();
+
+    let old = start(&one).await;
+    wait("reconnecting", async || db.get("key").await == Ok(Some("old".into()))).await;
+    shut_down([db, old]).await;
+}

@@ -42,6 +42,8 @@ pub use flotilla_engine::{
     UpgradeStatus, VALUE_BYTES_MAX, Version, Watch, WatchPosition, WriteBatch, WriteName, backup,
     splits, typed,
 };
+#[doc(inline)]
+pub use flotilla_engine::{ClientBuilder, ConnectFailure};
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use flotilla_server::settings;
@@ -95,6 +97,11 @@ struct EmbeddingGuide;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/embedding-reference.md")]
 struct EmbeddingReference;
+
+/// The example of the page about clients without data, compiled as a test.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/client.md")]
+struct ClientGuide;
 
 /// The example of the page about serving Redis clients, compiled and run as a test.
 #[cfg(all(doctest, feature = "server"))]

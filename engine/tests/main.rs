@@ -8,6 +8,7 @@ mod disks;
 mod embedded;
 mod embedded_api;
 mod embedded_batches;
+mod embedded_client;
 mod embedded_cluster;
 mod embedded_ends;
 mod embedded_lifecycle;

@@ -231,6 +231,11 @@ impl Cluster {
         self.servers.values().map(|server| server.addresses.resp).collect()
     }
 
+    /// The addresses for peers and clients without data of all nodes, in order of their ids.
+    pub fn peer_addresses(&self) -> Vec<SocketAddr> {
+        self.servers.values().map(|server| server.addresses.peer).collect()
+    }
+
     /// The admin address of node `id`.
     pub fn admin_address(&self, id: u64) -> SocketAddr {
         self.server(id).addresses.admin

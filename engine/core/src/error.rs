@@ -2,6 +2,7 @@
 
 use crate::splits::SplitError;
 use flotilla_router::RouteError;
+use flotilla_router::client::ConnectFailure;
 use flotilla_shard::machine::ATOMIC_BYTES_MAX;
 use flotilla_shard::{CommandFailure, GroupId};
 use std::fmt;
@@ -147,6 +148,18 @@ pub enum Error {
     },
     /// The other nodes of the cluster were not reached, or refused this one.
     Cluster(String),
+    /// A [client without data](crate::Engine::connect) was not admitted by any node.
+    Connect {
+        /// What prevents it.
+        cause: ConnectFailure,
+        /// What has happened at each address, and what to do.
+        problem: String,
+    },
+    /// The call needs a node, and the engine is a [client without data](crate::Engine::connect). Without effect.
+    NeedsNode {
+        /// The command of `flotilla` that does the same, if there is one.
+        command: Option<&'static str>,
+    },
 }
 
 impl Error {
@@ -163,6 +176,7 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Conflict { .. } => true,
+            Error::Connect { cause, .. } => *cause == ConnectFailure::Unreachable,
             other => other.as_route_error().is_some_and(|error| error.is_retryable()),
         }
     }
@@ -206,6 +220,8 @@ impl Error {
             | Error::Options(_)
             | Error::DirectoryInUse { .. }
             | Error::Directory { .. }
+            | Error::Connect { .. }
+            | Error::NeedsNode { .. }
             | Error::Cluster(_) => return None,
         })
     }
@@ -237,6 +253,7 @@ impl Error {
             | Error::Corrupt(words)
             | Error::Options(words)
             | Error::Cluster(words)
+            | Error::Connect { problem: words, .. }
             | Error::Directory { problem: words, .. } => quoted_os_error(words),
             _ => None,
         }
@@ -315,9 +332,16 @@ impl fmt::Display for Error {
                 write!(f, "data directory {}: {problem}", directory.display())
             }
             Error::Cluster(text) => write!(f, "cluster: {text}"),
+            Error::Connect { problem, .. } => write!(f, "cannot connect: {problem}"),
+            Error::NeedsNode { command } => needs_node(*command, f),
             other => other.fmt_of_call(f),
         }
     }
+}
+
+fn needs_node(command: Option<&str>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    f.write_str("a client without data cannot do this: use the engine of a node")?;
+    command.map_or(Ok(()), |command| write!(f, ", or `flotilla {command}`"))
 }
 
 impl Error {
@@ -327,22 +351,29 @@ impl Error {
             Error::EmptyBatch => f.write_str("the batch is empty"),
             Error::Unmet { key } => write!(f, "the condition on `{}` is unmet", key.escape_ascii()),
             Error::NotANumber { key } => {
-                write!(f, "`{}` is no counter: store a decimal integer there, or delete it", key.escape_ascii())
+                let key = key.escape_ascii();
+                write!(f, "`{key}` is no counter: store a decimal integer there, or delete it")
             }
             Error::Overflow { key } => {
-                write!(f, "the counter `{}` would leave the range of 64-bit integers", key.escape_ascii())
+                let key = key.escape_ascii();
+                write!(f, "the counter `{key}` would leave the range of 64-bit integers")
             }
             Error::WrongType { key, why } => {
-                write!(f, "the row `{}` does not have the types of its keyspace: {why}", key.escape_ascii())
+                let key = key.escape_ascii();
+                write!(f, "the row `{key}` does not have the types of its keyspace: {why}")
             }
             Error::InvalidArgument(text) => f.write_str(text),
             Error::FellBehind => f.write_str(
-                "the watch has fallen behind the changes that are kept: begin a new one, and read the keys again",
+                "the watch has fallen behind the changes that are kept: begin a new one, and read \
+                 the keys again",
             ),
             Error::OutsideSnapshot => f.write_str("the key is not in the range of the snapshot"),
             Error::SnapshotOver => f.write_str("a node has let the snapshot go: take a new one"),
             Error::Conflict { attempts } => {
-                write!(f, "other writes changed the value during each of {attempts} attempts to replace it")
+                write!(
+                    f,
+                    "other writes changed the value during each of {attempts} attempts to replace it"
+                )
             }
             shared => shared.as_route_error().map_or(Ok(()), |error| fmt::Display::fmt(&error, f)),
         }

@@ -132,7 +132,7 @@ fn summary(view: &RecoverView, order: &RecoverOrder) -> String {
     let is_dead = |shard: &&LeftView| shard.fate != FateView::Serves;
     let dead = view.shards.iter().filter(is_dead).count();
     match (dead, order.apply) {
-        (0, false) if !view.unowned.is_empty() => format!(
+        (0, false) if !view.unowned.is_empty() || !view.without_keys.is_empty() => format!(
             "Nothing was changed. --apply gives up the nodes {nodes} for good: switch them off first."
         ),
         (0, false) => {

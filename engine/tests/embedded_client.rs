@@ -314,7 +314,8 @@ async fn counters_stay_exact_while_shards_split_merge_and_move_to_a_new_node() {
 
         let second = second.insert(node(&two).0.join([&address]).start().await.unwrap());
         second.order_node(NodeOrder::Drain(NodeId(1))).await.unwrap();
-        wait("moving", async || first.order_node(NodeOrder::Remove(NodeId(1))).await.is_ok()).await;
+        wait("moving", async || second.order_node(NodeOrder::Remove(NodeId(1))).await.is_ok())
+            .await;
         wait("leaving", async || db.status().connected == [NodeId(2)]).await;
         first.shutdown().await.unwrap();
     })

@@ -366,6 +366,7 @@ impl Replica {
             // learn that they are.
             return;
         }
+        self.membership.has_died = true;
         if !std::mem::replace(&mut self.suspect, true) {
             self.answer_all(&Refusal::GroupNotFound, effects);
             self.stop_sending(effects);

@@ -19,6 +19,8 @@ pub struct Membership {
     pub next_step_at: Time,
     /// The applied members are final and do not include this replica.
     pub is_removed: bool,
+    /// It has ended, and only waits for its lane to drop it.
+    pub has_died: bool,
     /// The highest version of members that was ever in the log.
     pub version: u64,
     /// The last members that came into the log, and their index. Another leader may have removed the entry.

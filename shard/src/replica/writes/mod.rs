@@ -67,6 +67,10 @@ impl Replica {
     /// The reason to refuse a request, as far as that can be decided without Raft.
     fn refusal(&self, now: &Now, request: &Request) -> Option<Refusal> {
         let descriptor = self.machine.descriptor();
+        if self.membership.has_died {
+            // Not as suspect: a router that takes it for the only replica would report a loss.
+            return Some(Refusal::GroupNotFound);
+        }
         if self.suspect {
             return Some(Refusal::Suspect);
         }

@@ -102,15 +102,8 @@ pub(super) async fn assemble(
 
     let slot = TransportSlot::new();
     let budget = Budget::paced(options.budget_bytes, Pace::of_budget(options.budget_bytes));
-    let (outbox, routed) = (Arc::new(slot.clone()), RouterMetrics::register(&registry));
-    let routing = router_options(&options);
-    let router = Router::new(
-        routing,
-        lanes.clone(),
-        outbox.clone(),
-        budget.clone(),
-        routed.map_err(failed)?,
-    );
+    let router = new_router(&options, &lanes, &slot, &budget, &registry)?;
+    let outbox = Arc::new(slot.clone());
     let to_pack = (store.clone(), checkpointer.handle());
     let (snapshot_handle, snapshots) =
         start_snapshots(&options, &directory, to_pack, &outbox, &lanes, metrics.snapshots)?;
@@ -176,6 +169,23 @@ pub(super) async fn assemble(
         })),
         ends_with_process: AtomicBool::new(false),
     })
+}
+
+fn new_router(
+    options: &NodeOptions,
+    lanes: &Lanes,
+    slot: &TransportSlot,
+    budget: &Budget,
+    registry: &Registry,
+) -> Result<Router, Error> {
+    let metrics = RouterMetrics::register(registry).map_err(failed)?;
+    Ok(Router::new(
+        router_options(options),
+        lanes.clone(),
+        Arc::new(slot.clone()),
+        budget.clone(),
+        metrics,
+    ))
 }
 
 /// What learns of finished work: all lanes, and of checkpoints also the monitor of free space.
@@ -473,6 +483,7 @@ fn open_disk(
     let store_options = StoreOptions {
         cache_bytes: options.cache_bytes,
         merged_bytes_max: options.merged_memtable_bytes,
+        free_bytes_min: options.disk_reserve_bytes,
         piece_bytes: usual.piece_bytes.min(options.cache_bytes as u64 / 4).max(1 << 20),
         ..usual
     };

@@ -113,6 +113,7 @@ impl Node {
     pub(crate) async fn shutdown(&self) -> Result<(), Error> {
         let Some(running) = self.running.lock().take() else { return Ok(()) };
         self.parts.lock().take();
+        running.checkpointer.begin_shutdown();
         running.router.shutdown();
         if running.lanes.memory_bytes() <= LAST_CHECKPOINT_BYTES_MAX {
             running.lanes.freeze_all();
@@ -214,11 +215,14 @@ struct StoreThreads {
 impl StoreThreads {
     /// Blocks until all threads have ended.
     fn stop(self) -> Result<(), Error> {
+        let store = self.checkpointer.store().clone();
         let checkpointed = self.checkpointer.shutdown();
         self.lanes.stop();
         if let Some(pool) = Arc::into_inner(self.pool) {
             pool.shutdown();
         }
+        // Threads of the program may still hold readers.
+        store.close();
         checkpointed.map_err(|error| Error::Storage(error.to_string()))
     }
 }

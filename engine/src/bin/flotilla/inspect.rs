@@ -257,9 +257,7 @@ impl StoreReport {
         if !path.is_file() {
             return Err(Failure::usage(format!("{} does not exist", path.display())));
         }
-        // Opened as it is: compacting the file would take memory and time, and the result would be
-        // discarded.
-        let options = StoreOptions { compact_file_bytes_min: u64::MAX, ..StoreOptions::default() };
+        let options = StoreOptions::default();
         let opened = Store::open_with_backend(read_only(path), options, StoreMetrics::new());
         let (store, states) = match opened {
             Ok(opened) => opened,

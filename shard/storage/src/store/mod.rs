@@ -238,6 +238,13 @@ impl Store {
         self.redb().reopen()
     }
 
+    /// Closes the file now, so that it can be opened again although readers are left. Their reads from the disk
+    /// fail from then on; their memtables are freed with them. The [`Checkpointer`] must have ended.
+    pub fn close(&self) {
+        self.redb().close_all();
+        self.release_merged_memtables();
+    }
+
     /// Bytes of the keys and stored values of all rows in redb.
     pub fn live_bytes(&self) -> u64 {
         self.redb().snapshot().states().map(|state| state.bytes).sum()

@@ -8,8 +8,10 @@ pub struct StoreOptions {
     /// Memory for merged memtables that stay readable above redb. They hold the latest writes,
     /// which are often read next.
     pub merged_bytes_max: u64,
-    /// Files up to this length are not compacted, however little they contain.
+    /// Files that take no more of the disk are not compacted, however little they contain.
     pub compact_file_bytes_min: u64,
+    /// A compaction leaves this much of the disk free.
+    pub free_bytes_min: u64,
     /// A checkpoint of more rows than this is split into several commits: during a commit the rows
     /// that it writes take their space twice.
     pub slice_bytes_min: u64,
@@ -30,6 +32,7 @@ impl Default for StoreOptions {
             cache_bytes: 128 << 20,
             merged_bytes_max: 64 << 20,
             compact_file_bytes_min: 256 << 20,
+            free_bytes_min: 256 << 20,
             slice_bytes_min: 64 << 20,
             scrub_file_bytes_max: 32 << 20,
             piece_bytes: 32 << 20,

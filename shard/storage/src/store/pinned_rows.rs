@@ -49,6 +49,7 @@ pub struct PinnedRows {
     memtables: Vec<PinnedMemtable>,
     /// `None` if the memtables hide everything below them.
     snapshot: Option<Arc<ReadSnapshot>>,
+    _pin: Arc<()>,
 }
 
 impl PinnedRows {
@@ -57,7 +58,8 @@ impl PinnedRows {
         memtables: Vec<PinnedMemtable>,
         snapshot: Option<Arc<ReadSnapshot>>,
     ) -> PinnedRows {
-        PinnedRows { range: shard.range.clone(), shard, memtables, snapshot }
+        let (range, _pin) = (shard.range.clone(), shard.store.redb().pin());
+        PinnedRows { range, shard, memtables, snapshot, _pin }
     }
 
     /// The same, with chunks that have only keys of `range`.

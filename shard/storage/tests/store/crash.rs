@@ -165,8 +165,8 @@ fn a_start_that_is_cut_short_overwrites_no_store() {
     assert_eq!(missing.len(), 0, "nothing takes its place before somebody was asked");
 }
 
-/// Opening a store that compacts its file is interrupted: the file is complete afterwards, and no
-/// page seems damaged.
+/// A compaction is interrupted: the file is complete afterwards, no page seems damaged, and no copy is
+/// left.
 #[test]
 fn a_compaction_that_is_cut_short_leaves_a_sound_file() {
     const ROWS: u32 = 400;
@@ -178,7 +178,10 @@ fn a_compaction_that_is_cut_short_leaves_a_sound_file() {
             compact_file_bytes_min,
             ..StoreOptions::default()
         };
-        Store::open_file(disk.file(), options, StoreMetrics::new())
+        let (store, states) = Store::open_file(disk.file(), options, StoreMetrics::new())?;
+        assert_eq!(disk.sibling_len(), None);
+        merge_levels(&store, 100);
+        Ok((store, states))
     }
     let key = |row: u32| row.to_be_bytes().to_vec();
     let disk = Disk::default();

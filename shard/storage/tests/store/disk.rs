@@ -2,7 +2,7 @@
 //! syncs as kernels do, and can lose power at any operation.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use flotilla_storage::store::{Space, StoreFile};
 use rand::RngExt;
@@ -36,6 +36,8 @@ struct State {
     boot: u64,
     /// A new file that may replace this one.
     beside: Option<Disk>,
+    /// Gets the content when the file is replaced: its open backends go on with that.
+    unnamed: Arc<OnceLock<Disk>>,
     /// Replaced files that were kept.
     kept: Vec<Vec<u8>>,
     /// Number of backends that are open.
@@ -62,6 +64,11 @@ impl Disk {
     /// Replaced files that were kept.
     pub fn kept(&self) -> Vec<Vec<u8>> {
         self.state().kept.clone()
+    }
+
+    /// The length of the new file beside this one, if there is one.
+    pub fn sibling_len(&self) -> Option<usize> {
+        self.state().beside.as_ref().map(Disk::len)
     }
 
     /// The next `count` syncs fail. As on Linux, their data counts as written from then on: reads
@@ -189,7 +196,8 @@ impl StoreFile for Disk {
     fn open(&self) -> io::Result<Box<dyn StorageBackend>> {
         let mut state = self.state();
         state.opened += 1;
-        Ok(Box::new(Backend { disk: self.clone(), power: self.clone(), boot: state.boot }))
+        let (unnamed, boot) = (state.unnamed.clone(), state.boot);
+        Ok(Box::new(Backend { disk: self.clone(), unnamed, power: self.clone(), boot }))
     }
 
     fn open_to_read(&self) -> io::Result<Box<dyn StorageBackend>> {
@@ -213,7 +221,12 @@ impl StoreFile for Disk {
         let full = state.full;
         let beside = Disk(Arc::new(Mutex::new(State { full, ..State::default() })));
         state.beside = Some(beside.clone());
-        Ok(Box::new(Backend { disk: beside, power: self.clone(), boot: state.boot }))
+        Ok(Box::new(Backend {
+            disk: beside,
+            unnamed: Arc::default(),
+            power: self.clone(),
+            boot: state.boot,
+        }))
     }
 
     fn replace(&self, keep: bool) -> io::Result<()> {
@@ -222,7 +235,9 @@ impl StoreFile for Disk {
         let beside = state.beside.take().expect("it was begun");
         let mut new = beside.state();
         let old = std::mem::take(&mut state.cached);
-        state.kept.extend(keep.then_some(old));
+        state.kept.extend(keep.then(|| old.clone()));
+        let old = Disk(Arc::new(Mutex::new(State { cached: old, ..State::default() })));
+        std::mem::take(&mut state.unnamed).set(old).unwrap();
         // Unsynced data of the new file can be lost from now on.
         state.durable = std::mem::take(&mut new.durable);
         state.cached = std::mem::take(&mut new.cached);
@@ -253,6 +268,7 @@ fn write(image: &mut Vec<u8>, offset: usize, data: &[u8]) {
 #[derive(Debug)]
 struct Backend {
     disk: Disk,
+    unnamed: Arc<OnceLock<Disk>>,
     /// The disk whose power supply this one shares.
     power: Disk,
     boot: u64,
@@ -266,7 +282,7 @@ impl Backend {
         }
         power.consume()?;
         drop(power);
-        Ok(self.disk.state())
+        Ok(self.unnamed.get().unwrap_or(&self.disk).state())
     }
 }
 

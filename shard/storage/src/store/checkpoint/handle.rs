@@ -99,7 +99,8 @@ fn connect(
     let merged_bytes = store.metrics().memtables.merged_bytes.clone();
     let progress = store.metrics().progress.clone();
     let is_merging: Arc<AtomicBool> = Arc::default();
-    let worker = Worker::new(store, completions, is_merging.clone());
+    store.redb().set_stopping(false);
+    let worker = Worker::new(store, completions, is_merging.clone(), receiver.clone());
     let next_import = Arc::default();
     (CheckpointHandle { sender, next_import, merged_bytes, progress, is_merging }, worker, receiver)
 }
@@ -107,6 +108,7 @@ fn connect(
 /// The checkpoint thread.
 pub struct Checkpointer {
     handle: CheckpointHandle,
+    store: Store,
     thread: JoinHandle<()>,
 }
 
@@ -120,13 +122,13 @@ impl Checkpointer {
         store: Store,
         completions: Vec<Arc<dyn CheckpointCompletion>>,
     ) -> Result<Checkpointer, StoreError> {
-        let (handle, worker, receiver) = connect(store, completions);
+        let (handle, worker, receiver) = connect(store.clone(), completions);
         let name = "checkpoint".to_owned();
         let thread = thread::Builder::new()
             .name(name.clone())
             .spawn(move || worker.run(&receiver))
             .map_err(|source| StoreError::Thread { name, source: Arc::new(source) })?;
-        Ok(Checkpointer { handle, thread })
+        Ok(Checkpointer { handle, store, thread })
     }
 
     /// The same work without a thread: the caller runs it step by step.
@@ -143,13 +145,25 @@ impl Checkpointer {
         self.handle.clone()
     }
 
+    /// The store that it writes.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Announces the shutdown: a merge of levels ends at its next key, a compaction is given up, and neither
+    /// begins again. Checkpoints go on.
+    pub fn begin_shutdown(&self) {
+        self.store.redb().set_stopping(true);
+    }
+
     /// Finishes the checkpoints and removals submitted before, unless the disk fails, and joins the thread.
-    /// Pending steps of imports are refused.
+    /// Pending steps of imports are refused. Includes [`Checkpointer::begin_shutdown`].
     ///
     /// # Errors
     ///
     /// [`StoreError::Panicked`] if the thread panicked, which would be a bug.
     pub fn shutdown(self) -> Result<(), StoreError> {
+        self.begin_shutdown();
         let _ = self.handle.sender.send(WorkerMessage::Shutdown);
         self.thread.join().map_err(|panic| StoreError::Panicked {
             doing: "run the checkpoint thread",

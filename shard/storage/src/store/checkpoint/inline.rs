@@ -1,7 +1,8 @@
 //! The work of the checkpoint thread without a thread: for simulations, which have a single thread
 //! and control when each step runs.
 //!
-//! What is absent: the work itself (`worker`), and time: pauses are returned to the caller.
+//! What is absent: the work itself (`worker`), and time: pauses are returned to the caller, and a
+//! compaction is attempted as soon as there is no other work.
 
 use std::time::Duration;
 
@@ -47,14 +48,20 @@ impl CheckpointWork {
             return NextTurn::Never;
         }
         self.worker.accept(self.receiver.try_iter());
-        if self.worker.pause().is_none() && self.worker.is_idle() {
-            return NextTurn::WhenAsked;
+        let is_quiet = self.worker.pause().is_none() && self.worker.is_idle();
+        if is_quiet {
+            if self.worker.quiet_pause().is_none() {
+                return NextTurn::WhenAsked;
+            }
+            self.worker.set_quiet();
         }
         self.has_failed = !self.worker.run_once();
         match self.worker.pause() {
             _ if self.has_failed => NextTurn::Never,
             Some(pause) => NextTurn::After(pause),
-            None if self.worker.is_idle() => NextTurn::WhenAsked,
+            None if self.worker.is_idle() && (is_quiet || self.worker.quiet_pause().is_none()) => {
+                NextTurn::WhenAsked
+            }
             None => NextTurn::Now,
         }
     }
@@ -65,7 +72,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::store::{Checkpointer, RowChange, Store, StoreMetrics, StoreOptions};
+    use crate::store::levels::plan::{MergeConditions, MergePlan};
+    use crate::store::{Checkpointer, PageOptions, RowChange, Store, StoreMetrics, StoreOptions};
     use crate::{GroupId, KeyRange};
 
     /// Under load there is always something to merge.
@@ -101,5 +109,42 @@ mod tests {
         let before = merges();
         while work.turn() == NextTurn::Now {}
         assert!(merges() > before, "levels were still being merged");
+    }
+
+    #[test]
+    fn a_shutdown_waits_for_no_more_of_a_merge_than_one_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let options =
+            StoreOptions { piece_bytes: 16 << 10, levels_max: 1, ..StoreOptions::default() };
+        let (store, _) = Store::open(dir.path(), options, StoreMetrics::new()).unwrap();
+        store.redb().use_levels();
+        let mut shard = store.create_shard(GroupId(1), KeyRange::whole(), Bytes::new());
+        for index in 1..9 {
+            let put = |row: u32| RowChange::Put {
+                key: format!("{row:04}").into(),
+                value: vec![index as u8].into(),
+                flags: 0,
+                expires_at_ms: None,
+            };
+            shard.apply((0..4000).map(put).collect());
+            store.checkpoint(&[shard.freeze((index, 1), Bytes::new(), 0)]).unwrap();
+        }
+        store.release_merged_memtables();
+        let (_, mut work) = Checkpointer::without_thread(store.clone(), Vec::new());
+        store.redb().set_stopping(true);
+        assert_eq!(work.turn(), NextTurn::Now);
+        assert_eq!(store.metrics().levels.merges_total.get(), 0, "not even an urgent one begins");
+
+        let snapshot = store.redb().snapshot();
+        let conditions =
+            MergeConditions { generation: &|_| 0, is_damaged: &|_| false, scarce: None };
+        let (merge, _) = MergePlan::new(1).next(snapshot.states(), &conditions).unwrap();
+        assert_eq!(store.merge_levels(&merge).unwrap().end.unwrap(), "0001");
+
+        store.redb().set_stopping(false);
+        while work.turn() == NextTurn::Now {}
+        let all = PageOptions { rows_max: 5000, ..PageOptions::default() };
+        let rows = shard.view().page(&KeyRange::whole(), all).unwrap().rows;
+        assert!(rows.len() == 4000 && rows.iter().all(|(_, row)| row.value == [8][..]));
     }
 }

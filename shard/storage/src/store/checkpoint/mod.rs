@@ -38,6 +38,7 @@ use crate::store::row;
 use crate::store::shard::Frozen;
 
 mod changes;
+mod compaction;
 pub(super) mod completion;
 pub(super) mod handle;
 pub(super) mod inline;

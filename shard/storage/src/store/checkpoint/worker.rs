@@ -2,7 +2,8 @@
 //!
 //! It merges all submitted memtables into one commit and notifies each lane once. Between two
 //! checkpoints it runs one short step of an import. When idle it merges levels and drops orphaned tables.
-//! A checkpoint waits for a merge only if there are far too many levels.
+//! A checkpoint waits for a merge only if there are far too many levels. After a time without any work
+//! it compacts a file that is much larger than its content.
 //!
 //! Shards are removed before anything is merged: on a full disk that makes space for checkpoints.
 //!
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
+use super::compaction::Compactions;
 use super::completion::{CheckpointCompletion, Checkpointed};
 use super::message::WorkerMessage;
 use crate::GroupId;
@@ -31,6 +33,7 @@ use crate::store::file::record::ShardState;
 use crate::store::levels::plan::{LevelMerge, MergeConditions, MergePlan};
 use crate::store::levels::step::MergedStep;
 use crate::store::levels::verify::LongChecks;
+use crate::store::maintenance::compact::Compacted;
 use crate::store::maintenance::orphans::OrphanSweep;
 use crate::store::panics::panic_message;
 use crate::store::shard::Frozen;
@@ -88,6 +91,11 @@ pub(super) struct Worker {
     sweep: Option<OrphanSweep>,
     /// The disk was full during the sweep: the next checkpoint goes first.
     sweep_waits: bool,
+    compactions: Compactions,
+    /// No request has arrived for [`Worker::quiet_pause`]: the next work is a compaction.
+    is_quiet: bool,
+    /// Only looked at: a compaction ends when a request waits.
+    requests: Receiver<WorkerMessage>,
     /// Bytes written by the last checkpoint.
     last_written: u64,
     /// While the disk fails: the pause before the next attempt.
@@ -104,6 +112,7 @@ impl Worker {
         store: Store,
         completions: Vec<Arc<dyn CheckpointCompletion>>,
         is_merging: Arc<AtomicBool>,
+        requests: Receiver<WorkerMessage>,
     ) -> Worker {
         let levels_max = store.redb().options().levels_max;
         Worker {
@@ -121,6 +130,9 @@ impl Worker {
             merges_levels: true,
             sweep: Some(OrphanSweep::default()),
             sweep_waits: false,
+            compactions: Compactions::new(),
+            is_quiet: false,
+            requests,
             last_written: 0,
             outage: None,
             is_full: false,
@@ -169,12 +181,26 @@ impl Worker {
         self.outage
     }
 
+    /// For an idle worker: the time without requests after which it has work again.
+    pub(super) fn quiet_pause(&self) -> Option<Duration> {
+        self.compactions.pause(self.store.redb())
+    }
+
+    /// That time has passed.
+    pub(super) fn set_quiet(&mut self) {
+        self.is_quiet = true;
+    }
+
     /// Accepts requests; blocks while there is no work. False if no request can arrive any more.
     fn receive(&mut self, receiver: &Receiver<WorkerMessage>) -> bool {
-        let first = if let Some(pause) = self.outage {
+        let pause = self.outage.or_else(|| self.is_idle().then(|| self.quiet_pause())?);
+        let first = if let Some(pause) = pause {
             match receiver.recv_timeout(pause) {
                 Ok(message) => Some(message),
-                Err(RecvTimeoutError::Timeout) => None,
+                Err(RecvTimeoutError::Timeout) => {
+                    self.is_quiet = self.outage.is_none();
+                    None
+                }
                 Err(RecvTimeoutError::Disconnected) => return false,
             }
         } else if self.is_idle() {
@@ -192,6 +218,7 @@ impl Worker {
 
     pub(super) fn accept(&mut self, messages: impl Iterator<Item = WorkerMessage>) {
         for message in messages {
+            self.is_quiet = false;
             match message {
                 WorkerMessage::Submit { lane, frozen } => {
                     assert!(lane < self.completions.len(), "lane {lane} has no completion");
@@ -257,6 +284,11 @@ impl Worker {
     /// One commit that removes shards, one checkpoint of all pending memtables, and one step of an
     /// import, of merging levels, or of a sweep.
     fn work(&mut self) {
+        if std::mem::take(&mut self.is_quiet) {
+            return self.compact();
+        }
+        // A busy store never asks for its pause.
+        self.store.redb().close_replaced();
         if !self.remove_shards() {
             return;
         }
@@ -289,6 +321,26 @@ impl Worker {
         }
     }
 
+    /// Compacts the file, unless an import has rows in it that no record refers to yet.
+    fn compact(&mut self) {
+        if !self.imports.is_empty() {
+            return;
+        }
+        let is_wanted = || self.requests.is_empty() && !self.store.redb().is_stopping();
+        match self.compactions.attempt(self.store.redb(), &is_wanted) {
+            // Orphaned tables were left behind.
+            Some(Compacted::Done) => (self.sweep, self.sweep_waits) = (None, false),
+            Some(Compacted::Failed(error)) => {
+                tracing::warn!(%error, "compacting the store's file failed");
+                if let Err(error) = self.store.reopen() {
+                    self.begin_outage(&error);
+                }
+                self.report_new_damage();
+            }
+            Some(Compacted::Postponed | Compacted::Refused) | None => {}
+        }
+    }
+
     /// Makes the next filter that is missing since the file was opened. Reads do without them, so a failure
     /// costs nothing else.
     fn make_filter(&self) {
@@ -311,7 +363,7 @@ impl Worker {
         let written_tables = self.last_written / self.store.redb().options().piece_bytes;
         let steps_max = if urgent { URGENT_MERGES * (1 + written_tables) } else { 1 };
         for _ in 0..steps_max {
-            if !self.merges_levels {
+            if !self.merges_levels || self.store.redb().is_stopping() {
                 break;
             }
             let snapshot = self.store.redb().snapshot();
@@ -412,7 +464,8 @@ impl Worker {
     /// True if there is no work until the next request.
     pub(super) fn is_idle(&self) -> bool {
         let sweeps = self.sweep.is_some() && !self.sweep_waits;
-        let is_complete = !self.merges_levels && self.store.redb().known().has_filters();
+        let merges = self.merges_levels && !self.store.redb().is_stopping();
+        let is_complete = !merges && self.store.redb().known().has_filters();
         !self.has_requests() && !sweeps && is_complete
     }
 

@@ -35,16 +35,18 @@ pub(crate) struct FileIo {
 }
 
 /// A backend that is closed exactly once.
-struct Opened {
+pub(super) struct Opened {
     backend: Box<dyn StorageBackend>,
     is_closed: AtomicBool,
+    /// Another file has its name: its length is not that of the store.
+    is_detached: AtomicBool,
     /// Locked while data is written to the file, so that older data never replaces newer, and none
     /// is written after closing: the file may be open again.
     writing: Mutex<()>,
 }
 
 impl Opened {
-    fn close(&self) -> io::Result<()> {
+    pub(super) fn close(&self) -> io::Result<()> {
         if self.is_closed.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
@@ -98,6 +100,14 @@ impl FileIo {
     /// would otherwise keep the backend alive, and with it the lock on the file.
     pub(crate) fn close(&self) -> io::Result<()> {
         self.opened.lock().take().map_or(Ok(()), |opened| opened.close())
+    }
+
+    /// Takes the backend of a file that was replaced, so that the next opening does not close it.
+    pub(super) fn detach(&self) -> Option<Arc<Opened>> {
+        self.opened
+            .lock()
+            .take()
+            .inspect(|opened| opened.is_detached.store(true, Ordering::Relaxed))
     }
 
     /// Records that a page has the checksum `found`, which is wrong. Returns true if this damage is
@@ -154,7 +164,7 @@ impl FileIo {
         self.live_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Another file has replaced the damaged one.
+    /// Another file has replaced the one before.
     pub(crate) fn replaced(&self) {
         self.live_bytes_max.store(0, Ordering::Relaxed);
         let mut pages = self.damage.pages.lock();
@@ -257,8 +267,8 @@ impl Held {
 
 impl MeteredBackend {
     pub(crate) fn new(backend: Box<dyn StorageBackend>, file_io: Arc<FileIo>) -> MeteredBackend {
-        let (is_closed, writing) = Default::default();
-        let opened = Arc::new(Opened { backend, is_closed, writing });
+        let (is_closed, is_detached, writing) = Default::default();
+        let opened = Arc::new(Opened { backend, is_closed, is_detached, writing });
         let before = file_io.opened.lock().replace(opened.clone());
         if let Some(Err(error)) = before.map(|before| before.close()) {
             tracing::warn!(%error, "closing the store file failed");
@@ -329,7 +339,9 @@ impl fmt::Debug for MeteredBackend {
 impl StorageBackend for MeteredBackend {
     fn len(&self) -> io::Result<u64> {
         let len = self.opened.backend.len()?;
-        self.file_io.file_bytes.store(len, Ordering::Relaxed);
+        if !self.opened.is_detached.load(Ordering::Relaxed) {
+            self.file_io.file_bytes.store(len, Ordering::Relaxed);
+        }
         Ok(len)
     }
 

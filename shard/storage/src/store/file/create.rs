@@ -60,12 +60,14 @@ pub(crate) fn write_sibling<T>(
             filled
         },
     );
-    if written.is_err()
-        && let Err(error) = file.remove_sibling()
-    {
+    written.inspect_err(|_| discard_sibling(file))
+}
+
+/// Removes the new file. If that fails, the next new file or the next start does it.
+pub(crate) fn discard_sibling(file: &dyn StoreFile) {
+    if let Err(error) = file.remove_sibling() {
         tracing::warn!(%error, "removing an incomplete store file failed");
     }
-    written
 }
 
 /// Replaces the store's file by the one written beside it. `keep`: the old one is kept under

@@ -46,7 +46,7 @@ pub trait StoreFile: Send + Sync {
     fn is_missing(&self) -> io::Result<bool>;
 
     /// Opens the file and makes its directory entry durable. Called when the store is opened and on
-    /// every reopening; the previous backend is closed by then.
+    /// every reopening; the previous backend is closed by then, unless its file was replaced.
     ///
     /// # Errors
     ///
@@ -76,7 +76,8 @@ pub trait StoreFile: Send + Sync {
     /// If the disk fails, or there can be no second file.
     fn create_sibling(&self) -> io::Result<Box<dyn StorageBackend>>;
 
-    /// Replaces the store's file by the one created beside it; both are closed. The next
+    /// Replaces the store's file by the one created beside it, which is closed. A backend of
+    /// the old one may be open, and goes on reading the old content. The next
     /// [`open`](StoreFile::open) makes this durable. `keep`: the old one is kept under another
     /// name.
     ///

@@ -17,6 +17,7 @@
 //! (`maintenance`).
 //!
 //! * `location`, `create`: the file in its directory, and how a new one is created or replaces it.
+//! * `replaced`: the old file after a compaction, while it is read.
 //! * `backend`, `page_checksums`: the layers between redb and the disk.
 //! * `database`: opening and closing redb's database, and its transactions.
 //! * `catalog`, `record`, `totals`: format, table counter, and the record of each shard.
@@ -27,11 +28,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
-use redb::{Database, Durability, WriteTransaction};
+use redb::{Database, Durability, ReadTransaction, WriteTransaction};
 
 use self::backend::FileIo;
 use self::catalog::{Catalog, DamagedShard};
@@ -40,10 +41,10 @@ use self::filters::KnownTables;
 use self::location::{DirectoryFile, StoreFile};
 use self::read_snapshot::{Committed, ReadSnapshot};
 use self::record::{ShardState, TableId};
+use self::replaced::ReplacedFile;
 use crate::GroupId;
 use crate::store::StoreOptions;
 use crate::store::error::{StoreError, guarded};
-use crate::store::maintenance::compact;
 use crate::store::maintenance::failures::FileFailures;
 use crate::store::maintenance::health::Health;
 use crate::store::metrics::StoreMetrics;
@@ -59,6 +60,7 @@ pub(super) mod merged_rows;
 pub(super) mod page_checksums;
 pub(super) mod read_snapshot;
 pub(super) mod record;
+pub(super) mod replaced;
 pub(super) mod row_tables;
 pub(super) mod shard_rows;
 pub(super) mod totals;
@@ -69,6 +71,12 @@ pub(crate) struct RedbFile {
     pub(super) file: Box<dyn StoreFile>,
     pub(super) handle: Mutex<DatabaseHandle>,
     snapshot: RwLock<Arc<ReadSnapshot>>,
+    /// The transactions of earlier snapshots that readers may still use.
+    pub(super) superseded: Mutex<Vec<Weak<ReadTransaction>>>,
+    /// Each holder of pinned rows has a clone.
+    pins: Arc<()>,
+    /// The checkpoint thread was asked to end, and cuts short what can be done later.
+    is_stopping: AtomicBool,
     /// The records that an import or a removal (`None`) is about to leave. If the file has them
     /// after a failed commit, the shard has a new generation.
     pub(super) pending_records: Mutex<BTreeMap<GroupId, Option<Arc<ShardState>>>>,
@@ -89,6 +97,8 @@ pub(crate) struct DatabaseHandle {
     pub(super) has_failed: bool,
     /// Failures that the content of the file may have caused.
     pub(super) failures: FileFailures,
+    /// The file before the last compaction, until its readers have ended.
+    pub(super) replaced: Option<ReplacedFile>,
 }
 
 impl RedbFile {
@@ -112,16 +122,6 @@ impl RedbFile {
             create::make_if_missing(&*file, options)?;
             let (database, _) = database::open(&*file, options, &file_io)?;
             guarded("open the store", || catalog::initialize(&database, options.must_exist))?;
-            let loaded = guarded("read the shards", || catalog::load(&database))?;
-            let live_bytes = loaded.states.iter().map(|state| state.bytes).sum();
-            let should_compact =
-                compact::should_compact(&loaded, options, file_io.file_bytes(), live_bytes);
-            // A damaged page would get a valid checksum when it is copied.
-            if !should_compact || file_io.damaged_pages() > 0 {
-                return Ok((database, loaded));
-            }
-            compact::compact(&*file, database, loaded, options, &file_io, &metrics)?;
-            let (database, _) = database::open(&*file, options, &file_io)?;
             let loaded = guarded("read the shards", || catalog::load(&database))?;
             Ok((database, loaded))
         };
@@ -161,8 +161,12 @@ impl RedbFile {
                 confirmed,
                 has_failed: false,
                 failures: FileFailures::default(),
+                replaced: None,
             }),
             snapshot: RwLock::new(Arc::new(snapshot)),
+            superseded: Mutex::default(),
+            pins: Arc::default(),
+            is_stopping: AtomicBool::new(false),
             pending_records: Mutex::default(),
             health,
             known,
@@ -171,7 +175,7 @@ impl RedbFile {
             metrics,
         };
         // No other thread uses the store yet, so any new file beside it is left from an interrupted
-        // rewrite.
+        // rewrite or compaction.
         redb.file.remove_sibling().map_err(|error| {
             StoreError::database("remove an incomplete file", redb::Error::Io(error))
         })?;
@@ -253,6 +257,32 @@ impl RedbFile {
 
     pub(crate) fn uses_levels(&self) -> bool {
         self.uses_levels.load(Ordering::Relaxed)
+    }
+
+    /// To be held by a reader that keeps its snapshot for long: the file is not compacted meanwhile.
+    pub(crate) fn pin(&self) -> Arc<()> {
+        self.pins.clone()
+    }
+
+    pub(crate) fn is_pinned(&self) -> bool {
+        Arc::strong_count(&self.pins) > 1
+    }
+
+    pub(crate) fn set_stopping(&self, is_stopping: bool) {
+        self.is_stopping.store(is_stopping, Ordering::Relaxed);
+    }
+
+    /// True if a shutdown waits for the checkpoint thread.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    /// Closes the file, whatever still reads it.
+    pub(crate) fn close_all(&self) {
+        // redb may panic while it closes a damaged file.
+        let mut handle = self.handle.lock();
+        handle.replaced = None;
+        self.close(&mut handle);
     }
 
     /// See [`KnownTables`].
@@ -468,7 +498,10 @@ impl RedbFile {
     pub(super) fn publish(&self, snapshot: ReadSnapshot) {
         // The old snapshot may hold the last reference to its transaction: it is dropped outside of
         // the lock.
-        let _old = std::mem::replace(&mut *self.snapshot.write(), Arc::new(snapshot));
+        let old = std::mem::replace(&mut *self.snapshot.write(), Arc::new(snapshot));
+        let mut superseded = self.superseded.lock();
+        superseded.retain(|transaction| transaction.strong_count() > 0);
+        superseded.push(Arc::downgrade(&old.transaction));
     }
 
     /// True if a commit failed and the file was not reopened since: readers wait for that.
@@ -495,9 +528,7 @@ impl RedbFile {
 
 impl Drop for RedbFile {
     fn drop(&mut self) {
-        // redb may panic while it closes a damaged file.
-        let mut handle = self.handle.lock();
-        self.close(&mut handle);
+        self.close_all();
     }
 }
 

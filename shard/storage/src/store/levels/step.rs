@@ -18,6 +18,7 @@ use super::plan::LevelMerge;
 use crate::range::KeyRange;
 use crate::store::Store;
 use crate::store::error::{StoreError, guarded};
+use crate::store::file::RedbFile;
 use crate::store::file::catalog;
 use crate::store::file::filters::{self, Filter};
 use crate::store::file::levels::around;
@@ -58,7 +59,8 @@ struct Copier<'a> {
     rows: &'a ShardRows,
     /// Position of the first extent of the base, if that is the oldest level.
     base: Option<usize>,
-    piece_bytes: u64,
+    /// Has the size of tables, and shows whether a shutdown waits.
+    redb: &'a RedbFile,
     borders: std::iter::Peekable<std::vec::IntoIter<Border>>,
     /// Totals of the rows taken from each extent, by its position.
     taken: BTreeMap<usize, Totals>,
@@ -87,7 +89,7 @@ impl Store {
         let Some(start) = first_key(&levels[merge.levels.clone()], &merge.from) else {
             return Ok(MergedStep::default());
         };
-        let mut copier = Copier::new(&rows, merge, &levels, &start, redb.options().piece_bytes);
+        let mut copier = Copier::new(&rows, merge, &levels, &start, redb);
         let from = KeyRange { start: start.clone(), end: None };
         let mut merged = MergedRows::verified(&rows, merge.levels.clone(), from);
         let mut step = MergedStep::default();
@@ -148,8 +150,9 @@ impl<'a> Copier<'a> {
         merge: &LevelMerge,
         levels: &[Vec<Extent>],
         start: &Bytes,
-        piece_bytes: u64,
+        redb: &'a RedbFile,
     ) -> Copier<'a> {
+        let piece_bytes = redb.options().piece_bytes;
         let oldest = merge.levels.end - 1;
         let newer = || levels[merge.levels.start..oldest].iter().flatten();
         let belongs = |next: &Extent| {
@@ -166,7 +169,7 @@ impl<'a> Copier<'a> {
         Copier {
             rows,
             base: merge.into_base.then(|| rows.levels()[oldest].start),
-            piece_bytes,
+            redb,
             borders: borders.into_iter().peekable(),
             taken: BTreeMap::new(),
             taken_bytes: 0,
@@ -202,14 +205,21 @@ impl<'a> Copier<'a> {
 
     /// The end of the region, if it ends before `key`.
     fn end_before(&mut self, key: &[u8]) -> Option<Bytes> {
+        let piece_bytes = self.piece_bytes();
         while let Some(border) = self.borders.next_if(|border| &border.end[..] <= key) {
-            if border.must_stop || self.written.bytes >= self.piece_bytes / 2 {
+            if border.must_stop || self.written.bytes >= piece_bytes / 2 {
                 return Some(border.end);
             }
         }
-        let is_full = self.written.bytes >= self.piece_bytes;
-        let is_long = self.taken_bytes >= self.piece_bytes * READ_TABLES_MAX;
-        (is_full || is_long).then(|| Bytes::copy_from_slice(key))
+        let is_full = self.written.bytes >= piece_bytes;
+        let is_long = self.taken_bytes >= piece_bytes * READ_TABLES_MAX;
+        // A region may end at any key but its first.
+        let is_cut_short = self.taken_bytes > 0 && self.redb.is_stopping();
+        (is_full || is_long || is_cut_short).then(|| Bytes::copy_from_slice(key))
+    }
+
+    fn piece_bytes(&self) -> u64 {
+        self.redb.options().piece_bytes
     }
 
     /// Copies an entry, unless nothing needs it. A damaged row of the base is copied as it is: left out,
@@ -292,7 +302,7 @@ impl<'a> Copier<'a> {
         let old = &self.rows.state.extents[self.base.unwrap_or(0)..];
         let is_long = |extent: &&Extent| {
             let bytes = extent.totals.map_or(self.rows.state.bytes, |totals| totals.bytes);
-            bytes > LONG_TABLES * self.piece_bytes
+            bytes > LONG_TABLES * self.piece_bytes()
                 && new.extents.iter().any(|rest| rest.table == extent.table)
         };
         for extent in old.iter().filter(is_long) {

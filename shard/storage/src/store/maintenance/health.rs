@@ -210,6 +210,11 @@ impl Health {
             .map(|damage| damage.error.clone())
     }
 
+    /// True if the record or the rows of some shard are damaged.
+    pub(crate) fn any_shard_damaged(&self) -> bool {
+        !self.damage.read().is_empty()
+    }
+
     /// True if some record is damaged, so that it is unknown which tables are referenced.
     pub(crate) fn any_record_damaged(&self) -> bool {
         self.damage.read().values().any(|damage| damage.part == DamagedPart::Record)

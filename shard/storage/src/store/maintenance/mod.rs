@@ -13,7 +13,7 @@ pub(super) mod compact;
 pub(super) mod failures;
 pub(super) mod health;
 pub(super) mod orphans;
-mod oversized;
+pub(super) mod oversized;
 mod reopen;
 pub(super) mod rewrite_file;
 mod scrub;

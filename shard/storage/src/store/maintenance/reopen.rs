@@ -42,7 +42,7 @@ impl RedbFile {
         opened
     }
 
-    fn open_again(&self, handle: &mut DatabaseHandle) -> Result<(), StoreError> {
+    pub(super) fn open_again(&self, handle: &mut DatabaseHandle) -> Result<(), StoreError> {
         // This comes first, so that errors of readers of the closed file do not count as disk
         // failures.
         self.health.begin_opening();

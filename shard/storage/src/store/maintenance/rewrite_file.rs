@@ -13,7 +13,8 @@
 //! * If the disk fails while reading or writing, the copy is discarded: no sound shard is lost that
 //!   way.
 //!
-//! What is absent: when to do this, and how the new file replaces the old one (`reopen`, `create`).
+//! What is absent: when to do this, and how the new file replaces the old one (`reopen`, `compact`,
+//! `create`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,6 +46,15 @@ const SLICE_BYTES_MAX: usize = 8 << 20;
 
 /// Never exists: tables are numbered from 1.
 const NO_TABLE: TableId = TableId(0);
+
+/// The steps of a copy.
+#[derive(Clone, Copy)]
+pub(super) struct Slices<'a> {
+    /// Bytes of rows in one commit.
+    pub(super) bytes_max: usize,
+    /// Asked before each commit; false ends the copy.
+    pub(super) goes_on: &'a dyn Fn() -> bool,
+}
 
 /// The file to be copied.
 pub(crate) struct OldFile<'a> {
@@ -101,19 +111,13 @@ fn copy(
     let mut states: Vec<&Arc<ShardState>> = snapshot.states().collect();
     states.sort_by_key(|state| state.group);
     let mut lost = source.damaged.clone();
+    let slices = Slices { bytes_max: SLICE_BYTES_MAX, goes_on: &|| true };
     for state in &states {
         let is_exact = state.has_own_tables(&uses);
         let shard = (state.group, snapshot.generation(state.group));
         let failures = unreadable.get(&shard).copied().unwrap_or(0);
         let copied = match source.is_readable && failures < READ_FAILURES_MAX {
-            true => {
-                // With an empty health record: only the rows themselves decide whether the shard is
-                // sound.
-                let health = (Arc::new(Health::default()), 0, 0);
-                let (transaction, known) = (&snapshot.transaction, Arc::default());
-                let rows = ShardRows::new(transaction, state, &known, health, metrics.clone());
-                copy_rows(&rows, is_exact, to)
-            }
+            true => copy_rows(&rows_of(snapshot, state, metrics), is_exact, to, slices),
             false => Err(CopyError::Lost("it cannot be read".to_owned())),
         };
         match copied {
@@ -133,20 +137,52 @@ fn copy(
                 return Err(error);
             }
             Err(CopyError::WriteFailed(error)) => return Err(error),
+            Err(CopyError::Interrupted) => unreachable!("this copy always goes on"),
         }
     }
     guarded("complete a new file", || write_records(&states, &lost, snapshot.table_next, to))?;
     Ok(lost)
 }
 
+/// Copies all shards into `to`, which is empty, and loses none.
+///
+/// # Errors
+///
+/// The first of any shard. The new file is useless then.
+pub(super) fn copy_all(
+    snapshot: &ReadSnapshot,
+    to: &Database,
+    slices: Slices<'_>,
+    metrics: &StoreMetrics,
+) -> Result<(), CopyError> {
+    guarded("initialize a new file", || catalog::initialize(to, false))
+        .map_err(CopyError::WriteFailed)?;
+    let uses = snapshot.table_uses();
+    let mut states: Vec<&Arc<ShardState>> = snapshot.states().collect();
+    states.sort_by_key(|state| state.group);
+    for state in &states {
+        copy_rows(&rows_of(snapshot, state, metrics), state.has_own_tables(&uses), to, slices)?;
+    }
+    let complete = || write_records(&states, &BTreeSet::new(), snapshot.table_next, to);
+    guarded("complete a new file", complete).map_err(CopyError::WriteFailed)
+}
+
+/// The rows of a shard with an empty health record: only they themselves decide whether it is sound.
+fn rows_of(snapshot: &ReadSnapshot, state: &Arc<ShardState>, metrics: &StoreMetrics) -> ShardRows {
+    let health = (Arc::new(Health::default()), 0, 0);
+    ShardRows::new(&snapshot.transaction, state, &Arc::default(), health, metrics.clone())
+}
+
 /// Reasons why a shard was not copied.
-enum CopyError {
+pub(super) enum CopyError {
     /// Its rows are damaged or missing.
     Lost(String),
     /// The disk failed to read it, which says nothing about the rows.
     ReadFailed(StoreError),
     /// Writing to the new file failed.
     WriteFailed(StoreError),
+    /// See [`Slices::goes_on`].
+    Interrupted,
 }
 
 impl CopyError {
@@ -159,7 +195,12 @@ impl CopyError {
 }
 
 /// Copies all rows of a shard, including empty tables.
-fn copy_rows(shard: &ShardRows, is_exact: bool, to: &Database) -> Result<(), CopyError> {
+fn copy_rows(
+    shard: &ShardRows,
+    is_exact: bool,
+    to: &Database,
+    slices: Slices<'_>,
+) -> Result<(), CopyError> {
     let (mut seen, mut damaged) = (Totals::default(), 0);
     let check =
         |recorded: &Totals, seen: &Totals, damaged| match recorded.matches_damaged(seen, damaged) {
@@ -169,7 +210,7 @@ fn copy_rows(shard: &ShardRows, is_exact: bool, to: &Database) -> Result<(), Cop
             }
         };
     for (position, extent) in shard.state.extents.iter().enumerate() {
-        let (rows, damaged_rows) = copy_extent(shard, position, to)?;
+        let (rows, damaged_rows) = copy_extent(shard, position, to, slices)?;
         extent.totals.map_or(Ok(()), |totals| check(&totals, &rows, damaged_rows))?;
         seen.add_all(&rows);
         damaged += damaged_rows;
@@ -185,6 +226,7 @@ fn copy_extent(
     shard: &ShardRows,
     position: usize,
     to: &Database,
+    slices: Slices<'_>,
 ) -> Result<(Totals, u64), CopyError> {
     let (mut seen, mut damaged) = (Totals::default(), 0);
     let mut order = KeyOrder::default();
@@ -193,9 +235,13 @@ fn copy_extent(
     let Some(mut walk) = walk.map_err(CopyError::reading)? else { return Ok((seen, damaged)) };
     let (mut slice, mut has_more) = (Vec::new(), true);
     while has_more {
+        if !(slices.goes_on)() {
+            return Err(CopyError::Interrupted);
+        }
         slice.clear();
-        has_more = guarded("walk over rows", || take_slice(&mut walk, &mut slice))
-            .map_err(CopyError::reading)?;
+        has_more =
+            guarded("walk over rows", || take_slice(&mut walk, &mut slice, slices.bytes_max))
+                .map_err(CopyError::reading)?;
         for (key, stored) in &slice {
             if !order.accepts(key) {
                 return Err(CopyError::Lost("its keys are out of order".to_owned()));
@@ -213,9 +259,13 @@ fn copy_extent(
 type StoredRow = (Vec<u8>, Vec<u8>);
 
 /// Reads the next rows; false if there are no more.
-fn take_slice(walk: &mut StoredRows, slice: &mut Vec<StoredRow>) -> Result<bool, StoreError> {
+fn take_slice(
+    walk: &mut StoredRows,
+    slice: &mut Vec<StoredRow>,
+    bytes_max: usize,
+) -> Result<bool, StoreError> {
     let mut bytes = 0;
-    while bytes < SLICE_BYTES_MAX {
+    while bytes < bytes_max {
         let Some(entry) = walk.next() else { return Ok(false) };
         let (key, stored) = entry.map_err(|error| StoreError::database("walk over rows", error))?;
         bytes += key.value().len() + stored.value().len();

@@ -41,6 +41,7 @@ pub struct Export {
     ends: BTreeMap<Bytes, ExportProgress>,
     ended: bool,
     _open: OpenGauge,
+    _pin: Arc<()>,
 }
 
 /// Digest and totals of the rows read so far.
@@ -89,6 +90,7 @@ impl Store {
             ends: BTreeMap::new(),
             ended: false,
             _open: OpenGauge(open),
+            _pin: self.redb().pin(),
         }))
     }
 }

@@ -29,7 +29,8 @@
 //!
 //! An engine runs on its own threads, and several can live in one process. Its metrics are in its own
 //! [`Registry`], [`Engine::registry`], or in one of the program through [`Engine::collector`]. The feature
-//! `server` (on by default) adds the servers and settings of the `flotilla` binary.
+//! `server` adds the servers and settings of the `flotilla` binary. It is on by default in the package `flotilla`, and
+//! off in `flotilla-db`, the same library for registries: `flotilla = { package = "flotilla-db", version = "0.2" }`.
 #![forbid(unsafe_code)]
 
 #[doc(inline)]

@@ -84,3 +84,32 @@ async fn a_disk_with_less_than_the_reserve_names_its_setting() {
     let text = refused.to_string();
     assert!(text.contains("disk_reserve_bytes") && text.contains("storage.disk_reserve"), "{text}");
 }
+
+fn resident_bytes() -> u64 {
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    line.trim_end_matches("kB").trim().parse::<u64>().unwrap() << 10
+}
+
+#[tokio::test]
+async fn memory_is_freed_by_a_shutdown_although_handles_are_left() {
+    let name = "embedded_lifecycle::memory_is_freed_by_a_shutdown_although_handles_are_left";
+    // glibc then returns large blocks to the system as soon as they are freed.
+    if !runs_alone(name, |command| _ = command.env("MALLOC_MMAP_THRESHOLD_", "65536")) {
+        return;
+    }
+    let before = resident_bytes();
+    let builder = Builder::temporary().request_timeout(std::time::Duration::from_secs(60));
+    let db = builder.start().await.unwrap();
+    for key in 0..200 {
+        db.put([key], vec![key; 400 << 10]).await.unwrap();
+    }
+    for key in 0..200 {
+        assert!(db.get([key]).await.unwrap().is_some());
+    }
+    let _handles = (db.clone(), db.subscribe(), db.registry().clone(), db.scan_prefix("a"));
+    let used = resident_bytes() - before;
+    db.shutdown().await.unwrap();
+    let left = resident_bytes().saturating_sub(before);
+    assert!(used > 64 << 20 && left < 16 << 20, "{left} of {used} bytes are left");
+}

@@ -7,7 +7,7 @@ use crate::tidy::source::{Source, has_word};
 use crate::tidy::tree::{Package, Tree};
 
 /// For each package: the packages of the workspace that it may depend on.
-const ARROWS: [(&str, &[&str]); 10] = [
+const ARROWS: [(&str, &[&str]); 11] = [
     ("flotilla-mutation", &[]),
     ("flotilla-raft", &["flotilla-mutation"]),
     ("flotilla-storage", &["flotilla-mutation"]),
@@ -33,6 +33,7 @@ const ARROWS: [(&str, &[&str]); 10] = [
             "flotilla-storage",
         ],
     ),
+    ("flotilla-db", &["flotilla-engine", "flotilla-redis", "flotilla-router", "flotilla-server"]),
     (
         "flotilla-bench",
         &["flotilla", "flotilla-mutation", "flotilla-router", "flotilla-shard", "flotilla-storage"],

@@ -238,6 +238,11 @@ impl std::error::Error for Error {
     }
 }
 
+/// Most disks that count as full have space left, and only less than the reserve.
+const DISK_FULL: &str = "the disk of the shard's leader is full, or has less free than its reserve: only reads and \
+    deletes are served; free some space, or lower the reserve (256 MiB by default) with \
+    Builder::disk_reserve_bytes or the setting storage.disk_reserve";
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -281,11 +286,7 @@ impl fmt::Display for Error {
                  without it",
                 losses.join("; ")
             ),
-            Error::DiskFull => f.write_str(
-                "the disk of the shard's leader is full, or has less free than its reserve: only reads and \
-                 deletes are served; free some space, or lower the reserve (256 MiB by default) with \
-                 Builder::disk_reserve_bytes or the setting storage.disk_reserve",
-            ),
+            Error::DiskFull => f.write_str(DISK_FULL),
             Error::Shutdown => f.write_str("the engine is shut down"),
             Error::Options(text) => write!(f, "cannot start: {text}"),
             Error::DirectoryInUse { directory } => write!(

@@ -2,10 +2,11 @@
 //!
 //! What is absent: reading them, and creating them (`flotilla cert`).
 
+use super::expiry::expiry;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 /// The certificate of the node, and those between it and the authority. The names are those of the files in a secret of
 /// Kubernetes.
@@ -93,10 +94,4 @@ fn certificates(
         return Err(CertsError { file, problem: "has no certificate".to_owned() });
     }
     Ok(found)
-}
-
-fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let seconds = u64::try_from(parsed.validity().not_after.timestamp()).ok()?;
-    SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))
 }

@@ -16,6 +16,7 @@
 
 mod contents;
 mod errors;
+mod expiry;
 mod nodes;
 mod stream;
 mod users;

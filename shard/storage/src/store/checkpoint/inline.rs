@@ -139,7 +139,10 @@ mod tests {
         let conditions =
             MergeConditions { generation: &|_| 0, is_damaged: &|_| false, scarce: None };
         let (merge, _) = MergePlan::new(1).next(snapshot.states(), &conditions).unwrap();
-        assert_eq!(store.merge_levels(&merge).unwrap().end.unwrap(), "0001");
+        let table = store.merge_levels(&merge).unwrap().table.unwrap();
+        let extents = store.state(GroupId(1)).unwrap().extents;
+        let written = extents.iter().find(|extent| extent.table == table).unwrap();
+        assert_eq!(written.totals.unwrap().rows, 1);
 
         store.redb().set_stopping(false);
         while work.turn() == NextTurn::Now {}

@@ -2,9 +2,9 @@
 
 use flotilla::backup::{BackupError, BackupOptions};
 use flotilla::{
-    BlockingEngine, Builder, Bytes, Cas, ConnectFailure, Consistency, Engine, Error, Expect,
-    NodeId, NodeOrder, NodeState, ReadOptions, Registry, SessionName, UpgradeOrder, WriteBatch,
-    WriteName,
+    BlockingEngine, Builder, Bytes, Cas, Change, ConnectFailure, Consistency, Engine, Error,
+    Expect, NodeId, NodeOrder, NodeState, ReadOptions, Registry, SessionName, StepResult,
+    UpgradeOrder, WriteBatch, WriteName,
 };
 use futures_util::TryStreamExt;
 use futures_util::future::{join, join_all, try_join_all};
@@ -238,6 +238,31 @@ async fn calls_that_need_a_node_say_so_and_all_others_work() {
     changes.wait_for(|status| status.state == NodeState::Stopped).await.unwrap();
     assert_eq!((db.get("k").await, db.shutdown().await), (Err(Error::Shutdown), Ok(())));
     node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_client_watches_the_steps_of_its_batches() {
+    let directories = directories();
+    let (nodes, addresses) = cluster(&directories).await;
+    let db = connect(&addresses[0]).await;
+    let mut watch = db.watch(..).await.unwrap();
+    let mut batch = WriteBatch::new();
+    batch.add("a", 2).add("z", 3);
+    let sums = db.apply(batch).await.unwrap().steps;
+    assert_eq!(sums, [StepResult::Sum(2), StepResult::Sum(3)]);
+    let mut seen = Vec::new();
+    while seen.len() < 2 {
+        let Some(Ok(Change::Put(row))) = watch.next().await else { panic!("no put came") };
+        seen.push((row.key, row.value));
+    }
+    seen.sort();
+    assert_eq!(seen, [("a".into(), "2".into()), ("z".into(), "3".into())]);
+
+    // A position that a client has is good on a node too.
+    assert_eq!(db.update("a", |_| None).await.unwrap(), None);
+    let mut resumed = nodes[1].watch_from(&watch.position()).await.unwrap();
+    assert_eq!(resumed.next().await, Some(Ok(Change::Delete("a".into()))));
+    shut_down([db].into_iter().chain(nodes)).await;
 }
 
 #[test]

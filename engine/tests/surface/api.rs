@@ -516,10 +516,21 @@ fn errors(error: Error) {
 /// A future that is missing here might not be `Send`: the functions above accept only such futures.
 #[test]
 fn every_future_is_polled_by_any_thread() {
-    let used: Vec<&str> =
-        include_str!("api.rs").lines().filter(|line| line.contains("future::<")).collect();
+    let used: Vec<&str> = concat!(include_str!("api.rs"), include_str!("embedding.rs"))
+        .lines()
+        .filter(|line| line.contains("future::<"))
+        .collect();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("core/src");
-    let files = ["connect.rs", "scan.rs", "session.rs", "start.rs"].map(|name| source.join(name));
+    let files = [
+        "connect.rs",
+        "keyspace.rs",
+        "scan.rs",
+        "session.rs",
+        "start.rs",
+        "typed/mod.rs",
+        "watch.rs",
+    ]
+    .map(|name| source.join(name));
     let folder = std::fs::read_dir(source.join("engine")).unwrap();
     let mut offered = std::collections::BTreeMap::new();
     for file in folder.map(|entry| entry.unwrap().path()).chain(files) {

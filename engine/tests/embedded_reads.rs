@@ -195,3 +195,22 @@ proptest! {
         prop_assert_eq!(Key::decode(&mut &bytes_of(&one)[..]), Some(one));
     }
 }
+
+/// The other task ends at its first turn, so the count is that of the gets which kept the thread to themselves.
+#[tokio::test]
+async fn a_loop_of_gets_lets_other_tasks_of_its_thread_run() {
+    let db = start(Builder::temporary()).await;
+    db.put("key", "value").await.unwrap();
+    for round in 0..6 {
+        let (other, mut gets) = (tokio::spawn(async {}), 0);
+        while !other.is_finished() {
+            match round % 2 {
+                0 => assert!(db.get("key").await.unwrap().is_some()),
+                _ => assert!(db.contains_key("key").await.unwrap()),
+            }
+            gets += 1;
+        }
+        assert!(gets <= 5_000, "{gets} gets before another task had a turn");
+    }
+    db.shutdown().await.unwrap();
+}

@@ -8,7 +8,12 @@ use crate::options::ReadOptions;
 use crate::scan::Scan;
 use bytes::Bytes;
 use flotilla_shard::{Answer, Operation};
+use std::cell::Cell;
+use std::task::Poll;
 use std::time::Instant;
+
+/// So many direct reads take about a millisecond.
+const READS_PER_TURN: u32 = 4096;
 
 impl Engine {
     /// Reads the value of `key`; `None` if the key is absent.
@@ -61,6 +66,7 @@ impl Engine {
     ) -> Result<Option<Entry>, Error> {
         let (router, read) = (self.router(), Operation::Get { key });
         let may_block = self.may_block && options.timeout.is_none();
+        share_thread().await;
         let answer = match router.read_directly(&read, may_block) {
             Some(answer) => answer,
             None => {
@@ -83,6 +89,7 @@ impl Engine {
     pub async fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let (router, key) = (self.router(), self.copy_key(key.as_ref())?);
         let get = Operation::Get { key: key.clone() };
+        share_thread().await;
         if let Some(Answer::Value(entry)) = router.read_directly(&get, self.may_block) {
             return Ok(entry.is_some());
         }
@@ -218,4 +225,20 @@ impl Engine {
     pub async fn count<K>(&self, range: impl Keys<K>) -> Result<u64, Error> {
         Ok(self.router().count(range.into_range(), self.deadline(None)).await?)
     }
+}
+
+/// Yields now and then: a direct read never waits, so a loop of them would hold up the other tasks and the timers of its
+/// thread. Not by tokio's budget, which other executors lack.
+async fn share_thread() {
+    thread_local!(static READS: Cell<u32> = const { Cell::new(0) });
+    READS.set((READS.get() + 1) % READS_PER_TURN);
+    let mut yields = READS.get() == 0;
+    std::future::poll_fn(|context| {
+        if !std::mem::take(&mut yields) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }

@@ -87,6 +87,22 @@ async fn a_slow_watcher_is_told_to_read_again_and_one_of_quiet_keys_is_not() {
     db.shutdown().await.unwrap();
 }
 
+/// Both have reached the version of the position, and keep all changes behind it.
+#[tokio::test]
+async fn the_position_of_another_cluster_skips_nothing() {
+    let (one, other) = (start(Builder::temporary()).await, start(Builder::temporary()).await);
+    one.put("k", "old").await.unwrap();
+    let position = stored(&one.watch_prefix("k").await.unwrap());
+    let _kept = other.watch_prefix("k").await.unwrap();
+    for key in ["k1", "k2", "k3"] {
+        other.put(key, "new").await.unwrap();
+    }
+    let mut watch = other.watch_from(&position).await.unwrap();
+    assert_eq!((watch.next().await, watch.next().await), (Some(Err(Error::FellBehind)), None));
+    assert_eq!(watch.position(), position);
+    try_join_all([one.shutdown(), other.shutdown()]).await.unwrap();
+}
+
 const KEYS: usize = 8;
 const ROUNDS: u64 = 40;
 

@@ -34,9 +34,12 @@ pub enum Change {
 /// The keys of a [`Watch`], and which of their changes it has returned.
 ///
 /// Each shard counts versions by itself, so this has one for each. It holds for any engine of the same cluster, also after
-/// shards have split, merged or moved.
+/// shards have split, merged or moved. In another cluster, such as one that was made of a backup, its watch falls behind.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchPosition(Seen);
+pub struct WatchPosition {
+    cluster: u64,
+    seen: Seen,
+}
 
 /// The changes of a range of keys: each once, and those of a key in their order. Created by [`Engine::watch`].
 ///
@@ -45,6 +48,10 @@ pub struct WatchPosition(Seen);
 #[derive(Debug)]
 pub struct Watch {
     watcher: Watcher,
+    /// The cluster whose versions the watcher has.
+    cluster: u64,
+    /// That is not the engine's, where the same versions are those of other changes.
+    is_foreign: bool,
     /// The prefix that is cut off all keys.
     prefix: Bytes,
     /// Why it has ended.
@@ -86,7 +93,8 @@ impl Engine {
         let range = range.into_range();
         self.check_range(&range)?;
         let timeout = self.request_timeout().min(WAIT_MAX);
-        Ok(Watch::new(self.router().watch_range(range, timeout).await.map_err(without_effect)?))
+        let watcher = self.router().watch_range(range, timeout).await.map_err(without_effect)?;
+        Ok(Watch::new(self, watcher, self.cluster_id()))
     }
 
     /// As [`Engine::watch`], for the keys that begin with `prefix`.
@@ -105,8 +113,9 @@ impl Engine {
     /// As [`Engine::watch`].
     pub async fn watch_from(&self, position: &WatchPosition) -> Result<Watch, Error> {
         self.check_range(position.range())?;
-        let (seen, timeout) = (position.0.clone(), self.request_timeout().min(WAIT_MAX));
-        Ok(Watch::new(self.router().watch_from(seen, timeout).await.map_err(without_effect)?))
+        let (seen, timeout) = (position.seen.clone(), self.request_timeout().min(WAIT_MAX));
+        let watcher = self.router().watch_from(seen, timeout).await.map_err(without_effect)?;
+        Ok(Watch::new(self, watcher, position.cluster))
     }
 }
 
@@ -115,8 +124,9 @@ fn without_effect(error: flotilla_router::RouteError) -> Error {
 }
 
 impl Watch {
-    fn new(watcher: Watcher) -> Watch {
-        Watch { watcher, prefix: Bytes::new(), end: None }
+    fn new(engine: &Engine, watcher: Watcher, cluster: u64) -> Watch {
+        let is_foreign = cluster != engine.cluster_id();
+        Watch { watcher, cluster, is_foreign, prefix: Bytes::new(), end: None }
     }
 
     /// Cuts `prefix`, which all watched keys have, off those that it returns.
@@ -137,7 +147,7 @@ impl Watch {
 
     /// The position behind the last change that was returned.
     pub fn position(&self) -> WatchPosition {
-        WatchPosition(self.watcher.seen())
+        WatchPosition { cluster: self.cluster, seen: self.watcher.seen() }
     }
 
     pub(crate) fn end(&self) -> Option<&Error> {
@@ -164,7 +174,11 @@ impl Stream for Watch {
         if self.end.is_some() {
             return Poll::Ready(None);
         }
-        let result = match ready!(self.watcher.poll_next(context)) {
+        let next = match self.is_foreign {
+            true => Err(WatchError::Behind),
+            false => ready!(self.watcher.poll_next(context)),
+        };
+        let result = match next {
             Ok(change) => Ok(self.change_of(change.what)),
             Err(WatchError::Behind) => Err(Error::FellBehind),
             Err(WatchError::Route(error)) => Err(error.into()),
@@ -179,13 +193,14 @@ impl Stream for Watch {
 impl WatchPosition {
     /// The watched keys.
     pub fn range(&self) -> &KeyRange {
-        self.0.range()
+        self.seen.range()
     }
 
     /// Bytes to store, for [`WatchPosition::from_bytes`] of this or any later release.
     pub fn to_bytes(&self) -> Bytes {
         let mut bytes = BytesMut::from(&[POSITION_VERSION][..]);
-        self.0.encode(&mut Writer::new(&mut bytes));
+        bytes.extend_from_slice(&self.cluster.to_le_bytes());
+        self.seen.encode(&mut Writer::new(&mut bytes));
         let checksum = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&checksum.to_le_bytes());
         bytes.freeze()
@@ -200,11 +215,13 @@ impl WatchPosition {
         let read = || {
             let (body, checksum) = bytes.split_last_chunk()?;
             let is_sound = crc32c::crc32c(body) == u32::from_le_bytes(*checksum);
-            let seen = body.strip_prefix(&[POSITION_VERSION]).filter(|_| is_sound)?;
-            Seen::decode(&mut Reader::new(Bytes::copy_from_slice(seen))).ok()
+            let body = body.strip_prefix(&[POSITION_VERSION]).filter(|_| is_sound)?;
+            let (cluster, seen) = body.split_first_chunk()?;
+            let seen = Seen::decode(&mut Reader::new(Bytes::copy_from_slice(seen))).ok()?;
+            Some(WatchPosition { cluster: u64::from_le_bytes(*cluster), seen })
         };
         let words =
             "these bytes are no position of a watch: store those of `WatchPosition::to_bytes`";
-        read().map(WatchPosition).ok_or_else(|| Error::InvalidArgument(words.to_owned()))
+        read().ok_or_else(|| Error::InvalidArgument(words.to_owned()))
     }
 }

@@ -67,6 +67,8 @@ pub struct Client {
     pub router: Router,
     /// The name of the cluster.
     pub cluster_name: String,
+    /// Distinguishes it from others of that name.
+    pub cluster_id: u128,
     /// The settings that its nodes share, as one of them has them.
     pub settings: SharedSettings,
     /// The reason why the client cannot go on: one of its tasks has panicked.
@@ -117,7 +119,8 @@ impl Client {
 
         let informed = reported.wait_for(|()| router.map().covers_all_keys());
         drop(tokio::time::timeout(SHARDS_AWAITED.min(patience), informed).await);
-        Ok(Client { router, cluster_name: welcome.cluster_name, settings, failure, links })
+        let (cluster_name, cluster_id) = (welcome.cluster_name, welcome.cluster_id);
+        Ok(Client { router, cluster_name, cluster_id, settings, failure, links })
     }
 
     /// The nodes with a connection, in ascending order.

@@ -170,6 +170,14 @@ impl Engine {
         self.shared.nodes.members().first().map(|member| &member.node)
     }
 
+    /// Distinguishes clusters, also one from that whose backup it was made of.
+    pub(crate) fn cluster_id(&self) -> u64 {
+        match self.shared.nodes.client() {
+            Some(client) => client.client.cluster_id as u64,
+            None => self.shared.nodes.members()[0].node.cluster_id(),
+        }
+    }
+
     /// The first node, for a call that a client leaves to this `command` of `flotilla`.
     pub(crate) fn node(&self, command: &'static str) -> Result<&Node, Error> {
         self.first_node().ok_or(Error::NeedsNode { command: Some(command) })

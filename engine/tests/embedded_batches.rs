@@ -81,6 +81,10 @@ async fn each_step_sees_those_before_and_has_a_result() {
             [Stored, Cleared, Sum(1), Deleted(true), Cleared]
         );
         assert_eq!(rows(&db).await, ["a=7 expires", "r/3=1"], "{way:?}");
+        let over = PutOptions::new().expires_at(std::time::SystemTime::now() - HOUR);
+        let batch = WriteBatch::new().put_with("a", "5", &over).add("a", 1).add("z", 1).clone();
+        assert_eq!(way.apply(&db, &batch).await.unwrap(), [Stored, Sum(1), Sum(1)], "{way:?}");
+        assert_eq!(rows(&db).await, ["a=1", "r/3=1", "z=1"], "{way:?}");
         assert_eq!(way.apply(&db, WriteBatch::new().delete_range(..)).await.unwrap(), [Cleared]);
         assert_eq!(db.count(..).await, Ok(0));
         db.shutdown().await.unwrap();

@@ -172,3 +172,18 @@ async fn the_next_leader_goes_on_where_the_last_one_has_ended() {
     assert_eq!(seen, last);
     try_join_all(nodes.iter().map(Engine::shutdown)).await.unwrap();
 }
+
+#[tokio::test]
+async fn idle_shards_leave_their_memory_to_a_busy_one_and_no_range_is_empty() {
+    let borders = (1..=64).map(|first: u8| [first]);
+    let db = start(Builder::temporary().lanes(1).split_at(borders)).await;
+    let mut watch = db.watch(..).await.unwrap();
+    for _ in 0..3 {
+        db.put("large", vec![7; 1 << 20]).await.unwrap();
+    }
+    for _ in 0..3 {
+        assert!(matches!(watch.next().await, Some(Ok(Change::Put(_)))));
+    }
+    assert!(matches!(db.watch("b".."b").await, Err(Error::InvalidArgument(_))));
+    db.shutdown().await.unwrap();
+}

@@ -67,7 +67,8 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// [`Error::Cluster`] before an upgrade is complete, or another [`Error`]. No key is changed.
+    /// [`Error::InvalidArgument`] for an empty range, [`Error::Cluster`] before an upgrade is complete, or another [`Error`]. No
+    /// key is changed.
     ///
     /// # Examples
     ///
@@ -91,7 +92,7 @@ impl Engine {
     /// ```
     pub async fn watch<K>(&self, range: impl Keys<K>) -> Result<Watch, Error> {
         let range = range.into_range();
-        self.check_range(&range)?;
+        self.check_watched(&range)?;
         let timeout = self.request_timeout().min(WAIT_MAX);
         let watcher = self.router().watch_range(range, timeout).await.map_err(without_effect)?;
         Ok(Watch::new(self, watcher, self.cluster_id()))
@@ -112,10 +113,19 @@ impl Engine {
     ///
     /// As [`Engine::watch`].
     pub async fn watch_from(&self, position: &WatchPosition) -> Result<Watch, Error> {
-        self.check_range(position.range())?;
+        self.check_watched(position.range())?;
         let (seen, timeout) = (position.seen.clone(), self.request_timeout().min(WAIT_MAX));
         let watcher = self.router().watch_from(seen, timeout).await.map_err(without_effect)?;
         Ok(Watch::new(self, watcher, position.cluster))
+    }
+
+    /// A watch without keys would wait for ever, also beyond a shutdown.
+    fn check_watched(&self, range: &KeyRange) -> Result<(), Error> {
+        let words = "the range to watch is empty: its end must be greater than its start";
+        match range.is_empty() {
+            true => Err(Error::InvalidArgument(words.to_owned())),
+            false => self.check_range(range),
+        }
     }
 }
 

@@ -57,7 +57,7 @@ use crate::lanes::shared::LanesShared;
 use crate::outbox::OutboundMessage;
 use crate::replica::effects::{self, Effects, Event, Now};
 use crate::replica::reads::{ColdRead, ReadRequest};
-use crate::replica::{Replica, ReplicaStart};
+use crate::replica::{Keepers, Replica, ReplicaStart};
 use crate::request::{Refusal, SharedReply};
 use crate::status::SharedStatus;
 use crate::supervise::supervise;
@@ -114,7 +114,7 @@ pub(crate) struct Lane {
     /// Heartbeats on behalf of all groups.
     liveness: Rc<Liveness>,
     /// Counts the replicas that keep changes for watchers.
-    keepers: Rc<()>,
+    keepers: Rc<Keepers>,
 }
 
 impl Lane {

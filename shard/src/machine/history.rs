@@ -51,6 +51,11 @@ impl History {
         self.spans.is_empty()
     }
 
+    /// The memory of its changes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// The version of the newest change; 0 without one.
     pub(crate) fn latest(&self) -> u64 {
         self.changes.back().map_or(0, |change| change.version)

@@ -82,6 +82,7 @@ use std::time::Instant;
 pub use expiry::shift_ms;
 pub use start::{ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
 pub use state::locking::Overdue;
+pub(crate) use state::watchers::Keepers;
 
 use lag::Lag;
 use log_size::LogSize;

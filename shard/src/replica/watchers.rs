@@ -11,7 +11,7 @@ use super::Replica;
 use crate::command::Changes;
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::ReadRequest;
-use crate::replica::state::watchers::Watcher;
+use crate::replica::state::watchers::{Keepers, Share, Watcher};
 use crate::request::{Answer, Operation, Refusal};
 use flotilla_raft::Time;
 use std::rc::Rc;
@@ -28,8 +28,8 @@ const WAITING_MAX: usize = 65_536;
 
 impl Replica {
     /// Has the replica share the memory for changes with all others that got the same `keepers`.
-    pub(crate) fn attach_keepers(&mut self, keepers: &Rc<()>) {
-        self.watchers.keepers = Rc::downgrade(keepers);
+    pub(crate) fn attach_keepers(&mut self, keepers: &Rc<Keepers>) {
+        self.watchers.share = Share::of(keepers.clone());
     }
 
     /// Serves a read that is confirmed, or lets it wait.
@@ -82,8 +82,7 @@ impl Replica {
     /// Answers the watchers for which there is news, or whose time is over. Then drops the changes that exceed the limit.
     pub(super) fn tend_watchers(&mut self, now: &Now, effects: &mut Effects) {
         if self.machine.history().is_empty() && self.watchers.waiting.is_empty() {
-            self.watchers.keeping = None;
-            return;
+            return self.watchers.share.set(None);
         }
         let state = (self.machine.history().latest(), self.descriptor().epoch.version);
         let has_news = std::mem::replace(&mut self.watchers.looked, state) != state;
@@ -93,9 +92,8 @@ impl Replica {
                 self.serve_watcher(now, watcher, effects);
             }
         }
-        self.watchers.keeping = self.watchers.keepers.upgrade();
-        let keepers = self.watchers.keepers.strong_count().saturating_sub(1).max(1);
-        self.machine.trim_history(KEPT_BYTES_MAX.min(LANE_BYTES_MAX / keepers));
+        self.machine.trim_history(self.watchers.share.part_of(LANE_BYTES_MAX).min(KEPT_BYTES_MAX));
+        self.watchers.share.set(Some(self.machine.history().bytes()));
     }
 
     /// Refuses all watchers that wait.

@@ -321,14 +321,17 @@ impl Run {
     }
 
     fn set(&mut self, key: Bytes, value: Option<Bytes>, mut expiry: Expiry) {
+        // As in a shard, a value without any time is gone for the steps behind it.
+        let is_gone = match expiry {
+            Expiry::At(at_ms) => at_ms <= self.engine.router().environment().wall_ms(),
+            other => other == Expiry::After(0),
+        };
         if expiry == Expiry::Keep {
             let stored = || self.stored(&key)?.expires_at_ms.map(Expiry::At);
             let own = self.written.get(&key).map(|own| own.expiry);
             expiry = own.or_else(stored).unwrap_or(Expiry::Never);
         }
-        // As in a shard, a value without any time is gone for the steps behind it.
-        let (value, expiry) =
-            if expiry == Expiry::After(0) { (None, Expiry::Never) } else { (value, expiry) };
+        let (value, expiry) = if is_gone { (None, Expiry::Never) } else { (value, expiry) };
         self.written.insert(key.clone(), NewRow { key, value, expiry });
     }
 

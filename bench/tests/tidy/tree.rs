@@ -8,7 +8,7 @@ use crate::tidy::source::Source;
 
 /// A package of the workspace.
 pub struct Package {
-    /// Its name, as in `flotilla-raft`.
+    /// Its name, as in `flotilla-consensus`.
     pub name: String,
     /// Its folder from the root of the repository.
     pub folder: String,

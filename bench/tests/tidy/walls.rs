@@ -9,7 +9,7 @@ use crate::tidy::tree::{Package, Tree};
 /// For each package: the packages of the workspace that it may depend on.
 const ARROWS: [(&str, &[&str]); 11] = [
     ("flotilla-mutation", &[]),
-    ("flotilla-raft", &["flotilla-mutation"]),
+    ("flotilla-consensus", &["flotilla-mutation"]),
     ("flotilla-storage", &["flotilla-mutation"]),
     ("flotilla-shard", &["flotilla-mutation", "flotilla-raft", "flotilla-storage"]),
     ("flotilla-router", &["flotilla-mutation", "flotilla-shard"]),
@@ -195,7 +195,7 @@ fn check_confined(package: &Package, report: &mut Report) {
             );
         }
     }
-    if package.name == "flotilla-raft" {
+    if package.name == "flotilla-consensus" {
         for dependency in &dependencies {
             if !RAFT_DEPENDENCIES.contains(&dependency.as_str()) {
                 report.problem(

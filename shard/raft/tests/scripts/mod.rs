@@ -1,7 +1,7 @@
 //! Golden scripts: protocol transcripts to compare with the paper.
 //!
 //! A script is a list of blocks: comments and commands, a line `---`, and the output. `UPDATE=1
-//! cargo test -p flotilla-raft --test raft scripts` rewrites the output; read the difference before
+//! cargo test -p flotilla-consensus --test raft scripts` rewrites the output; read the difference before
 //! keeping it. `testscripts/README.md` describes the commands.
 
 mod cluster;

@@ -4,8 +4,8 @@
 
 use crate::environment::Environment;
 use crate::error::RouteError;
+use crate::forward::alarm::Alarm;
 use crate::forward::questions::{Answers, Positions, Questions, Topic};
-use crate::forward::sweep::Alarm;
 use crate::forward::table::Forwards;
 use crate::metrics::RouterMetrics;
 use crate::nodes::view::ClusterView;

@@ -7,9 +7,10 @@ use crate::tidy::source::{Source, has_word};
 use crate::tidy::tree::{Package, Tree};
 
 /// For each package: the packages of the workspace that it may depend on.
-const ARROWS: [(&str, &[&str]); 11] = [
+const ARROWS: [(&str, &[&str]); 12] = [
     ("flotilla-mutation", &[]),
     ("flotilla-consensus", &["flotilla-mutation"]),
+    ("flotilla-raft", &["flotilla-consensus"]),
     ("flotilla-storage", &["flotilla-mutation"]),
     ("flotilla-shard", &["flotilla-mutation", "flotilla-raft", "flotilla-storage"]),
     ("flotilla-router", &["flotilla-mutation", "flotilla-shard"]),

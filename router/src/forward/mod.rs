@@ -4,6 +4,7 @@
 //! * [`questions`] holds questions to other nodes in the same way.
 //! * [`inbound`] receives everything that other nodes send.
 
+pub(crate) mod alarm;
 pub(crate) mod inbound;
 pub(crate) mod questions;
 pub(crate) mod sweep;

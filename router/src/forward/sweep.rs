@@ -5,10 +5,9 @@
 
 use crate::core::RouterCore;
 use flotilla_shard::supervise;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
 /// The task dozes after so many sweeps without work.
@@ -16,23 +15,6 @@ const IDLE_SWEEPS: u32 = 10;
 
 /// The longest doze. What leaders report, overdue transactions and handovers, waits for its end.
 const DOZE_MAX: Duration = Duration::from_millis(500);
-
-/// Keeps the task awake.
-#[derive(Debug, Default)]
-pub(crate) struct Alarm {
-    has_rung: AtomicBool,
-    bell: Notify,
-}
-
-impl Alarm {
-    /// Something may wait for the next sweep. Costs one load, except for the first call between two sweeps.
-    pub(crate) fn ring(&self) {
-        if !self.has_rung.load(Ordering::Relaxed) {
-            self.has_rung.store(true, Ordering::Relaxed);
-            self.bell.notify_one();
-        }
-    }
-}
 
 /// Runs until the router is dropped.
 pub(crate) async fn run(core: Weak<RouterCore>, interval: Duration) {

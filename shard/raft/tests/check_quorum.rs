@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flotilla_raft::{
+use flotilla_consensus::{
     AppendOutcome, Event, Index, Limits, Message, Options, Raft, Recovered, ReplicaId, Role, Term,
     Time,
 };

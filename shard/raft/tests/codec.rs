@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use flotilla_raft::{AppendOutcome, DecodeError, Entry, Index, Message, Position, Round, Term};
+use flotilla_consensus::{
+    AppendOutcome, DecodeError, Entry, Index, Message, Position, Round, Term,
+};
 use proptest::prelude::*;
 
 fn term() -> impl Strategy<Value = Term> {

@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use flotilla_raft::{
+use flotilla_consensus::{
     Entry, Event, FollowerState, HardState, Index, Limits, Options, Raft, Recovered, ReplicaId,
     Role, Term, Time,
 };

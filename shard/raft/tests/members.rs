@@ -1,7 +1,7 @@
 //! Configurations as payloads of tests: `voters:1,2,4/1,2,3+5` has the voters, while joint the outgoing
 //! voters, and the learners.
 
-use flotilla_raft::{Configuration, ReplicaId};
+use flotilla_consensus::{Configuration, ReplicaId};
 
 const PREFIX: &str = "voters:";
 

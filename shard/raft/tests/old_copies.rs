@@ -1,6 +1,6 @@
 //! Elections of a replica that was started from an old copy of its data, among voters that may know more.
 
-use flotilla_raft::{
+use flotilla_consensus::{
     Configuration, Entry, Event, HardState, Index, Limits, Message, Options, Position, Raft,
     Recovered, ReplicaId, Role, Round, Term, Time,
 };

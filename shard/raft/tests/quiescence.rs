@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_raft::{
+use flotilla_consensus::{
     Event, Index, Limits, Message, Options, Raft, Recovered, ReplicaId, Round, Term, Time,
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_raft::{
+use flotilla_consensus::{
     Configuration, Entry, Event, HardState, Index, Limits, Message, Options, Position, Raft,
     Recovered, RecoveryError, ReplicaId, Role, Round, Term, Time,
 };

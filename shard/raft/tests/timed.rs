@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use flotilla_raft::{
+use flotilla_consensus::{
     Event, Leases, Limits, Message, Options, Raft, Recovered, ReplicaId, Role, Ticket, Time,
 };
 
@@ -169,7 +169,7 @@ fn options(id: u64, count: u64, seed: u64) -> Options {
         heartbeat_interval: Duration::from_millis(60),
         seed: seed * 7919 + id,
         suspect: false,
-        campaign_from: flotilla_raft::Term(0),
+        campaign_from: flotilla_consensus::Term(0),
         pre_vote: true,
         check_quorum: true,
         disk_stall_max: Duration::from_secs(1),

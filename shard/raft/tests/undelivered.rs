@@ -1,7 +1,7 @@
 //! Heartbeats pass but entries do not: a stalled data connection, or a path whose real MTU is
 //! smaller than announced.
 
-use flotilla_raft::Message;
+use flotilla_consensus::Message;
 
 use crate::timed::Timed;
 

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use flotilla_raft::{
+use flotilla_consensus::{
     Envelope, Event, Fetch, Index, Leases, Limits, Options, Persist, Position, Raft, ReplicaId,
 };
 
@@ -244,7 +244,7 @@ impl Cluster {
             heartbeat_interval: Duration::from_millis(20),
             seed: 1,
             suspect: false,
-            campaign_from: flotilla_raft::Term(0),
+            campaign_from: flotilla_consensus::Term(0),
             pre_vote: false,
             check_quorum: false,
             disk_stall_max: Duration::from_secs(1),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_raft::{AppendOutcome, Entry, HardState, Index, Message, Position, Round, Term};
+use flotilla_consensus::{AppendOutcome, Entry, HardState, Index, Message, Position, Round, Term};
 
 pub fn entries(entries: &[Entry]) -> String {
     let one = |entry: &Entry| {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use flotilla_raft::{Configuration, Entry, Index, Message, ReplicaId, Role, Status, Term};
+use flotilla_consensus::{Configuration, Entry, Index, Message, ReplicaId, Role, Status, Term};
 
 use crate::simulation::machine::{Machine, configurations};
 

@@ -1,6 +1,6 @@
 //! Clock of a machine: it shows any time and runs at its own, changing speed.
 
-use flotilla_raft::Time;
+use flotilla_consensus::Time;
 
 /// Shows `shown` at the true time `since`, and gains `drift_ppm` millionths from then on.
 pub struct Clock {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use flotilla_raft::{
+use flotilla_consensus::{
     Configuration, Entry, Fetch, HardState, Index, Persist, Position, Raft, ReadId, Recovered,
     ReplicaId, Term,
 };

@@ -10,7 +10,7 @@ mod snapshots;
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use flotilla_raft::{
+use flotilla_consensus::{
     Configuration, Event, Fetch, Leases, Limits, Message, Options, Position, Raft, ReplicaId, Role,
     Ticket, Time,
 };
@@ -368,7 +368,7 @@ impl World {
             heartbeat_interval: Duration::from_millis(HEARTBEAT_MS),
             seed,
             suspect: false,
-            campaign_from: flotilla_raft::Term(0),
+            campaign_from: flotilla_consensus::Term(0),
             pre_vote,
             check_quorum,
             disk_stall_max: Duration::from_secs(1),

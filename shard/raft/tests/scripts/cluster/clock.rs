@@ -1,6 +1,6 @@
 //! Clocks of the replicas: they show the script's time unless a script makes one run fast or slow.
 
-use flotilla_raft::Time;
+use flotilla_consensus::Time;
 
 use super::{Cluster, Outcome, number};
 

@@ -1,6 +1,6 @@
 //! The disk of a replica, and its notation in scripts.
 
-use flotilla_raft::{
+use flotilla_consensus::{
     Configuration, Entry, HardState, Index, Persist, Position, Recovered, ReplicaId, Term,
 };
 

@@ -1,6 +1,6 @@
 //! Commands about snapshots, lost rows, leases, and who may lead.
 
-use flotilla_raft::{Event, Position, ReplicaId};
+use flotilla_consensus::{Event, Position, ReplicaId};
 
 use super::{Cluster, Outcome, number};
 use crate::{members, scripts::show};

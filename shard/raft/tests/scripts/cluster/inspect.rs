@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use flotilla_raft::{FollowerState, Index, Position};
+use flotilla_consensus::{FollowerState, Index, Position};
 
 use super::{Cluster, Outcome, number};
 use crate::{members, scripts::show};

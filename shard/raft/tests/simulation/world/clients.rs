@@ -1,6 +1,6 @@
 //! Clients that propose and read at any replica that accepts it.
 
-use flotilla_raft::{ProposeError, ReadError, Role};
+use flotilla_consensus::{ProposeError, ReadError, Role};
 
 use super::{Clocks, Faults, Happening, MS, World};
 

@@ -1,6 +1,6 @@
 //! Faults, their repair, and the checks afterwards.
 
-use flotilla_raft::{Event, ReplicaId, Role};
+use flotilla_consensus::{Event, ReplicaId, Role};
 
 use super::{CLOCK_DRIFT_MAX_PPM, Clocks, ELECTION_TIMEOUT_MS, Faults, Happening, MS, World};
 

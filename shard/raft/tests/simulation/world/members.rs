@@ -1,6 +1,6 @@
 //! Replicas that join and leave the group: learners come and go, voters change by joint consensus.
 
-use flotilla_raft::{Configuration, Event, ProposeError, ReplicaId, Role};
+use flotilla_consensus::{Configuration, Event, ProposeError, ReplicaId, Role};
 
 use super::{Faults, World};
 use crate::{
@@ -16,7 +16,7 @@ impl World {
             return;
         }
         for at in 0..self.machines.len() {
-            let leads = |raft: &flotilla_raft::Raft| raft.role() == Role::Leader;
+            let leads = |raft: &flotilla_consensus::Raft| raft.role() == Role::Leader;
             let Some(raft) = self.machines[at].raft.as_ref().filter(|raft| leads(raft)) else {
                 continue;
             };
@@ -108,7 +108,7 @@ impl World {
 
     /// True for machines that must have everything at the end.
     pub(super) fn is_member(&self, id: ReplicaId) -> bool {
-        let leads = |raft: &&flotilla_raft::Raft| raft.role() == Role::Leader;
+        let leads = |raft: &&flotilla_consensus::Raft| raft.role() == Role::Leader;
         let leader = self.machines.iter().filter_map(|it| it.raft.as_ref()).find(leads);
         self.faults != Faults::Members
             || leader.is_some_and(|leader| leader.configuration().is_member(id))

@@ -1,7 +1,7 @@
 //! Messages in flight: lost, blocked, repeated, late.
 
 use bytes::BytesMut;
-use flotilla_raft::{Event, Message, ReplicaId};
+use flotilla_consensus::{Event, Message, ReplicaId};
 
 use super::{Faults, Happening, MS, World};
 

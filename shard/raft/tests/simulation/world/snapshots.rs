@@ -1,7 +1,7 @@
 //! Snapshots between machines: sent, lost, repeated, late, refused; and crashes at every step of an
 //! installation.
 
-use flotilla_raft::{Event, Index, Position, Raft, Ready, ReplicaId, Role};
+use flotilla_consensus::{Event, Index, Position, Raft, Ready, ReplicaId, Role};
 
 use super::{Happening, MS, World};
 use crate::simulation::machine::configurations;

@@ -305,10 +305,14 @@ async fn counters_stay_exact_while_shards_split_merge_and_move_to_a_new_node() {
     let shards = async || db.shards().await.unwrap();
     let mut second = None;
     Load::during(&db, async |load| {
-        let (middle, upper) = (first.split("c").await.unwrap(), first.split("m").await.unwrap());
+        // A handover is withdrawn if the transactions keep its keys locked.
+        for key in ["c", "m"] {
+            wait("a split", async || first.split(key).await.is_ok()).await;
+        }
         load.goes_on().await;
         wait("splitting", async || shards().await.len() == 3).await;
-        first.merge(middle, upper).await.unwrap();
+        let (middle, upper) = (first.split("c").await.unwrap(), first.split("m").await.unwrap());
+        wait("a merge", async || first.merge(middle, upper).await.is_ok()).await;
         load.goes_on().await;
         wait("merging", async || shards().await.len() == 2).await;
 

@@ -317,6 +317,8 @@ async fn counters_stay_exact_while_shards_split_merge_and_move_to_a_new_node() {
         wait("merging", async || shards().await.len() == 2).await;
 
         let second = second.insert(node(&two).0.join([&address]).start().await.unwrap());
+        // It admits clients once the first node has reported the cluster's format to it.
+        wait("joining", async || db.status().connected.len() == 2).await;
         second.order_node(NodeOrder::Drain(NodeId(1))).await.unwrap();
         wait("moving", async || second.order_node(NodeOrder::Remove(NodeId(1))).await.is_ok())
             .await;

@@ -144,6 +144,8 @@ pub struct Upgrade {
     others: BTreeMap<NodeId, Member>,
     /// The format that all members read, and since when.
     all_read: Option<(Format, Duration)>,
+    /// The highest format of a replica on this node.
+    hosted: Format,
 }
 
 impl Upgrade {
@@ -169,6 +171,7 @@ impl Upgrade {
             changes: 0,
             others: others.into_iter().map(|node| (node, Member::default())).collect(),
             all_read: None,
+            hosted: FORMAT_OLDEST,
         }
     }
 
@@ -189,6 +192,11 @@ impl Upgrade {
         if member.report.is_some_and(|report| Some(report.speaks) != member.speaks) {
             member.report = None;
         }
+    }
+
+    /// A replica on this node has `format`, so a member has risen to it: perhaps one that has left before it could report.
+    pub fn hosts(&mut self, format: Format) {
+        self.hosted = self.hosted.max(format);
     }
 
     /// Processes a report from the member `from`.
@@ -227,7 +235,7 @@ impl Upgrade {
     pub fn next(&mut self, now: Duration) -> Option<Marks> {
         self.serial += 1;
         let reported = self.others.values().filter_map(|member| Some(member.report?.risen)).max();
-        let reported = reported.unwrap_or(FORMAT_OLDEST).min(self.newest);
+        let reported = reported.unwrap_or(FORMAT_OLDEST).max(self.hosted).min(self.newest);
         if reported > self.marks.risen {
             // That decision required marks in all directories, so no member relies on the withdrawal.
             self.withdrawn = None;

@@ -401,3 +401,12 @@ fn a_node_is_informed_once_a_member_has_told_its_state() {
     node.observe(NodeId(2), Some(NEW), true);
     assert!(node.is_informed());
 }
+
+#[test]
+fn a_node_whose_only_peer_left_without_a_report_rises_with_its_replicas() {
+    let mut alone = Upgrade::new(NEW, AFTER, Marks::default(), 1, false, []);
+    alone.hosts(OLD);
+    assert_eq!(alone.next(Duration::ZERO), None);
+    alone.hosts(NEW);
+    assert_eq!(alone.next(Duration::ZERO), Some(Marks { marked: NEW, risen: NEW, is_held: false }));
+}

@@ -215,7 +215,9 @@ impl Driver {
     fn tick(&mut self) -> Format {
         let changes = self.parts.lanes.changes();
         if self.lowest.0 != changes {
-            self.lowest = (changes, self.parts.lanes.formats().map_or(0, |(lowest, _)| lowest));
+            let (lowest, highest) = self.parts.lanes.formats().unwrap_or_default();
+            self.lowest = (changes, lowest);
+            self.upgrade.hosts(highest);
         }
         let (_, lowest) = self.lowest;
         if self.restore().is_err() {

@@ -239,5 +239,10 @@ async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<(), Recoverin
     let deadline = router.environment().now() + PATIENCE;
     let remains = router.prepare_recovery(&lost, deadline).await?;
     router.go_on(&remains, |_| true, deadline).await?;
+    // Simulated nodes have no list of nodes, so a router asks only those of the shards that it knows. A copy is always left:
+    // the operator tries again, through any node.
+    if remains.plan.dead().any(|(_, shard)| shard.copies.is_empty()) {
+        return Err(RecoveringError::Changed);
+    }
     router.mend_ranges(&lost, false, deadline).await.map(drop)
 }

@@ -175,7 +175,7 @@ async fn the_next_leader_goes_on_where_the_last_one_has_ended() {
 
 #[tokio::test]
 async fn idle_shards_leave_their_memory_to_a_busy_one_and_no_range_is_empty() {
-    let borders = (1..=64).map(|first: u8| [first]);
+    let borders = (1..=64).map(|first: u8| vec![first]);
     let db = start(Builder::temporary().lanes(1).split_at(borders)).await;
     let mut watch = db.watch(..).await.unwrap();
     for _ in 0..3 {

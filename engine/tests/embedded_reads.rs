@@ -214,3 +214,21 @@ async fn a_loop_of_gets_lets_other_tasks_of_its_thread_run() {
     }
     db.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn keyspaces_of_different_names_share_no_key() {
+    let db = start(Builder::temporary()).await;
+    let names = ["", "/", "a", "a/", "a/b", "a%2Fb", "a%"];
+    for name in names {
+        let numbers = db.keyspace(name).typed::<u8, String>();
+        numbers.put(&1, &name.to_owned()).await.unwrap();
+        numbers.put(&2, &String::new()).await.unwrap();
+    }
+    for name in names {
+        let numbers = db.keyspace(name).typed::<u8, String>();
+        assert_eq!(numbers.scan(..).into_vec().await, Ok(vec![(1, name.into()), (2, "".into())]));
+        assert_eq!(numbers.scan(..).next_back().await, Some(Ok((2, String::new()))));
+    }
+    assert_eq!(db.keyspace("a/b").keyspace("c%").key("d/e"), "a%2Fb/c%25/d/e");
+    db.shutdown().await.unwrap();
+}

@@ -92,7 +92,9 @@ pub use outbox::{GroupMessage, OutboundMessage, Outbox, Piggyback};
 pub use postponed::Postponed;
 pub use replica::effects;
 pub use replica::reads::{ColdRead, ColdReadOutcome};
-pub use replica::{ENTRY_OVERHEAD_BYTES, Overdue, Replica, ReplicaOptions, ReplicaStart};
+pub use replica::{
+    ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, Overdue, Replica, ReplicaOptions, ReplicaStart,
+};
 pub use request::{
     Answer, Consistency, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, HandoverState, Marks,
     Operation, PinnedShard, Refusal, Reply, Request, SharedReply,

@@ -37,17 +37,27 @@ pub struct Keyspace {
 }
 
 impl Engine {
-    /// The keys that begin with `name` and a slash. So the keyspace `a` contains the keyspace `a/b`.
+    /// The keys that begin with `name` and a slash. Keyspaces of different names share no key: a `/` or `%` in a name is
+    /// written `%2F` or `%25`.
     pub fn keyspace(&self, name: impl AsRef<[u8]>) -> Keyspace {
-        Keyspace { engine: self.clone(), prefix: [name.as_ref(), b"/"].concat().into() }
+        Keyspace { engine: self.clone(), prefix: prefix_of(name.as_ref()).into() }
     }
+}
+
+fn prefix_of(name: &[u8]) -> Vec<u8> {
+    let escaped = name.iter().flat_map(|byte| match byte {
+        b'/' => b"%2F",
+        b'%' => b"%25",
+        other => std::slice::from_ref(other),
+    });
+    escaped.chain(b"/").copied().collect()
 }
 
 #[allow(clippy::missing_errors_doc, reason = "they are those of the engine's methods")]
 impl Keyspace {
     /// A keyspace within this one.
     pub fn keyspace(&self, name: impl AsRef<[u8]>) -> Keyspace {
-        self.engine.keyspace(self.key(name))
+        Keyspace { engine: self.engine.clone(), prefix: self.key(prefix_of(name.as_ref())) }
     }
 
     /// The whole key, for the engine, its batches and its transactions.

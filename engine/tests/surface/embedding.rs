@@ -161,6 +161,8 @@ fn typed(space: &Keyspace, blocking: &BlockingKeyspace, row: &KeyValue) -> Outco
     let [mut scan, _]: [TypedScan<_, _>; 2] =
         [jobs.scan(..).limit(1).reverse().after(&key), jobs.scan_prefix(&1_u64)];
     future::<Option<Outcome<((u64, Job), Job)>>>(scan.next());
+    future::<Option<Outcome<((u64, Job), Job)>>>(scan.next_back());
+    future::<Outcome<Vec<((u64, Job), Job)>>>(scan.into_vec());
 
     let names: BlockingTyped<i64, String> = blocking.typed();
     is::<(BlockingKeyspace, Bytes)>((names.keyspace(), names.key(&1)));

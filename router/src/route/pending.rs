@@ -58,8 +58,9 @@ use crate::route::session::Ticket;
 use crate::route::target::{Target, Tries};
 use bytes::Bytes;
 use flotilla_shard::{
-    Admission, Answer, CommandFailure, Consistency, Descriptor, FORMAT_WITH_TRANSACTIONS, GroupId,
-    META_GROUP, NodeId, Operation, Origin, Permit, Refusal, Waiting, Write, WriteOutcome,
+    Admission, Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX,
+    FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP, NodeId, Operation,
+    Origin, Permit, Refusal, Waiting, Write, WriteOutcome,
 };
 use std::future::Future;
 use std::pin::Pin;
@@ -297,6 +298,15 @@ impl Pending {
         if self.core.cluster.is_rising() { self.pause(Cause::Rising) } else { self.fail(error) }
     }
 
+    /// True for a write that is too long only for the format which its shard is about to leave.
+    fn fits_after_rise(&self, refusal: &Refusal) -> bool {
+        let Refusal::TooLarge { bytes, bytes_max } = *refusal else { return false };
+        let cluster = &self.core.cluster;
+        self.operation.is_write()
+            && (bytes_max < bytes && bytes <= ENTRY_BYTES_MAX)
+            && (cluster.is_rising() || cluster.risen() >= FORMAT_WITH_LONG_ENTRIES)
+    }
+
     /// Makes the next attempt as a transaction.
     fn coordinate(&mut self) {
         // Its time goes to waiting for keys, and says nothing about one shard.
@@ -514,6 +524,9 @@ impl Pending {
                 false => self.pause(Cause::Busy),
             }
             return;
+        }
+        if self.fits_after_rise(&refusal) {
+            return self.pause(Cause::Rising);
         }
         if let Some(error) = RouteError::of_final(&refusal) {
             // A node that refuses now may later return the outcome of the attempt in doubt.

@@ -84,6 +84,21 @@ async fn refusals_say_nothing_about_the_attempt_before() {
 }
 
 #[tokio::test]
+async fn a_write_that_fits_the_next_format_waits_while_the_cluster_rises() {
+    let world = World::new(&[]);
+    let bytes_max = 9 << 20;
+    for (is_rising, bytes, is_made) in
+        [(false, 24 << 20, false), (true, 34 << 20, false), (true, 24 << 20, true)]
+    {
+        world.router(1).cluster().note_rising(is_rising);
+        world.fault(1, Fault::Refuse(Refusal::TooLarge { bytes, bytes_max }));
+        let expected =
+            if is_made { Ok(written()) } else { Err(RouteError::TooLarge { bytes, bytes_max }) };
+        assert_eq!(world.router(1).start(put("a", "1"), late()).await, expected);
+    }
+}
+
+#[tokio::test]
 async fn an_unknown_outcome_is_reported_at_the_deadline() {
     let world = World::new(&[]);
     world.fault(1, Fault::Lose);

@@ -80,7 +80,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 pub use expiry::shift_ms;
-pub use start::{ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
+pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
 pub use state::locking::Overdue;
 pub(crate) use state::watchers::Keepers;
 

@@ -11,6 +11,10 @@ use std::time::Duration;
 /// writes.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 1 << 20;
 
+/// The longest entry of a log, unless the longest value needs more: an atomic batch or a transaction of 32 MiB.
+/// Writing and applying it takes a fraction of an election timeout.
+pub const ENTRY_BYTES_MAX: u64 = 33 << 20;
+
 /// Options of a replica, apart from Raft's own.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaOptions {
@@ -38,7 +42,7 @@ impl Default for ReplicaOptions {
     fn default() -> Self {
         ReplicaOptions {
             value_bytes_max: 8 << 20,
-            entry_bytes_max: 33 << 20,
+            entry_bytes_max: ENTRY_BYTES_MAX,
             old_entry_bytes_max: (8 << 20) + ENTRY_OVERHEAD_BYTES,
             compact_entries_min: 1024,
             retry_after: Duration::from_millis(10),

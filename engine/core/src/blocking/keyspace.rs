@@ -179,3 +179,9 @@ impl<K: Key, V: Value> Iterator for BlockingTypedScan<K, V> {
         wait(self.scan.next())
     }
 }
+
+impl<K: Key, V: Value> DoubleEndedIterator for BlockingTypedScan<K, V> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        wait(self.scan.next_back())
+    }
+}

@@ -24,16 +24,12 @@ use flotilla_shard::recovery::{
     mark_suspect, newest_write_ms, take_group,
 };
 use flotilla_shard::{
-    Descriptor, ENTRY_OVERHEAD_BYTES, GroupId, Inventory, META_GROUP, Present, ReplicaOptions,
-    ReplicaStart,
+    Descriptor, ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, GroupId, Inventory, META_GROUP, Present,
+    ReplicaOptions, ReplicaStart,
 };
 use flotilla_storage::journal::{Journal, Recovery};
 use flotilla_storage::store::{ShardState, Store, StoreError, StoreMetrics, StoreOptions};
 use std::collections::BTreeMap;
-
-/// The longest entry of a log, unless the longest value needs more: an atomic batch or a transaction of 32 MiB.
-/// Writing and applying it takes a fraction of an election timeout.
-const ENTRY_BYTES_MAX: u64 = 33 << 20;
 
 /// The opened journal and store, and the restored replicas.
 pub(crate) struct Opened {

@@ -67,7 +67,9 @@ impl Engine {
         let (router, read) = (self.router(), Operation::Get { key });
         let may_block = self.may_block && options.timeout.is_none();
         share_thread().await;
-        let answer = match router.read_directly(&read, may_block) {
+        // A caller without any time gets a timeout, wherever the row is.
+        let has_time = options.timeout.is_none_or(|timeout| !timeout.is_zero());
+        let answer = match has_time.then(|| router.read_directly(&read, may_block)).flatten() {
             Some(answer) => answer,
             None => {
                 let deadline = deadline.unwrap_or_else(|| self.deadline(options.timeout));

@@ -144,6 +144,20 @@ impl<K: Key, V: Value> TypedScan<K, V> {
     pub async fn next(&mut self) -> Option<Result<(K, V), Error>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
+
+    /// As [`Scan::next_back`].
+    pub async fn next_back(&mut self) -> Option<Result<(K, V), Error>> {
+        self.scan.next_back().await.map(|row| self.typed.decode(&row?))
+    }
+
+    /// As [`Scan::into_vec`].
+    ///
+    /// # Errors
+    ///
+    /// The first of the scan, or [`Error::WrongType`].
+    pub async fn into_vec(self) -> Result<Vec<(K, V)>, Error> {
+        self.scan.into_vec().await?.iter().map(|row| self.typed.decode(row)).collect()
+    }
 }
 
 impl<K: Key, V: Value> Stream for TypedScan<K, V> {

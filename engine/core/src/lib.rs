@@ -25,6 +25,7 @@ mod keyspace;
 mod leases;
 mod memory;
 pub mod metrics;
+mod names;
 mod node;
 mod node_options;
 mod nodes;
@@ -67,6 +68,7 @@ pub use health::{FollowersBehind, Health, Lag, Link};
 pub use keys::Keys;
 pub use keyspace::Keyspace;
 pub use leases::{ClockDrift, ReadMode};
+pub use names::{SessionName, WriteName};
 pub use nodes::{ClusterNode, ClusterNodes, NodeOrder};
 pub use options::{
     KEY_BYTES_MAX, Limits, PutCondition, PutExpiry, PutOptions, REQUEST_TIMEOUT, ReadOptions,
@@ -75,7 +77,7 @@ pub use options::{
 pub use placement::{PlacementPlan, PlacementStep};
 pub use prometheus::Registry;
 pub use scan::Scan;
-pub use session::{Session, SessionName, WriteName};
+pub use session::Session;
 pub use snapshot::{Snapshot, SnapshotScan};
 pub use status::{NodeState, Status};
 pub use upgrade::{FORMATS, UpgradeOrder, UpgradeStatus};

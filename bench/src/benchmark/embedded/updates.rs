@@ -7,7 +7,7 @@ use anyhow::ensure;
 use flotilla::{Engine, Entry};
 use futures_util::future::try_join_all;
 
-use super::EmbeddedArgs;
+use super::args::EmbeddedArgs;
 use super::stores::{Kind, Store, increment};
 use crate::load::scratch::scratch_directory;
 

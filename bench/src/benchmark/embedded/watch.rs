@@ -1,6 +1,6 @@
 //! Two watchers follow counters in three processes, whose leaders are killed one after another.
 //!
-//! Each change adds one to a counter, so a watcher that is told of every change once and in order sees each
+//! Each change adds one to a counter, so a watcher that gets every change once and in order sees each
 //! counter go up by one, until it has the stored value.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -10,7 +10,7 @@ use anyhow::{Context, bail, ensure};
 use flotilla::{Change, Engine, Error, Watch};
 use futures_util::future::try_join_all;
 
-use super::EmbeddedArgs;
+use super::args::EmbeddedArgs;
 use crate::cluster::{Cluster, ClusterArgs};
 
 /// Counters, each with a task of its own. A counter's key is its number, which spreads them over the shards.

@@ -69,6 +69,8 @@ pub struct CallBatch {
     pub range: KeyRange,
     /// A backup is being restored there.
     pub closed: Option<KeyRange>,
+    /// Watchers get each change of these keys, and an entry has one row for a key: only one call may write it.
+    pub watched: Vec<KeyRange>,
     /// The shard's version.
     pub version: u64,
     /// The times by which rows expire.
@@ -94,6 +96,8 @@ pub struct CallsRan {
     pub meets_unlogged: bool,
     /// Keys were searched for: no guard notices a new one.
     pub reads_ranges: bool,
+    /// Keys that several of the calls have written.
+    pub rewritten: Vec<Bytes>,
     /// A row that a call needs fails its checksum.
     pub damage: Option<String>,
 }
@@ -106,20 +110,25 @@ impl CallBatch {
         let mut trial =
             Trial::new((rows, locks), shard, clock, (self.value_bytes_max, self.entry_bytes_max));
         let (begun, mut ends) = (runner.now(), Vec::with_capacity(calls.len()));
-        let mut reply_bytes = 0;
+        let (mut reply_bytes, mut rewritten) = (0, Vec::new());
         for call in &calls {
             let deadline = (!is_long).then(|| runner.now() + SHORT);
             let end = runner.run(call, &mut trial, deadline);
             if let CallEnd::Done(reply) = &end {
                 reply_bytes += reply.len();
             }
-            if !ends.is_empty() && trial.bytes() + reply_bytes > BYTES_MAX {
+            let is_watched = |key: &Bytes| self.watched.iter().any(|range| range.contains(key));
+            let is_full = !ends.is_empty() && trial.bytes() + reply_bytes > BYTES_MAX;
+            if is_full || trial.rewritten().any(is_watched) {
                 // Run again with the next batch.
                 trial.forget();
                 break;
             }
             match end {
-                CallEnd::Done(_) => trial.keep(),
+                CallEnd::Done(_) => {
+                    rewritten.extend(trial.rewritten().cloned());
+                    trial.keep();
+                }
                 _ => trial.forget(),
             }
             ends.push(end);
@@ -129,6 +138,7 @@ impl CallBatch {
         }
         let (meets_unlogged, reads_ranges) = (trial.meets_unlogged(), trial.reads_ranges());
         let damage = trial.damage();
-        CallsRan { ends, called: trial.into_called(), meets_unlogged, reads_ranges, damage }
+        let called = trial.into_called();
+        CallsRan { ends, called, meets_unlogged, reads_ranges, rewritten, damage }
     }
 }

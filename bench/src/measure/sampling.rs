@@ -61,8 +61,10 @@ pub fn disk_bytes(directory: &Path) -> anyhow::Result<u64> {
     let entries =
         fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?;
     for entry in entries {
-        let Ok(metadata) = entry?.metadata() else { continue };
-        bytes += metadata.blocks() * 512;
+        let entry = entry?;
+        let Ok(metadata) = entry.metadata() else { continue };
+        bytes +=
+            if metadata.is_dir() { disk_bytes(&entry.path())? } else { metadata.blocks() * 512 };
     }
     Ok(bytes)
 }

@@ -51,6 +51,15 @@ impl History {
         self.spans.is_empty()
     }
 
+    /// The watched keys.
+    pub(crate) fn ranges(&self) -> Vec<KeyRange> {
+        self.spans.iter().map(|span| span.range.clone()).collect()
+    }
+
+    pub(crate) fn is_watched(&self, key: &[u8]) -> bool {
+        !self.places_of(key).is_empty()
+    }
+
     /// The memory of its changes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -128,8 +137,7 @@ impl History {
         if self.is_empty() {
             return Vec::new();
         }
-        let own =
-            |key: &Bytes| (!self.places_of(key).is_empty()).then(|| Bytes::copy_from_slice(key));
+        let own = |key: &Bytes| self.is_watched(key).then(|| Bytes::copy_from_slice(key));
         let put = |key, value: &Bytes, version, expires_at_ms| {
             let (key, value) = (own(key)?, Bytes::copy_from_slice(value));
             Some(Happened::Put(key, Entry { value, version, expires_at_ms, left_ms: None }))

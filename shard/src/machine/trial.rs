@@ -358,6 +358,11 @@ impl Trial {
         self.kept_bytes + self.own_bytes + self.read_bytes.get()
     }
 
+    /// The keys that both the present program and an earlier one have written.
+    pub(crate) fn rewritten(&self) -> impl Iterator<Item = &Bytes> {
+        self.own.keys().filter(|key| self.kept.contains_key(*key))
+    }
+
     /// What the present program has written is kept for the next ones, and for the log.
     pub fn keep(&mut self) {
         self.kept_bytes += std::mem::take(&mut self.own_bytes);

@@ -223,6 +223,7 @@ impl Replica {
             },
             range: self.machine.descriptor().range.clone(),
             closed: self.machine.restoring().map(|it| it.range.clone()),
+            watched: self.machine.history().ranges(),
             version: shard.version(),
             clock,
             value_bytes_max: self.options.value_bytes_max,
@@ -360,7 +361,7 @@ impl Replica {
         answers: Vec<(Request, Bytes)>,
         effects: &mut Effects,
     ) {
-        let CallsRan { mut called, meets_unlogged, reads_ranges, .. } = ran;
+        let CallsRan { mut called, meets_unlogged, reads_ranges, rewritten, .. } = ran;
         let was_alone = batch.is_exact && self.raft.last().index == batch.last;
         let stores = called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
         // Its repetitions go to another shard, which would not know what this one has done.
@@ -371,7 +372,9 @@ impl Replica {
             }
         } else if self.holds_calls(now) || answers.iter().any(has_moved) {
             answers.into_iter().rev().for_each(|(it, _)| self.calls.waiting.push_front(it));
-        } else if reads_ranges && !called.rows.is_empty() && !was_alone {
+        } else if (reads_ranges && !called.rows.is_empty() && !was_alone)
+            || rewritten.iter().any(|key| self.may_be_watched(key))
+        {
             self.call_again(now, (batch.is_long, batch.begun), answers);
         } else if stores && now.conditions.is_disk_full {
             for (request, _) in answers {

@@ -74,6 +74,14 @@ impl Replica {
         answer(watcher.reply, Ok(Answer::Changes(changes)), effects);
     }
 
+    /// True if `key` may be watched when an entry that is proposed now is applied. For a leader that has applied those of
+    /// earlier terms.
+    pub(super) fn may_be_watched(&self, key: &[u8]) -> bool {
+        let proposed = self.watchers.proposed;
+        (proposed.term == self.raft.term() && proposed.index > self.apply_queue.applied().index)
+            || self.machine.history().is_watched(key)
+    }
+
     /// When [`Replica::tend_watchers`] is needed next, unless entries are applied.
     pub(super) fn watchers_tick(&self) -> Time {
         self.watchers.due.unwrap_or(Time::NEVER)

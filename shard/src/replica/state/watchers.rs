@@ -2,7 +2,7 @@
 
 use crate::command::Seen;
 use crate::request::Reply;
-use flotilla_raft::Time;
+use flotilla_raft::{Position, Time};
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -14,6 +14,8 @@ pub struct Watchers {
     pub due: Option<Time>,
     /// The version of the newest change and that of the shard's range, when they last looked.
     pub looked: (u64, u64),
+    /// The last entry of this replica that begins or renews a watch.
+    pub proposed: Position,
     pub share: Share,
 }
 

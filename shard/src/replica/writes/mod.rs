@@ -329,6 +329,9 @@ impl Replica {
         }
         let position = self.raft.propose(now.time, payload)?;
         self.absent_keys.proposed(now.time, write, position.index);
+        if let Write::Watch { .. } = write {
+            self.watchers.proposed = position;
+        }
         Ok(position)
     }
 

@@ -50,7 +50,7 @@ pub fn resident_bytes(process: u32) -> anyhow::Result<u64> {
     Ok(kibibytes.with_context(|| format!("{path} has no VmRSS"))? << 10)
 }
 
-/// Bytes of the disk blocks of all files in `directory`. Files that are removed in the meantime
+/// Bytes of the disk blocks of all files below `directory`. Files that are removed in the meantime
 /// count as 0.
 ///
 /// # Errors

@@ -18,7 +18,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// let etag = db.put("page", "1")?.to_string();
 /// let version = flotilla::Version::from(etag.parse::<u64>().unwrap());
 /// assert!(db.put_with("page", "2", &flotilla::PutOptions::new().if_version(version))?.is_some());
-/// # db.shutdown()
+/// # db.shutdown()?;
+/// # Ok::<(), flotilla::Error>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub(crate) u64);

@@ -17,7 +17,8 @@ use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeInclusive, RangeTo, Ra
 /// assert_eq!(db.count(..=b"a")?, 0);
 /// assert_eq!(db.count(format!("b{}", 1)..)?, 0);
 /// assert_eq!(db.count(flotilla::KeyRange::prefix("b"))?, 1);
-/// # db.shutdown()
+/// # db.shutdown()?;
+/// # Ok::<(), flotilla::Error>(())
 /// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is no range of keys",

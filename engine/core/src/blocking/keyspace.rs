@@ -23,7 +23,8 @@ use std::ops::RangeBounds;
 /// let names = db.keyspace("names").typed::<u64, String>();
 /// names.put(&7, &"bolt".to_owned())?;
 /// assert_eq!(names.scan(..10).collect::<Result<Vec<_>, _>>()?, [(7, "bolt".to_owned())]);
-/// # db.shutdown()
+/// # db.shutdown()?;
+/// # Ok::<(), flotilla::Error>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct BlockingKeyspace {

@@ -17,7 +17,8 @@ use std::time::Duration;
 /// assert_eq!(watch.next_within(std::time::Duration::from_millis(10))?, None);
 /// db.put("queue/1", "mail")?;
 /// assert!(matches!(watch.next(), Some(Ok(flotilla::Change::Put(row))) if row.key == "queue/1"));
-/// # db.shutdown()
+/// # db.shutdown()?;
+/// # Ok::<(), flotilla::Error>(())
 /// ```
 #[must_use = "a watch returns nothing until it is iterated"]
 #[derive(Debug)]

@@ -8,12 +8,17 @@ use crate::metrics::Outcome;
 use crate::route::locate::{Located, locate};
 use crate::router::Router;
 use crate::scan::{Page, PageOptions, remaining};
-use flotilla_shard::{Answer, KeyRange, Operation};
+use flotilla_shard::{Answer, Consistency, KeyRange, Operation};
 use std::sync::atomic::Ordering;
 
 impl Router {
     /// The linearizable answer to a get, or to a page of one shard, if this thread can find it now. Unless it `may_block`, the disk is not read.
-    pub fn read_directly(&self, read: &Operation, may_block: bool) -> Option<Answer> {
+    pub fn read_directly(
+        &self,
+        read: &Operation,
+        consistency: Consistency,
+        may_block: bool,
+    ) -> Option<Answer> {
         let (core, begun) = (&self.core, self.core.environment.now());
         if core.refuses_new() || core.closed.load(Ordering::Acquire) {
             return None;
@@ -23,6 +28,10 @@ impl Router {
             Located::Unknown | Located::Across => return None,
         };
         let answer = core.lanes.read_directly(group, read, may_block).or_else(|| {
+            // Weaker reads stay with this node's replica, so that the next one does not see less than this one.
+            if consistency != Consistency::Linearizable {
+                return None;
+            }
             let leader = core.in_process.load().get(&core.lanes.leader(group)?)?.upgrade()?;
             leader.lanes.read_directly(group, read, may_block)
         });
@@ -32,9 +41,16 @@ impl Router {
     }
 
     /// The same for [`Router::page`]. It may block on the disk.
-    pub fn page_directly(&self, range: &KeyRange, options: PageOptions) -> Option<Page> {
+    pub fn page_directly(
+        &self,
+        range: &KeyRange,
+        options: PageOptions,
+        consistency: Consistency,
+    ) -> Option<Page> {
         let (part, page) = self.next_page(range, options)?;
-        let Answer::Page { rows, rest } = self.read_directly(&page, true)? else { return None };
+        let Answer::Page { rows, rest } = self.read_directly(&page, consistency, true)? else {
+            return None;
+        };
         Some(Page { rows, rest: remaining(range, &part, rest, options.reverse) })
     }
 }

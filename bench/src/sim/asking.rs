@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_shard::{Answer, Operation, WriteOutcome};
+use flotilla_shard::{Answer, Consistency, Operation, WriteOutcome};
 
 use futures_util::TryFutureExt;
 
@@ -92,7 +92,7 @@ impl World {
                 // Half of the clients are on threads of the node.
                 (None, operation) => match number
                     .is_multiple_of(2)
-                    .then(|| life.router.read_directly(&operation, true))
+                    .then(|| life.router.read_directly(&operation, Consistency::Linearizable, true))
                     .flatten()
                 {
                     Some(answer) => {

@@ -218,8 +218,10 @@ impl Scan {
                 reverse: self.reverse != (end == End::Back),
                 keys_only: self.keys_only,
             };
-            if let Some(page) =
-                self.may_block.then(|| self.router.page_directly(&range, options)).flatten()
+            if let Some(page) = self
+                .may_block
+                .then(|| self.router.page_directly(&range, options, self.consistency))
+                .flatten()
             {
                 self.add(end, page);
                 return Poll::Ready(Ok(()));

@@ -7,7 +7,7 @@ use crate::keys::{Keys, with_prefix};
 use crate::options::ReadOptions;
 use crate::scan::Scan;
 use bytes::Bytes;
-use flotilla_shard::{Answer, Operation};
+use flotilla_shard::{Answer, Consistency, Operation};
 use std::cell::Cell;
 use std::task::Poll;
 use std::time::Instant;
@@ -69,7 +69,8 @@ impl Engine {
         share_thread().await;
         // A caller without any time gets a timeout, wherever the row is.
         let has_time = options.timeout.is_none_or(|timeout| !timeout.is_zero());
-        let answer = match has_time.then(|| router.read_directly(&read, may_block)).flatten() {
+        let direct = has_time.then(|| router.read_directly(&read, options.consistency, may_block));
+        let answer = match direct.flatten() {
             Some(answer) => answer,
             None => {
                 let deadline = deadline.unwrap_or_else(|| self.deadline(options.timeout));
@@ -92,7 +93,9 @@ impl Engine {
         let (router, key) = (self.router(), self.copy_key(key.as_ref())?);
         let get = Operation::Get { key: key.clone() };
         share_thread().await;
-        if let Some(Answer::Value(entry)) = router.read_directly(&get, self.may_block) {
+        if let Some(Answer::Value(entry)) =
+            router.read_directly(&get, Consistency::Linearizable, self.may_block)
+        {
             return Ok(entry.is_some());
         }
         let found = router.get_within(vec![key], u64::MAX, true, self.deadline(None)).await?;

@@ -197,12 +197,8 @@ impl Replica {
         is_long: bool,
         effects: &mut Effects,
     ) {
-        let calls = requests.iter().map(|request| {
-            let mut call = call_of(request).clone();
-            self.decide_absences(&mut call.guards);
-            call
-        });
-        let calls = calls.collect();
+        let mut calls: Vec<_> = requests.iter().map(|request| call_of(request).clone()).collect();
+        calls.iter_mut().for_each(|call| self.decide_absences(&mut call.guards));
         let now_ms = self.stamp_ms(now);
         let clock = TrialClock {
             now_ms,

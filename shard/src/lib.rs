@@ -32,6 +32,7 @@ pub mod command;
 mod demand;
 pub mod descriptor;
 pub mod format;
+mod grant;
 pub mod heartbeats;
 pub mod inventory;
 pub mod lane;
@@ -58,11 +59,11 @@ pub use admission::{Account, Budget, Pace, Part, Permit, Rule};
 pub use birth::Birth;
 pub use codec::{DecodeError, Reader, Writer};
 pub use command::{
-    BatchChange, Call, Called, CalledRow, Command, CommandFailure, Condition, Decision, Entry,
-    Expect, ExpireCondition, Expiry, Guard, HandedPiece, Handover, HandoverOutcome, HandoverRole,
-    HandoverStep, Lock, Locked, NewRow, Origin, Requirement, RestoreStep, Restores, Restoring,
-    Step, StepOutcome, Transaction, TransactionId, TransactionOutcome, TransactionStep, Write,
-    WriteOutcome,
+    BatchChange, Call, Called, CalledRow, Changes, Command, CommandFailure, Condition, Decision,
+    Entry, Expect, ExpireCondition, Expiry, Guard, HandedPiece, Handover, HandoverOutcome,
+    HandoverRole, HandoverStep, Happened, KeyChange, Lock, Locked, NewRow, Origin, Requirement,
+    RestoreStep, Restores, Restoring, Seen, Step, StepOutcome, Transaction, TransactionId,
+    TransactionOutcome, TransactionStep, Write, WriteOutcome,
 };
 pub use descriptor::{Descriptor, Epoch, META_GROUP, NodeId, ReplicaDescriptor};
 pub use flotilla_raft as raft;
@@ -70,9 +71,10 @@ pub use flotilla_raft::{Message, ReplicaId};
 pub use flotilla_storage::store::{PinnedChunk, Row};
 pub use flotilla_storage::{GroupId, KeyRange};
 pub use format::{
-    FORMAT_10, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_INQUIRIES,
-    FORMAT_WITH_LIMITS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
-    FORMAT_WITH_USERS, FRAMES_NEWEST, Format, frames_format, is_readable, stored_format,
+    FORMAT_10, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_CLIENTS,
+    FORMAT_WITH_INQUIRIES, FORMAT_WITH_LIMITS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS,
+    FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS, FORMAT_WITH_WATCHES, FRAMES_NEWEST, Format,
+    frames_format, is_readable, stored_format,
 };
 pub use heartbeats::{
     Contact, Cover, Departures, LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness,
@@ -90,7 +92,9 @@ pub use outbox::{GroupMessage, OutboundMessage, Outbox, Piggyback};
 pub use postponed::Postponed;
 pub use replica::effects;
 pub use replica::reads::{ColdRead, ColdReadOutcome};
-pub use replica::{ENTRY_OVERHEAD_BYTES, Overdue, Replica, ReplicaOptions, ReplicaStart};
+pub use replica::{
+    ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, Overdue, Replica, ReplicaOptions, ReplicaStart,
+};
 pub use request::{
     Answer, Consistency, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, HandoverState, Marks,
     Operation, PinnedShard, Refusal, Reply, Request, SharedReply,

@@ -50,7 +50,7 @@ pub fn resident_bytes(process: u32) -> anyhow::Result<u64> {
     Ok(kibibytes.with_context(|| format!("{path} has no VmRSS"))? << 10)
 }
 
-/// Bytes of the disk blocks of all files in `directory`. Files that are removed in the meantime
+/// Bytes of the disk blocks of all files below `directory`. Files that are removed in the meantime
 /// count as 0.
 ///
 /// # Errors
@@ -61,8 +61,10 @@ pub fn disk_bytes(directory: &Path) -> anyhow::Result<u64> {
     let entries =
         fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?;
     for entry in entries {
-        let Ok(metadata) = entry?.metadata() else { continue };
-        bytes += metadata.blocks() * 512;
+        let entry = entry?;
+        let Ok(metadata) = entry.metadata() else { continue };
+        bytes +=
+            if metadata.is_dir() { disk_bytes(&entry.path())? } else { metadata.blocks() * 512 };
     }
     Ok(bytes)
 }

@@ -7,9 +7,10 @@ use crate::tidy::source::{Source, has_word};
 use crate::tidy::tree::{Package, Tree};
 
 /// For each package: the packages of the workspace that it may depend on.
-const ARROWS: [(&str, &[&str]); 10] = [
+const ARROWS: [(&str, &[&str]); 12] = [
     ("flotilla-mutation", &[]),
-    ("flotilla-raft", &["flotilla-mutation"]),
+    ("flotilla-consensus", &["flotilla-mutation"]),
+    ("flotilla-raft", &["flotilla-consensus"]),
     ("flotilla-storage", &["flotilla-mutation"]),
     ("flotilla-shard", &["flotilla-mutation", "flotilla-raft", "flotilla-storage"]),
     ("flotilla-router", &["flotilla-mutation", "flotilla-shard"]),
@@ -33,6 +34,7 @@ const ARROWS: [(&str, &[&str]); 10] = [
             "flotilla-storage",
         ],
     ),
+    ("flotilla-db", &["flotilla-engine", "flotilla-redis", "flotilla-router", "flotilla-server"]),
     (
         "flotilla-bench",
         &["flotilla", "flotilla-mutation", "flotilla-router", "flotilla-shard", "flotilla-storage"],
@@ -194,7 +196,7 @@ fn check_confined(package: &Package, report: &mut Report) {
             );
         }
     }
-    if package.name == "flotilla-raft" {
+    if package.name == "flotilla-consensus" {
         for dependency in &dependencies {
             if !RAFT_DEPENDENCIES.contains(&dependency.as_str()) {
                 report.problem(

@@ -2,6 +2,8 @@
 
 use crate::splits::SplitError;
 use flotilla_router::RouteError;
+use flotilla_router::client::ConnectFailure;
+use flotilla_shard::machine::ATOMIC_BYTES_MAX;
 use flotilla_shard::{CommandFailure, GroupId};
 use std::fmt;
 use std::io;
@@ -63,11 +65,32 @@ pub enum Error {
         /// The key of the first such condition.
         key: bytes::Bytes,
     },
+    /// The value of a counter is no decimal 64-bit integer. Without effect.
+    NotANumber {
+        /// Its key.
+        key: bytes::Bytes,
+    },
+    /// A sum would leave the range of `i64`. Without effect.
+    Overflow {
+        /// The key of the counter.
+        key: bytes::Bytes,
+    },
+    /// A row does not have the types of the keyspace through which it was read. Without effect.
+    WrongType {
+        /// Its whole key.
+        key: bytes::Bytes,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// An argument cannot be used; the text says why. Without effect.
+    InvalidArgument(String),
+    /// The shards no longer have all changes that a watch lacks. Begin a new one, and read the keys again.
+    FellBehind,
     /// The key is not in the range of the snapshot.
     OutsideSnapshot,
     /// A node does not keep the rows of the snapshot any more: it has ended, or had no room for them. Take a new one.
     SnapshotOver,
-    /// Concurrent writes changed the value during every attempt to replace it. Without effect.
+    /// Others had the keys of a transaction until its timeout. Without effect.
     Conflict {
         /// Number of attempts.
         attempts: u32,
@@ -125,6 +148,18 @@ pub enum Error {
     },
     /// The other nodes of the cluster were not reached, or refused this one.
     Cluster(String),
+    /// A [client without data](crate::Engine::connect) was not admitted by any node.
+    Connect {
+        /// What prevents it.
+        cause: ConnectFailure,
+        /// What has happened at each address, and what to do.
+        problem: String,
+    },
+    /// The call needs a node, and the engine is a [client without data](crate::Engine::connect). Without effect.
+    NeedsNode {
+        /// The command of `flotilla` that does the same, if there is one.
+        command: Option<&'static str>,
+    },
 }
 
 impl Error {
@@ -141,6 +176,7 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Conflict { .. } => true,
+            Error::Connect { cause, .. } => *cause == ConnectFailure::Unreachable,
             other => other.as_route_error().is_some_and(|error| error.is_retryable()),
         }
     }
@@ -170,6 +206,11 @@ impl Error {
             | Error::InvalidKey { .. }
             | Error::EmptyBatch
             | Error::Unmet { .. }
+            | Error::NotANumber { .. }
+            | Error::Overflow { .. }
+            | Error::WrongType { .. }
+            | Error::InvalidArgument(_)
+            | Error::FellBehind
             | Error::OutsideSnapshot
             | Error::SnapshotOver
             | Error::Conflict { .. }
@@ -179,6 +220,8 @@ impl Error {
             | Error::Options(_)
             | Error::DirectoryInUse { .. }
             | Error::Directory { .. }
+            | Error::Connect { .. }
+            | Error::NeedsNode { .. }
             | Error::Cluster(_) => return None,
         })
     }
@@ -210,6 +253,7 @@ impl Error {
             | Error::Corrupt(words)
             | Error::Options(words)
             | Error::Cluster(words)
+            | Error::Connect { problem: words, .. }
             | Error::Directory { problem: words, .. } => quoted_os_error(words),
             _ => None,
         }
@@ -238,6 +282,11 @@ impl std::error::Error for Error {
     }
 }
 
+/// Most disks that count as full have space left, and only less than the reserve.
+const DISK_FULL: &str = "the disk of the shard's leader is full, or has less free than its reserve: only reads and \
+    deletes are served; free some space, or lower the reserve (256 MiB by default) with \
+    Builder::disk_reserve_bytes or the setting storage.disk_reserve";
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -249,16 +298,6 @@ impl fmt::Display for Error {
             }
             Error::InvalidKey { bytes, bytes_max } => {
                 write!(f, "a key must have 1 to {bytes_max} bytes, this one has {bytes}")
-            }
-            Error::EmptyBatch => f.write_str("the batch is empty"),
-            Error::Unmet { key } => write!(f, "the condition on `{}` is unmet", key.escape_ascii()),
-            Error::OutsideSnapshot => f.write_str("the key is not in the range of the snapshot"),
-            Error::SnapshotOver => f.write_str("a node has let the snapshot go: take a new one"),
-            Error::Conflict { attempts } => {
-                write!(
-                    f,
-                    "other writes changed the value during each of {attempts} attempts to replace it"
-                )
             }
             Error::Forgotten { why } => write!(
                 f,
@@ -281,6 +320,7 @@ impl fmt::Display for Error {
                  without it",
                 losses.join("; ")
             ),
+            Error::DiskFull => f.write_str(DISK_FULL),
             Error::Shutdown => f.write_str("the engine is shut down"),
             Error::Options(text) => write!(f, "cannot start: {text}"),
             Error::DirectoryInUse { directory } => write!(
@@ -293,12 +333,53 @@ impl fmt::Display for Error {
                 write!(f, "data directory {}: {problem}", directory.display())
             }
             Error::Cluster(text) => write!(f, "cluster: {text}"),
-            shared => shared.as_route_error().map_or(Ok(()), |error| error.fmt(f)),
+            Error::Connect { problem, .. } => write!(f, "cannot connect: {problem}"),
+            Error::NeedsNode { command } => needs_node(*command, f),
+            other => other.fmt_of_call(f),
         }
     }
 }
 
+fn needs_node(command: Option<&str>, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    f.write_str("a client without data cannot do this: use the engine of a node")?;
+    command.map_or(Ok(()), |command| write!(f, ", or `flotilla {command}`"))
+}
+
 impl Error {
+    /// The texts of errors that lie in a call, or in the rows that it has met; and those of the router.
+    fn fmt_of_call(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::EmptyBatch => f.write_str("the batch is empty"),
+            Error::Unmet { key } => write!(f, "the condition on `{}` is unmet", key.escape_ascii()),
+            Error::NotANumber { key } => {
+                let key = key.escape_ascii();
+                write!(f, "`{key}` is no counter: store a decimal integer there, or delete it")
+            }
+            Error::Overflow { key } => {
+                let key = key.escape_ascii();
+                write!(f, "the counter `{key}` would leave the range of 64-bit integers")
+            }
+            Error::WrongType { key, why } => {
+                let key = key.escape_ascii();
+                write!(f, "the row `{key}` does not have the types of its keyspace: {why}")
+            }
+            Error::InvalidArgument(text) => f.write_str(text),
+            Error::FellBehind => f.write_str(
+                "the watch has fallen behind the changes that are kept: begin a new one, and read \
+                 the keys again",
+            ),
+            Error::OutsideSnapshot => f.write_str("the key is not in the range of the snapshot"),
+            Error::SnapshotOver => f.write_str("a node has let the snapshot go: take a new one"),
+            Error::Conflict { attempts } => {
+                write!(
+                    f,
+                    "other writes changed the value during each of {attempts} attempts to replace it"
+                )
+            }
+            shared => shared.as_route_error().map_or(Ok(()), |error| fmt::Display::fmt(&error, f)),
+        }
+    }
+
     /// The error for a write that committed without effect.
     pub(crate) fn of_failure(failure: &CommandFailure) -> Error {
         match failure {
@@ -306,6 +387,10 @@ impl Error {
                 Error::Forgotten { why: failure.to_string() }
             }
             CommandFailure::RowDamaged => Error::Corrupt(failure.to_string()),
+            CommandFailure::TooLarge => {
+                let bytes_max = ATOMIC_BYTES_MAX;
+                Error::TooLarge { bytes: bytes_max + 1, bytes_max }
+            }
             // The engine sends no writes with other failures.
             other => panic!("unexpected failure of a write: {other}"),
         }

@@ -12,15 +12,20 @@ pub mod backup;
 mod batch;
 mod blocking;
 mod builder;
+mod client;
+mod connect;
 mod data;
 mod engine;
 mod entry;
 mod error;
 mod health;
 pub mod host;
+mod keys;
+mod keyspace;
 mod leases;
 mod memory;
 pub mod metrics;
+mod names;
 mod node;
 mod node_options;
 mod nodes;
@@ -40,22 +45,30 @@ mod snapshot;
 pub mod splits;
 mod start;
 mod status;
+mod temporary;
+pub mod typed;
 mod upgrade;
+mod watch;
 
-pub use batch::WriteBatch;
+pub use batch::{Applied, StepResult, WriteBatch};
 pub use blocking::{
-    BlockingEngine, BlockingScan, BlockingSession, BlockingSnapshot, BlockingSnapshotScan,
-    BlockingTransaction,
+    BlockingEngine, BlockingKeyspace, BlockingScan, BlockingSession, BlockingSnapshot,
+    BlockingSnapshotScan, BlockingTransaction, BlockingTyped, BlockingTypedScan, BlockingWatch,
 };
 pub use builder::Builder;
 pub use bytes::Bytes;
+pub use connect::ClientBuilder;
 pub use engine::{ClusterShard, Engine, EngineCollector, Transaction};
 pub use entry::{Cas, Entry, Expect, KeyValue, Version};
 pub use error::Error;
+pub use flotilla_router::client::ConnectFailure;
 pub use flotilla_router::nodes::MemberState;
 pub use flotilla_shard::{Consistency, Epoch, GroupId, KeyRange, NodeId, Role, ShardStatus};
 pub use health::{FollowersBehind, Health, Lag, Link};
+pub use keys::Keys;
+pub use keyspace::Keyspace;
 pub use leases::{ClockDrift, ReadMode};
+pub use names::{SessionName, WriteName};
 pub use nodes::{ClusterNode, ClusterNodes, NodeOrder};
 pub use options::{
     KEY_BYTES_MAX, Limits, PutCondition, PutExpiry, PutOptions, REQUEST_TIMEOUT, ReadOptions,
@@ -64,7 +77,8 @@ pub use options::{
 pub use placement::{PlacementPlan, PlacementStep};
 pub use prometheus::Registry;
 pub use scan::Scan;
-pub use session::{Session, SessionName, WriteName};
+pub use session::Session;
 pub use snapshot::{Snapshot, SnapshotScan};
 pub use status::{NodeState, Status};
 pub use upgrade::{FORMATS, UpgradeOrder, UpgradeStatus};
+pub use watch::{Change, Watch, WatchPosition};

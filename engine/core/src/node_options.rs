@@ -4,6 +4,7 @@
 //! (`options`).
 
 use crate::builder::Builder;
+use crate::data::temporary::TemporaryDirectory;
 use crate::leases::{ClockDrift, ReadMode};
 use crate::memory::Sizes;
 use crate::options::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -60,6 +61,8 @@ pub struct NodeOptions {
     pub network: Network,
     /// Protects the connections to other nodes.
     pub tls: Tls,
+    /// Its servers ask for a password, so that clients on the peer port need a certificate.
+    pub has_password: bool,
     /// The first keys of a new cluster's shards; `None`: as created, or one shard.
     pub split_keys: Option<Vec<Bytes>>,
     /// The number of voters of a new cluster's shards; `None`: as [`NodeList::copies`] describes.
@@ -117,6 +120,8 @@ pub struct NodeOptions {
     /// The other nodes are lost, and the directory is a copy that no other process uses: its replicas go on alone. Takes
     /// what the start finds.
     pub alone: Option<Arc<Mutex<Remaining>>>,
+    /// The directory that is removed once all nodes in it have stopped.
+    pub temporary: Option<Arc<TemporaryDirectory>>,
 }
 
 /// What a node that goes on alone has of its cluster.
@@ -140,6 +145,7 @@ impl NodeOptions {
             cluster_name: "flotilla".to_owned(),
             network: Network::Alone,
             tls: Tls::default(),
+            has_password: false,
             split_keys: None,
             copies: None,
             lanes: default_lanes(1),
@@ -171,6 +177,7 @@ impl NodeOptions {
             accept_data_loss: false,
             accept_old_copies: false,
             alone: None,
+            temporary: None,
         }
     }
 

@@ -38,7 +38,7 @@ impl Recovering<'_> {
     }
 
     async fn plan(&self, lost: &BTreeSet<NodeId>) -> Result<Plan, Error> {
-        self.0.learn_shards()?;
+        self.0.node("recover")?.learn_shards()?;
         if let Some(node) = self.0.unknown_callers().first() {
             return Err(Error::Cluster(format!(
                 "node {node} has joined while this one was away, and only those that are lost could have told it: ask node \
@@ -66,7 +66,9 @@ impl Recovering<'_> {
         let (router, deadline) = (self.0.router(), Instant::now() + TIMEOUT);
         // Nodes do not listen to the lost ones after the preparation, which would harm a healthy cluster.
         let plan = self.plan(lost).await?;
-        if plan.dead().next().is_none() && plan.unowned.is_empty() && !self.0.has_given_up(lost) {
+        let is_whole =
+            plan.dead().next().is_none() && plan.unowned.is_empty() && plan.stillborn.is_empty();
+        if is_whole && !self.0.has_given_up(lost) {
             return Err(Error::Cluster(
                 "all shards have a majority: run `flotilla node replace` for each of the lost nodes"
                     .to_owned(),

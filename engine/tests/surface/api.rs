@@ -94,6 +94,9 @@ fn traits() {
 fn engine(db: &Engine, directory: &Path) {
     future::<Result<Engine, Error>>(Engine::open(directory));
     let _: Builder = Engine::builder(directory);
+    future::<Result<Engine, Error>>(Engine::temporary());
+    let _: fn() -> Builder = Builder::temporary;
+    let _: fn() -> Result<BlockingEngine, Error> = BlockingEngine::temporary;
     let _: fn(&Engine) -> Limits = Engine::limits;
     let _: fn(&Engine) -> Duration = Engine::request_timeout;
     let _: fn(&Engine) -> BlockingEngine = Engine::blocking;
@@ -268,6 +271,29 @@ fn builder<A: Into<String>, K: Into<Bytes>>(builder: Builder, peer: A, key: K) {
     let builder: Builder =
         builder.peers::<A>([(1, peer)]).split_at::<K>([key]).cluster_name("name");
     future::<Result<Engine, Error>>(builder.start());
+}
+
+fn client<A: Into<String> + Copy + Send>(address: A, error: Error) {
+    use flotilla::{ClientBuilder, ConnectFailure};
+    future::<Result<Engine, Error>>(Engine::connect([address]));
+    is::<Result<BlockingEngine, Error>>(BlockingEngine::connect([address]));
+    let client: ClientBuilder = Engine::client([address]).cluster_name("shop").certs("folder");
+    future::<Result<Engine, Error>>(client.clone().request_timeout(Duration::MAX).connect());
+    is::<Result<BlockingEngine, Error>>(client.connect_blocking());
+    let _ = (kept::<ClientBuilder>(), plain::<ConnectFailure>(), copied::<ConnectFailure>());
+    is::<[ConnectFailure; 6]>([
+        ConnectFailure::Unreachable,
+        ConnectFailure::NotAPeerPort,
+        ConnectFailure::OlderRelease,
+        ConnectFailure::Tls,
+        ConnectFailure::OtherCluster,
+        ConnectFailure::Refused,
+    ]);
+    match error {
+        Error::Connect { cause, problem } => is::<(ConnectFailure, String)>((cause, problem)),
+        Error::NeedsNode { command } => is::<Option<&'static str>>(command),
+        _ => {}
+    }
 }
 
 fn options() {
@@ -490,10 +516,21 @@ fn errors(error: Error) {
 /// A future that is missing here might not be `Send`: the functions above accept only such futures.
 #[test]
 fn every_future_is_polled_by_any_thread() {
-    let used: Vec<&str> =
-        include_str!("api.rs").lines().filter(|line| line.contains("future::<")).collect();
+    let used: Vec<&str> = concat!(include_str!("api.rs"), include_str!("embedding.rs"))
+        .lines()
+        .filter(|line| line.contains("future::<"))
+        .collect();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("core/src");
-    let files = ["scan.rs", "session.rs", "start.rs"].map(|name| source.join(name));
+    let files = [
+        "connect.rs",
+        "keyspace.rs",
+        "scan.rs",
+        "session.rs",
+        "start.rs",
+        "typed/mod.rs",
+        "watch.rs",
+    ]
+    .map(|name| source.join(name));
     let folder = std::fs::read_dir(source.join("engine")).unwrap();
     let mut offered = std::collections::BTreeMap::new();
     for file in folder.map(|entry| entry.unwrap().path()).chain(files) {

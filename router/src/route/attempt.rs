@@ -5,6 +5,7 @@
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::forward::table::Sent;
+use crate::metrics::Outcome;
 use crate::peer::{ForwardedRequest, PeerMessage};
 use flotilla_shard::request::OperationKind;
 use flotilla_shard::{
@@ -52,7 +53,30 @@ pub(crate) struct Terms {
     pub(crate) is_meta: bool,
 }
 
+impl Terms {
+    /// True for a watcher. It waits by design, so it counts neither as work in flight nor in latencies.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.kind == OperationKind::Changes
+    }
+}
+
 impl RouterCore {
+    /// A request begins.
+    pub(crate) fn note_start(&self, terms: &Terms) {
+        if !terms.is_waiting() {
+            self.in_flight.enter();
+        }
+    }
+
+    /// It ends.
+    pub(crate) fn note_end(&self, terms: &Terms, outcome: Outcome) {
+        if terms.is_waiting() {
+            return self.metrics.ended(terms.kind, outcome, None);
+        }
+        self.in_flight.leave();
+        self.metrics.ended(terms.kind, outcome, Some(terms.entered.elapsed()));
+    }
+
     /// Reserves memory for `operation` until the permit is dropped, or lets it wait for that. One shard
     /// cannot use up the budget of all.
     pub(crate) fn admit(
@@ -65,7 +89,11 @@ impl RouterCore {
             let left = deadline.saturating_duration_since(self.environment.now());
             deadline - left / SERVED_WITHIN_PART
         };
-        self.budget.admit(group, cost_bytes(operation), until)
+        let admission = self.budget.admit(group, cost_bytes(operation), until);
+        if matches!(admission, Admission::Waits(_)) {
+            self.alarm.ring();
+        }
+        admission
     }
 
     /// The error of a request for which there is no room.
@@ -87,6 +115,10 @@ impl RouterCore {
     ) -> (Prepared, ReplyReceiver) {
         let Terms { origin, consistency, entered, deadline, .. } = *terms;
         let is_own = node == self.options.node;
+        // The node that plans reads the meta group every second, also while all clients are idle.
+        if !(is_own && terms.is_meta) {
+            self.alarm.ring();
+        }
         if is_own || self.is_in_process(node) {
             let (reply, receiver) = oneshot::channel();
             let reply = Reply::Oneshot(reply);
@@ -110,6 +142,7 @@ impl RouterCore {
         let (is_write, leader) = (operation.is_write(), self.lanes.leader(group));
         let at = self.environment.now();
         let sent = Sent { node, group, leader, is_write, at, deadline };
+        let permit = (!terms.is_waiting()).then_some(permit);
         let (id, receiver) = self.forwards.enter(sent, permit);
         let timeout = deadline.saturating_duration_since(at);
         let body = ForwardedRequest { group, epoch, operation, consistency, origin, timeout };

@@ -58,8 +58,9 @@ use crate::route::session::Ticket;
 use crate::route::target::{Target, Tries};
 use bytes::Bytes;
 use flotilla_shard::{
-    Admission, Answer, CommandFailure, Consistency, Descriptor, FORMAT_WITH_TRANSACTIONS, GroupId,
-    META_GROUP, NodeId, Operation, Origin, Permit, Refusal, Waiting, Write, WriteOutcome,
+    Admission, Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX,
+    FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP, NodeId, Operation,
+    Origin, Permit, Refusal, Waiting, Write, WriteOutcome,
 };
 use std::future::Future;
 use std::pin::Pin;
@@ -162,7 +163,7 @@ impl Pending {
         let kind = operation.kind();
         let consistency = Consistency::Linearizable;
         let terms = Terms { kind, origin, consistency, entered: now, deadline, is_meta: false };
-        core.in_flight.enter();
+        core.note_start(&terms);
         Pending {
             core,
             operation,
@@ -224,13 +225,17 @@ impl Pending {
             self.fail(self.out_of_time());
             return None;
         }
-        if let Operation::Write(write @ Write::Conditional { .. }) = &self.operation
+        if let Operation::Write(
+            write @ (Write::Conditional { .. } | Write::Steps { .. } | Write::Watch { .. }),
+        ) = &self.operation
             && self.core.cluster.risen() < write.format()
         {
             self.await_format(RouteError::older_format());
             return None;
         }
-        if self.needs_locks {
+        let has_ranges =
+            matches!(&self.operation, Operation::Write(it) if it.step_ranges().next().is_some());
+        if self.needs_locks || has_ranges {
             self.coordinate();
             return None;
         }
@@ -278,6 +283,7 @@ impl Pending {
                 write,
                 Write::Batch { .. }
                     | Write::Conditional { .. }
+                    | Write::Steps { .. }
                     | Write::Rename { .. }
                     | Write::Copy { .. }
                     | Write::Atomic { .. }
@@ -290,6 +296,15 @@ impl Pending {
     /// A new cluster rises in its first moments. An upgrade may take days: then the request fails with `error`.
     fn await_format(&mut self, error: RouteError) {
         if self.core.cluster.is_rising() { self.pause(Cause::Rising) } else { self.fail(error) }
+    }
+
+    /// True for a write that is too long only for the format which its shard is about to leave.
+    fn fits_after_rise(&self, refusal: &Refusal) -> bool {
+        let Refusal::TooLarge { bytes, bytes_max } = *refusal else { return false };
+        let cluster = &self.core.cluster;
+        self.operation.is_write()
+            && (bytes_max < bytes && bytes <= ENTRY_BYTES_MAX)
+            && (cluster.is_rising() || cluster.risen() >= FORMAT_WITH_LONG_ENTRIES)
     }
 
     /// Makes the next attempt as a transaction.
@@ -510,6 +525,9 @@ impl Pending {
             }
             return;
         }
+        if self.fits_after_rise(&refusal) {
+            return self.pause(Cause::Rising);
+        }
         if let Some(error) = RouteError::of_final(&refusal) {
             // A node that refuses now may later return the outcome of the attempt in doubt.
             match self.in_doubt && error.may_pass() {
@@ -629,11 +647,9 @@ impl Pending {
         if self.in_doubt && result.is_ok() {
             self.core.metrics.doubts_resolved.inc();
         }
-        self.core.in_flight.leave();
         self.ticket = None;
         self.permit = None;
-        let took = self.terms.entered.elapsed();
-        self.core.metrics.ended(self.terms.kind, Outcome::of(&result), took);
+        self.core.note_end(&self.terms, Outcome::of(&result));
         Poll::Ready(result)
     }
 }
@@ -696,9 +712,7 @@ impl Drop for Pending {
             if let Some(permit) = &mut self.permit {
                 permit.note_unserved();
             }
-            self.core.in_flight.leave();
-            let took = self.terms.entered.elapsed();
-            self.core.metrics.ended(self.terms.kind, Outcome::Abandoned, took);
+            self.core.note_end(&self.terms, Outcome::Abandoned);
         }
     }
 }

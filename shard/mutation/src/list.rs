@@ -184,6 +184,10 @@ mutations! {
     ReadGivenKeys "read keys that were handed over",
     /// A new replica applies the whole log to today's range.
     BearWithPresentRange "begin a replica with today's range",
+    /// Other threads go on reading a leader's rows after it has locked keys, given them away, or transferred the leadership.
+    KeepGrant "never revoke a grant to read",
+    /// The taker learns that its new keys are watched, but not what has happened to them.
+    TakeWithoutChanges "hand keys over without their changes",
 }
 
 impl Mutation {

@@ -6,6 +6,7 @@
 //! | file or folder | subject |
 //! | --- | --- |
 //! | `reads`, `writes`, `update`, `transaction` | the calls of the public API |
+//! | `chains` | concurrent updates of one key |
 //! | `nodes`, `lifecycle` | the nodes of an engine; status and shutdown |
 //! | `cluster` | the nodes of the cluster |
 //! | `subscribers`, `collector` | status changes and metrics for the program |
@@ -13,13 +14,15 @@
 //! Invariants:
 //!
 //! * The sizes of keys and values are checked here, before anything is sent.
-//! * Retries happen in the router: a call returns what the router reports. Only
-//!   [`Engine::read_modify_write`] and [`Engine::transaction`] make further attempts, when other writes interfere.
+//! * Retries happen in the router: a call returns what the router reports. Only updates and
+//!   [`Engine::transaction`] make further attempts, when other writes interfere.
 //!
 //! What is absent: routing, and the parts of a node.
 
+mod chains;
 mod cluster;
 mod collector;
+mod dropped;
 mod lifecycle;
 mod nodes;
 mod placement;
@@ -31,23 +34,25 @@ mod transaction;
 mod update;
 mod writes;
 
-use crate::batch::WriteBatch;
+use crate::batch::{Step, WriteBatch};
+use crate::client::RunningClient;
 use crate::data::takeover::Ending;
-use crate::entry::Version;
 use crate::error::{Error, unexpected};
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};
 use bytes::Bytes;
 pub use collector::EngineCollector;
 use flotilla_router::Router;
-use flotilla_shard::{Answer, Expect, NodeId, Operation, Requirement, Write, WriteOutcome};
+use flotilla_shard::{
+    Answer, Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome,
+};
 pub(crate) use nodes::Member;
 use nodes::Nodes;
-pub(crate) use reads::key_range;
 pub use shards::ClusterShard;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub use transaction::Transaction;
+pub(crate) use writes::{put_of, version_of_put};
 
 /// A durable, ordered, replicated map from keys to values.
 ///
@@ -91,6 +96,9 @@ pub use transaction::Transaction;
 #[derive(Clone)]
 pub struct Engine {
     pub(crate) shared: Arc<EngineShared>,
+    request_timeout: Duration,
+    /// Reads may wait for the disk on the caller's thread.
+    may_block: bool,
 }
 
 /// State that the handles share.
@@ -98,7 +106,7 @@ pub(crate) struct EngineShared {
     nodes: Arc<Nodes>,
     router: Router,
     limits: Limits,
-    request_timeout: Duration,
+    chains: chains::Chains,
 }
 
 impl Engine {
@@ -107,12 +115,22 @@ impl Engine {
         router.share_process_with(nodes[1..].iter().map(|other| other.node.router()));
         Engine {
             shared: Arc::new(EngineShared {
-                nodes: Nodes::new(nodes),
+                nodes: Nodes::new(nodes, None),
                 router,
                 limits,
-                request_timeout,
+                chains: chains::Chains::default(),
             }),
+            request_timeout,
+            may_block: false,
         }
+    }
+
+    /// An engine without nodes.
+    pub(crate) fn of_client(client: RunningClient, request_timeout: Duration) -> Engine {
+        let (router, limits) = (client.client.router.clone(), client.limits());
+        let nodes = Nodes::new(Vec::new(), Some(client));
+        let shared = EngineShared { nodes, router, limits, chains: chains::Chains::default() };
+        Engine { shared: Arc::new(shared), request_timeout, may_block: false }
     }
 
     /// The limits for the size of keys and values.
@@ -122,12 +140,55 @@ impl Engine {
 
     /// The timeout of calls that have none of their own.
     pub fn request_timeout(&self) -> Duration {
-        self.shared.request_timeout
+        self.request_timeout
     }
 
-    /// The first node in this process.
-    pub(crate) fn first(&self) -> &Node {
-        &self.shared.nodes.first().node
+    /// A handle to the same engine with another [request timeout](Engine::request_timeout).
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let db = flotilla::Engine::temporary().await?;
+    /// db.with_timeout(std::time::Duration::from_secs(30)).add("visits", 1).await?;
+    /// # db.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    pub fn with_timeout(&self, timeout: Duration) -> Engine {
+        Engine { request_timeout: timeout, ..self.clone() }
+    }
+
+    /// A handle to the same engine whose gets and scans also read the store on the caller's thread, as those of a
+    /// [`BlockingEngine`](crate::BlockingEngine) do. That saves two changes of threads for each row that is not in a memtable.
+    /// But the task blocks while the disk is read, beyond any timeout: use it where the data fit into memory. Reads with a timeout of
+    /// their own never do so.
+    pub fn with_blocking_reads(&self) -> Engine {
+        Engine { may_block: true, ..self.clone() }
+    }
+
+    /// The first node in this process; `None` for a client without data.
+    pub(crate) fn first_node(&self) -> Option<&Node> {
+        self.shared.nodes.members().first().map(|member| &member.node)
+    }
+
+    /// Distinguishes clusters, also one from that whose backup it was made of.
+    pub(crate) fn cluster_id(&self) -> u64 {
+        match self.shared.nodes.client() {
+            Some(client) => client.client.cluster_id as u64,
+            None => self.shared.nodes.members()[0].node.cluster_id(),
+        }
+    }
+
+    /// The first node, for a call that a client leaves to this `command` of `flotilla`.
+    pub(crate) fn node(&self, command: &'static str) -> Result<&Node, Error> {
+        self.first_node().ok_or(Error::NeedsNode { command: Some(command) })
+    }
+
+    /// Runtimes of the engine's own threads.
+    pub(crate) fn runtimes(&self) -> &[tokio::runtime::Handle] {
+        match self.shared.nodes.client() {
+            Some(client) => std::slice::from_ref(&client.runtime),
+            None => self.shared.nodes.members()[0].node.handles(),
+        }
     }
 
     /// Announces that the directories and ports of all nodes in this process will be free soon.
@@ -145,7 +206,7 @@ impl Engine {
     }
 
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Instant {
-        deadline_after(timeout.unwrap_or(self.shared.request_timeout))
+        deadline_after(timeout.unwrap_or(self.request_timeout))
     }
 
     async fn change(&self, write: Write, deadline: Instant) -> Result<WriteOutcome, Error> {
@@ -166,18 +227,22 @@ impl Engine {
     }
 
     /// The write for a batch, if it is valid.
-    pub(crate) fn write_of(&self, batch: WriteBatch) -> Result<Write, Error> {
+    pub(crate) fn write_of(&self, batch: WriteBatch, with_results: bool) -> Result<Write, Error> {
         if batch.is_empty() {
             return Err(Error::EmptyBatch);
         }
         self.check_batch(&batch)?;
-        Ok(batch.into_write())
+        Ok(batch.into_write(with_results))
     }
 
     fn check_batch(&self, batch: &WriteBatch) -> Result<(), Error> {
-        for row in &batch.rows {
-            self.check_key(&row.key)?;
-            row.value.iter().try_for_each(|value| self.check_value(value))?;
+        for step in &batch.steps {
+            step.key().into_iter().try_for_each(|key| self.check_key(key))?;
+            match step {
+                Step::Row(row) => row.value.iter().try_for_each(|value| self.check_value(value))?,
+                Step::DeleteRange(range) => self.check_range(range)?,
+                Step::Add(..) | Step::Expire(..) => {}
+            }
         }
         for Requirement { key, expect } in &batch.requirements {
             self.check_key(key)?;
@@ -186,6 +251,13 @@ impl Engine {
             }
         }
         Ok(())
+    }
+
+    /// For a range that shards store. Its ends may be a byte longer than a key.
+    pub(crate) fn check_range(&self, range: &KeyRange) -> Result<(), Error> {
+        let bytes = range.start.len().max(range.end.as_ref().map_or(0, Bytes::len)) as u64;
+        let bytes_max = self.shared.limits.key_bytes_max;
+        if bytes > bytes_max + 1 { Err(Error::InvalidKey { bytes, bytes_max }) } else { Ok(()) }
     }
 
     pub(crate) fn check_value(&self, value: &[u8]) -> Result<(), Error> {
@@ -201,8 +273,12 @@ impl std::fmt::Debug for Engine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let members = self.shared.nodes.members();
         let nodes: Vec<NodeId> = members.iter().map(|member| member.node.id()).collect();
+        let name = match self.shared.nodes.client() {
+            Some(client) => &client.client.cluster_name,
+            None => members[0].node.cluster_name(),
+        };
         f.debug_struct("Engine")
-            .field("cluster_name", &members[0].node.cluster_name())
+            .field("cluster_name", &name)
             .field("nodes", &nodes)
             .finish_non_exhaustive()
     }
@@ -213,15 +289,6 @@ pub(crate) fn outcome_of(answer: Answer) -> Result<WriteOutcome, Error> {
     match answer {
         Answer::Written(WriteOutcome::Failed(failure)) => Err(Error::of_failure(&failure)),
         Answer::Written(outcome) => Ok(outcome),
-        other => unexpected(&other),
-    }
-}
-
-/// The version of a batch, from its outcome.
-pub(crate) fn version_of(outcome: WriteOutcome) -> Result<Version, Error> {
-    match outcome {
-        WriteOutcome::Batch { version, .. } => Ok(Version(version)),
-        WriteOutcome::Unmet { key } => Err(Error::Unmet { key }),
         other => unexpected(&other),
     }
 }

@@ -37,7 +37,7 @@ use flotilla_shard::{
 };
 use flotilla_storage::fs::{RealFs, free_bytes};
 use flotilla_storage::journal::{
-    Completion, Journal, JournalHealth, JournalMetrics, JournalOptions, JournalThread,
+    Completion, Journal, JournalError, JournalHealth, JournalMetrics, JournalOptions, JournalThread,
 };
 use flotilla_storage::store::{
     CheckpointCompletion, CheckpointHandle, Checkpointer, ReadPool, Store, StoreMetrics,
@@ -102,13 +102,7 @@ pub(super) async fn assemble(
 
     let slot = TransportSlot::new();
     let budget = Budget::paced(options.budget_bytes, Pace::of_budget(options.budget_bytes));
-    let router = Router::new(
-        router_options(&options),
-        lanes.clone(),
-        Arc::new(slot.clone()),
-        budget.clone(),
-        RouterMetrics::register(&registry).map_err(failed)?,
-    );
+    let router = new_router(&options, &lanes, &slot, &budget, &registry)?;
     let outbox = Arc::new(slot.clone());
     let to_pack = (store.clone(), checkpointer.handle());
     let (snapshot_handle, snapshots) =
@@ -154,6 +148,7 @@ pub(super) async fn assemble(
         directory: path,
         port: port.clone(),
         health,
+        is_temporary: options.temporary.is_some(),
         parts: Mutex::new(Some(NodeHandles { upgrade: upgrades.handle(), changes, opener })),
         running: Mutex::new(Some(Running {
             router,
@@ -170,9 +165,27 @@ pub(super) async fn assemble(
             lifecycle,
             nodes,
             upgrades,
+            temporary: options.temporary,
         })),
         ends_with_process: AtomicBool::new(false),
     })
+}
+
+fn new_router(
+    options: &NodeOptions,
+    lanes: &Lanes,
+    slot: &TransportSlot,
+    budget: &Budget,
+    registry: &Registry,
+) -> Result<Router, Error> {
+    let metrics = RouterMetrics::register(registry).map_err(failed)?;
+    Ok(Router::new(
+        router_options(options),
+        lanes.clone(),
+        Arc::new(slot.clone()),
+        budget.clone(),
+        metrics,
+    ))
 }
 
 /// What learns of finished work: all lanes, and of checkpoints also the monitor of free space.
@@ -265,6 +278,7 @@ fn port_opener(
         )),
         settings: agreed::own(options),
         tls: options.tls.clone(),
+        has_password: options.has_password,
         lanes: lanes.clone(),
         registry: registry.clone(),
         port: PeerPort::default(),
@@ -465,11 +479,12 @@ fn open_disk(
     };
     let (journal, recovery) =
         Journal::open(Arc::new(RealFs), directory.path().join(JOURNAL), journal_options)
-            .map_err(|error| Error::Storage(error.to_string()))?;
+            .map_err(journal_failed)?;
     let usual = StoreOptions::default();
     let store_options = StoreOptions {
         cache_bytes: options.cache_bytes,
         merged_bytes_max: options.merged_memtable_bytes,
+        free_bytes_min: options.disk_reserve_bytes,
         piece_bytes: usual.piece_bytes.min(options.cache_bytes as u64 / 4).max(1 << 20),
         ..usual
     };
@@ -484,6 +499,17 @@ fn open_disk(
     let opened =
         recovery::recover(options, directory, bootstrap, journal, recovery, store, states)?;
     Ok((opened, metrics))
+}
+
+/// A first start on a small disk ends here, before the reserve is looked at.
+fn journal_failed(error: JournalError) -> Error {
+    match error {
+        JournalError::Full { .. } => Error::Storage(format!(
+            "{error}; a small disk needs smaller journal files (Builder::segment_bytes, storage.segment_bytes) and \
+             a smaller reserve (Builder::disk_reserve_bytes, storage.disk_reserve)"
+        )),
+        other => failed(other),
+    }
 }
 
 fn router_options(options: &NodeOptions) -> RouterOptions {

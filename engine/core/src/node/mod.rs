@@ -6,6 +6,7 @@
 //!
 //! * [`assemble`] starts the parts, [`stop`] stops them; [`bootstrap`] determines the cluster.
 //! * [`agreed`] compares settings with other nodes.
+//! * [`clients`] admits clients without data.
 //! * [`ancestry`] excludes the replicas of an old copy of a data directory.
 //! * [`original`] keeps a copy of a directory away from the node on the original.
 //! * [`balance`] spreads leaders, [`clock`] compares clocks, [`upgrade`] changes the data format.
@@ -23,6 +24,7 @@ mod ancestry;
 mod assemble;
 mod balance;
 mod bootstrap;
+mod clients;
 mod clock;
 mod join;
 mod nodes;
@@ -89,6 +91,7 @@ pub(crate) struct Node {
     running: Mutex<Option<Running>>,
     /// The process ends after the shutdown: see [`stop`].
     ends_with_process: AtomicBool,
+    is_temporary: bool,
 }
 
 /// Handles to parts of a running node, for its operators.
@@ -248,6 +251,11 @@ impl Node {
     /// The data directory.
     pub(crate) fn directory(&self) -> &std::path::Path {
         &self.directory
+    }
+
+    /// True if the data directory is removed at the end.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.is_temporary
     }
 
     /// The router, for operations on any shard.

@@ -29,6 +29,7 @@ use super::upgrade::Upgrades;
 use crate::data::directory::Directory;
 use crate::data::disk::DiskMonitor;
 use crate::data::takeover::Ending;
+use crate::data::temporary::TemporaryDirectory;
 use crate::error::Error;
 use flotilla_router::Router;
 use flotilla_router::peer::LocalNetwork;
@@ -66,6 +67,7 @@ pub(super) struct Running {
     pub(super) lifecycle: LifecycleService,
     pub(super) nodes: NodesService,
     pub(super) upgrades: Upgrades,
+    pub(super) temporary: Option<Arc<TemporaryDirectory>>,
 }
 
 impl Node {
@@ -111,6 +113,7 @@ impl Node {
     pub(crate) async fn shutdown(&self) -> Result<(), Error> {
         let Some(running) = self.running.lock().take() else { return Ok(()) };
         self.parts.lock().take();
+        running.checkpointer.begin_shutdown();
         running.router.shutdown();
         if running.lanes.memory_bytes() <= LAST_CHECKPOINT_BYTES_MAX {
             running.lanes.freeze_all();
@@ -183,9 +186,15 @@ impl Running {
         self.lifecycle.stop();
         self.snapshots.shutdown();
         let journaled = self.journal.shutdown();
-        let Running { checkpointer, lanes, pool, .. } = self;
-        let rest =
-            StoreThreads { checkpointer, lanes, pool, _directory: directory, _ending: ending };
+        let Running { checkpointer, lanes, pool, temporary, .. } = self;
+        let rest = StoreThreads {
+            checkpointer,
+            lanes,
+            pool,
+            _directory: directory,
+            _ending: ending,
+            _temporary: temporary,
+        };
         (rest, journaled.map_err(|error| Error::Storage(error.to_string())))
     }
 }
@@ -199,16 +208,21 @@ struct StoreThreads {
     _directory: Option<Directory>,
     /// A successor waits as long as this stands.
     _ending: Ending,
+    /// Removed when nothing writes to it any more.
+    _temporary: Option<Arc<TemporaryDirectory>>,
 }
 
 impl StoreThreads {
     /// Blocks until all threads have ended.
     fn stop(self) -> Result<(), Error> {
+        let store = self.checkpointer.store().clone();
         let checkpointed = self.checkpointer.shutdown();
         self.lanes.stop();
         if let Some(pool) = Arc::into_inner(self.pool) {
             pool.shutdown();
         }
+        // Threads of the program may still hold readers.
+        store.close();
         checkpointed.map_err(|error| Error::Storage(error.to_string()))
     }
 }

@@ -67,6 +67,10 @@ impl Replica {
     /// The reason to refuse a request, as far as that can be decided without Raft.
     fn refusal(&self, now: &Now, request: &Request) -> Option<Refusal> {
         let descriptor = self.machine.descriptor();
+        if self.membership.has_died {
+            // Not as suspect: a router that takes it for the only replica would report a loss.
+            return Some(Refusal::GroupNotFound);
+        }
         if self.suspect {
             return Some(Refusal::Suspect);
         }
@@ -303,9 +307,10 @@ impl Replica {
         let payload = Command::encode_write(origin, stamp_ms, self.options.value_bytes_max, write);
         // A single value may come from a node with a higher limit. Several are bounded by the one here.
         let bytes_max = match write {
-            Write::Batch { .. } | Write::Atomic { .. } | Write::Conditional { .. } => {
-                self.entry_bytes_max()
-            }
+            Write::Batch { .. }
+            | Write::Atomic { .. }
+            | Write::Conditional { .. }
+            | Write::Steps { .. } => self.entry_bytes_max(),
             // What the anchor has taken fits elsewhere, too.
             Write::Transaction { step, .. }
                 if !matches!(**step, TransactionStep::Release { .. }) =>
@@ -324,6 +329,9 @@ impl Replica {
         }
         let position = self.raft.propose(now.time, payload)?;
         self.absent_keys.proposed(now.time, write, position.index);
+        if let Write::Watch { .. } = write {
+            self.watchers.proposed = position;
+        }
         Ok(position)
     }
 

@@ -49,6 +49,9 @@ pub fn run(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<
              keys come back only from a backup."
         );
     }
+    for shard in view.without_keys.iter().filter(|_| !order.apply) {
+        say!("Shard {shard} was begun for a split, and has no keys. --apply ends it.");
+    }
     for keys in &view.unowned {
         let fate = match (order.apply, order.begin_empty) {
             (false, _) => "Unless the shard that they were leaving still has them, they are lost.",
@@ -129,7 +132,7 @@ fn summary(view: &RecoverView, order: &RecoverOrder) -> String {
     let is_dead = |shard: &&LeftView| shard.fate != FateView::Serves;
     let dead = view.shards.iter().filter(is_dead).count();
     match (dead, order.apply) {
-        (0, false) if !view.unowned.is_empty() => format!(
+        (0, false) if !view.unowned.is_empty() || !view.without_keys.is_empty() => format!(
             "Nothing was changed. --apply gives up the nodes {nodes} for good: switch them off first."
         ),
         (0, false) => {

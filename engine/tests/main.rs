@@ -4,6 +4,8 @@ mod admin;
 mod backup;
 mod cli;
 mod config;
+#[cfg(feature = "server")]
+mod console;
 mod disks;
 mod embedded;
 mod embedded_api;

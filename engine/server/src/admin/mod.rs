@@ -13,6 +13,7 @@
 //! | `/backup` | POST reads the rows of all shards as of one moment ([`backup`]) |
 //! | `/shards` | the shards of the cluster, as JSON ([`shards`]); POST splits and merges them |
 //! | `/upgrade` | progress towards the next format, as JSON ([`upgrade`]); POST changes it |
+//! | `/console` | a page for browsers, to which `/` leads them ([`console`]) |
 //!
 //! Anything else is 404; other methods than GET and HEAD are 405.
 //!
@@ -27,6 +28,7 @@
 
 pub mod backup;
 mod client;
+mod console;
 pub(crate) mod gauges;
 mod guard;
 pub mod health;
@@ -173,6 +175,7 @@ fn routes(node: Arc<dyn AdminNode>) -> Router {
         .route("/restore/rows", route_post(restore::rows))
         .route("/shards", route_get(shards::show).post(shards::order))
         .route("/upgrade", route_get(upgrade::show).post(upgrade::order))
+        .merge(console::routes())
         .fallback(not_found)
         .with_state(node)
 }

@@ -1,0 +1,85 @@
+//! The console: one page that shows `/overview` in a browser.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `page.html`, `style.css`, `icon.svg` | the layout and the colours |
+//! | `main.js` | joins the others; pause, theme, and the age of the picture |
+//! | `poll.js` | asks for `/overview` while the page is visible |
+//! | `history.js` | the last minutes of load, across splits and merges |
+//! | `strip.js`, `paint.js` | the key range: selection and zoom; its canvas |
+//! | `panels.js` | verdict, tables and lists |
+//! | `dom.js`, `format.js` | elements, and numbers as text |
+//!
+//! Invariants:
+//!
+//! * The files are served as they are written, and load nothing from other hosts.
+//! * All addresses are relative, so that a proxy may serve the page below a prefix.
+//! * Clients choose keys and names. These become text, never markup, and [`POLICY`] enforces that.
+//! * The page only reads. It needs the same right as `/overview`.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::{HeaderMap, HeaderValue, header};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+
+use super::AdminNode;
+
+/// With the last two rules, browsers refuse `innerHTML` and its relatives.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'; trusted-types 'none'";
+
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+/// Path, media type and contents.
+const FILES: [(&str, &str, &str); 11] = [
+    ("/console", "text/html; charset=utf-8", include_str!("page.html")),
+    ("/console/style.css", "text/css; charset=utf-8", include_str!("style.css")),
+    ("/console/icon.svg", "image/svg+xml", include_str!("icon.svg")),
+    ("/console/dom.js", SCRIPT, include_str!("dom.js")),
+    ("/console/format.js", SCRIPT, include_str!("format.js")),
+    ("/console/history.js", SCRIPT, include_str!("history.js")),
+    ("/console/main.js", SCRIPT, include_str!("main.js")),
+    ("/console/paint.js", SCRIPT, include_str!("paint.js")),
+    ("/console/panels.js", SCRIPT, include_str!("panels.js")),
+    ("/console/poll.js", SCRIPT, include_str!("poll.js")),
+    ("/console/strip.js", SCRIPT, include_str!("strip.js")),
+];
+
+/// The page, its files, and the ways to it.
+pub(super) fn routes() -> Router<Arc<dyn AdminNode>> {
+    let ways = Router::new()
+        // Other methods get 404, as on every unknown path.
+        .route("/", get(root).fallback(super::not_found))
+        .route("/console/", get(async || Redirect::temporary("../console")));
+    FILES.into_iter().fold(ways, |routes, (path, kind, contents)| {
+        routes.route(path, get(async move || file(kind, contents)))
+    })
+}
+
+fn file(kind: &'static str, contents: &'static str) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, kind),
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        // After an upgrade, files of two releases must not meet.
+        (header::CACHE_CONTROL, "no-cache"),
+    ];
+    (headers, contents).into_response()
+}
+
+/// Leads browsers to the console. Programs get the list of paths.
+async fn root(headers: HeaderMap) -> Response {
+    let accepted = headers.get(header::ACCEPT).and_then(|kinds| kinds.to_str().ok());
+    // Some HTTP libraries accept HTML by default, but only browsers name XHTML too.
+    let is_browser = accepted
+        .is_some_and(|kinds| kinds.contains("text/html") && kinds.contains("application/xhtml"));
+    let mut response = match is_browser {
+        true => Redirect::temporary("console").into_response(),
+        false => super::not_found().await,
+    };
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept"));
+    response
+}

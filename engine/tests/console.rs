@@ -1,0 +1,225 @@
+//! The console: its routes, and the page in a real browser in front of three processes.
+//!
+//! `SCREENSHOTS=FOLDER` saves pictures of the page.
+
+mod browser;
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::cli::process::{Node, free_addresses, run_with};
+use browser::Browser;
+
+/// In the first shard.
+const HOSTILE_KEY: &str = "<img src=x onerror=alert(1)>";
+const HOSTILE_NAME: &str = "<script>alert(2)</script><b>a-name-that-is-much-wider-than-a-phone</b>";
+
+// Keys of the keyboard, as WebDriver names them.
+const TAB: &str = "\u{e004}";
+const ENTER: &str = "\u{e007}";
+const ESCAPE: &str = "\u{e00c}";
+const END: &str = "\u{e010}";
+const LEFT: &str = "\u{e012}";
+
+/// The whole response to a request with one header.
+fn request(node: &Node, line: &str, header: &str) -> String {
+    let mut stream = TcpStream::connect(&node.admin).unwrap();
+    write!(stream, "{line} HTTP/1.0\r\n{header}\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+#[test]
+fn only_browsers_are_led_to_the_console_and_only_users_get_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::serve(dir.path(), &[]);
+    node.await_ready();
+    let browser = "Accept: text/html,application/xhtml+xml,*/*;q=0.8";
+    for (line, header, wanted) in [
+        ("GET /", browser, "\r\nlocation: console\r\n"),
+        ("GET /console/", browser, "\r\nlocation: ../console\r\n"),
+        ("GET /console", browser, "\r\ncontent-security-policy: default-src 'none';"),
+        ("GET /console/main.js", browser, "\r\ncontent-type: text/javascript"),
+        ("GET /console/mod.rs", browser, " 404 "),
+        ("POST /console", browser, " 405 "),
+        ("POST /", browser, " 404 "),
+        ("GET /", "Accept: */*", r#""error":"not found""#),
+        ("GET /", "Accept: text/html, image/gif, */*; q=.2", r#""error":"not found""#),
+    ] {
+        let response = request(&node, line, header);
+        assert!(response.contains(wanted), "{line}, {header}: {response}");
+    }
+    assert_eq!(node.redis("ACL SETUSER default resetpass >secret"), "+OK\r\n");
+    node.await_body("/console", "log in");
+    assert_eq!(node.get("/console/main.js").code, 401);
+}
+
+#[test]
+#[ignore = "needs chromium and chromedriver"]
+fn the_console_shows_a_cluster_through_load_a_split_and_failures() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, _second, third] = start_cluster(dir.path());
+    let browser = Browser::start(&dir.path().join("browser"));
+    let origin = format!("http://{}/", first.admin);
+    browser.resize(1440, 1000);
+    browser.open(&origin);
+    browser.await_text("#verdict", "Healthy: survives the loss of 1 node");
+    browser.await_text("#totals", "4 shards");
+
+    let load = start_load(&first);
+    load_appears_and_what_clients_chose_stays_text(&browser);
+    browser.save_screenshot("load");
+    the_keyboard_selects_shards(&browser);
+    selection_and_history_survive_a_split(&browser, &first);
+    it_fits_a_phone_and_follows_the_theme(&browser);
+    let requests = browser.requests();
+    assert!(requests.contains(&format!("{origin}overview")), "{requests:?}");
+    assert!(requests.iter().all(|url| url.starts_with(&origin)), "{requests:?}");
+    drop(load);
+    a_hidden_page_asks_for_nothing(&browser, &first);
+
+    third.process.end_by(Signal::KILL);
+    browser.await_text("#verdict", "Degraded");
+    browser.await_true("$('#nodes tbody tr:nth-child(3) .dot.bad') !== null");
+    browser.await_text("#events", "was silent");
+    browser.save_screenshot("failover");
+    assert_eq!(browser.errors(), [json!(null); 0]);
+
+    a_user_who_may_only_read_logs_in(&browser, &first);
+    first.process.end_by(Signal::KILL);
+    browser.await_text("#notice", "Node 1 does not answer. This picture is");
+    browser.await_true("document.title.startsWith('No answer')");
+    browser.save_screenshot("no-answer");
+}
+
+/// Three nodes with four shards, of which the third node leads at least one.
+fn start_cluster(dir: &Path) -> [Node; 3] {
+    let [a, b, c] = free_addresses();
+    let peers = format!("1={a},2={b},3={c}");
+    let nodes = ["1", "2", "3"].map(|id| {
+        Node::serve(&dir.join(id), &["--node-id", id, "--peers", &peers, "--split-at", "g,n,t"])
+    });
+    nodes.iter().for_each(Node::await_ready);
+    nodes[2].await_body("/status", r#""role":"leader""#);
+    nodes
+}
+
+/// Writes the hostile key some hundred times a second, until the result is dropped.
+fn start_load(node: &Node) -> mpsc::Sender<()> {
+    let mut stream = TcpStream::connect(&node.resp).unwrap();
+    let mut replies = BufReader::new(stream.try_clone().unwrap()).lines();
+    let (running, ended) = mpsc::channel();
+    std::thread::spawn(move || {
+        write!(stream, "CLIENT SETNAME {HOSTILE_NAME}\r\n").unwrap();
+        assert_eq!(replies.next().unwrap().unwrap(), "+OK");
+        let writes = format!("SET \"{HOSTILE_KEY}\" value\r\n").repeat(20);
+        while ended.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
+            stream.write_all(writes.as_bytes()).unwrap();
+            replies.by_ref().take(20).for_each(drop);
+        }
+    });
+    running
+}
+
+fn load_appears_and_what_clients_chose_stays_text(browser: &Browser) {
+    browser.await_true("/^[1-9]/.test($('#figure-writes dd').innerText)");
+    browser.await_text("#waterfall", "replicate");
+    browser.await_text("#keys", HOSTILE_KEY);
+    browser.await_text("#clients", HOSTILE_NAME);
+    browser.await_text("#shard", "busiest");
+    assert_eq!(browser.evaluate("$('main img, main script, main b')"), json!(null));
+    // The newest load of the first shard is darker than that of the last. A copy is read, of which Chromium does not warn.
+    browser.await_true(
+        "(() => {
+            const { width, height } = $('#strip');
+            const copy = new OffscreenCanvas(width, height).getContext('2d', { willReadFrequently: true });
+            copy.drawImage($('#strip'), 0, 0);
+            const red = (share) => copy.getImageData(width * share, height - 181, 1, 1).data[0];
+            return red(0.2) < red(0.9) - 100;
+        })()",
+    );
+}
+
+fn the_keyboard_selects_shards(browser: &Browser) {
+    // Past pause, theme and the measures.
+    browser.press(&TAB.repeat(4));
+    assert_eq!(browser.evaluate("document.activeElement.id"), "strip");
+    browser.press(END);
+    browser.await_text("#shard h3", "Shard 4");
+    browser.press(LEFT);
+    browser.await_text("#shard h3", "Shard 3");
+    let spoken = browser.evaluate("$('#strip').ariaValueText");
+    assert!(spoken.as_str().unwrap().starts_with("Shard 3 from n, "), "{spoken}");
+    browser.press(ESCAPE);
+    browser.await_text("#shard h3", "Shard 1");
+    browser.press(&format!("{TAB}kiwi"));
+    browser.await_text("#shard h3", "Shard 2");
+}
+
+fn selection_and_history_survive_a_split(browser: &Browser, node: &Node) {
+    let split = run_with(&["shard", "split", "--at", "j", "--admin-addr", &node.admin]);
+    assert_eq!(split.code, Some(0), "{split:?}");
+    browser.await_text("#totals", "5 shards");
+    browser.await_true("$('#strip').ariaValueText.includes(' from j, ')");
+    assert_eq!(browser.evaluate("document.activeElement.id"), "find");
+
+    // The second shard is split, and the last two are merged. As text, `\xff` would sort before `a`.
+    let mapped = browser.evaluate(
+        r"import('./console/history.js').then(({ History }) => {
+            const history = new History();
+            const add = (...starts) => history.add({ waterfall: [], shards: starts.map(
+                (start, at) => ({ start, reads: 0, writes: 2 ** at, lag_entries: 0, leader: 1 })) });
+            add('', 'a', 'm', '\\xff');
+            const [old] = history.samples;
+            add('', 'a', 'c', 'm');
+            return [...history.values(old, 'requests')];
+        })",
+    );
+    assert_eq!(mapped, json!([1, 2, 2, 12]));
+}
+
+fn it_fits_a_phone_and_follows_the_theme(browser: &Browser) {
+    browser.await_text("#clients", HOSTILE_NAME);
+    browser.resize(390, 844);
+    browser.await_true("$('#strip').width < 390");
+    assert_eq!(browser.evaluate("document.documentElement.scrollWidth"), 390);
+    browser.save_screenshot("phone");
+    browser.resize(1440, 1000);
+
+    let is_dark = "parseInt(getComputedStyle(document.body).backgroundColor.slice(4)) < 50";
+    assert_eq!(browser.evaluate(is_dark), false);
+    let dark = json!({ "features": [{ "name": "prefers-color-scheme", "value": "dark" }] });
+    browser.devtools("Emulation.setEmulatedMedia", &dark);
+    browser.await_true(is_dark);
+    browser.save_screenshot("dark");
+    browser.evaluate("$('#theme').focus()");
+    browser.press(ENTER);
+    browser.await_true(&format!("!({is_dark})"));
+}
+
+fn a_hidden_page_asks_for_nothing(browser: &Browser, node: &Node) {
+    browser.command("window/minimize", &json!({}));
+    browser.await_true("document.hidden && document.title.startsWith('Paused')");
+    browser.requests();
+    // A visible page would ask as often meanwhile.
+    (0..2).for_each(|_| assert_eq!(node.get("/overview").code, 200));
+    assert_eq!(browser.requests(), [""; 0]);
+    browser.command("window/maximize", &json!({}));
+    browser.await_text("#connection", "Live");
+}
+
+fn a_user_who_may_only_read_logs_in(browser: &Browser, node: &Node) {
+    browser.open("about:blank");
+    assert_eq!(node.redis("ACL SETUSER viewer on >secret +flotilla.metrics"), "+OK\r\n");
+    assert_eq!(node.redis("ACL SETUSER default resetpass >other"), "+OK\r\n");
+    node.await_body("/console", "log in");
+    browser.open(&format!("http://viewer:secret@{}/console", node.admin));
+    browser.await_text("#verdict", "Degraded");
+}

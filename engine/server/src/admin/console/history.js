@@ -28,6 +28,12 @@ export function sum(items, valueOf) {
   return items.reduce((total, item) => total + valueOf(item), 0);
 }
 
+function added(left, right) {
+  const sums = left.slice();
+  for (let at = 0; at < sums.length; at += 1) sums[at] += right[at];
+  return sums;
+}
+
 export class History {
   /** Oldest first. */
   samples = [];
@@ -61,17 +67,19 @@ export class History {
 
   /** The values of `sample` for the present shards. `measure` is one of its columns, or "requests". */
   values(sample, measure) {
-    const then = measure === "requests" ? sample.reads.map((reads, at) => reads + sample.writes[at]) : sample[measure];
-    if (sample.starts === this.starts) return then;
-    const now = new Float32Array(this.starts.length);
-    let first = 0;
-    this.starts.forEach((start, index) => {
-      const end = this.starts[index + 1];
-      while (first + 1 < then.length && sample.starts[first + 1] <= start) first += 1;
-      for (let old = first; old < then.length && (end === undefined || sample.starts[old] < end); old += 1) {
-        now[index] += then[old];
-      }
-    });
+    const then = measure === "requests" ? added(sample.reads, sample.writes) : sample[measure];
+    const [former, present] = [sample.starts, this.starts];
+    if (former === present) return then;
+    // Walks along both lists, and adds each former shard to each present one that it overlaps.
+    const now = new Float32Array(present.length);
+    for (let old = 0, index = 0; old < former.length && index < present.length;) {
+      now[index] += then[old];
+      const oldEnd = former[old + 1];
+      const end = present[index + 1];
+      const endsFirst = oldEnd !== end && (end === undefined || oldEnd < end);
+      if (endsFirst || oldEnd === end) old += 1;
+      if (!endsFirst) index += 1;
+    }
     return now;
   }
 

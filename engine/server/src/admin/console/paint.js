@@ -169,7 +169,7 @@ export class Painter {
         return columns;
       };
       const values = highest(this.history.values(sample, measure));
-      const leaderless = sample.leaderless.includes(1) ? highest(this.history.values(sample, "leaderless")) : [];
+      const leaderless = sample.leaderless.includes(1) ? highest(this.history.values(sample, "leaderless")) : null;
       const mean = values.reduce((total, value) => total + value) / this.columns;
       // Even load gets a colour from the middle: only shards that stand out get the strongest.
       this.#cache.set(sample, { values, leaderless, scale: Math.max(...values, 3 * mean) });
@@ -186,12 +186,14 @@ export class Painter {
     // A pixel for each column, stretched afterwards: a rectangle for each of 100,000 cells would be slow.
     const image = new ImageData(this.columns, LOAD_HEIGHT);
     const pixels = new Uint32Array(image.data.buffer).fill(pixel(colours.sunken));
+    const line = new Uint32Array(this.columns);
     const bad = pixel(colours.bad);
     for (const sample of samples) {
       const { values, leaderless } = this.#columnsOf(sample);
-      // The root keeps light load visible beside a hot shard.
-      const line = Uint32Array.from(values, (value, column) =>
-        leaderless[column] ? bad : this.shades[Math.ceil(Math.sqrt(value / scale) * (SHADES - 1))]);
+      for (let column = 0; column < line.length; column += 1) {
+        // The root keeps light load visible beside a hot shard.
+        line[column] = leaderless?.[column] ? bad : this.shades[Math.ceil(Math.sqrt(values[column] / scale) * (SHADES - 1))];
+      }
       for (let y = yOf(sample.to); y < yOf(sample.from); y += 1) pixels.set(line, y * this.columns);
     }
     this.#stretch(image);

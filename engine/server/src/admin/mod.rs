@@ -175,7 +175,7 @@ fn routes(node: Arc<dyn AdminNode>) -> Router {
         .route("/restore/rows", route_post(restore::rows))
         .route("/shards", route_get(shards::show).post(shards::order))
         .route("/upgrade", route_get(upgrade::show).post(upgrade::order))
-        .merge(console::routes())
+        .merge(console::routes(not_found))
         .fallback(not_found)
         .with_state(node)
 }

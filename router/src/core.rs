@@ -5,7 +5,7 @@
 use crate::environment::Environment;
 use crate::error::RouteError;
 use crate::forward::alarm::Alarm;
-use crate::forward::questions::{Answers, Positions, Questions, Topic};
+use crate::forward::questions::{AdminAnswers, Answers, Positions, Questions, Topic};
 use crate::forward::table::Forwards;
 use crate::metrics::RouterMetrics;
 use crate::nodes::view::ClusterView;
@@ -21,6 +21,7 @@ use crate::transaction::state::Transactions;
 use crate::upgrade::Report;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
+use flotilla_shard::diagnosis::Diagnosis;
 use flotilla_shard::{Budget, Descriptor, FORMAT_10, GroupId, META_GROUP, NodeId, Request};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,6 +79,10 @@ pub(crate) struct RouterCore {
     pub(crate) positions: ArcSwapOption<Arc<dyn Positions>>,
     /// Answers the questions of other nodes' servers; empty until a server runs here.
     pub(crate) answers: ArcSwapOption<Arc<dyn Answers>>,
+    /// Answers those of their admin servers; empty unless one runs here.
+    pub(crate) admin_answers: ArcSwapOption<Arc<dyn AdminAnswers>>,
+    /// What the node remembers for its operators; `None` in simulations, and in clients without data.
+    pub(crate) diagnosis: Option<Arc<Diagnosis>>,
     /// Number of requests that have not ended.
     pub(crate) in_flight: InFlight,
     /// Set by [`Router::refuse_new`](crate::Router::refuse_new), for good.
@@ -105,6 +110,7 @@ impl RouterCore {
     ) -> Arc<RouterCore> {
         Arc::new(RouterCore {
             options,
+            diagnosis: lanes.diagnosis(),
             lanes,
             transport,
             budget,
@@ -130,6 +136,7 @@ impl RouterCore {
             question_last: AtomicU64::new(0),
             positions: ArcSwapOption::empty(),
             answers: ArcSwapOption::empty(),
+            admin_answers: ArcSwapOption::empty(),
             in_flight: InFlight::default(),
             is_stopping: AtomicBool::new(false),
             is_unfit: AtomicBool::new(false),

@@ -483,6 +483,7 @@ impl Borrowed<'_> {
             origin: Origin::default(),
             consistency: Consistency::Local,
             entered: now,
+            sent: now,
             deadline: now + timeout,
             is_meta: false,
         };

@@ -26,6 +26,7 @@
 #![forbid(unsafe_code)]
 
 pub mod access;
+pub mod admin_questions;
 pub mod bootstrap;
 pub mod change_users;
 pub mod client;

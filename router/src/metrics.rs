@@ -35,6 +35,11 @@ impl Outcome {
         "abandoned",
     ];
 
+    /// Its name in metrics.
+    pub(crate) fn name(self) -> &'static str {
+        Outcome::NAMES[self as usize]
+    }
+
     pub(crate) fn of<T>(result: &Result<T, RouteError>) -> Outcome {
         match result {
             Ok(_) => Outcome::Ok,
@@ -84,6 +89,11 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
+    /// Its name in metrics.
+    pub(crate) fn name(self) -> &'static str {
+        Cause::NAMES[self as usize]
+    }
+
     const NAMES: [&'static str; 17] = [
         "not_leader",
         "no_leader",

@@ -11,8 +11,8 @@
 //! What is absent: repetition. A question is lost with the connection on which it was sent.
 
 use crate::core::RouterCore;
-pub use crate::forward::questions::Answers;
-use crate::forward::questions::Topic;
+use crate::forward::questions::{ADMIN_QUESTION, Topic};
+pub use crate::forward::questions::{AdminAnswers, Answers};
 use crate::peer::PeerMessage;
 use crate::router::Router;
 use bytes::Bytes;
@@ -82,6 +82,16 @@ impl RouterCore {
     ) -> Option<PeerMessage> {
         if RouterCore::is_for_survivors(&question) {
             self.answer_later(from, id, question);
+            return None;
+        }
+        if question.first() == Some(&ADMIN_QUESTION)
+            && let Some(answers) = &*self.admin_answers.load()
+        {
+            let transport = self.transport.clone();
+            // If it is lost, this node counts as silent.
+            let respond =
+                move |answer| drop(transport.send(from, vec![PeerMessage::Answer { id, answer }]));
+            answers.answer(question.slice(1..), Box::new(respond));
             return None;
         }
         let answers = self.answers.load();

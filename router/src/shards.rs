@@ -2,12 +2,14 @@
 //!
 //! A running node implements it by [`Lanes`]; tests and simulations have their own.
 
+use flotilla_shard::diagnosis::Diagnosis;
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
     Answer, Descriptor, GroupId, GroupMessage, LaneHeartbeat, Lanes, NodeId, Operation, Overdue,
     Request, SnapshotMessage,
 };
 use futures_util::future::BoxFuture;
+use std::sync::Arc;
 use tokio::runtime::Handle;
 
 /// The replicas on this node.
@@ -64,9 +66,17 @@ pub trait LocalShards: Send + Sync + 'static {
     fn found(&self, descriptor: Descriptor) {
         let _ = descriptor;
     }
+    /// What the node remembers for its operators, if it does.
+    fn diagnosis(&self) -> Option<Arc<Diagnosis>> {
+        None
+    }
 }
 
 impl LocalShards for Lanes {
+    fn diagnosis(&self) -> Option<Arc<Diagnosis>> {
+        Some(Lanes::diagnosis(self).clone())
+    }
+
     fn submit(&self, request: Request) {
         Lanes::submit(self, request);
     }

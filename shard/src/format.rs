@@ -18,6 +18,7 @@
 //! | 15 | transactions over several shards: their steps in logs, their locks in shard records; batches with conditions |
 //! | 16 | shards that split and merge: handovers in logs and shard records; what the planner and idle shards send |
 //! | 17 | batches with counters; watched ranges and their latest changes in logs and shard records; clients without data |
+//! | 18 | frames only: questions of admin servers to each other |
 //!
 //! No release reads 2 to 9 as its newest format, and shards rise from 1 to 10 in one step.
 //! [`FORMAT_FOUNDED`] is the only one of them in data.
@@ -70,14 +71,17 @@ pub const FORMAT_WITH_WATCHES: Format = 17;
 /// From this format on nodes serve clients without data on their peer ports.
 pub const FORMAT_WITH_CLIENTS: Format = 17;
 
+/// From this format on admin servers ask each other on behalf of operators. Frames only.
+pub const FORMAT_WITH_ADMIN_QUESTIONS: Format = 18;
+
 /// The highest format of logs and stores that this release reads and writes.
 pub const FORMAT_NEWEST: Format = FORMAT_WITH_WATCHES;
 
 /// The highest format whose frames this release reads.
-pub const FRAMES_NEWEST: Format = FORMAT_WITH_CLIENTS;
+pub const FRAMES_NEWEST: Format = FORMAT_WITH_ADMIN_QUESTIONS;
 
 /// The formats that changed only frames. A node that reads one stores the latest format before it.
-const FRAMES_ONLY: [Format; 1] = [FORMAT_WITH_INQUIRIES];
+const FRAMES_ONLY: [Format; 2] = [FORMAT_WITH_INQUIRIES, FORMAT_WITH_ADMIN_QUESTIONS];
 
 /// True if data of this format may exist and this release reads it.
 pub fn is_readable(format: Format) -> bool {
@@ -103,7 +107,7 @@ mod tests {
     /// Also for other releases: a node that reads up to 11 has never marked more than 10.
     #[test]
     fn formats_of_frames_are_never_stored() {
-        for (reads, stores) in [(1, 1), (10, 10), (11, 10), (12, 12)] {
+        for (reads, stores) in [(1, 1), (10, 10), (11, 10), (12, 12), (18, 17)] {
             assert_eq!(stored_format(reads), stores);
         }
         assert_eq!([1, 10, 12].map(frames_format), [1, 11, 12]);

@@ -18,6 +18,7 @@
 //! | `snapshot` | sending rows to followers that the log cannot bring up to date |
 //! | `birth`, `inventory`, `lifecycle` | replicas that begin and end on a node |
 //! | `recovery` | from the data on disk to a replica that can start |
+//! | `diagnosis` | events, slow requests and hot keys, for operators |
 //! | `usage` | what the process takes from its machine |
 //!
 //! What is absent: other shards, routing, and the network beyond the [`outbox::Outbox`] trait.
@@ -31,6 +32,7 @@ pub mod codec;
 pub mod command;
 mod demand;
 pub mod descriptor;
+pub mod diagnosis;
 pub mod format;
 mod grant;
 pub mod heartbeats;
@@ -71,10 +73,10 @@ pub use flotilla_raft::{Message, ReplicaId};
 pub use flotilla_storage::store::{PinnedChunk, Row};
 pub use flotilla_storage::{GroupId, KeyRange};
 pub use format::{
-    FORMAT_10, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_CLIENTS,
-    FORMAT_WITH_INQUIRIES, FORMAT_WITH_LIMITS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS,
-    FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS, FORMAT_WITH_WATCHES, FRAMES_NEWEST, Format,
-    frames_format, is_readable, stored_format,
+    FORMAT_10, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_ADMIN_QUESTIONS,
+    FORMAT_WITH_CLIENTS, FORMAT_WITH_INQUIRIES, FORMAT_WITH_LIMITS, FORMAT_WITH_LONG_ENTRIES,
+    FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS, FORMAT_WITH_WATCHES,
+    FRAMES_NEWEST, Format, frames_format, is_readable, stored_format,
 };
 pub use heartbeats::{
     Contact, Cover, Departures, LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness,

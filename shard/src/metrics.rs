@@ -5,21 +5,22 @@
 //! (proposal to applied).
 
 use crate::admission::{Budget, Part, Rule};
+use crate::diagnosis::WriteTiming;
 use prometheus::{
     Counter, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
     Registry, exponential_buckets,
 };
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// What a replica reports for the metrics.
 #[derive(Clone, Copy, Debug)]
 pub enum Observed {
     /// Durations of a write.
     Write {
-        /// From admission to the proposal.
-        queued: Duration,
-        /// From the proposal until this replica has applied the entry.
-        committed: Duration,
+        /// When it entered the node.
+        entered: Instant,
+        /// Its later moments.
+        timing: WriteTiming,
     },
     /// Duration of a read.
     Read {
@@ -101,7 +102,9 @@ impl ShardMetrics {
     /// Records what a replica has reported.
     pub(crate) fn observe(&self, observed: Observed) {
         match observed {
-            Observed::Write { queued, committed } => {
+            Observed::Write { entered, timing } => {
+                let queued = timing.proposed.saturating_duration_since(entered);
+                let committed = timing.applied.saturating_duration_since(timing.proposed);
                 self.write_queued.observe(queued.as_secs_f64());
                 self.write_committed.observe(committed.as_secs_f64());
             }

@@ -27,9 +27,11 @@ use crate::backup::BackupError;
 use crate::builder::Builder;
 use crate::engine::Engine;
 use crate::node::Node;
+use crate::nodes::ClusterNodes;
 use crate::scripts::Scripts;
 use flotilla_router::Router;
 use flotilla_router::tls::Tls;
+use flotilla_shard::Lanes;
 use std::path::Path;
 
 /// Lets an engine use certificates that its servers use too. If they ask for a password, its peer port must not offer a way
@@ -56,6 +58,12 @@ pub trait Host {
 
     /// Keys that the first node's leaders have removed because they had expired.
     fn expired_keys(&self) -> u64;
+
+    /// The lanes of the first node, which also have its diagnosis; `None` for a client.
+    fn lanes(&self) -> Option<&Lanes>;
+
+    /// Replicas that still have to move because nodes join, are drained or were given up, as far as this node knows.
+    fn replicas_to_move(&self) -> usize;
 
     /// True if the node has halted: its requests would wait until their deadlines.
     fn is_halted(&self) -> bool;
@@ -94,6 +102,15 @@ impl Host for Engine {
 
     fn expired_keys(&self) -> u64 {
         self.first_node().map_or(0, Node::expired_keys)
+    }
+
+    fn lanes(&self) -> Option<&Lanes> {
+        self.first_node().map(Node::lanes)
+    }
+
+    fn replicas_to_move(&self) -> usize {
+        let changes = self.first_node().and_then(|node| node.node_changes().ok());
+        changes.map_or(0, |changes| ClusterNodes::left_to_move(&changes))
     }
 
     fn is_halted(&self) -> bool {

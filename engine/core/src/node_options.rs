@@ -95,6 +95,10 @@ pub struct NodeOptions {
     pub disk_reserve_bytes: u64,
     /// A journal write that takes longer moves leaderships to nodes with faster disks.
     pub disk_stall_max: Duration,
+    /// A request that takes this long is recorded as slow.
+    pub slow_after: Duration,
+    /// The log names the keys of slow requests.
+    pub log_keys: bool,
     /// Log that is kept for followers that lag behind, over all shards.
     pub log_retain_bytes: u64,
     /// Bandwidth limit for sending snapshots, in bytes per second.
@@ -165,6 +169,8 @@ impl NodeOptions {
             value_bytes_max: VALUE_BYTES_MAX,
             disk_reserve_bytes: 256 << 20,
             disk_stall_max: Duration::from_secs(1),
+            slow_after: flotilla_shard::diagnosis::SLOW_AFTER,
+            log_keys: false,
             log_retain_bytes: 1 << 30,
             snapshot_bytes_per_second: 64 << 20,
             clock_skew_max: Duration::from_secs(2),
@@ -268,6 +274,19 @@ impl Builder {
     /// this. Default: 1 second.
     pub fn disk_stall_max(mut self, stall: Duration) -> Builder {
         self.options.disk_stall_max = stall;
+        self
+    }
+
+    /// Counts requests that take this long as slow: they are in a metric, some in the log, and the latest in
+    /// `SLOWLOG`. Default: 100 milliseconds.
+    pub fn slow_after(mut self, time: Duration) -> Builder {
+        self.options.slow_after = time;
+        self
+    }
+
+    /// Lets the log name the keys of slow requests. Default: it does not.
+    pub fn log_keys(mut self, log_keys: bool) -> Builder {
+        self.options.log_keys = log_keys;
         self
     }
 

@@ -108,6 +108,22 @@ impl ClusterNodes {
         }
     }
 
+    /// The replicas that have to move by the list that is known here. One that leaves a node may go to one that joins.
+    pub(crate) fn left_to_move(changes: &NodeChanges) -> usize {
+        let list = changes.known();
+        // Counting takes time in proportion to the shards, and is asked for by each scrape.
+        let is_settled = |state| matches!(state, MemberState::Member | MemberState::Removed);
+        if list.nodes.values().all(|node| is_settled(node.state)) {
+            return 0;
+        }
+        let nodes = ClusterNodes::of(changes, &list, &BTreeMap::new()).nodes;
+        let sum = |joins: bool| -> usize {
+            let nodes = nodes.iter().filter(|node| (node.state == MemberState::Joining) == joins);
+            nodes.map(|node| node.left_to_move).sum()
+        };
+        sum(true).max(sum(false))
+    }
+
     /// Executes `order`, and returns the new list.
     pub(crate) async fn order(
         changes: &NodeChanges,

@@ -4,6 +4,7 @@ use crate::engine::Engine;
 use crate::host::Host;
 use flotilla_redis::{NodeAccess, ServedNode, ServerFacts, ServerInfo, Subscriptions};
 use flotilla_router::users::Users;
+use flotilla_shard::diagnosis::Diagnosis;
 use flotilla_shard::{FORMAT_10, FORMAT_WITH_USERS, Role, ShardStatus};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,6 +30,10 @@ impl ServedNode for Engine {
 impl ServerInfo for Engine {
     fn subscriptions(&self) -> Arc<Subscriptions> {
         self.scripts().map(|scripts| scripts.0.subscriptions().clone()).unwrap_or_default()
+    }
+
+    fn diagnosis(&self) -> Arc<Diagnosis> {
+        self.lanes().map(|lanes| lanes.diagnosis().clone()).unwrap_or_default()
     }
 
     fn host(&self) -> String {

@@ -2,6 +2,7 @@
 
 use super::pubsub::Subscriptions;
 use flotilla_router::users::{UserList, Users};
+use flotilla_shard::diagnosis::Diagnosis;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -43,6 +44,11 @@ pub trait ServerInfo: Send + Sync + 'static {
 
     /// What the clients of the node listen to. Asked once.
     fn subscriptions(&self) -> Arc<Subscriptions> {
+        Arc::default()
+    }
+
+    /// What the node remembers for its operators. Asked once.
+    fn diagnosis(&self) -> Arc<Diagnosis> {
         Arc::default()
     }
 

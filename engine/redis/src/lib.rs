@@ -42,3 +42,4 @@ pub use server::{LoadingServer, NodeAccess, RespServer, ServedNode, StartError, 
 
 #[cfg(test)]
 mod tests;
+pub use state::clients::ClientCount;

@@ -25,6 +25,8 @@ impl Served {
                 Engine::builder(directory.path())
                     .split_at(["c", "k", "n"])
                     .request_timeout(REQUEST_TIMEOUT)
+                    // Else a busy machine would decide what `SLOWLOG` says.
+                    .slow_after(REQUEST_TIMEOUT * 2)
                     .start(),
             )
             .expect("the engine starts");

@@ -103,6 +103,7 @@ impl Inbound for RouterInbound {
                         origin: body.origin,
                         deadline: now + body.timeout.min(TIMEOUT_MAX),
                         entered: now,
+                        sent: now,
                         permit,
                         reply: Reply::Peer { node: from, id },
                     });

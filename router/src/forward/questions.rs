@@ -28,6 +28,16 @@ pub trait Answers: Send + Sync {
     fn answer(&self, question: Bytes) -> Bytes;
 }
 
+/// The first byte of a question of an admin server.
+pub(crate) const ADMIN_QUESTION: u8 = 96;
+
+/// Answers the questions of other nodes' admin servers.
+pub trait AdminAnswers: Send + Sync {
+    /// Calls `respond` with the answer, perhaps later; with nothing if there is none. Called on transport threads:
+    /// must not block.
+    fn answer(&self, question: Bytes, respond: Box<dyn FnOnce(Bytes) + Send>);
+}
+
 /// What a question is about, by which its answer is recognized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {

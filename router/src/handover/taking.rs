@@ -15,6 +15,7 @@ use crate::error::RouteError;
 use crate::metrics::HandoverEnd;
 use crate::peer::PeerMessage;
 use crate::route::pending::Pending;
+use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::{
     Answer, Consistency, Descriptor, HandedPiece, Handover, HandoverAnswer, HandoverOutcome,
     HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, Operation,
@@ -281,6 +282,27 @@ impl Taking {
             (false, _) => (HandoverEnd::Withdrawn, "a split or merge is withdrawn"),
         };
         tracing::info!(giver = self.giver.group.0, taker = self.taker.group.0, "{words}");
+        let (giver, taker) = (self.giver.group, self.taker.group);
+        let event = match end {
+            HandoverEnd::Merged => {
+                (EventKind::Merge, format!("has merged shard {} into shard {}", giver.0, taker.0))
+            }
+            HandoverEnd::Split => {
+                (EventKind::Split, format!("has split shard {} off shard {}", taker.0, giver.0))
+            }
+            HandoverEnd::Withdrawn => {
+                let kind =
+                    if self.handover.is_merge() { EventKind::Merge } else { EventKind::Split };
+                (
+                    kind,
+                    format!(
+                        "has withdrawn the move of keys from shard {} to shard {}",
+                        giver.0, taker.0
+                    ),
+                )
+            }
+        };
+        core.diagnosis.iter().for_each(|it| it.events.record(event.0, Some(taker), &event.1));
         core.metrics.handover_ended(end);
         self.look_at_taker().await.map(|_| Break(()))
     }

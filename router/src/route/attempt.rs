@@ -12,7 +12,7 @@ use flotilla_shard::{
     Admission, Answer, Consistency, Epoch, GroupId, NodeId, Operation, Origin, Permit, Refusal,
     Reply, Request,
 };
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// The channel of an attempt's reply.
@@ -48,6 +48,8 @@ pub(crate) struct Terms {
     pub(crate) origin: Origin,
     pub(crate) consistency: Consistency,
     pub(crate) entered: Instant,
+    /// When the present attempt began, or the present wait for room.
+    pub(crate) sent: Instant,
     pub(crate) deadline: Instant,
     /// The keys are those of the meta group.
     pub(crate) is_meta: bool,
@@ -68,13 +70,14 @@ impl RouterCore {
         }
     }
 
-    /// It ends.
-    pub(crate) fn note_end(&self, terms: &Terms, outcome: Outcome) {
-        if terms.is_waiting() {
-            return self.metrics.ended(terms.kind, outcome, None);
+    /// It ends. Returns the time that it took, unless it waits by design.
+    pub(crate) fn note_end(&self, terms: &Terms, outcome: Outcome) -> Option<Duration> {
+        let took = (!terms.is_waiting()).then(|| terms.entered.elapsed());
+        if took.is_some() {
+            self.in_flight.leave();
         }
-        self.in_flight.leave();
-        self.metrics.ended(terms.kind, outcome, Some(terms.entered.elapsed()));
+        self.metrics.ended(terms.kind, outcome, took);
+        took
     }
 
     /// Reserves memory for `operation` until the permit is dropped, or lets it wait for that. One shard
@@ -113,7 +116,7 @@ impl RouterCore {
         terms: &Terms,
         (node, group, epoch, permit): (NodeId, GroupId, Epoch, Permit),
     ) -> (Prepared, ReplyReceiver) {
-        let Terms { origin, consistency, entered, deadline, .. } = *terms;
+        let Terms { origin, consistency, entered, sent, deadline, .. } = *terms;
         let is_own = node == self.options.node;
         // The node that plans reads the meta group every second, also while all clients are idle.
         if !(is_own && terms.is_meta) {
@@ -130,6 +133,7 @@ impl RouterCore {
                 origin,
                 deadline,
                 entered,
+                sent,
                 permit,
                 reply,
             };

@@ -5,7 +5,7 @@
 //!   [`map`] of ranges, and [`leaders`] caches the leaders that other nodes reported. [`attempt`] builds the
 //!   attempt.
 //! * [`session`] names writes, so that a shard recognizes a repetition.
-//! * [`in_flight`] counts requests that have not ended.
+//! * [`in_flight`] counts requests that have not ended; `timing` records the slow ones.
 
 pub(crate) mod attempt;
 pub(crate) mod in_flight;
@@ -15,3 +15,4 @@ pub(crate) mod map;
 pub(crate) mod pending;
 pub(crate) mod session;
 pub(crate) mod target;
+mod timing;

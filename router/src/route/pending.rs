@@ -56,7 +56,7 @@ use crate::metrics::{Cause, Outcome};
 use crate::route::attempt::{Prepared, ReplyReceiver, Terms};
 use crate::route::session::Ticket;
 use crate::route::target::{Target, Tries};
-use bytes::Bytes;
+use crate::route::timing::{Ended, first_key};
 use flotilla_shard::{
     Admission, Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX,
     FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP, NodeId, Operation,
@@ -85,6 +85,8 @@ pub struct Pending {
     /// Keeps a write's sequence unfinished; `None` for reads, and for writes whose name the caller chose.
     ticket: Option<Ticket>,
     tries: Tries,
+    /// The time for which it has waited for room.
+    waited: Duration,
     /// The outcome of an attempt is unknown; see the table above.
     in_doubt: bool,
     /// It is a part of a transaction that was admitted.
@@ -162,7 +164,8 @@ impl Pending {
         let origin = ticket.as_ref().map(Ticket::origin).or(name).unwrap_or_default();
         let kind = operation.kind();
         let consistency = Consistency::Linearizable;
-        let terms = Terms { kind, origin, consistency, entered: now, deadline, is_meta: false };
+        let terms =
+            Terms { kind, origin, consistency, entered: now, sent: now, deadline, is_meta: false };
         core.note_start(&terms);
         Pending {
             core,
@@ -171,6 +174,7 @@ impl Pending {
             permit: None,
             ticket,
             tries: Tries::default(),
+            waited: Duration::ZERO,
             in_doubt: false,
             is_admitted: false,
             needs_locks: false,
@@ -221,6 +225,7 @@ impl Pending {
         }
         let first = self.tries.cause.is_none();
         let now = if first { self.terms.entered } else { self.core.environment.now() };
+        self.terms.sent = self.terms.sent.max(now);
         if now >= self.terms.deadline {
             self.fail(self.out_of_time());
             return None;
@@ -341,7 +346,10 @@ impl Pending {
         }
         match self.core.admit(&self.operation, group, self.terms.deadline) {
             Admission::Admitted(permit) => self.permit = Some(permit),
-            Admission::Waits(waiting) => self.state = State::Waiting(waiting),
+            Admission::Waits(waiting) => {
+                self.terms.sent = self.core.environment.now();
+                self.state = State::Waiting(waiting);
+            }
             Admission::Refused => self.fail(self.core.busy()),
         }
         self.permit.is_some()
@@ -349,7 +357,9 @@ impl Pending {
 
     /// It is this request's turn, or its place is lost.
     fn waited(&mut self, permit: Option<Permit>, until: Instant) {
-        let is_late = permit.is_none() && self.core.environment.now() >= until;
+        let now = self.core.environment.now();
+        self.waited += now.saturating_duration_since(std::mem::replace(&mut self.terms.sent, now));
+        let is_late = permit.is_none() && now >= until;
         self.permit = permit;
         match self.tries.cause {
             None | Some(Cause::Busy) if is_late => self.fail(self.core.busy()),
@@ -365,7 +375,7 @@ impl Pending {
             false => error,
         };
         // Release resources now; the caller may poll late. Others may be waiting for them.
-        self.operation = Operation::Get { key: Bytes::new() };
+        self.operation = Operation::Get { key: first_key(&self.operation) };
         if let Some(mut permit) = self.permit.take() {
             permit.note_unserved();
         }
@@ -649,8 +659,17 @@ impl Pending {
         }
         self.ticket = None;
         self.permit = None;
-        self.core.note_end(&self.terms, Outcome::of(&result));
+        self.note_end(Outcome::of(&result));
         Poll::Ready(result)
+    }
+
+    fn note_end(&self, outcome: Outcome) {
+        let took = self.core.note_end(&self.terms, outcome);
+        let is_clients = !self.is_admitted && !self.terms.is_meta && !self.is_step();
+        if let (Some(took), Some(diagnosis), true) = (took, &self.core.diagnosis, is_clients) {
+            let Pending { operation, terms, tries, waited, .. } = self;
+            Ended { operation, terms, tries, waited: *waited, took, outcome }.record(diagnosis);
+        }
     }
 }
 
@@ -712,7 +731,7 @@ impl Drop for Pending {
             if let Some(permit) = &mut self.permit {
                 permit.note_unserved();
             }
-            self.core.note_end(&self.terms, Outcome::Abandoned);
+            self.note_end(Outcome::Abandoned);
         }
     }
 }

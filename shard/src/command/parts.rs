@@ -19,6 +19,11 @@ pub struct Origin {
 }
 
 impl Origin {
+    /// Session and sequence, which tell its write from all others.
+    pub fn name(&self) -> (u64, u64) {
+        (self.session, self.sequence)
+    }
+
     pub(super) fn encode(&self, out: &mut Writer<'_>) {
         out.u64(self.session);
         out.u64(self.session_born_ms);

@@ -217,6 +217,9 @@ impl Lane {
         // that is alone gets all of them.
         let room = if batches.is_empty() { count } else { 1 };
         let mut add = |group, event| {
+            if let Event::Request(request) = &event {
+                self.shared.diagnosis.keys.note(request);
+            }
             batches.entry(group).or_insert_with(|| Vec::with_capacity(room)).push(event);
         };
         match event {
@@ -457,7 +460,7 @@ impl Lane {
                     lifecycle_events.removed(group, replica);
                 }
             }
-            perform::perform(self.number, &self.inbox, wiring, effects);
+            perform::perform(self.number, &self.inbox, wiring, &self.shared.diagnosis, effects);
         }
     }
 

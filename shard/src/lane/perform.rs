@@ -9,9 +9,12 @@ use crate::admission::responses::{LargeResponse, charge_response, is_large};
 use crate::admission::{Budget, Part};
 use crate::calls::CallBatch;
 use crate::descriptor::NodeId;
+use crate::diagnosis::Diagnosis;
 use crate::lane::{Inbox, LaneEvent, Wiring};
 use crate::outbox::{OutboundMessage, Outbox};
-use crate::replica::effects::{Effects, Event, ExpiredScan, LogRead, RowRead, SnapshotOrder};
+use crate::replica::effects::{
+    Effects, Event, ExpiredScan, LogRead, Observed, RowRead, SnapshotOrder,
+};
 use crate::replica::reads::{ColdRead, ColdReadOutcome};
 use crate::request::{Operation, Refusal};
 use std::collections::BTreeMap;
@@ -28,10 +31,16 @@ const SCANNED_ROWS_MAX: usize = 512;
 /// The delay before a retry, for a read that was deferred for too long.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-pub(crate) fn perform(lane: usize, inbox: &Arc<Inbox>, wiring: &Wiring, effects: Effects) {
+pub(crate) fn perform(
+    lane: usize,
+    inbox: &Arc<Inbox>,
+    wiring: &Wiring,
+    diagnosis: &Diagnosis,
+    effects: Effects,
+) {
     let Effects { journal, outbound, log_reads, .. } = effects;
     let Effects { row_reads, cold_reads, expired_scans, calls, .. } = effects;
-    let Effects { frozen, removed, snapshots, observed, .. } = effects;
+    let Effects { frozen, removed, snapshots, observed, happened, .. } = effects;
     let Effects { wakeups, reads_by_lease, reads_by_round, .. } = effects;
     if !journal.is_empty() {
         wiring.journal.submit(lane, journal);
@@ -53,7 +62,13 @@ pub(crate) fn perform(lane: usize, inbox: &Arc<Inbox>, wiring: &Wiring, effects:
     }
     removed.into_iter().for_each(|group| wiring.checkpoints.remove(lane, group));
     snapshots.into_iter().for_each(|order| request_snapshot(wiring, order));
-    observed.into_iter().for_each(|it| wiring.metrics.observe(it));
+    for observed in observed {
+        if let Observed::Write { timing, .. } = &observed {
+            diagnosis.write_applied(timing, wiring.journal.health_ref());
+        }
+        wiring.metrics.observe(observed);
+    }
+    happened.into_iter().for_each(|it| diagnosis.events.announce(it.kind, Some(it.group), it.text));
     wiring.metrics.wakeups.inc_by(wakeups);
     wiring.metrics.reads_by_lease.inc_by(reads_by_lease);
     wiring.metrics.reads_by_round.inc_by(reads_by_round);

@@ -3,6 +3,7 @@
 use super::Lanes;
 use super::shared::LanesShared;
 use crate::descriptor::{META_GROUP, NodeId};
+use crate::diagnosis::EventKind;
 use crate::format::Format;
 use crate::lane::{Inbox, LaneEvent};
 use crate::replica::effects::Event;
@@ -46,6 +47,11 @@ pub(super) fn set_may_lead(
         } else {
             tracing::info!("this node is eligible for leadership again");
         }
+        let text = match is_forbidden {
+            true => format!("hands its leaderships over: {reason}"),
+            false => "may lead again".to_owned(),
+        };
+        shared.diagnosis.events.record(EventKind::Leader, None, text);
         inboxes.iter().for_each(|inbox| inbox.put(LaneEvent::Eligibility));
     });
 }
@@ -56,6 +62,13 @@ impl Lanes {
     /// [`Refusal::DiskFull`](crate::Refusal::DiskFull); reads, deletes and all of Raft continue.
     pub fn set_disk_full(&self, is_full: bool) {
         let was_full = self.inner.shared.is_disk_full.swap(is_full, Relaxed);
+        if was_full != is_full {
+            let text = match is_full {
+                true => "takes no new data: its disk is full",
+                false => "takes new data again: its disk has room",
+            };
+            self.diagnosis().events.record(EventKind::Writes, None, text);
+        }
         match (was_full, is_full) {
             (false, true) => {
                 tracing::error!(
@@ -99,6 +112,11 @@ impl Lanes {
             } else {
                 tracing::info!(reason, "this node no longer prefers other nodes as leaders");
             }
+            let text = match is_reluctant {
+                true => format!("leaves leading to other nodes where they can: {reason}"),
+                false => "takes leaderships again".to_owned(),
+            };
+            self.diagnosis().events.record(EventKind::Leader, None, text);
             inner.inboxes.iter().for_each(|inbox| inbox.put(LaneEvent::Eligibility));
         });
     }

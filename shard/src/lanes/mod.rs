@@ -39,6 +39,7 @@ use shared::LanesShared;
 
 use crate::clock;
 use crate::descriptor::{Descriptor, Epoch, META_GROUP, NodeId};
+use crate::diagnosis::SnapshotProgress;
 use crate::heartbeats::LaneHeartbeat;
 use crate::lane::lifecycle_events::LifecycleEvents;
 use crate::lane::{Inbox, Lane, LaneEvent, Wiring};
@@ -392,6 +393,15 @@ impl Lanes {
 impl SnapshotSink for Lanes {
     fn snapshot_event(&self, event: SnapshotEvent) {
         self.tell(event.group(), Event::Snapshot(Box::new(event)));
+    }
+
+    fn snapshots_sent(&self, sent: Vec<(GroupId, NodeId, u64)>) {
+        let statuses = self.inner.shared.statuses.load();
+        let progress = |(group, to, sent_bytes): (GroupId, NodeId, u64)| {
+            let bytes = statuses.get(&group).map_or(0, |entry| entry.status.bytes_estimate());
+            SnapshotProgress { group, to, sent_bytes, bytes: bytes.max(sent_bytes) }
+        };
+        *self.diagnosis().snapshots.lock() = sent.into_iter().map(progress).collect();
     }
 
     fn snapshots_panicked(&self, message: &str) {

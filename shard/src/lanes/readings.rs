@@ -1,9 +1,12 @@
 //! The sizes of the shards that are led here, and the requests to them.
 
 use super::Lanes;
+use crate::diagnosis::Diagnosis;
 use crate::status::{Role, SharedStatus};
 use bytes::Bytes;
 use flotilla_storage::GroupId;
+use flotilla_storage::journal::JournalHealth;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The counters of a shard at its leader.
@@ -24,6 +27,16 @@ pub struct ShardReading {
 }
 
 impl Lanes {
+    /// What the node remembers for its operators.
+    pub fn diagnosis(&self) -> &Arc<Diagnosis> {
+        &self.inner.shared.diagnosis
+    }
+
+    /// The state of the journal; `None` before [`Lanes::open`].
+    pub fn journal(&self) -> Option<&JournalHealth> {
+        self.inner.shared.journal()
+    }
+
     /// The counters of the shards that are led here, ordered by group.
     pub fn readings(&self) -> Vec<ShardReading> {
         let reading = |entry: &SharedStatus| {

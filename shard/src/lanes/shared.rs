@@ -13,6 +13,7 @@ use super::reasons::Reasons;
 use super::stalls::Stalls;
 use crate::admission::{Account, Budget, Part};
 use crate::clock;
+use crate::diagnosis::Diagnosis;
 use crate::lane::lifecycle_events::LifecycleEvents;
 use crate::metrics::ShardMetrics;
 use crate::replica::Overdue;
@@ -92,6 +93,7 @@ impl Accounts {
 /// State that lanes and other threads share.
 pub(crate) struct LanesShared {
     pub(crate) options: LaneOptions,
+    pub(crate) diagnosis: Arc<Diagnosis>,
     pub(super) statuses: ArcSwap<BTreeMap<GroupId, SharedStatus>>,
     pub(super) changes: AtomicU64,
     /// Until this time lanes leave out no ticks.
@@ -149,6 +151,7 @@ impl LanesShared {
     pub(super) fn new(options: LaneOptions) -> LanesShared {
         LanesShared {
             options,
+            diagnosis: Arc::default(),
             statuses: ArcSwap::default(),
             changes: AtomicU64::new(0),
             requests_until: AtomicU64::new(0),
@@ -214,6 +217,10 @@ impl LanesShared {
 
     pub(super) fn expired_keys(&self) -> u64 {
         self.accounts.get().map_or(0, |accounts| accounts.metrics.expired_keys.get())
+    }
+
+    pub(super) fn journal(&self) -> Option<&JournalHealth> {
+        self.accounts.get().map(|accounts| &*accounts.journal)
     }
 
     pub(crate) fn is_halted(&self) -> bool {
@@ -396,7 +403,8 @@ impl LanesShared {
         self.log_keep_bytes.store(line, Relaxed);
         let Some(accounts) = self.accounts.get() else { return };
         accounts.metrics.log_bytes.set(i64::try_from(log_bytes).unwrap_or(i64::MAX));
-        let stalled = self.stalls.lock().observe(Instant::now(), sum.stalled);
+        let stalled =
+            self.stalls.lock().observe(Instant::now(), sum.stalled, &self.diagnosis.events);
         accounts.metrics.writes_stalled.set(i64::try_from(sum.stalled).unwrap_or(i64::MAX));
         accounts.metrics.writes_stalled_seconds.inc_by(stalled.as_secs_f64());
         accounts.count_merged();

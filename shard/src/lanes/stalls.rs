@@ -3,7 +3,10 @@
 //! Short waits are normal while much is written. A line in the log says so once they add up, at most once a
 //! minute.
 
+use crate::diagnosis::{EventKind, Events};
 use std::time::{Duration, Instant};
+
+const REASON: &str = "more is written than the disk or the processor can merge";
 
 /// The log gets a line when writes have waited for this long since the last one.
 const REPORTED_MIN: Duration = Duration::from_secs(1);
@@ -23,15 +26,15 @@ pub(super) struct Stalls {
 impl Stalls {
     /// The writes of `shards` shards wait at `now`. Returns the time that has to be counted: that since the
     /// last call, if writes waited then.
-    pub(super) fn observe(&mut self, now: Instant, shards: u64) -> Duration {
+    pub(super) fn observe(&mut self, now: Instant, shards: u64, events: &Events) -> Duration {
         let before = std::mem::replace(&mut self.counted_until, (shards > 0).then_some(now));
         let waited = before.map_or(Duration::ZERO, |before| now.saturating_duration_since(before));
         self.unreported += waited;
         if let Some(waited) = self.due_report(now) {
-            tracing::warn!(
-                waited_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX),
-                "writes have waited for the store: more is written than the disk or the processor can merge"
-            );
+            let waited_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
+            tracing::warn!(waited_ms, "writes have waited for the store: {REASON}");
+            let text = format!("has held writes back for {waited_ms} ms: {REASON}");
+            events.record(EventKind::Writes, None, text);
         }
         waited
     }
@@ -55,8 +58,11 @@ mod tests {
     #[test]
     fn time_counts_while_writes_of_any_shard_wait() {
         let (mut stalls, start) = (Stalls::default(), Instant::now());
-        let mut counted =
-            |ms, shards| stalls.observe(start + Duration::from_millis(ms), shards).as_millis();
+        let mut counted = |ms, shards| {
+            stalls
+                .observe(start + Duration::from_millis(ms), shards, &Events::default())
+                .as_millis()
+        };
         assert_eq!(counted(0, 0), 0);
         assert_eq!(counted(100, 1), 0, "they have just begun to wait");
         assert_eq!(counted(150, 3), 50);

@@ -4,13 +4,15 @@
 
 use super::Replica;
 use super::compact::compaction;
+use crate::diagnosis::WriteTiming;
 use crate::machine::apply_queue::ApplyStep;
 use crate::outbox::{GroupMessage, OutboundMessage};
 use crate::replica::effects::{Effects, LogRead, Now, Observed, RowRead, answer, refuse};
-use crate::replica::writes::proposals::Place;
+use crate::replica::writes::proposals::{PendingProposal, Place};
 use crate::request::{Answer, Refusal};
 use flotilla_raft::{self as raft, HardState};
 use flotilla_storage::journal::{Change, LogEntry, Write as JournalWrite};
+use std::time::Instant;
 
 impl Replica {
     /// Handles Raft's output, except for entries to apply, which are queued. True if something was
@@ -22,6 +24,7 @@ impl Replica {
         effects: &mut Effects,
     ) -> bool {
         if let Some(change) = ready.role_changed {
+            self.note_leader(&change, effects);
             self.role_changed(&change, effects);
         }
         if let Some(persist) = ready.persist {
@@ -39,6 +42,9 @@ impl Replica {
                 };
                 effects.outbound.push((node, OutboundMessage::Raft(message)));
             }
+        }
+        if let Some(last) = ready.apply.last() {
+            self.proposals.note_committed(last.index.0, now.instant);
         }
         self.apply_queue.extend(ready.apply, &self.machine);
         if let Some(fetch) = ready.fetch {
@@ -117,14 +123,12 @@ impl Replica {
                         let refusal = Refusal::NotLeader { leader };
                         refuse(lost.reply, lost.permit, refusal, effects);
                     });
+                    let committed = self.proposals.committed_at(place.index);
                     if let Some(waiting) = waiting {
                         let mut outcome = outcome.expect("only writes of clients are pending");
                         let clock = self.read_clock(now, true);
                         clock.convert_outcome(&mut outcome);
-                        effects.observed.push(Observed::Write {
-                            queued: waiting.proposed - waiting.entered.min(waiting.proposed),
-                            committed: now.instant - waiting.proposed.min(now.instant),
-                        });
+                        effects.observed.push(observed(&waiting, committed, now));
                         answer(waiting.reply, Ok(Answer::Written(outcome)), effects);
                     }
                     self.step_applied(now, position.index, effects);
@@ -143,6 +147,13 @@ impl Replica {
         self.tend_watchers(now, effects);
         proposed
     }
+}
+
+/// The times of a write that is applied `now`.
+fn observed(write: &PendingProposal, committed: Option<Instant>, now: &Now) -> Observed {
+    let PendingProposal { name, entered, sent, proposed, .. } = *write;
+    let (committed, applied) = (committed.unwrap_or(now.instant), now.instant);
+    Observed::Write { entered, timing: WriteTiming { name, sent, proposed, committed, applied } }
 }
 
 fn to_journal(entry: raft::Entry) -> LogEntry {

@@ -9,6 +9,7 @@
 use crate::admission::Permit;
 use crate::calls::{CallBatch, CallsRan};
 use crate::descriptor::{Descriptor, NodeId};
+use crate::diagnosis::EventKind;
 use crate::format::Format;
 use crate::machine::Fetched;
 use crate::members::{Placement, ReplicaNote};
@@ -317,6 +318,8 @@ pub struct Effects {
     pub snapshots: Vec<SnapshotOrder>,
     /// Observations for the metrics.
     pub observed: Vec<Observed>,
+    /// Events for operators.
+    pub happened: Vec<Happening>,
     /// Replicas that their groups have removed: to be closed, and their data deleted.
     pub died: Vec<(GroupId, ReplicaId)>,
     /// Groups whose rows are to be deleted, after `frozen` was submitted.
@@ -329,6 +332,17 @@ pub struct Effects {
     pub reads_by_lease: u64,
     /// Number of linearizable reads that needed a round of heartbeats.
     pub reads_by_round: u64,
+}
+
+/// What a replica has done or noticed, in words.
+#[derive(Clone, Debug)]
+pub struct Happening {
+    /// What it is about.
+    pub kind: EventKind,
+    /// The replica's group.
+    pub group: GroupId,
+    /// See [`NodeEvent::text`](crate::diagnosis::NodeEvent::text).
+    pub text: String,
 }
 
 impl Effects {

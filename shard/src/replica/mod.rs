@@ -18,6 +18,7 @@
 //! | `leadership`, `messages`, `quiescence` | the replica in its group |
 //! | `compact`, `log_size`, `snapshots` | freezing memtables, compacting the log, replacing rows |
 //! | `membership` | changing the members of the group |
+//! | `happenings` | events for operators |
 //! | `lag`, `raise_format` | replicas that lag behind; newer formats |
 //!
 //! Invariants:
@@ -44,6 +45,7 @@ pub mod effects;
 mod expiry;
 mod granting;
 mod handovers;
+mod happenings;
 mod jobs;
 mod lag;
 mod leadership;
@@ -65,6 +67,7 @@ use crate::machine::apply_queue::ApplyQueue;
 use crate::machine::{Fetched, Machine};
 use crate::replica::effects::{Effects, Event, Now, RowsUnread, answer, refuse};
 use crate::replica::reads::Reads;
+use crate::replica::state::succession::Succession;
 use crate::replica::writes::absent_keys::AbsentKeys;
 use crate::replica::writes::proposals::Proposals;
 use crate::request::{Refusal, Request};
@@ -135,6 +138,7 @@ pub struct Replica {
     /// A leader proposes nothing for clients before it has applied this position: the end of its
     /// log at the election, and the term that it won.
     settled_at: Option<Position>,
+    succession: Succession,
     expiring: Expiring,
     absent_keys: AbsentKeys,
     raising: Raising,
@@ -198,6 +202,7 @@ impl Replica {
             log,
             log_cache_bytes_max: u64::MAX,
             settled_at: None,
+            succession: Succession::default(),
             expiring: Expiring::default(),
             absent_keys: AbsentKeys::default(),
             raising: Raising::default(),

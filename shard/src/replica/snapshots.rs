@@ -20,6 +20,7 @@
 
 use super::Replica;
 use super::compact::compaction;
+use super::happenings::SnapshotStage;
 use crate::machine::{Machine, ShardMeta};
 use crate::replica::effects::{Effects, Now, Observed, SnapshotOrder, refuse};
 use crate::replica::state::snapshots::Incoming;
@@ -42,7 +43,9 @@ impl Replica {
         // The last checkpoint is exported. A follower that lost its rows accepts no snapshot that
         // ends before its own log begins: the next attempt should find a newer checkpoint.
         self.freeze_for_snapshot();
-        self.snapshots.sending.insert(follower);
+        if self.snapshots.sending.insert(follower) {
+            self.note_snapshot(follower, SnapshotStage::Begun, effects);
+        }
         if self.snapshots.ordered_at.is_none() && self.snapshots.pinned.is_none() {
             let base = Position { index: self.checkpointed, term: raft::Term(0) };
             self.snapshots.ordered_at = Some(base);
@@ -77,6 +80,7 @@ impl Replica {
             }
             SnapshotEvent::Sent { to, position, .. } => {
                 if self.snapshots.ended(to) {
+                    self.note_snapshot(to, SnapshotStage::Installed, effects);
                     self.raft.step(now.time, raft::Event::SnapshotSent { to, position });
                 }
             }
@@ -256,6 +260,7 @@ impl Replica {
         self.end_quiescence();
         self.frozen = None;
         effects.observed.push(Observed::RowsLost);
+        self.note_damage(reason, effects);
         self.answer_all(&Refusal::Damaged, effects);
         self.raft.step(now.time, raft::Event::RowsLost);
     }

@@ -122,6 +122,8 @@ pub struct Request {
     pub deadline: Instant,
     /// When the request entered this node, to measure latencies.
     pub entered: Instant,
+    /// When this attempt was passed to the lane: later than `entered` after a wait for room, or a retry.
+    pub sent: Instant,
     /// Its admission permit, held until the reply.
     pub permit: Permit,
     /// The destination of the reply.

@@ -116,6 +116,9 @@ pub trait SnapshotSink: Send + Sync {
     /// Delivers `event` to the replica of [`SnapshotEvent::group`]; dropped if there is none.
     fn snapshot_event(&self, event: SnapshotEvent);
 
+    /// Reports all snapshots that are being sent: their groups, their receivers, and the bytes so far.
+    fn snapshots_sent(&self, _sent: Vec<(GroupId, NodeId, u64)>) {}
+
     /// The service's thread has panicked because of a bug. Requests get no reply any more.
     fn snapshots_panicked(&self, message: &str) {
         tracing::error!(message, "the snapshot service panicked");

@@ -216,6 +216,7 @@ impl Worker {
         }
         self.exchange.tick(now, &mut actions);
         self.perform(actions);
+        self.sink.snapshots_sent(self.exchange.sent());
     }
 
     /// Performs actions and those that follow from them, in order.

@@ -8,9 +8,11 @@
 //!   directories are recognized.
 //! * [`marks`] names the replicas of an old copy; [`temporary`] removes the directory of a test.
 //! * [`disk`] measures free space and write latency while the node runs, and [`speed`] judges its syncs.
+//! * [`forecast`] says when it will be full.
 
 pub(crate) mod directory;
 pub(crate) mod disk;
+pub(crate) mod forecast;
 pub(crate) mod lineage;
 pub(crate) mod lists;
 mod losses;

@@ -20,6 +20,7 @@ use super::{Node, NodeHandles};
 use crate::data::directory::Directory;
 use crate::data::directory::JOURNAL;
 use crate::data::disk::{self, DiskMetrics, DiskMonitor, DiskOptions, StoreRoom};
+use crate::data::forecast::with_forecast;
 use crate::data::lists;
 use crate::data::recovery::{self, Opened};
 use crate::data::speed::DiskSpeed;
@@ -31,6 +32,7 @@ use flotilla_router::bootstrap::BootstrapRecord;
 use flotilla_router::nodes::policy::Policy;
 use flotilla_router::peer::{LocalNetwork, Transport};
 use flotilla_router::{Router, RouterMetrics, RouterOptions, TransportSlot};
+use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::{
     Budget, Inventory, LaneOptions, Lanes, LifecycleOptions, LifecycleService, NodeId, Pace,
     ShardMetrics, SnapshotHandle, SnapshotMetrics, SnapshotOptions, Snapshots, Wiring,
@@ -69,6 +71,10 @@ pub(super) fn start_lanes(options: &NodeOptions) -> Result<Lanes, Error> {
         memtable_bytes_max: options.memtable_bytes,
         checkpoint_age_max: options.checkpoint_age,
         log_retain_bytes: options.log_retain_bytes,
+    })
+    .inspect(|lanes| {
+        lanes.diagnosis().slow.set_after(Some(options.slow_after));
+        lanes.diagnosis().slow.set_logs_keys(options.log_keys);
     })
     .map_err(|error| Error::Storage(format!("the node's threads cannot be started: {error}")))
 }
@@ -131,7 +137,7 @@ pub(super) async fn assemble(
     opener.ancestry.opened();
     router.learn(lanes.descriptors());
     let health = report_health(&lanes, &opener.port, disk.speed(), &registry)?;
-    announce(&options, &bootstrap, &directory);
+    announce(&options, &bootstrap, &directory, &lanes);
     let balance = balance_leaders(&options, &others, &slot, &lanes, &registry)?;
     let nodes = start_nodes(&options, &opener, &lifecycle, connected, fatal_sender)?;
     let parts = Parts::of(&options, others, &router, slot, &lanes, changes.risen.clone());
@@ -207,6 +213,7 @@ fn report_health(
 ) -> Result<HealthSource, Error> {
     let watched = lanes.clone();
     crate::metrics::register(registry, move || watched.statuses()).map_err(failed)?;
+    lanes.diagnosis().register(registry).map_err(failed)?;
     let health = HealthSource::new(lanes.clone(), port, speed);
     health.clone().register(registry)?;
     Ok(health)
@@ -383,7 +390,14 @@ fn connect(options: &NodeOptions, opener: &PortOpener) -> Result<Connected, Erro
     Ok(connected)
 }
 
-fn announce(options: &NodeOptions, bootstrap: &BootstrapRecord, directory: &Directory) {
+fn announce(
+    options: &NodeOptions,
+    bootstrap: &BootstrapRecord,
+    directory: &Directory,
+    lanes: &Lanes,
+) {
+    let text = format!("has started, with release {}", env!("CARGO_PKG_VERSION"));
+    lanes.diagnosis().events.record(EventKind::Node, None, text);
     tracing::info!(
         node = options.node_id.0,
         cluster = %bootstrap.cluster_name,
@@ -433,9 +447,11 @@ fn watch_disk(
     };
     let leading = lanes.clone();
     let slow = move |is_slow| leading.set_reluctant(is_slow, DISK_SLOW);
+    let probe = disk::probe(directory.path(), (journal.clone(), syncs), store, room);
+    let diagnosis = lanes.diagnosis().clone();
     DiskMonitor::start(
         disk_options,
-        disk::probe(directory.path(), (journal.clone(), syncs), store, room),
+        with_forecast(probe, options.disk_reserve_bytes, diagnosis, registry).map_err(failed)?,
         disk::event_sink(lanes.clone(), journal, slow),
         DiskMetrics::register(registry).map_err(failed)?,
         {

@@ -263,6 +263,11 @@ impl Node {
         &self.router
     }
 
+    /// The threads of its replicas.
+    pub(crate) fn lanes(&self) -> &Lanes {
+        &self.lanes
+    }
+
     /// Runtimes of the node's own threads.
     pub(crate) fn handles(&self) -> &[tokio::runtime::Handle] {
         self.lanes.handles()

@@ -63,12 +63,13 @@ use crate::state::server::ServerState;
 use bytes::BytesMut;
 use command::{Command, CommandTable, Request, count, packed_names, sorted};
 use id::CommandId;
-use management::{absent, acl, client, config, info, listing, login};
+use management::{absent, acl, client, config, info, listing, login, slow};
 use plan::Plan;
 
 /// The commands of all families.
-const FAMILIES: [&[Command]; 19] = [
+const FAMILIES: [&[Command]; 20] = [
     absent::COMMANDS,
+    slow::COMMANDS,
     acl::COMMANDS,
     client::COMMANDS,
     cluster::COMMANDS,

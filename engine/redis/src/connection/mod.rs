@@ -63,6 +63,7 @@ use crate::commands::plan::Plan;
 use crate::state::clients::Client;
 use crate::state::connection::ConnectionState;
 use crate::state::server::Context;
+use crate::state::slow_commands::Asked;
 use access::Access;
 use bytes::BytesMut;
 use dropped::DroppedRequests;
@@ -163,6 +164,7 @@ struct Stalled {
     access: Access,
     format: ReplyFormat,
     request_bytes: usize,
+    asked: Asked,
 }
 
 impl<B: Backend, S: Socket> Connection<B, S> {

@@ -29,6 +29,7 @@ use crate::commands::plan::{Compound, Plan};
 use crate::commands::run::run_compound;
 use crate::error::CommandError;
 use crate::state::server::Context as Server;
+use crate::state::slow_commands::Asked;
 use crate::state::transaction::WatchedKey;
 use bytes::Bytes;
 use flotilla_router::RouteError;
@@ -55,6 +56,8 @@ pub struct Finished {
     pub is_void: bool,
     /// How many keys a read has found, and how many not.
     pub looked_up: (u64, u64),
+    /// What it was, and when it began.
+    pub timed: Option<(Asked, Instant)>,
 }
 
 /// Requests in flight; the next reply belongs to the first.
@@ -163,20 +166,21 @@ impl<B: Backend> Pipeline<B> {
         (access, repeatable): (Access, Option<Repeatable>),
         format: ReplyFormat,
         request_bytes: usize,
+        timed: Option<(Asked, Instant)>,
     ) {
         if self.tracking {
             self.uses.enter(access.keys.as_slice(), access.alone);
         }
         self.request_bytes += request_bytes;
         self.reads += usize::from(work.is_read());
-        let request = RequestInFlight { work, access, repeatable, format, request_bytes };
+        let request = RequestInFlight { work, access, repeatable, format, request_bytes, timed };
         self.requests.push_back(request);
     }
 
     /// Appends a complete reply, which waits only for the earlier ones.
     pub fn push_reply(&mut self, reply: Bytes, format: ReplyFormat) {
         let access = Access { keys: Keys::None, alone: false };
-        self.push(Work::Replied(reply), (access, None), format, 0);
+        self.push(Work::Replied(reply), (access, None), format, 0, None);
     }
 
     /// Assigns the futures of started operations to the queued requests, in order.
@@ -245,7 +249,7 @@ impl<B: Backend> Pipeline<B> {
         let start = out.len();
         let mut replies = Replies::new(out, request.format.protocol);
         let looked_up = request.work.looked_up();
-        let mut finished = Finished { looked_up, ..Finished::default() };
+        let mut finished = Finished { looked_up, timed: request.timed, ..Finished::default() };
         let written = match request.work {
             Work::Replied(reply) => {
                 replies.encoded(&reply);

@@ -5,11 +5,13 @@ use super::socket::Socket;
 use super::work::ReplyFormat;
 use super::{Awaited, Connection, Stalled};
 use crate::backend::Backend;
-use crate::codec::{Decoded, ProtocolError, Replies, is_http};
+use crate::codec::{Arguments, Decoded, ProtocolError, Replies, is_http};
+use crate::commands::command::Command;
 use crate::commands::plan::Plan;
 use crate::commands::{self, COMMANDS};
 use crate::error::CommandError;
 use crate::state::connection::ReplyMode;
+use crate::state::slow_commands::Asked;
 use std::time::Instant;
 
 impl<B: Backend, S: Socket> Connection<B, S> {
@@ -112,7 +114,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let needed_login = self.state.needs_login;
         let planned =
             commands::plan(&self.context.server, &mut self.state, command, &self.arguments, out);
-        let request_bytes = self.arguments.frame_bytes();
+        let (request_bytes, asked) =
+            (self.arguments.frame_bytes(), asked(command, &self.arguments));
         if needed_login != self.state.needs_login {
             self.decoder.limit(self.context.server.options.decoder_limits(self.state.needs_login));
         }
@@ -136,7 +139,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
             Ok(plan) => {
                 let access = self.pipeline.access(&plan);
-                self.start_or_wait(Stalled { plan, access, format, request_bytes }, deadline);
+                self.start_or_wait(
+                    Stalled { plan, access, format, request_bytes, asked },
+                    deadline,
+                );
             }
             Err(error) => {
                 // Some libraries do not read this error, and would wait for messages for ever.
@@ -179,4 +185,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             self.pipeline.push_reply(reply, format);
         }
     }
+}
+
+/// What is kept of a request in case that it is slow.
+fn asked(command: &Command, arguments: &Arguments) -> Asked {
+    let first = usize::try_from(command.keys.0).ok().filter(|at| (1..arguments.len()).contains(at));
+    Asked::new(command.id, first.map(|at| arguments.get(at)), arguments.len() - 1)
 }

@@ -16,7 +16,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         if self.pipeline.admits(&request.access) {
             self.enqueue(request, deadline);
         } else if self.pipeline.lets_wait(&request.plan, &request.access) {
-            self.let_wait(request);
+            let timeout = self.context.server.options.request_timeout;
+            self.let_wait(request, deadline.map_or_else(Instant::now, |it| it - timeout));
         } else {
             self.stalled = Some(request);
         }
@@ -24,7 +25,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     /// Appends a request to the pipeline; single operations are started later, as a batch.
     pub(super) fn enqueue(&mut self, request: Stalled, deadline: &mut Option<Instant>) {
-        let Stalled { plan, access, format, request_bytes } = request;
+        let Stalled { plan, access, format, request_bytes, asked } = request;
         if let Plan::Subscription(change) = plan {
             // All earlier replies are written.
             self.write_messages();
@@ -56,19 +57,25 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 unreachable!("a request with a reply is not started")
             }
         };
-        self.pipeline.push(work, (access, repeatable), format, request_bytes);
+        self.pipeline.push(
+            work,
+            (access, repeatable),
+            format,
+            request_bytes,
+            Some((asked, deadline - timeout)),
+        );
         self.expect();
     }
 
     /// Appends a request that starts when earlier ones on its key have ended.
-    fn let_wait(&mut self, request: Stalled) {
-        let Stalled { plan, access, format, request_bytes } = request;
+    fn let_wait(&mut self, request: Stalled, began: Instant) {
+        let Stalled { plan, access, format, request_bytes, asked } = request;
         let Plan::Single { operation, reply } = plan else {
             unreachable!("the pipeline lets only single operations wait")
         };
         self.has_repeated |= !self.batch.is_empty();
         let work = Work::Waiting { writer: reply, operation, is_alone: false };
-        self.pipeline.push(work, (access, None), format, request_bytes);
+        self.pipeline.push(work, (access, None), format, request_bytes, Some((asked, began)));
         self.expect();
     }
 

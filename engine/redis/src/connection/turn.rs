@@ -126,7 +126,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// Writes finished replies to the output buffer.
     fn poll_answers(&mut self, context: &mut std::task::Context<'_>) -> bool {
         let mut progressed = false;
-        let unread_bytes_max = self.unread_bytes_max();
+        let (unread_bytes_max, mut now) = (self.unread_bytes_max(), None);
         while self.unsent() < unread_bytes_max {
             let before = self.unsent();
             let upkeep = &self.upkeep;
@@ -134,6 +134,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             let out = self.output.buffer();
             let finished = self.pipeline.poll_front(context, &self.context, out, is_full);
             let Some(finished) = finished else { break };
+            if let Some((asked, began)) = &finished.timed {
+                let took = now.get_or_insert_with(Instant::now).saturating_duration_since(*began);
+                self.context.server.slow_commands.note(asked, took, &self.state.client);
+            }
             let has_failed = finished.error.is_some();
             let (found, missing) = finished.looked_up;
             self.context.server.metrics.looked_up(found, missing);

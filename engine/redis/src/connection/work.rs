@@ -7,11 +7,13 @@ use crate::commands::answer::{CompoundAnswer, CompoundFuture};
 use crate::commands::plan::{Compound, Plan};
 use crate::commands::reply::ReplyWriter;
 use crate::error::CommandError;
+use crate::state::slow_commands::Asked;
 use bytes::Bytes;
 use flotilla_router::RouteError;
 use flotilla_shard::{Answer, Entry, Operation};
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 /// A request whose reply is not written yet.
 pub struct RequestInFlight<P> {
@@ -21,6 +23,8 @@ pub struct RequestInFlight<P> {
     pub repeatable: Option<Repeatable>,
     pub format: ReplyFormat,
     pub request_bytes: usize,
+    /// What it is, and when it began; `None` for a reply that was complete at once.
+    pub timed: Option<(Asked, Instant)>,
 }
 
 /// How a reply is encoded.

@@ -25,10 +25,12 @@ use crate::info::{ServerInfo, ServerStart};
 use crate::metrics::RespMetrics;
 use crate::node_questions::{ClusterMode, OwnEndpoint, QuestionResponder};
 use crate::options::{KEEPALIVE_IDLE, LOGIN_TIME, RespOptions, UNAUTHENTICATED_MAX};
+use crate::state::clients::ClientCount;
 use crate::state::clients::{Client, Clients};
 use crate::state::known_scripts::KnownScripts;
 use crate::state::queue_memory::QueueMemory;
 use crate::state::server::{Context, ServerState};
+use crate::state::slow_commands::SlowCommands;
 use flotilla_router::access::Protection;
 use flotilla_router::rarely::Rarely;
 use flotilla_router::sockets::Port;
@@ -110,6 +112,7 @@ pub struct RespServer {
     shutdown_grace: Duration,
     /// The previous server, whose clients have not read all of its replies yet.
     before: Option<Box<RespServer>>,
+    clients: Arc<Clients>,
 }
 
 impl RespServer {
@@ -172,8 +175,9 @@ impl RespServer {
             access,
             refused_logins: Rarely::default(),
             metrics,
-            clients,
+            clients: clients.clone(),
             loading,
+            slow_commands: SlowCommands::new(info.diagnosis()),
             info,
             start: ServerStart { started: Instant::now(), run_id },
             key_counter: Arc::default(),
@@ -218,12 +222,18 @@ impl RespServer {
             handle.spawn(acceptor.take_over(before));
         }
         let ended = Mutex::new(Some(ended));
-        Ok(RespServer { local_address, stop, ended, handle, shutdown_grace, before: None })
+        Ok(RespServer { local_address, stop, ended, handle, shutdown_grace, before: None, clients })
     }
 
     /// The address it listens on.
     pub fn address(&self) -> SocketAddr {
         self.local_address
+    }
+
+    /// Lists its clients whenever it is called, with the commands that each has sent so far.
+    pub fn counter(&self) -> impl Fn() -> Vec<ClientCount> + Send + Sync + use<> {
+        let clients = self.clients.clone();
+        move || clients.counts()
     }
 
     /// Hands all connections over to `next`. This server keeps running for those that cannot move

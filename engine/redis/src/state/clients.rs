@@ -39,6 +39,8 @@ pub struct Client {
     active_ms: AtomicU64,
     /// The [`CommandId`] of the last command; out of range before the first one.
     last_command: AtomicU8,
+    /// The number of its commands.
+    commands: AtomicU64,
     protocol: AtomicU8,
     /// The number of the database; -1 after a refused `SELECT`.
     database: AtomicI8,
@@ -66,7 +68,37 @@ pub struct Labels {
     pub library_version: Bytes,
 }
 
+/// A connection, and how much it has asked.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ClientCount {
+    /// As in `CLIENT LIST`.
+    pub id: u64,
+    /// The address of the client.
+    pub address: SocketAddr,
+    /// The name that it has given to itself; may be empty.
+    pub name: String,
+    /// The name of its user.
+    pub user: String,
+    /// The number of its commands so far.
+    pub commands: u64,
+}
+
 impl Clients {
+    /// All connections that have sent a command.
+    pub fn counts(&self) -> Vec<ClientCount> {
+        let clients: Vec<Arc<Client>> = self.by_id.lock().values().cloned().collect();
+        let count = |client: &Arc<Client>| {
+            let labels = client.labels();
+            // A name may have any length.
+            let text = |it: &Bytes| String::from_utf8_lossy(&it[..it.len().min(64)]).into_owned();
+            let (name, user) = (text(&labels.name), text(&labels.user));
+            let commands = client.commands.load(Ordering::Relaxed);
+            ClientCount { id: client.id, address: client.address, name, user, commands }
+        };
+        clients.iter().map(count).filter(|client| client.commands > 0).collect()
+    }
+
     /// Adds a new connection.
     pub fn enter(&self, address: SocketAddr, local_address: SocketAddr) -> Arc<Client> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
@@ -77,6 +109,7 @@ impl Clients {
             connected: Instant::now(),
             active_ms: AtomicU64::new(0),
             last_command: AtomicU8::new(u8::MAX),
+            commands: AtomicU64::new(0),
             protocol: AtomicU8::new(2),
             database: AtomicI8::new(0),
             interests: Default::default(),
@@ -141,6 +174,8 @@ impl Client {
     /// Records `command` as the last one.
     pub fn note_command(&self, command: CommandId) {
         self.last_command.store(command.0, Ordering::Relaxed);
+        // Only its connection counts.
+        self.commands.store(self.commands.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
     /// Records activity of the client at `now`.

@@ -8,6 +8,7 @@
 //! | `queue_memory` | the memory of all open transactions |
 //! | `clients` | the list of connections |
 //! | `known_scripts` | the scripts that this node has seen |
+//! | `slow_commands` | the latest slow commands, for `SLOWLOG` |
 //! | `key_count` | the number of keys, for `INFO` |
 //!
 //! What is absent: commands. They use this state, and nothing here refers to them.
@@ -18,4 +19,5 @@ pub mod key_count;
 pub mod known_scripts;
 pub mod queue_memory;
 pub mod server;
+pub mod slow_commands;
 pub mod transaction;

@@ -4,6 +4,7 @@ use super::clients::Clients;
 use super::key_count::KeyCounter;
 use super::known_scripts::KnownScripts;
 use super::queue_memory::QueueMemory;
+use super::slow_commands::SlowCommands;
 use crate::acl::AccessControl;
 use crate::connection::intake::LargeRequests;
 use crate::connection::throttle::RefusedConnections;
@@ -50,6 +51,8 @@ pub struct ServerState {
     pub budget: Budget,
     /// Held by a request that needs much time and memory: one at a time.
     pub slow_requests: Arc<Semaphore>,
+    /// The latest commands that were slow.
+    pub slow_commands: SlowCommands,
     /// What the clients of this node listen to.
     pub subscriptions: Arc<Subscriptions>,
     /// Where clients that know the cluster's nodes reach this one.

@@ -44,6 +44,7 @@ impl ServerInfo for NoFacts {
 fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<Context<Fake>> {
     let budget = flotilla_shard::Budget::new(64 << 20);
     let server = ServerState {
+        slow_commands: crate::state::slow_commands::SlowCommands::new(Arc::default()),
         queue_memory: QueueMemory::new(&budget, &options),
         cursors: Arc::new(Cursors::new(NodeId(0), 1, options.cursors_max)),
         options,

@@ -36,6 +36,10 @@ const ORDERS: [&str; 3] = ["flotilla.operate", "flotilla.backup", "flotilla.admi
 
 type Service = axum::extract::connect_info::IntoMakeServiceWithConnectInfo<axum::Router, Caller>;
 
+/// Whether a caller may read the keys of requests: one who may only watch may not.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SeesKeys(pub(super) bool);
+
 /// What the guard looks at.
 #[derive(Clone)]
 struct Guard {
@@ -57,7 +61,7 @@ pub(super) fn protect(
 async fn guard(
     State(guard): State<Guard>,
     ConnectInfo(caller): ConnectInfo<Caller>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     let path = request.uri().path().to_owned();
@@ -93,6 +97,8 @@ async fn guard(
         return refuse(StatusCode::FORBIDDEN, &error);
     }
     if method != Method::POST {
+        let sees_keys = ORDERS.iter().any(|right| user.may_use(right));
+        request.extensions_mut().insert(SeesKeys(sees_keys));
         return next.run(request).await;
     }
     let (request, order) = match DESCRIBED.contains(&&*path) {

@@ -6,6 +6,8 @@
 //! | `/readyz` | 200 when clients may use the node and other nodes may be stopped; else 503 with the reasons (see [`health`]) |
 //! | `/metrics` | Prometheus text format 0.0.4 |
 //! | `/status` | replicas on the node and its health, as JSON ([`view`], [`health`]) |
+//! | `/cluster/status`, `/cluster/upgrade` | `/status` or `/upgrade` of all nodes ([`cluster`]) |
+//! | `/overview`, `/slow`, `/events` | what the cluster does, and why it is slow ([`diagnosis`]; `measuring` and `records` are what each node adds) |
 //! | `/nodes` | the nodes of the cluster, as JSON ([`nodes`]); POST changes them |
 //! | `/placement` | what happens next to the shards, as JSON ([`placement`]); POST pauses and resumes it |
 //! | `/restore`, `/restore/rows` | POST restores a backup into the running cluster ([`restore`]) |
@@ -27,13 +29,18 @@
 
 pub mod backup;
 mod client;
+pub mod cluster;
+pub(crate) mod cluster_gauges;
+pub mod diagnosis;
 pub(crate) mod gauges;
 mod guard;
 pub mod health;
 mod listener;
+mod measuring;
 mod node;
 pub mod nodes;
 pub mod placement;
+mod records;
 pub mod recover;
 mod refusal;
 pub mod restore;
@@ -54,13 +61,16 @@ use axum::extract::{RawQuery, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response as HttpResponse};
 use axum::routing::{get as route_get, post as route_post};
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
+use flotilla_engine::Engine;
+use flotilla_engine::host::Host;
 use prometheus::{Encoder, TextEncoder};
 use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use self::backup::Backups;
+use self::cluster::Asker;
 use self::health::{Check, NodeReport};
 use self::listener::LimitedListener;
 use self::view::Readiness;
@@ -75,6 +85,7 @@ pub struct AdminServer {
     address: SocketAddr,
     stop: Option<oneshot::Sender<()>>,
     task: JoinHandle<()>,
+    asker: Asker,
 }
 
 impl AdminServer {
@@ -128,7 +139,9 @@ impl AdminServer {
         let address =
             listeners.first().expect("a server has at least one listener").local_addr()?;
         let listener = LimitedListener::new(listeners, protection.tls.clone())?;
-        let routes = guard::protect(routes(node.clone()), protection, node);
+        let asker = Asker::new(&node);
+        let routes = routes(node.clone()).layer(Extension(asker.clone()));
+        let routes = guard::protect(routes, protection, node);
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
             let serve = axum::serve(listener, routes).with_graceful_shutdown(async move {
@@ -139,12 +152,17 @@ impl AdminServer {
                 tracing::error!(%error, "the admin server ended");
             }
         });
-        Ok(AdminServer { address, stop: Some(stop), task })
+        Ok(AdminServer { address, stop: Some(stop), task, asker })
     }
 
     /// The address it listens on, with the chosen port if port 0 was requested.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Answers the admin servers of the other nodes of `engine` from now on.
+    pub fn answer_peers(&self, engine: &Engine) {
+        Host::router(engine).answer_admins(Arc::new(self.asker.clone()));
     }
 
     /// Accepts no more requests, completes those in progress, and ends; after two seconds
@@ -165,6 +183,9 @@ fn routes(node: Arc<dyn AdminNode>) -> Router {
         .route("/readyz", route_get(readyz))
         .route("/metrics", route_get(metrics))
         .route("/status", route_get(status))
+        .route("/cluster/status", route_get(cluster::status))
+        .route("/cluster/upgrade", route_get(cluster::upgrade))
+        .merge(diagnosis::routes())
         .route("/nodes", route_get(nodes::show).post(nodes::order))
         .route("/placement", route_get(placement::show).post(placement::order))
         .route("/backup", route_post(backup))
@@ -248,7 +269,7 @@ async fn not_found() -> HttpResponse {
         "error": "not found",
         "paths": [
             "/healthz", "/readyz", "/metrics", "/status", "/nodes", "/placement", "/backup", "/recover",
-            "/restore", "/shards", "/upgrade"
+            "/restore", "/shards", "/upgrade", "/cluster/status", "/cluster/upgrade", "/overview", "/slow", "/events"
         ],
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()

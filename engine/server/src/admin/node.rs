@@ -5,7 +5,7 @@ use super::nodes::NodesView;
 use super::upgrade::UpgradeView;
 use super::view::NodeView;
 use flotilla_engine::{Engine, NodeOrder, UpgradeOrder};
-use flotilla_redis::AccessControl;
+use flotilla_redis::{AccessControl, ClientCount};
 use prometheus::Registry;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -29,6 +29,11 @@ pub trait AdminNode: Send + Sync + 'static {
     /// The users of the cluster; `None` until the node has opened its data, or if there are none.
     fn access(&self) -> Option<Arc<AccessControl>> {
         None
+    }
+
+    /// The Redis clients of the node.
+    fn clients(&self) -> Vec<ClientCount> {
+        Vec::new()
     }
 
     /// Progress towards the next format; `None` while unknown.

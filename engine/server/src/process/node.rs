@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::Failure;
 use super::limits::fitting_connections;
+use crate::admin::cluster_gauges::ClusterGauges;
 use crate::admin::gauges::AdminGauges;
 use crate::admin::health::{HealthView, NodeReport};
 use crate::admin::nodes::NodesView;
@@ -27,11 +28,13 @@ use flotilla_engine::host::check_not_removed;
 use flotilla_engine::host::{self, Host};
 use flotilla_engine::{Engine, Error, NodeOrder, UpgradeOrder};
 use flotilla_redis::{
-    AccessControl, ClusterMode, LoadingServer, RespOptions, RespServer, ServerFacts, informed,
+    AccessControl, ClientCount, ClusterMode, LoadingServer, RespOptions, RespServer, ServerFacts,
+    informed,
 };
 use flotilla_router::access::Protection;
 use flotilla_router::sockets::listen;
 use flotilla_router::tls::Tls;
+use flotilla_shard::diagnosis::EventKind;
 
 /// The sockets of a node, bound before anything is started, so that a port in use is reported
 /// before the data directory is touched.
@@ -141,6 +144,8 @@ struct NodeAccess {
     users: OnceLock<Arc<AccessControl>>,
     /// Those that the node knew before its start.
     former: Arc<AccessControl>,
+    /// Lists the Redis clients, once their server runs.
+    clients: OnceLock<Box<dyn Fn() -> Vec<ClientCount> + Send + Sync>>,
 }
 
 impl NodeAccess {
@@ -157,9 +162,18 @@ impl NodeAccess {
             had_data: settings.data_dir.join(flotilla_engine::host::JOURNAL).is_dir(),
             hint,
             users: OnceLock::new(),
+            clients: OnceLock::new(),
             former: Arc::new(former.while_starting()),
             protection,
         }
+    }
+
+    /// The engine and its Redis server run.
+    fn open(self: &Arc<Self>, engine: &Engine, resp: &RespServer) -> Result<(), prometheus::Error> {
+        self.clients.get_or_init(|| Box::new(resp.counter()));
+        ClusterGauges::register(engine.registry(), Arc::downgrade(self) as Weak<dyn AdminNode>)?;
+        assert!(self.engine.set(engine.clone()).is_ok(), "the engine is set here only");
+        Ok(())
     }
 }
 
@@ -210,6 +224,10 @@ impl AdminNode for NodeAccess {
         Some(self.users.get_or_init(new).clone())
     }
 
+    fn clients(&self) -> Vec<ClientCount> {
+        self.clients.get().map(|list| list()).unwrap_or_default()
+    }
+
     fn upgrade(&self) -> Option<UpgradeView> {
         Some(self.engine.get()?.upgrade_status().into_iter().next()?.into())
     }
@@ -228,6 +246,11 @@ impl AdminNode for NodeAccess {
     fn backed_up(&self, moment: SystemTime) {
         let mut last = self.last_backup.lock();
         *last = (*last).max(Some(moment));
+        if let Some(lanes) = self.engine.get().and_then(Host::lanes) {
+            let text =
+                format!("has given a backup as of {}", humantime::format_rfc3339_seconds(moment));
+            lanes.diagnosis().events.record(EventKind::Backup, None, text);
+        }
     }
 
     fn last_backup(&self) -> Option<SystemTime> {
@@ -313,7 +336,8 @@ impl RunningNode {
         });
         let resp = RespServer::start_after(loading, engine.clone(), connections_max, cluster_mode)
             .map_err(|error| Failure::runtime(format!("cannot serve Redis clients: {error}")))?;
-        assert!(access.engine.set(engine.clone()).is_ok(), "the engine is set here only");
+        access.open(&engine, &resp).map_err(unregistered)?;
+        admin.answer_peers(&engine);
         let watching = protection.password.map(|password| tokio::spawn(password.watch()));
         let directory = settings.data_dir.clone();
         Ok(RunningNode { engine, resp, admin, access, directory, watching })

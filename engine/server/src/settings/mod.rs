@@ -34,4 +34,6 @@ pub use load::{Layers, Loaded, Origin, load};
 pub use peers::{Peers, PeersError};
 pub use ports::{ADMIN_PORT, PEER_ADDR_DEFAULT, RESP_PORT};
 pub use size::Size;
-pub use values::{LimitSettings, PlacementSettings, RaftSettings, Settings, StorageSettings};
+pub use values::{
+    DiagnosisSettings, LimitSettings, PlacementSettings, RaftSettings, Settings, StorageSettings,
+};

@@ -96,6 +96,8 @@ pub struct Settings {
     pub placement: PlacementSettings,
     /// Limits for clients.
     pub limits: LimitSettings,
+    /// What is recorded for operators.
+    pub diagnosis: DiagnosisSettings,
 }
 
 /// Settings of consensus: `[raft]`.
@@ -189,6 +191,25 @@ pub struct PlacementSettings {
     pub replace_after: Duration,
 }
 
+/// What is recorded for operators: `[diagnosis]`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct DiagnosisSettings {
+    /// A request that takes this long is recorded as slow.
+    #[serde(with = "text::duration")]
+    pub slow_after: Duration,
+    /// The log names the keys of slow requests.
+    #[serde(deserialize_with = "text::switch")]
+    pub log_keys: bool,
+}
+
+impl Default for DiagnosisSettings {
+    fn default() -> Self {
+        DiagnosisSettings { slow_after: flotilla_shard::diagnosis::SLOW_AFTER, log_keys: false }
+    }
+}
+
 /// Limits for clients: `[limits]`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -206,7 +227,7 @@ pub struct LimitSettings {
 }
 
 /// All keys with their sections, in the order in which they are printed.
-pub(super) const KEYS: [&str; 48] = [
+pub(super) const KEYS: [&str; 50] = [
     "cluster_name",
     "node_id",
     "data_dir",
@@ -255,6 +276,8 @@ pub(super) const KEYS: [&str; 48] = [
     "limits.value_bytes_max",
     "limits.budget_bytes",
     "limits.connections_max",
+    "diagnosis.slow_after",
+    "diagnosis.log_keys",
 ];
 
 impl Default for Settings {
@@ -284,6 +307,7 @@ impl Default for Settings {
             storage: StorageSettings::default(),
             placement: PlacementSettings::default(),
             limits: LimitSettings::default(),
+            diagnosis: DiagnosisSettings::default(),
         }
     }
 }
@@ -401,6 +425,8 @@ impl Settings {
             .reads(self.raft.reads)
             .clock_drift_max(self.raft.clock_drift_max)
             .balance_leaders(self.raft.balance_leaders)
+            .slow_after(self.diagnosis.slow_after)
+            .log_keys(self.diagnosis.log_keys)
             .zone(&self.placement.zone)
             .split_bytes(self.placement.split_bytes.get())
             .split_load(self.placement.split_load)

@@ -20,6 +20,7 @@ mod client;
 mod config;
 mod data;
 mod demo;
+mod diagnosis;
 mod inspect;
 mod node;
 mod order;
@@ -79,6 +80,10 @@ enum Command {
     Serve(ServeArgs),
     /// Show the state of running nodes and how many node failures the cluster survives.
     Status(status::StatusArgs),
+    Top(diagnosis::top::TopArgs),
+    Explain(diagnosis::explain::ExplainArgs),
+    Slow(diagnosis::slow::SlowArgs),
+    Events(diagnosis::events::EventsArgs),
     /// List, drain, replace and remove nodes, and check whether one may be stopped.
     Node(node::NodeArgs),
     /// Show which shards split, merge or move next and why; pause and resume that.
@@ -143,6 +148,10 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Demo(args) => demo::run(&args),
         Command::Serve(args) => serve(&args),
         Command::Status(args) => status::run(&args),
+        Command::Top(args) => diagnosis::top::run(&args),
+        Command::Explain(args) => diagnosis::explain::run(&args),
+        Command::Slow(args) => diagnosis::slow::run(&args),
+        Command::Events(args) => diagnosis::events::run(&args),
         Command::Node(args) => node::run(&args),
         Command::Placement(args) => placement::run(&args),
         Command::Get(args) => data::get(&args),

@@ -229,6 +229,7 @@ impl Replica {
                 learners = ?nodes(&members.learners),
                 "the replicas of the shard are on these nodes now"
             );
+            self.note_members_changed(before, &members, effects);
         }
         if !self.may_lead {
             self.apply_may_lead(now);

@@ -12,4 +12,5 @@ pub mod quiescence;
 pub mod raising;
 pub mod row_checks;
 pub mod snapshots;
+pub mod succession;
 pub mod watchers;

@@ -55,7 +55,8 @@ impl Replica {
         let (mut waiting, mut watched) = (Vec::with_capacity(count), Vec::new());
         let first = self.queued_writes.front().map(|request| request.origin);
         for request in self.queued_writes.drain(..count) {
-            let Request { operation, mut origin, deadline, entered, permit, reply, .. } = request;
+            let Request { operation, mut origin, deadline, entered, sent, permit, reply, .. } =
+                request;
             if planted(Mutation::ShareOrigin) {
                 origin = first.unwrap_or_default();
             }
@@ -70,8 +71,16 @@ impl Replica {
             if self.absent_keys.is_watching() {
                 watched.push(write);
             }
-            let proposed = now.instant;
-            waiting.push(PendingProposal { reply, deadline, entered, proposed, permit });
+            let (name, proposed) = (origin.name(), now.instant);
+            waiting.push(PendingProposal {
+                reply,
+                deadline,
+                entered,
+                sent,
+                name,
+                proposed,
+                permit,
+            });
         }
         match self.raft.propose(now.time, bundle.finish()) {
             Ok(position) => {

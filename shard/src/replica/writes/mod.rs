@@ -191,7 +191,7 @@ impl Replica {
     }
 
     pub(super) fn propose(&mut self, now: &Now, request: Request, effects: &mut Effects) -> bool {
-        let Request { operation, origin, deadline, entered, permit, reply, .. } = request;
+        let Request { operation, origin, deadline, entered, sent, permit, reply, .. } = request;
         let Operation::Write(mut write) = operation else { unreachable!("reads are not proposed") };
         if self.machine.format() < write.format() && self.leads() {
             // The router knows that the cluster has risen: this shard is about to.
@@ -231,8 +231,9 @@ impl Replica {
                     self.step_proposed(step, position.index);
                 }
                 self.share.take(1, write.payload_bytes());
-                let proposed = now.instant;
-                let waiting = PendingProposal { reply, deadline, entered, proposed, permit };
+                let (name, proposed) = (origin.name(), now.instant);
+                let waiting =
+                    PendingProposal { reply, deadline, entered, sent, name, proposed, permit };
                 let place = Place { index: position.index.0, term: position.term.0, part: 0 };
                 self.proposals.push(place, waiting);
                 true

@@ -11,6 +11,7 @@
 //! What is absent: the meaning of commands, and clocks (the caller passes the time).
 
 use crate::admission::Permit;
+use crate::diagnosis::WriteName;
 use crate::request::Reply;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -24,6 +25,10 @@ pub struct PendingProposal {
     pub deadline: Instant,
     /// When the request entered the node.
     pub entered: Instant,
+    /// When this attempt was passed to the lane.
+    pub sent: Instant,
+    /// Which write it is.
+    pub name: WriteName,
     /// When it was proposed.
     pub proposed: Instant,
     /// Its admission permit, returned with the reply.
@@ -51,6 +56,8 @@ pub struct Proposals {
     orphans: BTreeMap<Place, PendingProposal>,
     /// No deadline is earlier than this.
     deadline_min: Option<Instant>,
+    /// Indexes up to which the log was committed, each with the moment, until they are applied.
+    commits: VecDeque<(u64, Instant)>,
 }
 
 impl Proposals {
@@ -66,6 +73,23 @@ impl Proposals {
         self.deadline_min =
             Some(self.deadline_min.map_or(waiting.deadline, |min| min.min(waiting.deadline)));
         self.current.push_back((place, waiting));
+    }
+
+    /// The entries through `index` are committed.
+    pub fn note_committed(&mut self, index: u64, now: Instant) {
+        if self.is_empty() {
+            self.commits.clear();
+        } else {
+            self.commits.push_back((index, now));
+        }
+    }
+
+    /// When the entry at `index`, which is being applied, was committed.
+    pub fn committed_at(&mut self, index: u64) -> Option<Instant> {
+        while self.commits.front().is_some_and(|(through, _)| *through < index) {
+            self.commits.pop_front();
+        }
+        self.commits.front().map(|(_, at)| *at)
     }
 
     /// The current leadership has ended: its proposals become orphans.
@@ -178,7 +202,8 @@ mod tests {
     fn waiting(id: u64, deadline: Instant) -> PendingProposal {
         let permit = Budget::new(1000).acquire(1).expect("the budget has room");
         let reply = Reply::Peer { node: crate::NodeId(1), id };
-        PendingProposal { reply, deadline, entered: deadline, proposed: deadline, permit }
+        let [entered, sent, proposed] = [deadline; 3];
+        PendingProposal { reply, deadline, entered, sent, name: (1, id), proposed, permit }
     }
 
     fn id(waiting: &PendingProposal) -> u64 {

@@ -21,10 +21,12 @@ mod tests;
 #[cfg(test)]
 mod world;
 
+use crate::descriptor::NodeId;
 use crate::snapshot::handle::Command;
 use crate::snapshot::metrics::SnapshotMetrics;
 use crate::snapshot::options::SnapshotOptions;
 use action::{Action, Key};
+use flotilla_storage::GroupId;
 use incoming::Incoming;
 use message::AbortReason;
 use message::TransferId;
@@ -65,6 +67,11 @@ impl Exchange {
     /// True while [`Exchange::tick`] must be called.
     pub(crate) fn is_active(&self) -> bool {
         self.outgoing.is_active() || self.incoming.is_active()
+    }
+
+    /// The snapshots that are being sent: their groups, their receivers, and the bytes so far.
+    pub(crate) fn sent(&self) -> Vec<(GroupId, NodeId, u64)> {
+        self.outgoing.sent()
     }
 
     pub(crate) fn command(&mut self, now: Duration, command: Command, out: &mut Vec<Action>) {

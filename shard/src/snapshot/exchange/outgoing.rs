@@ -75,6 +75,7 @@ struct Running {
     order: Order,
     /// `None` until the export is pinned.
     sender: Option<Sender>,
+    sent_bytes: u64,
     version: u64,
     meta: Bytes,
 }
@@ -116,6 +117,11 @@ impl Outgoing {
     /// True while timeouts must be checked.
     pub(crate) fn is_active(&self) -> bool {
         !self.waiting.is_empty() || !self.running.is_empty()
+    }
+
+    /// The running transfers: their groups, their receivers, and the bytes so far.
+    pub(crate) fn sent(&self) -> Vec<(GroupId, NodeId, u64)> {
+        self.running.values().map(|it| (it.order.group, it.order.node, it.sent_bytes)).collect()
     }
 
     /// Handles a replica's request to send a snapshot to its follower.
@@ -259,6 +265,7 @@ impl Outgoing {
         match result {
             Ok(Rows::Some(rows)) => {
                 self.rate.spend(rows.len());
+                running.sent_bytes += rows.len() as u64;
                 self.metrics.bytes.with_label_values(&[OUT]).inc_by(rows.len() as u64);
                 out.push(Action::Send(node, sender.rows(rows)));
             }
@@ -376,7 +383,8 @@ impl Outgoing {
             };
             self.last_number += 1;
             let transfer = TransferId { boot: self.boot, number: self.last_number };
-            let running = Running { order, sender: None, version: 0, meta: Bytes::new() };
+            let running =
+                Running { order, sender: None, sent_bytes: 0, version: 0, meta: Bytes::new() };
             self.running.insert(transfer, running);
             self.show();
             out.push(Action::Pin { transfer, group: order.group });

@@ -1,12 +1,29 @@
 //! State of the journal, for deciding which requests the node admits.
 //!
-//! Written by the journal's thread and by submitters, read from any thread without a lock. Each
-//! value is correct by itself; together they are not a snapshot.
+//! Written by the journal's thread and by submitters, read from any thread; all but the times of
+//! rounds without a lock. Each value is correct by itself; together they are not a snapshot.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::JournalStats;
+
+/// The times of so many rounds are kept. A write that was slow because of this disk is in one of the last few.
+const ROUNDS_KEPT: usize = 512;
+
+/// The moments of one round: a batch and its sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RoundTimes {
+    /// The last of its writes was submitted.
+    pub submitted: Instant,
+    /// The batch was written.
+    pub written: Instant,
+    /// It was durable.
+    pub synced: Instant,
+}
 
 /// State of a journal. Shared by reference counting: [`super::JournalHandle::health`].
 #[derive(Debug)]
@@ -22,6 +39,7 @@ pub struct JournalHealth {
     /// Target size of the files, while they exceed it and little can be freed; else 0.
     oversized: AtomicU64,
     is_reserve_wanted: AtomicBool,
+    rounds: Mutex<VecDeque<RoundTimes>>,
 }
 
 impl Default for JournalHealth {
@@ -41,6 +59,7 @@ impl JournalHealth {
             total_bytes: AtomicU64::new(0),
             oversized: AtomicU64::new(0),
             is_reserve_wanted: AtomicBool::new(true),
+            rounds: Mutex::default(),
         }
     }
 
@@ -57,6 +76,22 @@ impl JournalHealth {
             0 => 0,
             since => (self.micros(Instant::now()) + 1).saturating_sub(since) / 1000,
         }
+    }
+
+    /// The first round with a write that was submitted at `submitted` or later; `None` if that round is not
+    /// complete, or forgotten.
+    pub fn round_with(&self, submitted: Instant) -> Option<RoundTimes> {
+        let rounds = self.rounds.lock();
+        let at = rounds.partition_point(|round| round.submitted < submitted);
+        rounds.get(at).copied().filter(|_| at > 0 || rounds.len() < ROUNDS_KEPT)
+    }
+
+    /// The mean time of the latest syncs that have ended after `since`; `None` if none has.
+    pub fn sync_time(&self, since: Instant) -> Option<Duration> {
+        let rounds = self.rounds.lock();
+        let latest = || rounds.iter().rev().take_while(|round| round.synced > since);
+        let sum: Duration = latest().map(|round| round.synced - round.written).sum();
+        sum.checked_div(latest().count() as u32)
     }
 
     /// Bytes of live records.
@@ -110,6 +145,18 @@ impl JournalHealth {
         if has_more {
             self.submitted(Instant::now());
         }
+    }
+
+    /// Records the times of a round that is durable.
+    pub(super) fn timed(&self, mut round: RoundTimes) {
+        let mut rounds = self.rounds.lock();
+        // A large write waits for later ones, and the list must stay sorted.
+        round.submitted =
+            rounds.back().map_or(round.submitted, |it| it.submitted.max(round.submitted));
+        if rounds.len() == ROUNDS_KEPT {
+            rounds.pop_front();
+        }
+        rounds.push_back(round);
     }
 
     /// Copies the journal's statistics.

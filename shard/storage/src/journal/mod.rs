@@ -54,7 +54,7 @@ mod thread;
 pub use self::core::{Journal, JournalStats};
 pub use change::{Change, LogEntry, STATE_BYTES_MAX, Write};
 pub use error::{JournalError, ReadError};
-pub use health::JournalHealth;
+pub use health::{JournalHealth, RoundTimes};
 pub use metrics::JournalMetrics;
 pub use options::{BLOCK_BYTES, JournalOptions, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 pub use reader::JournalReader;

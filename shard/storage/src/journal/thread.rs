@@ -23,7 +23,9 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
 
 use super::queue::{ROUND_BYTES, Round, Submission, WriteQueue};
-use super::{Journal, JournalError, JournalHealth, JournalMetrics, JournalStats, Write};
+use super::{
+    Journal, JournalError, JournalHealth, JournalMetrics, JournalStats, RoundTimes, Write,
+};
 use crate::GroupId;
 
 /// Interval of attempts to write a round that waits for space.
@@ -64,6 +66,11 @@ impl JournalHandle {
         let submission = Submission { lane, writes, submitted };
         // The receiver is dropped only on shutdown, or after every lane got a failure report.
         let _ = self.sender.send(Message::Submit(submission));
+    }
+
+    /// As [`JournalHandle::health`], without another reference.
+    pub fn health_ref(&self) -> &JournalHealth {
+        &self.health
     }
 
     /// State of the journal, readable from any thread.
@@ -297,6 +304,8 @@ impl Worker {
             Err(error) => return Err(error),
         }
         let synced = Instant::now();
+        let submitted = self.round.submitted.iter().copied().max().unwrap_or(start);
+        self.health.timed(RoundTimes { submitted, written, synced });
         self.health.completed(!self.receiver.is_empty() || !self.queue.is_empty());
         for (lane, group, ticket) in &self.round.tickets {
             self.lanes[*lane].done.push((*group, *ticket));

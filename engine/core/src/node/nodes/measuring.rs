@@ -10,8 +10,9 @@ use flotilla_router::nodes::absence::Absences;
 use flotilla_router::nodes::figures::{NodeFigures, ShardFigures};
 use flotilla_router::nodes::meter::Meter;
 use flotilla_router::peer::{PeerMessage, Transport};
+use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::{FORMAT_WITH_SPLITS, NodeId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 /// How often the counters are read in a period: each shard's period begins when its leader or range changes.
@@ -42,6 +43,8 @@ pub(super) struct Measuring {
     own: NodeFigures,
     /// The nodes that were sent all figures, and have stayed connected.
     informed: BTreeSet<NodeId>,
+    /// The nodes that were connected once, and whether they still were at the last turn.
+    links: BTreeMap<NodeId, bool>,
 }
 
 impl Measuring {
@@ -56,6 +59,7 @@ impl Measuring {
             looks: 0,
             own: NodeFigures::default(),
             informed: BTreeSet::new(),
+            links: BTreeMap::new(),
         }
     }
 
@@ -66,6 +70,7 @@ impl Measuring {
         let (connected, away): (Vec<NodeId>, Vec<NodeId>) =
             others.iter().partition(|node| changes.transport.is_connected(**node));
         self.informed.retain(|node| connected.contains(node));
+        self.note_links(&connected, &away);
         let mut news = None;
         if now >= self.look_at {
             let survey = changes.router.cluster().survey();
@@ -73,6 +78,11 @@ impl Measuring {
             let dead = self.absences.observe(now, limit, &others, &away, &nodes);
             for node in dead.difference(&survey.dead()) {
                 tracing::warn!(%node, "a node has been away for longer than placement.replace_after");
+                self.placing.lanes.diagnosis().events.record(
+                    EventKind::Node,
+                    None,
+                    format!("has missed node {node} for longer than placement.replace_after"),
+                );
             }
             survey.set_dead(dead);
             let own = self.describe(away, is_planning);
@@ -88,6 +98,24 @@ impl Measuring {
                 self.send(node, changed);
             }
         }
+    }
+
+    /// Makes events of connections that were lost or have returned.
+    fn note_links(&mut self, connected: &[NodeId], away: &[NodeId]) {
+        for node in connected {
+            if self.links.insert(*node, true) == Some(false) {
+                self.record(format!("is connected with node {node} again"));
+            }
+        }
+        for node in away {
+            if self.links.get_mut(node).is_some_and(std::mem::take) {
+                self.record(format!("has lost its connection with node {node}"));
+            }
+        }
+    }
+
+    fn record(&self, text: String) {
+        self.placing.lanes.diagnosis().events.record(EventKind::Node, None, text);
     }
 
     /// Reads the counters. Returns the figures that have changed; `None` if nothing is to be sent.

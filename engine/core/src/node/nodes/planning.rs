@@ -11,11 +11,14 @@ use super::placing::{Placing, Situation};
 use crate::background::wait;
 use crate::error::Error;
 use flotilla_router::nodes::NodeList;
+use flotilla_router::nodes::order::Duty;
 use flotilla_router::nodes::order::Order;
+use flotilla_router::nodes::placement::Reason;
 use flotilla_router::nodes::placement::{Action, Step};
 use flotilla_router::peer::{PeerMessage, Transport};
+use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::effects::Event;
-use flotilla_shard::{NodeId, Placement};
+use flotilla_shard::{GroupId, META_GROUP, NodeId, Placement};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -32,6 +35,8 @@ pub(super) struct Planning {
     idle: Option<Idle>,
     /// This node has made the last plan, and placement was not paused.
     is_automatic: bool,
+    /// The steps of the last plan, in words. Each is planned again until it is done.
+    planned: BTreeSet<(GroupId, String)>,
 }
 
 /// An empty plan.
@@ -62,7 +67,7 @@ struct Inputs {
 
 impl Planning {
     pub(super) fn new(placing: Placing) -> Planning {
-        Planning { placing, idle: None, is_automatic: false }
+        Planning { placing, idle: None, is_automatic: false, planned: BTreeSet::new() }
     }
 
     /// True while this node plans more than repairs.
@@ -109,18 +114,43 @@ impl Planning {
         let steps = situation.outlook(&list, &inputs.reachable, is_paused).steps();
         let (at, rest) = (Instant::now(), REST_PER_SHARD * situation.shards.len() as u32);
         self.idle = steps.is_empty().then_some(Idle { inputs, changes: counted, at, rest });
+        self.planned = announce(placing, &situation, &steps, &self.planned);
         send(placing, &situation, steps);
         Ok(())
     }
+}
+
+/// Makes events of the `steps` that were not planned `before`. Returns all in words.
+fn announce(
+    placing: &Placing,
+    situation: &Situation<'_>,
+    steps: &[Step],
+    before: &BTreeSet<(GroupId, String)>,
+) -> BTreeSet<(GroupId, String)> {
+    let announce = |Step { group, action, reason }: &Step| {
+        let step = (*group, action.describe(&situation.shards[group]));
+        // The reason for such a step was given when it began.
+        if !before.contains(&step) && *reason != Reason::Unfinished && *group != META_GROUP {
+            let kind = match action {
+                Action::Place(_) => EventKind::Move,
+                Action::Order(_, Order { duty: Duty::Transfer(_), .. }) => EventKind::Leader,
+                Action::Order(_, Order { duty: Duty::Merge(_), .. }) => EventKind::Merge,
+                Action::Order(..) => EventKind::Split,
+            };
+            let text = format!("plans for shard {}: {}, since {reason}", group.0, step.1);
+            placing.lanes.diagnosis().events.announce(kind, Some(*group), text);
+        }
+        step
+    };
+    steps.iter().map(announce).collect()
 }
 
 /// What is lost is sent again with the next plan.
 fn send(placing: &Placing, situation: &Situation<'_>, steps: Vec<Step>) {
     let mut placements: BTreeMap<NodeId, Vec<Placement>> = BTreeMap::new();
     let mut orders: BTreeMap<NodeId, Vec<Order>> = BTreeMap::new();
-    for Step { group, action, reason } in steps {
+    for Step { group, action, .. } in steps {
         let report = &situation.shards[&group];
-        tracing::debug!(group = group.0, step = action.describe(report), %reason, "planned");
         match action {
             // The leader is one of the voters; the others ignore it.
             Action::Place(placement) => report.members.voters.iter().for_each(|voter| {

@@ -1,5 +1,4 @@
-//! Commands for features that this server does not have: functions, modules, slow log,
-//! latency monitoring, debugging.
+//! Commands for features that this server does not have: functions, modules, debugging.
 //!
 //! Tools and test suites send them at their start, to reset or to discover the server. The replies
 //! are those of a Redis that does not use the feature or has disabled it: there are no functions, so
@@ -16,10 +15,8 @@ use crate::error::CommandError;
 enum StaticReply {
     /// `OK`, after at most one of the options `SYNC` and `ASYNC`.
     Flushed,
-    Ok,
     /// An empty array.
     EmptyArray,
-    Zero,
     Refused(&'static str),
     Help,
 }
@@ -33,15 +30,9 @@ pub const COMMANDS: &[Command] = &[
     stateful("function", -2, &[], NO_KEYS, &["@slow"], |request| FUNCTION.reply(request))
         .documented("scripting", "7.0.0", "O(1)", "Tells that there are no functions.")
         .with_subcommands(|arguments| FUNCTION.check(arguments)),
-    stateful("latency", -2, &[], NO_KEYS, &["@slow"], |request| LATENCY.reply(request))
-        .documented("server", "2.8.13", "O(1)", "Tells that latency spikes are not recorded.")
-        .while_loading().with_subcommands(|arguments| LATENCY.check(arguments)),
     stateful("module", -2, &[], NO_KEYS, &["@slow"], |request| MODULE.reply(request))
         .documented("server", "4.0.0", "O(1)", "Tells that there are no modules.")
         .with_subcommands(|arguments| MODULE.check(arguments)),
-    stateful("slowlog", -2, &[], NO_KEYS, &["@slow"], |request| SLOWLOG.reply(request))
-        .documented("server", "2.2.12", "O(1)", "Tells that slow commands are not logged.")
-        .while_loading().with_subcommands(|arguments| SLOWLOG.check(arguments)),
 ];
 
 /// A command that has subcommands with constant replies.
@@ -72,42 +63,6 @@ const FUNCTION: Container = Container {
     ],
 };
 
-const SLOWLOG: Container = Container {
-    name: "slowlog",
-    subcommands: &[
-        ("get", -2, StaticReply::EmptyArray),
-        ("help", 2, StaticReply::Help),
-        ("len", 2, StaticReply::Zero),
-        ("reset", 2, StaticReply::Ok),
-    ],
-    help: &[
-        "GET [<count>]",
-        "    Return an empty list: slow commands are not logged.",
-        "LEN",
-        "    Return 0.",
-        "RESET",
-        "    Is accepted.",
-    ],
-};
-
-const LATENCY: Container = Container {
-    name: "latency",
-    subcommands: &[
-        ("help", 2, StaticReply::Help),
-        ("history", 3, StaticReply::EmptyArray),
-        ("latest", 2, StaticReply::EmptyArray),
-        ("reset", -2, StaticReply::Zero),
-    ],
-    help: &[
-        "HISTORY <event>",
-        "    Return an empty list: latency spikes are not recorded.",
-        "LATEST",
-        "    Return an empty list.",
-        "RESET [<event> ...]",
-        "    Return 0.",
-    ],
-};
-
 const MODULE: Container = Container {
     name: "module",
     subcommands: &[("help", 2, StaticReply::Help), ("list", 2, StaticReply::EmptyArray)],
@@ -128,9 +83,7 @@ impl Container {
                 check_flush(&self.name.to_uppercase(), arguments)?;
                 replies.ok();
             }
-            StaticReply::Ok => replies.ok(),
             StaticReply::EmptyArray => replies.array(0),
-            StaticReply::Zero => replies.integer(0),
             StaticReply::Refused(text) => return Err(CommandError::fixed(text)),
             StaticReply::Help => help(&self.name.to_uppercase(), self.help, &mut replies),
         }

@@ -3,10 +3,10 @@
 //! Clients and tools read some parameters to identify the server, and set some at their start. The
 //! reported values are true for this server; parameters without a meaning here are not reported.
 //! Setting a parameter to its current value succeeds; any other value gets Redis's error for an
-//! immutable parameter.
+//! immutable parameter, except for the thresholds of `SLOWLOG` and `LATENCY`.
 
 use crate::codec::{Arguments, DecoderLimits, Replies};
-use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};
+use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
 use crate::commands::command::{Command, NO_KEYS, Request, stateful};
 use crate::commands::plan::Plan;
 use crate::database::DATABASES;
@@ -14,8 +14,10 @@ use crate::error::CommandError;
 use crate::glob::Glob;
 use crate::options::KEEPALIVE_IDLE;
 use crate::state::server::ServerState;
+use crate::state::slow_commands::SLOW_COMMANDS_MAX;
 use flotilla_router::sockets::BACKLOG;
 use std::borrow::Cow;
+use std::time::Duration;
 
 #[derive(Clone, Copy)]
 enum ConfigSubcommand {
@@ -38,12 +40,16 @@ const HELP: [&str; 8] = [
     "GET <pattern>",
     "    Return parameters matching the glob-like <pattern> and their values.",
     "SET <directive> <value>",
-    "    Is accepted if the parameter has this value already.",
+    "    Set the thresholds of SLOWLOG and LATENCY. Other parameters accept the value that they have.",
     "RESETSTAT",
     "    Reset the totals reported by the INFO command.",
     "REWRITE",
     "    Is refused: settings are read from files and never written.",
 ];
+
+/// The parameters that can be set, for this node and until it stops.
+const SLOW_AFTER: &str = "slowlog-log-slower-than";
+const SPIKE_AFTER: &str = "latency-monitor-threshold";
 
 /// Units of sizes, as in Redis.
 const UNITS: [(&str, u64); 7] = [
@@ -109,13 +115,13 @@ fn get(server: &ServerState, arguments: &Arguments, replies: &mut Replies<'_>) {
     }
 }
 
-/// Accepts the current values of parameters; all of them or none.
+/// Sets thresholds, and accepts the current values of other parameters; all of them or none.
 fn set(server: &ServerState, arguments: &Arguments) -> Result<(), CommandError> {
     if !arguments.len().is_multiple_of(2) {
         return Err(CommandError::SYNTAX);
     }
     let parameters = parameters(server);
-    let mut seen: Vec<&str> = Vec::new();
+    let (mut seen, mut thresholds): (Vec<&str>, _) = (Vec::new(), Vec::new());
     for index in (2..arguments.len()).step_by(2) {
         let (asked, wanted) = (arguments.get(index), arguments.get(index + 1));
         let known = parameters.iter().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(asked));
@@ -125,6 +131,15 @@ fn set(server: &ServerState, arguments: &Arguments) -> Result<(), CommandError> 
         };
         let reason = if seen.contains(name) {
             "duplicate parameter"
+        } else if [SLOW_AFTER, SPIKE_AFTER].contains(name) {
+            match threshold(name, integer(arguments, index + 1).ok()) {
+                Ok(threshold) => {
+                    seen.push(name);
+                    thresholds.push((*name, threshold));
+                    continue;
+                }
+                Err(reason) => reason,
+            }
         } else if !is_same(value, wanted) {
             "can't set immutable config: it is fixed while the node runs"
         } else {
@@ -135,7 +150,28 @@ fn set(server: &ServerState, arguments: &Arguments) -> Result<(), CommandError> 
             "ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"
         )));
     }
+    let diagnosis = &server.slow_commands.diagnosis;
+    for (name, threshold) in thresholds {
+        match name {
+            SLOW_AFTER => diagnosis.slow.set_after(threshold.map(Duration::from_micros)),
+            _ => diagnosis.spikes.set_threshold_ms(threshold.unwrap_or(0)),
+        }
+    }
     Ok(())
+}
+
+/// The new value of the threshold `name`, `None` for -1; or why it is refused, in the words of Redis.
+fn threshold(name: &str, wanted: Option<i64>) -> Result<Option<u64>, &'static str> {
+    match wanted {
+        None => Err("argument couldn't be parsed into an integer"),
+        Some(..-1) if name == SLOW_AFTER => {
+            Err("argument must be between -1 and 9223372036854775807 inclusive")
+        }
+        Some(..0) if name == SPIKE_AFTER => {
+            Err("argument must be between 0 and 9223372036854775807 inclusive")
+        }
+        Some(number) => Ok(u64::try_from(number).ok()),
+    }
 }
 
 /// True if `wanted` is equivalent to `value`: case is ignored, and sizes may have units.
@@ -154,7 +190,8 @@ fn is_same(value: &str, wanted: &[u8]) -> bool {
 
 /// All parameters with their values, in the order of their names.
 fn parameters(server: &ServerState) -> Vec<(&'static str, Cow<'static, str>)> {
-    let address = server.local_address;
+    let (address, diagnosis) = (server.local_address, &server.slow_commands.diagnosis);
+    let slow_after_us = diagnosis.slow.after().map_or(-1, |after| after.as_micros() as i128);
     vec![
         // Every acknowledged write is in a synced journal on a majority of the replicas.
         ("appendfsync", "always".into()),
@@ -162,8 +199,7 @@ fn parameters(server: &ServerState) -> Vec<(&'static str, Cow<'static, str>)> {
         ("bind", address.ip().to_string().into()),
         ("cluster-enabled", if server.endpoint.mode.is_some() { "yes" } else { "no" }.into()),
         ("databases", DATABASES.to_string().into()),
-        // Nothing is recorded, see `absent`.
-        ("latency-monitor-threshold", "0".into()),
+        (SPIKE_AFTER, diagnosis.spikes.threshold_ms().to_string().into()),
         ("maxclients", server.options.connections_max.to_string().into()),
         ("maxmemory", "0".into()),
         ("maxmemory-policy", "noeviction".into()),
@@ -173,7 +209,8 @@ fn parameters(server: &ServerState) -> Vec<(&'static str, Cow<'static, str>)> {
         ("proto-max-bulk-len", DecoderLimits::default().bulk_bytes_max.to_string().into()),
         ("requirepass", "".into()),
         ("save", "".into()),
-        ("slowlog-log-slower-than", "-1".into()),
+        (SLOW_AFTER, slow_after_us.to_string().into()),
+        ("slowlog-max-len", SLOW_COMMANDS_MAX.to_string().into()),
         ("tcp-backlog", BACKLOG.to_string().into()),
         ("tcp-keepalive", KEEPALIVE_IDLE.as_secs().to_string().into()),
         ("timeout", "0".into()),

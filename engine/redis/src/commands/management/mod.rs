@@ -8,3 +8,4 @@ pub mod connection;
 pub mod info;
 pub mod listing;
 pub mod login;
+pub mod slow;

@@ -1,0 +1,195 @@
+//! `/cluster/status` and `/cluster/upgrade`: what each node of the cluster says about itself, asked by this one.
+//!
+//! Nodes ask each other over their peer connections, so an operator needs one address, and the admin ports need not
+//! reach each other. A question is the name of a [`Topic`], and its answer is JSON.
+//!
+//! Invariant: every answer was made after the request had arrived, and each node that has not left the cluster is
+//! either among the answers or silent.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use bytes::Bytes;
+use flotilla_engine::host::Host;
+use flotilla_router::questions::AdminAnswers;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use super::health::NodeReport;
+use super::measuring::Measuring;
+use super::node::AdminNode;
+use super::records::{NodeEvents, SlowRecords};
+use super::refusal::refuse;
+
+/// A node that has not answered by then is silent. Commands wait five seconds at least.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// Questions of other nodes that are answered at a time. Further ones get nothing.
+const QUESTIONS_MAX: usize = 256;
+
+/// What the nodes have said.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Gathered<T> {
+    /// First that of the node which was asked, then those of the others by their ids.
+    pub answers: Vec<NodeAnswer<T>>,
+    /// The other nodes.
+    pub silent: Vec<SilentNode>,
+}
+
+/// What one node has said.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeAnswer<T> {
+    /// The node.
+    pub node_id: u64,
+    /// As its own admin port would respond.
+    pub body: T,
+}
+
+/// A node without an answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SilentNode {
+    /// The node.
+    pub node_id: u64,
+    /// Why.
+    pub reason: String,
+}
+
+/// What a node is asked about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Topic {
+    Status,
+    Upgrade,
+    Activity,
+    Slow,
+    Events,
+}
+
+impl Topic {
+    /// With their names, which are part of the protocol between nodes.
+    const ALL: [(Topic, &'static str); 5] = [
+        (Topic::Status, "status"),
+        (Topic::Upgrade, "upgrade"),
+        (Topic::Activity, "activity"),
+        (Topic::Slow, "slow"),
+        (Topic::Events, "events"),
+    ];
+}
+
+/// This node's part in the questions between admin servers: it asks and it answers.
+#[derive(Clone)]
+pub(super) struct Asker {
+    /// Weak, since the node's router holds this.
+    node: Weak<dyn AdminNode>,
+    runtime: Handle,
+    measuring: Arc<Measuring>,
+    questions: Arc<Semaphore>,
+}
+
+impl Asker {
+    /// Answers on the current runtime.
+    pub(super) fn new(node: &Arc<dyn AdminNode>) -> Asker {
+        Asker {
+            node: Arc::downgrade(node),
+            runtime: Handle::current(),
+            measuring: Arc::default(),
+            questions: Arc::new(Semaphore::new(QUESTIONS_MAX)),
+        }
+    }
+
+    /// Asks all nodes, this one too.
+    pub(super) async fn gather<T>(&self, topic: Topic) -> Result<Gathered<T>, NotOpen>
+    where
+        T: DeserializeOwned + Send + 'static,
+    {
+        let engine = self.node.upgrade().and_then(|node| node.engine()).ok_or(NotOpen)?;
+        let (router, name) = (Host::router(&engine), Topic::ALL[topic as usize].1);
+        let others = router.ask_admins(name.as_bytes(), Instant::now() + ANSWER_WITHIN);
+        let own = (engine.status().node_id, Ok(self.own(topic).await.ok_or(NotOpen)?));
+        let others = others.await;
+        // Megabytes, if there are thousands of shards.
+        let read = move || {
+            let mut gathered = Gathered { answers: Vec::new(), silent: Vec::new() };
+            for (node, answer) in [own].into_iter().chain(others) {
+                let invalid = |error| format!("its answer is invalid: {error}");
+                let answer = answer.map_err(|silence| silence.to_string());
+                match answer.and_then(|json| serde_json::from_slice(&json).map_err(invalid)) {
+                    Ok(body) => gathered.answers.push(NodeAnswer { node_id: node.0, body }),
+                    Err(reason) => gathered.silent.push(SilentNode { node_id: node.0, reason }),
+                }
+            }
+            gathered
+        };
+        tokio::task::spawn_blocking(read).await.map_err(|_| NotOpen)
+    }
+
+    /// This node's answer; `None` if it has none now.
+    async fn own(&self, topic: Topic) -> Option<Bytes> {
+        let node = self.node.upgrade()?;
+        let now: fn(&dyn AdminNode) -> Option<Bytes> = match topic {
+            Topic::Status => |node| json(&NodeReport::new(node.view(), node.health())),
+            Topic::Upgrade => |node| json(&node.upgrade()?),
+            Topic::Slow => |node| json(&SlowRecords::of(node.engine()?.lanes()?.diagnosis())),
+            Topic::Events => |node| json(&NodeEvents::of(node.engine()?.lanes()?.diagnosis())),
+            // In a task, so that a measurement ends also if its caller leaves.
+            Topic::Activity => {
+                return tokio::spawn(self.measuring.clone().next(node)).await.ok()?;
+            }
+        };
+        tokio::task::spawn_blocking(move || now(&*node)).await.ok()?
+    }
+}
+
+impl AdminAnswers for Asker {
+    fn answer(&self, question: Bytes, respond: Box<dyn FnOnce(Bytes) + Send>) {
+        let topic = Topic::ALL.into_iter().find(|(_, name)| name.as_bytes() == question);
+        let (Some((topic, _)), Ok(place)) = (topic, self.questions.clone().try_acquire_owned())
+        else {
+            return respond(Bytes::new());
+        };
+        let asker = self.clone();
+        self.runtime.spawn(async move {
+            respond(asker.own(topic).await.unwrap_or_default());
+            drop(place);
+        });
+    }
+}
+
+impl std::fmt::Debug for Asker {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Asker").finish_non_exhaustive()
+    }
+}
+
+fn json(body: &impl Serialize) -> Option<Bytes> {
+    serde_json::to_vec(body).ok().map(Bytes::from)
+}
+
+/// The node cannot ask the others now.
+pub(super) struct NotOpen;
+
+impl IntoResponse for NotOpen {
+    fn into_response(self) -> Response {
+        let reason = "the node has not opened its data yet, or is stopping";
+        refuse(StatusCode::SERVICE_UNAVAILABLE, reason)
+    }
+}
+
+/// Answers as they were given, also those of later releases.
+type Unread = Result<Json<Gathered<Box<RawValue>>>, NotOpen>;
+
+pub(super) async fn status(Extension(asker): Extension<Asker>) -> Unread {
+    asker.gather(Topic::Status).await.map(Json)
+}
+
+pub(super) async fn upgrade(Extension(asker): Extension<Asker>) -> Unread {
+    asker.gather(Topic::Upgrade).await.map(Json)
+}

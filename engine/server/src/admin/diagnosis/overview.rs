@@ -1,0 +1,363 @@
+//! The body of `/overview`: one second of all nodes. Rates are per second, and count keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+use flotilla_engine::splits::escape_key;
+use flotilla_shard::diagnosis::Step;
+use serde::{Deserialize, Serialize};
+
+use super::keys::shown;
+use super::lists::{EventView, StepView, merged};
+use crate::admin::cluster::Gathered;
+use crate::admin::guard::SeesKeys;
+use crate::admin::health::NodeReport;
+use crate::admin::measuring::{
+    Activity, ClientActivity, DiskView, EVENTS_MAX, HOT_MAX, LedShard, SnapshotView, TOTAL,
+};
+use crate::admin::records::unix_ms;
+use crate::admin::verdict::Verdict;
+use crate::admin::view::ShardView;
+
+/// The body of `/overview`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Overview {
+    /// The end of the second, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The node that responds.
+    pub node_id: u64,
+    /// As `flotilla status` has it.
+    pub verdict: VerdictView,
+    /// What is wrong or remarkable, a sentence each, the gravest first.
+    pub findings: Vec<String>,
+    /// The nodes that have not left, by id.
+    pub nodes: Vec<NodeOverview>,
+    /// The shards with a replica on a node that answers, in key order.
+    pub shards: Vec<ShardOverview>,
+    /// The steps of the mean write; empty if there was none.
+    pub waterfall: Vec<StepView>,
+    /// The keys with the most requests, estimated from a sample.
+    pub hot_keys: Vec<HotKeyView>,
+    /// The Redis clients with the most commands.
+    pub clients: Vec<ClientActivity>,
+    /// The commands of all Redis clients.
+    pub commands: f64,
+    /// The latest events, the oldest first.
+    pub events: Vec<EventView>,
+    /// Replicas that have to move because nodes join, are drained or were given up.
+    pub replicas_to_move: usize,
+    /// The snapshots that are on their way.
+    pub snapshots: Vec<SnapshotView>,
+    /// The moment of the last backup that was read from one of these nodes since its start.
+    pub backup_at_ms: Option<u64>,
+}
+
+/// The state of the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct VerdictView {
+    /// `healthy`, `degraded`, `read-only`, `unavailable` or `starting`.
+    pub level: String,
+    /// The first line of `flotilla status`.
+    pub text: String,
+    /// How many more nodes may fail; `null` if some shard cannot serve.
+    pub survives_losses: Option<usize>,
+}
+
+/// A node in that second.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NodeOverview {
+    /// Its id.
+    pub node_id: u64,
+    /// `member`, `joining`, `draining` or `lost`.
+    pub state: String,
+    /// If not, most of the rest is unknown.
+    pub answers: bool,
+    /// Its release.
+    pub version: Option<String>,
+    /// The number of its replicas.
+    pub replicas: usize,
+    /// How many of them lead.
+    pub leaders: usize,
+    /// Keys read from those.
+    pub reads: f64,
+    /// Keys written to them.
+    pub writes: f64,
+    /// Entries that its replicas lack, of those that are behind.
+    pub lag_entries: u64,
+    /// The mean time of its journal's syncs; `null` if there was none.
+    pub sync_ms: Option<f64>,
+    /// The disk of its data directory.
+    pub disk: Option<DiskView>,
+    /// A few words each, such as `disk full`.
+    pub problems: Vec<String>,
+}
+
+/// A shard in that second. Keys are text with `\xNN`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ShardOverview {
+    /// Its number.
+    pub shard: u64,
+    /// Its first key.
+    pub start: String,
+    /// The key behind its last one; `null`: it has the highest keys.
+    pub end: Option<String>,
+    /// The node that leads it.
+    pub leader: Option<u64>,
+    /// The nodes of its voters.
+    pub replicas: Vec<u64>,
+    /// The nodes whose replicas lack entries that were committed a second ago.
+    pub behind: Vec<u64>,
+    /// The most entries that one of them lacks, as far as they answer.
+    pub lag_entries: u64,
+    /// About how many keys it has.
+    pub keys: u64,
+    /// About how many bytes.
+    pub bytes: u64,
+    /// Keys read.
+    pub reads: f64,
+    /// Keys written.
+    pub writes: f64,
+    /// What else is unusual, as parts of sentences.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<String>,
+}
+
+/// A key with many requests.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HotKeyView {
+    /// Its beginning, with `\xNN`; or a digest.
+    pub key: String,
+    /// Its shard.
+    pub shard: u64,
+    /// Its reads and writes.
+    pub rate: f64,
+    /// Their part of those of all keys.
+    pub share: f64,
+}
+
+impl Overview {
+    /// Keys read and written in all shards.
+    pub fn load(&self) -> f64 {
+        self.shards.iter().map(|shard| shard.reads + shard.writes).sum()
+    }
+
+    pub(super) fn of(gathered: Gathered<Activity>, sees: SeesKeys) -> Overview {
+        let all: Vec<Activity> = gathered.answers.into_iter().map(|answer| answer.body).collect();
+        let reports: Vec<NodeReport> = all.iter().map(|it| it.report.clone()).collect();
+        let Some(own) = reports.first() else { return Overview::default() };
+        let (shards, lags) = shards(&all);
+        let answering = all.iter().map(|it| NodeOverview::of(it, &lags));
+        let silent = gathered.silent.into_iter().map(|silent| NodeOverview {
+            node_id: silent.node_id,
+            replicas: shards.iter().filter(|it| it.replicas.contains(&silent.node_id)).count(),
+            leaders: shards.iter().filter(|it| it.leader == Some(silent.node_id)).count(),
+            problems: vec![silent.reason],
+            ..NodeOverview::default()
+        });
+        let mut nodes: Vec<NodeOverview> = answering.chain(silent).collect();
+        nodes.sort_by_key(|node| node.node_id);
+        for node in &mut nodes {
+            let listed = own.view.nodes.iter().find(|listed| listed.node_id == node.node_id);
+            node.state = listed.and_then(|it| it.state.clone()).unwrap_or_else(|| "member".into());
+        }
+        let mut events = merged(all.iter().map(|it| (it.report.view.node_id, it.events.clone())));
+        events.drain(..events.len().saturating_sub(EVENTS_MAX));
+        let mut overview = Overview {
+            at_ms: unix_ms(SystemTime::now()),
+            cluster: own.view.cluster.clone(),
+            node_id: own.view.node_id,
+            verdict: VerdictView::of(&Verdict::of(&reports)),
+            nodes,
+            shards,
+            waterfall: waterfall(&all),
+            clients: busiest(all.iter().flat_map(|it| it.clients.clone()), |client| client.rate),
+            commands: all.iter().map(|it| it.commands).sum(),
+            events,
+            replicas_to_move: all[0].replicas_to_move,
+            snapshots: all.iter().flat_map(|it| it.snapshots.clone()).collect(),
+            backup_at_ms: all.iter().filter_map(|it| it.backup_at_ms).max(),
+            ..Overview::default()
+        };
+        overview.hot_keys = hot_keys(&all, overview.load(), sees);
+        overview
+    }
+}
+
+impl VerdictView {
+    fn of(verdict: &Verdict) -> VerdictView {
+        let level = match () {
+            () if verdict.shards == 0 => "starting",
+            () if !verdict.is_available() => "unavailable",
+            () if !verdict.read_only.is_empty() => "read-only",
+            () if verdict.is_healthy() => "healthy",
+            () => "degraded",
+        };
+        let (level, text) = (level.to_owned(), verdict.to_string());
+        VerdictView { level, text, survives_losses: verdict.survives_losses }
+    }
+}
+
+/// Words in [`NodeOverview::problems`].
+pub(super) const DISK_FULL: &str = "disk full";
+pub(super) const DISK_SLOW: &str = "disk slow";
+pub(super) const STALLED: &str = "writes wait for the store";
+
+impl NodeOverview {
+    fn of(activity: &Activity, lags: &BTreeMap<u64, u64>) -> NodeOverview {
+        let (view, health) =
+            (&activity.report.view, activity.report.health.clone().unwrap_or_default());
+        let flags = [
+            (health.disk_full, DISK_FULL),
+            (health.disk_slow, DISK_SLOW),
+            (!health.stalled.is_empty(), STALLED),
+            (lags.contains_key(&view.node_id), "behind"),
+            (!view.suspect.is_empty(), "has lost journal content"),
+            (!view.damaged.is_empty(), "has damaged rows"),
+        ];
+        let flagged = flags.into_iter().filter(|(is, _)| *is).map(|(_, words)| words.to_owned());
+        let leads_nothing = health.leads_nothing.iter().map(|why| format!("leads nothing: {why}"));
+        NodeOverview {
+            node_id: view.node_id,
+            answers: true,
+            version: Some(view.version.clone()),
+            replicas: view.shards.len(),
+            leaders: view.shards.iter().filter(|shard| shard.role == "leader").count(),
+            reads: activity.led.iter().fold(0.0, |sum, shard| sum + shard.reads),
+            writes: activity.led.iter().fold(0.0, |sum, shard| sum + shard.writes),
+            lag_entries: lags.get(&view.node_id).copied().unwrap_or(0),
+            sync_ms: activity.sync_ms,
+            disk: activity.disk,
+            problems: flagged.chain(leads_nothing).collect(),
+            ..NodeOverview::default()
+        }
+    }
+}
+
+/// All shards in key order, and the entries that each node which is behind lacks.
+fn shards(all: &[Activity]) -> (Vec<ShardOverview>, BTreeMap<u64, u64>) {
+    let mut replicas: BTreeMap<u64, Vec<(u64, &ShardView)>> = BTreeMap::new();
+    let (mut voters, mut led) = (BTreeMap::new(), BTreeMap::new());
+    for activity in all {
+        let (view, node) = (&activity.report.view, activity.report.view.node_id);
+        view.shards.iter().for_each(|it| replicas.entry(it.group).or_default().push((node, it)));
+        voters.extend(view.placement.iter().map(|it| ((it.group, node), &it.nodes)));
+        led.extend(activity.led.iter().map(|it| ((it.shard, node), *it)));
+    }
+    let (mut behind, mut problems) = troubles(all);
+    let (mut shards, mut lags) = (Vec::new(), BTreeMap::new());
+    for (group, replicas) in replicas {
+        let newest =
+            replicas.iter().max_by_key(|(_, it)| (it.term, it.role == "leader", it.commit_index));
+        let Some(&(node, newest)) = newest else { continue };
+        let behind: Vec<u64> = behind.remove(&group).unwrap_or_default().into_iter().collect();
+        let mut lag_entries = 0;
+        for (node, replica) in replicas.iter().filter(|(node, _)| behind.contains(node)) {
+            let entries = newest.commit_index.saturating_sub(replica.applied_index);
+            *lags.entry(*node).or_default() += entries;
+            lag_entries = entries.max(lag_entries);
+        }
+        let LedShard { bytes, reads, writes, is_handing_over, .. } =
+            led.get(&(group, node)).copied().unwrap_or_default();
+        let mut problems = problems.remove(&group).unwrap_or_default();
+        problems.extend(is_handing_over.then(|| "it is splitting or merging".to_owned()));
+        let shard = ShardOverview {
+            shard: group,
+            start: key_of(&newest.start),
+            end: (!newest.end.is_empty()).then(|| key_of(&newest.end)),
+            leader: newest.leader,
+            replicas: voters.get(&(group, node)).map(|it| it.to_vec()).unwrap_or_default(),
+            behind,
+            lag_entries,
+            keys: newest.keys_estimate,
+            bytes,
+            reads,
+            writes,
+            problems,
+        };
+        shards.push((&newest.start, shard));
+    }
+    // Keys in hex sort as they do themselves.
+    shards.sort_by_key(|(start, _)| *start);
+    (shards.into_iter().map(|(_, shard)| shard).collect(), lags)
+}
+
+/// By shard: the nodes that are behind, and its other problems.
+fn troubles(all: &[Activity]) -> (BTreeMap<u64, BTreeSet<u64>>, BTreeMap<u64, Vec<String>>) {
+    let mut behind: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
+    let mut problems: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+    for NodeReport { view, health } in all.iter().map(|it| &it.report) {
+        let (node, health) = (view.node_id, health.clone().unwrap_or_default());
+        for lag in &health.behind {
+            behind.entry(lag.group).or_default().insert(node);
+        }
+        for followers in &health.followers_behind {
+            behind.entry(followers.group).or_default().extend(&followers.nodes);
+        }
+        for (groups, words) in [
+            (&view.suspect, "has lost journal content, and neither votes nor acknowledges"),
+            (&view.damaged, "has damaged rows, and waits for a snapshot"),
+            (&view.installing, "installs a snapshot"),
+            (&health.stalled, "holds writes back until the store has merged earlier ones"),
+        ] {
+            for group in groups {
+                problems
+                    .entry(*group)
+                    .or_default()
+                    .push(format!("its replica on node {node} {words}"));
+            }
+        }
+    }
+    (behind, problems)
+}
+
+fn key_of(hex: &str) -> String {
+    let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+    escape_key(&(0..hex.len()).step_by(2).filter_map(byte).collect::<Vec<u8>>())
+}
+
+/// Each step is measured on one node. What is left of the whole time are the ways between them.
+fn waterfall(all: &[Activity]) -> Vec<StepView> {
+    let mean = |name: &str| {
+        let sums = all.iter().filter_map(|activity| activity.steps.get(name));
+        let (count, seconds) = sums.fold((0, 0.0), |all, it| (all.0 + it.0, all.1 + it.1));
+        (count > 0).then(|| seconds / count as f64)
+    };
+    if mean(Step::Queue.name()).is_none() {
+        return Vec::new();
+    }
+    let measured = Step::AT_ENTRY.into_iter().chain(Step::AT_LEADER);
+    let mut steps: Vec<_> = measured.map(|step| (step, mean(step.name()).unwrap_or(0.0))).collect();
+    let rest = mean(TOTAL).unwrap_or(0.0) - steps.iter().map(|(_, time)| time).sum::<f64>();
+    steps.push((Step::Reply, rest.max(0.0)));
+    steps.into_iter().map(|(step, seconds)| StepView::new(step, seconds)).collect()
+}
+
+fn hot_keys(all: &[Activity], load: f64, sees: SeesKeys) -> Vec<HotKeyView> {
+    // Several nodes report a key whose shard has changed its leader.
+    let mut rates: BTreeMap<(&String, u64), f64> = BTreeMap::new();
+    for (key, shard, rate) in all.iter().flat_map(|activity| &activity.hot_keys) {
+        *rates.entry((key, *shard)).or_default() += rate;
+    }
+    let view = |((key, shard), rate): ((&String, u64), f64)| {
+        let share = (rate / load.max(rate) * 1e3).round() / 1e3;
+        HotKeyView { key: shown(key.clone(), sees), shard, rate, share }
+    };
+    busiest(rates.into_iter().filter(|(_, rate)| *rate > 0.0).map(view), |key| key.rate)
+}
+
+fn busiest<T>(all: impl Iterator<Item = T>, rate: impl Fn(&T) -> f64) -> Vec<T> {
+    let mut all: Vec<T> = all.collect();
+    all.sort_by(|one, other| rate(other).total_cmp(&rate(one)));
+    all.truncate(HOT_MAX);
+    all
+}

@@ -1,0 +1,257 @@
+//! What one node does in a second: rates, hot keys, the steps of writes.
+//!
+//! Nothing is measured unless someone asks. All who ask while a measurement runs get its result.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use flotilla_engine::host::Host;
+use flotilla_engine::splits::escape_key;
+use flotilla_redis::ClientCount;
+use flotilla_shard::diagnosis::StepSums;
+use flotilla_shard::{Lanes, ShardReading};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use super::health::NodeReport;
+use super::node::AdminNode;
+use super::records::{NodeEvents, unix_ms};
+
+/// The time of a measurement.
+const WINDOW: Duration = Duration::from_secs(1);
+
+/// A node reports so many of its hottest keys, busiest clients and latest events.
+pub(super) const HOT_MAX: usize = 10;
+pub(super) const EVENTS_MAX: usize = 50;
+
+/// A node's second. Rates are per second. Fields may be added; readers skip unknown ones.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Activity {
+    /// At its end.
+    pub(super) report: NodeReport,
+    /// The shards that it leads.
+    pub(super) led: Vec<LedShard>,
+    /// Each with its shard and its rate.
+    pub(super) hot_keys: Vec<(String, u64, f64)>,
+    pub(super) clients: Vec<ClientActivity>,
+    /// Commands of all its Redis clients.
+    pub(super) commands: f64,
+    /// The number of writes and their seconds, by step and for [`TOTAL`].
+    pub(super) steps: BTreeMap<String, (u64, f64)>,
+    /// The mean of the journal's syncs, or the age of a write that still waits for one, if that is more.
+    pub(super) sync_ms: Option<f64>,
+    pub(super) disk: Option<DiskView>,
+    pub(super) snapshots: Vec<SnapshotView>,
+    pub(super) events: NodeEvents,
+    pub(super) replicas_to_move: usize,
+    pub(super) backup_at_ms: Option<u64>,
+}
+
+/// Stands for all steps together.
+pub(super) const TOTAL: &str = "total";
+
+/// A shard at its leader.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct LedShard {
+    pub(super) shard: u64,
+    pub(super) bytes: u64,
+    pub(super) reads: f64,
+    pub(super) writes: f64,
+    pub(super) is_handing_over: bool,
+}
+
+/// The connections of Redis clients to one node that have the same host, name and user.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClientActivity {
+    /// The node.
+    pub node_id: u64,
+    /// Their host; with its port if there is one connection.
+    pub address: String,
+    /// The name that they have given to themselves; may be empty.
+    pub name: String,
+    /// Their user.
+    pub user: String,
+    /// How many of them have sent something.
+    pub connections: usize,
+    /// Their commands a second.
+    pub rate: f64,
+}
+
+/// The disk of a data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DiskView {
+    /// Free space.
+    pub free_bytes: u64,
+    /// Used and free space.
+    pub size_bytes: u64,
+    /// The time until new data is refused, at the recent pace; `null`: it is not filling.
+    pub full_in_seconds: Option<u64>,
+}
+
+/// A snapshot on its way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SnapshotView {
+    /// The node that sends it.
+    pub node_id: u64,
+    /// The node that gets it.
+    pub to: u64,
+    /// The shard.
+    pub shard: u64,
+    /// What was sent so far.
+    pub sent_bytes: u64,
+    /// About how much that will be.
+    pub bytes: u64,
+}
+
+/// The measurements of a node, one at a time.
+#[derive(Default)]
+pub(super) struct Measuring {
+    /// The end of the last one, and its result as JSON.
+    last: Mutex<Option<(Instant, Bytes)>>,
+}
+
+impl Measuring {
+    /// The next [`Activity`] that is complete, as JSON; `None` unless the node runs.
+    pub(super) async fn next(self: Arc<Self>, node: Arc<dyn AdminNode>) -> Option<Bytes> {
+        let asked = Instant::now();
+        let mut last = self.last.lock().await;
+        if let Some((_, json)) = last.as_ref().filter(|(ended, _)| *ended >= asked) {
+            return Some(json.clone());
+        }
+        let lanes = node.engine()?.lanes()?.clone();
+        let diagnosis = lanes.diagnosis().clone();
+        let timing = diagnosis.times.time_all();
+        diagnosis.keys.begin();
+        let before = Counters::read(&*node, &lanes);
+        tokio::time::sleep(WINDOW).await;
+        drop(timing);
+        let ended = Instant::now();
+        let finish = move || serde_json::to_vec(&Activity::since(&before, &*node, &lanes));
+        let json = Bytes::from(tokio::task::spawn_blocking(finish).await.ok()?.ok()?);
+        *last = Some((ended, json.clone()));
+        Some(json)
+    }
+}
+
+/// What rates are derived from.
+struct Counters {
+    at: Instant,
+    shards: BTreeMap<u64, ShardReading>,
+    clients: BTreeMap<u64, ClientCount>,
+    steps: StepSums,
+}
+
+impl Counters {
+    fn read(node: &dyn AdminNode, lanes: &Lanes) -> Counters {
+        Counters {
+            at: Instant::now(),
+            shards: lanes.readings().into_iter().map(|shard| (shard.group.0, shard)).collect(),
+            clients: node.clients().into_iter().map(|client| (client.id, client)).collect(),
+            steps: lanes.diagnosis().times.sums(),
+        }
+    }
+
+    fn rate_since(&self, before: &Counters, count: u64) -> f64 {
+        (count as f64 / (self.at - before.at).as_secs_f64() * 10.0).round() / 10.0
+    }
+
+    fn led_since(&self, before: &Counters) -> Vec<LedShard> {
+        let led = |now: &ShardReading| {
+            // One that was not led here before has counted for an unknown time.
+            let then = before.shards.get(&now.group.0).unwrap_or(now);
+            LedShard {
+                shard: now.group.0,
+                bytes: now.bytes,
+                reads: self.rate_since(before, now.read.saturating_sub(then.read)),
+                writes: self.rate_since(before, now.written.saturating_sub(then.written)),
+                is_handing_over: now.is_handing_over,
+            }
+        };
+        self.shards.values().map(led).collect()
+    }
+
+    /// The busiest first. A pool of connections counts as one client.
+    fn clients_since(&self, before: &Counters, node_id: u64) -> Vec<ClientActivity> {
+        let mut pools: BTreeMap<_, ClientActivity> = BTreeMap::new();
+        for ClientCount { id, address, name, user, commands, .. } in self.clients.values() {
+            let sent = commands.saturating_sub(before.clients.get(id).map_or(0, |it| it.commands));
+            if sent == 0 {
+                continue;
+            }
+            let pool = pools.entry((address.ip(), name, user));
+            let pool = pool.and_modify(|pool| pool.address = address.ip().to_string());
+            let pool = pool.or_insert_with(|| {
+                let (address, name, user) = (address.to_string(), name.clone(), user.clone());
+                ClientActivity { node_id, address, name, user, connections: 0, rate: 0.0 }
+            });
+            pool.connections += 1;
+            pool.rate += self.rate_since(before, sent);
+        }
+        let mut pools: Vec<ClientActivity> = pools.into_values().collect();
+        pools.sort_by(|one, other| other.rate.total_cmp(&one.rate));
+        pools
+    }
+
+    fn steps_since(&self, before: &Counters) -> BTreeMap<String, (u64, f64)> {
+        let all = |sums: &StepSums| {
+            let steps = sums.steps.iter().map(|(step, count, time)| (step.name(), (*count, *time)));
+            steps.chain([(TOTAL, sums.total)]).collect::<Vec<_>>()
+        };
+        let both = all(&self.steps).into_iter().zip(all(&before.steps));
+        both.map(|((name, now), (_, then))| (name.to_owned(), (now.0 - then.0, now.1 - then.1)))
+            .collect()
+    }
+}
+
+impl Activity {
+    fn since(before: &Counters, node: &dyn AdminNode, lanes: &Lanes) -> Activity {
+        let diagnosis = lanes.diagnosis();
+        let (hot_keys, now) = (diagnosis.keys.end(HOT_MAX), Counters::read(node, lanes));
+        let hot_keys = hot_keys.iter();
+        let report = NodeReport::new(node.view(), node.health());
+        let node_id = report.view.node_id;
+        let mut clients = now.clients_since(before, node_id);
+        let commands = clients.iter().map(|client| client.rate).sum();
+        clients.truncate(HOT_MAX);
+        let mut events = NodeEvents::of(diagnosis);
+        events.0.drain(..events.0.len().saturating_sub(EVENTS_MAX));
+        let snapshots = diagnosis.snapshots.lock().clone().into_iter().map(|it| {
+            let (to, shard, sent_bytes, bytes) = (it.to.0, it.group.0, it.sent_bytes, it.bytes);
+            SnapshotView { node_id, to, shard, sent_bytes, bytes }
+        });
+        let disk = diagnosis.disk.lock().map(|disk| DiskView {
+            free_bytes: disk.free_bytes,
+            size_bytes: disk.size_bytes,
+            full_in_seconds: disk.full_in.map(|time| time.as_secs()),
+        });
+        Activity {
+            report,
+            led: now.led_since(before),
+            hot_keys: hot_keys
+                .map(|hot| (escape_key(&hot.key), hot.group.0, now.rate_since(before, hot.count)))
+                .collect(),
+            clients,
+            commands,
+            steps: now.steps_since(before),
+            sync_ms: sync_ms(lanes, before.at),
+            disk,
+            snapshots: snapshots.collect(),
+            events,
+            replicas_to_move: node.engine().map_or(0, |engine| engine.replicas_to_move()),
+            backup_at_ms: node.last_backup().map(unix_ms),
+        }
+    }
+}
+
+fn sync_ms(lanes: &Lanes, since: Instant) -> Option<f64> {
+    let journal = lanes.journal()?;
+    let waiting = Some(Duration::from_millis(journal.oldest_wait_ms()));
+    // A disk that hangs completes no sync.
+    let time = journal.sync_time(since).max(waiting.filter(|time| *time >= WINDOW))?;
+    Some(time.as_micros() as f64 / 1000.0)
+}

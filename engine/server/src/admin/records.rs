@@ -1,0 +1,100 @@
+//! The events and slow requests of one node, as it tells them to the others.
+//!
+//! Fields may be added; readers skip unknown ones. Keys are text with `\xNN`.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use flotilla_engine::splits::escape_key;
+use flotilla_shard::diagnosis::{Diagnosis, NodeEvent, SlowRequest, Step, Steps, WriteName};
+use serde::{Deserialize, Serialize};
+
+/// The events of a node, the oldest first.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct NodeEvents(pub(super) Vec<EventRecord>);
+
+/// See [`NodeEvent`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct EventRecord {
+    pub(super) at_ms: u64,
+    pub(super) kind: String,
+    pub(super) shard: Option<u64>,
+    pub(super) text: String,
+}
+
+impl NodeEvents {
+    pub(super) fn of(diagnosis: &Diagnosis) -> NodeEvents {
+        let record = |NodeEvent { at, kind, group, text }| EventRecord {
+            at_ms: unix_ms(at),
+            kind: kind.name().to_owned(),
+            shard: group.map(|group| group.0),
+            text,
+        };
+        NodeEvents(diagnosis.events.all().into_iter().map(record).collect())
+    }
+}
+
+/// What a node knows of slow requests.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct SlowRecords {
+    /// Those that it has received.
+    pub(super) requests: Vec<SlowRecord>,
+    /// The steps of writes at its leaders.
+    pub(super) writes: Vec<(WriteName, StepsRecord)>,
+}
+
+/// See [`SlowRequest`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct SlowRecord {
+    pub(super) at_ms: u64,
+    pub(super) operation: String,
+    pub(super) key: String,
+    pub(super) shard: Option<u64>,
+    pub(super) name: Option<WriteName>,
+    pub(super) outcome: String,
+    pub(super) retried: Option<String>,
+    pub(super) steps: StepsRecord,
+}
+
+impl SlowRecords {
+    pub(super) fn of(diagnosis: &Diagnosis) -> SlowRecords {
+        let request = |request: SlowRequest| SlowRecord {
+            at_ms: unix_ms(request.at),
+            operation: request.operation.to_owned(),
+            key: escape_key(&request.key),
+            shard: request.group.map(|group| group.0),
+            name: request.name,
+            outcome: request.outcome.to_owned(),
+            retried: request.retried.map(str::to_owned),
+            steps: StepsRecord::of(&request.steps),
+        };
+        let requests = diagnosis.slow.requests().into_iter().map(request).collect();
+        let writes = diagnosis.slow.writes().into_iter();
+        SlowRecords {
+            requests,
+            writes: writes.map(|it| (it.name, StepsRecord::of(&it.steps))).collect(),
+        }
+    }
+}
+
+/// Microseconds by the names of the steps; those without time are left out.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct StepsRecord(BTreeMap<String, u32>);
+
+impl StepsRecord {
+    pub(super) fn of(steps: &Steps) -> StepsRecord {
+        let us = |step: Step| u32::try_from(steps[step].as_micros()).unwrap_or(u32::MAX);
+        let taken = Step::ALL.into_iter().filter(|step| us(*step) > 0);
+        StepsRecord(taken.map(|step| (step.name().to_owned(), us(step))).collect())
+    }
+
+    pub(super) fn steps(&self) -> Steps {
+        let us = |step: Step| self.0.get(step.name()).copied().unwrap_or(0);
+        Steps(Step::ALL.map(|step| Duration::from_micros(us(step).into())))
+    }
+}
+
+/// Milliseconds since the Unix epoch.
+pub(super) fn unix_ms(moment: SystemTime) -> u64 {
+    moment.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}

@@ -1,0 +1,125 @@
+//! `flotilla events`: what has happened in the cluster, and why.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::time::Duration;
+
+use clap::Args;
+use flotilla::server::admin::diagnosis::{EVENT_KINDS, EventView, EventsView};
+use flotilla::server::process::{Failure, complain};
+
+use super::{print_line_of_json, read, time_text, warn_of};
+use crate::order::Asked;
+use crate::status::Output;
+
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Show what has happened and why: leaders, moves, splits, snapshots, stopped writes.
+///
+/// Each node remembers its latest events until it stops. Its log has earlier ones.
+#[derive(Debug, Args)]
+pub struct EventsArgs {
+    #[command(flatten)]
+    asked: Asked,
+
+    /// Only events of this shard.
+    #[arg(long, value_name = "SHARD")]
+    shard: Option<u64>,
+
+    /// Only events of these kinds, separated by commas.
+    #[arg(long, value_name = "KIND", value_delimiter = ',', ignore_case = true, value_parser = EVENT_KINDS)]
+    kind: Vec<String>,
+
+    /// How many of the latest to show.
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 50)]
+    last: usize,
+
+    /// Go on with new events, until interrupted. As JSON each is a line.
+    #[arg(short, long)]
+    follow: bool,
+
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+impl EventsArgs {
+    fn read(&self) -> Result<EventsView, Failure> {
+        let mut view: EventsView = read(&self.asked, "/events")?;
+        view.events.retain(|event| {
+            let is_kind = |kind: &String| kind.eq_ignore_ascii_case(&event.kind);
+            (self.shard.is_none() || self.shard == event.shard)
+                && (self.kind.is_empty() || self.kind.iter().any(is_kind))
+        });
+        Ok(view)
+    }
+}
+
+/// Runs `flotilla events`.
+pub fn run(args: &EventsArgs) -> Result<(), Failure> {
+    let mut view = args.read()?;
+    let mut seen = Seen::default();
+    view.events = seen.take_new(view.events);
+    view.events.drain(..view.events.len().saturating_sub(args.last));
+    warn_of(&view.silent);
+    if args.output == Output::Json && !args.follow {
+        return print_line_of_json(&view);
+    }
+    let mut has_failed = false;
+    // Ends also when the reader of a pipe has left.
+    while view.events.iter().try_for_each(|event| print(event, args.output)).is_ok() && args.follow
+    {
+        std::thread::sleep(FOLLOW_INTERVAL);
+        let next = args.read();
+        if let (Err(failure), false) = (&next, std::mem::replace(&mut has_failed, next.is_err())) {
+            complain(format_args!("flotilla: {failure}; trying again"));
+        }
+        view.events = next.map(|next| seen.take_new(next.events)).unwrap_or_default();
+    }
+    Ok(())
+}
+
+fn print(event: &EventView, output: Output) -> std::io::Result<()> {
+    let line = match output {
+        Output::Json => serde_json::to_string(event)?,
+        Output::Table => format!("{}  {:<8}  {}", time_text(event.at_ms), event.kind, event.text),
+    };
+    writeln!(std::io::stdout().lock(), "{line}")
+}
+
+/// The events that each node had when it last answered. Clocks differ and leap, so a time cannot stand for them.
+#[derive(Default)]
+struct Seen(BTreeMap<u64, Vec<EventView>>);
+
+impl Seen {
+    fn take_new(&mut self, events: Vec<EventView>) -> Vec<EventView> {
+        let is_new = |it: &&EventView| self.0.get(&it.node_id).is_none_or(|old| !old.contains(it));
+        let new = events.iter().filter(is_new).cloned().collect();
+        let mut by_node: BTreeMap<u64, Vec<EventView>> = BTreeMap::new();
+        events.into_iter().for_each(|event| by_node.entry(event.node_id).or_default().push(event));
+        self.0.extend(by_node);
+        new
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_event_is_new_once_also_if_its_node_is_silent_in_between_or_its_clock_is_late() {
+        let mut seen = Seen::default();
+        let mut new = |events: &[(u64, u64)]| {
+            let event = |(node, at): &(u64, u64)| {
+                let event =
+                    serde_json::json!({ "node_id": node, "at_ms": at, "kind": "node", "text": "" });
+                serde_json::from_value(event).expect("an event")
+            };
+            let new = seen.take_new(events.iter().map(event).collect());
+            new.iter().map(|event| (event.node_id, event.at_ms)).collect::<Vec<_>>()
+        };
+        assert_eq!(new(&[(2, 5), (1, 90)]), [(2, 5), (1, 90)]);
+        assert_eq!(new(&[(1, 90)]), []);
+        assert_eq!(new(&[(2, 5), (2, 6), (1, 90)]), [(2, 6)]);
+    }
+}

@@ -1,0 +1,186 @@
+//! `flotilla explain`: in words, why the cluster or a shard is slow or stuck, and where a shard is.
+
+use bytesize::ByteSize;
+use clap::{Args, Subcommand};
+use flotilla::server::admin::diagnosis::{EventsView, Overview, ShardOverview, SlowView};
+use flotilla::server::process::Failure;
+use flotilla::splits::parse_key;
+use serde_json::json;
+
+use super::slow::summary;
+use super::{ms_text, nodes_text, overview, print_line_of_json, read, steps_text, time_text};
+use crate::order::Asked;
+use crate::status::Output;
+
+/// Slow requests that are older say nothing about the present.
+const RECENT_MS: u64 = 60_000;
+
+/// So many of a shard's events are shown.
+const EVENTS_SHOWN: usize = 5;
+
+/// Say in words why the cluster or a shard is slow or stuck, and where a shard or a key is.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct ExplainArgs {
+    #[command(subcommand)]
+    subject: Option<Subject>,
+
+    #[command(flatten)]
+    how: How,
+}
+
+#[derive(Debug, Subcommand)]
+enum Subject {
+    /// One shard.
+    Shard {
+        /// Its number, as `flotilla top` shows it.
+        shard: u64,
+        #[command(flatten)]
+        how: How,
+    },
+    /// The shard of a key.
+    Key {
+        /// The key, with \xNN for any byte.
+        key: String,
+        #[command(flatten)]
+        how: How,
+    },
+}
+
+#[derive(Debug, Args)]
+struct How {
+    #[command(flatten)]
+    asked: Asked,
+
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+/// Runs `flotilla explain`.
+pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
+    let how = match &args.subject {
+        None => &args.how,
+        Some(Subject::Shard { how, .. } | Subject::Key { how, .. }) => how,
+    };
+    let overview = overview(&how.asked)?;
+    let shard = args.subject.as_ref().map(|subject| find(&overview, subject)).transpose()?;
+    let mut slow = read::<SlowView>(&how.asked, "/slow")?.requests;
+    slow.retain(|it| it.at_ms + RECENT_MS >= overview.at_ms);
+    slow.retain(|it| shard.is_none_or(|shard| it.shard == Some(shard.shard)));
+    let mut sentences = shard.map_or_else(|| of_cluster(&overview), |it| of_shard(&overview, it));
+    sentences.push(match summary(&slow) {
+        Some(summary) => format!("Slow requests of the last minute have spent {summary}."),
+        None => "No request was slow in the last minute.".to_owned(),
+    });
+    if let Some(shard) = shard {
+        let mut events = read::<EventsView>(&how.asked, "/events")?.events;
+        events.retain(|event| event.shard == Some(shard.shard));
+        let latest = &events[events.len().saturating_sub(EVENTS_SHOWN)..];
+        sentences
+            .extend(latest.iter().map(|it| format!("At {} {}.", time_text(it.at_ms), it.text)));
+    }
+    match how.output {
+        Output::Json => {
+            return print_line_of_json(&json!({ "shard": shard, "sentences": sentences }));
+        }
+        Output::Table => sentences.iter().for_each(|sentence| say!("{sentence}")),
+    }
+    Ok(())
+}
+
+fn find<'o>(overview: &'o Overview, subject: &Subject) -> Result<&'o ShardOverview, Failure> {
+    let mut shards = overview.shards.iter();
+    let (found, missing) = match subject {
+        Subject::Shard { shard, .. } => {
+            (shards.find(|it| it.shard == *shard), format!("shard {shard}"))
+        }
+        Subject::Key { key, .. } => {
+            let bytes = parse_key(key).map_err(Failure::usage)?;
+            let reaches = |border: &str| bytes >= parse_key(border).unwrap_or_default();
+            let holds =
+                |it: &&ShardOverview| reaches(&it.start) && !it.end.as_deref().is_some_and(reaches);
+            (shards.find(holds), format!("the shard of {key}"))
+        }
+    };
+    let silent: Vec<u64> =
+        overview.nodes.iter().filter(|it| !it.answers).map(|it| it.node_id).collect();
+    let advice = match silent.is_empty() {
+        true => "`flotilla shard list` has the shards; those that have merged are gone".to_owned(),
+        false => {
+            format!("if it exists, all its replicas are on {}, with no answer", nodes_text(&silent))
+        }
+    };
+    found.ok_or_else(|| Failure::runtime(format!("no node that answers has {missing}: {advice}")))
+}
+
+fn of_cluster(overview: &Overview) -> Vec<String> {
+    let mut sentences = vec![format!("{}.", overview.verdict.text)];
+    sentences.extend(overview.findings.iter().cloned());
+    let total = ms_text(overview.waterfall.iter().map(|step| step.ms).sum());
+    let write = format!("; a write takes {total} ms ({})", steps_text(&overview.waterfall));
+    let write = if overview.waterfall.is_empty() { "" } else { &write };
+    sentences
+        .push(format!("{:.0} keys a second are read or written{write}.", overview.load().abs()));
+    sentences
+}
+
+fn of_shard(overview: &Overview, shard: &ShardOverview) -> Vec<String> {
+    let ShardOverview { shard: id, keys, reads, writes, .. } = shard;
+    let range = match (&*shard.start, &shard.end) {
+        ("", None) => "all keys".to_owned(),
+        ("", Some(end)) => format!("the keys before {end}"),
+        (start, None) => format!("the keys from {start} on"),
+        (start, Some(end)) => format!("the keys from {start} to before {end}"),
+    };
+    let share = (reads + writes) / overview.load().max(1.0) * 100.0;
+    let mut sentences = vec![
+        format!("Shard {id} holds {range}: about {keys} keys, {}.", ByteSize(shard.bytes)),
+        whereabouts(overview, shard),
+        format!(
+            "It serves {reads:.0} reads and {writes:.0} writes a second, {share:.0} % of the cluster's load."
+        ),
+    ];
+    let hot = overview.hot_keys.iter().find(|hot| hot.shard == *id);
+    sentences
+        .extend(hot.map(|it| format!("Its hottest key, {}, has {:.0} of them.", it.key, it.rate)));
+    if !shard.behind.is_empty() {
+        let lag = match shard.lag_entries {
+            0 => String::new(),
+            entries => format!(", by up to {entries} entries"),
+        };
+        sentences.push(format!("It is behind on {}{lag}.", nodes_text(&shard.behind)));
+    }
+    for snapshot in overview.snapshots.iter().filter(|snapshot| snapshot.shard == *id) {
+        let (sent, all) = (ByteSize(snapshot.sent_bytes), ByteSize(snapshot.bytes));
+        sentences
+            .push(format!("Node {} has got {sent} of about {all} of a snapshot.", snapshot.to));
+    }
+    sentences.extend(shard.problems.iter().map(|problem| format!("At the moment {problem}.")));
+    let own = overview.nodes.iter().filter(|node| shard.replicas.contains(&node.node_id));
+    for node in own.filter(|node| !node.problems.is_empty()) {
+        sentences.push(format!("Node {}: {}.", node.node_id, node.problems.join(", ")));
+    }
+    sentences
+}
+
+/// Where its replicas and its leader are, or why it has none.
+fn whereabouts(overview: &Overview, shard: &ShardOverview) -> String {
+    let answers = |id: &u64| overview.nodes.iter().any(|node| node.node_id == *id && node.answers);
+    let silent: Vec<u64> = shard.replicas.iter().copied().filter(|id| !answers(id)).collect();
+    let (voters, place) = (shard.replicas.len(), nodes_text(&shard.replicas));
+    if voters - silent.len() <= voters / 2 {
+        return format!(
+            "It is stuck, or this node is cut off: it needs {} of its replicas on {place}, and there is no answer from \
+             {}. Start them; if they are lost for good, see `flotilla recover`.",
+            voters / 2 + 1,
+            nodes_text(&silent)
+        );
+    }
+    match shard.leader.filter(answers) {
+        Some(leader) => format!("Its replicas are on {place}, and node {leader} leads it."),
+        None => format!(
+            "Its replicas are on {place}. They elect a leader; until then its requests wait."
+        ),
+    }
+}

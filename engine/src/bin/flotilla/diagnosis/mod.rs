@@ -1,0 +1,64 @@
+//! Commands that say what a cluster does, and why it is slow. Any node answers for all.
+
+pub mod events;
+pub mod explain;
+pub mod slow;
+pub mod top;
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use flotilla::server::admin::cluster::SilentNode;
+use flotilla::server::admin::diagnosis::{Overview, StepView};
+use flotilla::server::process::{Failure, complain};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::order::Asked;
+
+fn read<T: DeserializeOwned>(asked: &Asked, path: &str) -> Result<T, Failure> {
+    asked.call(path, None::<()>, "records no events and no slow requests")
+}
+
+/// Takes a second.
+fn overview(asked: &Asked) -> Result<Overview, Failure> {
+    read(asked, "/overview")
+}
+
+/// Prints one line, so that each of a series of results can be read as it comes.
+fn print_line_of_json(result: &impl Serialize) -> Result<(), Failure> {
+    say!("{}", serde_json::to_string(result).map_err(Failure::runtime)?);
+    Ok(())
+}
+
+/// Warns that a list lacks what these nodes know.
+fn warn_of(silent: &[SilentNode]) {
+    for SilentNode { node_id, reason, .. } in silent {
+        complain(format_args!("flotilla: nothing from node {node_id}: {reason}"));
+    }
+}
+
+/// As in the log.
+fn time_text(at_ms: u64) -> String {
+    // The year 9999 is the last that has such a text.
+    let at = UNIX_EPOCH + Duration::from_millis(at_ms.min(253_402_300_799_000));
+    humantime::format_rfc3339_millis(at).to_string()
+}
+
+/// Milliseconds with about three digits.
+fn ms_text(ms: f64) -> String {
+    let decimals = [100.0, 10.0].iter().position(|least| ms >= *least).unwrap_or(2);
+    format!("{ms:.decimals$}")
+}
+
+/// The steps that have taken a hundredth of the time at least: `queue 1.20, sync 180`.
+fn steps_text(steps: &[StepView]) -> String {
+    let total: f64 = steps.iter().map(|step| step.ms).sum();
+    let notable = steps.iter().filter(|step| step.ms >= total / 100.0);
+    notable.map(|it| format!("{} {}", it.step, ms_text(it.ms))).collect::<Vec<_>>().join(", ")
+}
+
+/// `node 1`, or `nodes 1, 2`.
+fn nodes_text(nodes: &[u64]) -> String {
+    let ids = nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    format!("{} {ids}", if nodes.len() == 1 { "node" } else { "nodes" })
+}

@@ -1,0 +1,73 @@
+//! `flotilla slow`: the latest slow requests of all nodes, with the time of each step.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use flotilla::server::admin::diagnosis::{SlowRequestView, SlowView, meaning_of};
+use flotilla::server::process::Failure;
+
+use super::{ms_text, print_line_of_json, read, steps_text, time_text, warn_of};
+use crate::order::Asked;
+use crate::status::Output;
+use crate::tables;
+
+/// Show the latest slow requests, and the steps in which they have spent their time.
+#[derive(Debug, Args)]
+pub struct SlowArgs {
+    #[command(flatten)]
+    asked: Asked,
+
+    /// Only requests to this shard.
+    #[arg(long, value_name = "SHARD")]
+    shard: Option<u64>,
+
+    /// How many of the latest to show.
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
+    last: usize,
+
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+/// Runs `flotilla slow`.
+pub fn run(args: &SlowArgs) -> Result<(), Failure> {
+    let mut view: SlowView = read(&args.asked, "/slow")?;
+    view.requests.retain(|request| args.shard.is_none() || args.shard == request.shard);
+    view.requests.drain(..view.requests.len().saturating_sub(args.last));
+    warn_of(&view.silent);
+    if args.output == Output::Json {
+        return print_line_of_json(&view);
+    }
+    let Some(summary) = summary(&view.requests) else {
+        say!("No slow request is recorded. A request is slow from diagnosis.slow_after on.");
+        return Ok(());
+    };
+    let mut table =
+        tables::table(&["ended", "#node", "#shard", "request", "#ms", "steps in ms", "outcome"]);
+    for request in &view.requests {
+        let retried = request.retried.as_ref().map(|cause| format!(", retried: {cause}"));
+        table.add_row([
+            time_text(request.at_ms),
+            request.node_id.to_string(),
+            request.shard.map(|shard| shard.to_string()).unwrap_or_default(),
+            format!("{} {}", request.operation, request.key),
+            ms_text(request.ms),
+            steps_text(&request.steps),
+            format!("{}{}", request.outcome, retried.unwrap_or_default()),
+        ]);
+    }
+    say!("{table}\nThey have spent {summary}.");
+    Ok(())
+}
+
+/// The step with most of the time of `requests`, and its meaning; `None` if there are none.
+pub(super) fn summary(requests: &[SlowRequestView]) -> Option<String> {
+    let mut times: BTreeMap<&str, f64> = BTreeMap::new();
+    for step in requests.iter().flat_map(|request| &request.steps) {
+        *times.entry(&step.step).or_default() += step.ms;
+    }
+    let total: f64 = times.values().sum();
+    let (step, ms) = times.into_iter().max_by(|one, other| one.1.total_cmp(&other.1))?;
+    Some(format!("{:.0} % of their time in `{step}`: {}", ms / total * 100.0, meaning_of(step)))
+}

@@ -1,0 +1,171 @@
+//! `flotilla top`: what the cluster does, anew each second.
+
+use std::io::{IsTerminal, Write};
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use clap::Args;
+use comfy_table::Table;
+use flotilla::server::admin::diagnosis::{NodeOverview, Overview, ShardOverview};
+use flotilla::server::process::Failure;
+
+use super::{ms_text, nodes_text, overview, print_line_of_json, steps_text, time_text};
+use crate::order::Asked;
+use crate::status::Output;
+use crate::tables::table;
+
+/// Goes to the upper left corner of a terminal, and erases all.
+const CLEAR: &str = "\x1b[H\x1b[2J";
+
+/// The pause after a node has not answered. One that does takes a second by itself.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Show what the cluster does now: nodes, the busiest shards, keys and clients, and the steps of a write.
+///
+/// In a terminal it goes on until Ctrl-C.
+#[derive(Debug, Args)]
+pub struct TopArgs {
+    #[command(flatten)]
+    asked: Asked,
+
+    /// Show one second and end, as it does when the output is JSON or no terminal.
+    #[arg(long)]
+    once: bool,
+
+    /// How many shards, keys and clients to show.
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 5)]
+    rows: usize,
+
+    /// Output format. JSON has all shards.
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+}
+
+/// Runs `flotilla top`.
+pub fn run(args: &TopArgs) -> Result<(), Failure> {
+    let first = overview(&args.asked)?;
+    if args.output == Output::Json {
+        return print_line_of_json(&first);
+    }
+    let mut shown = screen(&first, args.rows);
+    if args.once || !std::io::stdout().is_terminal() {
+        say!("{shown}");
+        return Ok(());
+    }
+    let mut notice = String::new();
+    while writeln!(std::io::stdout().lock(), "{CLEAR}{notice}{shown}").is_ok() {
+        match overview(&args.asked) {
+            Ok(next) => (shown, notice) = (screen(&next, args.rows), String::new()),
+            Err(failure) => {
+                notice = format!("NOT CURRENT: {failure}\n");
+                std::thread::sleep(RETRY_AFTER);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn screen(overview: &Overview, rows: usize) -> String {
+    let Overview { cluster, verdict, waterfall, .. } = overview;
+    let mut lines = vec![format!("{}  {cluster}  {}", time_text(overview.at_ms), verdict.text)];
+    lines.extend(overview.findings.iter().map(|finding| format!("! {finding}")));
+    if !waterfall.is_empty() {
+        let total = ms_text(waterfall.iter().map(|step| step.ms).sum());
+        lines.push(format!("A write takes {total} ms: {}", steps_text(waterfall)));
+    }
+    let tables =
+        [nodes(overview), shards(overview, rows), keys(overview, rows), clients(overview, rows)];
+    lines.extend(tables.iter().filter(|table| !table.is_empty()).map(Table::to_string));
+    lines.join("\n")
+}
+
+fn nodes(overview: &Overview) -> Table {
+    let mut nodes = table(&[
+        "#node",
+        "#replicas",
+        "#leads",
+        "#reads/s",
+        "#writes/s",
+        "#sync ms",
+        "#disk free",
+        "#full in",
+        "state",
+    ]);
+    for node in &overview.nodes {
+        let NodeOverview { node_id, replicas, leaders, reads, writes, disk, .. } = node;
+        let known = |text: String| if node.answers { text } else { String::new() };
+        let states = [&node.state].into_iter().chain(&node.problems);
+        nodes.add_row([
+            node_id.to_string(),
+            replicas.to_string(),
+            leaders.to_string(),
+            known(format!("{reads:.0}")),
+            known(format!("{writes:.0}")),
+            node.sync_ms.map(ms_text).unwrap_or_default(),
+            disk.map(|disk| ByteSize(disk.free_bytes).to_string()).unwrap_or_default(),
+            disk.and_then(|disk| disk.full_in_seconds).map(rough_time).unwrap_or_default(),
+            states.cloned().collect::<Vec<_>>().join(", "),
+        ]);
+    }
+    nodes
+}
+
+fn rough_time(seconds: u64) -> String {
+    match seconds {
+        ..7200 => format!("{} min", seconds / 60),
+        7200..172_800 => format!("{} h", seconds / 3600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+fn shards(overview: &Overview, rows: usize) -> Table {
+    let mut shards = table(&[
+        "#shard",
+        "first key",
+        "#leader",
+        "#reads/s",
+        "#writes/s",
+        "#keys",
+        "#size",
+        "behind",
+    ]);
+    let mut busiest: Vec<&ShardOverview> = overview.shards.iter().collect();
+    busiest.sort_by(|one, other| (other.reads + other.writes).total_cmp(&(one.reads + one.writes)));
+    for shard in busiest.into_iter().take(rows) {
+        shards.add_row([
+            shard.shard.to_string(),
+            shard.start.clone(),
+            shard.leader.map_or_else(|| "none".to_owned(), |node| node.to_string()),
+            format!("{:.0}", shard.reads),
+            format!("{:.0}", shard.writes),
+            shard.keys.to_string(),
+            ByteSize(shard.bytes).to_string(),
+            if shard.behind.is_empty() { String::new() } else { nodes_text(&shard.behind) },
+        ]);
+    }
+    shards
+}
+
+fn keys(overview: &Overview, rows: usize) -> Table {
+    let mut keys = table(&["key", "#shard", "#requests/s", "#share"]);
+    for hot in overview.hot_keys.iter().take(rows) {
+        let (rate, share) = (format!("{:.0}", hot.rate), format!("{:.1} %", hot.share * 100.0));
+        keys.add_row([hot.key.clone(), hot.shard.to_string(), rate, share]);
+    }
+    keys
+}
+
+fn clients(overview: &Overview, rows: usize) -> Table {
+    let mut clients = table(&["client", "name", "user", "#node", "#connections", "#commands/s"]);
+    for client in overview.clients.iter().take(rows) {
+        clients.add_row([
+            client.address.clone(),
+            client.name.clone(),
+            client.user.clone(),
+            client.node_id.to_string(),
+            client.connections.to_string(),
+            format!("{:.0}", client.rate),
+        ]);
+    }
+    clients
+}

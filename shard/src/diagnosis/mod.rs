@@ -1,0 +1,115 @@
+//! What a node remembers so that an operator can ask "why?": events, slow requests, hot keys.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `events` | what has happened, and for which reason |
+//! | `steps` | the steps of a request, and the time that writes spend in each |
+//! | `slow` | the latest slow requests |
+//! | `spikes` | the slowest request of each second, for Redis' `LATENCY` |
+//! | `hot_keys` | a sample of the requested keys, while someone looks |
+//! | `newest` | a list that forgets its oldest items |
+//!
+//! Invariants:
+//!
+//! * All of it is in memory, bounded, and lost at a restart. Nothing that the node does depends on it.
+//! * A request that is neither slow nor sampled takes no lock here.
+//!
+//! What is absent: other nodes, rates and words for people. The admin server has these.
+
+mod events;
+mod hot_keys;
+mod newest;
+mod slow;
+mod spikes;
+mod steps;
+
+pub use events::{EventKind, Events, NodeEvent};
+pub use hot_keys::{HotKey, KeySample};
+pub use newest::Newest;
+pub use slow::{KEY_BYTES_MAX, SLOW_AFTER, SlowLog, SlowRequest, SlowWrite};
+pub use spikes::{Spike, SpikeHistory, Spikes};
+pub use steps::{Step, StepSums, StepTimes, Steps, WriteName, WriteTiming};
+
+use crate::descriptor::NodeId;
+use flotilla_storage::GroupId;
+use flotilla_storage::journal::JournalHealth;
+use parking_lot::Mutex;
+use prometheus::Registry;
+use std::time::Duration;
+
+/// Of one node.
+#[derive(Debug, Default)]
+pub struct Diagnosis {
+    /// What has happened here.
+    pub events: Events,
+    /// Requests that were slow.
+    pub slow: SlowLog,
+    /// The slowest requests of each second.
+    pub spikes: Spikes,
+    /// The time that writes spend in each step.
+    pub times: StepTimes,
+    /// The keys that are requested from the replicas here.
+    pub keys: KeySample,
+    /// The snapshots that this node is sending.
+    pub snapshots: Mutex<Vec<SnapshotProgress>>,
+    /// The disk of the data directory; `None` if the system does not report its space.
+    pub disk: Mutex<Option<DiskSpace>>,
+}
+
+/// A snapshot on its way to another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotProgress {
+    /// The shard.
+    pub group: GroupId,
+    /// The receiver.
+    pub to: NodeId,
+    /// Bytes of rows that were sent.
+    pub sent_bytes: u64,
+    /// About how many bytes it has; at least `sent_bytes`.
+    pub bytes: u64,
+}
+
+/// The space of a disk, and how long it lasts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// Free space for this process.
+    pub free_bytes: u64,
+    /// Used and free space.
+    pub size_bytes: u64,
+    /// The time until new data is refused, at the recent pace; `None`: the disk is not filling.
+    pub full_in: Option<Duration>,
+}
+
+impl Diagnosis {
+    /// Adds its metrics to `registry`.
+    ///
+    /// # Errors
+    ///
+    /// If a name is taken: each node needs a registry of its own.
+    pub fn register(&self, registry: &Registry) -> prometheus::Result<()> {
+        self.events.register(registry)?;
+        self.slow.register(registry)?;
+        self.times.register(registry)
+    }
+
+    /// A leader on this node has applied a write.
+    pub(crate) fn write_applied(&self, write: &WriteTiming, journal: &JournalHealth) {
+        let took = write.applied.saturating_duration_since(write.sent);
+        let is_sampled = self.times.samples(write.name);
+        // The rest of a slow request's time may be spent before it arrives here.
+        let (is_slow, is_spike) = (self.slow.is_slow(took * 2), self.spikes.is_spike(took));
+        if !(is_sampled || is_slow || is_spike) {
+            return;
+        }
+        let steps = write.steps(journal.round_with(write.proposed));
+        if is_sampled {
+            self.times.observe(&steps, &Step::AT_LEADER);
+        }
+        if is_slow {
+            self.slow.record_write(SlowWrite { name: write.name, steps });
+        }
+        if is_spike {
+            Step::AT_LEADER.iter().for_each(|step| self.spikes.note(step.name(), steps[*step]));
+        }
+    }
+}

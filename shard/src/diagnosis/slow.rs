@@ -1,0 +1,155 @@
+//! The latest slow requests.
+//!
+//! The node that has received a request knows its key and its whole time; its leader knows the steps in the middle.
+//! Each keeps its part, and whoever reads both puts them together by the write's name. So replies carry nothing extra.
+
+use super::newest::Newest;
+use super::steps::{Step, Steps, WriteName};
+use bytes::Bytes;
+use flotilla_storage::GroupId;
+use parking_lot::Mutex;
+use prometheus::{IntCounter, Registry};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant, SystemTime};
+
+/// A request that takes this long is slow, unless the node is told otherwise.
+pub const SLOW_AFTER: Duration = Duration::from_millis(100);
+
+/// Only the beginning of a longer key is kept.
+pub const KEY_BYTES_MAX: usize = 128;
+
+/// The log gets at most one slow request in this time.
+const LOGGED_EVERY: Duration = Duration::from_secs(10);
+
+/// A slow request, as the node that has received it knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlowRequest {
+    /// Its end.
+    pub at: SystemTime,
+    /// Its kind, as in metrics.
+    pub operation: &'static str,
+    /// The beginning of its first key.
+    pub key: Bytes,
+    /// The shard of its last attempt.
+    pub group: Option<GroupId>,
+    /// Its name, if it is a write.
+    pub name: Option<WriteName>,
+    /// How it has ended, as in metrics.
+    pub outcome: &'static str,
+    /// Why its last attempt was needed, as in metrics; `None` if that was the first.
+    pub retried: Option<&'static str>,
+    /// Its time.
+    pub steps: Steps,
+}
+
+/// A write that has taken long at its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlowWrite {
+    /// Which write it is.
+    pub name: WriteName,
+    /// Its time there.
+    pub steps: Steps,
+}
+
+/// The slow requests of a node.
+#[derive(Debug)]
+pub struct SlowLog {
+    /// In microseconds; `u64::MAX`: none is slow.
+    after_us: AtomicU64,
+    logs_keys: AtomicBool,
+    requests: Newest<SlowRequest, 128>,
+    /// Many more, since they belong to the requests of all nodes.
+    writes: Newest<SlowWrite, 2048>,
+    count: IntCounter,
+    logged_at: Mutex<Option<Instant>>,
+}
+
+impl Default for SlowLog {
+    fn default() -> SlowLog {
+        let help =
+            "Requests that this node has received, and that took longer than diagnosis.slow_after.";
+        SlowLog {
+            after_us: AtomicU64::new(SLOW_AFTER.as_micros() as u64),
+            logs_keys: AtomicBool::new(false),
+            requests: Newest::default(),
+            writes: Newest::default(),
+            count: IntCounter::new("flotilla_slow_requests_total", help)
+                .expect("name and help are valid"),
+            logged_at: Mutex::default(),
+        }
+    }
+}
+
+impl SlowLog {
+    pub(super) fn register(&self, registry: &Registry) -> prometheus::Result<()> {
+        registry.register(Box::new(self.count.clone()))
+    }
+
+    /// The time from which a request is slow; `None`: none is.
+    pub fn after(&self) -> Option<Duration> {
+        Some(self.after_us.load(Relaxed)).filter(|us| *us < u64::MAX).map(Duration::from_micros)
+    }
+
+    /// Changes [`SlowLog::after`].
+    pub fn set_after(&self, after: Option<Duration>) {
+        let after_us = after.and_then(|after| u64::try_from(after.as_micros()).ok());
+        self.after_us.store(after_us.unwrap_or(u64::MAX), Relaxed);
+    }
+
+    /// Sets whether lines in the log name keys.
+    pub fn set_logs_keys(&self, logs_keys: bool) {
+        self.logs_keys.store(logs_keys, Relaxed);
+    }
+
+    /// True if a request that took so long is slow.
+    pub fn is_slow(&self, took: Duration) -> bool {
+        took.as_micros() >= u128::from(self.after_us.load(Relaxed))
+    }
+
+    /// Records a slow request that this node has received.
+    pub fn record(&self, request: SlowRequest) {
+        self.count.inc();
+        if self.is_line_due() {
+            self.log(&request);
+        }
+        self.requests.push(request);
+    }
+
+    pub(super) fn record_write(&self, write: SlowWrite) {
+        self.writes.push(write);
+    }
+
+    /// The latest slow requests that this node has received, the oldest first.
+    pub fn requests(&self) -> Vec<SlowRequest> {
+        self.requests.all()
+    }
+
+    /// The latest writes that have taken long at leaders on this node, the oldest first.
+    pub fn writes(&self) -> Vec<SlowWrite> {
+        self.writes.all()
+    }
+
+    fn is_line_due(&self) -> bool {
+        let mut logged_at = self.logged_at.lock();
+        let is_due = logged_at.is_none_or(|at| at.elapsed() >= LOGGED_EVERY);
+        if is_due {
+            *logged_at = Some(Instant::now());
+        }
+        is_due
+    }
+
+    fn log(&self, request: &SlowRequest) {
+        let ms = |step| request.steps[step].as_millis() as u64;
+        let key = self.logs_keys.load(Relaxed).then(|| request.key.escape_ascii().to_string());
+        tracing::info!(
+            operation = request.operation,
+            key,
+            group = request.group.map(|group| group.0),
+            outcome = request.outcome,
+            admission_ms = ms(Step::Admission),
+            retry_ms = ms(Step::Retry),
+            leader_ms = ms(Step::Leader),
+            "a request was slow: `flotilla slow` has the latest ones with their steps"
+        );
+    }
+}

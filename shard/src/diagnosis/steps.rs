@@ -1,0 +1,244 @@
+//! The steps of a request, and the time that writes spend in each.
+//!
+//! Committing is no step: an entry is committed at the moment at which a majority has it.
+
+use flotilla_storage::journal::RoundTimes;
+use prometheus::{Histogram, HistogramOpts, HistogramVec, Registry, exponential_buckets};
+use std::ops::Index;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+/// One of so many writes is timed while nobody looks.
+const SAMPLED_EVERY: u64 = 16;
+
+/// The session and the sequence of a write, by which the nodes recognize it.
+pub type WriteName = (u64, u64);
+
+/// A part of the time of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// It waited for its turn, on the node that has received it.
+    Admission,
+    /// Earlier attempts, and the pauses between them.
+    Retry,
+    /// From its arrival on the leader's node to its proposal.
+    Queue,
+    /// Until the leader's journal has written it: earlier batches, and its own.
+    Append,
+    /// The sync of the leader's journal.
+    Sync,
+    /// The rest of the time until a majority has it.
+    Replicate,
+    /// From its commitment to its result.
+    Apply,
+    /// The ways to the leader and back.
+    Reply,
+    /// All from `Queue` to `Reply`, if the leader has not divided it.
+    Leader,
+}
+
+impl Step {
+    /// All, in the order in which a request takes them.
+    pub const ALL: [Step; 9] = {
+        use Step::*;
+        [Admission, Retry, Queue, Append, Sync, Replicate, Apply, Reply, Leader]
+    };
+
+    /// Those that the node which has received the request measures.
+    pub const AT_ENTRY: [Step; 2] = [Step::Admission, Step::Retry];
+
+    /// Those that the leader measures.
+    pub const AT_LEADER: [Step; 5] =
+        [Step::Queue, Step::Append, Step::Sync, Step::Replicate, Step::Apply];
+
+    /// Its name in metrics and in JSON.
+    pub fn name(self) -> &'static str {
+        ["admission", "retry", "queue", "append", "sync", "replicate", "apply", "reply", "leader"]
+            [self as usize]
+    }
+}
+
+/// The time that a request has spent in each step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Steps(pub [Duration; Step::ALL.len()]);
+
+impl Index<Step> for Steps {
+    type Output = Duration;
+
+    fn index(&self, step: Step) -> &Duration {
+        &self.0[step as usize]
+    }
+}
+
+impl Steps {
+    /// The same with another time for `step`.
+    #[must_use]
+    pub fn with(mut self, step: Step, time: Duration) -> Steps {
+        self.0[step as usize] = time;
+        self
+    }
+
+    /// The time of all steps.
+    pub fn total(&self) -> Duration {
+        self.0.iter().sum()
+    }
+
+    /// Divides [`Step::Leader`] by what the leader has measured. Unchanged if that is longer: it belongs to
+    /// another attempt.
+    #[must_use]
+    pub fn divided(self, at_leader: &Steps) -> Steps {
+        let Some(reply) = self[Step::Leader].checked_sub(at_leader.total()) else { return self };
+        let steps = Step::AT_ENTRY.iter().fold(*at_leader, |all, it| all.with(*it, self[*it]));
+        steps.with(Step::Reply, reply)
+    }
+}
+
+/// The moments of a write at its leader.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteTiming {
+    /// Which write it is.
+    pub name: WriteName,
+    /// It was passed to the leader's lane.
+    pub sent: Instant,
+    /// It was appended to the log.
+    pub proposed: Instant,
+    /// The leader knew that a majority has it.
+    pub committed: Instant,
+    /// It had its result.
+    pub applied: Instant,
+}
+
+impl WriteTiming {
+    /// Its steps. `round` is that in which the leader's journal has written it. The followers may be
+    /// quicker, or the round unknown: then the time counts as theirs.
+    pub(super) fn steps(&self, round: Option<RoundTimes>) -> Steps {
+        let (proposed, committed) = (self.proposed, self.committed.max(self.proposed));
+        let [written, synced] = round
+            .map_or([proposed; 2], |round| [round.written, round.synced])
+            .map(|moment| moment.clamp(proposed, committed));
+        let moments = [self.sent, proposed, written, synced, committed, self.applied];
+        let times = moments.windows(2).map(|pair| pair[1].saturating_duration_since(pair[0]));
+        let steps = Step::AT_LEADER.into_iter().zip(times);
+        steps.fold(Steps::default(), |steps, (step, time)| steps.with(step, time))
+    }
+}
+
+/// Histograms of the steps of a sample of the writes.
+#[derive(Debug)]
+pub struct StepTimes {
+    family: HistogramVec,
+    /// Of the steps before [`Step::Reply`], which no node can measure alone.
+    steps: Vec<Histogram>,
+    total: Histogram,
+    /// While there are any, all writes are timed.
+    lookers: AtomicU32,
+}
+
+/// The writes that were timed so far: their number and their seconds.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct StepSums {
+    /// For each step that a node measures.
+    pub steps: Vec<(Step, u64, f64)>,
+    /// From the arrival to the reply.
+    pub total: (u64, f64),
+}
+
+impl Default for StepTimes {
+    fn default() -> StepTimes {
+        let buckets = exponential_buckets(25e-6, 2.0, 19).expect("start, factor, count are valid");
+        let options = |name, help| HistogramOpts::new(name, help).buckets(buckets.clone());
+        let help = "Time that a sample of the writes has spent in each step on this node.";
+        let family = HistogramVec::new(options("flotilla_write_step_seconds", help), &["step"])
+            .expect("name, help and label are valid");
+        let help = "Time from the arrival of a write to its reply, for the same sample.";
+        let total = Histogram::with_opts(options("flotilla_write_duration_seconds", help))
+            .expect("name and help are valid");
+        let measured = &Step::ALL[..Step::Reply as usize];
+        let steps = measured.iter().map(|step| family.with_label_values(&[step.name()])).collect();
+        StepTimes { family, steps, total, lookers: AtomicU32::new(0) }
+    }
+}
+
+impl StepTimes {
+    pub(super) fn register(&self, registry: &Registry) -> prometheus::Result<()> {
+        registry.register(Box::new(self.family.clone()))?;
+        registry.register(Box::new(self.total.clone()))
+    }
+
+    /// True if this write is to be timed. The node that has received it and its leader choose the same ones.
+    pub fn samples(&self, (_, sequence): WriteName) -> bool {
+        sequence.is_multiple_of(SAMPLED_EVERY) || self.lookers.load(Relaxed) > 0
+    }
+
+    /// Records a write that this node has received.
+    pub fn observe_received(&self, steps: &Steps) {
+        self.observe(steps, &Step::AT_ENTRY);
+        self.total.observe(steps.total().as_secs_f64());
+    }
+
+    pub(super) fn observe(&self, steps: &Steps, measured: &[Step]) {
+        for step in measured {
+            self.steps[*step as usize].observe(steps[*step].as_secs_f64());
+        }
+    }
+
+    /// Times all writes until the result is dropped, so that a second is enough for a mean.
+    pub fn time_all(&self) -> impl Drop + Send + '_ {
+        struct Looker<'t>(&'t AtomicU32);
+        impl Drop for Looker<'_> {
+            fn drop(&mut self) {
+                self.0.fetch_sub(1, Relaxed);
+            }
+        }
+        self.lookers.fetch_add(1, Relaxed);
+        Looker(&self.lookers)
+    }
+
+    /// The writes that were timed so far.
+    pub fn sums(&self) -> StepSums {
+        let sum = |it: &Histogram| (it.get_sample_count(), it.get_sample_sum());
+        let steps = Step::ALL.into_iter().zip(self.steps.iter().map(sum));
+        let steps = steps.map(|(step, (count, seconds))| (step, count, seconds)).collect();
+        StepSums { steps, total: sum(&self.total) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The steps at the leader, in milliseconds, of a write that is proposed at 1, committed at 50, applied at 52.
+    fn steps(round: Option<[u64; 2]>) -> Steps {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let (sent, proposed, committed, applied) = (at(0), at(1), at(50), at(52));
+        let round = round.map(|[written, synced]| RoundTimes {
+            submitted: proposed,
+            written: at(written),
+            synced: at(synced),
+        });
+        WriteTiming { name: (1, 1), sent, proposed, committed, applied }.steps(round)
+    }
+
+    fn ms(steps: Steps) -> [u128; 9] {
+        steps.0.map(|time| time.as_millis())
+    }
+
+    #[test]
+    fn the_time_until_the_commitment_is_divided_between_the_journal_and_the_followers() {
+        assert_eq!(ms(steps(Some([4, 40]))), [0, 0, 1, 3, 36, 10, 2, 0, 0]);
+        assert_eq!(ms(steps(Some([4, 90]))), [0, 0, 1, 3, 46, 0, 2, 0, 0], "they were quicker");
+        assert_eq!(ms(steps(None)), [0, 0, 1, 0, 0, 49, 2, 0, 0]);
+    }
+
+    #[test]
+    fn what_the_leader_has_not_measured_is_the_way_there_and_back() {
+        let received = |leader_ms| {
+            let steps = Steps::default().with(Step::Admission, Duration::from_millis(7));
+            steps.with(Step::Leader, Duration::from_millis(leader_ms))
+        };
+        let at_leader = steps(Some([4, 40]));
+        assert_eq!(ms(received(60).divided(&at_leader)), [7, 0, 1, 3, 36, 10, 2, 8, 0]);
+        assert_eq!(received(5).divided(&at_leader), received(5), "it was an earlier attempt");
+    }
+}

@@ -5,6 +5,7 @@ mod backup;
 mod clients;
 mod cluster;
 mod data;
+mod diagnosis;
 mod logs;
 pub mod metrics;
 mod operators;

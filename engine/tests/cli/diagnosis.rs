@@ -1,0 +1,182 @@
+//! "Why?", asked of one node of three, for causes that are made on purpose.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::process::{Node, Process, free_addresses, run_with, serve};
+use super::start_nodes;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn cluster() -> (TempDir, Vec<Node>) {
+    let (dir, [a, b, c]) = (tempfile::tempdir().unwrap(), free_addresses());
+    let nodes = start_nodes(dir.path(), &["1", "2", "3"], &format!("1={a},2={b},3={c}"));
+    nodes.iter().for_each(Node::await_ready);
+    (dir, nodes)
+}
+
+fn ask(node: &Node, command: &str) -> String {
+    let words: Vec<&str> = command.split(' ').chain(["--admin-addr", &node.admin]).collect();
+    let ended = run_with(&words);
+    format!("{}{}", ended.stdout, ended.stderr)
+}
+
+/// Repeats `command` until it says all of `words`.
+fn await_answer(node: &Node, command: &str, words: &[&str]) -> String {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let answer = ask(node, command);
+        if words.iter().all(|word| answer.contains(word)) {
+            return answer;
+        }
+        assert!(Instant::now() < deadline, "`{command}` never says {words:?}:\n{answer}");
+    }
+}
+
+/// Runs `test` while a client with this name sends `requests` again and again, with `pause` in between.
+fn with_client<T>(
+    (node, name): (&Node, &str),
+    (requests, pause): (&str, Duration),
+    test: impl FnOnce() -> T,
+) -> T {
+    struct Stop<'s>(&'s AtomicBool);
+    impl Drop for Stop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Relaxed);
+        }
+    }
+    let (mut stream, is_over) = (TcpStream::connect(&node.resp).unwrap(), AtomicBool::new(false));
+    let mut replies = BufReader::new(stream.try_clone().unwrap()).lines();
+    write!(stream, "CLIENT SETNAME {name}\r\n").unwrap();
+    std::thread::scope(|scope| {
+        let _stop = Stop(&is_over);
+        scope.spawn(|| {
+            while !is_over.load(Relaxed) {
+                stream.write_all(requests.as_bytes()).unwrap();
+                replies.by_ref().take(requests.lines().count()).for_each(|it| drop(it.unwrap()));
+                std::thread::park_timeout(pause);
+            }
+        });
+        test()
+    })
+}
+
+#[test]
+fn a_hot_key_and_its_client_are_named_by_a_node_that_has_neither() {
+    let (_dir, nodes) = cluster();
+    let flood = format!("{}SET cold 1\r\n", "EXISTS hot\r\n".repeat(99));
+    with_client((&nodes[0], "polite"), ("SET other 1\r\n", Duration::from_millis(50)), || {
+        with_client((&nodes[1], "flood"), (&flood, Duration::from_millis(20)), || {
+            let causes = ["The key hot is hot", "The client flood at 127.0.0.1:", "to node 2."];
+            await_answer(&nodes[2], "explain", &causes);
+            await_answer(&nodes[2], "top", &["Healthy", "polite", "A write takes"]);
+            let place = "holds the keys from @\\x00 to before \\x80\\x00";
+            await_answer(&nodes[2], "explain key hot", &[place, "Its hottest key, hot, has"]);
+        });
+    });
+    let missing = ask(&nodes[0], "explain shard 99");
+    assert!(
+        missing.contains("no node that answers has shard 99: `flotilla shard list`"),
+        "{missing}"
+    );
+}
+
+#[test]
+fn a_failover_has_its_reason_and_a_stuck_shard_names_the_nodes_that_it_needs() {
+    let (_dir, mut nodes) = cluster();
+    let overview: Value = serde_json::from_str(&ask(&nodes[0], "top -o json")).unwrap();
+    let shard = &overview["shards"][0];
+    let (id, leader) = (&shard["shard"], shard["leader"].as_u64().expect("it is ready") as usize);
+    // Whichever shards it still leads, it says nothing more.
+    nodes.remove(leader - 1).process.end_by(Signal::KILL);
+    let lost = format!("has lost its connection with node {leader}");
+    let elected = format!("it was elected when node {leader} had fallen silent");
+    await_answer(&nodes[0], "events", &[&lost, &elected, &format!("nothing from node {leader}")]);
+    let filtered = ask(&nodes[0], "events --kind NODE");
+    assert!(filtered.contains(&lost) && !filtered.contains(&elected), "{filtered}");
+
+    let log = nodes.remove(1).process.end_by(Signal::KILL).stderr;
+    await_answer(&nodes[0], &format!("explain shard {id}"), &["It is stuck", "it needs 2 of its"]);
+    nodes[0].await_body("/metrics", "\nflotilla_losses_survived -1\n");
+    let log = log + &nodes.remove(0).process.end_by(Signal::KILL).stderr;
+    assert!(log.contains(&elected), "{log}");
+}
+
+#[test]
+fn a_slow_write_has_the_steps_of_its_leader_on_whatever_node_and_its_key_is_not_logged() {
+    let (_dir, mut nodes) = cluster();
+    for node in &nodes {
+        let thresholds = "CONFIG SET slowlog-log-slower-than 0 latency-monitor-threshold 1";
+        assert_eq!(node.redis(thresholds), "+OK\r\n");
+    }
+    // Two of the three are forwarded.
+    for node in &nodes {
+        assert_eq!(node.redis("SLOWLOG RESET\r\nSET private-key private-value"), "+OK\r\n+OK\r\n");
+        let entry = node.redis("SLOWLOG GET");
+        let words = "*3\r\n$3\r\nSET\r\n$11\r\nprivate-key\r\n$22\r\n... (1 more arguments)\r\n";
+        assert!(entry.starts_with("*1\r\n*6\r\n") && entry.contains(words), "{entry}");
+    }
+    let deadline = Instant::now() + TIMEOUT;
+    let is_divided = |request: &&Value| {
+        let steps =
+            request["steps"].as_array().unwrap().iter().map(|it| it["step"].as_str().unwrap());
+        request["key"] == "private-key" && steps.into_iter().any(|step| step == "reply")
+    };
+    loop {
+        let slow: Value = serde_json::from_str(&ask(&nodes[0], "slow -o json")).unwrap();
+        if slow["requests"].as_array().unwrap().iter().filter(is_divided).count() == 3 {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{slow}");
+    }
+    await_answer(&nodes[1], "slow", &["put private-key", "of their time in `"]);
+
+    // A script that computes for some milliseconds, whatever the machine.
+    nodes[0].redis("EVAL \"for i = 1, 3000000 do end\" 1 k");
+    assert!(nodes[0].redis("LATENCY LATEST").contains("$7\r\ncommand\r\n"));
+    assert_eq!(nodes[0].redis("LATENCY RESET command\r\nLATENCY HISTORY command"), ":1\r\n*0\r\n");
+    let log = nodes.remove(0).process.end_by(Signal::KILL).stderr;
+    assert!(log.contains("a request was slow") && !log.contains("private"), "{log}");
+}
+
+#[test]
+fn a_full_disk_is_a_finding_and_an_event_and_the_log_names_keys_on_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = rustix::fs::statvfs(dir.path()).unwrap();
+    if disk.f_bavail * disk.f_frsize >= 1 << 40 {
+        return eprintln!("skipped: no reserve is as large as the free space of this disk");
+    }
+    let mut command = serve(dir.path(), &[]);
+    command.env("FLOTILLA_STORAGE__DISK_RESERVE", "1TiB");
+    command.env("FLOTILLA_DIAGNOSIS__SLOW_AFTER", "0s").env("FLOTILLA_DIAGNOSIS__LOG_KEYS", "true");
+    let node = Node::of(Process::start(&mut command));
+    assert!(node.redis("SET refused-key 1").starts_with("-DISKFULL"));
+    await_answer(&node, "explain", &["READ-ONLY", "The disk of node 1 is full"]);
+    await_answer(&node, "events --kind writes", &["node 1 takes no new data: its disk is full"]);
+    await_answer(&node, "slow", &["put refused-key", "failed"]);
+    node.await_body("/metrics", "\nflotilla_disk_full_in_seconds 0\n");
+    node.process.await_log("key=\"refused-key\"");
+}
+
+#[test]
+fn a_user_who_may_only_watch_reads_no_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::serve(&dir.path().join("data"), &[]);
+    node.redis("CONFIG SET slowlog-log-slower-than 0\r\nSET private-key 1");
+    let deadline = Instant::now() + TIMEOUT;
+    // A new cluster has users after its first moments.
+    while node.redis("ACL SETUSER watcher on >secret +flotilla.metrics") != "+OK\r\n" {
+        assert!(Instant::now() < deadline, "there are no users");
+    }
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    file.write_all(b"secret").unwrap();
+    let command = format!("slow --user watcher --password-file {}", file.path().display());
+    assert!(!await_answer(&node, &command, &["put #"]).contains("private"));
+    assert!(ask(&node, "slow").contains("put private-key"));
+}

@@ -13,7 +13,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::cli::process::{Node, free_addresses, run_with};
+use crate::cli::process::{Node, Process, free_addresses, run_with, serve};
 use browser::Browser;
 
 /// In the first shard.
@@ -88,7 +88,7 @@ fn the_console_shows_a_cluster_through_load_a_split_and_failures() {
     third.process.end_by(Signal::KILL);
     browser.await_text("#verdict", "Degraded");
     browser.await_true("$('#nodes tbody tr:nth-child(3) .dot.bad') !== null");
-    browser.await_text("#events", "was silent");
+    browser.await_text("#events", "has lost its connection with node 3");
     browser.save_screenshot("failover");
     assert_eq!(browser.errors(), [json!(null); 0]);
 
@@ -99,15 +99,16 @@ fn the_console_shows_a_cluster_through_load_a_split_and_failures() {
     browser.save_screenshot("no-answer");
 }
 
-/// Three nodes with four shards, of which the third node leads at least one.
+/// Three nodes with four shards.
 fn start_cluster(dir: &Path) -> [Node; 3] {
     let [a, b, c] = free_addresses();
     let peers = format!("1={a},2={b},3={c}");
-    let nodes = ["1", "2", "3"].map(|id| {
-        Node::serve(&dir.join(id), &["--node-id", id, "--peers", &peers, "--split-at", "g,n,t"])
+    let processes = ["1", "2", "3"].map(|id| {
+        let arguments = ["--node-id", id, "--peers", &peers, "--split-at", "g,n,t"];
+        Process::start(&mut serve(&dir.join(id), &arguments))
     });
+    let nodes = processes.map(Node::of);
     nodes.iter().for_each(Node::await_ready);
-    nodes[2].await_body("/status", r#""role":"leader""#);
     nodes
 }
 
@@ -174,8 +175,8 @@ fn selection_and_history_survive_a_split(browser: &Browser, node: &Node) {
     let mapped = browser.evaluate(
         r"import('./console/history.js').then(({ History }) => {
             const history = new History();
-            const add = (...starts) => history.add({ waterfall: [], shards: starts.map(
-                (start, at) => ({ start, reads: 0, writes: 2 ** at, lag_entries: 0, leader: 1 })) });
+            const add = (...starts) => history.add({ nodes: [], waterfall: [], shards: starts.map(
+                (start, at) => ({ start, reads: 0, writes: 2 ** at, lag_entries: 0 })) });
             add('', 'a', 'm', '\\xff');
             const [old] = history.samples;
             add('', 'a', 'c', 'm');

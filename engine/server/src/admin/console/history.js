@@ -43,7 +43,8 @@ export class History {
 
   /** Without `followsLast`, the time since the last sample stays empty. */
   add(overview, followsLast) {
-    const { shards, waterfall } = overview;
+    const { nodes, shards, waterfall } = overview;
+    const answering = new Set(nodes.filter((node) => node.answers).map((node) => node.node_id));
     // The browser's clock: the node's may differ, and a proxy may change between nodes.
     const to = Date.now();
     this.samples = this.samples.filter((sample) => sample.to > to - KEPT_MS && sample.to < to);
@@ -56,7 +57,8 @@ export class History {
       reads: column(Float32Array, (shard) => shard.reads),
       writes: column(Float32Array, (shard) => shard.writes),
       lag: column(Float32Array, (shard) => shard.lag_entries),
-      leaderless: column(Uint8Array, (shard) => shard.leader === null),
+      // Followers name a failed leader until the election.
+      leaderless: column(Uint8Array, (shard) => !answering.has(shard.leader)),
       totals: {
         reads: sum(shards, (shard) => shard.reads),
         writes: sum(shards, (shard) => shard.writes),

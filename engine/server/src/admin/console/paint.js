@@ -11,8 +11,8 @@ const GUTTER = 54;
 const KEYS_HEIGHT = 24;
 const LOAD_HEIGHT = 180;
 const COLUMN_WIDTH_MIN = 4;
-/** The time that the height stands for grows with the history. */
-const SPANS_MS = [30_000, 60_000, 120_000, KEPT_MS];
+/** The time that the height stands for grows with the history, from this on. */
+const SPAN_MS_MIN = 30_000;
 const SHADES = 64;
 
 export class Painter {
@@ -88,7 +88,7 @@ export class Painter {
     this.columnWidth = (this.width - GUTTER - 1) / this.columns;
     this.gap = this.columnWidth >= 10 ? 1 : 0;
     const known = history.samples.at(-1).to - history.samples[0].from;
-    this.spanMs = SPANS_MS.find((span) => known <= span * 1.25) ?? KEPT_MS;
+    this.spanMs = Math.max(SPAN_MS_MIN, Math.min(known, KEPT_MS));
     const cachedFor = [history.starts, view.first, view.count, view.measure, this.columns];
     if (cachedFor.some((part, at) => part !== this.#cachedFor[at])) this.#cache = new WeakMap();
     this.#cachedFor = cachedFor;
@@ -198,8 +198,8 @@ export class Painter {
     }
     this.#stretch(image);
     this.#write("now", 0, loadTop + 6);
-    this.#write(`−${format.duration(spanMs / 2000)}`, 0, loadTop + LOAD_HEIGHT / 2);
-    this.#write(`−${format.duration(spanMs / 1000)}`, 0, loadTop + LOAD_HEIGHT - 6);
+    this.#write(`−${format.count(spanMs / 2000)} s`, 0, loadTop + LOAD_HEIGHT / 2);
+    this.#write(`−${format.count(spanMs / 1000)} s`, 0, loadTop + LOAD_HEIGHT - 6);
     if (yOf(samples[0].from) < LOAD_HEIGHT - 40) {
       const centre = (GUTTER + this.width) / 2;
       this.#write("The history grows while this page is open", centre, loadTop + LOAD_HEIGHT - 18, { align: "center" });

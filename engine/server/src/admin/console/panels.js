@@ -11,13 +11,14 @@ const TREND_MS = 60_000;
 const TONES = { healthy: "good", degraded: "warning", "read-only": "bad", unavailable: "bad" };
 
 const STEPS = {
-  admission: "Waits for memory and for its turn",
-  queue: "Waits for the thread of its shard",
-  append: "Is appended to the leader's log",
-  sync: "The leader's disk makes it durable",
-  replicate: "Waits for a majority of the replicas",
-  apply: "Is applied to the store",
-  reply: "The response returns to the client's connection",
+  admission: "Waiting for a turn, on the node that has received the request",
+  retry: "Earlier attempts, and the pauses between them",
+  queue: "From the arrival at the leader to the proposal",
+  append: "Until the leader's journal has written the entry",
+  sync: "The sync of the leader's journal",
+  replicate: "The rest until a majority has the entry",
+  apply: "From the commit to the result",
+  reply: "The ways to the leader and back",
 };
 
 export function showPanels(overview, history) {
@@ -36,7 +37,7 @@ function showVerdict({ verdict, findings }) {
   const [, word, rest] = verdict.text.match(/^([^:]*)(.*)$/s);
   byId("summary").dataset.tone = TONES[verdict.level] ?? "none";
   show(byId("verdict"), element("strong", {}, word), rest);
-  const items = findings.map((finding) => element("li", {}, finding));
+  const items = findings.map((finding) => element("li", {}, sentence(finding)));
   show(byId("findings"), items.length > 0 ? items : element("li", { class: "none" }, "Nothing stands out."));
 }
 
@@ -68,9 +69,8 @@ function trend(samples, name) {
 }
 
 function showTotals(shards) {
-  const keys = format.plural(sum(shards, (shard) => shard.keys), "key");
-  const bytes = format.bytes(sum(shards, (shard) => shard.bytes));
-  show(byId("totals"), `${format.plural(shards.length, "shard")} · ${keys} · ${bytes}`);
+  const data = size(sum(shards, (shard) => shard.keys), sum(shards, (shard) => shard.bytes));
+  show(byId("totals"), `${format.plural(shards.length, "shard")} · ${data}`);
 }
 
 export function showShard(shard, nodes, isBusiest) {
@@ -88,11 +88,12 @@ export function showShard(shard, nodes, isBusiest) {
       ["Before", bound(shard.end, "the end")],
       ["Leader", shard.leader === null ? toned("bad", "none") : `node ${shard.leader}`],
       ["Replicas", shard.replicas.map(replica)],
-      ["Lag", toned(shard.behind.length > 0 && "warning", format.plural(shard.lag_entries, "entry", "entries"))],
+      ["Lag", toned(shard.lag_entries > 0 && "warning", format.plural(shard.lag_entries, "entry", "entries"))],
       ["Writes/s", format.count(shard.writes)],
       ["Reads/s", format.count(shard.reads)],
-      ["Data", `${format.plural(shard.keys, "key")} · ${format.bytes(shard.bytes)}`],
-    ]));
+      ["Data", size(shard.keys, shard.bytes)],
+    ]),
+    (shard.problems ?? []).map((problem) => element("p", { class: "warning" }, problem)));
 }
 
 function showNodes(nodes) {
@@ -117,7 +118,7 @@ function nodeTone(node) {
 }
 
 function nodeState(node) {
-  const problems = node.answers || node.problems.length > 0 ? node.problems : ["does not answer"];
+  const problems = node.answers ? node.problems : [["silent", ...node.problems].join(": ")];
   const words = node.state === "member" && problems.length > 0 ? problems : [node.state, ...problems];
   return toned(nodeTone(node) !== "good" && nodeTone(node), words.join(", "));
 }
@@ -165,7 +166,7 @@ function showEvents({ events, at_ms: now }) {
     element("time", { title: `${new Date(at).toString()}, seen by node ${node}` },
       now - at < 86_400_000 ? format.clock(at) : format.duration((now - at) / 1000)),
     element("span", { class: "kind", "data-kind": kind }, kind),
-    element("span", {}, text)));
+    element("span", {}, sentence(text))));
   show(byId("events"), rows.length > 0 ? element("ol", {}, rows) : empty("No events since the nodes started."));
 }
 
@@ -190,6 +191,16 @@ function table(rows, instead, columns) {
   return element("table", {},
     element("thead", {}, element("tr", {}, columns.map(([title, kind]) => element("th", { class: kind, scope: "col" }, title)))),
     element("tbody", {}, rows.map((row) => element("tr", {}, cells(row)))));
+}
+
+/** The node's sentences have commands and keys between backticks. */
+function sentence(text) {
+  return text.split(/`([^`]+)`/).map((part, index) => index % 2 === 1 ? element("code", {}, part) : part);
+}
+
+/** Only leaders report bytes. */
+function size(keys, bytes) {
+  return format.plural(keys, "key") + (bytes > 0 ? ` · ${format.bytes(bytes)}` : "");
 }
 
 function facts(pairs) {

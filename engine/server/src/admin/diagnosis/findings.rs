@@ -16,7 +16,7 @@ const SLOW_MS: f64 = 25.0;
 const FULL_SOON: Duration = Duration::from_secs(86_400);
 
 /// With fewer requests a second, no key, shard or client is a burden, whatever its share.
-const BUSY_RATE: f64 = 200.0;
+const BUSY_RATE: f64 = 100.0;
 
 /// The least share of a hot key, and of a shard or a client that has most of the load.
 const HOT_SHARE: f64 = 0.1;
@@ -49,7 +49,7 @@ pub fn meaning_of(step: &str) -> &'static str {
         "sync" => "the leader's disk takes long to sync",
         "replicate" => "the followers take long: their disks, their processors or the network",
         "apply" => "the leader reads from its disk the rows that the writes need",
-        "reply" => "the network or the processors of the nodes are busy",
+        "reply" => "the network or the processors are busy, or a client sends long pipelines",
         _ => "the leader takes long, or does not answer",
     }
 }

@@ -15,6 +15,9 @@ use crate::status::Output;
 /// Slow requests that are older say nothing about the present.
 const RECENT_MS: u64 = 60_000;
 
+/// Only so many are judged: the cause of earlier ones may be gone.
+const SLOW_JUDGED: usize = 20;
+
 /// So many of a shard's events are shown.
 const EVENTS_SHOWN: usize = 5;
 
@@ -69,8 +72,8 @@ pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
     slow.retain(|it| it.at_ms + RECENT_MS >= overview.at_ms);
     slow.retain(|it| shard.is_none_or(|shard| it.shard == Some(shard.shard)));
     let mut sentences = shard.map_or_else(|| of_cluster(&overview), |it| of_shard(&overview, it));
-    sentences.push(match summary(&slow) {
-        Some(summary) => format!("Slow requests of the last minute have spent {summary}."),
+    sentences.push(match summary(&slow[slow.len().saturating_sub(SLOW_JUDGED)..]) {
+        Some(summary) => format!("The latest slow requests have spent {summary}."),
         None => "No request was slow in the last minute.".to_owned(),
     });
     if let Some(shard) = shard {

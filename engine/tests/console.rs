@@ -18,7 +18,7 @@ use browser::Browser;
 
 /// In the first shard.
 const HOSTILE_KEY: &str = "<img src=x onerror=alert(1)>";
-const HOSTILE_NAME: &str = "<script>alert(2)</script><b>a-name-that-is-much-wider-than-a-phone</b>";
+const HOSTILE_NAME: &str = "<script>alert(2)</script><b>a-name-wider-than-a-phone</b>";
 
 // Keys of the keyboard, as WebDriver names them.
 const TAB: &str = "\u{e004}";

@@ -59,7 +59,10 @@ use crate::route::attempt::{Prepared, ReplyReceiver, Terms};
 use crate::route::session::Ticket;
 use crate::route::target::{Target, Tries};
 use crate::route::timing::{Ended, first_key};
-use flotilla_shard::{Admission, Answer, Consistency, Descriptor, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP, NodeId, Operation, Origin, Permit, Waiting, Write};
+use flotilla_shard::{
+    Admission, Answer, Consistency, Descriptor, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP,
+    NodeId, Operation, Origin, Permit, Waiting, Write,
+};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -152,8 +152,10 @@ function showHotKeys(keys) {
 }
 
 function showClients(clients) {
-  const describe = ({ name, address, user }) => element("span", { title: `${name ?? ""} ${address}, user ${user}`.trim() },
-    name && element("code", {}, name), name && " ", note(user === "default" ? address : `${user}@${address}`));
+  const describe = ({ name, address, user, connections }) => {
+    const origin = (user === "default" ? "" : `${user}@`) + address + (connections > 1 ? ` ×${connections}` : "");
+    return element("span", { title: `${name} ${origin}`.trim() }, name && [element("code", {}, name), " "], note(origin));
+  };
   show(byId("clients"), table(clients.slice(0, ROWS_MAX), "No Redis client is busy.", [
     ["Client", "text", describe],
     ["Node", "number", (client) => client.node_id],

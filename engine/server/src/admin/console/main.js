@@ -27,11 +27,13 @@ function showOverview(overview, followsLast) {
 }
 
 function showConnection() {
-  const isOverdue = poller.askedAt !== null && Date.now() - poller.askedAt > OVERDUE_MS;
+  // A node that is always slow must not turn the page grey before each answer.
+  const overdueMs = Math.max(OVERDUE_MS, 2 * poller.tookMs);
+  const isOverdue = poller.askedAt !== null && Date.now() - poller.askedAt > overdueMs;
   const failure = poller.failure ?? (isOverdue ? "does not answer" : null);
   const ageMs = shown ? Date.now() - shown.at : 0;
   const state = failure ? "No answer" : poller.isPaused || document.hidden ? "Paused"
-    : !shown || ageMs > OVERDUE_MS + 1000 ? "Connecting" : "Live";
+    : !shown || ageMs > overdueMs + 1000 ? "Connecting" : "Live";
   const node = shown ? `Node ${shown.overview.node_id}` : "The node";
   document.body.dataset.picture = !shown ? "none" : { Live: "live", Paused: "paused" }[state] ?? "old";
   show(byId("connection"), state);

@@ -13,6 +13,8 @@ export class Poller {
   failure = null;
   /** When the request in progress was sent; `null` without one. */
   askedAt = null;
+  /** How long the last answer took. */
+  tookMs = 0;
   #isRunning = false;
 
   /** Calls `onOverview(overview, followsLast)` with each answer, and `onChange()` when the fields change. */
@@ -37,6 +39,7 @@ export class Poller {
       this.askedAt = Date.now();
       try {
         const overview = await this.#ask();
+        this.tookMs = Date.now() - this.askedAt;
         if (!this.isPaused) this.onOverview(overview, followsLast);
         this.failure = null;
       } catch (error) {

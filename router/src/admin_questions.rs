@@ -24,7 +24,7 @@ pub enum Silence {
     #[error("not connected")]
     Unconnected,
     /// It does not know such questions.
-    #[error("it runs an earlier release: name its admin address too")]
+    #[error("it runs an earlier release")]
     EarlierRelease,
     /// The deadline has passed, or the connection broke.
     #[error("no answer in time")]

@@ -80,6 +80,9 @@ fn a_hot_key_and_its_client_are_named_by_a_node_that_has_neither() {
             await_answer(&nodes[2], "explain key hot", &[place, "Its hottest key, hot, has"]);
         });
     });
+    with_client((&nodes[0], "pairs"), (&"MSET 0 1 shared 1\r\n".repeat(5), Duration::ZERO), || {
+        await_answer(&nodes[2], "explain key shared", &["Its hottest key, shared, has"]);
+    });
     let missing = ask(&nodes[0], "explain shard 99");
     assert!(
         missing.contains("no node that answers has shard 99: `flotilla shard list`"),

@@ -6,7 +6,9 @@ use crate::forward::questions::Topic;
 use crate::peer::{Inbound, PeerMessage};
 use crate::users::UserList;
 use flotilla_shard::effects::Event;
-use flotilla_shard::{NodeId, Part, Refusal, Reply, Request, charge_response};
+use flotilla_shard::{
+    Budget, NodeId, Operation, Part, Permit, Refusal, Reply, Request, charge_response,
+};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -82,13 +84,7 @@ impl Inbound for RouterInbound {
                     replies.push(PeerMessage::Reply { id, result: Err(Refusal::Shutdown) });
                 }
                 PeerMessage::Request { id, body } => {
-                    let bytes = body.operation.payload_bytes() + FORWARD_OVERHEAD_BYTES;
-                    // Its node has admitted it, and repeats it if there is no memory here.
-                    let permit = match body.operation.passes_admission() {
-                        true => Some(core.budget.carry_on(None, bytes)),
-                        false => core.budget.acquire_forwarded(bytes),
-                    };
-                    let Some(permit) = permit else {
+                    let Some(permit) = room_for(&core.budget, &body.operation) else {
                         let retry_after = core.options.busy_retry_after;
                         let result = Err(Refusal::Busy { retry_after });
                         replies.push(PeerMessage::Reply { id, result });
@@ -179,5 +175,14 @@ impl Inbound for RouterInbound {
     fn bulk_connected(&self, node: NodeId) {
         let Some(core) = self.core.upgrade() else { return };
         core.lanes.snapshots_connected(node);
+    }
+}
+
+/// Memory for a forwarded request. Its node has admitted it, and repeats it if there is none here.
+fn room_for(budget: &Budget, operation: &Operation) -> Option<Permit> {
+    let bytes = operation.payload_bytes() + FORWARD_OVERHEAD_BYTES;
+    match operation.passes_admission() {
+        true => Some(budget.carry_on(None, bytes)),
+        false => budget.acquire_forwarded(bytes),
     }
 }

@@ -59,7 +59,11 @@ use crate::route::attempt::{Prepared, ReplyReceiver, Terms};
 use crate::route::session::Ticket;
 use crate::route::target::{Target, Tries};
 use crate::route::timing::{Ended, first_key};
-use flotilla_shard::{Admission, Answer, Consistency, Descriptor, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP, NodeId, Operation, Origin, Permit, Waiting, Write};
+use flotilla_shard::request::OperationKind;
+use flotilla_shard::{
+    Admission, Answer, Consistency, Descriptor, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP,
+    NodeId, Operation, Origin, Permit, Waiting, Write,
+};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -86,6 +90,8 @@ pub struct Pending {
     waited: Duration,
     /// The outcome of an attempt is unknown; see the table above.
     in_doubt: bool,
+    /// An attempt was a transaction.
+    was_coordinated: bool,
     /// It is a part of a transaction that was admitted.
     is_admitted: bool,
     /// A program has met locks in its shard again and again.
@@ -173,6 +179,7 @@ impl Pending {
             tries: Tries::default(),
             waited: Duration::ZERO,
             in_doubt: false,
+            was_coordinated: false,
             is_admitted: false,
             needs_locks: false,
             state: State::Due,
@@ -311,7 +318,7 @@ impl Pending {
         };
         let name = (self.terms.origin, self.in_doubt || self.is_named_by_caller());
         let result = self.core.transact(write.clone(), name, self.terms.deadline, permit);
-        self.state = State::Coordinated(result);
+        (self.state, self.was_coordinated) = (State::Coordinated(result), true);
     }
 
     /// Evaluates the result of a transaction; `None` if its task was lost.
@@ -373,7 +380,7 @@ impl Pending {
 
     /// True for a step of a backup.
     fn is_step(&self) -> bool {
-        matches!(self.operation, Operation::Cut { .. })
+        self.terms.kind == OperationKind::Cut
     }
 
     fn is_named_by_caller(&self) -> bool {
@@ -475,7 +482,9 @@ impl Pending {
         let is_clients = !self.is_admitted && !self.terms.is_meta && !self.is_step();
         if let (Some(took), Some(diagnosis), true) = (took, &self.core.diagnosis, is_clients) {
             let Pending { operation, terms, tries, waited, .. } = self;
-            Ended { operation, terms, tries, waited: *waited, took, outcome }.record(diagnosis);
+            let (waited, was_coordinated) = (*waited, self.was_coordinated);
+            Ended { operation, terms, tries, waited, took, outcome, was_coordinated }
+                .record(diagnosis);
         }
     }
 }

@@ -19,15 +19,19 @@ pub(super) struct Ended<'r> {
     pub(super) waited: Duration,
     pub(super) took: Duration,
     pub(super) outcome: Outcome,
+    /// It was done as a transaction, in several entries with other names.
+    pub(super) was_coordinated: bool,
 }
 
 impl Ended<'_> {
     /// Records it if it is slow, or a write of the sample.
     pub(super) fn record(&self, diagnosis: &Diagnosis) {
         let name = self.terms.origin.name();
-        // A leader times only what it applies.
-        let is_written = matches!(self.outcome, Outcome::Ok) && self.operation.is_write();
-        if is_written && diagnosis.times.samples(name) {
+        // A leader times only what it applies as one entry. The rest would look like time on the way to it.
+        let is_entry = self.operation.is_write()
+            && !self.was_coordinated
+            && self.terms.kind != OperationKind::Call;
+        if is_entry && matches!(self.outcome, Outcome::Ok) && diagnosis.times.samples(name) {
             diagnosis.times.observe_received(&self.steps());
         }
         diagnosis.spikes.note(Step::Admission.name(), self.waited);
@@ -37,7 +41,7 @@ impl Ended<'_> {
                 operation: OperationKind::NAMES[self.terms.kind as usize],
                 key: first_key(self.operation),
                 group: self.tries.group,
-                name: (self.terms.origin.session != 0).then_some(name),
+                name: (is_entry && self.terms.origin.session != 0).then_some(name),
                 outcome: self.outcome.name(),
                 retried: self.tries.cause.map(Cause::name),
                 steps: self.steps(),

@@ -4,13 +4,14 @@
 //! share of the sample estimates its share of the load.
 
 use super::slow::KEY_BYTES_MAX;
+use crate::command::{TransactionStep, Write};
 use crate::descriptor::META_GROUP;
-use crate::request::{Request, Target};
+use crate::request::{Operation, Request, Target};
 use bytes::Bytes;
 use flotilla_storage::GroupId;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The size of the sample. A share of a tenth is then right within 1.5 points, nineteen times of twenty.
@@ -24,7 +25,7 @@ const SEEN_MIN: u64 = 5;
 pub struct HotKey {
     /// Its shard.
     pub group: GroupId,
-    /// Its beginning.
+    /// The key; of a long one its beginning and a digest.
     pub key: Bytes,
     /// About how often.
     pub count: u64,
@@ -72,8 +73,16 @@ impl KeySample {
         match request.operation.target() {
             Target::Keys(keys) => keys.iter().for_each(add),
             Target::Write(write) => write.for_each_key(add),
-            // A range has no key of its own.
-            Target::Range(_) => {}
+            // A range has no key of its own, but a transaction names its keys when it locks them.
+            Target::Range(_) => {
+                if let Operation::Write(Write::Transaction { step, .. }) = &request.operation
+                    && let TransactionStep::Lock(lock) = &**step
+                {
+                    let guarded = lock.guards.iter().map(|guard| &guard.key);
+                    let keys = lock.keys.iter().chain(&lock.reads).chain(guarded);
+                    keys.collect::<BTreeSet<_>>().into_iter().for_each(add);
+                }
+            }
         }
     }
 
@@ -83,14 +92,22 @@ impl KeySample {
         if place >= SAMPLE_KEYS {
             return;
         }
-        // A slice would keep the whole request in memory.
-        let key = (group, Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)]));
+        let key = (group, shortened(key));
         let mut keys = self.keys.lock();
         match keys.len() < SAMPLE_KEYS as usize {
             true => keys.push(key),
             false => keys[place as usize] = key,
         }
     }
+}
+
+/// A copy, since a slice would keep the whole request in memory. Long keys that begin alike stay different.
+fn shortened(key: &[u8]) -> Bytes {
+    if key.len() <= KEY_BYTES_MAX {
+        return Bytes::copy_from_slice(key);
+    }
+    let digest = BuildHasherDefault::<DefaultHasher>::default().hash_one(key) as u32;
+    [&key[..KEY_BYTES_MAX], format!("...#{digest:08x}").as_bytes()].concat().into()
 }
 
 #[cfg(test)]
@@ -108,6 +125,14 @@ mod tests {
         assert_eq!((hot.len(), hot[0].group, &hot[0].key[..]), (1, GroupId(2), &b"hot"[..]));
         // Nine standard deviations.
         assert!((21_000..39_000).contains(&hot[0].count), "{hot:?}");
+    }
+
+    #[test]
+    fn long_keys_that_begin_alike_are_not_one_hot_key() {
+        let sample = KeySample::default();
+        sample.begin();
+        (0..100).for_each(|last| sample.add(GroupId(1), &[vec![b'p'; 130], vec![last]].concat()));
+        assert_eq!(sample.end(10), []);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The latest slow requests.
 //!
 //! The node that has received a request knows its key and its whole time; its leader knows the steps in the middle.
-//! Each keeps its part, and whoever reads both puts them together by the write's name. So replies carry nothing extra.
+//! Each keeps its part, and the admin server, which reads both, puts them together by the write's name. So replies carry nothing extra.
 
 use super::newest::Newest;
 use super::steps::{Step, Steps, WriteName};
@@ -12,7 +12,7 @@ use prometheus::{IntCounter, Registry};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
-/// A request that takes this long is slow, unless the node is told otherwise.
+/// A request that takes this long is slow, by default.
 pub const SLOW_AFTER: Duration = Duration::from_millis(100);
 
 /// Only the beginning of a longer key is kept.

@@ -8,7 +8,7 @@ use std::ops::Index;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// One of so many writes is timed while nobody looks.
+/// One of so many writes is timed while no operator looks.
 const SAMPLED_EVERY: u64 = 16;
 
 /// The session and the sequence of a write, by which the nodes recognize it.

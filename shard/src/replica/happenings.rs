@@ -18,13 +18,13 @@ impl Replica {
     /// Reports why this replica leads, if it has just begun to.
     pub(super) fn note_leader(&mut self, change: &RoleChange, effects: &mut Effects) {
         let Some(leader) = change.leader else { return };
-        let former = std::mem::replace(&mut self.succession.leader, leader);
+        let former = std::mem::replace(&mut self.noted.leader, leader);
         if change.role != Role::Leader
             || self.machine.descriptor().range.is_empty() && self.group != META_GROUP
         {
             return;
         }
-        let was_asked = self.succession.asked_in == Some(Term(change.term.0.saturating_sub(1)));
+        let was_asked = self.noted.asked_in == Some(Term(change.term.0.saturating_sub(1)));
         let reason = match (self.node_of(former), was_asked) {
             (Some(node), true) => format!("node {node} has handed it over"),
             (None, true) => "its leader has handed it over".to_owned(),
@@ -78,7 +78,8 @@ impl Replica {
         let (from, to, shard) =
             (only_in(&former, &voters), only_in(&voters, &former), self.title());
         let text = match (from.is_empty(), to.is_empty()) {
-            _ if now.is_joint() => return,
+            // A new leader applies what the one before has reported.
+            _ if now.is_joint() || !self.has_applied_past() => return,
             (true, true) => return,
             (true, false) => format!("has added a replica of {shard} on {to}"),
             (false, true) => format!("has removed the replica of {shard} on {from}"),
@@ -94,6 +95,16 @@ impl Replica {
             format!("needs new rows for {}: {reason}", self.title()),
             effects,
         );
+    }
+
+    /// Reports damage of a sole replica, once.
+    pub(super) fn note_lasting_damage(&mut self, effects: &mut Effects) {
+        let has_damage = self.has_damage && !self.has_others();
+        if !std::mem::replace(&mut self.noted.has_damage, has_damage) && has_damage {
+            let text =
+                format!("has damaged rows in {}, and no other replica has them", self.title());
+            self.note(EventKind::Disk, text, effects);
+        }
     }
 
     fn note(&self, kind: EventKind, text: String, effects: &mut Effects) {

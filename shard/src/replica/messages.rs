@@ -37,7 +37,7 @@ impl Replica {
             }
             // Its node may be back, and it must not wait for its turn to be woken.
             Message::RequestVote { .. } => self.note_absent(now.time),
-            Message::TimeoutNow { term } => self.succession.asked_in = Some(term),
+            Message::TimeoutNow { term } => self.noted.asked_in = Some(term),
             _ => {}
         }
         self.raft.step(now.time, Event::Receive { from, message });

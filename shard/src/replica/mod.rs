@@ -67,7 +67,7 @@ use crate::machine::apply_queue::ApplyQueue;
 use crate::machine::{Fetched, Machine};
 use crate::replica::effects::{Effects, Event, Now, RowsUnread, answer, refuse};
 use crate::replica::reads::Reads;
-use crate::replica::state::succession::Succession;
+use crate::replica::state::happenings::Noted;
 use crate::replica::writes::absent_keys::AbsentKeys;
 use crate::replica::writes::proposals::Proposals;
 use crate::request::{Refusal, Request};
@@ -138,7 +138,7 @@ pub struct Replica {
     /// A leader proposes nothing for clients before it has applied this position: the end of its
     /// log at the election, and the term that it won.
     settled_at: Option<Position>,
-    succession: Succession,
+    noted: Noted,
     expiring: Expiring,
     absent_keys: AbsentKeys,
     raising: Raising,
@@ -176,10 +176,8 @@ impl Replica {
         let (group, id) = (meta.descriptor.group, raft.id);
         let suspect = raft.suspect && !planted(Mutation::SuspectVotes);
         let rows_lost = restored.needs_snapshot;
-        assert!(
-            rows_lost || restored.applied == applied.index,
-            "Raft applies from the index at which the rows end"
-        );
+        let is_level = restored.applied == applied.index;
+        assert!(rows_lost || is_level, "Raft applies from the index at which the rows end");
         let log = LogSize::new(restored.base.index, restored.last_index, log_bytes);
         let mut replica = Replica {
             group,
@@ -202,7 +200,7 @@ impl Replica {
             log,
             log_cache_bytes_max: u64::MAX,
             settled_at: None,
-            succession: Succession::default(),
+            noted: Noted::default(),
             expiring: Expiring::default(),
             absent_keys: AbsentKeys::default(),
             raising: Raising::default(),

@@ -94,10 +94,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             return self.arguments.clear();
         }
         if self.refuses() {
-            self.arguments.clear();
-            self.state.note_refused();
-            let format = self.format();
-            return self.refuse(CommandError::STOPPING, format);
+            return self.refuse_unplanned(CommandError::STOPPING);
         }
         let Some(command) = COMMANDS.find(self.arguments.get(0)) else {
             return self.refuse_unknown();
@@ -114,8 +111,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let needed_login = self.state.needs_login;
         let planned =
             commands::plan(&self.context.server, &mut self.state, command, &self.arguments, out);
-        let (request_bytes, asked) =
-            (self.arguments.frame_bytes(), asked(command, &self.arguments));
+        let request_bytes = self.arguments.frame_bytes();
+        let asked = asked(command, &self.arguments);
         if needed_login != self.state.needs_login {
             self.decoder.limit(self.context.server.options.decoder_limits(self.state.needs_login));
         }
@@ -165,6 +162,11 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
         let rest = self.arguments.iter_from(1);
         let error = CommandError::unknown_command(self.arguments.get(0), rest);
+        self.refuse_unplanned(error);
+    }
+
+    /// Refuses the request in `arguments`.
+    fn refuse_unplanned(&mut self, error: CommandError) {
         self.arguments.clear();
         self.state.note_refused();
         let format = self.format();

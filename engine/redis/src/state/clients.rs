@@ -90,8 +90,8 @@ impl Clients {
         let clients: Vec<Arc<Client>> = self.by_id.lock().values().cloned().collect();
         let count = |client: &Arc<Client>| {
             let labels = client.labels();
-            // A name may have any length.
-            let text = |it: &Bytes| String::from_utf8_lossy(&it[..it.len().min(64)]).into_owned();
+            // A name may have any length, and that of a user any bytes. Terminals will show them.
+            let text = |it: &Bytes| it[..it.len().min(64)].escape_ascii().to_string();
             let (name, user) = (text(&labels.name), text(&labels.user));
             let commands = client.commands.load(Ordering::Relaxed);
             ClientCount { id: client.id, address: client.address, name, user, commands }

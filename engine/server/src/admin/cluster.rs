@@ -22,10 +22,11 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::health::NodeReport;
-use super::measuring::Measuring;
+use super::measuring::measure;
 use super::node::AdminNode;
 use super::records::{NodeEvents, SlowRecords};
 use super::refusal::refuse;
+use super::shared_result::SharedResult;
 
 /// A node that has not answered by then is silent. Commands wait five seconds at least.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -90,7 +91,7 @@ pub(super) struct Asker {
     /// Weak, since the node's router holds this.
     node: Weak<dyn AdminNode>,
     runtime: Handle,
-    measuring: Arc<Measuring>,
+    activity: Arc<SharedResult<Bytes>>,
     questions: Arc<Semaphore>,
 }
 
@@ -100,7 +101,7 @@ impl Asker {
         Asker {
             node: Arc::downgrade(node),
             runtime: Handle::current(),
-            measuring: Arc::default(),
+            activity: Arc::default(),
             questions: Arc::new(Semaphore::new(QUESTIONS_MAX)),
         }
     }
@@ -141,7 +142,10 @@ impl Asker {
             Topic::Events => |node| json(&NodeEvents::of(node.engine()?.lanes()?.diagnosis())),
             // In a task, so that a measurement ends also if its caller leaves.
             Topic::Activity => {
-                return tokio::spawn(self.measuring.clone().next(node)).await.ok()?;
+                let activity = self.activity.clone();
+                return tokio::spawn(async move { activity.next(measure(node)).await })
+                    .await
+                    .ok()?;
             }
         };
         tokio::task::spawn_blocking(move || now(&*node)).await.ok()?

@@ -1,6 +1,6 @@
 //! What one node does in a second: rates, hot keys, the steps of writes.
 //!
-//! Nothing is measured unless someone asks. All who ask while a measurement runs get its result.
+//! Nothing is measured unless someone asks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use flotilla_redis::ClientCount;
 use flotilla_shard::diagnosis::StepSums;
 use flotilla_shard::{Lanes, ShardReading};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
 
 use super::health::NodeReport;
 use super::node::AdminNode;
@@ -108,34 +107,17 @@ pub struct SnapshotView {
     pub bytes: u64,
 }
 
-/// The measurements of a node, one at a time.
-#[derive(Default)]
-pub(super) struct Measuring {
-    /// The end of the last one, and its result as JSON.
-    last: Mutex<Option<(Instant, Bytes)>>,
-}
-
-impl Measuring {
-    /// The next [`Activity`] that is complete, as JSON; `None` unless the node runs.
-    pub(super) async fn next(self: Arc<Self>, node: Arc<dyn AdminNode>) -> Option<Bytes> {
-        let asked = Instant::now();
-        let mut last = self.last.lock().await;
-        if let Some((_, json)) = last.as_ref().filter(|(ended, _)| *ended >= asked) {
-            return Some(json.clone());
-        }
-        let lanes = node.engine()?.lanes()?.clone();
-        let diagnosis = lanes.diagnosis().clone();
-        let timing = diagnosis.times.time_all();
-        diagnosis.keys.begin();
-        let before = Counters::read(&*node, &lanes);
-        tokio::time::sleep(WINDOW).await;
-        drop(timing);
-        let ended = Instant::now();
-        let finish = move || serde_json::to_vec(&Activity::since(&before, &*node, &lanes));
-        let json = Bytes::from(tokio::task::spawn_blocking(finish).await.ok()?.ok()?);
-        *last = Some((ended, json.clone()));
-        Some(json)
-    }
+/// Measures an [`Activity`], and returns it as JSON; `None` unless the node runs. One at a time.
+pub(super) async fn measure(node: Arc<dyn AdminNode>) -> Option<Bytes> {
+    let lanes = node.engine()?.lanes()?.clone();
+    let diagnosis = lanes.diagnosis().clone();
+    let timing = diagnosis.times.time_all();
+    diagnosis.keys.begin();
+    let before = Counters::read(&*node, &lanes);
+    tokio::time::sleep(WINDOW).await;
+    drop(timing);
+    let finish = move || serde_json::to_vec(&Activity::since(&before, &*node, &lanes));
+    tokio::task::spawn_blocking(finish).await.ok()?.ok().map(Bytes::from)
 }
 
 /// What rates are derived from.

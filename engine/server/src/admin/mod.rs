@@ -45,6 +45,7 @@ pub mod recover;
 mod refusal;
 pub mod restore;
 pub mod shards;
+mod shared_result;
 pub mod upgrade;
 mod verdict;
 pub mod view;

@@ -4,7 +4,8 @@ use super::Pending;
 use crate::error::RouteError;
 use crate::metrics::Cause;
 use flotilla_shard::{
-    Answer, CommandFailure, Descriptor, ENTRY_BYTES_MAX, FORMAT_WITH_LONG_ENTRIES, GroupId, NodeId, Operation, Refusal, Write, WriteOutcome,
+    Answer, CommandFailure, Descriptor, ENTRY_BYTES_MAX, FORMAT_WITH_LONG_ENTRIES, GroupId, NodeId,
+    Operation, Refusal, Write, WriteOutcome,
 };
 use std::sync::atomic::Ordering;
 

@@ -1,7 +1,7 @@
 //! Proposing writes that wait together as one entry: see [`Bundle`].
 
 use super::proposals::{PendingProposal, Place};
-use crate::command::{BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Write};
+use crate::command::{BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle};
 use crate::format::FORMAT_10;
 use crate::replica::Replica;
 use crate::replica::effects::{Effects, Now, refuse};
@@ -35,6 +35,15 @@ impl Replica {
         self.queued_writes.iter().take(BUNDLED_WRITES_MAX).take_while(fits).count()
     }
 
+    /// About how many bytes the next `count` queued writes have as one entry.
+    fn bundle_bytes(&self, count: usize) -> usize {
+        let bytes = self.queued_writes.iter().take(count).map(|request| match &request.operation {
+            Operation::Write(write) => write.payload_bytes() as usize + WRITE_OVERHEAD_BYTES,
+            _ => 0,
+        });
+        bytes.sum::<usize>() + 2 * WRITE_OVERHEAD_BYTES
+    }
+
     /// Proposes the next `count` queued writes as one entry. True if that is possible; else they are
     /// refused.
     pub(super) fn propose_bundle(
@@ -45,12 +54,7 @@ impl Replica {
     ) -> bool {
         let (stamp_ms, shift_ms) = (self.stamp_ms(now), self.shift_ms(now));
         let begun_ms = self.expiring.clock.begun_ms();
-        let payload_bytes = |write: &Write| write.payload_bytes() as usize + WRITE_OVERHEAD_BYTES;
-        let bytes = self.queued_writes.iter().take(count).map(|request| match &request.operation {
-            Operation::Write(write) => payload_bytes(write),
-            _ => 0,
-        });
-        let bytes = bytes.sum::<usize>() + 2 * WRITE_OVERHEAD_BYTES;
+        let bytes = self.bundle_bytes(count);
         let mut bundle = Bundle::new(stamp_ms, self.options.value_bytes_max, bytes);
         let (mut waiting, mut watched) = (Vec::with_capacity(count), Vec::new());
         let first = self.queued_writes.front().map(|request| request.origin);
@@ -72,15 +76,8 @@ impl Replica {
                 watched.push(write);
             }
             let (name, proposed) = (origin.name(), now.instant);
-            waiting.push(PendingProposal {
-                reply,
-                deadline,
-                entered,
-                sent,
-                name,
-                proposed,
-                permit,
-            });
+            let write = PendingProposal { reply, deadline, entered, sent, name, proposed, permit };
+            waiting.push(write);
         }
         match self.raft.propose(now.time, bundle.finish()) {
             Ok(position) => {

@@ -50,7 +50,7 @@ pub fn meaning_of(step: &str) -> &'static str {
         "replicate" => "the followers take long: their disks, their processors or the network",
         "apply" => "the leader reads from its disk the rows that the writes need",
         "reply" => "the network or the processors are busy, or a client sends long pipelines",
-        _ => "the leader takes long, or does not answer",
+        _ => "the leader or the way to it takes long, or it does not answer",
     }
 }
 
@@ -59,22 +59,27 @@ fn has(node: &NodeOverview, problem: &str) -> bool {
 }
 
 fn leaderless(overview: &Overview) -> Option<String> {
-    let is_silent = |id| overview.nodes.iter().any(|node| node.node_id == id && !node.answers);
-    let mut shards = overview.shards.iter().filter(|shard| shard.leader.is_none_or(is_silent));
+    let mut shards =
+        overview.shards.iter().filter(|it| !it.leader.is_some_and(|id| overview.runs(id)));
     let (first, others) = (shards.next()?.shard, shards.count());
     let which = match others {
         0 => format!("Shard {first} has"),
         _ => format!("Shard {first} and {others} more have"),
     };
-    Some(format!("{which} no leader that answers: `flotilla explain shard {first}` says why."))
+    Some(format!("{which} no leader: `flotilla explain shard {first}` says why."))
 }
 
 fn silent(_: &Overview, node: &NodeOverview) -> Option<String> {
     let NodeOverview { node_id, replicas, .. } = node;
     let reason = node.problems.first().filter(|_| !node.answers)?;
-    Some(format!(
-        "Node {node_id} does not answer ({reason}); it has replicas of {replicas} shards."
-    ))
+    Some(match node.runs {
+        true => format!(
+            "Node {node_id} runs, but gives no figures ({reason}): those here lack its part."
+        ),
+        false => format!(
+            "Node {node_id} does not answer ({reason}); it has replicas of {replicas} shards."
+        ),
+    })
 }
 
 fn disk_space(_: &Overview, node: &NodeOverview) -> Option<String> {

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use crate::admin::guard::SeesKeys;
 
-/// Unknown outside this process, so that nobody can try which key has a digest.
+/// Unknown outside this process, so that no reader can try which key has a digest.
 static SECRET: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// `key`, or a digest by which it is recognized until this node restarts.

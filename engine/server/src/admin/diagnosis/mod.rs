@@ -21,30 +21,57 @@ pub use findings::meaning_of;
 pub use lists::{EventView, EventsView, SlowRequestView, SlowView, StepView};
 pub use overview::{HotKeyView, NodeOverview, Overview, ShardOverview, VerdictView};
 
+use std::sync::Arc;
+
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Extension, Json, Router};
+use bytes::Bytes;
 
 use super::cluster::{Asker, NotOpen, Topic};
 use super::guard::SeesKeys;
+use super::shared_result::SharedResult;
 
 /// The kinds of events.
 pub const EVENT_KINDS: [&str; 9] = flotilla_shard::diagnosis::EventKind::NAMES;
 
 pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    let routes = Router::new().route("/overview", get(overview));
+    let routes =
+        Router::new().route("/overview", get(overview).layer(Extension(Overviews::default())));
     routes.route("/slow", get(slow)).route("/events", get(events))
 }
 
+/// The JSON of an overview: with digests, and with keys.
+type Overviews = Arc<SharedResult<[Bytes; 2]>>;
+
+/// Putting thousands of shards together takes long: it is done once for all who wait.
 async fn overview(
     Extension(asker): Extension<Asker>,
-    Extension(sees): Extension<SeesKeys>,
-) -> Result<Json<Overview>, NotOpen> {
-    let gathered = asker.gather(Topic::Activity).await?;
-    let overview = tokio::task::spawn_blocking(move || {
-        let overview = Overview::of(gathered, sees);
-        Overview { findings: findings::of(&overview), ..overview }
-    });
-    overview.await.map(Json).map_err(|_| NotOpen)
+    Extension(overviews): Extension<Overviews>,
+    Extension(SeesKeys(sees)): Extension<SeesKeys>,
+) -> Result<impl IntoResponse, NotOpen> {
+    let both = |gathered| {
+        let overview = Overview::of(gathered);
+        [false, true].map(|sees| {
+            let json = serde_json::to_vec(&judged(overview.clone(), SeesKeys(sees)));
+            Bytes::from(json.expect("it has no maps"))
+        })
+    };
+    let work = async {
+        let gathered = asker.gather(Topic::Activity).await.ok()?;
+        tokio::task::spawn_blocking(move || both(gathered)).await.ok()
+    };
+    let both = overviews.next(work).await.ok_or(NotOpen)?;
+    Ok(([(CONTENT_TYPE, "application/json")], both[usize::from(sees)].clone()))
+}
+
+/// Adds the findings, which name only keys that the caller may see.
+fn judged(mut overview: Overview, sees: SeesKeys) -> Overview {
+    for hot in &mut overview.hot_keys {
+        hot.key = keys::shown(std::mem::take(&mut hot.key), sees);
+    }
+    Overview { findings: findings::of(&overview), ..overview }
 }
 
 async fn slow(

@@ -7,10 +7,8 @@ use flotilla_engine::splits::escape_key;
 use flotilla_shard::diagnosis::Step;
 use serde::{Deserialize, Serialize};
 
-use super::keys::shown;
 use super::lists::{EventView, StepView, merged};
 use crate::admin::cluster::Gathered;
-use crate::admin::guard::SeesKeys;
 use crate::admin::health::NodeReport;
 use crate::admin::measuring::{
     Activity, ClientActivity, DiskView, EVENTS_MAX, HOT_MAX, LedShard, SnapshotView, TOTAL,
@@ -79,6 +77,8 @@ pub struct NodeOverview {
     pub state: String,
     /// If not, most of the rest is unknown.
     pub answers: bool,
+    /// It answers, or the nodes that do are connected to it: it may be busy, or run an earlier release.
+    pub runs: bool,
     /// Its release.
     pub version: Option<String>,
     /// The number of its replicas.
@@ -146,21 +146,27 @@ pub struct HotKeyView {
 }
 
 impl Overview {
+    /// True if this node is listed, and [runs](NodeOverview::runs).
+    pub fn runs(&self, node_id: u64) -> bool {
+        self.nodes.iter().any(|node| node.node_id == node_id && node.runs)
+    }
+
     /// Keys read and written in all shards.
     pub fn load(&self) -> f64 {
         self.shards.iter().map(|shard| shard.reads + shard.writes).sum()
     }
 
-    pub(super) fn of(gathered: Gathered<Activity>, sees: SeesKeys) -> Overview {
+    pub(super) fn of(gathered: Gathered<Activity>) -> Overview {
         let all: Vec<Activity> = gathered.answers.into_iter().map(|answer| answer.body).collect();
         let reports: Vec<NodeReport> = all.iter().map(|it| it.report.clone()).collect();
         let Some(own) = reports.first() else { return Overview::default() };
-        let (shards, lags) = shards(&all);
+        let (verdict, (shards, lags)) = (Verdict::of(&reports), shards(&all));
         let answering = all.iter().map(|it| NodeOverview::of(it, &lags));
         let silent = gathered.silent.into_iter().map(|silent| NodeOverview {
             node_id: silent.node_id,
             replicas: shards.iter().filter(|it| it.replicas.contains(&silent.node_id)).count(),
             leaders: shards.iter().filter(|it| it.leader == Some(silent.node_id)).count(),
+            runs: !verdict.missing_nodes.contains(&silent.node_id),
             problems: vec![silent.reason],
             ..NodeOverview::default()
         });
@@ -176,7 +182,7 @@ impl Overview {
             at_ms: unix_ms(SystemTime::now()),
             cluster: own.view.cluster.clone(),
             node_id: own.view.node_id,
-            verdict: VerdictView::of(&Verdict::of(&reports)),
+            verdict: VerdictView::of(&verdict),
             nodes,
             shards,
             waterfall: waterfall(&all),
@@ -188,7 +194,7 @@ impl Overview {
             backup_at_ms: all.iter().filter_map(|it| it.backup_at_ms).max(),
             ..Overview::default()
         };
-        overview.hot_keys = hot_keys(&all, overview.load(), sees);
+        overview.hot_keys = hot_keys(&all, overview.load());
         overview
     }
 }
@@ -229,6 +235,7 @@ impl NodeOverview {
         NodeOverview {
             node_id: view.node_id,
             answers: true,
+            runs: true,
             version: Some(view.version.clone()),
             replicas: view.shards.len(),
             leaders: view.shards.iter().filter(|shard| shard.role == "leader").count(),
@@ -342,7 +349,7 @@ fn waterfall(all: &[Activity]) -> Vec<StepView> {
     steps.into_iter().map(|(step, seconds)| StepView::new(step, seconds)).collect()
 }
 
-fn hot_keys(all: &[Activity], load: f64, sees: SeesKeys) -> Vec<HotKeyView> {
+fn hot_keys(all: &[Activity], load: f64) -> Vec<HotKeyView> {
     // Several nodes report a key whose shard has changed its leader.
     let mut rates: BTreeMap<(&String, u64), f64> = BTreeMap::new();
     for (key, shard, rate) in all.iter().flat_map(|activity| &activity.hot_keys) {
@@ -350,7 +357,7 @@ fn hot_keys(all: &[Activity], load: f64, sees: SeesKeys) -> Vec<HotKeyView> {
     }
     let view = |((key, shard), rate): ((&String, u64), f64)| {
         let share = (rate / load.max(rate) * 1e3).round() / 1e3;
-        HotKeyView { key: shown(key.clone(), sees), shard, rate, share }
+        HotKeyView { key: key.clone(), shard, rate, share }
     };
     busiest(rates.into_iter().filter(|(_, rate)| *rate > 0.0).map(view), |key| key.rate)
 }

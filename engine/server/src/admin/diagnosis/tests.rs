@@ -38,9 +38,8 @@ fn gathered<T: DeserializeOwned>(bodies: &[Value]) -> Gathered<T> {
 fn found(change: impl FnOnce(&mut Vec<Value>)) -> (Overview, Vec<String>) {
     let mut nodes = vec![idle(1), idle(2), idle(3)];
     change(&mut nodes);
-    let overview = Overview::of(gathered(&nodes), SeesKeys(true));
-    let findings = findings::of(&overview);
-    (overview, findings)
+    let overview = judged(Overview::of(gathered(&nodes)), SeesKeys(true));
+    (overview.clone(), overview.findings)
 }
 
 #[test]
@@ -91,13 +90,28 @@ fn a_deposed_leader_that_does_not_know_it_yet_is_not_believed() {
 fn who_may_only_watch_reads_no_key_also_in_findings() {
     let mut nodes = [idle(1), idle(2)];
     nodes[0]["hot_keys"] = json!([["token:secret", 1, 900.0]]);
-    let overview = Overview::of(gathered(&nodes), SeesKeys(false));
-    let text = json!([findings::of(&overview), overview]).to_string();
+    let text = json!(judged(Overview::of(gathered(&nodes)), SeesKeys(false))).to_string();
     assert!(text.contains("is hot") && !text.contains("secret"), "{text}");
-    assert!(
-        text.contains("Node 3 does not answer (not connected); it has replicas of 2"),
-        "{text}"
-    );
+}
+
+/// As in every rolling upgrade from a release that does not know the questions.
+#[test]
+fn a_leader_that_runs_is_not_missed_because_it_gives_no_figures() {
+    let led_by_3 = |is_connected: bool| {
+        let change = |nodes: &mut Vec<Value>| {
+            nodes.pop();
+            for report in nodes.iter_mut().map(|node| &mut node["report"]) {
+                (report["shards"][0]["role"], report["shards"][0]["leader"]) =
+                    (json!("follower"), json!(3));
+                report["nodes"][2]["connected"] = json!(is_connected);
+            }
+        };
+        found(change).1
+    };
+    assert!(matches!(&led_by_3(true)[..], [only] if only.starts_with("Node 3 runs, but")));
+    let findings = led_by_3(false);
+    assert!(findings[0].starts_with("Shard 1 has no leader"), "{findings:?}");
+    assert!(findings[1].starts_with("Node 3 does not answer (not connected)"), "{findings:?}");
 }
 
 #[test]

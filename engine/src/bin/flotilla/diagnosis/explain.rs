@@ -169,7 +169,7 @@ fn of_shard(overview: &Overview, shard: &ShardOverview) -> Vec<String> {
 
 /// Where its replicas and its leader are, or why it has none.
 fn whereabouts(overview: &Overview, shard: &ShardOverview) -> String {
-    let answers = |id: &u64| overview.nodes.iter().any(|node| node.node_id == *id && node.answers);
+    let answers = |id: &u64| overview.runs(*id);
     let silent: Vec<u64> = shard.replicas.iter().copied().filter(|id| !answers(id)).collect();
     let (voters, place) = (shard.replicas.len(), nodes_text(&shard.replicas));
     if voters - silent.len() <= voters / 2 {

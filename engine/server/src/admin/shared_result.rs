@@ -1,0 +1,50 @@
+//! Work whose result serves all who ask while it runs, so that its cost does not grow with their number.
+
+use std::time::Instant;
+
+use tokio::sync::Mutex;
+
+/// The results of one kind of work, which runs once at a time.
+pub(super) struct SharedResult<T> {
+    /// The last one, and when it was complete.
+    last: Mutex<Option<(Instant, T)>>,
+}
+
+impl<T> Default for SharedResult<T> {
+    fn default() -> Self {
+        SharedResult { last: Mutex::new(None) }
+    }
+}
+
+impl<T: Clone> SharedResult<T> {
+    /// The next result that is complete: that of another caller, or else of `work`. Failures are not shared.
+    pub(super) async fn next(&self, work: impl Future<Output = Option<T>>) -> Option<T> {
+        let asked = Instant::now();
+        let mut last = self.last.lock().await;
+        if last.as_ref().is_none_or(|(ended, _)| *ended < asked) {
+            let result = work.await?;
+            *last = Some((Instant::now(), result));
+        }
+        last.as_ref().map(|(_, result)| result.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::future::join_all;
+    use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+    #[tokio::test]
+    async fn callers_share_a_run_but_none_gets_a_result_from_before_it_asked() {
+        let (shared, runs) = (SharedResult::default(), AtomicU32::new(0));
+        let work = || async {
+            tokio::task::yield_now().await;
+            Some(runs.fetch_add(1, Relaxed))
+        };
+        assert_eq!(join_all((0..20).map(|_| shared.next(work()))).await, [Some(0); 20]);
+        let over = Instant::now();
+        while Instant::now() == over {}
+        assert_eq!(shared.next(work()).await, Some(1));
+    }
+}

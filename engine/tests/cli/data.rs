@@ -1,6 +1,7 @@
 //! `flotilla get|put|delete|scan` against a running node.
 
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::process::Stdio;
 
 use crate::cli::process::{Node, flotilla, run, run_with};
@@ -45,6 +46,34 @@ fn keys_and_values_of_a_running_node() {
 }
 
 #[test]
+fn a_prefix_is_deleted_over_pages_and_shards_and_nothing_else() {
+    const KEYS: usize = 5000;
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::serve(dir.path(), &["--split-at", "a*/2"]);
+    node.await_ready();
+    let mut client = BufReader::new(TcpStream::connect(&node.resp).unwrap());
+    for first in (0..KEYS).step_by(500) {
+        let pairs: String = (first..first + 500).map(|key| format!(" a*/{key} v")).collect();
+        client.get_mut().write_all(format!("MSET{pairs}\r\n").as_bytes()).unwrap();
+        let mut reply = String::new();
+        client.read_line(&mut reply).unwrap();
+        assert_eq!(reply, "+OK\r\n");
+    }
+    assert_eq!(node.redis("MSET a* v a*0 v ab/1 v"), "+OK\r\n");
+    assert_eq!(node.redis("SELECT 1\r\nSET a*/1 v"), "+OK\r\n+OK\r\n");
+    let delete = |more: &[&str]| {
+        let ended = run_with(&[&["delete", "--addr", &node.resp], more].concat());
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+        ended.stdout.trim().parse::<usize>().unwrap()
+    };
+    assert_eq!(delete(&["--prefix", "a*/", "--dry-run"]), KEYS);
+    assert_eq!(delete(&["a*", "a*", "none", "--dry-run"]), 1);
+    assert_eq!(delete(&["--prefix", "a*/"]), KEYS);
+    assert_eq!(run_with(&["scan", "--addr", &node.resp]).stdout, "a*\tv\na*0\tv\nab/1\tv\n");
+    assert_eq!(delete(&["--prefix", "a*/", "--db", "1"]), 1);
+}
+
+#[test]
 fn a_value_passes_through_as_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::serve(dir.path(), &[]);
@@ -72,6 +101,8 @@ fn no_server_is_1_and_a_bad_command_line_is_2() {
         &["put", "key", "value", "--ttl", "0s"],
         &["put", "key", "bad\\escape"],
         &["delete"],
+        &["delete", "--prefix", ""],
+        &["delete", "--prefix", "a", "key"],
         &["scan", "--prefix", "\\q"],
         &["scan", "--limit", "many"],
         &["get", "key", "--timeout", "0s"],

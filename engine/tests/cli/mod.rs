@@ -4,10 +4,14 @@
 mod backup;
 mod clients;
 mod cluster;
+mod contexts;
 mod data;
 mod logs;
+mod manual;
 pub mod metrics;
+mod one_address;
 mod operators;
+mod output;
 mod port;
 pub mod process;
 mod redis;
@@ -298,10 +302,12 @@ fn three_nodes_are_one_store_and_status_judges_them() {
     let check = run_with(&["node", "check", "2", "--admin-addr", &admins.join(",")]);
     assert_eq!((check.code, check.stderr.as_str()), (Some(0), ""), "{check:?}");
     assert_eq!(check.stdout, "node 2 may be stopped: all 4 shards serve without it\n");
-    let partial = run_with(&["node", "check", "2", "--admin-addr", admins[0]]);
-    assert_eq!((partial.code, partial.stdout.as_str()), (Some(1), ""), "{partial:?}");
-    let reason = "node 3 did not report: name the admin addresses of all nodes";
-    assert!(partial.stderr.contains(reason), "{partial:?}");
+    let through_one = run_with(&["node", "check", "2", "--admin-addr", admins[0]]);
+    assert_eq!(
+        (through_one.code, &through_one.stdout),
+        (Some(0), &check.stdout),
+        "{through_one:?}"
+    );
     let unknown = run_with(&["node", "check", "7", "--admin-addr", admins[0]]);
     assert_eq!(unknown.code, Some(2), "{unknown:?}");
     assert!(unknown.stderr.contains("there is no node 7; the nodes are 1, 2, 3"), "{unknown:?}");

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(10);
 
-/// A command with arguments, without this process's `FLOTILLA_` environment variables.
+/// A command with arguments, without this process's `FLOTILLA_` environment variables and the user's contexts.
 pub fn flotilla(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_flotilla"));
     command.args(arguments).stdin(Stdio::null());
@@ -23,6 +23,7 @@ pub fn flotilla(arguments: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
+    command.env("FLOTILLA_CONTEXT_FILE", "/dev/null");
     command
 }
 

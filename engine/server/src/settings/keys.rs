@@ -9,6 +9,9 @@ use super::values::{KEYS, Settings};
 /// Prefix of the environment variables.
 const PREFIX: &str = "FLOTILLA_";
 
+/// Variables of the commands that connect to a node, which may share its environment.
+const OF_COMMANDS: [&str; 4] = ["context", "context_file", "secret_file", "user"];
+
 /// The meaning of an environment variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Variable {
@@ -21,7 +24,7 @@ pub(super) enum Variable {
 }
 
 impl Variable {
-    /// The meaning of the variable `name`; `None` if it has another prefix. Ignores a byte-order mark
+    /// The meaning of the variable `name`; `None` if it is not for a node. Ignores a byte-order mark
     /// before the name, which some editors write into files of variables.
     pub(super) fn named(name: &str) -> Option<Variable> {
         let name = name.trim_start_matches('\u{feff}').trim();
@@ -33,6 +36,7 @@ impl Variable {
         Some(match KEYS.iter().find(|key| flat(key) == name) {
             Some(key) => Variable::Key(key),
             None if name == "config" => Variable::File,
+            None if OF_COMMANDS.contains(&name.as_str()) => return None,
             None => Variable::Unknown,
         })
     }

@@ -1,24 +1,28 @@
 //! `flotilla acl`: the users of a cluster, through the node of this machine and without a login.
 
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use flotilla::server::local::connect;
 use flotilla::server::process::Failure;
+use flotilla::splits::escape_key;
+use serde_json::Value;
 
 use crate::client::{Client, Reply};
+use crate::context::destination::{Destination, Origin, Port, is_context_named};
 use crate::data::Target;
+use crate::output::Format;
 
 /// Shows and changes the users of a cluster, as Redis' ACL does.
 ///
-/// Without --addr it uses the node of this machine that has the data directory: the node's user and root need no login
-/// there.
+/// Without --addr and --context it uses the node of this machine that has the data directory: the node's user and root
+/// need no login there. If there is no such directory, it logs in at FLOTILLA_RESP_ADDR or the current context.
 #[derive(Debug, Args)]
 pub struct AclArgs {
-    /// The data directory of a node that runs on this machine.
-    #[arg(long, value_name = "DIR", default_value = "flotilla-data", env = "FLOTILLA_DATA_DIR")]
-    data_dir: PathBuf,
+    /// The data directory of a node that runs on this machine; default: FLOTILLA_DATA_DIR, or flotilla-data.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
 
     /// Log in to this node instead: HOST:PORT for Redis clients.
     #[arg(long, value_name = "HOST:PORT")]
@@ -27,6 +31,9 @@ pub struct AclArgs {
     /// Read a password from standard input, and add it to the user.
     #[arg(long)]
     password_stdin: bool,
+
+    #[command(flatten)]
+    format: Format,
 
     /// LIST, USERS, GETUSER ann, SETUSER ann on +@read '~app:*', DELUSER ann, and others: see HELP.
     #[arg(
@@ -41,7 +48,9 @@ pub struct AclArgs {
 /// Runs `flotilla acl`.
 pub fn run(args: &AclArgs) -> Result<(), Failure> {
     // No rule of Redis begins like this.
-    if let Some(option) = args.arguments.iter().find(|word| word.starts_with("--")) {
+    let is_format = |pair: &&[String]| pair[0] == "-o" && ["json", "table"].contains(&&*pair[1]);
+    let format = args.arguments.windows(2).find(is_format).map(|pair| &pair[0]);
+    if let Some(option) = args.arguments.iter().find(|word| word.starts_with("--")).or(format) {
         return Err(Failure::usage(format!(
             "options come before the first word of the command: flotilla acl {option} … {}",
             args.arguments[0]
@@ -63,27 +72,56 @@ pub fn run(args: &AclArgs) -> Result<(), Failure> {
         words.push(format!(">{password}"));
     }
     let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-    let reply = match &args.addr {
-        Some(address) => Target::of(address).connect()?.call(&words)?,
-        None => {
-            let directory = args.data_dir.display();
-            let stream = connect(&args.data_dir).map_err(|error| {
-                Failure::runtime(format!(
-                    "no node of this machine answers in {directory}: {error}. Name the data directory of one that runs, as \
-                     its user or root (--data-dir), or log in to any node (--addr)"
-                ))
-            })?;
-            Client::over(stream)
-                .call(&words)
-                .map_err(|error| Failure::runtime(format!("the node in {directory}: {error}")))?
-        }
-    };
-    match reply {
+    match args.call(&words)? {
         Reply::Error(text) => Err(Failure::runtime(text)),
-        reply => {
-            show(&reply, 0);
-            Ok(())
+        reply => args.format.print(&as_json(&reply), || show(&reply, 0)),
+    }
+}
+
+impl AclArgs {
+    fn call(&self, words: &[&[u8]]) -> Result<Reply, Failure> {
+        let variable = std::env::var_os("FLOTILLA_DATA_DIR").filter(|value| !value.is_empty());
+        let named = self.data_dir.clone().or(variable.map(PathBuf::from));
+        let directory = named.as_deref().unwrap_or(Path::new("flotilla-data"));
+        let is_remote = self.addr.is_some() || (is_context_named() && self.data_dir.is_none());
+        // The way without a login must stay open: it is the one for a lost password.
+        if !is_remote && (named.is_some() || directory.exists()) {
+            return call_locally(directory, words);
         }
+        let destination = Destination::find(Port::Redis, self.addr.iter().cloned().collect())?;
+        if destination.origin == Origin::Default {
+            return call_locally(directory, words);
+        }
+        if ["setuser", "deluser"].iter().any(|it| self.arguments[0].eq_ignore_ascii_case(it)) {
+            destination.announce();
+        }
+        Target::of(&destination.addresses[0]).connect()?.call(words)
+    }
+}
+
+fn call_locally(data_dir: &Path, words: &[&[u8]]) -> Result<Reply, Failure> {
+    let directory = data_dir.display();
+    let stream = connect(data_dir).map_err(|error| {
+        Failure::runtime(format!(
+            "no node of this machine answers in {directory}: {error}. Name the data directory of one that runs, as \
+             its user or root (--data-dir), or log in to any node (--addr)"
+        ))
+    })?;
+    Client::over(stream)
+        .call(words)
+        .map_err(|error| Failure::runtime(format!("the node in {directory}: {error}")))
+}
+
+/// The reply with its lists as arrays. Bytes that are not UTF-8 are written `\xNN`.
+fn as_json(reply: &Reply) -> Value {
+    match reply {
+        Reply::Simple(text) | Reply::Bulk(Some(text)) => {
+            std::str::from_utf8(text).map_or_else(|_| escape_key(text), str::to_owned).into()
+        }
+        Reply::Error(text) => text.as_str().into(),
+        Reply::Integer(number) => (*number).into(),
+        Reply::Bulk(None) => Value::Null,
+        Reply::List(items) => items.iter().map(as_json).collect(),
     }
 }
 

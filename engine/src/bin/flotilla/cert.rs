@@ -14,10 +14,12 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType,
 };
+use serde_json::{Value, json};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
+use crate::output::Format;
 use crate::tables;
 use flotilla::server::process::Failure;
 
@@ -33,6 +35,9 @@ const NODE_DAYS: u32 = 365;
 pub struct CertArgs {
     #[command(subcommand)]
     command: CertCommand,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, Subcommand)]
@@ -93,16 +98,20 @@ struct ClientArgs {
 
 /// Runs `flotilla cert` for the folder `certs`.
 pub fn run(args: &CertArgs, certs: &Path) -> Result<(), Failure> {
-    match &args.command {
-        CertCommand::Ca { next } => create_authority(certs, *next),
-        CertCommand::Node(node) => create_node(certs, node),
-        CertCommand::Client(client) => create_client(certs, client),
-        CertCommand::Renew { folder } => renew(certs, folder),
-        CertCommand::Show => show(certs),
-    }
+    let format = args.format;
+    let folder = match &args.command {
+        CertCommand::Ca { next } => create_authority(certs, *next, format).map(|()| certs)?,
+        CertCommand::Node(node) => create_node(certs, node, format)?,
+        CertCommand::Client(client) => {
+            create_client(certs, client, format).map(|()| &client.out)?
+        }
+        CertCommand::Renew { folder } => renew(certs, folder, format).map(|()| folder)?,
+        CertCommand::Show => return show(certs, format),
+    };
+    if format.is_json() { show(folder, format) } else { Ok(()) }
 }
 
-fn create_authority(folder: &Path, next: bool) -> Result<(), Failure> {
+fn create_authority(folder: &Path, next: bool, format: Format) -> Result<(), Failure> {
     let (certificate, key) = (folder.join(AUTHORITIES), folder.join(AUTHORITY_KEY));
     if let Some(existing) = [&certificate, &key].into_iter().find(|path| path.exists() && !next) {
         return Err(Failure::usage(format!(
@@ -128,19 +137,26 @@ fn create_authority(folder: &Path, next: bool) -> Result<(), Failure> {
     write(&key, pair.serialize_pem().as_bytes(), true)?;
     // The newest one signs: it is the first.
     write(&certificate, &[signed.pem().as_bytes(), &known].concat(), false)?;
-    say!("created {} and {}", certificate.display(), key.display());
+    format.remark(format_args!("created {} and {}", certificate.display(), key.display()));
     if next {
-        say!(
+        format.remark(format_args!(
             "Next: copy {AUTHORITIES} to all nodes. Ten seconds later, renew their certificates (`flotilla cert renew`). \
              When all have new ones, remove the old authority, the last one in {AUTHORITIES}, everywhere."
-        );
+        ));
     } else {
-        say!("Keep {AUTHORITY_KEY} secret: who has it can let nodes into the cluster.");
+        format.remark(format_args!(
+            "Keep {AUTHORITY_KEY} secret: who has it can let nodes into the cluster."
+        ));
     }
     Ok(())
 }
 
-fn create_node(certs: &Path, args: &NodeArgs) -> Result<(), Failure> {
+/// Returns the folder of the certificate.
+fn create_node<'a>(
+    certs: &'a Path,
+    args: &'a NodeArgs,
+    format: Format,
+) -> Result<&'a Path, Failure> {
     let folder = args.out.as_deref().unwrap_or(certs);
     let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -162,14 +178,18 @@ fn create_node(certs: &Path, args: &NodeArgs) -> Result<(), Failure> {
         )));
     }
     sign(certs, folder, names)?;
-    say!("created {CERTIFICATE} and {KEY} in {} for {uri}, {}", folder.display(), hosts.join(", "));
+    format.remark(format_args!(
+        "created {CERTIFICATE} and {KEY} in {} for {uri}, {}",
+        folder.display(),
+        hosts.join(", ")
+    ));
     if folder != certs {
-        say!("Copy the folder to the node, and start it with --certs.");
+        format.remark(format_args!("Copy the folder to the node, and start it with --certs."));
     }
-    Ok(())
+    Ok(folder)
 }
 
-fn create_client(certs: &Path, args: &ClientArgs) -> Result<(), Failure> {
+fn create_client(certs: &Path, args: &ClientArgs, format: Format) -> Result<(), Failure> {
     let (user, folder) = (&args.user, &args.out);
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
     if user.is_empty() || !user.chars().all(is_plain) {
@@ -183,7 +203,8 @@ fn create_client(certs: &Path, args: &ClientArgs) -> Result<(), Failure> {
     }
     let uri = format!("flotilla://{}/user/{user}", args.cluster_name);
     sign(certs, folder, vec![SanType::URI(uri.as_str().try_into().map_err(Failure::usage)?)])?;
-    say!("created {CERTIFICATE} and {KEY} in {} for {uri}", folder.display());
+    format
+        .remark(format_args!("created {CERTIFICATE} and {KEY} in {} for {uri}", folder.display()));
     Ok(())
 }
 
@@ -196,7 +217,7 @@ fn name_of(host: &str) -> Result<SanType, Failure> {
     }
 }
 
-fn renew(certs: &Path, folder: &Path) -> Result<(), Failure> {
+fn renew(certs: &Path, folder: &Path, format: Format) -> Result<(), Failure> {
     let path = folder.join(CERTIFICATE);
     let pem = fs::read(&path).map_err(|error| failed("read", &path, &error))?;
     let found = parse(&path, &pem)?;
@@ -207,7 +228,10 @@ fn renew(certs: &Path, folder: &Path) -> Result<(), Failure> {
         Name::Host(host) => name_of(&host),
     });
     sign(certs, folder, names.collect::<Result<_, _>>()?)?;
-    say!("renewed {}: a running node takes it up within ten seconds", path.display());
+    format.remark(format_args!(
+        "renewed {}: a running node takes it up within ten seconds",
+        path.display()
+    ));
     Ok(())
 }
 
@@ -293,9 +317,9 @@ fn names(certificate: &X509Certificate<'_>) -> Vec<Name> {
     known.collect()
 }
 
-fn show(certs: &Path) -> Result<(), Failure> {
+fn show(certs: &Path, format: Format) -> Result<(), Failure> {
     let mut table = tables::table(&["file", "subject", "issuer", "names", "ends"]);
-    let mut found = 0;
+    let mut found = Vec::new();
     for name in [CERTIFICATE, AUTHORITIES] {
         let path = certs.join(name);
         let Ok(pem) = fs::read(&path) else { continue };
@@ -317,17 +341,24 @@ fn show(certs: &Path) -> Result<(), Failure> {
                 names.join("\n"),
                 ends,
             ]);
-            found += 1;
+            found.push(as_json(&path, &certificate, &names));
         }
     }
-    if found == 0 {
+    if found.is_empty() {
         return Err(Failure::usage(format!(
             "{} has no certificates: create an authority with `flotilla cert ca`",
             certs.display()
         )));
     }
-    say!("{table}");
-    Ok(())
+    format.print(&found, || say!("{table}"))
+}
+
+fn as_json(path: &Path, certificate: &X509Certificate<'_>, names: &[String]) -> Value {
+    let end = certificate.validity().not_after.timestamp();
+    json!({
+        "file": path.to_string_lossy(), "names": names, "expires_at_ms": end.saturating_mul(1000),
+        "subject": certificate.subject().to_string(), "issuer": certificate.issuer().to_string(),
+    })
 }
 
 fn parse(path: &Path, pem: &[u8]) -> Result<Vec<Pem>, Failure> {

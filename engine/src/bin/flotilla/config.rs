@@ -4,12 +4,18 @@ use clap::{Args, Subcommand};
 use flotilla::settings::Loaded;
 
 use flotilla::server::process::{Failure, SettingsArgs, complain};
+use serde_json::{Map, Value, json};
+
+use crate::output::{Format, print_json};
 
 /// Arguments of `flotilla config`.
 #[derive(Debug, Args)]
 pub struct ConfigArgs {
     #[command(subcommand)]
     command: ConfigCommand,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, Subcommand)]
@@ -28,15 +34,25 @@ pub fn run(args: &ConfigArgs) -> Result<(), Failure> {
             warn(&loaded);
             let settings = &loaded.settings;
             let nodes = settings.peers.len().max(1);
-            say!("ok: node {} of {nodes} in cluster {}", settings.node_id, settings.cluster_name);
+            let (node, cluster) = (settings.node_id, &settings.cluster_name);
+            let result = json!({ "node_id": node, "nodes": nodes, "cluster_name": cluster });
+            args.format.print(&result, || say!("ok: node {node} of {nodes} in cluster {cluster}"))
         }
         ConfigCommand::Print(settings) => {
             let loaded = settings.load()?;
             warn(&loaded);
-            say!("{}", loaded.to_toml().trim_end());
+            let text = loaded.to_toml();
+            if !args.format.is_json() {
+                say!("{}", text.trim_end());
+                return Ok(());
+            }
+            let settings: toml::Table = text.parse().map_err(Failure::runtime)?;
+            let origins = loaded.origins.iter();
+            let origins: Map<String, Value> =
+                origins.map(|(key, origin)| (key.to_string(), origin.to_string().into())).collect();
+            print_json(&json!({ "settings": settings, "origins": origins }))
         }
     }
-    Ok(())
 }
 
 fn warn(loaded: &Loaded) {

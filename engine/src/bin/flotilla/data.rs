@@ -1,11 +1,13 @@
-//! `flotilla get`, `put`, `delete` and `scan`: keys and values of a running node.
+//! `flotilla get`, `put` and `scan`: keys and values of a running node.
 //!
 //! Keys are written as split keys are: text with `\xNN` for any byte and `\\` for a backslash.
 //! `get` prints the value unchanged; `put` reads it unchanged from standard input, or escaped from
 //! the command line. Exit code 1 means that the command failed, or that `get` found no value.
+//! With `-o json` rows are objects as in [exports](crate::port::Row), without their expiry.
 
 use std::fmt;
 use std::io::{IsTerminal, Read, Write};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::Args;
@@ -14,43 +16,84 @@ use flotilla::settings::{RESP_PORT, typed};
 use flotilla::splits::{SplitError, escape_key, parse_key};
 
 use crate::client::{Client, ClientError, Reply};
+use crate::context::destination::{Destination, Port};
+use crate::output::Format;
+use crate::port::Row;
 use flotilla::server::process::Failure;
 
 /// Number of keys in one call of `SCAN`.
 const PAGE_KEYS: &[u8] = b"256";
 
-/// The node, and how long to wait for it.
+/// The flags of commands that use the Redis port.
 #[derive(Debug, Args)]
-pub struct Target {
-    /// Address of a node for Redis clients.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001", value_parser = resp_address)]
-    pub addr: String,
+pub struct TargetArgs {
+    /// Address of a node for Redis clients; default: FLOTILLA_RESP_ADDR, the context, or 127.0.0.1:7001.
+    #[arg(long, value_name = "HOST:PORT", value_parser = resp_address)]
+    addr: Option<String>,
 
     /// How long to wait for a reply.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = typed::seconds)]
-    pub timeout: Duration,
+    timeout: Duration,
 
+    #[arg(skip)]
+    found: OnceLock<(Destination, Target)>,
+}
+
+impl TargetArgs {
+    /// The node; the same at each call.
+    pub fn find(&self) -> Result<&Target, Failure> {
+        Ok(&self.found()?.1)
+    }
+
+    /// See [`Destination::announce`].
+    pub fn announce(&self) -> Result<(), Failure> {
+        self.found().map(|(destination, _)| destination.announce())
+    }
+
+    fn found(&self) -> Result<&(Destination, Target), Failure> {
+        if let Some(found) = self.found.get() {
+            return Ok(found);
+        }
+        let destination = Destination::find(Port::Redis, self.addr.iter().cloned().collect())?;
+        let target = Target { timeout: self.timeout, ..Target::of(&destination.addresses[0]) };
+        Ok(self.found.get_or_init(|| (destination, target)))
+    }
+}
+
+/// A server, and how long to wait for it.
+#[derive(Debug)]
+pub struct Target {
+    pub addr: String,
+    pub timeout: Duration,
     /// False for a server that is none of Flotilla.
-    #[arg(skip = true)]
     pub is_node: bool,
 }
 
 /// The database of the keys, and the node.
 #[derive(Debug, Args)]
-struct Place {
+pub struct Place {
     #[command(flatten)]
-    target: Target,
+    pub target: TargetArgs,
 
     /// Number of the database.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = db_number)]
-    db: u8,
+    pub db: u8,
 }
 
 impl Place {
-    fn connect(&self) -> Result<Connection<'_>, Failure> {
-        let mut connection = self.target.connect()?;
+    pub fn connect(&self) -> Result<Connection<'_>, Failure> {
+        let mut connection = self.target.find()?.connect()?;
         connection.select(self.db)?;
         Ok(connection)
+    }
+
+    /// A row as an object of JSON, without a line end.
+    fn json(&self, key: Vec<u8>, value: Vec<u8>) -> Vec<u8> {
+        let mut object = Vec::new();
+        let row = Row { db: self.db, key, value, expires_at_ms: None };
+        row.write(&mut object).expect("memory takes all bytes");
+        object.pop();
+        object
     }
 }
 
@@ -63,6 +106,9 @@ pub struct GetArgs {
     /// The key, with \xNN escapes.
     #[arg(value_name = "KEY")]
     key: String,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Arguments of `flotilla put`.
@@ -84,17 +130,6 @@ pub struct PutArgs {
     value: Option<String>,
 }
 
-/// Arguments of `flotilla delete`.
-#[derive(Debug, Args)]
-pub struct DeleteArgs {
-    #[command(flatten)]
-    place: Place,
-
-    /// The keys, with \xNN escapes.
-    #[arg(value_name = "KEY", required = true)]
-    keys: Vec<String>,
-}
-
 /// Arguments of `flotilla scan`.
 #[derive(Debug, Args)]
 pub struct ScanArgs {
@@ -108,6 +143,9 @@ pub struct ScanArgs {
     /// At most this many rows.
     #[arg(long, value_name = "ROWS")]
     limit: Option<u64>,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 fn resp_address(text: &str) -> Result<String, String> {
@@ -220,6 +258,10 @@ pub fn get(args: &GetArgs) -> Result<(), Failure> {
     let key = parse_key(&args.key).map_err(Failure::usage)?;
     let mut connection = args.place.connect()?;
     match connection.call(&[b"GET", &key])? {
+        Reply::Bulk(Some(value)) if args.format.is_json() => {
+            say!("{}", String::from_utf8_lossy(&args.place.json(key.to_vec(), value)));
+            Ok(())
+        }
         Reply::Bulk(Some(value)) => write_raw(&value),
         Reply::Bulk(None) => Err(Failure::runtime(format!("`{}` holds nothing", args.key))),
         other => connection.unexpected(&other),
@@ -257,6 +299,7 @@ pub fn put(args: &PutArgs) -> Result<(), Failure> {
             value
         }
     };
+    args.place.target.announce()?;
     let mut connection = args.place.connect()?;
     let mut words: Vec<&[u8]> = vec![b"SET", &key, &value];
     if let Some(ttl_ms) = &ttl_ms {
@@ -279,23 +322,8 @@ fn bad_value(error: &SplitError) -> Failure {
     }
 }
 
-/// Runs `flotilla delete`.
-pub fn delete(args: &DeleteArgs) -> Result<(), Failure> {
-    let keys = args.keys.iter().map(|key| parse_key(key)).collect::<Result<Vec<_>, _>>();
-    let keys = keys.map_err(Failure::usage)?;
-    let mut connection = args.place.connect()?;
-    let mut words: Vec<&[u8]> = vec![b"DEL"];
-    words.extend(keys.iter().map(|key| &key[..]));
-    match connection.call(&words)? {
-        Reply::Integer(count) => {
-            say!("{count}");
-            Ok(())
-        }
-        other => connection.unexpected(&other),
-    }
-}
-
-/// Runs `flotilla scan`: a line for each row, key and value escaped, with a tab in between.
+/// Runs `flotilla scan`: a line for each row, key and value escaped, with a tab in between. The array of
+/// `-o json` is written row by row, and closed only if the scan succeeds.
 pub fn scan(args: &ScanArgs) -> Result<(), Failure> {
     let prefix = parse_key(&args.prefix).map_err(Failure::usage)?;
     let pattern = pattern_of(&prefix);
@@ -303,12 +331,19 @@ pub fn scan(args: &ScanArgs) -> Result<(), Failure> {
     let mut left = args.limit.unwrap_or(u64::MAX);
     let mut cursor = b"0".to_vec();
     let mut out = std::io::stdout().lock();
+    let mut is_first = true;
     while left > 0 {
         let (next, mut keys) = connection.scan_page(&cursor, &pattern, PAGE_KEYS)?;
         keys.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         for (key, value) in rows(&mut connection, keys)? {
             left -= 1;
-            let line = writeln!(out, "{}\t{}", escape_key(&key), escape_key(&value));
+            let line = if args.format.is_json() {
+                let before: &[u8] = if is_first { b"[\n" } else { b",\n" };
+                out.write_all(before).and_then(|()| out.write_all(&args.place.json(key, value)))
+            } else {
+                writeln!(out, "{}\t{}", escape_key(&key), escape_key(&value))
+            };
+            is_first = false;
             if line.is_err() {
                 // The reader closed the pipe.
                 return Ok(());
@@ -318,6 +353,9 @@ pub fn scan(args: &ScanArgs) -> Result<(), Failure> {
             break;
         }
         cursor = next;
+    }
+    if args.format.is_json() {
+        say!("{}", if is_first { "[]" } else { "\n]" });
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ use flotilla_storage::journal::{Inspection, PlaceKind, inspect};
 use flotilla_storage::store::{PageOptions, ShardState, Store, StoreMetrics, StoreOptions};
 use serde_json::{Value, json};
 
+use crate::output::{Format, print_json};
 use crate::tables;
 use flotilla::server::process::Failure;
 
@@ -36,9 +37,12 @@ struct PartArgs {
     /// The data directory of a node, or its folder `journal` or `store`.
     dir: PathBuf,
 
-    /// Print JSON.
+    /// The same as -o json.
     #[arg(long)]
     json: bool,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Runs `flotilla inspect`. Fails if there is damage.
@@ -48,7 +52,7 @@ pub fn run(args: &InspectArgs) -> Result<(), Failure> {
             let (dir, _lock) = find(&args.dir, "journal")?;
             let found = inspect(&dir)
                 .map_err(|error| Failure::runtime(format!("{}: {error}", dir.display())))?;
-            if args.json {
+            if args.json || args.format.is_json() {
                 print_json(&journal_json(&found))?
             } else {
                 print_journal(&found)
@@ -58,7 +62,7 @@ pub fn run(args: &InspectArgs) -> Result<(), Failure> {
         Part::Store(args) => {
             let (dir, _lock) = find(&args.dir, "store")?;
             let found = StoreReport::read(&dir)?;
-            if args.json {
+            if args.json || args.format.is_json() {
                 print_json(&found.json())?
             } else {
                 found.print()
@@ -117,11 +121,6 @@ fn holder(file: &Path) -> Option<u32> {
         let [_, _, _, _, process, place, ..] = words[..] else { return None };
         (place.rsplit(':').next() == Some(&inode)).then(|| process.parse().ok()).flatten()
     })
-}
-
-fn print_json(value: &Value) -> Result<(), Failure> {
-    say!("{}", serde_json::to_string_pretty(value).map_err(Failure::runtime)?);
-    Ok(())
 }
 
 fn kind_name(kind: PlaceKind) -> &'static str {

@@ -18,14 +18,19 @@ mod backup;
 mod cert;
 mod client;
 mod config;
+mod context;
 mod data;
+mod delete;
 mod demo;
 mod inspect;
+mod manual;
 mod node;
 mod order;
+mod output;
 mod placement;
 mod port;
 mod recover;
+mod reports;
 mod secret;
 mod shard;
 mod status;
@@ -33,14 +38,14 @@ mod streams;
 mod tables;
 mod upgrade;
 
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
-use flotilla::server::login::log_in_as;
 use flotilla::server::process::{Failure, ServeArgs, arguments, complain, finish_logging, serve};
+
+use crate::context::destination::{LoginArgs, explain_login};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -58,17 +63,8 @@ struct Cli {
     #[command(subcommand)]
     command: Command,
 
-    /// Folder with the authorities of the nodes (ca.crt), to connect to them over TLS.
-    #[arg(long, value_name = "DIR", global = true, env = "FLOTILLA_CERTS")]
-    certs: Option<String>,
-
-    /// File with the password of the nodes.
-    #[arg(long, value_name = "FILE", global = true, env = "FLOTILLA_PASSWORD_FILE")]
-    password_file: Option<String>,
-
-    /// Name of the user with this password; default: default.
-    #[arg(long, value_name = "NAME", global = true, env = "FLOTILLA_USER")]
-    user: Option<String>,
+    #[command(flatten)]
+    login: LoginArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -87,8 +83,8 @@ enum Command {
     Get(data::GetArgs),
     /// Store a value under a key.
     Put(data::PutArgs),
-    /// Remove keys; prints how many existed.
-    Delete(data::DeleteArgs),
+    /// Remove keys, or all with a prefix; prints how many existed.
+    Delete(delete::DeleteArgs),
     /// Print keys and values, one row per line.
     Scan(data::ScanArgs),
     /// Back up all keys, and list, verify and restore backups.
@@ -107,6 +103,9 @@ enum Command {
     Cert(cert::CertArgs),
     /// Check or print the configuration without starting anything.
     Config(config::ConfigArgs),
+    Context(context::ContextArgs),
+    Completions(manual::CompletionsArgs),
+    Man(manual::ManArgs),
 }
 
 /// The version on the first line, as `-V` prints it, and then details of the build.
@@ -123,6 +122,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             complain(format_args!("flotilla: {failure}"));
+            explain_login();
             failure.exit_code()
         }
     };
@@ -131,14 +131,13 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<(), Failure> {
-    // A server reads its own settings of these names.
-    if !matches!(cli.command, Command::Serve(_) | Command::Config(_) | Command::Cert(_)) {
-        let path = |given: &Option<String>| {
-            given.clone().filter(|text| !text.is_empty()).map(PathBuf::from)
-        };
-        let user = cli.user.clone().filter(|name| !name.is_empty());
-        log_in_as(user, path(&cli.certs).as_deref(), path(&cli.password_file).as_deref())?;
+    let is_node = matches!(cli.command, Command::Serve(_) | Command::Config(_) | Command::Demo(_));
+    if is_node && cli.login.context.is_some() {
+        return Err(Failure::usage(
+            "--context is for commands that connect to a node: a node takes its settings from --config",
+        ));
     }
+    cli.login.keep();
     match cli.command {
         Command::Demo(args) => demo::run(&args),
         Command::Serve(args) => serve(&args),
@@ -147,7 +146,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Placement(args) => placement::run(&args),
         Command::Get(args) => data::get(&args),
         Command::Put(args) => data::put(&args),
-        Command::Delete(args) => data::delete(&args),
+        Command::Delete(args) => delete::run(&args),
         Command::Recover(args) => recover::run(&args),
         Command::Scan(args) => data::scan(&args),
         Command::Backup(args) => backup::run(&args),
@@ -157,7 +156,10 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Shard(args) => shard::run(&args),
         Command::Upgrade(args) => upgrade::run(&args),
         Command::Acl(args) => acl::run(&args),
-        Command::Cert(args) => cert::run(&args, Path::new(cli.certs.as_deref().unwrap_or("certs"))),
+        Command::Cert(args) => cert::run(&args, &cli.login.certs_folder()?),
         Command::Config(args) => config::run(&args),
+        Command::Context(args) => context::run(&args, &cli.login),
+        Command::Completions(args) => manual::completions(&args, Cli::command()),
+        Command::Man(args) => manual::man(&args, Cli::command()),
     }
 }

@@ -1,23 +1,26 @@
 //! `flotilla node`: questions and orders about single nodes of a running cluster.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use flotilla::server::admin::Verdict;
-use flotilla::server::admin::health::NodeReport;
 use flotilla::server::process::Failure;
-use flotilla::settings::ADMIN_PORT;
-use flotilla::settings::typed::{self, Addresses};
+use flotilla::settings::typed;
+use serde_json::json;
 
+use crate::context::destination::AdminAddr;
 use crate::order;
-use crate::status::ask_all;
+use crate::output::Format;
+use crate::reports::{NodeReports, ask_all, unreported};
 
 /// Arguments of `flotilla node`.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     #[command(subcommand)]
     action: Action,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, Subcommand)]
@@ -47,10 +50,8 @@ struct CheckArgs {
     #[arg(value_name = "NODE")]
     node: u64,
 
-    /// Admin addresses of one or more nodes, separated by commas. Name all nodes: one reports only
-    /// what it knows.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7201")]
-    admin_addr: Vec<Addresses<ADMIN_PORT>>,
+    #[command(flatten)]
+    admin: AdminAddr,
 
     /// How long to wait for each node.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = typed::seconds)]
@@ -59,63 +60,68 @@ struct CheckArgs {
 
 /// Runs `flotilla node`.
 pub fn run(args: &NodeArgs) -> Result<(), Failure> {
+    let format = args.format;
     match &args.action {
-        Action::Check(args) => check(args),
-        Action::List(args) => order::list(args),
-        Action::Drain(args) => order::drain(args),
-        Action::Undrain(args) => order::undrain(args),
-        Action::Replace(args) => order::replace(args),
-        Action::Remove(args) => order::remove(args),
-        Action::Copies(args) => order::copies(args),
+        Action::Check(args) => check(args, format),
+        Action::List(args) => order::list(args, format),
+        Action::Drain(args) => order::drain(args, format),
+        Action::Undrain(args) => order::undrain(args, format),
+        Action::Replace(args) => order::replace(args, format),
+        Action::Remove(args) => order::remove(args, format),
+        Action::Copies(args) => order::copies(args, format),
     }
 }
 
-fn check(args: &CheckArgs) -> Result<(), Failure> {
-    let asked = ask_all(&args.admin_addr, args.timeout)?;
-    for (address, reason) in &asked.unreachable {
-        say!("no answer from {address}: {reason}");
-    }
-    if asked.reports.is_empty() {
-        return Err(Failure::runtime("no node responded"));
-    }
-    if asked.verdict.shards == 0 {
-        return Err(Failure::runtime(asked.verdict.to_string()));
-    }
-    let node = args.node;
-    let Some(waiting) = Verdict::waits_for(&asked.reports, node) else {
+fn check(args: &CheckArgs, format: Format) -> Result<(), Failure> {
+    let asked = ask_all(&args.admin.find()?.addresses, args.timeout)?;
+    let (node, verdict) = (args.node, &asked.verdict);
+    let waiting = Verdict::waits_for(&asked.reports, node);
+    if waiting.is_none() && verdict.shards > 0 {
         let known = joined(asked.reports[0].view.nodes.iter().map(|node| node.node_id));
         return Err(Failure::usage(format!("there is no node {node}; the nodes are {known}")));
-    };
-    let silent = silent_nodes(&asked.reports, node);
-    if !silent.is_empty() {
-        return Err(Failure::runtime(format!(
-            "node {} did not report: name the admin addresses of all nodes",
-            joined(silent)
-        )));
     }
-    let shards = asked.verdict.shards;
-    if waiting.is_empty() {
-        say!("node {node} may be stopped: all {shards} shards serve without it");
-        return Ok(());
-    }
-    say!("{}", asked.verdict);
-    let delayed = match &asked.verdict.slow_nodes[..] {
-        [] => "",
-        _ => ", or wait for a slow disk,",
-    };
-    Err(Failure::runtime(format!(
-        "do not stop node {node}: {} of {shards} shards would not serve all requests{delayed} without it",
-        waiting.len()
-    )))
+    let waiting = waiting.unwrap_or_default();
+    let uncertain = lack_of_reports(&asked, node);
+    let is_needed = uncertain.is_none() && !waiting.is_empty();
+    let objection = uncertain.or_else(|| is_needed.then(|| needed(verdict, node, waiting.len())));
+    let mut result = json!({
+        "node_id": node, "may_stop": objection.is_none(), "reason": objection,
+        "verdict": verdict.to_string(), "shards": verdict.shards, "waiting_shards": waiting,
+    });
+    asked.add_absent(&mut result);
+    format.print(&result, || {
+        asked.say_absent();
+        if is_needed {
+            say!("{verdict}");
+        } else if objection.is_none() {
+            say!("node {node} may be stopped: all {} shards serve without it", verdict.shards);
+        }
+    })?;
+    objection.map_or(Ok(()), |reason| Err(Failure::runtime(reason)))
 }
 
-/// The nodes other than `stopped` that are connected and sent no report. Only they know whether
-/// their replicas are suspect or their disks full.
-fn silent_nodes(reports: &[NodeReport], stopped: u64) -> BTreeSet<u64> {
-    let connected = reports.iter().flat_map(|report| &report.view.nodes);
-    let connected = connected.filter(|node| node.connected).map(|node| node.node_id);
-    let reported = |node: u64| reports.iter().any(|report| report.view.node_id == node);
-    connected.filter(|node| *node != stopped && !reported(*node)).collect()
+/// Why the reports do not suffice to decide about `node`. Each other node that is connected must have sent one: only it
+/// knows whether its replicas are suspect or its disk is full.
+fn lack_of_reports(asked: &NodeReports<'_>, node: u64) -> Option<String> {
+    if asked.reports.is_empty() {
+        return Some("no node responded".to_owned());
+    }
+    if asked.verdict.shards == 0 {
+        return Some(asked.verdict.to_string());
+    }
+    let mut silent = unreported(&asked.reports, &asked.reports);
+    silent.remove(&node);
+    (!silent.is_empty()).then(|| {
+        format!("node {} did not report: name the admin addresses of all nodes", joined(silent))
+    })
+}
+
+fn needed(verdict: &Verdict, node: u64, waiting: usize) -> String {
+    let delayed = if verdict.slow_nodes.is_empty() { "" } else { ", or wait for a slow disk," };
+    format!(
+        "do not stop node {node}: {waiting} of {} shards would not serve all requests{delayed} without it",
+        verdict.shards
+    )
 }
 
 fn joined(nodes: impl IntoIterator<Item = u64>) -> String {

@@ -10,12 +10,12 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use flotilla::server::admin::nodes::{ClusterNodeView, NodeOrderView, NodesView};
 use flotilla::server::admin::{Response, get, post};
 use flotilla::server::process::Failure;
-use flotilla::settings::ADMIN_PORT;
-use flotilla::settings::typed::{self, Addresses};
+use flotilla::settings::typed;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::status::Output;
+use crate::context::destination::AdminAddr;
+use crate::output::{Format, print_json};
 use crate::tables;
 
 /// Interval between queries while replicas move.
@@ -27,12 +27,11 @@ const SILENT_MAX: usize = 10;
 /// What a release without `/nodes` lacks.
 const UNCHANGEABLE: &str = "cannot change nodes";
 
-/// The nodes that are asked.
+/// The nodes that are asked: the first that responds.
 #[derive(Debug, Args)]
 pub struct Asked {
-    /// Admin addresses of one or more nodes, separated by commas. The first that responds is asked.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7201")]
-    admin_addr: Vec<Addresses<ADMIN_PORT>>,
+    #[command(flatten)]
+    admin: AdminAddr,
 
     /// How long to wait for each node.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = typed::seconds)]
@@ -43,10 +42,6 @@ pub struct Asked {
 pub struct ListArgs {
     #[command(flatten)]
     asked: Asked,
-
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
 }
 
 #[derive(Debug, Args)]
@@ -99,11 +94,10 @@ fn copies_parser() -> impl TypedValueParser<Value = u8> {
 }
 
 /// Runs `flotilla node list`.
-pub fn list(args: &ListArgs) -> Result<(), Failure> {
+pub fn list(args: &ListArgs, format: Format) -> Result<(), Failure> {
     let view = args.asked.look()?;
-    if args.output == Output::Json {
-        say!("{}", serde_json::to_string_pretty(&view).map_err(Failure::runtime)?);
-        return Ok(());
+    if format.is_json() {
+        return print_json(&view);
     }
     let mut table =
         tables::table(&["node", "address", "state", "#replicas", "#leads", "left to move"]);
@@ -147,58 +141,61 @@ fn left(node: &ClusterNodeView) -> Option<String> {
 }
 
 /// Runs `flotilla node drain`.
-pub fn drain(args: &DrainArgs) -> Result<(), Failure> {
+pub fn drain(args: &DrainArgs, format: Format) -> Result<(), Failure> {
     let node = args.order.node;
-    args.order.give(NodeOrderView::Drain { node })?;
-    say!("node {node} is draining: its replicas move to other nodes");
+    let view = args.order.give(NodeOrderView::Drain { node })?;
+    format.remark(format_args!("node {node} is draining: its replicas move to other nodes"));
     if args.no_wait {
-        return Ok(());
+        return format.print(&view, || ());
     }
-    args.order.watch("draining", "the drain")?;
-    say!(
-        "node {node} holds no replicas any more: `flotilla node remove {node}` ends its membership"
-    );
-    Ok(())
+    format.print(&args.order.watch("draining", "the drain", format)?, || {
+        say!(
+            "node {node} holds no replicas any more: `flotilla node remove {node}` ends its membership"
+        );
+    })
 }
 
 /// Runs `flotilla node undrain`.
-pub fn undrain(args: &OrderArgs) -> Result<(), Failure> {
+pub fn undrain(args: &OrderArgs, format: Format) -> Result<(), Failure> {
     let node = args.node;
-    args.give(NodeOrderView::Undrain { node })?;
-    say!("node {node} stays, and gets its share of the replicas");
-    Ok(())
+    let view = args.give(NodeOrderView::Undrain { node })?;
+    format.print(&view, || say!("node {node} stays, and gets its share of the replicas"))
 }
 
 /// Runs `flotilla node replace`.
-pub fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
+pub fn replace(args: &ReplaceArgs, format: Format) -> Result<(), Failure> {
     let (node, accept_data_loss) = (args.order.node, args.accept_data_loss);
-    args.order.give(NodeOrderView::Replace { node, accept_data_loss })?;
-    say!("node {node} is given up: its replicas are replaced on other nodes");
+    let view = args.order.give(NodeOrderView::Replace { node, accept_data_loss })?;
+    format
+        .remark(format_args!("node {node} is given up: its replicas are replaced on other nodes"));
     if args.no_wait {
-        return Ok(());
+        return format.print(&view, || ());
     }
-    args.order.watch("lost", "the replacement")?;
-    say!(
-        "all replicas of node {node} are replaced: `flotilla node remove {node}` ends its membership"
-    );
-    Ok(())
+    format.print(&args.order.watch("lost", "the replacement", format)?, || {
+        say!(
+            "all replicas of node {node} are replaced: `flotilla node remove {node}` ends its membership"
+        );
+    })
 }
 
 /// Runs `flotilla node remove`.
-pub fn remove(args: &OrderArgs) -> Result<(), Failure> {
+pub fn remove(args: &OrderArgs, format: Format) -> Result<(), Failure> {
     let node = args.node;
-    args.give(NodeOrderView::Remove { node })?;
-    say!(
-        "node {node} is removed: if it still runs, it stops itself. Its data are of no use any more"
-    );
-    Ok(())
+    format.print(&args.give(NodeOrderView::Remove { node })?, || {
+        say!(
+            "node {node} is removed: if it still runs, it stops itself. Its data are of no use any more"
+        );
+    })
 }
 
 /// Runs `flotilla node copies`.
-pub fn copies(args: &CopiesArgs) -> Result<(), Failure> {
+pub fn copies(args: &CopiesArgs, format: Format) -> Result<(), Failure> {
     let copies = args.copies;
     args.asked.order(NodeOrderView::Copies { copies })?;
     let view = args.asked.look()?;
+    if format.is_json() {
+        return print_json(&view);
+    }
     let takes = |node: &&ClusterNodeView| matches!(&node.state[..], "member" | "joining");
     let nodes = view.nodes.iter().filter(takes).count();
     if copies == 1 {
@@ -215,7 +212,7 @@ pub fn copies(args: &CopiesArgs) -> Result<(), Failure> {
 
 impl OrderArgs {
     /// Gives an order about the node.
-    fn give(&self, order: NodeOrderView) -> Result<(), Failure> {
+    fn give(&self, order: NodeOrderView) -> Result<NodesView, Failure> {
         let known = self.asked.look()?;
         if !known.nodes.iter().any(|listed| listed.node_id == self.node) {
             let present = known.nodes.iter().filter(|listed| listed.state != "removed");
@@ -230,7 +227,7 @@ impl OrderArgs {
     }
 
     /// Shows how many replicas of the node are left, until none is. Fails if its `state` changes.
-    fn watch(&self, state: &str, work: &str) -> Result<(), Failure> {
+    fn watch(&self, state: &str, work: &str, format: Format) -> Result<NodesView, Failure> {
         let (mut said, mut silent) = (String::new(), 0);
         loop {
             let view = match self.asked.look() {
@@ -251,12 +248,12 @@ impl OrderArgs {
             let Some(node) = node.filter(|node| node.state == state) else {
                 return Err(Failure::runtime(format!("{work} of node {} was ended", self.node)));
             };
-            let left = match (left(node), view.unchangeable) {
-                (None, None) => return Ok(()),
+            let left = match (left(node), view.unchangeable.clone()) {
+                (None, None) => return Ok(view),
                 (left, reason) => left.or(reason).unwrap_or_default(),
             };
             if left != said {
-                say!("left to move: {left}");
+                format.remark(format_args!("left to move: {left}"));
                 said = left;
             }
             std::thread::sleep(LOOK_INTERVAL);
@@ -266,12 +263,17 @@ impl OrderArgs {
 
 impl Asked {
     /// The nodes of the cluster.
-    fn look(&self) -> Result<NodesView, Failure> {
-        self.call("/nodes", None::<NodeOrderView>, UNCHANGEABLE)
+    pub fn look(&self) -> Result<NodesView, Failure> {
+        self.get("/nodes", UNCHANGEABLE)
     }
 
-    fn order(&self, order: NodeOrderView) -> Result<(), Failure> {
-        self.call::<NodesView>("/nodes", Some(order), UNCHANGEABLE).map(drop)
+    fn order(&self, order: NodeOrderView) -> Result<NodesView, Failure> {
+        self.call("/nodes", Some(order), UNCHANGEABLE)
+    }
+
+    /// Reads `path`, as [`Asked::call`] does.
+    pub fn get<T: DeserializeOwned>(&self, path: &str, lack: &str) -> Result<T, Failure> {
+        self.call(path, None::<()>, lack)
     }
 
     /// Posts `order` to `path`, or only reads that: the response of the first node that gives one. `lack` says what a
@@ -284,8 +286,12 @@ impl Asked {
     ) -> Result<T, Failure> {
         let body = order.map(|order| serde_json::to_string(&order));
         let body = body.transpose().map_err(Failure::runtime)?;
+        let destination = self.admin.find()?;
+        if body.is_some() {
+            destination.announce();
+        }
         let mut silent = Vec::new();
-        for address in self.admin_addr.iter().flat_map(|listed| &listed.0) {
+        for address in &destination.addresses {
             let response = match &body {
                 Some(body) => post(address, path, body, self.timeout),
                 None => get(address, path, self.timeout),

@@ -5,7 +5,7 @@ use flotilla::server::admin::placement::{PlacementOrderView, PlacementView};
 use flotilla::server::process::Failure;
 
 use crate::order::Asked;
-use crate::status::Output;
+use crate::output::Format;
 use crate::tables;
 
 /// Further steps are only counted.
@@ -21,9 +21,8 @@ pub struct PlacementArgs {
     #[command(flatten)]
     asked: Asked,
 
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -44,11 +43,7 @@ pub fn run(args: &PlacementArgs) -> Result<(), Failure> {
         Action::Resume => Some(PlacementOrderView::Resume),
     };
     let view: PlacementView = args.asked.call("/placement", order, "has no automatic placement")?;
-    match args.output {
-        Output::Json => say!("{}", serde_json::to_string_pretty(&view).map_err(Failure::runtime)?),
-        _ => print(&view),
-    }
-    Ok(())
+    args.format.print(&view, || print(&view))
 }
 
 fn print(view: &PlacementView) {

@@ -10,9 +10,10 @@ use flotilla::server::admin::shards::{
 };
 use flotilla::server::process::Failure;
 use flotilla::splits::{escape_key, parse_key};
+use serde_json::json;
 
 use crate::order::Asked;
-use crate::status::Output;
+use crate::output::Format;
 use crate::tables;
 
 /// Interval between queries while keys move.
@@ -29,6 +30,9 @@ const LACK: &str = "cannot list, split or merge shards";
 pub struct ShardArgs {
     #[command(subcommand)]
     action: Action,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, Subcommand)]
@@ -45,10 +49,6 @@ enum Action {
 struct ListArgs {
     #[command(flatten)]
     asked: Asked,
-
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
 }
 
 #[derive(Debug, Args)]
@@ -93,24 +93,21 @@ fn key_text(text: &str) -> Result<String, String> {
 
 /// Runs `flotilla shard`.
 pub fn run(args: &ShardArgs) -> Result<(), Failure> {
+    let format = args.format;
     match &args.action {
-        Action::List(args) => list(args),
-        Action::Split(args) => split(args),
-        Action::Merge(args) => merge(args),
+        Action::List(args) => list(args, format),
+        Action::Split(args) => split(args, format),
+        Action::Merge(args) => merge(args, format),
     }
 }
 
 fn look(asked: &Asked) -> Result<ShardsView, Failure> {
-    asked.call("/shards", None::<ShardOrderView>, LACK)
+    asked.get("/shards", LACK)
 }
 
-fn list(args: &ListArgs) -> Result<(), Failure> {
+fn list(args: &ListArgs, format: Format) -> Result<(), Failure> {
     let view = look(&args.asked)?;
-    match args.output {
-        Output::Json => say!("{}", serde_json::to_string_pretty(&view).map_err(Failure::runtime)?),
-        _ => show(view.shards.iter()),
-    }
-    Ok(())
+    format.print(&view, || show(view.shards.iter()))
 }
 
 fn show<'a>(shards: impl Iterator<Item = &'a ClusterShardView>) {
@@ -145,7 +142,7 @@ fn visible(key: &str) -> String {
     if key.trim() == key { key.to_owned() } else { key.replace(' ', "\\x20") }
 }
 
-fn split(args: &SplitArgs) -> Result<(), Failure> {
+fn split(args: &SplitArgs, format: Format) -> Result<(), Failure> {
     let before = look(&args.asked)?.shards;
     let (order, old) = match (&args.at, args.shard) {
         (Some(at), _) => (ShardOrderView::Split { at: at.clone() }, None),
@@ -159,26 +156,31 @@ fn split(args: &SplitArgs) -> Result<(), Failure> {
         None => Some(&shard.start) == args.at.as_ref(),
     };
     let (new, shards) =
-        order_and_wait(&args.asked, order, |shards| shards.iter().find(|it| is_new(it)))?;
-    match before.iter().any(|shard| shard.shard == new) {
-        true => say!("Shard {new} begins there already."),
-        false => say!("Shard {new} is new."),
-    }
+        order_and_wait(&args.asked, order, format, |shards| shards.iter().find(|it| is_new(it)))?;
     let at = shards.iter().position(|shard| shard.shard == new).unwrap_or(0);
-    show(shards.iter().take(at + 1).skip(at.saturating_sub(1)));
-    Ok(())
+    let parts: Vec<_> = shards.iter().take(at + 1).skip(at.saturating_sub(1)).collect();
+    let is_new = before.iter().all(|shard| shard.shard != new);
+    format.print(&json!({ "shard": new, "new": is_new, "shards": parts }), || {
+        match is_new {
+            true => say!("Shard {new} is new."),
+            false => say!("Shard {new} begins there already."),
+        }
+        show(parts.iter().copied());
+    })
 }
 
-fn merge(args: &MergeArgs) -> Result<(), Failure> {
+fn merge(args: &MergeArgs, format: Format) -> Result<(), Failure> {
     let both = [args.one, args.other];
     let (left, shards) =
-        order_and_wait(&args.asked, ShardOrderView::Merge { shards: both }, |shards| {
+        order_and_wait(&args.asked, ShardOrderView::Merge { shards: both }, format, |shards| {
             let mut left = shards.iter().filter(|shard| both.contains(&shard.shard));
             left.next().filter(|_| left.next().is_none())
         })?;
-    say!("Shard {left} has the keys of both.");
-    show(shards.iter().filter(|shard| shard.shard == left));
-    Ok(())
+    let merged: Vec<_> = shards.iter().filter(|shard| shard.shard == left).collect();
+    format.print(&json!({ "shard": left, "shards": merged }), || {
+        say!("Shard {left} has the keys of both.");
+        show(merged.iter().copied());
+    })
 }
 
 /// The shard that results from `order`, and all shards afterwards. If the node does not wait for the end, `find` looks for
@@ -186,13 +188,14 @@ fn merge(args: &MergeArgs) -> Result<(), Failure> {
 fn order_and_wait(
     asked: &Asked,
     order: ShardOrderView,
+    format: Format,
     find: impl Fn(&[ClusterShardView]) -> Option<&ClusterShardView>,
 ) -> Result<(u64, Vec<ClusterShardView>), Failure> {
     let result: ShardOrderResult = asked.call("/shards", Some(order), LACK)?;
     if let Some(shard) = result.shard {
         return Ok((shard, look(asked)?.shards));
     }
-    say!("Keys are moving. That goes on if you end this command.");
+    format.remark(format_args!("Keys are moving. That goes on if you end this command."));
     let mut seen_at = Instant::now();
     while seen_at.elapsed() < UNSEEN_MAX {
         let shards = look(asked)?.shards;

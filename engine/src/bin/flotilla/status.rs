@@ -1,46 +1,38 @@
 //! `flotilla status`: queries admin ports and derives a verdict from their reports.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-use clap::{Args, ValueEnum};
-use flotilla::server::admin::get;
-use flotilla::server::admin::health::{LeaderlessView, NodeReport};
-use flotilla::settings::ADMIN_PORT;
-use flotilla::settings::typed::{self, Addresses};
-use serde_json::json;
-
-use crate::tables;
+use clap::Args;
 use flotilla::server::admin::Verdict;
+use flotilla::server::admin::health::{LeaderlessView, NodeReport};
 use flotilla::server::process::Failure;
+use flotilla::settings::typed;
+use serde_json::{Value, json};
+
+use crate::context::destination::AdminAddr;
+use crate::output::Format;
+pub use crate::output::Output;
+use crate::reports::{NodeReports, ask_all};
+use crate::tables;
 
 /// Arguments of `flotilla status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Admin addresses of one or more nodes, separated by commas. Name all nodes: one reports only
-    /// what it knows.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7201")]
-    admin_addr: Vec<Addresses<ADMIN_PORT>>,
+    #[command(flatten)]
+    admin: AdminAddr,
 
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 
     /// How long to wait for each node.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = typed::seconds)]
     timeout: Duration,
 
     /// Wait until the cluster is Healthy, at most this long, and fail if it is not. Use it between
-    /// the steps of a rolling restart, with the addresses of all nodes.
+    /// the steps of a rolling restart.
     #[arg(long, value_name = "DURATION", value_parser = typed::seconds)]
     wait: Option<Duration>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Output {
-    Table,
-    Json,
 }
 
 /// A successful election takes less.
@@ -48,13 +40,6 @@ const ELECTION_MAX: Duration = Duration::from_secs(3);
 
 /// Interval between queries while waiting.
 const WAIT_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The reports of the nodes, and the errors of those without one.
-pub struct NodeReports<'a> {
-    pub reports: Vec<NodeReport>,
-    pub unreachable: Vec<(&'a String, String)>,
-    pub verdict: Verdict,
-}
 
 impl NodeReports<'_> {
     /// True if a shard has just lost its leader: it will soon have another one, or the failure is
@@ -67,27 +52,20 @@ impl NodeReports<'_> {
         };
         health.flat_map(|health| &health.leaderless).any(is_recent)
     }
-
-    fn is_healthy(&self) -> bool {
-        self.unreachable.is_empty() && self.verdict.is_healthy()
-    }
 }
 
 /// Runs `flotilla status`. Fails if no node responds, or if some shard cannot serve.
 pub fn run(args: &StatusArgs) -> Result<(), Failure> {
     let until = args.wait.map(|wait| Instant::now() + wait);
     let reports = loop {
-        let reports = ask_all(&args.admin_addr, args.timeout)?;
+        let reports = ask_all(&args.admin.find()?.addresses, args.timeout)?;
         let is_over = until.is_none_or(|until| Instant::now() >= until);
         if reports.is_healthy() || (is_over && !reports.is_electing()) {
             break reports;
         }
         std::thread::sleep(WAIT_INTERVAL);
     };
-    match args.output {
-        Output::Json => print_json(&reports)?,
-        Output::Table => print_tables(&reports),
-    }
+    args.format.print(&as_json(&reports), || print_tables(&reports))?;
     let verdict = &reports.verdict;
     if reports.reports.is_empty() {
         return Err(Failure::runtime("no node gave its status"));
@@ -105,8 +83,14 @@ pub fn run(args: &StatusArgs) -> Result<(), Failure> {
         && !reports.is_healthy()
     {
         let wait = humantime::format_duration(wait);
+        let advice = match verdict.is_healthy() && reports.unreachable.is_empty() {
+            true => {
+                ". If a node without a report runs an earlier release, name its admin address too"
+            }
+            false => "",
+        };
         return Err(Failure::runtime(format!(
-            "not healthy after {wait}: do not stop another node"
+            "not healthy after {wait}: do not stop another node{advice}"
         )));
     }
     Ok(())
@@ -133,48 +117,13 @@ fn advice(verdict: &Verdict) -> String {
     )
 }
 
-/// Queries these nodes. Fails if they belong to different clusters.
-pub fn ask_all(
-    addresses: &[Addresses<ADMIN_PORT>],
-    timeout: Duration,
-) -> Result<NodeReports<'_>, Failure> {
-    let mut reports: Vec<NodeReport> = Vec::new();
-    let mut unreachable = Vec::new();
-    for address in addresses.iter().flat_map(|listed| &listed.0) {
-        match ask(address, timeout) {
-            Ok(report) => reports.push(report),
-            Err(reason) => unreachable.push((address, reason)),
-        }
-    }
-    if let Some(other) = reports.iter().find(|one| one.view.cluster != reports[0].view.cluster) {
-        return Err(Failure::usage(format!(
-            "the nodes belong to different clusters: {} and {}",
-            reports[0].view.cluster, other.view.cluster
-        )));
-    }
-    let verdict = Verdict::of(&reports);
-    Ok(NodeReports { reports, unreachable, verdict })
-}
-
-fn ask(address: &str, timeout: Duration) -> Result<NodeReport, String> {
-    let response = get(address, "/status", timeout).map_err(|error| match error.kind() {
-        ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-            format!("no response within {}", humantime::format_duration(timeout))
-        }
-        _ => error.to_string(),
-    })?;
-    if response.code != 200 {
-        return Err(response.refusal());
-    }
-    serde_json::from_slice(&response.body)
-        .map_err(|error| format!("the response is not a status: {error}"))
-}
-
 fn print_tables(reports: &NodeReports<'_>) {
     if !reports.reports.is_empty() {
         say!("{}", reports.verdict);
         let mut nodes = tables::table(&["node", "cluster", "version", "#replicas", "#leads"]);
-        for NodeReport { view, .. } in &reports.reports {
+        let mut views: Vec<_> = reports.reports.iter().map(|report| &report.view).collect();
+        views.sort_by_key(|view| view.node_id);
+        for view in views {
             let leads = view.shards.iter().filter(|shard| shard.role == "leader").count();
             nodes.add_row([
                 format!("node {}", view.node_id),
@@ -193,9 +142,7 @@ fn print_tables(reports: &NodeReports<'_>) {
     for note in reports.reports.iter().flat_map(notes) {
         say!("{note}");
     }
-    for (address, reason) in &reports.unreachable {
-        say!("no answer from {address}: {reason}");
-    }
+    reports.say_absent();
 }
 
 /// The problems that a node reports, for people.
@@ -237,14 +184,9 @@ fn notes(report: &NodeReport) -> Vec<String> {
     notes
 }
 
-fn print_json(reports: &NodeReports<'_>) -> Result<(), Failure> {
-    let unreachable: Vec<_> = reports
-        .unreachable
-        .iter()
-        .map(|(address, reason)| json!({ "admin_addr": address, "reason": reason }))
-        .collect();
+fn as_json(reports: &NodeReports<'_>) -> Value {
     let verdict = &reports.verdict;
-    let report = json!({
+    let mut report = json!({
         "verdict": verdict.to_string(),
         "available": verdict.is_available(),
         "healthy": reports.is_healthy(),
@@ -265,11 +207,9 @@ fn print_json(reports: &NodeReports<'_>) -> Result<(), Failure> {
         "full_nodes": verdict.full_nodes,
         "slow_nodes": verdict.slow_nodes,
         "nodes": reports.reports,
-        "unreachable": unreachable,
     });
-    let text = serde_json::to_string_pretty(&report).map_err(Failure::runtime)?;
-    say!("{text}");
-    Ok(())
+    reports.add_absent(&mut report);
+    report
 }
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ pub fn output(path: &Path) -> io::Result<File> {
     }
 }
 
-fn is_stdout(path: &Path) -> bool {
+/// True if the name stands for standard output.
+pub fn is_stdout(path: &Path) -> bool {
     path == Path::new("-") || path == Path::new("/dev/stdout")
 }

@@ -1,16 +1,20 @@
 //! `flotilla upgrade`: shows and controls the upgrade of running nodes to the next data format.
 //! `docs/upgrading.md` explains when to use which action.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use flotilla::server::admin::cluster::Gathered;
 use flotilla::server::admin::upgrade::{OrderName, OrderView, UpgradeView};
 use flotilla::server::admin::{Response, get, post};
 use flotilla::server::process::Failure;
-use flotilla::settings::ADMIN_PORT;
-use flotilla::settings::typed::{self, Addresses};
+use flotilla::settings::typed;
+use serde_json::json;
 
-use crate::tables;
+use crate::context::destination::{AdminAddr, Origin};
+use crate::output::Format;
+use crate::{reports, tables};
 
 /// Interval between queries while a node goes back.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
@@ -22,24 +26,26 @@ pub struct UpgradeArgs {
     #[arg(value_enum, default_value_t = Action::Status)]
     action: Action,
 
-    /// Admin addresses of the nodes to query or control, separated by commas.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7201")]
-    admin_addr: Vec<Addresses<ADMIN_PORT>>,
+    #[command(flatten)]
+    admin: AdminAddr,
 
     /// How long to wait for each node, and for the completion of `back`.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = typed::seconds)]
     timeout: Duration,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Action {
-    /// Show the formats of each node, and the condition for its next step.
+    /// Show the formats of each node of the cluster, and the condition for its next step.
     Status,
     /// Stay at the current format until `finish`: one held node holds the cluster.
     Hold,
     /// Move to the next format as soon as all members can.
     Finish,
-    /// Let the previous release open the data directory again. Stop the node afterwards.
+    /// Let the previous release open the data directory of the named node again. Stop the node afterwards.
     Back,
 }
 
@@ -51,43 +57,126 @@ pub fn run(args: &UpgradeArgs) -> Result<(), Failure> {
         Action::Finish => Some(OrderName::Finish),
         Action::Back => Some(OrderName::Back),
     };
-    let mut table = tables::table(&["node", "#reads", "#marked", "#shards", "waits for"]);
-    let (mut asked, mut failed) = (0, 0);
-    for address in args.admin_addr.iter().flat_map(|listed| &listed.0) {
-        asked += 1;
+    let destination = args.admin.find()?;
+    if let (Action::Back, Origin::Context(name)) = (args.action, &destination.origin) {
+        return Err(Failure::usage(format!(
+            "`upgrade back` is for one node, and context {name} is a cluster: name the node with --admin-addr"
+        )));
+    }
+    if order.is_some() {
+        destination.announce();
+    }
+    let mut answers = Answers::default();
+    let mut answered = Vec::new();
+    for address in &destination.addresses {
         let answer = match order {
             None => ask(address, args.timeout),
             Some(OrderName::Back) => tell(address, OrderName::Back, args.timeout)
                 .and_then(|view| wait_until_back(address, view, args.timeout)),
             Some(order) => tell(address, order, args.timeout),
         };
-        let [reads, marked, shards, waiting];
-        let node;
         match answer {
             Ok(view) => {
-                node = format!("node {}", view.node_id);
-                [reads, marked, shards] =
-                    [view.reads, view.marked, view.shards].map(|it| it.to_string());
-                let nothing = || "nothing: it is up to date".to_owned();
-                waiting = view.waiting_for.unwrap_or_else(nothing);
+                answers.nodes.push(view);
+                answered.push(address);
             }
             // During an upgrade a node may be of the older release, or down: continue with the
             // others.
-            Err(reason) => {
-                failed += 1;
-                node = address.clone();
-                [reads, marked, shards] = Default::default();
-                waiting = reason;
+            Err(reason) => answers.failed.push((address, reason)),
+        }
+    }
+    if order.is_none() {
+        answers.add_others(&answered, args.timeout);
+    }
+    answers.nodes.sort_by_key(|view| view.node_id);
+    answers.print(args.format)?;
+    // `status` succeeds if any node responded.
+    if answers.failed.is_empty() || (order.is_none() && !answered.is_empty()) {
+        return Ok(());
+    }
+    Err(Failure::runtime("some nodes did not respond or refused the order: see above"))
+}
+
+/// What the nodes have responded.
+#[derive(Default)]
+struct Answers<'a> {
+    nodes: Vec<UpgradeView>,
+    /// Named addresses that did not respond or refused, and why.
+    failed: Vec<(&'a String, String)>,
+    /// Other members without a response, and why.
+    silent: BTreeMap<u64, String>,
+}
+
+impl Answers<'_> {
+    fn has(&self, node: u64) -> bool {
+        self.nodes.iter().any(|view| view.node_id == node)
+    }
+
+    /// The members without a response.
+    fn absent(&self) -> BTreeSet<u64> {
+        let members = self.nodes.iter().flat_map(|view| &view.members);
+        members.map(|member| member.node_id).filter(|node| !self.has(*node)).collect()
+    }
+
+    /// Lets the first of these nodes that can do so ask the others.
+    fn add_others(&mut self, addresses: &[&String], timeout: Duration) {
+        let mut reason = String::new();
+        let gathered = addresses.iter().filter(|_| !self.absent().is_empty()).find_map(|address| {
+            let gathered =
+                reports::ask::<Gathered<UpgradeView>>(address, "/cluster/upgrade", timeout);
+            gathered.map_err(|unanswered| reason = not_asked(address, &unanswered)).ok()
+        });
+        let Some(gathered) = gathered else {
+            let silent = |node| (node, reason.clone());
+            self.silent = self.absent().into_iter().map(silent).collect();
+            return;
+        };
+        for answer in gathered.answers {
+            if !self.has(answer.node_id) {
+                self.nodes.push(answer.body);
             }
         }
-        table.add_row([node, reads, marked, shards, waiting]);
+        let silent = gathered.silent.into_iter().filter(|it| !self.has(it.node_id));
+        self.silent = silent.map(|it| (it.node_id, it.reason)).collect();
     }
-    say!("{table}");
-    match failed {
-        0 => Ok(()),
-        // `status` succeeds if any node responded.
-        _ if order.is_none() && failed < asked => Ok(()),
-        _ => Err(Failure::runtime("some nodes did not respond or refused the order: see above")),
+
+    fn print(&self, format: Format) -> Result<(), Failure> {
+        let failed = self.failed.iter();
+        let failed: Vec<_> =
+            failed.map(|(address, why)| json!({ "admin_addr": address, "reason": why })).collect();
+        let silent = self.silent.iter();
+        let silent: Vec<_> =
+            silent.map(|(node, why)| json!({ "node_id": node, "reason": why })).collect();
+        let result = json!({ "nodes": self.nodes, "unreachable": failed, "silent": silent });
+        format.print(&result, || {
+            let mut table = tables::table(&["node", "#reads", "#marked", "#shards", "waits for"]);
+            for view in &self.nodes {
+                let [reads, marked, shards] =
+                    [view.reads, view.marked, view.shards].map(|it| it.to_string());
+                let waiting = view.waiting_for.as_deref().unwrap_or("nothing: it is up to date");
+                table.add_row([
+                    &format!("node {}", view.node_id),
+                    &reads,
+                    &marked,
+                    &shards,
+                    waiting,
+                ]);
+            }
+            for (node_id, reason) in &self.silent {
+                table.add_row([&format!("node {node_id}"), "", "", "", reason]);
+            }
+            for (address, reason) in &self.failed {
+                table.add_row([address, "", "", "", reason]);
+            }
+            say!("{table}");
+        })
+    }
+}
+
+fn not_asked(address: &str, unanswered: &reports::Unanswered) -> String {
+    match unanswered.is_unknown {
+        true => format!("the release at {address} asks no other nodes: name this one too"),
+        false => format!("{address} cannot ask it: {}", unanswered.reason),
     }
 }
 

@@ -18,8 +18,7 @@ use flotilla::backup::{
 use flotilla::server::admin::backup::{RemoteSource, disk_of};
 use flotilla::server::process::{Failure, complain};
 use flotilla::server::resp::split_stored_key;
-use flotilla::settings::typed::{self, Addresses};
-use flotilla::settings::{ADMIN_PORT, Size};
+use flotilla::settings::{Size, typed};
 use flotilla::splits::{escape_range, parse_key};
 use flotilla::{Entry, KeyRange};
 use indicatif::{HumanBytes, HumanCount};
@@ -27,10 +26,11 @@ use serde_json::json;
 
 use self::restore::RestoreArgs;
 use self::words::{failed, keys, progress, say_damage, say_missing, say_newest_write, time};
+use crate::context::destination::AdminAddr;
 use crate::data::db_number;
+use crate::output::{Format, print_json};
 use crate::port::{Row, Selection};
 use crate::secret::SecretArgs;
-use crate::status::Output;
 use crate::streams::{self, is_output, is_stdin};
 use crate::tables;
 
@@ -70,9 +70,8 @@ struct CreateArgs {
     #[arg(value_name = "TARGET")]
     target: PathBuf,
 
-    /// Admin addresses of one or more nodes, separated by commas. The first that responds is asked.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7201")]
-    admin_addr: Vec<Addresses<ADMIN_PORT>>,
+    #[command(flatten)]
+    admin: AdminAddr,
 
     /// Read the data directory of a stopped node instead of a running cluster. If its cluster has other nodes, the
     /// backup lacks what they have acknowledged without this one.
@@ -106,6 +105,9 @@ struct CreateArgs {
     /// How long to wait for each response.
     #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = typed::seconds)]
     timeout: Duration,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, Args)]
@@ -114,9 +116,8 @@ struct TargetArgs {
     #[arg(value_name = "TARGET")]
     target: PathBuf,
 
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 
     #[command(flatten)]
     secret: SecretArgs,
@@ -211,6 +212,11 @@ pub fn run(args: &BackupArgs) -> Result<(), Failure> {
 
 impl CreateArgs {
     fn run(&self) -> Result<(), Failure> {
+        if self.format.is_json() && streams::is_stdout(&self.target) {
+            return Err(Failure::usage(
+                "the backup takes standard output: name a file, or leave out -o json",
+            ));
+        }
         if let Some(directory) = &self.data_dir {
             return self.run_stopped(directory);
         }
@@ -242,7 +248,7 @@ impl CreateArgs {
     /// The source: the first node that has one.
     fn begin(&self) -> Result<RemoteSource, Stop> {
         let mut last = None;
-        for address in self.admin_addr.iter().flat_map(|listed| &listed.0) {
+        for address in &self.admin.find()?.addresses {
             let begin =
                 if self.partial { RemoteSource::begin_partial } else { RemoteSource::begin };
             match begin(address, self.timeout) {
@@ -325,12 +331,13 @@ impl CreateArgs {
             bar.finish_and_clear();
             complain(format_args!("wrote {}", keys(info.keys)));
             say_missing(&info.missing);
-            return Ok(());
+            return Ok(self.format.print(&info_json(&info), || ())?);
         }
         let options = BackupOptions::default().full(self.full).replacing(self.force);
         let options = options.encrypted(self.secret.apply()?);
         let file = create(source, &self.target, options, &mut on_progress)?;
         bar.finish_and_clear();
+        let result = file_json(&file);
         if let Some(damage) = file.replaced {
             complain(format_args!("{damage}: it is no base any more, and this backup is full"));
         }
@@ -338,7 +345,7 @@ impl CreateArgs {
         let kind =
             if info.base.is_some() { ", only what changed since the last backup" } else { "" };
         let (path, size) = (file.path.display(), HumanBytes(file.file_bytes));
-        say!("{path}: {} in {size}{kind}", keys(info.keys));
+        self.format.print(&result, || say!("{path}: {} in {size}{kind}", keys(info.keys)))?;
         say_missing(&info.missing);
         Ok(())
     }
@@ -414,15 +421,10 @@ impl TargetArgs {
 
     fn verify_stdin(&self) -> Result<(), Failure> {
         let info = verify_stream(io::stdin()).map_err(|error| failed(&error))?;
-        match self.output {
-            Output::Json => {
-                let mut view = info_json(&info);
-                view["file"] = "-".into();
-                say!("{}", serde_json::to_string_pretty(&[view]).map_err(Failure::runtime)?);
-            }
-            Output::Table => say!("whole: {}, as of {}", keys(info.keys), time(info.created)),
-        }
-        Ok(())
+        let mut view = info_json(&info);
+        view["file"] = "-".into();
+        self.format
+            .print(&[view], || say!("whole: {}, as of {}", keys(info.keys), time(info.created)))
     }
 
     fn list(&self) -> Result<(), Failure> {
@@ -434,10 +436,8 @@ impl TargetArgs {
     }
 
     fn print(&self, files: &[BackupFile], sound: &str) -> Result<(), Failure> {
-        if self.output == Output::Json {
-            let files: Vec<_> = files.iter().map(file_json).collect();
-            say!("{}", serde_json::to_string_pretty(&files).map_err(Failure::runtime)?);
-            return Ok(());
+        if self.format.is_json() {
+            return print_json(&files.iter().map(file_json).collect::<Vec<_>>());
         }
         let mut table =
             tables::table(&["file", "as of", "cluster", "#shards", "#keys", "#size", "has", ""]);
@@ -488,6 +488,13 @@ fn file_json(file: &BackupFile) -> serde_json::Value {
     };
     view["file"] = file.path.to_string_lossy().into();
     view["file_bytes"] = file.file_bytes.into();
+    view
+}
+
+/// A backup of which `keys` were restored.
+pub fn restored_json(info: &BackupInfo, keys: u64) -> serde_json::Value {
+    let mut view = info_json(info);
+    view["keys"] = keys.into();
     view
 }
 

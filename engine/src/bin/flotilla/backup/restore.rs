@@ -13,13 +13,16 @@ use flotilla::backup::{
 };
 use flotilla::server::admin::restore::RemoteTarget;
 use flotilla::server::process::{Failure, complain};
-use flotilla::settings::typed::{self, Addresses};
-use flotilla::settings::{ADMIN_PORT, check_cluster_name};
+use flotilla::settings::{check_cluster_name, typed};
 use flotilla::splits::{check_splits, even_splits, parse_key};
+use serde_json::json;
 
 use super::database::{OneDatabase, databases_in};
+use super::restored_json;
 use super::words::{failed, keys, say_missing, say_start, time, when_interrupted, with_progress};
+use crate::context::destination::{AdminAddr, Origin};
 use crate::data::db_number;
+use crate::output::Format;
 use crate::port::into_databases;
 use crate::secret::SecretArgs;
 use crate::streams::{is_input, is_stdin};
@@ -29,7 +32,7 @@ use crate::streams::{is_input, is_stdin};
 /// With --data-dir, make the data directory of the first node of a new cluster. Start it with `flotilla serve
 /// --data-dir DIR`, and let other nodes join with `--join`. Nodes of the old cluster are refused.
 ///
-/// With --admin-addr, restore into a running cluster without keys, or below a --prefix that no key has; each database
+/// With --admin-addr or a context, restore into a running cluster without keys, or below a --prefix that no key has; each database
 /// into the same one.
 /// Requests for these keys are refused until all of them are there. After an interruption repeat the command, or
 /// end it with --cancel.
@@ -42,12 +45,11 @@ pub struct RestoreArgs {
     target: Option<PathBuf>,
 
     /// The directory to create.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", conflicts_with = "admin_addr")]
     data_dir: Option<PathBuf>,
 
-    /// Admin addresses of nodes of a running cluster, separated by commas. With --cancel 127.0.0.1:7201 by default.
-    #[arg(long, value_name = "HOST:PORT", conflicts_with = "data_dir")]
-    admin_addr: Vec<Addresses<ADMIN_PORT>>,
+    #[command(flatten)]
+    admin: AdminAddr,
 
     /// Put this before each key, with \xNN escapes.
     #[arg(long, value_name = "PREFIX", conflicts_with = "data_dir")]
@@ -79,6 +81,9 @@ pub struct RestoreArgs {
 
     #[command(flatten)]
     secret: SecretArgs,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 impl RestoreArgs {
@@ -86,12 +91,19 @@ impl RestoreArgs {
         self.secret.apply()?;
         match (&self.data_dir, &self.target) {
             (Some(directory), Some(target)) => self.make(target, directory),
-            (None, Some(_)) if self.admin_addr.is_empty() => Err(Failure::usage(
+            (None, Some(_)) if !self.has_cluster()? => Err(Failure::usage(
                 "say where: --data-dir DIR makes a new cluster, --admin-addr HOST:PORT restores into a running one",
             )),
             (None, Some(target)) => self.load(target),
             (_, None) => self.cancel(),
         }
+    }
+
+    /// True if a running cluster is named, and no flag is for a new one.
+    fn has_cluster(&self) -> Result<bool, Failure> {
+        let is_new =
+            self.shards.is_some() || self.split_at.is_some() || self.cluster_name.is_some();
+        Ok(!is_new && self.admin.find()?.origin != Origin::Default)
     }
 
     /// Makes a data directory.
@@ -115,23 +127,25 @@ impl RestoreArgs {
             false => restore_from(target, directory, &options, on_progress),
         })?;
         let (count, created) = (keys(info.keys), time(info.created));
-        say!("restored {count}, as of {created}, in {}", directory.display());
+        self.format.print(&restored_json(&info, info.keys), || {
+            say!("restored {count}, as of {created}, in {}", directory.display());
+        })?;
         say_missing(&info.missing);
-        say_start(self.cluster_name.as_ref().unwrap_or(&info.cluster_name), directory);
+        say_start(self.cluster_name.as_ref().unwrap_or(&info.cluster_name), directory, self.format);
         Ok(())
     }
 
     /// Restores into the running cluster.
     fn load(&self, target: &Path) -> Result<(), Failure> {
         let prefix = parse_key(self.prefix.as_deref().unwrap_or("")).map_err(Failure::usage)?;
-        let mut cluster = self.cluster();
+        let mut cluster = self.cluster()?;
         cancel_when_interrupted(cluster.clone())?;
         if self.db.is_some() || !prefix.is_empty() {
             return self.load_databases(target, &prefix, &cluster);
         }
         let info = read_into(&mut cluster, target)?;
         self.say_restored(&info, info.keys, "");
-        Ok(())
+        self.format.print(&restored_json(&info, info.keys), || ())
     }
 
     /// Restores databases one after the other: below a prefix, each is a range of its own.
@@ -147,7 +161,7 @@ impl RestoreArgs {
             None if is_read_once => [0].into(),
             None => databases_in(target).map_err(|error| failed(&error))?,
         };
-        let mut done = BTreeSet::new();
+        let (mut done, mut count, mut result) = (BTreeSet::new(), 0, json!(null));
         for db in if databases.is_empty() { [0].into() } else { databases } {
             let mut part = OneDatabase::new(cluster.clone(), db, prefix);
             let info = read_into(&mut part, target).map_err(|failure| match done.is_empty() {
@@ -161,9 +175,13 @@ impl RestoreArgs {
             })?;
             match part.keys {
                 Some(keys) => self.say_restored(&info, keys, &into_databases([db].iter())),
-                None => say!("all keys of database {db} were there already: they are served now"),
+                None => self.format.remark(format_args!(
+                    "all keys of database {db} were there already: they are served now"
+                )),
             }
             done.insert(db);
+            count += part.keys.unwrap_or(0);
+            result = restored_json(&info, count);
             if self.db.is_none() && is_read_once && !part.others.is_empty() {
                 let others = into_databases(part.others.iter());
                 return Err(Failure::runtime(format!(
@@ -171,35 +189,35 @@ impl RestoreArgs {
                 )));
             }
         }
-        Ok(())
+        self.format.print(&result, || ())
     }
 
     fn say_restored(&self, info: &BackupInfo, count: u64, databases: &str) {
         let below = self.prefix.as_ref().map(|prefix| format!(" below {prefix}"));
         let below = below.unwrap_or_default();
         let (id, name, keys) = (info.cluster_id >> 32, &info.cluster_name, keys(count));
-        say!("restored {keys} of {name} {id:08x}, as of {}{below}{databases}", time(info.created));
+        let created = time(info.created);
+        self.format.remark(format_args!(
+            "restored {keys} of {name} {id:08x}, as of {created}{below}{databases}"
+        ));
         say_missing(&info.missing);
     }
 
     fn cancel(&self) -> Result<(), Failure> {
-        match self.cluster().cancel(None).map_err(|error| failed(&error))? {
+        let (name, words) = match self.cluster()?.cancel(None).map_err(|error| failed(&error))? {
             Cancelled::Deleted => {
-                say!("the restore has ended, and what it had restored is deleted")
+                ("deleted", "the restore has ended, and what it had restored is deleted")
             }
-            Cancelled::Opened => say!("all keys were there already: they are served now"),
-            Cancelled::None => say!("no backup is being restored"),
-        }
-        Ok(())
+            Cancelled::Opened => ("opened", "all keys were there already: they are served now"),
+            Cancelled::None => ("none", "no backup is being restored"),
+        };
+        self.format.print(&json!({ "cancelled": name }), || say!("{words}"))
     }
 
-    fn cluster(&self) -> RemoteTarget {
-        let addresses = self.admin_addr.iter().flat_map(|listed| &listed.0);
-        let mut addresses: Vec<String> = addresses.map(ToString::to_string).collect();
-        if addresses.is_empty() {
-            addresses.push(format!("127.0.0.1:{ADMIN_PORT}"));
-        }
-        RemoteTarget::new(addresses, self.timeout)
+    fn cluster(&self) -> Result<RemoteTarget, Failure> {
+        let destination = self.admin.find()?;
+        destination.announce();
+        Ok(RemoteTarget::new(destination.addresses.clone(), self.timeout))
     }
 }
 

@@ -13,6 +13,8 @@ use flotilla::splits::escape_range;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::output::Format;
+
 /// The result lacks keys: the command ends with exit code 3.
 static LACKS_KEYS: AtomicBool = AtomicBool::new(false);
 
@@ -91,15 +93,15 @@ pub fn lacks_keys() -> bool {
 }
 
 /// How to start the first node of a new cluster.
-pub fn say_start(cluster_name: &str, directory: &Path) {
+pub fn say_start(cluster_name: &str, directory: &Path, format: Format) {
     let name = match cluster_name == Settings::default().cluster_name {
         true => String::new(),
         false => format!(" --cluster-name {cluster_name}"),
     };
-    say!(
+    format.remark(format_args!(
         "start it with `flotilla serve --data-dir {}{name}`, and other nodes with --join",
         directory.display()
-    );
+    ));
 }
 
 /// Shows the number of keys while `run` works.

@@ -347,14 +347,13 @@ fn print_next_steps(args: &DemoArgs, nodes: &[RunningNode]) {
     let (Some(first), Some(last)) = (nodes.first(), nodes.last()) else { return };
     let program = std::env::current_exe()
         .map_or_else(|_| "flotilla".to_owned(), |path| path.display().to_string());
-    let admins: Vec<String> = nodes.iter().map(|node| node.admin_address().to_string()).collect();
     say!("Next, in another terminal (any node takes any key):");
     say!("  redis-cli -p {} set greeting hello", first.resp_address().port());
     say!("  redis-cli -p {} get greeting", last.resp_address().port());
     say!("  redis-cli -p {} get {}", last.resp_address().port(), data::key_text(0));
     say!("  curl -s http://{}/status", first.admin_address());
     say!("  curl -s http://{}/metrics | grep ^flotilla_shards", first.admin_address());
-    say!("  {program} status --admin-addr {}", admins.join(","));
+    say!("  {program} status --admin-addr {}", first.admin_address());
     say!("  {program} shard list --admin-addr {}", first.admin_address());
     say!("  {program} placement plan --admin-addr {}", first.admin_address());
     say!("  redis-benchmark -p {} -t set,get -c 64 -n 100000", first.resp_address().port());

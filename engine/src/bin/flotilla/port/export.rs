@@ -23,7 +23,7 @@ use super::pipeline::Pipeline;
 use super::progress::{keys, progress};
 use crate::backup::words::say_missing;
 use crate::client::{Reply, encode};
-use crate::data::{Target, db_number, parts_of};
+use crate::data::{Target, TargetArgs, db_number, parts_of};
 use crate::secret::SecretArgs;
 use crate::streams;
 
@@ -42,7 +42,7 @@ const OUT_BYTES: usize = 256 << 10;
 #[derive(Debug, Args)]
 pub struct ExportArgs {
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 
     /// Only keys with this prefix, with \xNN escapes.
     #[arg(long, value_name = "PREFIX", default_value = "")]
@@ -206,11 +206,11 @@ fn write_databases(
 ) -> Result<(), Broken> {
     let databases = match args.db {
         Some(db) => vec![db],
-        None => databases(&args.target)?,
+        None => databases(args.target.find()?)?,
     };
     let mut missing = Vec::new();
     for db in databases {
-        let mut pipeline = Pipeline::connect(&args.target, db)?;
+        let mut pipeline = Pipeline::connect(args.target.find()?, db)?;
         let end = range.end.as_deref().unwrap_or_default();
         let mut next = after(&missing, db, range.start.to_vec());
         while let Some(start) = next {

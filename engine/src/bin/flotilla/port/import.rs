@@ -18,7 +18,8 @@ use super::line::Row;
 use super::redis::{Redis, RedisArgs};
 use super::selection::Selection;
 use super::writer::{Refused, WriteOptions, Writer};
-use crate::data::{Target, db_number};
+use crate::data::{TargetArgs, db_number};
+use crate::output::Format;
 use crate::secret::SecretArgs;
 use crate::streams::is_stdin;
 
@@ -41,7 +42,7 @@ const BAD_LINES_MAX: u64 = 20;
 #[derive(Debug, Args)]
 pub struct ImportArgs {
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 
     /// Only keys with this prefix, with \xNN escapes.
     #[arg(long, value_name = "PREFIX", default_value = "")]
@@ -69,6 +70,9 @@ pub struct ImportArgs {
     #[command(flatten)]
     redis: RedisArgs,
 
+    #[command(flatten)]
+    format: Format,
+
     /// The file to read; `-` or nothing for standard input.
     #[arg(value_name = "FILE", conflicts_with = "redis")]
     file: Option<PathBuf>,
@@ -82,22 +86,23 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         if_absent: args.if_absent,
         is_dry_run: args.dry_run,
     };
+    let target = args.target.find()?;
+    args.target.announce()?;
     let totals = if args.redis.is_given() {
         let prefix = parse_key(&args.prefix).map_err(Failure::usage)?;
-        let source = Redis::find(&args.redis, &args.target, &options)?;
-        let mut writer = Writer::connect(&args.target, options)?;
+        let source = Redis::find(&args.redis, target, &options)?;
+        let mut writer = Writer::connect(target, options)?;
         source.copy(&prefix, &mut writer)?;
         writer.finish()
     } else {
         let selection = Selection::new(&args.prefix, None)?;
         args.secret.apply()?;
         let (name, lines) = open(args.file.as_deref())?;
-        let mut writer = Writer::connect(&args.target, options)?;
+        let mut writer = Writer::connect(target, options)?;
         import_lines(&name, lines, &selection, &mut writer)?;
         writer.finish()
     };
-    say!("{totals}");
-    Ok(())
+    args.format.print(&totals.json(), || say!("{totals}"))
 }
 
 /// Opens the file, and returns its name for messages.

@@ -21,5 +21,6 @@ mod writer;
 pub use export::{ExportArgs, export};
 pub use import::{ImportArgs, import};
 pub use line::Row;
+pub use pipeline::Pipeline;
 pub use selection::Selection;
 pub use writer::into_databases;

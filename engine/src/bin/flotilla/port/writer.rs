@@ -240,6 +240,15 @@ pub struct Totals {
     left_out: BTreeMap<String, u64>,
 }
 
+impl Totals {
+    pub fn json(&self) -> serde_json::Value {
+        serde_json::json!({
+            "keys": self.written.values().sum::<u64>(), "databases": self.written,
+            "left_out": self.left_out, "dry_run": self.is_dry_run,
+        })
+    }
+}
+
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let written = keys(self.written.values().sum());

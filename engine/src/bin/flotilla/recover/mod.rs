@@ -8,13 +8,17 @@ use clap::Args;
 use flotilla::backup::{RestoreOptions, Source, Survivor, recover};
 use flotilla::server::admin::recover::RecoverOrder;
 use flotilla::server::process::{Failure, complain};
-use flotilla::settings::typed::Addresses;
-use flotilla::settings::{ADMIN_PORT, check_cluster_name};
+use flotilla::settings::check_cluster_name;
+use flotilla::splits::escape_range;
+use serde_json::json;
 
+use crate::backup::restored_json;
 use crate::backup::words::{
-    failed, keys, say_damage, say_missing, say_newest_write, say_start, when_interrupted,
+    failed, keys, say_damage, say_missing, say_newest_write, say_start, time, when_interrupted,
     with_progress,
 };
+use crate::context::destination::AdminAddr;
+use crate::output::Format;
 
 /// Go on with what is left when most copies of some shards are lost for good. If most are left, use `flotilla node
 /// replace` instead.
@@ -47,9 +51,8 @@ pub struct RecoverArgs {
     #[arg(long, requires = "apply")]
     begin_empty: bool,
 
-    /// With --lost: the admin address of another node. The first that answers is asked.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7201")]
-    admin_addr: Vec<Addresses<ADMIN_PORT>>,
+    #[command(flatten)]
+    admin: AdminAddr,
 
     /// With --data-dir: go on without the shards that have no usable copy here. The command names their keys, and ends
     /// with exit code 3.
@@ -63,6 +66,9 @@ pub struct RecoverArgs {
     /// With --data-dir: another name for the new cluster.
     #[arg(long, value_name = "NAME")]
     cluster_name: Option<String>,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 impl RecoverArgs {
@@ -95,7 +101,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let (Some(data_dir), Some(into)) = (&args.data_dir, &args.into) else {
         let (apply, begin_empty) = (args.apply, args.begin_empty);
         let order = RecoverOrder { lost: args.lost.clone(), apply, begin_empty };
-        return running::run(&order, &args.admin_addr);
+        return running::run(&order, args.admin.find()?, args.format);
     };
     let mut options = RestoreOptions::default();
     if let Some(name) = &args.cluster_name {
@@ -109,26 +115,33 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
         ));
     })?;
     if args.dry_run {
-        return try_out(data_dir, into);
+        return try_out(data_dir, into, args.format);
     }
     let recovered =
         with_progress(|on_progress| recover(data_dir, into, args.partial, &options, on_progress));
     let recovered = recovered?;
     let info = &recovered.info;
-    say!("recovered {} in {}", keys(info.keys), into.display());
+    let mut result = restored_json(info, info.keys);
+    result["newest_write"] = recovered.newest_write.map(time).into();
+    result["damaged"] = json!(recovered.damage);
+    args.format.print(&result, || say!("recovered {} in {}", keys(info.keys), into.display()))?;
     say_newest_write(recovered.newest_write);
     say_damage(&recovered.damage);
     say_missing(&info.missing);
-    say_start(args.cluster_name.as_ref().unwrap_or(&info.cluster_name), into);
+    say_start(args.cluster_name.as_ref().unwrap_or(&info.cluster_name), into, args.format);
     Ok(())
 }
 
-fn try_out(data_dir: &Path, into: &Path) -> Result<(), Failure> {
+fn try_out(data_dir: &Path, into: &Path, format: Format) -> Result<(), Failure> {
     let survivor = Survivor::open(data_dir, into, true);
     let survivor = survivor.map_err(|error| failed(&error))?;
     let source = survivor.take_cut().map_err(|error| failed(&error))?;
-    let count = source.shards().iter().map(|shard| shard.keys_estimate).sum();
-    say!("{} has about {}", data_dir.display(), keys(count));
+    let count: u64 = source.shards().iter().map(|shard| shard.keys_estimate).sum();
+    let result = json!({
+        "keys_estimate": count, "newest_write": survivor.newest_write().map(time), "damaged": survivor.damage(),
+        "missing": source.missing().iter().map(escape_range).collect::<Vec<_>>(),
+    });
+    format.print(&result, || say!("{} has about {}", data_dir.display(), keys(count)))?;
     say_newest_write(survivor.newest_write());
     say_damage(&survivor.damage());
     say_missing(source.missing());

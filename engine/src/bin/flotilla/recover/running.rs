@@ -5,10 +5,10 @@ use std::time::{Duration, Instant, SystemTime};
 use flotilla::server::admin::post;
 use flotilla::server::admin::recover::{FateView, LeftView, LogView, RecoverOrder, RecoverView};
 use flotilla::server::process::{Failure, complain};
-use flotilla::settings::ADMIN_PORT;
-use flotilla::settings::typed::Addresses;
 
 use crate::backup::words::{say_lost, time};
+use crate::context::destination::Destination;
+use crate::output::Format;
 use crate::tables;
 
 /// Longer than a node takes at most.
@@ -19,11 +19,20 @@ const OPENED_MAX: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Shows what becomes of each shard, or carries it out.
-pub fn run(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<(), Failure> {
+pub fn run(order: &RecoverOrder, destination: &Destination, format: Format) -> Result<(), Failure> {
     if order.apply {
+        destination.announce();
         complain(format_args!("waiting until the lost nodes have been silent for ten seconds"));
     }
-    let view = ask(order, addresses)?;
+    let view = ask(order, &destination.addresses)?;
+    let is_lost = |shard: &&LeftView| matches!(shard.fate, FateView::Lost | FateView::Unusable);
+    let gone = view.shards.iter().filter(|shard| shard.group > 0).filter(is_lost).count();
+    say_lost(gone + view.unowned.len());
+    format.print(&view, || show(&view, order, gone))
+}
+
+/// `gone` is the number of shards without a usable copy.
+fn show(view: &RecoverView, order: &RecoverOrder, gone: usize) {
     let mut table = tables::table(&["#shard", "first key", "had copies on", "left: log up to", ""]);
     for shard in &view.shards {
         let first = match shard.group {
@@ -40,9 +49,7 @@ pub fn run(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<
         ]);
     }
     say!("{table}");
-    say!("{}", summary(&view, order));
-    let is_lost = |shard: &&LeftView| matches!(shard.fate, FateView::Lost | FateView::Unusable);
-    let gone = view.shards.iter().filter(|shard| shard.group > 0).filter(is_lost).count();
+    say!("{}", summary(view, order));
     if gone > 0 && !order.begin_empty {
         say!(
             "Shards without a usable copy stay unavailable: {gone}. With --apply --begin-empty they begin empty; their \
@@ -64,11 +71,9 @@ pub fn run(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<
         };
         say!("No shard is left for the keys from {keys}. {fate}");
     }
-    say_lost(gone + view.unowned.len());
-    Ok(())
 }
 
-fn ask(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<RecoverView, Failure> {
+fn ask(order: &RecoverOrder, addresses: &[String]) -> Result<RecoverView, Failure> {
     let body = serde_json::to_string(order).map_err(Failure::runtime)?;
     let (mut silent, until) = (Vec::new(), Instant::now() + OPENED_MAX);
     // A node that was just started does not know at once who may give orders.
@@ -80,7 +85,7 @@ fn ask(order: &RecoverOrder, addresses: &[Addresses<ADMIN_PORT>]) -> Result<Reco
             response => break response,
         }
     };
-    for address in addresses.iter().flat_map(|listed| &listed.0) {
+    for address in addresses {
         let response = match ask(address) {
             Ok(response) => response,
             Err(error) => {

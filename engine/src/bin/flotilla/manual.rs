@@ -1,0 +1,50 @@
+//! `flotilla completions` and `flotilla man`: made from the definition of the command line, so they match its help.
+
+use std::io::{ErrorKind, Write};
+use std::path::PathBuf;
+
+use clap::{Args, Command};
+use clap_complete::Shell;
+use flotilla::server::process::Failure;
+
+/// Print the script with which a shell completes commands and flags.
+///
+/// For bash, put `source <(flotilla completions bash)` into ~/.bashrc.
+#[derive(Debug, Args)]
+pub struct CompletionsArgs {
+    /// The shell.
+    #[arg(value_enum)]
+    shell: Shell,
+}
+
+/// Write a manual page for each command.
+#[derive(Debug, Args)]
+pub struct ManArgs {
+    /// The folder for flotilla.1, flotilla-status.1 and the others; it is created if necessary.
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+}
+
+/// Runs `flotilla completions`.
+pub fn completions(args: &CompletionsArgs, mut command: Command) -> Result<(), Failure> {
+    // The generator panics if it cannot write.
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut command, "flotilla", &mut script);
+    let mut out = std::io::stdout().lock();
+    match out.write_all(&script).and_then(|()| out.flush()) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            Err(Failure::runtime(format!("cannot write the script: {error}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Runs `flotilla man`.
+pub fn man(args: &ManArgs, command: Command) -> Result<(), Failure> {
+    let folder = &args.out;
+    let written =
+        std::fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(command, folder));
+    written.map_err(|error| {
+        Failure::runtime(format!("cannot write the pages into {}: {error}", folder.display()))
+    })
+}

@@ -1,0 +1,273 @@
+//! The reports of all nodes of a cluster: from the named nodes themselves, and through them from the others.
+//!
+//! Invariants:
+//!
+//! * A named node is always asked directly, and one that does not respond is a problem whatever others say.
+//! * A member without a report is a problem too, unless it has left the cluster, or was drained and stopped. Only where
+//!   no named node is of a release that can ask it, the verdict rests on the others, and the output says so.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use flotilla::server::admin::cluster::Gathered;
+use flotilla::server::admin::health::NodeReport;
+use flotilla::server::admin::{Verdict, get};
+use flotilla::server::process::Failure;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+/// The reports of the nodes, and the errors of those without one.
+pub struct NodeReports<'a> {
+    /// Those of the named nodes come first.
+    pub reports: Vec<NodeReport>,
+    /// Named addresses without a report, and why.
+    pub unreachable: Vec<(&'a String, String)>,
+    /// Members without a report, and why.
+    pub silent: BTreeMap<u64, String>,
+    /// Running members that no named node can ask, because of its release.
+    pub unasked: Vec<u64>,
+    pub verdict: Verdict,
+}
+
+impl NodeReports<'_> {
+    pub fn is_healthy(&self) -> bool {
+        self.unreachable.is_empty() && self.silent.is_empty() && self.verdict.is_healthy()
+    }
+
+    /// A line for each node without a report.
+    pub fn say_absent(&self) {
+        for (address, reason) in &self.unreachable {
+            say!("no answer from {address}: {reason}");
+        }
+        for (node, reason) in &self.silent {
+            say!("no report from node {node}: {reason}");
+        }
+        for node in &self.unasked {
+            say!(
+                "node {node} was not asked: nodes of earlier releases ask no others, so name its admin address too"
+            );
+        }
+    }
+
+    /// Adds the nodes without a report to a result.
+    pub fn add_absent(&self, result: &mut Value) {
+        let unreachable = self.unreachable.iter();
+        result["unreachable"] = unreachable
+            .map(|(address, reason)| json!({ "admin_addr": address, "reason": reason }))
+            .collect();
+        let silent = self.silent.iter();
+        result["silent"] =
+            silent.map(|(node, reason)| json!({ "node_id": node, "reason": reason })).collect();
+        result["unasked_nodes"] = json!(self.unasked);
+    }
+}
+
+/// Queries these nodes, and through them the others. Fails if they belong to different clusters.
+pub fn ask_all(addresses: &[String], timeout: Duration) -> Result<NodeReports<'_>, Failure> {
+    let (mut reports, mut answered, mut unreachable) = (Vec::new(), Vec::new(), Vec::new());
+    for address in addresses {
+        match ask::<NodeReport>(address, "/status", timeout) {
+            Ok(report) => {
+                reports.push(report);
+                answered.push(address);
+            }
+            Err(unanswered) => unreachable.push((address, unanswered.reason)),
+        }
+    }
+    let reasons = add_others(&mut reports, |at| ask(answered[at], "/cluster/status", timeout));
+    if let Some(other) = reports.iter().find(|one| one.view.cluster != reports[0].view.cluster) {
+        return Err(Failure::usage(format!(
+            "the nodes belong to different clusters: {} and {}",
+            reports[0].view.cluster, other.view.cluster
+        )));
+    }
+    Ok(judge(reports, unreachable, reasons))
+}
+
+/// Why members have no report; `None`: only nodes of earlier releases were to ask it.
+type Reasons = BTreeMap<u64, Option<String>>;
+
+/// Lets the node of each report ask the others, if it is connected to one that has no report yet.
+fn add_others(
+    reports: &mut Vec<NodeReport>,
+    mut gather: impl FnMut(usize) -> Result<Gathered<NodeReport>, Unanswered>,
+) -> Reasons {
+    let mut reasons = Reasons::new();
+    for at in 0..reports.len() {
+        let wanted = unreported(reports, &reports[at..=at]);
+        if wanted.is_empty() {
+            continue;
+        }
+        match gather(at) {
+            Ok(gathered) => {
+                for answer in gathered.answers {
+                    if !has_report(reports, answer.body.view.node_id) {
+                        reports.push(answer.body);
+                    }
+                }
+                reasons.extend(gathered.silent.into_iter().map(|it| (it.node_id, Some(it.reason))));
+            }
+            Err(unanswered) if unanswered.is_unknown => {
+                wanted.into_iter().for_each(|node| _ = reasons.entry(node).or_default());
+            }
+            Err(Unanswered { reason, .. }) => {
+                let reason = format!("node {} cannot ask it: {reason}", reports[at].view.node_id);
+                reasons.extend(wanted.into_iter().map(|node| (node, Some(reason.clone()))));
+            }
+        }
+    }
+    reasons
+}
+
+fn judge(
+    reports: Vec<NodeReport>,
+    unreachable: Vec<(&String, String)>,
+    mut reasons: Reasons,
+) -> NodeReports<'_> {
+    let verdict = Verdict::of(&reports);
+    // The verdict misses no node that has left, or was drained and stopped.
+    let missing = verdict.missing_nodes.iter().filter(|node| !has_report(&reports, **node));
+    let mut absent = unreported(&reports, &reports);
+    absent.extend(missing);
+    let (mut silent, mut unasked) = (BTreeMap::new(), Vec::new());
+    for node in absent {
+        match reasons.remove(&node) {
+            Some(None) => unasked.push(node),
+            reason => {
+                silent.insert(node, reason.flatten().unwrap_or_else(|| "not connected".to_owned()));
+            }
+        }
+    }
+    NodeReports { reports, unreachable, silent, unasked, verdict }
+}
+
+fn has_report(reports: &[NodeReport], node: u64) -> bool {
+    reports.iter().any(|report| report.view.node_id == node)
+}
+
+/// The members without a report to which one of `witnesses` is connected.
+pub fn unreported(reports: &[NodeReport], witnesses: &[NodeReport]) -> BTreeSet<u64> {
+    let has_left = |node: &u64| reports.iter().any(|report| report.view.left.contains(node));
+    let peers = witnesses.iter().flat_map(|report| &report.view.nodes);
+    let connected = peers.filter(|peer| peer.connected).map(|peer| peer.node_id);
+    connected.filter(|node| !has_report(reports, *node) && !has_left(node)).collect()
+}
+
+/// Why a node gave no response that can be used.
+pub struct Unanswered {
+    pub reason: String,
+    /// Its release lacks the path.
+    pub is_unknown: bool,
+}
+
+/// The response of a node at `path`.
+pub fn ask<T: DeserializeOwned>(
+    address: &str,
+    path: &str,
+    timeout: Duration,
+) -> Result<T, Unanswered> {
+    let failed = |reason| Unanswered { reason, is_unknown: false };
+    let response = get(address, path, timeout).map_err(|error| match error.kind() {
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => {
+            failed(format!("no response within {}", humantime::format_duration(timeout)))
+        }
+        _ => failed(error.to_string()),
+    })?;
+    if response.code != 200 {
+        return Err(Unanswered { reason: response.refusal(), is_unknown: response.code == 404 });
+    }
+    serde_json::from_slice(&response.body)
+        .map_err(|error| failed(format!("the response is not a status: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The report of one of the nodes 1 to 3, which hold a shard, with `fourth` as what it knows of node 4.
+    fn report(node: u64, fourth: &Value) -> Value {
+        let mut nodes: Vec<Value> =
+            (1..=3).map(|node| json!({ "node_id": node, "connected": true })).collect();
+        nodes.extend(Some(fourth.clone()).filter(|fourth| !fourth.is_null()));
+        let left: &[u64] = if fourth["state"] == "lost" { &[4] } else { &[] };
+        json!({
+            "node_id": node, "cluster": "a", "nodes": nodes, "left": left, "health": {},
+            "placement": [{ "group": 1, "nodes": [1, 2, 3] }],
+            "shards": [{
+                "group": 1, "start": "", "end": "", "epoch": { "version": 1, "conf_version": 1 },
+                "role": if node == 1 { "leader" } else { "follower" }, "leader": 1, "term": 1,
+                "last_index": 1, "commit_index": 1, "applied_index": 1, "keys_estimate": 0,
+            }],
+        })
+    }
+
+    /// What a named node responds at `/cluster/status`.
+    #[derive(Clone, Copy)]
+    enum Relay {
+        Reaches(&'static [u64]),
+        IsOld,
+        Fails,
+    }
+
+    fn asked(named: &[(u64, Relay)], fourth: &Value) -> NodeReports<'static> {
+        let own = named.iter().map(|(node, _)| serde_json::from_value(report(*node, fourth)));
+        let mut reports = own.collect::<Result<_, _>>().expect("reports");
+        let reasons = add_others(&mut reports, |at| {
+            let relay = named[at].1;
+            let Relay::Reaches(reached) = relay else {
+                let is_unknown = matches!(relay, Relay::IsOld);
+                return Err(Unanswered { reason: "timeout".to_owned(), is_unknown });
+            };
+            let answer = |node: &u64| json!({ "node_id": node, "body": report(*node, fourth) });
+            let silent = (1..=4).filter(|node| !reached.contains(node));
+            let silent: Vec<_> =
+                silent.map(|it| json!({ "node_id": it, "reason": "old" })).collect();
+            let answers: Vec<_> = reached.iter().map(answer).collect();
+            let gathered = json!({ "answers": answers, "silent": silent });
+            Ok(serde_json::from_value(gathered).expect("answers"))
+        });
+        judge(reports, Vec::new(), reasons)
+    }
+
+    #[test]
+    fn a_running_node_without_a_report_is_not_healthy() {
+        let all = asked(&[(2, Relay::Reaches(&[1, 2, 3]))], &Value::Null);
+        let nodes: Vec<u64> = all.reports.iter().map(|report| report.view.node_id).collect();
+        assert!(all.is_healthy() && nodes == [2, 1, 3], "{nodes:?}");
+        for named in [
+            &[(1, Relay::Reaches(&[1, 2]))][..],
+            &[(1, Relay::Fails)],
+            &[(1, Relay::Reaches(&[1])), (2, Relay::IsOld)],
+            &[(2, Relay::IsOld), (1, Relay::Reaches(&[1]))],
+        ] {
+            let asked = asked(named, &Value::Null);
+            assert!(asked.verdict.is_healthy() && !asked.is_healthy());
+            assert!(asked.silent.contains_key(&3));
+        }
+    }
+
+    #[test]
+    fn nodes_of_earlier_releases_count_by_their_own_addresses() {
+        let mixed = asked(&[(1, Relay::Reaches(&[1, 2])), (3, Relay::IsOld)], &Value::Null);
+        assert!(mixed.is_healthy() && mixed.unasked.is_empty());
+        let one = asked(&[(3, Relay::IsOld)], &Value::Null);
+        assert!(one.is_healthy() && one.unasked == [1, 2]);
+    }
+
+    #[test]
+    fn only_nodes_that_have_left_or_were_drained_may_be_silent() {
+        for (state, connected, is_healthy) in [
+            (json!("lost"), false, true),
+            (json!("draining"), false, true),
+            (json!("draining"), true, false),
+            (json!("joining"), true, false),
+            (Value::Null, false, false),
+        ] {
+            let fourth = json!({ "node_id": 4, "connected": connected, "state": state });
+            let asked = asked(&[(1, Relay::Reaches(&[1, 2, 3]))], &fourth);
+            assert_eq!(asked.is_healthy(), is_healthy, "{fourth}");
+            assert_eq!(asked.silent.is_empty(), is_healthy, "{fourth}");
+        }
+    }
+}

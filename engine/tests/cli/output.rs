@@ -36,7 +36,7 @@ fn each_result_is_one_value_of_json() {
         ("backup restore whole --data-dir new", "/keys", json!(2)),
         ("shard split --at b", "/shards/1/start", json!("b")),
         ("node copies 1", "/copies", json!(1)),
-        ("upgrade hold", "/nodes/0/held", json!(true)),
+        ("upgrade finish", "/nodes/0/held", json!(false)),
         ("acl users", "", json!(["default"])),
         ("cert ca", "/0/file", json!("certs/ca.crt")),
         ("cert client ann --out ann", "/0/names/0", json!("flotilla://flotilla/user/ann")),

@@ -11,12 +11,12 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::Args;
-use flotilla::server::resp::DATABASES;
 use flotilla::settings::{RESP_PORT, typed};
 use flotilla::splits::{SplitError, escape_key, parse_key};
 
 use crate::client::{Client, ClientError, Reply};
 use crate::context::destination::{Destination, Port};
+use crate::databases::db_number;
 use crate::output::Format;
 use crate::port::Row;
 use flotilla::server::process::Failure;
@@ -150,19 +150,6 @@ pub struct ScanArgs {
 
 fn resp_address(text: &str) -> Result<String, String> {
     typed::address(text, RESP_PORT)
-}
-
-/// Parses the number of a database.
-pub fn db_number(text: &str) -> Result<u8, String> {
-    check_db(text.trim().parse().map_err(|_| "write a number, from 0 to 15".to_owned())?)
-}
-
-/// The number, if there is such a database.
-pub fn check_db(number: u32) -> Result<u8, String> {
-    let known = u8::try_from(number).ok().filter(|number| *number < DATABASES);
-    let last = DATABASES - 1;
-    known
-        .ok_or_else(|| format!("there is no database {number}: Flotilla has databases 0 to {last}"))
 }
 
 /// A plain number is in seconds, as in Redis; otherwise a time with its unit, up to months.

@@ -20,6 +20,7 @@ mod client;
 mod config;
 mod context;
 mod data;
+mod databases;
 mod delete;
 mod demo;
 mod diagnosis;

@@ -83,14 +83,8 @@ pub fn run(args: &StatusArgs) -> Result<(), Failure> {
         && !reports.is_healthy()
     {
         let wait = humantime::format_duration(wait);
-        let advice = match verdict.is_healthy() && reports.unreachable.is_empty() {
-            true => {
-                ". If a node without a report runs an earlier release, name its admin address too"
-            }
-            false => "",
-        };
         return Err(Failure::runtime(format!(
-            "not healthy after {wait}: do not stop another node{advice}"
+            "not healthy after {wait}: do not stop another node"
         )));
     }
     Ok(())

@@ -19,15 +19,17 @@ use flotilla::server::admin::backup::{RemoteSource, disk_of};
 use flotilla::server::process::{Failure, complain};
 use flotilla::server::resp::split_stored_key;
 use flotilla::settings::{Size, typed};
-use flotilla::splits::{escape_range, parse_key};
+use flotilla::splits::parse_key;
 use flotilla::{Entry, KeyRange};
 use indicatif::{HumanBytes, HumanCount};
 use serde_json::json;
 
 use self::restore::RestoreArgs;
-use self::words::{failed, keys, progress, say_damage, say_missing, say_newest_write, time};
+use self::words::{
+    failed, info_json, keys, progress, say_damage, say_missing, say_newest_write, time,
+};
 use crate::context::destination::AdminAddr;
-use crate::data::db_number;
+use crate::databases::db_number;
 use crate::output::{Format, print_json};
 use crate::port::{Row, Selection};
 use crate::secret::SecretArgs;
@@ -489,21 +491,4 @@ fn file_json(file: &BackupFile) -> serde_json::Value {
     view["file"] = file.path.to_string_lossy().into();
     view["file_bytes"] = file.file_bytes.into();
     view
-}
-
-/// A backup of which `keys` were restored.
-pub fn restored_json(info: &BackupInfo, keys: u64) -> serde_json::Value {
-    let mut view = info_json(info);
-    view["keys"] = keys.into();
-    view
-}
-
-fn info_json(info: &BackupInfo) -> serde_json::Value {
-    json!({
-        "id": format!("{:016x}", info.id), "base": info.base.map(|base| format!("{base:016x}")),
-        "cluster_name": info.cluster_name, "cluster_id": format!("{:016x}", info.cluster_id),
-        "created": time(info.created), "shards": info.shards,
-        "keys": (info.keys > 0).then_some(info.keys), "error": null,
-        "missing": info.missing.iter().map(escape_range).collect::<Vec<_>>(),
-    })
 }

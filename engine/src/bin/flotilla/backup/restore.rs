@@ -18,10 +18,11 @@ use flotilla::splits::{check_splits, even_splits, parse_key};
 use serde_json::json;
 
 use super::database::{OneDatabase, databases_in};
-use super::restored_json;
-use super::words::{failed, keys, say_missing, say_start, time, when_interrupted, with_progress};
+use super::words::{
+    failed, keys, restored_json, say_missing, say_start, time, when_interrupted, with_progress,
+};
 use crate::context::destination::{AdminAddr, Origin};
-use crate::data::db_number;
+use crate::databases::db_number;
 use crate::output::Format;
 use crate::port::into_databases;
 use crate::secret::SecretArgs;

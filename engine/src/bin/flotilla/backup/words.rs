@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use flotilla::KeyRange;
-use flotilla::backup::{BackupError, Progress};
+use flotilla::backup::{BackupError, BackupInfo, Progress};
 use flotilla::server::process::{Failure, complain};
 use flotilla::server::resp::{DATABASES, split_stored_key};
 use flotilla::settings::Settings;
 use flotilla::splits::escape_range;
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::output::Format;
@@ -112,6 +113,24 @@ pub fn with_progress<T>(
     let restored = run(&mut |progress| bar.set_position(progress.keys));
     bar.finish_and_clear();
     restored.map_err(|error| failed(&error))
+}
+
+/// A backup of which `keys` were restored.
+pub fn restored_json(info: &BackupInfo, keys: u64) -> serde_json::Value {
+    let mut view = info_json(info);
+    view["keys"] = keys.into();
+    view
+}
+
+/// A backup as `-o json` prints it.
+pub fn info_json(info: &BackupInfo) -> serde_json::Value {
+    json!({
+        "id": format!("{:016x}", info.id), "base": info.base.map(|base| format!("{base:016x}")),
+        "cluster_name": info.cluster_name, "cluster_id": format!("{:016x}", info.cluster_id),
+        "created": time(info.created), "shards": info.shards,
+        "keys": (info.keys > 0).then_some(info.keys), "error": null,
+        "missing": info.missing.iter().map(escape_range).collect::<Vec<_>>(),
+    })
 }
 
 /// A moment, as all outputs write it.

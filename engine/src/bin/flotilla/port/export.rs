@@ -23,7 +23,8 @@ use super::pipeline::Pipeline;
 use super::progress::{keys, progress};
 use crate::backup::words::say_missing;
 use crate::client::{Reply, encode};
-use crate::data::{Target, TargetArgs, db_number, parts_of};
+use crate::data::{Target, TargetArgs, parts_of};
+use crate::databases::db_number;
 use crate::secret::SecretArgs;
 use crate::streams;
 

@@ -18,7 +18,7 @@ use flotilla::server::resp::split_stored_key;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::data::check_db;
+use crate::databases::check_db;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 

@@ -12,10 +12,9 @@ use flotilla::settings::check_cluster_name;
 use flotilla::splits::escape_range;
 use serde_json::json;
 
-use crate::backup::restored_json;
 use crate::backup::words::{
-    failed, keys, say_damage, say_missing, say_newest_write, say_start, time, when_interrupted,
-    with_progress,
+    failed, keys, restored_json, say_damage, say_missing, say_newest_write, say_start, time,
+    when_interrupted, with_progress,
 };
 use crate::context::destination::AdminAddr;
 use crate::output::Format;

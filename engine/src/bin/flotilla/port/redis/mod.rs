@@ -21,7 +21,8 @@ use flotilla::settings::typed;
 
 use self::server::{Server, is_flotilla};
 use super::writer::{WriteOptions, Writer};
-use crate::data::{Target, check_db};
+use crate::data::Target;
+use crate::databases::check_db;
 
 /// The port of a Redis.
 const REDIS_PORT: u16 = 6379;

@@ -6,6 +6,7 @@ mod clients;
 mod cluster;
 mod contexts;
 mod data;
+mod diagnosis;
 mod logs;
 mod manual;
 pub mod metrics;

@@ -76,6 +76,15 @@ fn a_hot_key_and_its_client_are_named_by_a_node_that_has_neither() {
             let causes = ["The key hot is hot", "The client flood at 127.0.0.1:", "to node 2."];
             await_answer(&nodes[2], "explain", &causes);
             await_answer(&nodes[2], "top", &["Healthy", "polite", "A write takes"]);
+            let is_busiest = |node: &Node| {
+                let metrics = String::from_utf8(node.get("/metrics").body).unwrap();
+                metrics.contains("\nflotilla_busiest_shard_keys_per_second{shard=\"2\"} ")
+            };
+            let deadline = Instant::now() + TIMEOUT;
+            while !nodes.iter().any(is_busiest) {
+                assert!(Instant::now() < deadline, "no node has measured the hot shard");
+                std::thread::park_timeout(Duration::from_millis(200));
+            }
             let place = "holds the keys from @\\x00 to before \\x80\\x00";
             await_answer(&nodes[2], "explain key hot", &[place, "Its hottest key, hot, has"]);
         });

@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+/// The only metric with a label for shards. An idle node has no series of it.
+const BUSIEST: &str = "flotilla_busiest_shard_keys_per_second";
+
 /// Name and type of every metric in a Prometheus text, in order.
 pub fn types(text: &str) -> BTreeMap<String, String> {
     text.lines()
@@ -36,7 +39,9 @@ pub fn check_names(text: &str) {
             assert!(words.contains(&"seconds"), "{name}: a time without its unit");
         }
     }
-    for line in text.lines().filter(|line| !line.starts_with('#')) {
+    let (busiest, others): (Vec<_>, Vec<_>) = text.lines().partition(|it| it.starts_with(BUSIEST));
+    assert!(busiest.len() <= 10, "{busiest:?}");
+    for line in others.into_iter().filter(|line| !line.starts_with('#')) {
         for label in ["shard=", "group=", "key=", "region="] {
             for before in ["{", ","] {
                 assert!(!line.contains(&format!("{before}{label}")), "a label per shard: {line}");
@@ -58,7 +63,9 @@ pub fn check_list(text: &str) {
             Some((name.to_owned(), rest.split_once(" |")?.0.to_owned()))
         })
         .collect();
-    assert_eq!(listed, types(text), "docs/metrics.md against /metrics");
+    let mut served = types(text);
+    served.entry(BUSIEST.to_owned()).or_insert_with(|| "gauge".to_owned());
+    assert_eq!(listed, served, "docs/metrics.md against /metrics");
 }
 
 /// Fails unless `text`, from a fresh node, has every series that an alert rule uses: `increase()`

@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
 use flotilla_engine::host::Host;
+use flotilla_router::admin_questions::Silence;
 use flotilla_router::questions::AdminAnswers;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -62,6 +63,9 @@ pub struct SilentNode {
     pub node_id: u64,
     /// Why.
     pub reason: String,
+    /// It runs, but its release does not know such questions.
+    #[serde(default)]
+    pub is_earlier_release: bool,
 }
 
 /// What a node is asked about.
@@ -121,10 +125,15 @@ impl Asker {
             let mut gathered = Gathered { answers: Vec::new(), silent: Vec::new() };
             for (node, answer) in [own].into_iter().chain(others) {
                 let invalid = |error| format!("its answer is invalid: {error}");
+                let is_earlier_release = answer == Err(Silence::EarlierRelease);
                 let answer = answer.map_err(|silence| silence.to_string());
                 match answer.and_then(|json| serde_json::from_slice(&json).map_err(invalid)) {
                     Ok(body) => gathered.answers.push(NodeAnswer { node_id: node.0, body }),
-                    Err(reason) => gathered.silent.push(SilentNode { node_id: node.0, reason }),
+                    Err(reason) => gathered.silent.push(SilentNode {
+                        node_id: node.0,
+                        reason,
+                        is_earlier_release,
+                    }),
                 }
             }
             gathered

@@ -4,7 +4,7 @@
 //!
 //! * A named node is always asked directly, and one that does not respond is a problem whatever others say.
 //! * A member without a report is a problem too, unless it has left the cluster, or was drained and stopped. Only where
-//!   no named node is of a release that can ask it, the verdict rests on the others, and the output says so.
+//!   an earlier release prevents the question, the verdict rests on the others, as it did then, and the output says so.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -25,7 +25,7 @@ pub struct NodeReports<'a> {
     pub unreachable: Vec<(&'a String, String)>,
     /// Members without a report, and why.
     pub silent: BTreeMap<u64, String>,
-    /// Running members that no named node can ask, because of its release.
+    /// Running members that no named node can ask, because of its release or theirs.
     pub unasked: Vec<u64>,
     pub verdict: Verdict,
 }
@@ -45,7 +45,7 @@ impl NodeReports<'_> {
         }
         for node in &self.unasked {
             say!(
-                "node {node} was not asked: nodes of earlier releases ask no others, so name its admin address too"
+                "node {node} was not asked: nodes of earlier releases neither ask nor answer others, so name its admin address too"
             );
         }
     }
@@ -85,7 +85,7 @@ pub fn ask_all(addresses: &[String], timeout: Duration) -> Result<NodeReports<'_
     Ok(judge(reports, unreachable, reasons))
 }
 
-/// Why members have no report; `None`: only nodes of earlier releases were to ask it.
+/// Why members have no report; `None`: its release, or that of the nodes which were to ask it, is an earlier one.
 type Reasons = BTreeMap<u64, Option<String>>;
 
 /// Lets the node of each report ask the others, if it is connected to one that has no report yet.
@@ -106,7 +106,9 @@ fn add_others(
                         reports.push(answer.body);
                     }
                 }
-                reasons.extend(gathered.silent.into_iter().map(|it| (it.node_id, Some(it.reason))));
+                reasons.extend(gathered.silent.into_iter().map(|silent| {
+                    (silent.node_id, Some(silent.reason).filter(|_| !silent.is_earlier_release))
+                }));
             }
             Err(unanswered) if unanswered.is_unknown => {
                 wanted.into_iter().for_each(|node| _ = reasons.entry(node).or_default());
@@ -206,6 +208,8 @@ mod tests {
     #[derive(Clone, Copy)]
     enum Relay {
         Reaches(&'static [u64]),
+        /// It reaches only itself, since the others are of an earlier release.
+        IsOnlyNew,
         IsOld,
         Fails,
     }
@@ -215,14 +219,18 @@ mod tests {
         let mut reports = own.collect::<Result<_, _>>().expect("reports");
         let reasons = add_others(&mut reports, |at| {
             let relay = named[at].1;
-            let Relay::Reaches(reached) = relay else {
-                let is_unknown = matches!(relay, Relay::IsOld);
-                return Err(Unanswered { reason: "timeout".to_owned(), is_unknown });
+            let (is_only_new, is_unknown) =
+                (matches!(relay, Relay::IsOnlyNew), matches!(relay, Relay::IsOld));
+            let reached = match relay {
+                Relay::Reaches(reached) => reached,
+                Relay::IsOnlyNew => std::slice::from_ref(&named[at].0),
+                _ => return Err(Unanswered { reason: "timeout".to_owned(), is_unknown }),
             };
             let answer = |node: &u64| json!({ "node_id": node, "body": report(*node, fourth) });
             let silent = (1..=4).filter(|node| !reached.contains(node));
-            let silent: Vec<_> =
-                silent.map(|it| json!({ "node_id": it, "reason": "old" })).collect();
+            let silent: Vec<_> = silent
+                .map(|it| json!({ "node_id": it, "reason": "", "is_earlier_release": is_only_new }))
+                .collect();
             let answers: Vec<_> = reached.iter().map(answer).collect();
             let gathered = json!({ "answers": answers, "silent": silent });
             Ok(serde_json::from_value(gathered).expect("answers"))
@@ -253,6 +261,9 @@ mod tests {
         assert!(mixed.is_healthy() && mixed.unasked.is_empty());
         let one = asked(&[(3, Relay::IsOld)], &Value::Null);
         assert!(one.is_healthy() && one.unasked == [1, 2]);
+        // Scripts that upgrade one node after the other have waited like this.
+        let first = asked(&[(1, Relay::IsOnlyNew)], &Value::Null);
+        assert!(first.is_healthy() && first.unasked == [2, 3]);
     }
 
     #[test]

@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 
 use crate::context::destination::AdminAddr;
 use crate::output::Format;
-pub use crate::output::Output;
 use crate::reports::{NodeReports, ask_all};
 use crate::tables;
 

@@ -8,9 +8,9 @@ use clap::Args;
 use flotilla::server::admin::diagnosis::{EVENT_KINDS, EventView, EventsView};
 use flotilla::server::process::{Failure, complain};
 
-use super::{print_line_of_json, read, time_text, warn_of};
+use super::{read, time_text, warn_of};
 use crate::order::Asked;
-use crate::status::Output;
+use crate::output::{Format, print_json};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -38,9 +38,8 @@ pub struct EventsArgs {
     #[arg(short, long)]
     follow: bool,
 
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 }
 
 impl EventsArgs {
@@ -62,12 +61,12 @@ pub fn run(args: &EventsArgs) -> Result<(), Failure> {
     view.events = seen.take_new(view.events);
     view.events.drain(..view.events.len().saturating_sub(args.last));
     warn_of(&view.silent);
-    if args.output == Output::Json && !args.follow {
-        return print_line_of_json(&view);
+    if args.format.is_json() && !args.follow {
+        return print_json(&view);
     }
     let mut has_failed = false;
     // Ends also when the reader of a pipe has left.
-    while view.events.iter().try_for_each(|event| print(event, args.output)).is_ok() && args.follow
+    while view.events.iter().try_for_each(|event| print(event, args.format)).is_ok() && args.follow
     {
         std::thread::sleep(FOLLOW_INTERVAL);
         let next = args.read();
@@ -79,10 +78,10 @@ pub fn run(args: &EventsArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-fn print(event: &EventView, output: Output) -> std::io::Result<()> {
-    let line = match output {
-        Output::Json => serde_json::to_string(event)?,
-        Output::Table => format!("{}  {:<8}  {}", time_text(event.at_ms), event.kind, event.text),
+fn print(event: &EventView, format: Format) -> std::io::Result<()> {
+    let line = match format.is_json() {
+        true => serde_json::to_string(event)?,
+        false => format!("{}  {:<8}  {}", time_text(event.at_ms), event.kind, event.text),
     };
     writeln!(std::io::stdout().lock(), "{line}")
 }

@@ -8,9 +8,9 @@ use flotilla::splits::parse_key;
 use serde_json::json;
 
 use super::slow::summary;
-use super::{ms_text, nodes_text, overview, print_line_of_json, read, steps_text, time_text};
+use super::{ms_text, nodes_text, overview, read, steps_text, time_text};
 use crate::order::Asked;
-use crate::status::Output;
+use crate::output::Format;
 
 /// Slow requests that are older say nothing about the present.
 const RECENT_MS: u64 = 60_000;
@@ -29,7 +29,10 @@ pub struct ExplainArgs {
     subject: Option<Subject>,
 
     #[command(flatten)]
-    how: How,
+    asked: Asked,
+
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, Subcommand)]
@@ -39,36 +42,26 @@ enum Subject {
         /// Its number, as `flotilla top` shows it.
         shard: u64,
         #[command(flatten)]
-        how: How,
+        asked: Asked,
     },
     /// The shard of a key.
     Key {
         /// The key, with \xNN for any byte.
         key: String,
         #[command(flatten)]
-        how: How,
+        asked: Asked,
     },
-}
-
-#[derive(Debug, Args)]
-struct How {
-    #[command(flatten)]
-    asked: Asked,
-
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
 }
 
 /// Runs `flotilla explain`.
 pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
-    let how = match &args.subject {
-        None => &args.how,
-        Some(Subject::Shard { how, .. } | Subject::Key { how, .. }) => how,
+    let asked = match &args.subject {
+        None => &args.asked,
+        Some(Subject::Shard { asked, .. } | Subject::Key { asked, .. }) => asked,
     };
-    let overview = overview(&how.asked)?;
+    let overview = overview(asked)?;
     let shard = args.subject.as_ref().map(|subject| find(&overview, subject)).transpose()?;
-    let mut slow = read::<SlowView>(&how.asked, "/slow")?.requests;
+    let mut slow = read::<SlowView>(asked, "/slow")?.requests;
     slow.retain(|it| it.at_ms + RECENT_MS >= overview.at_ms);
     slow.retain(|it| shard.is_none_or(|shard| it.shard == Some(shard.shard)));
     let mut sentences = shard.map_or_else(|| of_cluster(&overview), |it| of_shard(&overview, it));
@@ -77,19 +70,14 @@ pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
         None => "No request was slow in the last minute.".to_owned(),
     });
     if let Some(shard) = shard {
-        let mut events = read::<EventsView>(&how.asked, "/events")?.events;
+        let mut events = read::<EventsView>(asked, "/events")?.events;
         events.retain(|event| event.shard == Some(shard.shard));
         let latest = &events[events.len().saturating_sub(EVENTS_SHOWN)..];
         sentences
             .extend(latest.iter().map(|it| format!("At {} {}.", time_text(it.at_ms), it.text)));
     }
-    match how.output {
-        Output::Json => {
-            return print_line_of_json(&json!({ "shard": shard, "sentences": sentences }));
-        }
-        Output::Table => sentences.iter().for_each(|sentence| say!("{sentence}")),
-    }
-    Ok(())
+    let result = json!({ "shard": shard, "sentences": sentences });
+    args.format.print(&result, || sentences.iter().for_each(|sentence| say!("{sentence}")))
 }
 
 fn find<'o>(overview: &'o Overview, subject: &Subject) -> Result<&'o ShardOverview, Failure> {

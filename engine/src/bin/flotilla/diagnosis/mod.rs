@@ -10,7 +10,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use flotilla::server::admin::cluster::SilentNode;
 use flotilla::server::admin::diagnosis::{Overview, StepView};
 use flotilla::server::process::{Failure, complain};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::order::Asked;
@@ -22,12 +21,6 @@ fn read<T: DeserializeOwned>(asked: &Asked, path: &str) -> Result<T, Failure> {
 /// Takes a second.
 fn overview(asked: &Asked) -> Result<Overview, Failure> {
     read(asked, "/overview")
-}
-
-/// Prints one line, so that each of a series of results can be read as it comes.
-fn print_line_of_json(result: &impl Serialize) -> Result<(), Failure> {
-    say!("{}", serde_json::to_string(result).map_err(Failure::runtime)?);
-    Ok(())
 }
 
 /// Warns that a list lacks what these nodes know.

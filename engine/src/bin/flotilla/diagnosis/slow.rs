@@ -6,9 +6,9 @@ use clap::Args;
 use flotilla::server::admin::diagnosis::{SlowRequestView, SlowView, meaning_of};
 use flotilla::server::process::Failure;
 
-use super::{ms_text, print_line_of_json, read, steps_text, time_text, warn_of};
+use super::{ms_text, read, steps_text, time_text, warn_of};
 use crate::order::Asked;
-use crate::status::Output;
+use crate::output::{Format, print_json};
 use crate::tables;
 
 /// Show the latest slow requests, and the steps in which they have spent their time.
@@ -25,9 +25,8 @@ pub struct SlowArgs {
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
     last: usize,
 
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Runs `flotilla slow`.
@@ -36,8 +35,8 @@ pub fn run(args: &SlowArgs) -> Result<(), Failure> {
     view.requests.retain(|request| args.shard.is_none() || args.shard == request.shard);
     view.requests.drain(..view.requests.len().saturating_sub(args.last));
     warn_of(&view.silent);
-    if args.output == Output::Json {
-        return print_line_of_json(&view);
+    if args.format.is_json() {
+        return print_json(&view);
     }
     let Some(summary) = summary(&view.requests) else {
         say!("No slow request is recorded. A request is slow from diagnosis.slow_after on.");

@@ -9,9 +9,9 @@ use comfy_table::Table;
 use flotilla::server::admin::diagnosis::{NodeOverview, Overview, ShardOverview};
 use flotilla::server::process::Failure;
 
-use super::{ms_text, nodes_text, overview, print_line_of_json, steps_text, time_text};
+use super::{ms_text, nodes_text, overview, steps_text, time_text};
 use crate::order::Asked;
-use crate::status::Output;
+use crate::output::{Format, print_json};
 use crate::tables::table;
 
 /// Goes to the upper left corner of a terminal, and erases all.
@@ -36,16 +36,15 @@ pub struct TopArgs {
     #[arg(short = 'n', long, value_name = "N", default_value_t = 5)]
     rows: usize,
 
-    /// Output format. JSON has all shards.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Runs `flotilla top`.
 pub fn run(args: &TopArgs) -> Result<(), Failure> {
     let first = overview(&args.asked)?;
-    if args.output == Output::Json {
-        return print_line_of_json(&first);
+    if args.format.is_json() {
+        return print_json(&first);
     }
     let mut shown = screen(&first, args.rows);
     if args.once || !std::io::stdout().is_terminal() {

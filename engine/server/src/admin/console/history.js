@@ -44,7 +44,7 @@ export class History {
   /** Without `followsLast`, the time since the last sample stays empty. */
   add(overview, followsLast) {
     const { nodes, shards, waterfall } = overview;
-    const answering = new Set(nodes.filter((node) => node.answers).map((node) => node.node_id));
+    const running = new Set(nodes.filter((node) => node.runs).map((node) => node.node_id));
     // The browser's clock: the node's may differ, and a proxy may change between nodes.
     const to = Date.now();
     this.samples = this.samples.filter((sample) => sample.to > to - KEPT_MS && sample.to < to);
@@ -58,7 +58,7 @@ export class History {
       writes: column(Float32Array, (shard) => shard.writes),
       lag: column(Float32Array, (shard) => shard.lag_entries),
       // Followers name a failed leader until the election.
-      leaderless: column(Uint8Array, (shard) => !answering.has(shard.leader)),
+      leaderless: column(Uint8Array, (shard) => !running.has(shard.leader)),
       totals: {
         reads: sum(shards, (shard) => shard.reads),
         writes: sum(shards, (shard) => shard.writes),

@@ -134,7 +134,7 @@ export class Painter {
   #paintNode(node, top) {
     const { colours } = this;
     const middle = top + this.rowHeight / 2;
-    this.#write(`node ${node.node_id}`, 0, middle, { colour: node.answers ? colours.muted : colours.bad });
+    this.#write(`node ${node.node_id}`, 0, middle, { colour: node.runs ? colours.muted : colours.bad });
     for (let column = 0; column < this.columns; column += 1) {
       const shards = this.overview.shards.slice(...this.#shardsOf(column));
       const colour = this.#replicaColour(node, shards);
@@ -146,11 +146,11 @@ export class Painter {
     }
   }
 
-  #replicaColour({ node_id: id, answers }, shards) {
+  #replicaColour({ node_id: id, runs }, shards) {
     const { colours } = this;
     const held = shards.filter((shard) => shard.replicas.includes(id));
     if (held.length === 0) return colours.sunken;
-    if (!answers) return colours.silent;
+    if (!runs) return colours.silent;
     if (held.some((shard) => shard.leader === null)) return colours.bad;
     if (held.some((shard) => shard.behind.includes(id))) return colours.behind;
     const led = held.filter((shard) => shard.leader === id).length;

@@ -75,7 +75,7 @@ function showTotals(shards) {
 
 export function showShard(shard, nodes, isBusiest) {
   const replica = (id) => {
-    const isSilent = nodes.some((node) => node.node_id === id && !node.answers);
+    const isSilent = nodes.some((node) => node.node_id === id && !node.runs);
     const role = isSilent ? "silent" : id === shard.leader ? "leader" : shard.behind.includes(id) ? "behind" : "follower";
     return element("span", { class: `replica ${role}`, title: `node ${id}: ${role}` },
       id, element("span", { class: "unseen" }, ` ${role} `));
@@ -113,12 +113,12 @@ function showNodes(nodes) {
 }
 
 function nodeTone(node) {
-  if (!node.answers || node.state === "lost") return "bad";
+  if (!node.runs || node.state === "lost") return "bad";
   return node.problems.length > 0 || node.state !== "member" ? "warning" : "good";
 }
 
 function nodeState(node) {
-  const problems = node.answers ? node.problems : [["silent", ...node.problems].join(": ")];
+  const problems = node.answers ? node.problems : [[node.runs ? "no figures" : "silent", ...node.problems].join(": ")];
   const words = node.state === "member" && problems.length > 0 ? problems : [node.state, ...problems];
   return toned(nodeTone(node) !== "good" && nodeTone(node), words.join(", "));
 }

@@ -14,15 +14,12 @@ mod refused;
 #[cfg(test)]
 mod tests;
 
-pub use refused::ChangeRefused;
+pub use refused::{COPIES_MAX, ChangeRefused};
 
 use super::{ListedNode, META_GROUP, MemberState, NodeList};
 use crate::bootstrap::BootstrapRecord;
 use flotilla_shard::{GroupId, NodeId, ReplicaDescriptor, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The most voters that a shard can be given.
-pub const COPIES_MAX: u8 = 7;
 
 /// Lost nodes may have used as many versions of the list.
 const VERSIONS_SKIPPED: u64 = 1 << 32;

@@ -136,10 +136,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
             Ok(plan) => {
                 let access = self.pipeline.access(&plan);
-                self.start_or_wait(
-                    Stalled { plan, access, format, request_bytes, asked },
-                    deadline,
-                );
+                let request = Stalled { plan, access, format, request_bytes, asked };
+                self.start_or_wait(request, deadline);
             }
             Err(error) => {
                 // Some libraries do not read this error, and would wait for messages for ever.

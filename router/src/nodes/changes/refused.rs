@@ -1,8 +1,10 @@
 //! Why a change of a node list is refused, in words for operators.
 
-use super::COPIES_MAX;
 use crate::nodes::MemberState;
 use flotilla_shard::NodeId;
+
+/// The most voters that a shard can be given.
+pub const COPIES_MAX: u8 = 7;
 
 /// Why a node list was not changed. The texts say what to do instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

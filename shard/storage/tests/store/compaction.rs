@@ -1,4 +1,4 @@
-//! A file of deleted rows shrinks while the store is in use, and that gives way to everything else.
+//! A file of deleted rows shrinks while the store is in use, in steps between which other work goes on.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 
 use flotilla_storage::store::{
     CheckpointCompletion, CheckpointHandle, CheckpointWork, Checkpointed, Checkpointer, NextTurn,
-    PageOptions, Space, Store, StoreError, StoreFile, StoreMetrics, StoreOptions,
+    PageOptions, RowChange, Space, Store, StoreError, StoreFile, StoreMetrics, StoreOptions,
 };
 use flotilla_storage::{GroupId, KeyRange};
-use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use redb::StorageBackend;
 
 use crate::store::disk::Disk;
+use crate::store::import::end;
 use crate::store::support::{
     Command, Modelled, PIECE_BYTES, check, check_scan, delete, metric, put,
 };
@@ -34,11 +35,14 @@ fn options() -> StoreOptions {
     }
 }
 
-/// Three shards that have lost most of their rows; the first has levels.
-fn emptied(store: &Store) -> Vec<Modelled> {
-    let key = |row: u32| format!("{row:04}");
+fn key(row: u32) -> String {
+    format!("{row:04}")
+}
+
+/// Three shards that have lost most of their rows. Without levels, small checkpoints change their tables in place.
+fn emptied(store: &Store, uses_levels: bool) -> Vec<Modelled> {
     let mut shards: Vec<_> = (1..=3).map(|group| Modelled::create(store, GroupId(group))).collect();
-    shards[0].uses_levels = true;
+    shards.iter_mut().for_each(|shard| shard.uses_levels = uses_levels);
     let commands = [
         (0..1000).map(|row| put(key(row), format!("row {row} ").repeat(125))).collect(),
         (100..1000).map(|row| delete(key(row))).collect(),
@@ -65,7 +69,7 @@ impl CheckpointCompletion for Lane {
 /// The moments of a compaction at which a test acts.
 #[derive(Clone, Copy, PartialEq)]
 enum Moment {
-    /// Before the third slice of a copy.
+    /// Between two steps of a copy.
     Copying,
     /// Between the last check and the renaming.
     Swapping,
@@ -78,8 +82,6 @@ struct Watch {
     action: Mutex<Option<(Moment, Action)>>,
     taken_by_others: AtomicU64,
     copies: AtomicU64,
-    /// Of the last copy: free space is looked at before each slice.
-    slices: AtomicU64,
     swaps: AtomicU64,
     refuses_swap: AtomicBool,
 }
@@ -105,7 +107,7 @@ impl StoreFile for Watched {
     }
 
     fn space(&self) -> Option<Space> {
-        if self.0.sibling_len().is_some() && self.1.slices.fetch_add(1, Relaxed) == 2 {
+        if self.0.sibling_len().is_some() {
             self.1.reach(Moment::Copying);
         }
         let free = u64::MAX - self.1.taken_by_others.load(Relaxed);
@@ -114,7 +116,6 @@ impl StoreFile for Watched {
 
     fn create_sibling(&self) -> io::Result<Box<dyn StorageBackend>> {
         self.1.copies.fetch_add(1, Relaxed);
-        self.1.slices.store(0, Relaxed);
         self.0.create_sibling()
     }
 
@@ -144,12 +145,20 @@ struct Scene {
 
 impl Scene {
     fn new() -> Scene {
+        Scene::with(true)
+    }
+
+    fn without_levels() -> Scene {
+        Scene::with(false)
+    }
+
+    fn with(uses_levels: bool) -> Scene {
         let (disk, watch) = (Disk::default(), Arc::<Watch>::default());
         let file = Box::new(Watched(disk.clone(), watch.clone()));
         let (store, _) = Store::open_file(file, options(), StoreMetrics::new()).unwrap();
         // The creation of the file is no compaction.
         [&watch.copies, &watch.swaps].iter().for_each(|count| count.store(0, Relaxed));
-        let shards = emptied(&store);
+        let shards = emptied(&store, uses_levels);
         let (handle, work) = Checkpointer::without_thread(store.clone(), vec![Arc::new(Lane)]);
         Scene { disk, watch, store, shards, handle, work }
     }
@@ -163,6 +172,21 @@ impl Scene {
         assert!((0..1000).any(|_| self.work.turn() == NextTurn::WhenAsked), "the work ends");
         assert_eq!(self.disk.sibling_len(), None, "no copy is left");
         (self.watch.copies.load(Relaxed), self.watch.swaps.load(Relaxed))
+    }
+
+    /// Works until a copy has begun and has made `steps` further steps.
+    fn copy(&mut self, steps: usize) {
+        while self.disk.sibling().is_none() {
+            assert_eq!(self.work.turn(), NextTurn::Now);
+        }
+        (0..steps).for_each(|_| assert_eq!(self.work.turn(), NextTurn::Now));
+        assert!(self.disk.sibling().is_some(), "the copy is incomplete");
+    }
+
+    /// Submits a command as a lane does; the next turn makes its checkpoint.
+    fn submit(&mut self, shard: usize, command: Command) {
+        self.shards[shard].apply(command);
+        self.handle.submit(0, vec![self.shards[shard].freeze()]);
     }
 
     fn leave_free(watch: &Watch, bytes: u64) {
@@ -202,26 +226,177 @@ fn a_file_of_deleted_rows_shrinks_once_in_the_background_and_not_when_it_is_open
 }
 
 #[test]
-fn a_checkpoint_ends_the_copy_and_is_in_the_next_one() {
+fn a_file_without_any_rows_shrinks() {
     let mut scene = Scene::new();
-    scene.shards[1].apply(Command::Changes(vec![put("written", "meanwhile")]));
-    let (handle, frozen) = (scene.handle.clone(), scene.shards[1].freeze());
-    scene.at(Moment::Copying, move || {
-        handle.submit(0, vec![frozen]);
-    });
-    assert_eq!(scene.run(), (1, 0));
-    assert_eq!(scene.watch.slices.load(Relaxed), 3, "no further slice was copied");
+    (0..3).for_each(|shard| scene.submit(shard, Command::Clear));
+    assert_eq!(scene.run(), (1, 1));
+    assert_eq!(scene.store.live_bytes(), 0);
+    scene.check_durable();
+}
+
+#[test]
+fn checkpoints_between_all_steps_neither_wait_for_the_copy_nor_are_missing_in_it() {
+    let mut scene = Scene::without_levels();
+    scene.copy(0);
+    let mut rounds = 0;
+    while scene.watch.swaps.load(Relaxed) == 0 {
+        rounds += 1;
+        assert!(rounds < 40, "the copy catches up");
+        let changes = vec![put(key(rounds), "changed"), delete(key(99 - rounds))];
+        (0..3).for_each(|shard| scene.submit(shard, Command::Changes(changes.clone())));
+        scene.work.turn();
+        let applied = |shard: &Modelled| scene.store.state(shard.group).unwrap().applied;
+        assert!(scene.shards.iter().all(|shard| applied(shard) == shard.applied()));
+        scene.work.turn();
+    }
+    assert!(rounds > 2, "{rounds}");
+    assert_eq!(scene.run(), (1, 1));
+    scene.check_durable();
+}
+
+/// More keys than the copy may remember.
+#[test]
+fn a_table_with_many_changes_in_place_is_copied_again() {
+    let mut scene = Scene::without_levels();
+    scene.copy(3);
+    for round in 0..8 {
+        let long = |row: u32| format!("{}{}", key(round * 10 + row), "-".repeat(2000));
+        let changes = (0..5).map(|row| delete(long(row))).chain([put(key(round), "changed")]);
+        scene.submit(1, Command::Changes(changes.collect()));
+        scene.work.turn();
+    }
+    assert_eq!(scene.run(), (1, 1));
+    scene.check_durable();
+}
+
+/// Changes in place, new tables, new levels and their merges.
+fn random_changes(rng: &mut StdRng) -> Command {
+    let count = if rng.random_range(0..8) == 0 { 40 } else { rng.random_range(1..6) };
+    let change = |_| {
+        let row = rng.random_range(0..120);
+        match rng.random_range(0..12) {
+            0..9 => put(key(row), vec![rng.random::<u8>(); rng.random_range(0..2000)]),
+            9..11 => delete(key(row)),
+            _ => RowChange::DeleteRange(KeyRange::new(key(row), Some(key(row + 4).into()))),
+        }
+    };
+    Command::Changes((0..count).map(change).collect())
+}
+
+/// A copy that lacked a change would differ from the totals, and not be used.
+#[test]
+fn a_copy_follows_random_changes() {
+    for seed in 0..18 {
+        let (mut scene, mut rng) = (Scene::with(seed % 3 == 0), StdRng::seed_from_u64(seed));
+        scene.copy(rng.random_range(0..4));
+        for round in 0..12 {
+            if seed % 3 == 1 && round == 3 {
+                scene.shards.iter_mut().for_each(|shard| shard.uses_levels = true);
+            }
+            scene.submit(rng.random_range(0..3), random_changes(&mut rng));
+            (0..rng.random_range(1..4)).for_each(|_| _ = scene.work.turn());
+        }
+        assert!(scene.run().1 > 0, "seed {seed}");
+        scene.check_durable();
+    }
+}
+
+#[test]
+fn a_power_loss_at_any_operation_of_a_copy_between_checkpoints_loses_none_of_them() {
+    let mut rng = StdRng::seed_from_u64(3);
+    let Scene { disk: before, shards: mut models, .. } = Scene::without_levels();
+    let open = |disk: &Disk| Store::open_file(disk.file(), options(), StoreMetrics::new()).unwrap();
+    let (model, changed) = (&mut models[1], |round: u32| vec![put(key(round), "changed")]);
+    let first = model.applied().0;
+    (0..4).for_each(|round| model.apply(Command::Changes(changed(round))));
+    for operations in 0.. {
+        let disk = before.fork();
+        let (store, states) = open(&disk);
+        let mut shard = store.open_shard(&states[1], KeyRange::whole());
+        let (_, mut work) = Checkpointer::without_thread(store.clone(), Vec::new());
+        while disk.sibling().is_none() {
+            assert_eq!(work.turn(), NextTurn::Now);
+        }
+        disk.power_off_after(operations);
+        let mut certain = first;
+        for (round, index) in (0..4).zip(first + 1..) {
+            shard.apply(changed(round));
+            let frozen = shard.freeze((index, 1), format!("meta {index}").into(), 0);
+            if store.checkpoint(&[frozen]).is_err() {
+                break;
+            }
+            certain = index;
+            (0..3).for_each(|_| _ = work.turn());
+        }
+        if disk.has_power() {
+            assert!(disk.len() * 2 < before.len() && operations > 100, "it was compacted");
+            return;
+        }
+        drop((shard, work, store));
+        disk.power_cycle(&mut rng);
+        let (store, states) = open(&disk);
+        let index = states[1].applied.0;
+        assert!((certain..=certain + 1).contains(&index), "cut after {operations}");
+        for (state, model) in states.iter().zip(&models) {
+            let view = store.open_shard(state, KeyRange::whole()).view();
+            let rows = &model.history[state.applied.0 as usize];
+            check_scan(&view, &KeyRange::whole(), PageOptions::default(), rows);
+        }
+        assert_eq!((states.len(), metric(&store, "flotilla_store_damaged_pages_total")), (3, 0.0));
+    }
+}
+
+#[test]
+fn a_copy_of_rows_that_are_deleted_meanwhile_begins_again() {
+    let mut scene = Scene::new();
+    scene.copy(3);
+    (0..3).for_each(|shard| scene.submit(shard, Command::Clear));
+    scene.run();
     assert_eq!(scene.run(), (2, 1));
     scene.check_durable();
 }
 
 #[test]
-fn a_copy_that_lacks_a_commit_is_not_used() {
+fn a_copy_that_cannot_follow_the_writes_is_given_up() {
+    let mut scene = Scene::without_levels();
+    scene.copy(0);
+    let is_given_up = (0..100).any(|round| {
+        let rows = || (0..100).map(|row| put(key(row), vec![round; 900])).collect();
+        (1..3).for_each(|shard| scene.submit(shard, Command::Changes(rows())));
+        (0..2).for_each(|_| _ = scene.work.turn());
+        scene.watch.copies.load(Relaxed) == 2
+    });
+    assert!(is_given_up && scene.watch.swaps.load(Relaxed) == 0);
+    assert_eq!(scene.run(), (2, 1));
+    scene.check_durable();
+}
+
+#[test]
+fn a_copy_that_cannot_be_written_is_removed_and_the_store_goes_on() {
+    let faults: [fn(&Disk); 2] = [|disk| disk.set_without_a_block(true), |disk| disk.fail_syncs(1)];
+    for (fault, steps) in faults.into_iter().flat_map(|fault| (0..4).map(move |at| (fault, at))) {
+        let mut scene = Scene::new();
+        scene.copy(steps);
+        fault(&scene.disk.sibling().unwrap());
+        assert_eq!(scene.run(), (1, 0));
+        assert_eq!(metric(&scene.store, "flotilla_store_reopens_total"), 0.0);
+        assert_eq!(scene.run(), (2, 1));
+        scene.check_durable();
+    }
+}
+
+#[test]
+fn a_checkpoint_that_finds_the_disk_full_takes_the_space_of_the_copy() {
     let mut scene = Scene::new();
+    scene.copy(2);
+    scene.disk.set_without_a_block(true);
     scene.shards[1].apply(Command::Changes(vec![put("written", "meanwhile")]));
-    let (store, frozen) = (scene.store.clone(), scene.shards[1].freeze());
-    scene.at(Moment::Copying, move || drop(store.checkpoint(&[frozen]).unwrap()));
-    assert_eq!(scene.run(), (1, 0));
+    let frozen = [scene.shards[1].freeze()];
+    assert!(scene.store.checkpoint(&frozen).unwrap_err().is_disk_full());
+    assert_eq!(scene.disk.sibling_len(), None);
+    scene.disk.set_without_a_block(false);
+    scene.store.checkpoint(&frozen).unwrap();
+    assert_eq!(scene.run(), (2, 1));
     scene.check_durable();
 }
 
@@ -238,7 +413,7 @@ fn a_shutdown_ends_the_copy() {
     checkpointer.begin_shutdown();
     asked.send(()).unwrap();
     checkpointer.shutdown().unwrap();
-    assert_eq!((scene.watch.slices.load(Relaxed), scene.watch.swaps.load(Relaxed)), (3, 0));
+    assert_eq!(scene.watch.swaps.load(Relaxed), 0);
     assert_eq!(scene.disk.sibling_len(), None);
     scene.check_durable();
 }
@@ -257,11 +432,31 @@ fn pinned_rows_exports_and_imports_postpone_it() {
     assert_eq!(scene.run(), (0, 0));
     drop(import);
 
-    let (reader, (keep, kept)) = (scene.shards[0].shard.reader(), mpsc::channel());
-    scene.at(Moment::Copying, move || keep.send(reader.view().pin_rows()).unwrap());
-    assert_eq!(scene.run(), (1, 0));
-    drop(kept);
-    assert_eq!(scene.run(), (2, 1));
+    scene.copy(1);
+    let pinned = scene.shards[0].shard.view().pin_rows();
+    (0..20).for_each(|_| assert_eq!(scene.work.turn(), NextTurn::WhenAsked));
+    drop(pinned);
+    assert_eq!(scene.run(), (1, 1), "the same copy goes on");
+    scene.check_durable();
+}
+
+#[test]
+fn rows_that_an_import_brings_during_a_copy_are_in_it() {
+    let mut scene = Scene::new();
+    scene.copy(3);
+    let mut export = scene.store.export(GroupId(2)).unwrap().unwrap();
+    let import = scene.handle.import(GroupId(9), KeyRange::whole());
+    while let Some(chunk) = export.next(20_000).unwrap() {
+        import.write(chunk, Box::new(|written| written.unwrap()));
+    }
+    import.verify(end(&export), Box::new(|verified| verified.unwrap()));
+    drop(export);
+    (0..40).for_each(|_| _ = scene.work.turn());
+    assert_eq!(scene.watch.swaps.load(Relaxed), 0, "no record refers to its table yet");
+    import.swap(Box::new(|swapped| drop(swapped.unwrap())));
+    assert_eq!(scene.run(), (1, 1));
+    let imported = scene.store.state(GroupId(9)).unwrap();
+    check(&scene.store.open_shard(&imported, KeyRange::whole()).view(), &scene.shards[1].rows);
 }
 
 #[test]
@@ -332,7 +527,7 @@ fn a_real_file_shrinks_under_its_readers_and_can_be_opened_again_while_they_exis
     let dir = tempfile::tempdir().unwrap();
     let open = || Store::open(dir.path(), options(), StoreMetrics::new()).unwrap();
     let (store, _) = open();
-    let mut shards = emptied(&store);
+    let mut shards = emptied(&store, true);
     let (before, has_shrunk) = (store.file_bytes(), AtomicBool::new(false));
     let checkpointer = Checkpointer::start(store.clone(), Vec::new()).unwrap();
     std::thread::scope(|scope| {
@@ -360,4 +555,27 @@ fn a_real_file_shrinks_under_its_readers_and_can_be_opened_again_while_they_exis
     store.close();
     let (again, states) = open();
     shards.iter_mut().for_each(|shard| shard.recover(&again, &states));
+}
+
+/// The requests come more often than the delay before a compaction is long.
+#[test]
+fn a_real_file_shrinks_although_checkpoints_never_cease() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, _) = Store::open(dir.path(), options(), StoreMetrics::new()).unwrap();
+    let (mut shards, before) = (emptied(&store, false), store.file_bytes());
+    let checkpointer = Checkpointer::start(store.clone(), vec![Arc::new(Lane)]).unwrap();
+    let until = Instant::now() + WAIT_MAX;
+    while store.file_bytes() * 2 > before {
+        assert!(Instant::now() < until, "{} of {before}", store.file_bytes());
+        let shard = &mut shards[1];
+        shard.apply(Command::Changes(vec![put(key(0), shard.log.len().to_string())]));
+        checkpointer.handle().submit(0, vec![shard.freeze()]);
+        while store.state(shard.group).unwrap().applied != shard.applied() {
+            assert!(Instant::now() < until, "the checkpoint is made");
+            shard.check();
+        }
+        shard.check();
+    }
+    checkpointer.shutdown().unwrap();
+    shards.iter().for_each(Modelled::check);
 }

@@ -66,6 +66,11 @@ impl Disk {
         self.state().kept.clone()
     }
 
+    /// The new file beside this one, if there is one.
+    pub fn sibling(&self) -> Option<Disk> {
+        self.state().beside.clone()
+    }
+
     /// The length of the new file beside this one, if there is one.
     pub fn sibling_len(&self) -> Option<usize> {
         self.state().beside.as_ref().map(Disk::len)

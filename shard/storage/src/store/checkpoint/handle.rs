@@ -100,7 +100,7 @@ fn connect(
     let progress = store.metrics().progress.clone();
     let is_merging: Arc<AtomicBool> = Arc::default();
     store.redb().set_stopping(false);
-    let worker = Worker::new(store, completions, is_merging.clone(), receiver.clone());
+    let worker = Worker::new(store, completions, is_merging.clone());
     let next_import = Arc::default();
     (CheckpointHandle { sender, next_import, merged_bytes, progress, is_merging }, worker, receiver)
 }

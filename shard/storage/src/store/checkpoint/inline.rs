@@ -50,19 +50,20 @@ impl CheckpointWork {
         self.worker.accept(self.receiver.try_iter());
         let is_quiet = self.worker.pause().is_none() && self.worker.is_idle();
         if is_quiet {
-            if self.worker.quiet_pause().is_none() {
+            if self.worker.compaction_pause().is_none() {
                 return NextTurn::WhenAsked;
             }
-            self.worker.set_quiet();
+            self.worker.end_compaction_pause();
         }
         self.has_failed = !self.worker.run_once();
         match self.worker.pause() {
             _ if self.has_failed => NextTurn::Never,
             Some(pause) => NextTurn::After(pause),
-            None if self.worker.is_idle() && (is_quiet || self.worker.quiet_pause().is_none()) => {
-                NextTurn::WhenAsked
-            }
-            None => NextTurn::Now,
+            None if !self.worker.is_idle() => NextTurn::Now,
+            None => match self.worker.compaction_pause() {
+                Some(pause) if pause.is_zero() || !is_quiet => NextTurn::Now,
+                _ => NextTurn::WhenAsked,
+            },
         }
     }
 }

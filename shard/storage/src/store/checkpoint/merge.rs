@@ -295,6 +295,8 @@ impl Merger<'_> {
             if below.is_empty() && clips.is_empty() {
                 continue;
             }
+            let keys = below.iter().map(|(key, _)| KeyRange::only(&Bytes::copy_from_slice(key)));
+            self.redb.note_changes(extent.table, keys.chain(clips.iter().cloned()));
             let mut table = row_tables::open_mut(self.transaction, extent.table)?;
             for clip in clips {
                 let remove = |key: &[u8], stored: &[u8]| {

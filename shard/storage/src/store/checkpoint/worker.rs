@@ -2,8 +2,8 @@
 //!
 //! It merges all submitted memtables into one commit and notifies each lane once. Between two
 //! checkpoints it runs one short step of an import. When idle it merges levels and drops orphaned tables.
-//! A checkpoint waits for a merge only if there are far too many levels. After a time without any work
-//! it compacts a file that is much larger than its content.
+//! A checkpoint waits for a merge only if there are far too many levels. Without any other work
+//! it makes the next step of compacting a file that is much larger than its content.
 //!
 //! Shards are removed before anything is merged: on a full disk that makes space for checkpoints.
 //!
@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
@@ -92,10 +92,10 @@ pub(super) struct Worker {
     /// The disk was full during the sweep: the next checkpoint goes first.
     sweep_waits: bool,
     compactions: Compactions,
-    /// No request has arrived for [`Worker::quiet_pause`]: the next work is a compaction.
-    is_quiet: bool,
-    /// Only looked at: a compaction ends when a request waits.
-    requests: Receiver<WorkerMessage>,
+    /// When [`Worker::compaction_pause`] ends. Other work does not move it.
+    compacts_at: Option<Instant>,
+    /// That time has come, and nothing else waits: the next work is a step of a compaction.
+    compacts: bool,
     /// Bytes written by the last checkpoint.
     last_written: u64,
     /// While the disk fails: the pause before the next attempt.
@@ -112,7 +112,6 @@ impl Worker {
         store: Store,
         completions: Vec<Arc<dyn CheckpointCompletion>>,
         is_merging: Arc<AtomicBool>,
-        requests: Receiver<WorkerMessage>,
     ) -> Worker {
         let levels_max = store.redb().options().levels_max;
         Worker {
@@ -131,8 +130,8 @@ impl Worker {
             sweep: Some(OrphanSweep::default()),
             sweep_waits: false,
             compactions: Compactions::new(),
-            is_quiet: false,
-            requests,
+            compacts_at: None,
+            compacts: false,
             last_written: 0,
             outage: None,
             is_full: false,
@@ -181,24 +180,37 @@ impl Worker {
         self.outage
     }
 
-    /// For an idle worker: the time without requests after which it has work again.
-    pub(super) fn quiet_pause(&self) -> Option<Duration> {
-        self.compactions.pause(self.store.redb())
+    /// For an idle worker: the time after which it has work again.
+    pub(super) fn compaction_pause(&self) -> Option<Duration> {
+        self.compactions.pause(self.store.redb(), !self.imports.is_empty())
     }
 
     /// That time has passed.
-    pub(super) fn set_quiet(&mut self) {
-        self.is_quiet = true;
+    pub(super) fn end_compaction_pause(&mut self) {
+        self.compacts = true;
+    }
+
+    /// The time at which there is work without a request, if the thread has to wait for one.
+    fn deadline(&mut self) -> Option<Instant> {
+        if let Some(pause) = self.outage {
+            return Some(Instant::now() + pause);
+        }
+        if !self.is_idle() {
+            return None;
+        }
+        let earlier = self.compacts_at;
+        let after_pause = self.compaction_pause().map(|pause| Instant::now() + pause);
+        self.compacts_at = after_pause.map(|at| earlier.map_or(at, |earlier| earlier.min(at)));
+        self.compacts_at
     }
 
     /// Accepts requests; blocks while there is no work. False if no request can arrive any more.
     fn receive(&mut self, receiver: &Receiver<WorkerMessage>) -> bool {
-        let pause = self.outage.or_else(|| self.is_idle().then(|| self.quiet_pause())?);
-        let first = if let Some(pause) = pause {
-            match receiver.recv_timeout(pause) {
+        let first = if let Some(deadline) = self.deadline() {
+            match receiver.recv_deadline(deadline) {
                 Ok(message) => Some(message),
                 Err(RecvTimeoutError::Timeout) => {
-                    self.is_quiet = self.outage.is_none();
+                    self.compacts = self.outage.is_none();
                     None
                 }
                 Err(RecvTimeoutError::Disconnected) => return false,
@@ -218,7 +230,7 @@ impl Worker {
 
     pub(super) fn accept(&mut self, messages: impl Iterator<Item = WorkerMessage>) {
         for message in messages {
-            self.is_quiet = false;
+            self.compacts = false;
             match message {
                 WorkerMessage::Submit { lane, frozen } => {
                     assert!(lane < self.completions.len(), "lane {lane} has no completion");
@@ -284,11 +296,11 @@ impl Worker {
     /// One commit that removes shards, one checkpoint of all pending memtables, and one step of an
     /// import, of merging levels, or of a sweep.
     fn work(&mut self) {
-        if std::mem::take(&mut self.is_quiet) {
+        if std::mem::take(&mut self.compacts) {
             return self.compact();
         }
         // A busy store never asks for its pause.
-        self.store.redb().close_replaced();
+        self.compactions.release(self.store.redb());
         if !self.remove_shards() {
             return;
         }
@@ -321,13 +333,10 @@ impl Worker {
         }
     }
 
-    /// Compacts the file, unless an import has rows in it that no record refers to yet.
+    /// Makes the next step of a compaction.
     fn compact(&mut self) {
-        if !self.imports.is_empty() {
-            return;
-        }
-        let is_wanted = || self.requests.is_empty() && !self.store.redb().is_stopping();
-        match self.compactions.attempt(self.store.redb(), &is_wanted) {
+        self.compacts_at = None;
+        match self.compactions.step(self.store.redb(), !self.imports.is_empty()) {
             // Orphaned tables were left behind.
             Some(Compacted::Done) => (self.sweep, self.sweep_waits) = (None, false),
             Some(Compacted::Failed(error)) => {
@@ -337,7 +346,7 @@ impl Worker {
                 }
                 self.report_new_damage();
             }
-            Some(Compacted::Postponed | Compacted::Refused) | None => {}
+            Some(Compacted::Partly | Compacted::Postponed | Compacted::Refused) | None => {}
         }
     }
 

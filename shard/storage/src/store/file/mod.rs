@@ -43,9 +43,11 @@ use self::read_snapshot::{Committed, ReadSnapshot};
 use self::record::{ShardState, TableId};
 use self::replaced::ReplacedFile;
 use crate::GroupId;
+use crate::range::KeyRange;
 use crate::store::StoreOptions;
 use crate::store::error::{StoreError, guarded};
 use crate::store::maintenance::failures::FileFailures;
+use crate::store::maintenance::file_copy::FileCopy;
 use crate::store::maintenance::health::Health;
 use crate::store::metrics::StoreMetrics;
 
@@ -70,6 +72,8 @@ pub(crate) struct RedbFile {
     pub(super) options: StoreOptions,
     pub(super) file: Box<dyn StoreFile>,
     pub(super) handle: Mutex<DatabaseHandle>,
+    /// The new file while a compaction is under way. Locked after `handle`.
+    pub(super) copy: Mutex<Option<FileCopy>>,
     snapshot: RwLock<Arc<ReadSnapshot>>,
     /// The transactions of earlier snapshots that readers may still use.
     pub(super) superseded: Mutex<Vec<Weak<ReadTransaction>>>,
@@ -164,6 +168,7 @@ impl RedbFile {
                 replaced: None,
             }),
             snapshot: RwLock::new(Arc::new(snapshot)),
+            copy: Mutex::default(),
             superseded: Mutex::default(),
             pins: Arc::default(),
             is_stopping: AtomicBool::new(false),
@@ -282,7 +287,23 @@ impl RedbFile {
         // redb may panic while it closes a damaged file.
         let mut handle = self.handle.lock();
         handle.replaced = None;
+        self.discard_copy();
         self.close(&mut handle);
+    }
+
+    /// Ends a compaction, if one is under way, and removes its file.
+    pub(crate) fn discard_copy(&self) {
+        if let Some(copy) = self.copy.lock().take() {
+            copy.abandon();
+            create::discard_sibling(&*self.file);
+        }
+    }
+
+    /// To be called by a commit that changes these keys in a table that a record already refers to.
+    pub(crate) fn note_changes(&self, table: TableId, changes: impl Iterator<Item = KeyRange>) {
+        if let Some(copy) = &mut *self.copy.lock() {
+            copy.note_changes(table, changes);
+        }
     }
 
     /// See [`KnownTables`].

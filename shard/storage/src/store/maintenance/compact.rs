@@ -9,40 +9,35 @@
 //! Invariants:
 //!
 //! * The new file replaces the old one only if it is complete and synced, has the same records, and
-//!   nothing was committed since the copy began. So both have the same rows, and a crash may leave either.
+//!   nothing was committed since its last step began. So both have the same rows, and a crash may leave either.
 //! * Nothing is committed to the old file once the new one may have its name.
+//! * A copy does not outlast a reopening of the old file, which follows every failure.
 //! * A file with any known damage is not copied: a damaged page would get a valid checksum.
 //! * Readers neither wait nor fail: the old file stays open for those that began in it (`replaced`).
 //!
-//! What is absent: when to try it (`checkpoint::compaction`), and how rows are copied (`rewrite_file`).
+//! What is absent: when to try it (`checkpoint::compaction`), and how rows are copied (`file_copy`).
 
 use std::sync::Arc;
 
-use redb::Database;
-
+use super::file_copy::FileCopy;
 use super::oversized::{FileSize, is_oversized};
-use super::rewrite_file::{self, CopyError, Slices};
-use crate::store::StoreOptions;
-use crate::store::error::{StoreError, guarded};
+use super::rewrite_file::CopyError;
+use crate::store::error::StoreError;
 use crate::store::file::read_snapshot::ReadSnapshot;
 use crate::store::file::replaced::ReplacedFile;
-use crate::store::file::{DatabaseHandle, RedbFile, catalog, create};
-
-/// Bytes of rows in one commit of the copy. A checkpoint or a shutdown waits for no more than these.
-const SLICE_BYTES_MAX: usize = 2 << 20;
-
-/// The new file is only appended to, and its cache comes on top of the store's memory.
-const CACHE_BYTES_MAX: usize = 16 << 20;
+use crate::store::file::{DatabaseHandle, RedbFile, create};
 
 /// A row takes up to this many times its bytes in pages.
 const PAGES_PER_BYTE: u64 = 2;
 
-/// How an attempt to compact the file has ended.
+/// How a step of compacting the file has ended.
 #[derive(Debug)]
 pub(crate) enum Compacted {
+    /// Further steps have to follow.
+    Partly,
     /// The new file is in use.
     Done,
-    /// The copy gave way to other work, or could not be written. Nothing has changed.
+    /// The copy could not be written or used, and is removed. Nothing has changed.
     Postponed,
     /// Rows are damaged. Nothing has changed.
     Refused,
@@ -53,48 +48,87 @@ pub(crate) enum Compacted {
 impl RedbFile {
     /// The size of the file, if it is sound and much larger than its content.
     pub(crate) fn oversized(&self) -> Option<FileSize> {
-        let (length, bytes_min) = (self.file_bytes(), self.options.compact_file_bytes_min);
-        if length <= bytes_min || !self.is_sound() {
+        let bytes_min = self.options.compact_file_bytes_min;
+        if self.file_bytes() <= bytes_min || !self.is_sound() {
             return None;
         }
+        Some(self.size()).filter(|size| is_oversized(size.taken_bytes, size.live_bytes, bytes_min))
+    }
+
+    fn size(&self) -> FileSize {
         // The file grows by doubling, and takes no blocks before they are written.
+        let length = self.file_bytes();
         let taken_bytes = self.file.space().map_or(length, |space| space.taken.min(length));
         let live_bytes = self.snapshot().states().map(|state| state.bytes).sum();
-        is_oversized(taken_bytes, live_bytes, bytes_min)
-            .then_some(FileSize { taken_bytes, live_bytes })
+        FileSize { taken_bytes, live_bytes }
     }
 
-    /// True if a copy of a file of this size may begin now.
-    pub(crate) fn may_compact(&self, size: FileSize) -> bool {
-        self.may_copy(size.live_bytes * PAGES_PER_BYTE)
-    }
-
-    /// Pinned rows would keep the old file on the disk beside the new one, for as long as a backup takes.
-    fn may_copy(&self, bytes: u64) -> bool {
-        let needed = self.options.free_bytes_min.saturating_add(bytes);
-        !self.is_pinned() && self.file.space().is_none_or(|space| space.free >= needed)
+    /// True if the disk can take a copy of this many bytes of rows, besides its reserve.
+    pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
+        let needed = self.options.free_bytes_min.saturating_add(bytes * PAGES_PER_BYTE);
+        self.file.space().is_none_or(|space| space.free >= needed)
     }
 
     fn is_sound(&self) -> bool {
         self.health.damaged_pages() == 0 && !self.health.any_shard_damaged()
     }
 
-    /// Copies the content into a new file that replaces this one, as long as `is_wanted`, which is asked before
-    /// each slice. Tables that no record refers to are left out: no import may be under way.
-    pub(crate) fn compact(&self, is_wanted: &dyn Fn() -> bool) -> Compacted {
-        let snapshot = self.snapshot();
-        let goes_on = || is_wanted() && self.may_copy(SLICE_BYTES_MAX as u64 * PAGES_PER_BYTE);
-        if let Err(error) = self.write_copy(&snapshot, &goes_on) {
-            return outcome_of(error);
-        }
+    /// True between the first and the last step of a compaction.
+    pub(crate) fn is_compacting(&self) -> bool {
+        self.copy.lock().is_some()
+    }
+
+    /// The reason why the compaction that is under way should be given up, if there is one.
+    pub(crate) fn compaction_obstacle(&self) -> Option<&'static str> {
+        let copy = self.copy.lock();
+        let copy = copy.as_ref()?;
+        let size = self.size();
+        let obstacles = [
+            (self.is_stopping(), "the store is shutting down"),
+            (!self.is_sound(), "the file is damaged"),
+            (!self.has_space_for(copy.step_bytes()), "the disk is nearly full"),
+            (size.is_refilled(), "new rows have taken the unused space"),
+            (copy.is_wasteful(size.live_bytes), "too many rows have changed meanwhile"),
+        ];
+        obstacles.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
+    }
+
+    /// Makes the first or the next step of a copy; after the last one the copy replaces this file. Tables that no
+    /// record refers to are left out: no import may be under way.
+    pub(crate) fn compact(&self) -> Compacted {
+        // Held to the end, so that nothing is committed after the snapshot.
         let mut handle = self.handle.lock();
+        let snapshot = self.snapshot();
         let is_writable = handle.database.is_some() && handle.confirmed && !handle.has_failed;
-        let is_unchanged = is_writable && Arc::ptr_eq(&snapshot, &self.snapshot());
-        if !is_unchanged || !self.is_sound() || self.is_pinned() {
-            create::discard_sibling(&*self.file);
-            return if self.is_sound() { Compacted::Postponed } else { Compacted::Refused };
+        let outcome = match is_writable.then(|| self.copy_step(&snapshot)) {
+            Some(Ok(false)) => return Compacted::Partly,
+            Some(Ok(true)) if !self.is_sound() => Compacted::Refused,
+            Some(Ok(true)) => return self.use_copy(&mut handle, &snapshot),
+            Some(Err(error)) => outcome_of(error),
+            None => Compacted::Postponed,
+        };
+        self.discard_copy();
+        create::discard_sibling(&*self.file);
+        outcome
+    }
+
+    /// True if the copy is complete and closed.
+    fn copy_step(&self, snapshot: &Arc<ReadSnapshot>) -> Result<bool, CopyError> {
+        let mut slot = self.copy.lock();
+        let copy = match slot.take() {
+            Some(copy) => copy,
+            None => FileCopy::begin(&*self.file, self.options).map_err(CopyError::WriteFailed)?,
+        };
+        let is_current = slot.insert(copy).step(snapshot)?;
+        // Pinned rows would keep the old file on the disk beside the new one, for as long as a backup takes.
+        match slot.take_if(|_| is_current && !self.is_pinned()) {
+            Some(copy) => copy.complete(snapshot).map(|()| true),
+            None => Ok(false),
         }
-        match self.swap(&mut handle, &snapshot) {
+    }
+
+    fn use_copy(&self, handle: &mut DatabaseHandle, last: &ReadSnapshot) -> Compacted {
+        match self.swap(handle, last) {
             Ok(()) => Compacted::Done,
             Err(error) => {
                 // It is unknown which file has the name, and whether that is durable.
@@ -103,23 +137,6 @@ impl RedbFile {
                 Compacted::Failed(error)
             }
         }
-    }
-
-    /// Writes the new file beside this one; removes it after an error.
-    fn write_copy(
-        &self,
-        snapshot: &ReadSnapshot,
-        goes_on: &dyn Fn() -> bool,
-    ) -> Result<(), CopyError> {
-        let cache_bytes = self.options.cache_bytes.min(CACHE_BYTES_MAX);
-        let options = StoreOptions { cache_bytes, ..self.options };
-        let slices = Slices { bytes_max: SLICE_BYTES_MAX, goes_on };
-        let copied = create::write_sibling(&*self.file, options, |database, _| {
-            let copied = rewrite_file::copy_all(snapshot, database, slices, &self.metrics);
-            Ok(copied.and_then(|()| check_records(snapshot, database)))
-        });
-        let copied = copied.map_err(CopyError::WriteFailed)?;
-        copied.inspect_err(|_| create::discard_sibling(&*self.file))
     }
 
     /// Gives the new file the store's name and opens it. `last`: the newest snapshot of the old one.
@@ -143,19 +160,8 @@ impl RedbFile {
     }
 }
 
-/// Reads the records of the new file as a start would: after the swap there is no way back.
-fn check_records(old: &ReadSnapshot, new: &Database) -> Result<(), CopyError> {
-    let loaded =
-        guarded("read the shards", || catalog::load(new)).map_err(CopyError::WriteFailed)?;
-    let is_same = loaded.damaged.is_empty()
-        && loaded.states.len() == old.states().count()
-        && loaded.states.iter().all(|state| old.state(state.group) == Some(state));
-    is_same.then_some(()).ok_or_else(|| CopyError::Lost("the copy has other records".to_owned()))
-}
-
 fn outcome_of(error: CopyError) -> Compacted {
     match error {
-        CopyError::Interrupted => Compacted::Postponed,
         CopyError::WriteFailed(error) => {
             tracing::warn!(%error, "a compacted copy of the store's file could not be written");
             Compacted::Postponed

@@ -6,11 +6,12 @@
 //! * `reopen`: closes and reopens the file after a failure, or has it rewritten.
 //! * `rewrite_file`: copies everything that is provably sound into a new file.
 //! * `failures`: counts failures, to decide when the file is rewritten.
-//! * `compact`, `oversized`: shrink a file that is much larger than its content.
+//! * `compact`, `file_copy`, `oversized`: shrink a file that is much larger than its content.
 //! * `orphans`: drops tables that no shard's record names.
 
 pub(super) mod compact;
 pub(super) mod failures;
+pub(super) mod file_copy;
 pub(super) mod health;
 pub(super) mod orphans;
 pub(super) mod oversized;

@@ -31,6 +31,8 @@ impl RedbFile {
     /// called again.
     pub(crate) fn reopen(&self) -> Result<(), StoreError> {
         let mut handle = self.handle.lock();
+        // Table numbers may be used again, a full disk needs the space, and a rewrite the name.
+        self.discard_copy();
         handle.has_failed = false;
         self.metrics.reopens_total.inc();
         let opened = self.open_again(&mut handle);

@@ -13,8 +13,7 @@
 //! * If the disk fails while reading or writing, the copy is discarded: no sound shard is lost that
 //!   way.
 //!
-//! What is absent: when to do this, and how the new file replaces the old one (`reopen`, `compact`,
-//! `create`).
+//! What is absent: when to do this, and how the new file replaces the old one (`reopen`, `create`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,15 +45,6 @@ const SLICE_BYTES_MAX: usize = 8 << 20;
 
 /// Never exists: tables are numbered from 1.
 const NO_TABLE: TableId = TableId(0);
-
-/// The steps of a copy.
-#[derive(Clone, Copy)]
-pub(super) struct Slices<'a> {
-    /// Bytes of rows in one commit.
-    pub(super) bytes_max: usize,
-    /// Asked before each commit; false ends the copy.
-    pub(super) goes_on: &'a dyn Fn() -> bool,
-}
 
 /// The file to be copied.
 pub(crate) struct OldFile<'a> {
@@ -111,13 +101,12 @@ fn copy(
     let mut states: Vec<&Arc<ShardState>> = snapshot.states().collect();
     states.sort_by_key(|state| state.group);
     let mut lost = source.damaged.clone();
-    let slices = Slices { bytes_max: SLICE_BYTES_MAX, goes_on: &|| true };
     for state in &states {
         let is_exact = state.has_own_tables(&uses);
         let shard = (state.group, snapshot.generation(state.group));
         let failures = unreadable.get(&shard).copied().unwrap_or(0);
         let copied = match source.is_readable && failures < READ_FAILURES_MAX {
-            true => copy_rows(&rows_of(snapshot, state, metrics), is_exact, to, slices),
+            true => copy_rows(&rows_of(snapshot, state, metrics), is_exact, to),
             false => Err(CopyError::Lost("it cannot be read".to_owned())),
         };
         match copied {
@@ -137,34 +126,10 @@ fn copy(
                 return Err(error);
             }
             Err(CopyError::WriteFailed(error)) => return Err(error),
-            Err(CopyError::Interrupted) => unreachable!("this copy always goes on"),
         }
     }
     guarded("complete a new file", || write_records(&states, &lost, snapshot.table_next, to))?;
     Ok(lost)
-}
-
-/// Copies all shards into `to`, which is empty, and loses none.
-///
-/// # Errors
-///
-/// The first of any shard. The new file is useless then.
-pub(super) fn copy_all(
-    snapshot: &ReadSnapshot,
-    to: &Database,
-    slices: Slices<'_>,
-    metrics: &StoreMetrics,
-) -> Result<(), CopyError> {
-    guarded("initialize a new file", || catalog::initialize(to, false))
-        .map_err(CopyError::WriteFailed)?;
-    let uses = snapshot.table_uses();
-    let mut states: Vec<&Arc<ShardState>> = snapshot.states().collect();
-    states.sort_by_key(|state| state.group);
-    for state in &states {
-        copy_rows(&rows_of(snapshot, state, metrics), state.has_own_tables(&uses), to, slices)?;
-    }
-    let complete = || write_records(&states, &BTreeSet::new(), snapshot.table_next, to);
-    guarded("complete a new file", complete).map_err(CopyError::WriteFailed)
 }
 
 /// The rows of a shard with an empty health record: only they themselves decide whether it is sound.
@@ -181,12 +146,10 @@ pub(super) enum CopyError {
     ReadFailed(StoreError),
     /// Writing to the new file failed.
     WriteFailed(StoreError),
-    /// See [`Slices::goes_on`].
-    Interrupted,
 }
 
 impl CopyError {
-    fn reading(error: StoreError) -> CopyError {
+    pub(super) fn reading(error: StoreError) -> CopyError {
         match error.is_structural() || error.is_of_whole_file() {
             true => CopyError::Lost(error.to_string()),
             false => CopyError::ReadFailed(error),
@@ -195,12 +158,7 @@ impl CopyError {
 }
 
 /// Copies all rows of a shard, including empty tables.
-fn copy_rows(
-    shard: &ShardRows,
-    is_exact: bool,
-    to: &Database,
-    slices: Slices<'_>,
-) -> Result<(), CopyError> {
+fn copy_rows(shard: &ShardRows, is_exact: bool, to: &Database) -> Result<(), CopyError> {
     let (mut seen, mut damaged) = (Totals::default(), 0);
     let check =
         |recorded: &Totals, seen: &Totals, damaged| match recorded.matches_damaged(seen, damaged) {
@@ -210,7 +168,7 @@ fn copy_rows(
             }
         };
     for (position, extent) in shard.state.extents.iter().enumerate() {
-        let (rows, damaged_rows) = copy_extent(shard, position, to, slices)?;
+        let (rows, damaged_rows) = copy_extent(shard, position, to)?;
         extent.totals.map_or(Ok(()), |totals| check(&totals, &rows, damaged_rows))?;
         seen.add_all(&rows);
         damaged += damaged_rows;
@@ -226,7 +184,6 @@ fn copy_extent(
     shard: &ShardRows,
     position: usize,
     to: &Database,
-    slices: Slices<'_>,
 ) -> Result<(Totals, u64), CopyError> {
     let (mut seen, mut damaged) = (Totals::default(), 0);
     let mut order = KeyOrder::default();
@@ -235,13 +192,9 @@ fn copy_extent(
     let Some(mut walk) = walk.map_err(CopyError::reading)? else { return Ok((seen, damaged)) };
     let (mut slice, mut has_more) = (Vec::new(), true);
     while has_more {
-        if !(slices.goes_on)() {
-            return Err(CopyError::Interrupted);
-        }
         slice.clear();
-        has_more =
-            guarded("walk over rows", || take_slice(&mut walk, &mut slice, slices.bytes_max))
-                .map_err(CopyError::reading)?;
+        has_more = guarded("walk over rows", || take_slice(&mut walk, &mut slice, SLICE_BYTES_MAX))
+            .map_err(CopyError::reading)?;
         for (key, stored) in &slice {
             if !order.accepts(key) {
                 return Err(CopyError::Lost("its keys are out of order".to_owned()));
@@ -256,7 +209,7 @@ fn copy_extent(
 }
 
 /// Key and stored form of a row.
-type StoredRow = (Vec<u8>, Vec<u8>);
+pub(super) type StoredRow = (Vec<u8>, Vec<u8>);
 
 /// Reads the next rows; false if there are no more.
 fn take_slice(
@@ -286,7 +239,7 @@ fn write_slice(table: TableId, slice: &[StoredRow], to: &Database) -> Result<(),
 
 /// Writes the records of all shards in the last commit. Lost shards get a record that counts as
 /// damaged.
-fn write_records(
+pub(super) fn write_records(
     states: &[&Arc<ShardState>],
     lost: &BTreeSet<GroupId>,
     table_next: u64,

@@ -1,0 +1,380 @@
+//! A copy of the store's file that is written in steps, while checkpoints go on changing the file.
+//!
+//! Tables keep their numbers in the copy. For each of them it knows the *stale* key ranges: those in which it
+//! may differ from the rows that records refer to. A step replaces some of these by the rows of the newest snapshot.
+//! No snapshot is held between steps, so the old file reuses its pages as always.
+//!
+//! Invariants:
+//!
+//! * Table numbers are never reused while the file is open. So rows become stale in three ways only: a table is new,
+//!   its clips have changed, or a checkpoint has changed it in place and called [`FileCopy::note_changes`].
+//! * The totals of each table are those of its rows in the copy. They are compared with the records before the
+//!   copy is complete, which finds both damage of the old file and a change that was missed.
+//! * An incomplete copy has no records, and is never used after a restart.
+//!
+//! What is absent: when steps are made, and how the copy replaces the file (`compact`).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+
+use redb::{Database, ReadableTable, WriteTransaction};
+
+use super::rewrite_file::{self, CopyError, StoredRow};
+use crate::range::KeyRange;
+use crate::store::StoreOptions;
+use crate::store::error::{StoreError, guarded};
+use crate::store::file::backend::FileIo;
+use crate::store::file::location::StoreFile;
+use crate::store::file::read_snapshot::ReadSnapshot;
+use crate::store::file::record::{ShardState, TableId};
+use crate::store::file::row_tables::{self, KeyOrder};
+use crate::store::file::totals::Totals;
+use crate::store::file::{catalog, database};
+use crate::store::metrics::StoreMetrics;
+use crate::store::row;
+
+/// Bytes of rows in one step. A checkpoint or a shutdown waits for no more than these.
+const STEP_BYTES_MAX: u64 = 2 << 20;
+
+/// What a range counts in a step besides its rows: at least one page is written for it.
+const RANGE_BYTES: u64 = 4 << 10;
+
+/// A table of up to this many steps is dropped in one. Larger ones lose their rows step by step.
+const DROPPED_STEPS_MAX: u64 = 32;
+
+/// The new file is mostly appended to, and its cache comes on top of the store's memory.
+const CACHE_BYTES_MAX: usize = 16 << 20;
+
+/// The new file, and what it still lacks.
+pub(crate) struct FileCopy {
+    database: Database,
+    file_io: Arc<FileIo>,
+    tables: BTreeMap<TableId, CopiedTable>,
+    /// The snapshot that the clips of the tables are from.
+    followed: Weak<ReadSnapshot>,
+    step_bytes: u64,
+    /// Memory for the keys that checkpoints have changed. Beyond it, tables are copied again as a whole.
+    noted_bytes_max: usize,
+    /// The most live bytes that the old file had at any step.
+    live_bytes_max: u64,
+    /// Bytes of rows that were copied and removed again.
+    wasted_bytes: u64,
+}
+
+#[derive(Default)]
+struct CopiedTable {
+    /// The keys that records refer to, in order. Without any the table is dropped.
+    clips: Vec<KeyRange>,
+    /// In any order; they may overlap.
+    stale: VecDeque<KeyRange>,
+    /// Memory of the changes that were noted since no range was stale.
+    noted_bytes: usize,
+    totals: Totals,
+    /// Rows that failed their checksum and were copied as they are.
+    damaged: u64,
+}
+
+impl FileCopy {
+    /// Creates an empty file beside the store's.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails. The new file may exist then.
+    pub(super) fn begin(file: &dyn StoreFile, options: StoreOptions) -> Result<Self, StoreError> {
+        let cache_bytes = options.cache_bytes.min(CACHE_BYTES_MAX);
+        let options = StoreOptions { cache_bytes, ..options };
+        let file_io = Arc::new(FileIo::new(&StoreMetrics::new()));
+        let (database, _) = database::open_with(|| file.create_sibling(), options, &file_io)?;
+        let copy = FileCopy {
+            database,
+            file_io,
+            tables: BTreeMap::new(),
+            followed: Weak::new(),
+            step_bytes: options.piece_bytes.min(STEP_BYTES_MAX),
+            noted_bytes_max: cache_bytes,
+            live_bytes_max: 0,
+            wasted_bytes: 0,
+        };
+        match guarded("initialize a new file", || catalog::initialize(&copy.database, false)) {
+            Ok(()) => Ok(copy),
+            Err(error) => {
+                copy.abandon();
+                Err(error)
+            }
+        }
+    }
+
+    /// Bytes of rows that the next step writes, unless its last row is large.
+    pub(super) fn step_bytes(&self) -> u64 {
+        self.step_bytes
+    }
+
+    /// True if a new copy would be better: this one has pages for many more rows than are left, or rows change
+    /// about as fast as they are copied.
+    pub(super) fn is_wasteful(&self, live_bytes: u64) -> bool {
+        let twice = 2 * live_bytes + self.step_bytes;
+        self.live_bytes_max > twice || self.wasted_bytes > twice
+    }
+
+    /// A checkpoint changes these keys of `table` in place.
+    pub(crate) fn note_changes(&mut self, table: TableId, changes: impl Iterator<Item = KeyRange>) {
+        let noted_bytes: usize = self.tables.values().map(|table| table.noted_bytes).sum();
+        let Some(table) = self.tables.get_mut(&table) else { return };
+        let bytes_max = self.noted_bytes_max.saturating_sub(noted_bytes - table.noted_bytes);
+        for range in changes {
+            let key_bytes = range.start.len() + range.end.as_ref().map_or(0, |end| end.len());
+            table.noted_bytes += size_of::<KeyRange>() + key_bytes;
+            if table.noted_bytes > bytes_max {
+                (table.stale, table.noted_bytes) = (VecDeque::from([KeyRange::whole()]), 0);
+                return;
+            }
+            table.stale.push_back(range);
+        }
+    }
+
+    /// Copies the next stale rows from `newest`, in one commit. True if none are left.
+    ///
+    /// # Errors
+    ///
+    /// After any of them the copy is useless.
+    pub(super) fn step(&mut self, newest: &Arc<ReadSnapshot>) -> Result<bool, CopyError> {
+        self.follow(newest);
+        let transaction = writing(|| database::begin_durable(&self.database))?;
+        let mut step = Step {
+            from: newest,
+            to: &transaction,
+            bytes_left: self.step_bytes,
+            dropped_bytes_max: self.step_bytes * DROPPED_STEPS_MAX,
+            removed_bytes: 0,
+        };
+        // The oldest tables first: they are the least likely to be replaced meanwhile.
+        for (id, table) in &mut self.tables {
+            step.renew(*id, table)?;
+        }
+        self.wasted_bytes += step.removed_bytes;
+        writing(|| database::commit(transaction))?;
+        self.tables.retain(|_, table| !table.clips.is_empty() || !table.stale.is_empty());
+        Ok(self.tables.values().all(|table| table.stale.is_empty()))
+    }
+
+    /// Marks the keys as stale that records have begun or ceased to refer to.
+    fn follow(&mut self, newest: &Arc<ReadSnapshot>) {
+        let followed = std::mem::replace(&mut self.followed, Arc::downgrade(newest));
+        if followed.ptr_eq(&self.followed) {
+            return;
+        }
+        let live_bytes = newest.states().map(|state| state.bytes).sum();
+        self.live_bytes_max = self.live_bytes_max.max(live_bytes);
+        let mut clips: BTreeMap<TableId, Vec<KeyRange>> = BTreeMap::new();
+        for extent in newest.states().flat_map(|state| &state.extents) {
+            clips.entry(extent.table).or_default().push(extent.clip.clone());
+            self.tables.entry(extent.table).or_default();
+        }
+        for (id, table) in &mut self.tables {
+            let mut clips = clips.remove(id).unwrap_or_default();
+            clips.sort_by(|one, other| one.start.cmp(&other.start));
+            if clips.is_empty() || table.clips.is_empty() {
+                table.stale = VecDeque::from([KeyRange::whole()]);
+            } else if clips != table.clips {
+                table.stale.extend(without(&table.clips, &clips));
+                table.stale.extend(without(&clips, &table.clips));
+            }
+            table.clips = clips;
+        }
+    }
+
+    /// Adds the records of `newest`, of which the last step left nothing stale, and closes the file.
+    ///
+    /// # Errors
+    ///
+    /// After any of them the copy is useless.
+    pub(super) fn complete(self, newest: &ReadSnapshot) -> Result<(), CopyError> {
+        if let Err(error) = self.write_records(newest) {
+            self.abandon();
+            return Err(error);
+        }
+        // A file that cannot be closed is not complete.
+        database::close(self.database, &self.file_io).map_err(CopyError::WriteFailed)
+    }
+
+    /// Closes the file without another write.
+    pub(crate) fn abandon(self) {
+        self.file_io.refuse_writes(true);
+        // Errors concern data that nothing reads again.
+        let _ = database::close(self.database, &self.file_io);
+    }
+
+    fn write_records(&self, newest: &ReadSnapshot) -> Result<(), CopyError> {
+        let mut states: Vec<&Arc<ShardState>> = newest.states().collect();
+        states.sort_by_key(|state| state.group);
+        self.check_totals(&states, &newest.table_uses())?;
+        let (lost, to) = (BTreeSet::new(), &self.database);
+        writing(|| rewrite_file::write_records(&states, &lost, newest.table_next, to))?;
+        // Reads the records as a start would: once the file is in use there is no way back.
+        let loaded = writing(|| catalog::load(to))?;
+        let is_same = loaded.damaged.is_empty()
+            && loaded.states.len() == states.len()
+            && loaded.states.iter().all(|state| newest.state(state.group) == Some(state));
+        match is_same && self.file_io.damaged_pages() == 0 {
+            true => Ok(()),
+            false => Err(CopyError::Lost("the copy differs from what was written".to_owned())),
+        }
+    }
+
+    /// Compares the copied rows with all totals that the records know.
+    fn check_totals(
+        &self,
+        states: &[&Arc<ShardState>],
+        uses: &BTreeMap<TableId, usize>,
+    ) -> Result<(), CopyError> {
+        let check = |recorded: Totals, tables: &mut dyn Iterator<Item = TableId>| {
+            let (mut copied, mut damaged) = (Totals::default(), 0);
+            for table in tables.map(|id| &self.tables[&id]) {
+                copied.add_all(&table.totals);
+                damaged += table.damaged;
+            }
+            let differs = || format!("{} copied rows are not those of their record", copied.rows);
+            let is_same = recorded.matches_damaged(&copied, damaged);
+            is_same.then_some(()).ok_or_else(|| CopyError::Lost(differs()))
+        };
+        let mut of_tables: BTreeMap<TableId, Option<Totals>> = BTreeMap::new();
+        for state in states {
+            if !state.has_levels() && state.has_own_tables(uses) {
+                check(state.totals(), &mut state.extents.iter().map(|extent| extent.table))?;
+            }
+            for extent in &state.extents {
+                let sum = of_tables.entry(extent.table).or_insert(Some(Totals::default()));
+                *sum = sum.zip(extent.totals).map(|(mut sum, more)| {
+                    sum.add_all(&more);
+                    sum
+                });
+            }
+        }
+        let mut known = of_tables.into_iter().filter_map(|(table, sum)| Some((table, sum?)));
+        known.try_for_each(|(table, sum)| check(sum, &mut std::iter::once(table)))
+    }
+}
+
+/// The work of one commit of the copy.
+struct Step<'a> {
+    from: &'a ReadSnapshot,
+    to: &'a WriteTransaction,
+    bytes_left: u64,
+    dropped_bytes_max: u64,
+    removed_bytes: u64,
+}
+
+impl Step<'_> {
+    fn spend(&mut self, bytes: u64) {
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
+    }
+
+    /// Replaces stale ranges of a table, as far as this step goes.
+    fn renew(&mut self, id: TableId, table: &mut CopiedTable) -> Result<(), CopyError> {
+        while self.bytes_left > 0 {
+            let Some(range) = table.stale.pop_front() else { break };
+            if table.clips.is_empty() && table.totals.bytes <= self.dropped_bytes_max {
+                writing(|| row_tables::delete(self.to, id))?;
+                self.removed_bytes += table.totals.bytes;
+                self.spend(table.totals.bytes / DROPPED_STEPS_MAX);
+                *table = CopiedTable::default();
+            } else if !writing(|| self.remove(id, table, &range))? || table.clips.is_empty() {
+                table.stale.push_front(range);
+            } else if let Some(rest) = self.copy(id, table, &range)? {
+                table.stale.push_front(rest);
+            }
+            self.spend(RANGE_BYTES);
+        }
+        if table.stale.is_empty() {
+            (table.stale, table.noted_bytes) = (VecDeque::new(), 0);
+        }
+        Ok(())
+    }
+
+    /// Removes the first rows in `range` from the copy, and creates the table if there is none. True if no row is left.
+    fn remove(
+        &mut self,
+        id: TableId,
+        table: &mut CopiedTable,
+        range: &KeyRange,
+    ) -> Result<bool, StoreError> {
+        let removing = |error| StoreError::database("remove rows from a new file", error);
+        let mut rows = row_tables::open_mut(self.to, id)?;
+        let (mut removed, mut part) = (Totals::default(), range.clone());
+        for entry in rows.range::<&[u8]>(range.bounds()).map_err(removing)? {
+            let (key, stored) = entry.map_err(removing)?;
+            if removed.bytes >= self.bytes_left {
+                part.end = Some(key.value().to_vec().into());
+                break;
+            }
+            removed.add(key.value(), stored.value());
+        }
+        if removed.rows > 0 {
+            rows.retain_in::<&[u8], _>(part.bounds(), |_, _| false).map_err(removing)?;
+        }
+        table.totals.remove_all(&removed);
+        self.removed_bytes += removed.bytes;
+        self.spend(removed.bytes);
+        Ok(part == *range)
+    }
+
+    /// Copies the first rows in `range`, of which the copy has none. Returns the keys that are left.
+    fn copy(
+        &mut self,
+        id: TableId,
+        table: &mut CopiedTable,
+        range: &KeyRange,
+    ) -> Result<Option<KeyRange>, CopyError> {
+        let (rows, has_more) = guarded("walk over rows", || self.read(id, &table.clips, range))
+            .map_err(CopyError::reading)?;
+        let mut order = KeyOrder::default();
+        for (key, stored) in &rows {
+            if !order.accepts(key) || !range.contains(key) {
+                return Err(CopyError::Lost("keys are out of order".to_owned()));
+            }
+            table.totals.add(key, stored);
+            table.damaged += u64::from(row::decode_entry(key, stored).is_err());
+        }
+        let Some((first, _)) = rows.first() else { return Ok(has_more.then(|| range.clone())) };
+        writing(|| {
+            row_tables::insert_from(self.to, id, first, |appender| {
+                rows.iter().try_for_each(|(key, stored)| appender.push(key, stored))
+            })
+        })?;
+        let rest = |last: Vec<u8>| KeyRange::new(KeyRange::successor(&last), range.end.clone());
+        Ok(order.into_last().filter(|_| has_more).map(rest))
+    }
+
+    /// The first rows of the old file that lie in both `clips` and `range`, and whether there are more.
+    fn read(
+        &mut self,
+        id: TableId,
+        clips: &[KeyRange],
+        range: &KeyRange,
+    ) -> Result<(Vec<StoredRow>, bool), StoreError> {
+        let walking = |error| StoreError::database("walk over rows", error);
+        let (table, mut rows) = (row_tables::open(&self.from.transaction, id)?, Vec::new());
+        for part in clips.iter().filter_map(|clip| clip.clip(range)) {
+            for entry in table.range::<&[u8]>(part.bounds()).map_err(walking)? {
+                if self.bytes_left == 0 {
+                    return Ok((rows, true));
+                }
+                let (key, stored) = entry.map_err(walking)?;
+                self.spend((key.value().len() + stored.value().len()) as u64);
+                rows.push((key.value().to_vec(), stored.value().to_vec()));
+            }
+        }
+        Ok((rows, false))
+    }
+}
+
+/// Runs a call into the new file.
+fn writing<T>(write: impl FnOnce() -> Result<T, StoreError>) -> Result<T, CopyError> {
+    guarded("write a new file", write).map_err(CopyError::WriteFailed)
+}
+
+/// The keys of `ranges` that none of `others` has.
+fn without(ranges: &[KeyRange], others: &[KeyRange]) -> Vec<KeyRange> {
+    let gaps = KeyRange::gaps_between(others.iter());
+    ranges.iter().flat_map(|range| gaps.iter().filter_map(|gap| range.clip(gap))).collect()
+}

@@ -8,6 +8,7 @@ mod data;
 mod logs;
 pub mod metrics;
 mod operators;
+mod packages;
 mod port;
 pub mod process;
 mod redis;

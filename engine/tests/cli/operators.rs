@@ -96,7 +96,7 @@ fn the_systemd_unit_does_not_restart_a_wrong_configuration() {
     let file = directory.path().join("flotilla.toml");
     std::fs::write(&file, "node_id = 0").unwrap();
     let file = file.to_str().unwrap();
-    let words = start.strip_prefix("ExecStart=/usr/local/bin/flotilla ").unwrap();
+    let words = start.strip_prefix("ExecStart=flotilla ").unwrap();
     let words = words.replace("/etc/flotilla/flotilla.toml", file);
     let ended = run(flotilla(&words.split(' ').collect::<Vec<_>>()).current_dir(directory.path()));
     let code = ended.code.unwrap();

@@ -1,0 +1,25 @@
+#!/bin/sh
+# Builds target/debian/flotilla_VERSION_ARCH.deb. Needs `cargo install cargo-deb` and Debian's dpkg-dev.
+#
+#   configs/debian/build.sh [PROFILE]     # release, unless another is named
+set -eu
+cd "$(dirname "$0")/../.."
+
+profile=${1:-release}
+case $profile in
+    dev) folder=debug ;;
+    *) folder=$profile ;;
+esac
+cargo build --locked --profile "$profile"
+flotilla=${CARGO_TARGET_DIR:-target}/$folder/flotilla
+
+# engine/Cargo.toml takes these from there.
+out=target/manuals
+rm -rf "$out"
+mkdir -p "$out/man"
+"$flotilla" man --out "$out/man"
+for shell in bash zsh fish; do
+    "$flotilla" completions "$shell" > "$out/flotilla.$shell"
+done
+
+cargo deb --package flotilla --profile "$profile" --no-build

@@ -1,0 +1,77 @@
+# Three nodes on one machine, with TLS and a password that the first start creates: docs/packages.md
+#
+#   docker compose up --build --wait
+#   docker compose exec node1 flotilla status
+
+name: flotilla
+
+x-container: &container
+  image: flotilla
+  # The image is built here. One of that name in a registry would be another project's.
+  pull_policy: never
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-node: &node
+  <<: *container
+  depends_on:
+    certs:
+      condition: service_completed_successfully
+  environment:
+    FLOTILLA_PEERS: 1=node1:7101,2=node2:7101,3=node3:7101
+    FLOTILLA_CERTS: /etc/flotilla/certs
+    FLOTILLA_PASSWORD_FILE: /etc/flotilla/certs/password
+  healthcheck:
+    test: [CMD, wget, -q, -O, "-", "http://127.0.0.1:7201/readyz"]
+    interval: 5s
+    start_period: 1m
+  restart: unless-stopped
+  stop_grace_period: 1m
+  ulimits:
+    nofile: 65536
+
+services:
+  # Creates what is missing, and ends. The key of the authority is in a volume that the nodes do not have.
+  certs:
+    <<: *container
+    build:
+      context: ../..
+      dockerfile: configs/docker/Dockerfile
+    network_mode: none
+    working_dir: /etc/flotilla
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        umask 077
+        test -f authority/ca.crt || flotilla cert ca --certs authority
+        test -f certs/tls.crt || flotilla cert node --certs authority --out certs --host node1,node2,node3
+        test -s certs/password || head -c 32 /dev/urandom | sha256sum | cut -c 1-48 > certs/password
+    healthcheck:
+      disable: true
+    volumes: ["authority:/etc/flotilla/authority", "certs:/etc/flotilla/certs"]
+
+  node1:
+    <<: *node
+    command: [serve, --node-id, "1"]
+    ports: ["127.0.0.1:7001:7001", "127.0.0.1:7201:7201"]
+    volumes: ["node1:/var/lib/flotilla", "certs:/etc/flotilla/certs:ro"]
+
+  node2:
+    <<: *node
+    command: [serve, --node-id, "2"]
+    ports: ["127.0.0.1:7002:7001", "127.0.0.1:7202:7201"]
+    volumes: ["node2:/var/lib/flotilla", "certs:/etc/flotilla/certs:ro"]
+
+  node3:
+    <<: *node
+    command: [serve, --node-id, "3"]
+    ports: ["127.0.0.1:7003:7001", "127.0.0.1:7203:7201"]
+    volumes: ["node3:/var/lib/flotilla", "certs:/etc/flotilla/certs:ro"]
+
+volumes:
+  authority:
+  certs:
+  node1:
+  node2:
+  node3:

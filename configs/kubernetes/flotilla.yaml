@@ -1,0 +1,137 @@
+# Three nodes with TLS and a password, for Kubernetes 1.28 or newer. They need the secret `flotilla` and your build of
+# the image: docs/packages.md
+
+# Names for the nodes. They must find each other before any of them is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: flotilla-peers
+  labels: {app.kubernetes.io/name: flotilla}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: flotilla}
+  ports:
+    - {name: peer, port: 7101, targetPort: peer}
+---
+# For clients and operators: any node that is ready takes any key.
+apiVersion: v1
+kind: Service
+metadata:
+  name: flotilla
+  labels: {app.kubernetes.io/name: flotilla}
+spec:
+  selector: {app.kubernetes.io/name: flotilla}
+  ports:
+    - {name: redis, port: 7001, targetPort: redis}
+    - {name: admin, port: 7201, targetPort: admin}
+---
+# A node is ready once it has caught up, so the next one is evicted only then.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: flotilla
+  labels: {app.kubernetes.io/name: flotilla}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: flotilla}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: flotilla
+  labels: {app.kubernetes.io/name: flotilla}
+spec:
+  serviceName: flotilla-peers
+  # As many as FLOTILLA_PEERS lists. Change both before the first start, and neither later.
+  replicas: 3
+  # The number of a pod is the id of its node.
+  ordinals: {start: 1}
+  # No node is ready without the others. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {app.kubernetes.io/name: flotilla}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: flotilla}
+    spec:
+      # On SIGTERM a node answers its clients and transfers its leaderships, within ten seconds on a sound disk.
+      terminationGracePeriodSeconds: 60
+      automountServiceAccountToken: false
+      # They would be variables such as FLOTILLA_PORT, which look like settings.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      # Two nodes on one machine would be lost together. Remove this to try it on a single machine.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: flotilla}
+      containers:
+        - name: flotilla
+          image: flotilla:0.2.0
+          args: [serve]
+          env:
+            - name: FLOTILLA_NODE_ID
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: FLOTILLA_PEERS
+              value: 1=flotilla-1.flotilla-peers:7101,2=flotilla-2.flotilla-peers:7101,3=flotilla-3.flotilla-peers:7101
+            - name: FLOTILLA_CERTS
+              value: /etc/flotilla/certs
+            - name: FLOTILLA_PASSWORD_FILE
+              value: /etc/flotilla/certs/password
+          ports:
+            - {name: redis, containerPort: 7001}
+            - {name: peer, containerPort: 7101}
+            - {name: admin, containerPort: 7201}
+          # Both paths answer in plain text and without a password, also while the node starts.
+          livenessProbe:
+            httpGet: {path: /healthz, port: admin}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # The disks of all nodes fill together, and clients must still be able to read and delete then.
+          readinessProbe:
+            httpGet: {path: "/readyz?exclude=disk", port: admin}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          # A stopping node refuses new clients at once: first let the service stop sending them.
+          lifecycle:
+            preStop:
+              exec:
+                command: [sleep, "5"]
+          # The node sizes its memtables and caches by the limit.
+          resources:
+            requests: {cpu: "1", memory: 2Gi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/flotilla}
+            - {name: certs, mountPath: /etc/flotilla/certs, readOnly: true}
+      volumes:
+        - name: certs
+          secret:
+            secretName: flotilla
+            defaultMode: 288 # 0440
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        # Three times the live data and 2 GiB, on a disk that honours syncs.
+        resources:
+          requests: {storage: 20Gi}

@@ -14,12 +14,20 @@ cargo build --locked --profile "$profile"
 flotilla=${CARGO_TARGET_DIR:-target}/$folder/flotilla
 
 # engine/Cargo.toml takes these from there.
-out=target/manuals
+out=$(dirname "$flotilla")/package
 rm -rf "$out"
 mkdir -p "$out/man"
 "$flotilla" man --out "$out/man"
+gzip -9n "$out"/man/*.1
 for shell in bash zsh fish; do
     "$flotilla" completions "$shell" > "$out/flotilla.$shell"
 done
+gzip -9n > "$out/changelog.Debian.gz" <<END
+flotilla ($("$flotilla" -V | cut -d ' ' -f 2)-1) unstable; urgency=medium
+
+  * See changelog.gz.
+
+ -- $(sed -n 's/^maintainer = "\(.*\)"/\1/p' engine/Cargo.toml)  $(date -R)
+END
 
 cargo deb --package flotilla --profile "$profile" --no-build

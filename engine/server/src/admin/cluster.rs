@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
 use flotilla_engine::host::Host;
+use flotilla_router::admin_questions::Silence;
 use flotilla_router::questions::AdminAnswers;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -22,10 +23,11 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::health::NodeReport;
-use super::measuring::Measuring;
+use super::measuring::measure;
 use super::node::AdminNode;
 use super::records::{NodeEvents, SlowRecords};
 use super::refusal::refuse;
+use super::shared_result::SharedResult;
 
 /// A node that has not answered by then is silent. Commands wait five seconds at least.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -61,6 +63,9 @@ pub struct SilentNode {
     pub node_id: u64,
     /// Why.
     pub reason: String,
+    /// It runs, but its release does not know such questions.
+    #[serde(default)]
+    pub is_earlier_release: bool,
 }
 
 /// What a node is asked about.
@@ -90,7 +95,7 @@ pub(super) struct Asker {
     /// Weak, since the node's router holds this.
     node: Weak<dyn AdminNode>,
     runtime: Handle,
-    measuring: Arc<Measuring>,
+    activity: Arc<SharedResult<Bytes>>,
     questions: Arc<Semaphore>,
 }
 
@@ -100,7 +105,7 @@ impl Asker {
         Asker {
             node: Arc::downgrade(node),
             runtime: Handle::current(),
-            measuring: Arc::default(),
+            activity: Arc::default(),
             questions: Arc::new(Semaphore::new(QUESTIONS_MAX)),
         }
     }
@@ -120,10 +125,15 @@ impl Asker {
             let mut gathered = Gathered { answers: Vec::new(), silent: Vec::new() };
             for (node, answer) in [own].into_iter().chain(others) {
                 let invalid = |error| format!("its answer is invalid: {error}");
+                let is_earlier_release = answer == Err(Silence::EarlierRelease);
                 let answer = answer.map_err(|silence| silence.to_string());
                 match answer.and_then(|json| serde_json::from_slice(&json).map_err(invalid)) {
                     Ok(body) => gathered.answers.push(NodeAnswer { node_id: node.0, body }),
-                    Err(reason) => gathered.silent.push(SilentNode { node_id: node.0, reason }),
+                    Err(reason) => gathered.silent.push(SilentNode {
+                        node_id: node.0,
+                        reason,
+                        is_earlier_release,
+                    }),
                 }
             }
             gathered
@@ -141,7 +151,10 @@ impl Asker {
             Topic::Events => |node| json(&NodeEvents::of(node.engine()?.lanes()?.diagnosis())),
             // In a task, so that a measurement ends also if its caller leaves.
             Topic::Activity => {
-                return tokio::spawn(self.measuring.clone().next(node)).await.ok()?;
+                let activity = self.activity.clone();
+                return tokio::spawn(async move { activity.next(measure(node)).await })
+                    .await
+                    .ok()?;
             }
         };
         tokio::task::spawn_blocking(move || now(&*node)).await.ok()?

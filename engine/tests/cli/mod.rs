@@ -13,6 +13,7 @@ pub mod metrics;
 mod one_address;
 mod operators;
 mod output;
+mod packages;
 mod port;
 pub mod process;
 mod redis;

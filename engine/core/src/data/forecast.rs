@@ -20,6 +20,9 @@ const POINTS_MAX: usize = 180;
 /// A disk that lasts longer is not filling.
 const HORIZON: Duration = Duration::from_secs(365 * 86_400);
 
+/// A shorter line reaches only so many times its length ahead: a new node takes space for its journal at first.
+const EARLY_REACH: u32 = 30;
+
 /// The room for new data over time.
 #[derive(Default)]
 struct Forecast {
@@ -43,7 +46,11 @@ impl Forecast {
         if room_bytes == 0 {
             return Some(Duration::ZERO);
         }
-        Duration::try_from_secs_f64(point.1 / self.pace).ok().filter(|time| *time < HORIZON)
+        let horizon = match self.points.len() {
+            POINTS_MAX => HORIZON,
+            points => INTERVAL * points as u32 * EARLY_REACH,
+        };
+        Duration::try_from_secs_f64(point.1 / self.pace).ok().filter(|time| *time < horizon)
     }
 
     /// By least squares.
@@ -110,6 +117,8 @@ mod tests {
     #[test]
     fn there_is_no_forecast_at_first_or_while_the_room_does_not_shrink() {
         assert_eq!(after(20, |second| 1000 * MIB - second * MIB), None);
+        assert_eq!(after(40, |second| 1000 * MIB - second * MIB), Some(960));
+        assert_eq!(after(40, |second| 9000 * MIB - second * MIB), None, "too far ahead");
         assert_eq!(after(600, |_| 1000 * MIB), None);
         assert_eq!(after(600, |second| 1000 * MIB + second * MIB), None);
         let earlier = |second: u64| 5000 * MIB - second.min(1000) * MIB;

@@ -16,14 +16,13 @@ use serde::{Deserialize, Serialize};
 
 use super::health::NodeReport;
 use super::node::AdminNode;
-use super::records::{NodeEvents, unix_ms};
+use super::records::{NodeEvents, keep_latest, unix_ms};
 
 /// The time of a measurement.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// A node reports so many of its hottest keys, busiest clients and latest events.
+/// A node reports so many of its hottest keys and busiest clients.
 pub(super) const HOT_MAX: usize = 10;
-pub(super) const EVENTS_MAX: usize = 50;
 
 /// A node's second. Rates are per second. Fields may be added; readers skip unknown ones.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -201,7 +200,7 @@ impl Activity {
         let commands = clients.iter().map(|client| client.rate).sum();
         clients.truncate(HOT_MAX);
         let mut events = NodeEvents::of(diagnosis);
-        events.0.drain(..events.0.len().saturating_sub(EVENTS_MAX));
+        keep_latest(&mut events.0, |event| event.shard);
         let snapshots = diagnosis.snapshots.lock().clone().into_iter().map(|it| {
             let (to, shard, sent_bytes, bytes) = (it.to.0, it.group.0, it.sent_bytes, it.bytes);
             SnapshotView { node_id, to, shard, sent_bytes, bytes }

@@ -34,6 +34,18 @@ impl NodeEvents {
     }
 }
 
+/// Keeps the last few of `events`. Those of nodes have their own share, since one of them explains hundreds of shards'.
+pub(super) fn keep_latest<T>(events: &mut Vec<T>, shard: impl Fn(&T) -> Option<u64>) {
+    const KEPT: [usize; 2] = [15, 35];
+    let class = |event: &T| usize::from(shard(event).is_some());
+    let mut left = [0, 0];
+    events.iter().for_each(|event| left[class(event)] += 1);
+    events.retain(|event| {
+        left[class(event)] -= 1;
+        left[class(event)] < KEPT[class(event)]
+    });
+}
+
 /// What a node knows of slow requests.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct SlowRecords {

@@ -11,9 +11,9 @@ use super::lists::{EventView, StepView, merged};
 use crate::admin::cluster::Gathered;
 use crate::admin::health::NodeReport;
 use crate::admin::measuring::{
-    Activity, ClientActivity, DiskView, EVENTS_MAX, HOT_MAX, LedShard, SnapshotView, TOTAL,
+    Activity, ClientActivity, DiskView, HOT_MAX, LedShard, SnapshotView, TOTAL,
 };
-use crate::admin::records::unix_ms;
+use crate::admin::records::{keep_latest, unix_ms};
 use crate::admin::verdict::Verdict;
 use crate::admin::view::ShardView;
 
@@ -177,7 +177,7 @@ impl Overview {
             node.state = listed.and_then(|it| it.state.clone()).unwrap_or_else(|| "member".into());
         }
         let mut events = merged(all.iter().map(|it| (it.report.view.node_id, it.events.clone())));
-        events.drain(..events.len().saturating_sub(EVENTS_MAX));
+        keep_latest(&mut events, |event| event.shard);
         let mut overview = Overview {
             at_ms: unix_ms(SystemTime::now()),
             cluster: own.view.cluster.clone(),

@@ -131,3 +131,14 @@ fn a_slow_request_gets_the_steps_that_its_leader_on_another_node_has_measured() 
     assert_eq!(steps(1), [("admission", 1.0), ("leader", 200.0)]);
     assert!(slow.requests[0].key.starts_with('#') && slow.requests[0].ms == 201.0);
 }
+
+#[test]
+fn the_elections_after_a_failure_do_not_push_it_out_of_the_overview() {
+    let (overview, _) = found(|nodes| {
+        let event = |at: u64| json!({ "at_ms": at, "kind": "leader", "shard": at, "text": "" });
+        nodes[0]["events"] = json!([{ "at_ms": 1, "kind": "node", "text": "has lost" }]);
+        nodes[1]["events"] = (2..500).map(event).collect();
+    });
+    let times: Vec<u64> = overview.events.iter().map(|event| event.at_ms).collect();
+    assert_eq!(times, [1].into_iter().chain(465..500).collect::<Vec<_>>());
+}

@@ -579,3 +579,65 @@ fn a_real_file_shrinks_although_checkpoints_never_cease() {
     checkpointer.shutdown().unwrap();
     shards.iter().for_each(Modelled::check);
 }
+
+/// The changes make the copy read its own pages again.
+#[test]
+fn damage_of_the_copy_ends_only_the_copy() {
+    const PAGE_BYTES: usize = 4096;
+    for damaged in [0, 2, 3, 5, 9, 25] {
+        let mut scene = Scene::without_levels();
+        scene.copy(3);
+        let copy = scene.disk.sibling().unwrap();
+        // The first byte of a page of a tree is its kind.
+        let pages = (0..copy.len()).step_by(PAGE_BYTES).skip(2);
+        for page in pages.filter(|page| matches!(copy.bytes(*page, 1)[..], [1 | 2])) {
+            copy.flip(page + damaged, 0xff);
+        }
+        for shard in 0..3 {
+            let changes = (0..10).map(|row| put(key(row * 10), "changed")).collect();
+            scene.submit(shard, Command::Changes(changes));
+        }
+        assert_eq!(scene.run(), (1, 0), "byte {damaged}");
+        assert_eq!(scene.run(), (2, 1), "byte {damaged}");
+        scene.check_durable();
+    }
+}
+
+#[test]
+fn rows_of_a_shard_that_is_removed_and_created_again_during_a_copy_do_not_return() {
+    for (shard, steps) in (0..3).flat_map(|shard| (0..4).map(move |steps| (shard, steps))) {
+        let mut scene = Scene::with(steps % 2 == 0);
+        scene.copy(steps);
+        let group = scene.shards[shard].group;
+        scene.handle.remove(0, group);
+        scene.work.turn();
+        scene.shards[shard] = Modelled::create(&scene.store, group);
+        scene.submit(shard, Command::Changes(vec![put(key(50), "again")]));
+        assert_eq!(scene.run(), (1, 1));
+        scene.check_durable();
+    }
+}
+
+/// A failed checkpoint makes the thread reopen the file, which ends the copy while its next step is due.
+#[test]
+fn a_copy_that_ends_between_two_steps_is_not_begun_again_at_once() {
+    let mut scene = Scene::without_levels();
+    let (reached, copying) = mpsc::channel();
+    let checkpointer = Checkpointer::start(scene.store.clone(), vec![Arc::new(Lane)]).unwrap();
+    scene.shards[1].apply(Command::Changes(vec![put(key(0), "changed")]));
+    let (handle, frozen) = (checkpointer.handle().clone(), scene.shards[1].freeze());
+    let disk = scene.disk.clone();
+    scene.at(Moment::Copying, move || {
+        disk.fail_syncs(1);
+        handle.submit(0, vec![frozen]);
+        reached.send(Instant::now()).unwrap();
+    });
+    let failed_at = copying.recv_timeout(WAIT_MAX).unwrap();
+    let (reached, copying) = mpsc::channel();
+    scene.at(Moment::Swapping, move || reached.send(Instant::now()).unwrap());
+    let pause = copying.recv_timeout(WAIT_MAX).unwrap() - failed_at;
+    checkpointer.shutdown().unwrap();
+    assert_eq!(scene.watch.copies.load(Relaxed), 2);
+    assert!(pause >= Duration::from_secs(2), "{pause:?}");
+    scene.check_durable();
+}

@@ -200,8 +200,10 @@ impl Worker {
         }
         let earlier = self.compacts_at;
         let after_pause = self.compaction_pause().map(|pause| Instant::now() + pause);
-        self.compacts_at = after_pause.map(|at| earlier.map_or(at, |earlier| earlier.min(at)));
-        self.compacts_at
+        let deadline = after_pause.map(|at| earlier.map_or(at, |earlier| earlier.min(at)));
+        // Other work may end the copy, and the time of its next step is not that of a new one.
+        self.compacts_at = deadline.filter(|_| !self.store.redb().is_compacting());
+        deadline
     }
 
     /// Accepts requests; blocks while there is no work. False if no request can arrive any more.

@@ -29,7 +29,7 @@ use crate::store::file::read_snapshot::ReadSnapshot;
 use crate::store::file::record::{ShardState, TableId};
 use crate::store::file::row_tables::{self, KeyOrder};
 use crate::store::file::totals::Totals;
-use crate::store::file::{catalog, database};
+use crate::store::file::{catalog, database, page_checksums};
 use crate::store::metrics::StoreMetrics;
 use crate::store::row;
 
@@ -148,11 +148,12 @@ impl FileCopy {
             removed_bytes: 0,
         };
         // The oldest tables first: they are the least likely to be replaced meanwhile.
-        for (id, table) in &mut self.tables {
-            step.renew(*id, table)?;
-        }
+        let renewed = self.tables.iter_mut().try_for_each(|(id, table)| step.renew(*id, table));
         self.wasted_bytes += step.removed_bytes;
-        writing(|| database::commit(transaction))?;
+        // Dropping the transaction is guarded, too: after a panic of redb it panics again.
+        let commits = renewed.is_ok();
+        let ended = writing(move || if commits { database::commit(transaction) } else { Ok(()) });
+        renewed.and(ended)?;
         self.tables.retain(|_, table| !table.clips.is_empty() || !table.stale.is_empty());
         Ok(self.tables.values().all(|table| table.stale.is_empty()))
     }
@@ -368,9 +369,10 @@ impl Step<'_> {
     }
 }
 
-/// Runs a call into the new file.
+/// Runs a call into the new file. A damaged page of it is an error: there is nothing to save.
 fn writing<T>(write: impl FnOnce() -> Result<T, StoreError>) -> Result<T, CopyError> {
-    guarded("write a new file", write).map_err(CopyError::WriteFailed)
+    guarded("write a new file", || page_checksums::refusing_damage(write))
+        .map_err(CopyError::WriteFailed)
 }
 
 /// The keys of `ranges` that none of `others` has.

@@ -351,9 +351,11 @@ fn print_next_steps(args: &DemoArgs, nodes: &[RunningNode]) {
     say!("  redis-cli -p {} set greeting hello", first.resp_address().port());
     say!("  redis-cli -p {} get greeting", last.resp_address().port());
     say!("  redis-cli -p {} get {}", last.resp_address().port(), data::key_text(0));
+    say!("  http://{}/console in a browser", first.admin_address());
     say!("  curl -s http://{}/status", first.admin_address());
     say!("  curl -s http://{}/metrics | grep ^flotilla_shards", first.admin_address());
     say!("  {program} status --admin-addr {}", first.admin_address());
+    say!("  {program} top --admin-addr {}", first.admin_address());
     say!("  {program} shard list --admin-addr {}", first.admin_address());
     say!("  {program} placement plan --admin-addr {}", first.admin_address());
     say!("  redis-benchmark -p {} -t set,get -c 64 -n 100000", first.resp_address().port());

@@ -11,6 +11,7 @@
 //! * [`cluster`]: starts, kills and restarts server processes, with proxies between them.
 //! * [`clients`]: clients that record every reply, for use under faults.
 //! * [`faults`]: the commands that break a cluster under load and check its promises.
+//! * [`alerts`]: the shipped alert rules and dashboards, with a real Prometheus.
 //! * [`judge`]: histories, the linearizability checker and a simpler model for keys with one writer.
 //! * [`sim`]: simulated lives of whole clusters, replayed from a seed.
 //! * [`placement`]: the planner on a large cluster that exists only as numbers.
@@ -24,6 +25,7 @@
 //! the judges there share none.
 #![forbid(unsafe_code)]
 
+pub mod alerts;
 pub mod benchmark;
 pub mod clients;
 pub mod cluster;

@@ -23,7 +23,7 @@ use flotilla_bench::faults::{
 use flotilla_bench::judge::check;
 use flotilla_bench::load::drive::{Rate, Spacing};
 use flotilla_bench::measure::disk;
-use flotilla_bench::{placement, sim};
+use flotilla_bench::{alerts, placement, sim};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The allocator of the server's binary, because this program also runs as server.
@@ -88,6 +88,9 @@ enum Command {
     Backup(backups::BackupArgs),
     /// Test large values among small ones, clients that do not read, and short-lived connections.
     Edges(edges::EdgesArgs),
+    /// Check the alert rules and dashboards with a real Prometheus: alerts must fire for their causes, and not
+    /// during a rolling restart, an upgrade or a join.
+    Alerts(alerts::AlertsArgs),
     /// Run simulated clusters: the product's code in virtual time with every kind of fault,
     /// reproducible from a seed.
     Sim(sim::SimArgs),
@@ -278,6 +281,7 @@ async fn run(command: Command, interrupt: &Interrupt) -> anyhow::Result<ExitCode
         Command::Shards(args) => shards::run(&args).await,
         Command::Backup(args) => backups::run(&args).await,
         Command::Edges(args) => edges::run(&args).await,
+        Command::Alerts(args) => alerts::run(&args).await,
         Command::Check(_) | Command::Placement(_) | Command::ServeNode(_) | Command::Sim(_) => {
             unreachable!("these commands need no runtime")
         }

@@ -383,3 +383,95 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="FlotillaWritesStalled", alertstate="firing", instance="full", severity="ticket"}'
             value: 1
+
+  # `c` loses a node after ten minutes, which nothing can replace. In `d` a node is away for five minutes, and then
+  # replicas move one by one. `e` is a single node.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_losses_survived{job="flotilla", cluster="c", instance="a"}'
+        values: '1x10 0x50'
+      - series: 'flotilla_replicas_to_move{job="flotilla", cluster="c", instance="a"}'
+        values: '0x10 9x50'
+      - series: 'flotilla_losses_survived{job="flotilla", cluster="d", instance="b"}'
+        values: '1x10 0x5 1x45'
+      - series: 'flotilla_replicas_to_move{job="flotilla", cluster="d", instance="b"}'
+        values: '0x10 100-1x50'
+      - series: 'flotilla_losses_survived{job="flotilla", cluster="e", instance="c"}'
+        values: '0x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 35m
+        exp_samples: []
+      - expr: ALERTS
+        eval_time: 45m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaNoLossSurvived", alertstate="firing", cluster="c", severity="page"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaMovesStuck", alertstate="firing", cluster="c", severity="ticket"}'
+            value: 1
+
+  # `load` is full in an hour. `burst` fills as fast, but only for five minutes; `slowly` has a week left.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_disk_full_in_seconds{job="flotilla", cluster="c", instance="load"}'
+        values: '3600-60x20'
+      - series: 'flotilla_disk_full_in_seconds{job="flotilla", cluster="c", instance="burst"}'
+        values: '3600-60x5 Inf Inf Inf Inf Inf Inf Inf'
+      - series: 'flotilla_disk_full_in_seconds{job="flotilla", cluster="c", instance="slowly"}'
+        values: '604800-60x20'
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 12m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaDiskFullSoon", alertstate="firing", instance="load", severity="page"}'
+            value: 1
+
+  # Node `a` has a wrong clock, and a disk that is full and takes a second for each sync. Node `b` is sound.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_clock_off{job="flotilla", cluster="c", instance="a"}'
+        values: '1x20'
+      - series: 'flotilla_journal_full{job="flotilla", cluster="c", instance="a"}'
+        values: '1x20'
+      - series: 'flotilla_disk_slow{job="flotilla", cluster="c", instance="a"}'
+        values: '1x20'
+      - series: 'flotilla_journal_sync_duration_seconds_bucket{job="flotilla", cluster="c", instance="a", le="0.05"}'
+        values: '0x20'
+      - series: 'flotilla_journal_sync_duration_seconds_bucket{job="flotilla", cluster="c", instance="a", le="1.6"}'
+        values: '0+60x20'
+      - series: 'flotilla_journal_sync_duration_seconds_bucket{job="flotilla", cluster="c", instance="a", le="+Inf"}'
+        values: '0+60x20'
+      - series: 'flotilla_journal_sync_duration_seconds_bucket{job="flotilla", cluster="c", instance="b", le="0.05"}'
+        values: '0+60x20'
+      - series: 'flotilla_journal_sync_duration_seconds_bucket{job="flotilla", cluster="c", instance="b", le="+Inf"}'
+        values: '0+60x20'
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaClockOff", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaJournalFull", alertstate="firing", instance="a", severity="page"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaDiskSlow", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaSyncsSlow", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1
+
+  # The upgrade of `c` stops after one node; that of `d` ends after an hour.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_build_info{job="flotilla", cluster="c", instance="a", version="1"}'
+        values: '1x300'
+      - series: 'flotilla_build_info{job="flotilla", cluster="c", instance="b", version="2"}'
+        values: '1x300'
+      - series: 'flotilla_build_info{job="flotilla", cluster="d", instance="c", version="1"}'
+        values: '1x60 stale'
+      - series: 'flotilla_build_info{job="flotilla", cluster="d", instance="d", version="2"}'
+        values: '1x300'
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 250m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaVersionsDiffer", alertstate="firing", cluster="c", severity="ticket"}'
+            value: 1

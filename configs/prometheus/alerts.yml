@@ -3,7 +3,8 @@
 #   promtool check rules configs/prometheus/alerts.yml
 #   promtool test rules configs/prometheus/alerts-test.yml
 #
-# docs/operations.md#alerts says what to do about each alert.
+# docs/operations.md#alerts says what to do about each alert, and docs/monitoring.md how `flotilla-bench alerts` checks
+# them. That takes each multiple of 60 in an expression for seconds.
 #
 # increase() ignores what a counter has at its first scrape, such as damage that was found while the node started. So
 # alerts about single events also match counters above 0 of processes that started within the same period.
@@ -28,6 +29,29 @@ groups:
         annotations:
           summary: "half or more of the nodes of {{ $labels.cluster }} do not answer"
           description: "Shards without a majority of their replicas serve nothing until nodes come back."
+
+      - alert: FlotillaNoLossSurvived
+        # A cluster that never survived a loss, such as a single node, is not meant.
+        expr: |
+          min by (cluster) (flotilla_losses_survived) < 1
+            and max by (cluster) (max_over_time(flotilla_losses_survived[1w])) >= 1
+        for: 30m
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $labels.cluster }} does not survive the loss of another node"
+          description: "For half an hour some shard has had no replica to spare. `flotilla status` says what is missing. Stop no node."
+
+      - alert: FlotillaMovesStuck
+        expr: |
+          max by (cluster) (flotilla_replicas_to_move) > 0
+            unless max by (cluster) (changes(flotilla_replicas_to_move[10m])) > 0
+        for: 20m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $value }} replicas of {{ $labels.cluster }} wait to be moved"
+          description: "None has moved for half an hour: a join, drain or replacement does not end. `flotilla node list` says what it waits for."
 
       - alert: FlotillaRestarts
         expr: changes(process_start_time_seconds{job="flotilla"}[15m]) > 3
@@ -156,6 +180,16 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} fills up: {{ $value | humanizePercentage }} are free"
           description: "Less than a tenth is free, or nothing will be within a day if it goes on like this. The node refuses new data before the disk is full."
+
+      - alert: FlotillaDiskFullSoon
+        # FlotillaDiskFilling looks at six hours, and notices a sudden load late.
+        expr: min by (instance) (flotilla_disk_full_in_seconds) < 2 * 3600
+        for: 10m
+        labels:
+          severity: page
+        annotations:
+          summary: "the disk of {{ $labels.instance }} is full in {{ $value | humanizeDuration }}"
+          description: "It has been filling at such a pace for ten minutes. Find what writes, or add space."
 
       - alert: FlotillaDiskSlow
         expr: max by (instance) (flotilla_disk_slow) > 0

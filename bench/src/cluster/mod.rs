@@ -136,7 +136,10 @@ impl Cluster {
             ("--admin-addr", addresses.admin.to_string()),
         ];
         let mut arguments = vec![subcommand.to_owned()];
-        for (flag, value) in common.iter().chain(flags) {
+        // The server refuses a flag that is given twice.
+        let common =
+            common.iter().filter(|(flag, _)| !args.server_args.iter().any(|it| it == flag));
+        for (flag, value) in common.chain(flags) {
             arguments.extend([(*flag).to_owned(), value.clone()]);
         }
         arguments.extend(args.server_args.iter().cloned());

@@ -100,6 +100,7 @@ const PLACES: [(&str, &str, Arrows); 6] = [
             ("clients", &["judge", "load", "report"]),
             ("benchmark", &["cluster", "judge", "load", "measure", "report"]),
             ("faults", &["clients", "cluster", "judge", "load", "measure", "report"]),
+            ("alerts", &["benchmark", "cluster", "faults", "load"]),
             ("sim", &["judge"]),
             ("placement", &[]),
             ("spec_trace", &[]),

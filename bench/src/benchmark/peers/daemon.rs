@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 const SYSTEM_DIRECTORIES: [&str; 2] = ["/usr/sbin", "/usr/local/sbin"];
 
 /// The file of `program`, if it is installed.
-pub(super) fn find(program: &str) -> Option<PathBuf> {
+pub(crate) fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = std::env::split_paths(&path);
     let directories = directories.chain(SYSTEM_DIRECTORIES.iter().map(PathBuf::from));
@@ -34,7 +34,7 @@ pub(super) fn find(program: &str) -> Option<PathBuf> {
 }
 
 /// A running server program.
-pub(super) struct Daemon {
+pub(crate) struct Daemon {
     name: String,
     log: PathBuf,
     child: Child,
@@ -43,7 +43,7 @@ pub(super) struct Daemon {
 impl Daemon {
     /// Starts `program` with `arguments` in `directory`, which is created. The log next to it is
     /// called `name`.
-    pub(super) fn spawn(
+    pub(crate) fn spawn(
         program: &Path,
         arguments: &[String],
         directory: &Path,
@@ -95,7 +95,7 @@ impl Drop for Daemon {
 }
 
 /// Retries `open` until it succeeds, while all of `daemons` are alive.
-pub(super) async fn wait_open<T, F>(
+pub(crate) async fn wait_open<T, F>(
     daemons: &mut [Daemon],
     mut open: impl FnMut() -> F,
 ) -> anyhow::Result<T>

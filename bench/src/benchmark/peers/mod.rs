@@ -15,7 +15,7 @@
 //! What is absent: tuning. Stores have their default settings, except that they sync writes if they
 //! can.
 
-mod daemon;
+pub(crate) mod daemon;
 mod idle;
 mod plan;
 mod stores;

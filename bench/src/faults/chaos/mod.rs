@@ -20,7 +20,7 @@
 mod arguments;
 mod checks;
 mod clients;
-mod disk;
+pub(crate) mod disk;
 mod fault;
 mod keys;
 mod namespaces;
@@ -30,7 +30,7 @@ mod prepare;
 mod report;
 mod schedule;
 mod tools;
-mod tracer;
+pub(crate) mod tracer;
 
 pub use arguments::{ChaosArgs, NetworkChoice, RECOVERY_TIMEOUT};
 pub use fault::Kind;

@@ -1,0 +1,84 @@
+//! The cause of each alert, made on purpose.
+//!
+//! Invariant: each alert of the rules is in [`SCENES`] or in [`NOT_MADE`]. Those that a plain run does not see
+//! fire in the rules' own tests.
+
+mod damage;
+mod disks;
+mod nodes;
+mod settings;
+
+use super::rules::Rules;
+use super::scene::Scene;
+
+/// The longest first, so that all end at about the same time.
+pub(super) static SCENES: [&Scene; 10] = [
+    &nodes::NETWORK,
+    &disks::STORE,
+    &settings::LIMITS,
+    &nodes::OUTAGE,
+    &settings::STARTS,
+    &damage::DAMAGE,
+    &settings::DAYS,
+    &disks::FULL,
+    &disks::SLOW,
+    &nodes::CLOCK,
+];
+
+/// Alerts whose causes are not made, and why.
+pub(super) const NOT_MADE: [(&str, &str); 2] = [
+    ("FlotillaInsecure", "its cause opens a port without protection to the machine's network"),
+    ("FlotillaVersionsDiffer", "its cause needs the binary of a release with another number"),
+];
+
+/// The alerts that nothing shows to fire, and the names here that are no alerts.
+pub(super) fn uncovered(rules: &Rules) -> Vec<String> {
+    let made = SCENES.iter().flat_map(|scene| scene.alerts.iter().map(|it| (*it, scene.needs)));
+    let known: Vec<_> = made.chain(NOT_MADE.map(|(alert, why)| (alert, Some(why)))).collect();
+    let mut problems = Vec::new();
+    for alert in rules.names() {
+        match known.iter().find(|(name, _)| *name == alert) {
+            None => problems.push(format!(
+                "{alert} has no cause: make it in bench/src/alerts/causes, or say there why not"
+            )),
+            Some((_, Some(_))) if !rules.fires_in_a_test(alert) => problems.push(format!(
+                "the cause of {alert} is not made in every run: let it fire in alerts-test.yml"
+            )),
+            Some(_) => {}
+        }
+    }
+    let stale = known.iter().filter(|(name, _)| rules.names().all(|alert| alert != *name));
+    problems.extend(stale.map(|(name, _)| format!("{name} has a cause, but no rule")));
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shipped() -> Rules {
+        Rules::read(concat!(env!("CARGO_MANIFEST_DIR"), "/..").as_ref()).unwrap()
+    }
+
+    #[test]
+    fn every_alert_has_a_cause_or_fires_in_a_test() {
+        assert_eq!(uncovered(&shipped()), [""; 0]);
+    }
+
+    #[test]
+    fn a_new_alert_and_a_missing_test_are_found() {
+        let mut rules = shipped();
+        rules.text += "      - alert: FlotillaNew\n";
+        rules.tests = rules.tests.replace("FlotillaInsecure", "Other");
+        let [untested, new] = &uncovered(&rules)[..] else { panic!("{:?}", uncovered(&rules)) };
+        assert!(untested.contains("FlotillaInsecure") && new.contains("FlotillaNew has no cause"));
+    }
+
+    #[test]
+    fn the_manual_says_what_to_do_about_every_alert() {
+        let manual = include_str!("../../../../docs/operations.md");
+        for alert in shipped().names() {
+            assert!(manual.contains(&format!("`{alert}`")), "{alert} is not in docs/operations.md");
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Limits, settings and omissions of an operator, each on a single node.
+
+use std::net::TcpStream;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use flotilla::backup::{BackupOptions, create};
+use flotilla::server::admin::backup::RemoteSource;
+use flotilla::server::admin::{self, restore::RestoreOrder};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+use crate::alerts::clients::{REPLY_TIMEOUT, Traffic};
+use crate::alerts::prometheus::CLUSTER;
+use crate::alerts::scene::{Fired, Scene};
+use crate::alerts::stage::{Props, Stage};
+use crate::benchmark::peers::daemon::Daemon;
+use crate::cluster::READY_TIMEOUT;
+
+pub(super) static LIMITS: Scene = Scene {
+    name: "limits",
+    factor: 40,
+    needs: None,
+    alerts: &[
+        "FlotillaConnectionsRefused",
+        "FlotillaFileDescriptors",
+        "FlotillaPeersRefuse",
+        "FlotillaDiskFull",
+        "FlotillaCommandsRefused",
+    ],
+    steps: |props| Box::pin(limits(props)),
+};
+
+/// Four starts must fit into 45 seconds.
+pub(super) static STARTS: Scene = Scene {
+    name: "starts",
+    factor: 20,
+    needs: None,
+    alerts: &["FlotillaRestarts", "FlotillaCertificateEnds"],
+    steps: |props| Box::pin(starts(props)),
+};
+
+/// A day takes six seconds.
+pub(super) static DAYS: Scene = Scene {
+    name: "days",
+    factor: 14_400,
+    needs: None,
+    alerts: &["FlotillaBackupOld", "FlotillaKeysClosed"],
+    steps: |props| Box::pin(days(props)),
+};
+
+const CONNECTIONS_MAX: usize = 200;
+
+async fn limits(props: Props) -> anyhow::Result<Fired> {
+    let settings = format!("limits.connections_max = {CONNECTIONS_MAX}");
+    let mut stage = Stage::start(props, 1, &settings).await?;
+    let server = stage.cluster.resp_address(1);
+    let alerts = [("FlotillaConnectionsRefused", "node-1"), ("FlotillaFileDescriptors", "node-1")];
+    stage.expect("too many clients", &alerts).await?;
+    let process = stage.cluster.process(1).context("node 1 does not run")?;
+    let open = std::fs::read_dir(format!("/proc/{process}/fd"))?.count();
+    limit(&stage, 1, Resource::Nofile, (open + CONNECTIONS_MAX + 30) as u64)?;
+    let clients: Result<Vec<_>, _> =
+        (0..=CONNECTIONS_MAX).map(|_| TcpStream::connect(server)).collect();
+    let clients = clients?;
+    stage.await_alerts().await?;
+    drop(clients);
+
+    stage.expect("a node of another cluster calls", &[("FlotillaPeersRefuse", "node-1")]).await?;
+    let stranger = start_stranger(&stage)?;
+    stage.await_alerts().await?;
+    drop(stranger);
+
+    let alerts = [("FlotillaDiskFull", "node-1"), ("FlotillaCommandsRefused", "node-1")];
+    stage.expect("less is free than the reserve", &alerts).await?;
+    stage.restart_with(1, "storage.disk_reserve = '1000TiB'").await?;
+    let _clients = Traffic::LIGHT.send(&[server]);
+    stage.await_alerts().await?;
+    Ok(stage.fired)
+}
+
+/// Lowers a limit of the running node `id`.
+pub(super) fn limit(stage: &Stage, id: u64, resource: Resource, to: u64) -> anyhow::Result<()> {
+    let process = stage.cluster.process(id).and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+    let process = process.with_context(|| format!("node {id} does not run"))?;
+    prlimit(Some(process), resource, Rlimit { current: Some(to), maximum: Some(to) })?;
+    Ok(())
+}
+
+/// Starts a node of another cluster that has node 1 among its peers.
+fn start_stranger(stage: &Stage) -> anyhow::Result<Daemon> {
+    let (binary, subcommand) = stage.props.cluster().server()?;
+    let (other, own) = (stage.props.addresses(1).peer, stage.props.addresses(2));
+    let arguments = format!(
+        "{subcommand} --cluster-name other --node-id 2 --peers 1={other},2={} --resp-addr {} --admin-addr {}",
+        own.peer, own.resp, own.admin
+    );
+    let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+    Daemon::spawn(&binary.canonicalize()?, &arguments, &stage.directory().join("other"), "other")
+}
+
+async fn starts(props: Props) -> anyhow::Result<Fired> {
+    let mut stage = Stage::start(props, 1, "").await?;
+    stage.expect("it is killed after each start", &[("FlotillaRestarts", "node-1")]).await?;
+    while !stage.have_fired().await? {
+        stage.cluster.kill(1);
+        stage.until("up == 0").await?;
+        stage.cluster.restart(1)?;
+        stage.until("up == 1").await?;
+    }
+    stage.cluster.wait_ready(READY_TIMEOUT).await?;
+
+    stage.expect("a certificate for an hour", &[("FlotillaCertificateEnds", "node-1")]).await?;
+    write_certificate(stage.directory(), Duration::from_secs(3600))?;
+    // Prometheus goes on in plain text.
+    let settings = format!("certs = '{}'\ninsecure = true", stage.directory().display());
+    stage.restart_with(1, &settings).await?;
+    stage.await_alerts().await?;
+    Ok(stage.fired)
+}
+
+/// Writes an authority, and a node's certificate that ends after `validity`.
+fn write_certificate(folder: &Path, validity: Duration) -> anyhow::Result<()> {
+    use std::os::unix::fs::PermissionsExt;
+    let mut authority = CertificateParams::default();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;
+    let (mut node, key) = (CertificateParams::new(["localhost".to_owned()])?, KeyPair::generate()?);
+    node.subject_alt_names.push(SanType::URI("flotilla://bench/node".try_into()?));
+    node.not_after = (std::time::SystemTime::now() + validity).into();
+    std::fs::write(folder.join("ca.crt"), authority.pem())?;
+    std::fs::write(folder.join("tls.crt"), node.signed_by(&key, &authority)?.pem())?;
+    std::fs::write(folder.join("tls.key"), key.serialize_pem())?;
+    Ok(std::fs::set_permissions(folder.join("tls.key"), PermissionsExt::from_mode(0o600))?)
+}
+
+async fn days(props: Props) -> anyhow::Result<Fired> {
+    let mut stage = Stage::start(props, 1, "").await?;
+    let (address, folder) =
+        (stage.cluster.admin_address(1).to_string(), stage.directory().join("backups"));
+    let alerts = [("FlotillaBackupOld", CLUSTER), ("FlotillaKeysClosed", "node-1")];
+    stage.expect("one backup, and half of a restore", &alerts).await?;
+    let begin = RestoreOrder::Begin { backup: "1".to_owned(), prefix: "old/".to_owned() };
+    let orders = tokio::task::spawn_blocking(move || {
+        std::fs::create_dir(&folder)?;
+        let mut source = RemoteSource::begin(&address, REPLY_TIMEOUT)?;
+        create(&mut source, &folder, BackupOptions::default(), &mut |_| {})?;
+        source.report_done();
+        let begun =
+            admin::post(&address, "/restore", &serde_json::to_string(&begin)?, REPLY_TIMEOUT)?;
+        ensure!(begun.code == 200, "the restore does not begin: {}", begun.refusal());
+        Ok(())
+    });
+    orders.await??;
+    stage.await_alerts().await?;
+    Ok(stage.fired)
+}

@@ -1,0 +1,103 @@
+//! Asks Prometheus whether the expressions of panels and rules mean anything.
+//!
+//! A misspelt name gives an empty result, just as a healthy cluster does. So each selector must match a series, and
+//! each label by which an expression groups must be one of theirs. A panel must also give a series, once `> 0`
+//! and `< +Inf`, which hide idle ones, are taken away. Rules show that by firing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+
+use super::dashboards::{self, Query};
+use super::prometheus::{CLUSTER, Prometheus, Series};
+use super::promql::names;
+use super::stage::{Patience, Stage};
+
+/// How far back results count.
+const SPAN: Duration = Duration::from_secs(60);
+
+/// The values of Grafana's variables.
+const VARIABLES: [(&str, &str); 3] =
+    [("$cluster", CLUSTER), ("$instance", ".*"), ("$__rate_interval", "10s")];
+
+/// A sound expression with its legend, and changes of it that must be found.
+const SOUND: &str = r#"sum by (kind) (flotilla_resp_errors_total{kind=~"busy|internal"}) > 0"#;
+const TYPOS: [(&str, &str); 5] = [
+    ("errors_total", "error_total"),
+    ("{kind", "{knid"),
+    ("internal", "intrenal"),
+    ("by (kind)", "by (kind, instanec)"),
+    ("by (kind)", "by (instance)"),
+];
+
+/// Checks all expressions. The cluster must be under load.
+pub(super) async fn check(stage: &Stage) -> anyhow::Result<()> {
+    let prometheus = &stage.prometheus;
+    let rules = prometheus.rules().await?;
+    for rule in &rules {
+        check_names(prometheus, &rule.query).await.with_context(|| rule.name.clone())?;
+    }
+    let queries = dashboards::read(&stage.props.repository)?.queries;
+    let (mut zero, patience) = (0, Patience::new());
+    for query in &queries {
+        // Some series exist only once a load has been measured.
+        loop {
+            match has_data(prometheus, query).await {
+                Ok(has_data) => break zero += usize::from(!has_data),
+                Err(error) => patience.pause(&format!("{}: {error:#}", query.place)).await?,
+            }
+        }
+    }
+    let (data, rules) = (queries.len() - zero, rules.len());
+    stage.say(&format!("dashboards: {data} expressions give data, {zero} are zero"));
+    stage.say(&format!("rules: all names in {rules} expressions match series"));
+    find_typos(stage).await
+}
+
+async fn find_typos(stage: &Stage) -> anyhow::Result<()> {
+    let query =
+        |expression| Query { place: String::new(), expression, legend: vec!["kind".into()] };
+    has_data(&stage.prometheus, &query(SOUND.to_owned())).await?;
+    for (right, wrong) in TYPOS {
+        match has_data(&stage.prometheus, &query(SOUND.replace(right, wrong))).await {
+            Ok(_) => bail!("the planted typo `{wrong}` is not found"),
+            Err(error) => stage.say(&format!("planted `{wrong}`: {error:#}")),
+        }
+    }
+    Ok(())
+}
+
+/// True if a panel's expression gives a number other than zero, false if it is sound and gives none.
+async fn has_data(prometheus: &Prometheus, query: &Query) -> anyhow::Result<bool> {
+    let fill = |text: String, (name, value): (&str, &str)| text.replace(name, value);
+    let expression = VARIABLES.into_iter().fold(query.expression.clone(), fill);
+    check_names(prometheus, &expression).await?;
+    let unfiltered = format!("({expression})").replace(" > 0)", ")").replace(" < +Inf)", ")");
+    let result = prometheus.query_past(&unfiltered, SPAN).await?;
+    ensure!(!result.is_empty(), "{unfiltered} gives no series");
+    for label in &query.legend {
+        let has_it = result.iter().all(|series| series.metric.contains_key(label));
+        ensure!(has_it, "the result lacks the label {label} of the legend");
+    }
+    let result = prometheus.query_past(&expression, SPAN).await?;
+    let mut values = result.iter().flat_map(|series| &series.values);
+    Ok(values.any(|(_, value)| !matches!(value.as_str(), "0" | "NaN")))
+}
+
+async fn check_names(prometheus: &Prometheus, expression: &str) -> anyhow::Result<()> {
+    let names = names(expression);
+    let mut labels = BTreeSet::new();
+    for selector in &names.selectors {
+        // One series shows the labels. A scrape that failed just now must not matter.
+        let any = format!("topk(1, last_over_time({selector}[{}s]))", SPAN.as_secs());
+        let Some(Series { metric, .. }) = prometheus.query(&any).await?.pop() else {
+            bail!("no series matches {selector}");
+        };
+        labels.extend(metric.into_keys());
+    }
+    match names.labels.iter().find(|label| !labels.contains(*label)) {
+        Some(label) => bail!("none of its series has the label {label}"),
+        None => Ok(()),
+    }
+}

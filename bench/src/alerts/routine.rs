@@ -1,0 +1,126 @@
+//! What operators do to a healthy cluster under load, during which no alert may fire.
+//!
+//! The cluster begins on directories that the first release wrote, so that its format really rises.
+
+use std::fs::File;
+
+use anyhow::{Context, bail};
+use flate2::read::GzDecoder;
+use flotilla::server::admin::upgrade::OrderName;
+
+use super::clients::Traffic;
+use super::expressions;
+use super::prometheus::Rule;
+use super::promql::tokens;
+use super::scene::{Fired, Scene};
+use super::stage::{Patience, Props, Stage};
+use crate::cluster::{ClusterArgs, READY_TIMEOUT};
+use crate::load::scratch::scratch_directory;
+
+/// With this factor a node may be away for 20 seconds, where a restart takes two.
+pub(super) static SCENE: Scene = Scene {
+    name: "routine",
+    factor: 3,
+    needs: None,
+    alerts: &[],
+    steps: |props| Box::pin(steps(props)),
+};
+
+/// Directories of three nodes in format 1, their cluster's name, and the borders of its shards.
+const ARCHIVE: &str = "engine/tests/released/6954a67/three-nodes.tar.gz";
+const NAME: &str = "flotilla";
+const BORDERS: &str = "k,t";
+
+/// They are about the disk of this machine, which other programs fill too.
+const NOT_JUDGED: [&str; 2] = ["FlotillaDiskFilling", "FlotillaDiskFullSoon"];
+
+async fn steps(props: Props) -> anyhow::Result<Fired> {
+    let data = scratch_directory("flotilla-alerts-", None)?;
+    let archive = File::open(props.repository.join(ARCHIVE)).context(ARCHIVE)?;
+    tar::Archive::new(GzDecoder::new(archive)).unpack(data.path())?;
+    let mut placement = props.placement(3);
+    placement.data_directories =
+        (1..=3).map(|id| (id, data.path().join(format!("node{id}")))).collect();
+    let args = ClusterArgs {
+        split_at: Some(BORDERS.to_owned()),
+        server_args: vec!["--cluster-name".to_owned(), NAME.to_owned()],
+        ..props.cluster()
+    };
+    let mut stage = Stage::start_at(props, &args, placement, "").await?;
+    let _clients = Traffic::LIGHT.send(&stage.cluster.resp_addresses());
+
+    restart(&mut stage).await?;
+    judge(&stage, "a rolling restart").await?;
+    upgrade(&stage).await?;
+    judge(&stage, "the rise from format 1 to the newest").await?;
+    join(&mut stage, &args).await?;
+    judge(&stage, "the join of a fourth node").await?;
+    expressions::check(&stage).await?;
+    Ok(Vec::new())
+}
+
+async fn restart(stage: &mut Stage) -> anyhow::Result<()> {
+    for id in stage.cluster.nodes() {
+        stage.cluster.stop(id).await?;
+        // Otherwise the restart may lie between two scrapes.
+        stage.until(&format!("up{{instance=\"node-{id}\"}} == 0")).await?;
+        stage.cluster.restart(id)?;
+        stage.cluster.wait_ready(READY_TIMEOUT).await?;
+        stage.until("count(flotilla_ready == 1) == 3").await?;
+    }
+    Ok(())
+}
+
+async fn upgrade(stage: &Stage) -> anyhow::Result<()> {
+    stage.until("count(flotilla_shards_format == 1) == 3").await?;
+    let newest = stage.cluster.order_upgrade(1, OrderName::Finish).await?.reads;
+    stage.until(&format!("count(flotilla_shards_format == {newest}) == 3")).await
+}
+
+async fn join(stage: &mut Stage, args: &ClusterArgs) -> anyhow::Result<()> {
+    let place = stage.announce(4).await?;
+    stage.cluster.start_joining(args, place)?;
+    stage.cluster.wait_ready(READY_TIMEOUT).await?;
+    let patience = Patience::new();
+    while let Some(left) = stage.cluster.unsettled(3).await? {
+        patience.pause(&left).await?;
+    }
+    stage.until("count(flotilla_ready == 1) == 4").await
+}
+
+/// Waits until no alert is about to fire; fails if any has fired since the start.
+async fn judge(stage: &Stage, what: &str) -> anyhow::Result<()> {
+    let patience = Patience::new();
+    let is_judged = |name: &String| !NOT_JUDGED.contains(&name.as_str());
+    loop {
+        let rules = stage.prometheus.rules().await?;
+        let fired = ever(stage, "firing").await?;
+        if let Some(alert) = fired.into_iter().find(is_judged) {
+            bail!("{alert} fired during {what}");
+        }
+        let may_fire = |rule: &&Rule| !rule.alerts.is_empty() && !outlasts_its_windows(rule);
+        match rules.iter().filter(may_fire).map(|rule| &rule.name).find(|name| is_judged(name)) {
+            Some(alert) => patience.pause(&format!("{alert} is pending after {what}")).await?,
+            None => break,
+        }
+    }
+    let pending = ever(stage, "pending").await?.join(", ").replace("Flotilla", "");
+    stage.say(&format!("silent through {what}; pending at times so far: {pending}"));
+    Ok(())
+}
+
+/// The alerts that have been in `state`.
+async fn ever(stage: &Stage, state: &str) -> anyhow::Result<Vec<String>> {
+    let query =
+        format!("count by (alertname) (count_over_time(ALERTS{{alertstate=\"{state}\"}}[1d]))");
+    let series = stage.prometheus.query(&query).await?;
+    Ok(series.into_iter().flat_map(|series| series.metric.into_values()).collect())
+}
+
+/// True if a rule has windows, and its `for:` is at least twice as long as each. One short event leaves it pending
+/// for the length of the window, but cannot make it fire.
+fn outlasts_its_windows(rule: &Rule) -> bool {
+    let windows = tokens(&rule.query).into_iter().filter_map(|token| token.strip_prefix('['));
+    let windows = windows.filter_map(|it| humantime::parse_duration(it.trim_end_matches(']')).ok());
+    windows.max().is_some_and(|longest| 2.0 * longest.as_secs_f64() <= rule.duration)
+}

@@ -1,0 +1,228 @@
+//! A cluster with a Prometheus that scrapes it, and the wait for alerts.
+//!
+//! Invariant: an alert counts as fired only if it did not fire just before its cause was made, and if its summary
+//! names the expected node or the cluster.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use tempfile::TempDir;
+
+use super::prometheus::{Prometheus, Rule};
+use super::rules::{Rules, faster};
+use crate::cluster::{Addresses, Cluster, ClusterArgs, NodePlace, Placement, READY_TIMEOUT};
+use crate::load::scratch::scratch_directory;
+
+/// Ports of a scene: that of Prometheus, and those of four nodes.
+pub(super) const PORTS: usize = 1 + 4 * 3;
+
+/// Limit of each wait. Most take a few seconds.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Settings of all nodes: small files, few threads.
+const SMALL: &str = "lanes = 1\nlimits.value_bytes_max = '1MiB'\nstorage.segment_bytes = '3MiB'\n";
+
+/// What a scene gets to build its stage.
+pub(super) struct Props {
+    pub(super) name: &'static str,
+    pub(super) factor: u32,
+    pub(super) repository: PathBuf,
+    pub(super) binary: Option<PathBuf>,
+    pub(super) prometheus: PathBuf,
+    pub(super) rules: Rules,
+    /// [`PORTS`] free ones.
+    pub(super) ports: Vec<SocketAddr>,
+    /// The start of the command.
+    pub(super) began: Instant,
+}
+
+impl Props {
+    /// The addresses of node `id`, from 1 to 4.
+    pub(super) fn addresses(&self, id: u64) -> Addresses {
+        let ports = &self.ports[id as usize * 3 - 2..];
+        Addresses { peer: ports[0], resp: ports[1], admin: ports[2] }
+    }
+
+    /// The first `nodes` nodes.
+    pub(super) fn placement(&self, nodes: u64) -> Placement {
+        Placement::of((1..=nodes).map(|id| (id, self.addresses(id))).collect())
+    }
+
+    /// A cluster with one shard.
+    pub(super) fn cluster(&self) -> ClusterArgs {
+        let (binary, server_args) = (self.binary.clone(), Vec::new());
+        ClusterArgs { binary, nodes: 1, shards: 1, split_at: None, dir: None, server_args }
+    }
+}
+
+/// The end of a wait.
+pub(super) struct Patience(Instant);
+
+impl Patience {
+    pub(super) fn new() -> Patience {
+        Patience(Instant::now() + TIMEOUT)
+    }
+
+    /// Pauses before the next attempt; fails with `unmet` when the time is over.
+    pub(super) async fn pause(&self, unmet: &str) -> anyhow::Result<()> {
+        if Instant::now() >= self.0 {
+            bail!("after {TIMEOUT:?}: {unmet}");
+        }
+        tokio::time::sleep(PAUSE).await;
+        Ok(())
+    }
+}
+
+/// An alert, and a part of its summary.
+pub(super) type Expected = (&'static str, &'static str);
+
+/// A scraped cluster.
+pub(super) struct Stage {
+    pub(super) props: Props,
+    pub(super) cluster: Cluster,
+    pub(super) prometheus: Prometheus,
+    /// The alerts that fired for their causes.
+    pub(super) fired: Vec<&'static str>,
+    cause: &'static str,
+    awaited: Vec<Expected>,
+    patience: Patience,
+    /// Last, so that it is removed after the processes have ended.
+    directory: TempDir,
+}
+
+impl Stage {
+    /// Starts `nodes` nodes with one shard.
+    pub(super) async fn start(props: Props, nodes: u64, settings: &str) -> anyhow::Result<Stage> {
+        let (args, placement) = (props.cluster(), props.placement(nodes));
+        Stage::start_at(props, &args, placement, settings).await
+    }
+
+    /// Starts a cluster with `settings`, which are lines of TOML, and waits until all its nodes are scraped.
+    pub(super) async fn start_at(
+        props: Props,
+        args: &ClusterArgs,
+        mut placement: Placement,
+        settings: &str,
+    ) -> anyhow::Result<Stage> {
+        let directory = scratch_directory("flotilla-alerts-", None)?;
+        let mut targets = BTreeMap::new();
+        for (id, addresses) in &placement.addresses {
+            targets.insert(*id, addresses.admin);
+            let wrapper = placement.wrappers.entry(*id).or_default();
+            wrapper.extend(configure(directory.path(), *id, settings)?);
+        }
+        let cluster = Cluster::start_at(args, placement).await?;
+        let rules = faster(&props.rules.text, props.factor)?;
+        let home = directory.path().join("prometheus");
+        let prometheus =
+            Prometheus::start(&props.prometheus, &home, props.ports[0], &rules, &targets).await?;
+        let (fired, awaited, patience) = (Vec::new(), Vec::new(), Patience::new());
+        let stage =
+            Stage { props, cluster, prometheus, fired, cause: "", awaited, patience, directory };
+        stage.until(&format!("count(flotilla_ready == 1) == {}", targets.len())).await?;
+        stage.say(&format!("the rules run {} times as fast", stage.props.factor));
+        Ok(stage)
+    }
+
+    /// A directory for the scene's own files.
+    pub(super) fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    pub(super) fn say(&self, text: &str) {
+        println!(
+            "{:>6.1} s  {:<9} {text}",
+            self.props.began.elapsed().as_secs_f64(),
+            self.props.name
+        );
+    }
+
+    /// The place of a node that is to join. Returns when Prometheus tries to scrape it.
+    pub(super) async fn announce(&self, id: u64) -> anyhow::Result<NodePlace> {
+        let targets = (1..=id).map(|id| (id, self.props.addresses(id).admin));
+        self.prometheus.set_targets(&targets.collect())?;
+        self.until(&format!("count(up) == {id}")).await?;
+        let wrapper = configure(self.directory(), id, "")?;
+        Ok(NodePlace { addresses: self.props.addresses(id), data: None, wrapper })
+    }
+
+    /// Stops node `id`, starts it with other `settings`, and waits until all running nodes are ready.
+    pub(super) async fn restart_with(&mut self, id: u64, settings: &str) -> anyhow::Result<()> {
+        self.cluster.stop(id).await?;
+        configure(self.directory(), id, settings)?;
+        self.cluster.restart(id)?;
+        self.cluster.wait_ready(READY_TIMEOUT).await
+    }
+
+    /// Waits until `expression` has a result.
+    pub(super) async fn until(&self, expression: &str) -> anyhow::Result<()> {
+        let patience = Patience::new();
+        while self.prometheus.query(expression).await?.is_empty() {
+            patience.pause(&format!("no result for {expression}")).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until none of `alerts` fires. The caller then makes the `cause`.
+    pub(super) async fn expect(
+        &mut self,
+        cause: &'static str,
+        alerts: &[Expected],
+    ) -> anyhow::Result<()> {
+        let patience = Patience::new();
+        loop {
+            let rules = self.prometheus.rules().await?;
+            match alerts.iter().find_map(|alert| summary(&rules, *alert)) {
+                Some(summary) => patience.pause(&format!("without a cause: {summary}")).await?,
+                None => break,
+            }
+        }
+        (self.cause, self.awaited, self.patience) = (cause, alerts.to_vec(), Patience::new());
+        Ok(())
+    }
+
+    /// True when all expected alerts have fired; otherwise pauses. For causes that must be kept up.
+    pub(super) async fn have_fired(&mut self) -> anyhow::Result<bool> {
+        let rules = self.prometheus.rules().await?;
+        for alert in std::mem::take(&mut self.awaited) {
+            match summary(&rules, alert) {
+                Some(summary) => {
+                    self.say(&format!("{} -> {}: {summary}", self.cause, alert.0));
+                    self.fired.push(alert.0);
+                }
+                None => self.awaited.push(alert),
+            }
+        }
+        if !self.awaited.is_empty() {
+            let unmet = format!("{}, but no alert {:?}", self.cause, self.awaited);
+            self.patience.pause(&unmet).await?;
+        }
+        Ok(self.awaited.is_empty())
+    }
+
+    /// Waits until all expected alerts have fired.
+    pub(super) async fn await_alerts(&mut self) -> anyhow::Result<()> {
+        while !self.have_fired().await? {}
+        Ok(())
+    }
+}
+
+/// The summary of the alert if it fires.
+fn summary(rules: &[Rule], (name, part): Expected) -> Option<&str> {
+    let alerts = rules.iter().filter(|rule| rule.name == name).flat_map(|rule| &rule.alerts);
+    let firing = alerts.filter(|alert| alert.state == "firing");
+    let summaries = firing.filter_map(|alert| alert.annotations.get("summary"));
+    summaries.map(String::as_str).find(|summary| summary.contains(part))
+}
+
+/// Writes the settings of node `id`; returns the wrapper that starts it with them.
+fn configure(directory: &Path, id: u64, settings: &str) -> anyhow::Result<Vec<String>> {
+    let file = directory.join(format!("node-{id}.toml"));
+    std::fs::write(&file, format!("{SMALL}{settings}\n"))?;
+    Ok(vec!["env".to_owned(), format!("FLOTILLA_CONFIG={}", file.display())])
+}

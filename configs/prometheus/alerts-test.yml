@@ -426,10 +426,14 @@ tests:
           - labels: 'ALERTS{alertname="FlotillaDiskFullSoon", alertstate="firing", instance="load", severity="page"}'
             value: 1
 
-  # Node `a` has a wrong clock, and a disk that is full and takes a second for each sync. Node `b` is sound.
+  # Node `a` has a wrong clock, a backlog, and a disk that is full and takes a second for each sync. Node `b` is sound.
   - interval: 1m
     input_series:
       - series: 'flotilla_clock_off{job="flotilla", cluster="c", instance="a"}'
+        values: '1x20'
+      - series: 'flotilla_shards_lagging{job="flotilla", cluster="c", instance="a", entries_above="10000"}'
+        values: '1x20'
+      - series: 'flotilla_shards_lagging{job="flotilla", cluster="c", instance="b", entries_above="1000"}'
         values: '1x20'
       - series: 'flotilla_journal_full{job="flotilla", cluster="c", instance="a"}'
         values: '1x20'
@@ -450,6 +454,8 @@ tests:
         eval_time: 15m
         exp_samples:
           - labels: 'ALERTS{alertname="FlotillaClockOff", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaReplicasLagging", alertstate="firing", instance="a", severity="ticket"}'
             value: 1
           - labels: 'ALERTS{alertname="FlotillaJournalFull", alertstate="firing", instance="a", severity="page"}'
             value: 1

@@ -40,7 +40,7 @@ const SCENES_AT_ONCE: usize = 3;
 /// Arguments of `alerts`.
 #[derive(Clone, Debug, Args)]
 pub struct AlertsArgs {
-    /// Also make the causes that need root, strace or libfaketime.
+    /// Also make the causes that need root, strace, libfaketime or much time.
     #[arg(long)]
     pub all: bool,
     /// Play only the scene with this name. Repeatable.

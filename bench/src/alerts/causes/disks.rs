@@ -17,8 +17,16 @@ pub(super) static STORE: Scene = Scene {
     name: "store",
     factor: 120,
     needs: None,
-    alerts: &["FlotillaCheckpointsFail", "FlotillaWritesStalled", "FlotillaReplicasLagging"],
+    alerts: &["FlotillaCheckpointsFail", "FlotillaReplicasBehind", "FlotillaWritesStalled"],
     steps: |props| Box::pin(store(props)),
+};
+
+pub(super) static BACKLOG: Scene = Scene {
+    name: "backlog",
+    factor: 120,
+    needs: Some("time for 10,000 syncs in a row"),
+    alerts: &["FlotillaReplicasLagging"],
+    steps: |props| Box::pin(backlog(props)),
 };
 
 pub(super) static FULL: Scene = Scene {
@@ -40,20 +48,47 @@ pub(super) static SLOW: Scene = Scene {
 /// More than a file of the journal has.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
+/// Fills memtables of a mebibyte within moments.
+const LARGE: Traffic =
+    Traffic { clients: 4, value_bytes: 64 << 10, keys: 100, pause: Duration::from_millis(20) };
+
+const SMALL_MEMTABLES: &str = "storage.memtable_bytes = '1MiB'";
+
 async fn store(props: Props) -> anyhow::Result<Fired> {
-    let mut stage = Stage::start(props, 3, "").await?;
-    stage.restart_with(3, "storage.memtable_bytes = '1MiB'").await?;
-    let alerts = [
-        ("FlotillaCheckpointsFail", "node-3"),
-        ("FlotillaWritesStalled", "node-3"),
-        ("FlotillaReplicasLagging", "node-3"),
-    ];
+    let mut stage = Stage::start(props, 3, SMALL_MEMTABLES).await?;
+    let alerts = [("FlotillaCheckpointsFail", "node-3"), ("FlotillaReplicasBehind", "node-3")];
     stage.expect("a store's file may not grow", &alerts).await?;
-    limit(&stage, 3, Resource::Fsize, FILE_BYTES_MAX)?;
-    let heavy = Traffic { clients: 4, value_bytes: 4 << 10, keys: 2000, pause: Duration::ZERO };
-    let _clients = heavy.send(&stage.cluster.resp_addresses()[..2]);
+    stop_applying(&stage).await?;
+    stage.await_alerts().await?;
+
+    stage.expect("no store's file may grow", &[("FlotillaWritesStalled", "")]).await?;
+    limit(&stage, 1, Resource::Fsize, FILE_BYTES_MAX)?;
+    limit(&stage, 2, Resource::Fsize, FILE_BYTES_MAX)?;
+    let _clients = LARGE.send(&[stage.cluster.resp_address(1)]);
     stage.await_alerts().await?;
     Ok(stage.fired)
+}
+
+async fn backlog(props: Props) -> anyhow::Result<Fired> {
+    let mut stage = Stage::start(props, 3, SMALL_MEMTABLES).await?;
+    let alerts = [("FlotillaReplicasLagging", "node-3")];
+    stage.expect("a node applies nothing", &alerts).await?;
+    stop_applying(&stage).await?;
+    // Writes that arrive together share an entry, so more clients would not help.
+    let hasty = Traffic { pause: Duration::ZERO, ..Traffic::LIGHT };
+    let _clients = hasty.send(&stage.cluster.resp_addresses()[..2]);
+    stage.await_alerts().await?;
+    Ok(stage.fired)
+}
+
+/// Lets the checkpoints of node 3 fail, and writes until its memory is full.
+async fn stop_applying(stage: &Stage) -> anyhow::Result<()> {
+    limit(stage, 3, Resource::Fsize, FILE_BYTES_MAX)?;
+    let _clients = LARGE.send(&[stage.cluster.resp_address(1)]);
+    // Nodes apply nothing above three times the limit of memtables.
+    let memtables = "flotilla_store_memtable_bytes{instance=\"node-3\"}";
+    let (failed, behind) = ("flotilla_store_checkpoint_failures_total", "flotilla_shards_behind");
+    stage.until(&format!("{memtables} >= 3 * 2^20 and {failed} > 0 and {behind} > 0")).await
 }
 
 async fn full(props: Props) -> anyhow::Result<Fired> {

@@ -12,7 +12,7 @@ use super::rules::Rules;
 use super::scene::Scene;
 
 /// The longest first, so that all end at about the same time.
-pub(super) static SCENES: [&Scene; 10] = [
+pub(super) static SCENES: [&Scene; 12] = [
     &nodes::NETWORK,
     &disks::STORE,
     &settings::LIMITS,
@@ -20,6 +20,8 @@ pub(super) static SCENES: [&Scene; 10] = [
     &settings::STARTS,
     &damage::DAMAGE,
     &settings::DAYS,
+    &nodes::STRANGER,
+    &disks::BACKLOG,
     &disks::FULL,
     &disks::SLOW,
     &nodes::CLOCK,

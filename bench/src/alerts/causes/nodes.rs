@@ -1,6 +1,4 @@
-//! Nodes that are dead, cut off, or have a wrong clock.
-
-use std::time::Duration;
+//! Nodes that are dead, cut off, of another cluster, or have a wrong clock.
 
 use anyhow::{Context, ensure};
 use flotilla::server::admin::nodes::NodeOrderView;
@@ -9,6 +7,8 @@ use crate::alerts::clients::Traffic;
 use crate::alerts::prometheus::CLUSTER;
 use crate::alerts::scene::{Fired, Scene};
 use crate::alerts::stage::{Patience, Props, Stage};
+use crate::benchmark::peers::daemon::Daemon;
+use crate::cluster::Addresses;
 use crate::cluster::proxy::LinkQuality;
 use crate::load::scratch::scratch_directory;
 
@@ -32,7 +32,7 @@ pub(super) static NETWORK: Scene = Scene {
     name: "network",
     factor: 120,
     needs: None,
-    alerts: &["FlotillaLeaderChanges", "FlotillaWritesInDoubt", "FlotillaReplicasBehind"],
+    alerts: &["FlotillaLeaderChanges", "FlotillaWritesInDoubt"],
     steps: |props| Box::pin(network(props)),
 };
 
@@ -44,7 +44,13 @@ pub(super) static CLOCK: Scene = Scene {
     steps: |props| Box::pin(clock(props)),
 };
 
-const HELD: LinkQuality = LinkQuality { held: true, ..LinkQuality::PERFECT };
+pub(super) static STRANGER: Scene = Scene {
+    name: "stranger",
+    factor: 40,
+    needs: None,
+    alerts: &["FlotillaPeersRefuse"],
+    steps: |props| Box::pin(stranger(props)),
+};
 
 async fn outage(props: Props) -> anyhow::Result<Fired> {
     let mut stage = Stage::start(props, 3, "").await?;
@@ -87,38 +93,44 @@ async fn network(props: Props) -> anyhow::Result<Fired> {
     let clients = Traffic { clients: 8, ..Traffic::LIGHT }.send(&servers);
     stage.until("sum(flotilla_resp_connections) == 24").await?;
     stage.expect("all links are cut under load", &[("FlotillaWritesInDoubt", "")]).await?;
-    set_links(&stage, |_| true, HELD)?;
+    cut_links(&stage, |_| true)?;
     stage.await_alerts().await?;
     drop(clients);
 
-    let clients = Traffic::LIGHT.send(&servers);
+    let _clients = Traffic::LIGHT.send(&servers);
     stage.expect("each new leader is cut off", &[("FlotillaLeaderChanges", "")]).await?;
     while !stage.have_fired().await? {
         let leaders = stage.cluster.leaders().await?;
         let leader = leaders.values().next_back().map(|leader| leader.node);
-        set_links(&stage, |(from, to)| leader == Some(from) || leader == Some(to), HELD)?;
+        cut_links(&stage, |(from, to)| leader == Some(from) || leader == Some(to))?;
     }
-    drop(clients);
-
-    stage.expect("the links to node 3 are slow", &[("FlotillaReplicasBehind", "node-3")]).await?;
-    let slow = LinkQuality { delay: Duration::from_millis(1500), ..LinkQuality::PERFECT };
-    set_links(&stage, |(from, _)| from == 3, slow)?;
-    let _clients = Traffic { value_bytes: 64 << 10, ..Traffic::LIGHT }.send(&servers[..2]);
-    stage.await_alerts().await?;
     Ok(stage.fired)
 }
 
-/// Gives the chosen links `quality`, and makes the others perfect.
-fn set_links(
-    stage: &Stage,
-    is_chosen: impl Fn((u64, u64)) -> bool,
-    quality: LinkQuality,
-) -> anyhow::Result<()> {
+/// Lets nothing pass on the chosen links, and everything on the others.
+fn cut_links(stage: &Stage, is_chosen: impl Fn((u64, u64)) -> bool) -> anyhow::Result<()> {
     let proxies = stage.cluster.proxies().context("the cluster has no proxies")?;
     for link in proxies.links() {
-        proxies.set_quality(link, if is_chosen(link) { quality } else { LinkQuality::PERFECT });
+        proxies.set_quality(link, LinkQuality { held: is_chosen(link), ..LinkQuality::PERFECT });
     }
     Ok(())
+}
+
+async fn stranger(props: Props) -> anyhow::Result<Fired> {
+    let mut stage = Stage::start(props, 2, "").await?;
+    let alerts = [("FlotillaPeersRefuse", "node-2")];
+    stage.expect("another cluster has a node's address", &alerts).await?;
+    stage.cluster.kill(2);
+    let (binary, subcommand) = stage.props.cluster().server()?;
+    let Addresses { peer, resp, admin } = stage.props.addresses(2);
+    let arguments = format!(
+        "{subcommand} --cluster-name other --peer-addr {peer} --resp-addr {resp} --admin-addr {admin}"
+    );
+    let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+    let directory = stage.directory().join("other");
+    let _other = Daemon::spawn(&binary.canonicalize()?, &arguments, &directory, "other")?;
+    stage.await_alerts().await?;
+    Ok(stage.fired)
 }
 
 async fn clock(props: Props) -> anyhow::Result<Fired> {

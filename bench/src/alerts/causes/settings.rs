@@ -15,7 +15,6 @@ use crate::alerts::clients::{REPLY_TIMEOUT, Traffic};
 use crate::alerts::prometheus::CLUSTER;
 use crate::alerts::scene::{Fired, Scene};
 use crate::alerts::stage::{Props, Stage};
-use crate::benchmark::peers::daemon::Daemon;
 use crate::cluster::READY_TIMEOUT;
 
 pub(super) static LIMITS: Scene = Scene {
@@ -25,7 +24,6 @@ pub(super) static LIMITS: Scene = Scene {
     alerts: &[
         "FlotillaConnectionsRefused",
         "FlotillaFileDescriptors",
-        "FlotillaPeersRefuse",
         "FlotillaDiskFull",
         "FlotillaCommandsRefused",
     ],
@@ -67,11 +65,6 @@ async fn limits(props: Props) -> anyhow::Result<Fired> {
     stage.await_alerts().await?;
     drop(clients);
 
-    stage.expect("a node of another cluster calls", &[("FlotillaPeersRefuse", "node-1")]).await?;
-    let stranger = start_stranger(&stage)?;
-    stage.await_alerts().await?;
-    drop(stranger);
-
     let alerts = [("FlotillaDiskFull", "node-1"), ("FlotillaCommandsRefused", "node-1")];
     stage.expect("less is free than the reserve", &alerts).await?;
     stage.restart_with(1, "storage.disk_reserve = '1000TiB'").await?;
@@ -86,18 +79,6 @@ pub(super) fn limit(stage: &Stage, id: u64, resource: Resource, to: u64) -> anyh
     let process = process.with_context(|| format!("node {id} does not run"))?;
     prlimit(Some(process), resource, Rlimit { current: Some(to), maximum: Some(to) })?;
     Ok(())
-}
-
-/// Starts a node of another cluster that has node 1 among its peers.
-fn start_stranger(stage: &Stage) -> anyhow::Result<Daemon> {
-    let (binary, subcommand) = stage.props.cluster().server()?;
-    let (other, own) = (stage.props.addresses(1).peer, stage.props.addresses(2));
-    let arguments = format!(
-        "{subcommand} --cluster-name other --node-id 2 --peers 1={other},2={} --resp-addr {} --admin-addr {}",
-        own.peer, own.resp, own.admin
-    );
-    let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
-    Daemon::spawn(&binary.canonicalize()?, &arguments, &stage.directory().join("other"), "other")
 }
 
 async fn starts(props: Props) -> anyhow::Result<Fired> {

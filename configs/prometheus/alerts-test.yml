@@ -235,7 +235,8 @@ tests:
         eval_time: 26h
         exp_samples: []
 
-  # One in ten commands of `busy` is refused for ten minutes. Those of `wrong` are invalid.
+  # One in ten commands of `busy` is refused for ten minutes. Those of `wrong` are invalid. `stops` refuses
+  # many in the second before its restart.
   - interval: 15s
     input_series:
       - series: 'flotilla_resp_commands_total{job="flotilla", cluster="c", instance="busy", command="set"}'
@@ -246,6 +247,10 @@ tests:
         values: '0+1000x120'
       - series: 'flotilla_resp_errors_total{job="flotilla", cluster="c", instance="wrong", kind="request"}'
         values: '0+500x120'
+      - series: 'flotilla_resp_commands_total{job="flotilla", cluster="c", instance="stops", command="set"}'
+        values: '0+1000x28 0+1000x91'
+      - series: 'flotilla_resp_errors_total{job="flotilla", cluster="c", instance="stops", kind="try_again"}'
+        values: '0x27 500 0x91'
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 10m
@@ -410,18 +415,21 @@ tests:
           - labels: 'ALERTS{alertname="FlotillaMovesStuck", alertstate="firing", cluster="c", severity="ticket"}'
             value: 1
 
-  # `load` is full in an hour. `burst` fills as fast, but only for five minutes; `slowly` has a week left.
+  # `load` is full in an hour. `burst` filled as fast for a minute; `slowly` has a week left.
   - interval: 1m
     input_series:
       - series: 'flotilla_disk_full_in_seconds{job="flotilla", cluster="c", instance="load"}'
-        values: '3600-60x20'
+        values: '3600-60x30'
       - series: 'flotilla_disk_full_in_seconds{job="flotilla", cluster="c", instance="burst"}'
-        values: '3600-60x5 Inf Inf Inf Inf Inf Inf Inf'
+        values: '3600x16 Inf Inf Inf Inf Inf Inf Inf'
       - series: 'flotilla_disk_full_in_seconds{job="flotilla", cluster="c", instance="slowly"}'
-        values: '604800-60x20'
+        values: '604800-60x30'
     promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 16m
+        exp_samples: []
       - expr: ALERTS
-        eval_time: 12m
+        eval_time: 22m
         exp_samples:
           - labels: 'ALERTS{alertname="FlotillaDiskFullSoon", alertstate="firing", instance="load", severity="page"}'
             value: 1
@@ -481,3 +489,15 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="FlotillaVersionsDiffer", alertstate="firing", cluster="c", severity="ticket"}'
             value: 1
+
+  # A node joins on a disk that is more than half full, and receives its replicas within five minutes.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_disk_size_bytes{job="flotilla", cluster="c", instance="joins"}'
+        values: '1000x120'
+      - series: 'flotilla_disk_free_bytes{job="flotilla", cluster="c", instance="joins"}'
+        values: '390-10x5 340x114'
+    promql_expr_test:
+      - expr: count_over_time(ALERTS[2h])
+        eval_time: 2h
+        exp_samples: []

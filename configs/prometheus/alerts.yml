@@ -171,9 +171,11 @@ groups:
           description: "Reads and deletes work. Free space on the disk of its data directory; no restart is needed."
 
       - alert: FlotillaDiskFilling
+        # No trend in a node's first hour: what it receives when it joins would be taken for its pace.
         expr: |
           min by (instance) (flotilla_disk_free_bytes / flotilla_disk_size_bytes) < 0.1
-            or min by (instance) (flotilla_disk_free_bytes / flotilla_disk_size_bytes < 0.4 and predict_linear(flotilla_disk_free_bytes[6h], 86400) < 0)
+            or min by (instance) (flotilla_disk_free_bytes / flotilla_disk_size_bytes < 0.4
+              and predict_linear(flotilla_disk_free_bytes[6h], 86400) < 0 and flotilla_disk_free_bytes offset 1h)
         for: 1m
         labels:
           severity: ticket
@@ -182,14 +184,15 @@ groups:
           description: "Less than a tenth is free, or nothing will be within a day if it goes on like this. The node refuses new data before the disk is full."
 
       - alert: FlotillaDiskFullSoon
-        # FlotillaDiskFilling looks at six hours, and notices a sudden load late.
+        # FlotillaDiskFilling looks at six hours, and notices a sudden load late. This metric remembers a short
+        # load for a quarter of an hour, so `for` is longer.
         expr: min by (instance) (flotilla_disk_full_in_seconds) < 2 * 3600
-        for: 10m
+        for: 20m
         labels:
           severity: page
         annotations:
           summary: "the disk of {{ $labels.instance }} is full in {{ $value | humanizeDuration }}"
-          description: "It has been filling at such a pace for ten minutes. Find what writes, or add space."
+          description: "It has been filling at such a pace for twenty minutes. Find what writes, or add space."
 
       - alert: FlotillaDiskSlow
         expr: max by (instance) (flotilla_disk_slow) > 0
@@ -248,9 +251,10 @@ groups:
           description: "The store's disk is full or failing. Memory and journal grow until checkpoints succeed."
 
       - alert: FlotillaCommandsRefused
+        # The window is shorter than `for`: the refusals of a node in the second before its stop must not suffice.
         expr: |
-          sum by (instance) (rate(flotilla_resp_errors_total{kind=~"busy|try_again|disk_full|internal"}[5m]))
-            > 0.01 * sum by (instance) (rate(flotilla_resp_commands_total[5m]))
+          sum by (instance) (rate(flotilla_resp_errors_total{kind=~"busy|try_again|disk_full|internal"}[1m]))
+            > 0.01 * sum by (instance) (rate(flotilla_resp_commands_total[1m]))
         for: 2m
         labels:
           severity: ticket

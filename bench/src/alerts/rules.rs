@@ -40,7 +40,7 @@ impl Rules {
     }
 }
 
-/// The rules with all times divided by `factor`: each `for:`, each window, and in expressions each whole number
+/// The rules with all times divided by `factor`: each `for:`, each window and offset, and in expressions each whole number
 /// that is a multiple of 60, which stands for seconds.
 pub(super) fn faster(rules: &str, factor: u32) -> anyhow::Result<String> {
     let shorter = |time: &str| {
@@ -62,6 +62,7 @@ pub(super) fn faster(rules: &str, factor: u32) -> anyhow::Result<String> {
                     (_, Ok(seconds @ 1..)) if seconds % 60 == 0 => {
                         format!("({seconds} / {factor})")
                     }
+                    _ if is_time(token) => shorter(token)?,
                     _ => token.to_owned(),
                 };
             }
@@ -73,16 +74,21 @@ pub(super) fn faster(rules: &str, factor: u32) -> anyhow::Result<String> {
     Ok(text)
 }
 
+/// True for `1h`, but not for a number.
+fn is_time(token: &str) -> bool {
+    token.ends_with(['s', 'm', 'h', 'd', 'w']) && token.starts_with(|c: char| c.is_ascii_digit())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn times_are_divided_and_nothing_else() {
-        let rules = "- alert: A\n  expr: |\n    rate(a{b=\"600\"}[5m]) > 0\n      or time() - c < 14 * 3600\n  \
+        let rules = "- alert: A\n  expr: |\n    rate(a{b=\"600\"}[5m]) > 0\n      or time() - c offset 1h < 14 * 3600\n  \
                      for: 1m\n  labels:\n    d: 60 [1m]\n";
         let expected = "- alert: A\n  expr: |\n    rate(a{b=\"600\"}[5000ms]) > 0\n      \
-                        or time() - c < 14 * (3600 / 60)\n  for: 1000ms\n  labels:\n    d: 60 [1m]\n";
+                        or time() - c offset 60000ms < 14 * (3600 / 60)\n  for: 1000ms\n  labels:\n    d: 60 [1m]\n";
         assert_eq!(faster(rules, 60).unwrap(), expected);
         assert!(faster("expr: a[soon]", 60).is_err());
     }

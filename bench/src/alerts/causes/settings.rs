@@ -19,7 +19,7 @@ use crate::cluster::READY_TIMEOUT;
 
 pub(super) static LIMITS: Scene = Scene {
     name: "limits",
-    factor: 40,
+    factor: 30,
     needs: None,
     alerts: &[
         "FlotillaConnectionsRefused",
@@ -67,7 +67,10 @@ async fn limits(props: Props) -> anyhow::Result<Fired> {
 
     let alerts = [("FlotillaDiskFull", "node-1"), ("FlotillaCommandsRefused", "node-1")];
     stage.expect("less is free than the reserve", &alerts).await?;
-    stage.restart_with(1, "storage.disk_reserve = '1000TiB'").await?;
+    let disk = rustix::fs::statvfs(stage.directory())?;
+    let is_small = disk.f_bavail * disk.f_frsize < 1 << 40;
+    ensure!(is_small, "more is free than the largest reserve: set TMPDIR to a disk below 1 TiB");
+    stage.restart_with(1, "storage.disk_reserve = '1TiB'").await?;
     let _clients = Traffic::LIGHT.send(&[server]);
     stage.await_alerts().await?;
     Ok(stage.fired)

@@ -501,3 +501,17 @@ tests:
       - expr: count_over_time(ALERTS[2h])
         eval_time: 2h
         exp_samples: []
+
+  # `damaged` keeps a suspect replica. `gives` is scraped just before it deletes one that has moved away.
+  - interval: 15s
+    input_series:
+      - series: 'flotilla_shards_suspect{job="flotilla", cluster="c", instance="damaged"}'
+        values: '1x12'
+      - series: 'flotilla_shards_suspect{job="flotilla", cluster="c", instance="gives"}'
+        values: '0x7 1 0x4'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 2m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaShardsSuspect", alertstate="firing", instance="damaged", severity="page"}'
+            value: 1

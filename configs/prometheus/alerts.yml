@@ -71,7 +71,9 @@ groups:
           description: "Requests for their keys fail. `flotilla status` names the shards; a majority of their replicas is missing, or nodes cannot reach each other."
 
       - alert: FlotillaShardsSuspect
+        # A replica that has moved to another node counts as suspect here until it is deleted.
         expr: max by (instance) (flotilla_shards_suspect) > 0
+        for: 1m
         labels:
           severity: page
         annotations:

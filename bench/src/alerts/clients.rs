@@ -1,16 +1,35 @@
 //! Clients that keep a cluster busy, whatever it replies.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use crate::load::connection::Connection;
+use crate::load::connection::{Connection, WriteResult};
 
 /// Longer than the servers' own timeout, so that they decide how a request ends.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
+
+/// A little less than the servers' timeout.
+const TIMED_OUT: Duration = Duration::from_millis(4500);
+
+/// Running clients; they end when this is dropped.
+#[must_use]
+pub(super) struct Clients {
+    _tasks: JoinSet<()>,
+    has_timed_out: Arc<AtomicBool>,
+}
+
+impl Clients {
+    /// True if a write has used up its time, and ended with an unknown outcome.
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.has_timed_out.load(Ordering::Relaxed)
+    }
+}
 
 /// What clients send.
 #[derive(Clone, Copy)]
@@ -29,14 +48,15 @@ impl Traffic {
     pub(super) const LIGHT: Traffic =
         Traffic { clients: 1, value_bytes: 100, keys: 260, pause: Duration::from_millis(20) };
 
-    /// Sends it to `servers` until the result is dropped.
-    #[must_use]
-    pub(super) fn send(self, servers: &[SocketAddr]) -> JoinSet<()> {
-        let servers = servers.iter().cycle().take(servers.len() * self.clients);
-        servers.enumerate().map(|(client, server)| self.run(client, *server)).collect()
+    /// Begins to send it to `servers`.
+    pub(super) fn send(self, servers: &[SocketAddr]) -> Clients {
+        let has_timed_out = Arc::default();
+        let servers = servers.iter().cycle().take(servers.len() * self.clients).enumerate();
+        let tasks = servers.map(|(client, to)| self.run(client, *to, Arc::clone(&has_timed_out)));
+        Clients { _tasks: tasks.collect(), has_timed_out }
     }
 
-    async fn run(self, client: usize, server: SocketAddr) {
+    async fn run(self, client: usize, server: SocketAddr, has_timed_out: Arc<AtomicBool>) {
         let value = vec![b'v'; self.value_bytes];
         let mut numbers = (0..self.keys).cycle();
         loop {
@@ -45,7 +65,10 @@ impl Traffic {
                     // By their first letters the keys reach all shards.
                     let key =
                         format!("{}/{client}/{number}", char::from(b'a' + (number % 26) as u8));
-                    connection.set(key.as_bytes(), &value).await;
+                    let began = Instant::now();
+                    if let WriteResult::InDoubt(_) = connection.set(key.as_bytes(), &value).await {
+                        has_timed_out.fetch_or(began.elapsed() >= TIMED_OUT, Ordering::Relaxed);
+                    }
                     connection.get(key.as_bytes()).await;
                     tokio::time::sleep(self.pause).await;
                 }

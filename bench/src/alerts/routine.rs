@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use flate2::read::GzDecoder;
 use flotilla::server::admin::upgrade::OrderName;
 
-use super::clients::Traffic;
+use super::clients::{Clients, Traffic};
 use super::expressions;
 use super::prometheus::Rule;
 use super::promql::tokens;
@@ -47,14 +47,14 @@ async fn steps(props: Props) -> anyhow::Result<Fired> {
         ..props.cluster()
     };
     let mut stage = Stage::start_at(props, &args, placement, "").await?;
-    let _clients = Traffic::LIGHT.send(&stage.cluster.resp_addresses());
+    let clients = Traffic::LIGHT.send(&stage.cluster.resp_addresses());
 
     restart(&mut stage).await?;
-    judge(&stage, "a rolling restart").await?;
+    judge(&stage, &clients, "a rolling restart").await?;
     upgrade(&stage).await?;
-    judge(&stage, "the rise from format 1 to the newest").await?;
+    judge(&stage, &clients, "the rise from format 1 to the newest").await?;
     join(&mut stage, &args).await?;
-    judge(&stage, "the join of a fourth node").await?;
+    judge(&stage, &clients, "the join of a fourth node").await?;
     expressions::check(&stage).await?;
     Ok(Vec::new())
 }
@@ -89,12 +89,16 @@ async fn join(stage: &mut Stage, args: &ClusterArgs) -> anyhow::Result<()> {
 }
 
 /// Waits until no alert is about to fire; fails if any has fired since the start.
-async fn judge(stage: &Stage, what: &str) -> anyhow::Result<()> {
+async fn judge(stage: &Stage, clients: &Clients, what: &str) -> anyhow::Result<()> {
     let patience = Patience::new();
     let is_judged = |name: &String| !NOT_JUDGED.contains(&name.as_str());
     loop {
         let rules = stage.prometheus.rules().await?;
-        let fired = ever(stage, "firing").await?;
+        let mut fired = ever(stage, "firing").await?;
+        if clients.has_timed_out() {
+            // The alert is true then: the machine stood still for seconds.
+            fired.retain(|alert| alert != "FlotillaWritesInDoubt");
+        }
         if let Some(alert) = fired.into_iter().find(is_judged) {
             bail!("{alert} fired during {what}");
         }
@@ -103,6 +107,9 @@ async fn judge(stage: &Stage, what: &str) -> anyhow::Result<()> {
             Some(alert) => patience.pause(&format!("{alert} is pending after {what}")).await?,
             None => break,
         }
+    }
+    if clients.has_timed_out() {
+        stage.say("a write timed out, so FlotillaWritesInDoubt may fire");
     }
     let pending = ever(stage, "pending").await?.join(", ").replace("Flotilla", "");
     stage.say(&format!("silent through {what}; pending at times so far: {pending}"));

@@ -93,21 +93,19 @@ async fn stop_applying(stage: &Stage) -> anyhow::Result<()> {
 
 async fn full(props: Props) -> anyhow::Result<Fired> {
     let disk = SmallDisk::mount(None)?;
-    let (args, mut placement) = (props.cluster(), props.placement(1));
-    placement.data_directories.insert(1, disk.data_directory());
-    // With so little reserve the journal meets the end of the disk.
-    let mut stage =
-        Stage::start_at(props, &args, placement, "storage.disk_reserve = '16MiB'").await?;
+    let (args, mut placement) = (props.cluster(), props.placement(3));
+    placement.data_directories.insert(3, disk.data_directory());
+    let mut stage = Stage::start_at(props, &args, placement, "").await?;
 
-    stage.expect("another program fills the disk", &[("FlotillaDiskFullSoon", "node-1")]).await?;
+    stage.expect("another program fills the disk", &[("FlotillaDiskFullSoon", "node-3")]).await?;
     let other = disk.data_directory().with_file_name("other");
     let mut file = std::fs::File::create(other).context("cannot write to the small disk")?;
     while !stage.have_fired().await? {
         file.write_all(&vec![1; 2 << 20])?;
     }
-    let _clients =
-        Traffic { value_bytes: 64 << 10, ..Traffic::LIGHT }.send(&stage.cluster.resp_addresses());
-    let alerts = [("FlotillaDiskFilling", "node-1"), ("FlotillaJournalFull", "node-1")];
+    // A single node would refuse the writes. A follower goes on storing them.
+    let _clients = LARGE.send(&[stage.cluster.resp_address(1)]);
+    let alerts = [("FlotillaDiskFilling", "node-3"), ("FlotillaJournalFull", "node-3")];
     stage.expect("no byte is free", &alerts).await?;
     disk.fill()?;
     stage.await_alerts().await?;

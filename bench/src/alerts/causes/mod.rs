@@ -11,16 +11,16 @@ mod settings;
 use super::rules::Rules;
 use super::scene::Scene;
 
-/// The longest first, so that all end at about the same time.
+/// Those with little load first, because they run beside the scene in which no alert may fire.
 pub(super) static SCENES: [&Scene; 12] = [
-    &nodes::NETWORK,
-    &disks::STORE,
     &settings::LIMITS,
-    &nodes::OUTAGE,
     &settings::STARTS,
-    &damage::DAMAGE,
     &settings::DAYS,
     &nodes::STRANGER,
+    &nodes::NETWORK,
+    &nodes::OUTAGE,
+    &damage::DAMAGE,
+    &disks::STORE,
     &disks::BACKLOG,
     &disks::FULL,
     &disks::SLOW,

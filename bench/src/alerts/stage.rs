@@ -90,7 +90,8 @@ pub(super) struct Stage {
     pub(super) fired: Vec<&'static str>,
     cause: &'static str,
     awaited: Vec<Expected>,
-    patience: Patience,
+    /// Begins with the first look at the alerts, when their cause is made.
+    patience: Option<Patience>,
     /// Last, so that it is removed after the processes have ended.
     directory: TempDir,
 }
@@ -121,7 +122,7 @@ impl Stage {
         let home = directory.path().join("prometheus");
         let prometheus =
             Prometheus::start(&props.prometheus, &home, props.ports[0], &rules, &targets).await?;
-        let (fired, awaited, patience) = (Vec::new(), Vec::new(), Patience::new());
+        let (fired, awaited, patience) = (Vec::new(), Vec::new(), None);
         let stage =
             Stage { props, cluster, prometheus, fired, cause: "", awaited, patience, directory };
         stage.until(&format!("count(flotilla_ready == 1) == {}", targets.len())).await?;
@@ -182,7 +183,7 @@ impl Stage {
                 None => break,
             }
         }
-        (self.cause, self.awaited, self.patience) = (cause, alerts.to_vec(), Patience::new());
+        (self.cause, self.awaited, self.patience) = (cause, alerts.to_vec(), None);
         Ok(())
     }
 
@@ -200,7 +201,7 @@ impl Stage {
         }
         if !self.awaited.is_empty() {
             let unmet = format!("{}, but no alert {:?}", self.cause, self.awaited);
-            self.patience.pause(&unmet).await?;
+            self.patience.get_or_insert_with(Patience::new).pause(&unmet).await?;
         }
         Ok(self.awaited.is_empty())
     }

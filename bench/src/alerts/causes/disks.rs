@@ -77,6 +77,10 @@ async fn backlog(props: Props) -> anyhow::Result<Fired> {
     // Writes that arrive together share an entry, so more clients would not help.
     let hasty = Traffic { pause: Duration::ZERO, ..Traffic::LIGHT };
     let _clients = hasty.send(&stage.cluster.resp_addresses()[..2]);
+    // Step by step, so that a slow disk gets as much time as it needs.
+    for thousands in 1..=10 {
+        stage.until(&format!("flotilla_shards_lag_max_entries > {thousands}000")).await?;
+    }
     stage.await_alerts().await?;
     Ok(stage.fired)
 }

@@ -39,9 +39,10 @@ pub(super) async fn check(stage: &Stage) -> anyhow::Result<()> {
         check_names(prometheus, &rule.query).await.with_context(|| rule.name.clone())?;
     }
     let queries = dashboards::read(&stage.props.repository)?.queries;
-    let (mut zero, patience) = (0, Patience::new());
+    let mut zero = 0;
     for query in &queries {
         // Some series exist only once a load has been measured.
+        let patience = Patience::new();
         loop {
             match has_data(prometheus, query).await {
                 Ok(has_data) => break zero += usize::from(!has_data),

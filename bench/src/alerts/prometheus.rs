@@ -115,7 +115,10 @@ impl Prometheus {
         for group in data["groups"].as_array_mut().into_iter().flatten() {
             rules.extend(serde_json::from_value::<Vec<Rule>>(group["rules"].take())?);
         }
-        match rules.iter().find(|rule| !rule.last_error.is_empty()) {
+        // An evaluation that was late may share its moment with the next one, whose samples are then refused.
+        let is_late =
+            |error: &str| error.contains("duplicate sample") || error.contains("out of order");
+        match rules.iter().find(|rule| !rule.last_error.is_empty() && !is_late(&rule.last_error)) {
             Some(rule) => bail!("{} cannot be evaluated: {}", rule.name, rule.last_error),
             None => Ok(rules),
         }

@@ -235,7 +235,8 @@ tests:
         eval_time: 26h
         exp_samples: []
 
-  # One in ten commands of `busy` is refused for ten minutes. Those of `wrong` are invalid.
+  # One in ten commands of `busy` is refused for ten minutes. Those of `wrong` are invalid. `stops` refuses
+  # many in the second before its restart.
   - interval: 15s
     input_series:
       - series: 'flotilla_resp_commands_total{job="flotilla", cluster="c", instance="busy", command="set"}'
@@ -246,6 +247,10 @@ tests:
         values: '0+1000x120'
       - series: 'flotilla_resp_errors_total{job="flotilla", cluster="c", instance="wrong", kind="request"}'
         values: '0+500x120'
+      - series: 'flotilla_resp_commands_total{job="flotilla", cluster="c", instance="stops", command="set"}'
+        values: '0+1000x28 0+1000x91'
+      - series: 'flotilla_resp_errors_total{job="flotilla", cluster="c", instance="stops", kind="try_again"}'
+        values: '0x27 500 0x91'
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 10m
@@ -382,4 +387,131 @@ tests:
         eval_time: 12m
         exp_samples:
           - labels: 'ALERTS{alertname="FlotillaWritesStalled", alertstate="firing", instance="full", severity="ticket"}'
+            value: 1
+
+  # `c` loses a node after ten minutes, which nothing can replace. In `d` a node is away for five minutes, and then
+  # replicas move one by one. `e` is a single node.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_losses_survived{job="flotilla", cluster="c", instance="a"}'
+        values: '1x10 0x50'
+      - series: 'flotilla_replicas_to_move{job="flotilla", cluster="c", instance="a"}'
+        values: '0x10 9x50'
+      - series: 'flotilla_losses_survived{job="flotilla", cluster="d", instance="b"}'
+        values: '1x10 0x5 1x45'
+      - series: 'flotilla_replicas_to_move{job="flotilla", cluster="d", instance="b"}'
+        values: '0x10 100-1x50'
+      - series: 'flotilla_losses_survived{job="flotilla", cluster="e", instance="c"}'
+        values: '0x60'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 35m
+        exp_samples: []
+      - expr: ALERTS
+        eval_time: 45m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaNoLossSurvived", alertstate="firing", cluster="c", severity="page"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaMovesStuck", alertstate="firing", cluster="c", severity="ticket"}'
+            value: 1
+
+  # `load` is full in an hour. `burst` filled as fast for a minute; `slowly` has a week left.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_disk_full_in_seconds{job="flotilla", cluster="c", instance="load"}'
+        values: '3600-60x30'
+      - series: 'flotilla_disk_full_in_seconds{job="flotilla", cluster="c", instance="burst"}'
+        values: '3600x16 Inf Inf Inf Inf Inf Inf Inf'
+      - series: 'flotilla_disk_full_in_seconds{job="flotilla", cluster="c", instance="slowly"}'
+        values: '604800-60x30'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 16m
+        exp_samples: []
+      - expr: ALERTS
+        eval_time: 22m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaDiskFullSoon", alertstate="firing", instance="load", severity="page"}'
+            value: 1
+
+  # Node `a` has a wrong clock, a backlog, and a disk that is full and takes a second for each sync. Node `b` is sound.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_clock_off{job="flotilla", cluster="c", instance="a"}'
+        values: '1x20'
+      - series: 'flotilla_shards_lagging{job="flotilla", cluster="c", instance="a", entries_above="10000"}'
+        values: '1x20'
+      - series: 'flotilla_shards_lagging{job="flotilla", cluster="c", instance="b", entries_above="1000"}'
+        values: '1x20'
+      - series: 'flotilla_journal_full{job="flotilla", cluster="c", instance="a"}'
+        values: '1x20'
+      - series: 'flotilla_disk_slow{job="flotilla", cluster="c", instance="a"}'
+        values: '1x20'
+      - series: 'flotilla_journal_sync_duration_seconds_bucket{job="flotilla", cluster="c", instance="a", le="0.05"}'
+        values: '0x20'
+      - series: 'flotilla_journal_sync_duration_seconds_bucket{job="flotilla", cluster="c", instance="a", le="1.6"}'
+        values: '0+60x20'
+      - series: 'flotilla_journal_sync_duration_seconds_bucket{job="flotilla", cluster="c", instance="a", le="+Inf"}'
+        values: '0+60x20'
+      - series: 'flotilla_journal_sync_duration_seconds_bucket{job="flotilla", cluster="c", instance="b", le="0.05"}'
+        values: '0+60x20'
+      - series: 'flotilla_journal_sync_duration_seconds_bucket{job="flotilla", cluster="c", instance="b", le="+Inf"}'
+        values: '0+60x20'
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 15m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaClockOff", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaReplicasLagging", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaJournalFull", alertstate="firing", instance="a", severity="page"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaDiskSlow", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaSyncsSlow", alertstate="firing", instance="a", severity="ticket"}'
+            value: 1
+
+  # The upgrade of `c` stops after one node; that of `d` ends after an hour.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_build_info{job="flotilla", cluster="c", instance="a", version="1"}'
+        values: '1x300'
+      - series: 'flotilla_build_info{job="flotilla", cluster="c", instance="b", version="2"}'
+        values: '1x300'
+      - series: 'flotilla_build_info{job="flotilla", cluster="d", instance="c", version="1"}'
+        values: '1x60 stale'
+      - series: 'flotilla_build_info{job="flotilla", cluster="d", instance="d", version="2"}'
+        values: '1x300'
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 250m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaVersionsDiffer", alertstate="firing", cluster="c", severity="ticket"}'
+            value: 1
+
+  # A node joins on a disk that is more than half full, and receives its replicas within five minutes.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_disk_size_bytes{job="flotilla", cluster="c", instance="joins"}'
+        values: '1000x120'
+      - series: 'flotilla_disk_free_bytes{job="flotilla", cluster="c", instance="joins"}'
+        values: '390-10x5 340x114'
+    promql_expr_test:
+      - expr: count_over_time(ALERTS[2h])
+        eval_time: 2h
+        exp_samples: []
+
+  # `damaged` keeps a suspect replica. `gives` is scraped just before it deletes one that has moved away.
+  - interval: 15s
+    input_series:
+      - series: 'flotilla_shards_suspect{job="flotilla", cluster="c", instance="damaged"}'
+        values: '1x12'
+      - series: 'flotilla_shards_suspect{job="flotilla", cluster="c", instance="gives"}'
+        values: '0x7 1 0x4'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 2m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaShardsSuspect", alertstate="firing", instance="damaged", severity="page"}'
             value: 1

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::process::{Node, Process, free_addresses, run_with, serve};
+use super::process::{Node, Process, flotilla, free_addresses, run_with, serve};
 use super::start_nodes;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -92,6 +93,12 @@ fn a_hot_key_and_its_client_are_named_by_a_node_that_has_neither() {
     with_client((&nodes[0], "pairs"), (&"MSET 0 1 shared 1\r\n".repeat(5), Duration::ZERO), || {
         await_answer(&nodes[2], "explain key shared", &["Its hottest key, shared, has"]);
     });
+    // Nothing more happens that it could print.
+    let mut follows =
+        flotilla(&["events", "-f", "-n", "0", "--kind", "backup", "--admin-addr", &nodes[0].admin]);
+    let mut follows = follows.stdout(Stdio::piped()).spawn().unwrap();
+    drop(follows.stdout.take());
+    assert!(follows.wait().unwrap().success());
     let missing = ask(&nodes[0], "explain shard 99");
     assert!(
         missing.contains("no node that answers has shard 99: `flotilla shard list`"),

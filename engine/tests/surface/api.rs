@@ -261,6 +261,8 @@ fn builder<A: Into<String>, K: Into<Bytes>>(builder: Builder, peer: A, key: K) {
     let _: fn(Builder, u64) -> Builder = Builder::value_bytes_max;
     let _: fn(Builder, u64) -> Builder = Builder::disk_reserve_bytes;
     let _: fn(Builder, Duration) -> Builder = Builder::disk_stall_max;
+    let _: fn(Builder, Duration) -> Builder = Builder::slow_after;
+    let _: fn(Builder, bool) -> Builder = Builder::log_keys;
     let _: fn(Builder, u64) -> Builder = Builder::log_retain_bytes;
     let _: fn(Builder, u64) -> Builder = Builder::snapshot_bytes_per_second;
     let _: fn(Builder, Duration) -> Builder = Builder::clock_skew_max;

@@ -8,12 +8,12 @@
 use crate::admission::responses::{LargeResponse, charge_response, is_large};
 use crate::admission::{Budget, Part};
 use crate::calls::CallBatch;
-use crate::descriptor::NodeId;
+use crate::descriptor::{META_GROUP, NodeId};
 use crate::diagnosis::Diagnosis;
 use crate::lane::{Inbox, LaneEvent, Wiring};
 use crate::outbox::{OutboundMessage, Outbox};
 use crate::replica::effects::{
-    Effects, Event, ExpiredScan, LogRead, Observed, RowRead, SnapshotOrder,
+    Effects, Event, ExpiredScan, Happening, LogRead, Observed, RowRead, SnapshotOrder,
 };
 use crate::replica::reads::{ColdRead, ColdReadOutcome};
 use crate::request::{Operation, Refusal};
@@ -68,7 +68,9 @@ pub(crate) fn perform(
         }
         wiring.metrics.observe(observed);
     }
-    happened.into_iter().for_each(|it| diagnosis.events.announce(it.kind, Some(it.group), it.text));
+    for Happening { kind, group, text } in happened {
+        diagnosis.events.announce(kind, Some(group).filter(|it| *it != META_GROUP), text);
+    }
     wiring.metrics.wakeups.inc_by(wakeups);
     wiring.metrics.reads_by_lease.inc_by(reads_by_lease);
     wiring.metrics.reads_by_round.inc_by(reads_by_round);

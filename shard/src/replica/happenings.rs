@@ -32,7 +32,7 @@ impl Replica {
                 "it was elected again, after it had lost its majority".to_owned()
             }
             (Some(node), false) => format!("it was elected when node {node} had fallen silent"),
-            (None, false) => "it was elected, and knows no earlier leader".to_owned(),
+            (None, false) => "it was elected after its start".to_owned(),
         };
         self.note(EventKind::Leader, format!("leads {}: {reason}", self.title()), effects);
     }

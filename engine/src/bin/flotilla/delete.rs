@@ -83,7 +83,7 @@ impl DeleteArgs {
             ));
         }
         self.place.target.announce()?;
-        let mut pipeline = Pipeline::connect(self.place.target.find()?, self.place.db)?;
+        let mut pipeline = Pipeline::connect(self.place.target.find()?, self.place.db)?.impatient();
         let count = progress(false);
         let ended = self.delete_pages(&mut pipeline, &pattern_of(&prefix), &count);
         count.finish_and_clear();

@@ -1,7 +1,7 @@
 //! `flotilla completions` and `flotilla man`: made from the definition of the command line, so they match its help.
 
 use std::io::{ErrorKind, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Command};
 use clap_complete::Shell;
@@ -42,9 +42,18 @@ pub fn completions(args: &CompletionsArgs, mut command: Command) -> Result<(), F
 /// Runs `flotilla man`.
 pub fn man(args: &ManArgs, command: Command) -> Result<(), Failure> {
     let folder = &args.out;
-    let written =
-        std::fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(command, folder));
+    let mut command = command.disable_help_subcommand(true);
+    command.build();
+    let written = std::fs::create_dir_all(folder).and_then(|()| write_pages(&command, folder));
     written.map_err(|error| {
         Failure::runtime(format!("cannot write the pages into {}: {error}", folder.display()))
     })
+}
+
+/// The footer of each page names the program, not the subcommand.
+fn write_pages(command: &Command, folder: &Path) -> std::io::Result<()> {
+    let source = concat!("flotilla ", env!("CARGO_PKG_VERSION"));
+    clap_mangen::Man::new(command.clone()).source(source).generate_to(folder)?;
+    let mut shown = command.get_subcommands().filter(|it| !it.is_hide_set());
+    shown.try_for_each(|subcommand| write_pages(subcommand, folder))
 }

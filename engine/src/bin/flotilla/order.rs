@@ -3,6 +3,7 @@
 //! Any node takes them. Replicas move in the background, so a command that shows their progress can be
 //! interrupted.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use clap::Args;
@@ -299,6 +300,12 @@ impl Asked {
             match response {
                 Ok(response) if response.code != 503 => return read(address, &response, lack),
                 Ok(_) => silent.push(format!("{address} has not opened its data, or is stopping")),
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
+                {
+                    let timeout = humantime::format_duration(self.timeout);
+                    silent.push(format!("no answer from {address} within {timeout} (--timeout)"));
+                }
                 Err(error) => silent.push(format!("no answer from {address}: {error}")),
             }
         }

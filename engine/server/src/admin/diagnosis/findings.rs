@@ -64,7 +64,7 @@ fn leaderless(overview: &Overview) -> Option<String> {
     let (first, others) = (shards.next()?.shard, shards.count());
     let which = match others {
         0 => format!("Shard {first} has"),
-        _ => format!("Shard {first} and {others} more have"),
+        _ => format!("{} shards have", others + 1),
     };
     Some(format!("{which} no leader: `flotilla explain shard {first}` says why."))
 }
@@ -74,7 +74,7 @@ fn silent(_: &Overview, node: &NodeOverview) -> Option<String> {
     let reason = node.problems.first().filter(|_| !node.answers)?;
     Some(match node.runs {
         true => format!(
-            "Node {node_id} runs, but gives no figures ({reason}): those here lack its part."
+            "Node {node_id} is connected, but gives no figures ({reason}): its load is not counted."
         ),
         false => format!(
             "Node {node_id} does not answer ({reason}); it has replicas of {replicas} shards."

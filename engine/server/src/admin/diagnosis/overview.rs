@@ -166,7 +166,8 @@ impl Overview {
             node_id: silent.node_id,
             replicas: shards.iter().filter(|it| it.replicas.contains(&silent.node_id)).count(),
             leaders: shards.iter().filter(|it| it.leader == Some(silent.node_id)).count(),
-            runs: !verdict.missing_nodes.contains(&silent.node_id),
+            runs: is_connected(&reports, silent.node_id)
+                && !verdict.missing_nodes.contains(&silent.node_id),
             problems: vec![silent.reason],
             ..NodeOverview::default()
         });
@@ -197,6 +198,12 @@ impl Overview {
         overview.hot_keys = hot_keys(&all, overview.load());
         overview
     }
+}
+
+/// The verdict does not miss a node that was drained and stopped.
+fn is_connected(reports: &[NodeReport], node: u64) -> bool {
+    let mut peers = reports.iter().flat_map(|report| &report.view.nodes);
+    peers.any(|peer| peer.node_id == node && peer.connected)
 }
 
 impl VerdictView {

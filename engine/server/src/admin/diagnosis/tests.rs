@@ -108,7 +108,7 @@ fn a_leader_that_runs_is_not_missed_because_it_gives_no_figures() {
         };
         found(change).1
     };
-    assert!(matches!(&led_by_3(true)[..], [only] if only.starts_with("Node 3 runs, but")));
+    assert!(matches!(&led_by_3(true)[..], [only] if only.starts_with("Node 3 is connected, but")));
     let findings = led_by_3(false);
     assert!(findings[0].starts_with("Shard 1 has no leader"), "{findings:?}");
     assert!(findings[1].starts_with("Node 3 does not answer (not connected)"), "{findings:?}");
@@ -141,4 +141,16 @@ fn the_elections_after_a_failure_do_not_push_it_out_of_the_overview() {
     });
     let times: Vec<u64> = overview.events.iter().map(|event| event.at_ms).collect();
     assert_eq!(times, [1].into_iter().chain(465..500).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_node_that_was_drained_and_stopped_does_not_run() {
+    let (overview, _) = found(|nodes| {
+        nodes.pop();
+        for report in nodes.iter_mut().map(|node| &mut node["report"]) {
+            report["nodes"][2] = json!({ "node_id": 3, "connected": false, "state": "draining" });
+            (0..2).for_each(|shard| report["placement"][shard]["nodes"] = json!([1, 2]));
+        }
+    });
+    assert!(overview.runs(2) && !overview.runs(3));
 }

@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::time::Duration;
 
 use clap::Args;
 use flotilla::server::admin::diagnosis::{EVENT_KINDS, EventView, EventsView};
 use flotilla::server::process::{Failure, complain};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
 use super::{read, time_text, warn_of};
 use crate::order::Asked;
 use crate::output::{Format, print_json};
-
-const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Show what has happened and why: leaders, moves, splits, snapshots, stopped writes.
 ///
@@ -64,11 +63,14 @@ pub fn run(args: &EventsArgs) -> Result<(), Failure> {
     if args.format.is_json() && !args.follow {
         return print_json(&view);
     }
+    if view.events.is_empty() && !args.follow {
+        complain(format_args!("no such event is recorded"));
+    }
     let mut has_failed = false;
-    // Ends also when the reader of a pipe has left.
-    while view.events.iter().try_for_each(|event| print(event, args.format)).is_ok() && args.follow
+    while view.events.iter().try_for_each(|event| print(event, args.format)).is_ok()
+        && args.follow
+        && is_read_after_pause()
     {
-        std::thread::sleep(FOLLOW_INTERVAL);
         let next = args.read();
         if let (Err(failure), false) = (&next, std::mem::replace(&mut has_failed, next.is_err())) {
             complain(format_args!("flotilla: {failure}; trying again"));
@@ -76,6 +78,14 @@ pub fn run(args: &EventsArgs) -> Result<(), Failure> {
         view.events = next.map(|next| seen.take_new(next.events)).unwrap_or_default();
     }
     Ok(())
+}
+
+/// Waits a second. False as soon as the reader of a pipe has left, as `head` does: a quiet cluster has no event whose
+/// line would show that.
+fn is_read_after_pause() -> bool {
+    let out = std::io::stdout();
+    let mut watched = [PollFd::new(&out, PollFlags::empty())];
+    !poll(&mut watched, Some(&Timespec { tv_sec: 1, tv_nsec: 0 })).is_ok_and(|ended| ended > 0)
 }
 
 fn print(event: &EventView, format: Format) -> std::io::Result<()> {

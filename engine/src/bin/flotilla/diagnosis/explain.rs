@@ -1,10 +1,12 @@
 //! `flotilla explain`: in words, why the cluster or a shard is slow or stuck, and where a shard is.
 
+use crate::databases::db_number;
 use bytesize::ByteSize;
-use clap::{Args, Subcommand};
+use clap::{Args, ValueEnum};
 use flotilla::server::admin::diagnosis::{EventsView, Overview, ShardOverview, SlowView};
 use flotilla::server::process::Failure;
 use flotilla::splits::parse_key;
+use flotilla_redis::stored_key;
 use serde_json::json;
 
 use super::slow::summary;
@@ -23,10 +25,17 @@ const EVENTS_SHOWN: usize = 5;
 
 /// Say in words why the cluster or a shard is slow or stuck, and where a shard or a key is.
 #[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
 pub struct ExplainArgs {
-    #[command(subcommand)]
+    /// What to explain; default: the cluster.
+    #[arg(value_enum, ignore_case = true, requires = "name")]
     subject: Option<Subject>,
+
+    /// The number of the shard, or the key with \xNN for any byte.
+    name: Option<String>,
+
+    /// Number of the database of the key.
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = db_number)]
+    db: u8,
 
     #[command(flatten)]
     asked: Asked,
@@ -35,38 +44,34 @@ pub struct ExplainArgs {
     format: Format,
 }
 
-#[derive(Debug, Subcommand)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Subject {
     /// One shard.
-    Shard {
-        /// Its number, as `flotilla top` shows it.
-        shard: u64,
-        #[command(flatten)]
-        asked: Asked,
-    },
+    Shard,
     /// The shard of a key.
-    Key {
-        /// The key, with \xNN for any byte.
-        key: String,
-        #[command(flatten)]
-        asked: Asked,
-    },
+    Key,
 }
 
 /// Runs `flotilla explain`.
 pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
-    let asked = match &args.subject {
-        None => &args.asked,
-        Some(Subject::Shard { asked, .. } | Subject::Key { asked, .. }) => asked,
-    };
+    let (asked, named) = (&args.asked, args.subject.zip(args.name.as_deref()));
     let overview = overview(asked)?;
-    let shard = args.subject.as_ref().map(|subject| find(&overview, subject)).transpose()?;
+    let shard = named.map(|named| find(&overview, named, args.db)).transpose()?;
     let mut slow = read::<SlowView>(asked, "/slow")?.requests;
     slow.retain(|it| it.at_ms + RECENT_MS >= overview.at_ms);
     slow.retain(|it| shard.is_none_or(|shard| it.shard == Some(shard.shard)));
     let mut sentences = shard.map_or_else(|| of_cluster(&overview), |it| of_shard(&overview, it));
-    sentences.push(match summary(&slow[slow.len().saturating_sub(SLOW_JUDGED)..]) {
-        Some(summary) => format!("The latest slow requests have spent {summary}."),
+    if let (Some((Subject::Key, key)), Some(shard)) = (named, shard) {
+        sentences.insert(0, format!("The key {key} belongs to shard {}.", shard.shard));
+    }
+    let judged = &slow[slow.len().saturating_sub(SLOW_JUDGED)..];
+    sentences.push(match summary(judged).zip(judged.last()) {
+        Some((summary, last)) => {
+            let (count, age) = (judged.len(), overview.at_ms.saturating_sub(last.at_ms) / 1000);
+            format!(
+                "The last slow request ended {age} s ago. The last {count} have spent {summary}."
+            )
+        }
         None => "No request was slow in the last minute.".to_owned(),
     });
     if let Some(shard) = shard {
@@ -76,22 +81,32 @@ pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
         sentences
             .extend(latest.iter().map(|it| format!("At {} {}.", time_text(it.at_ms), it.text)));
     }
-    let result = json!({ "shard": shard, "sentences": sentences });
+    let result = json!({ "verdict": overview.verdict, "shard": shard, "sentences": sentences });
     args.format.print(&result, || sentences.iter().for_each(|sentence| say!("{sentence}")))
 }
 
-fn find<'o>(overview: &'o Overview, subject: &Subject) -> Result<&'o ShardOverview, Failure> {
+fn find<'o>(
+    overview: &'o Overview,
+    (subject, name): (Subject, &str),
+    db: u8,
+) -> Result<&'o ShardOverview, Failure> {
     let mut shards = overview.shards.iter();
     let (found, missing) = match subject {
-        Subject::Shard { shard, .. } => {
-            (shards.find(|it| it.shard == *shard), format!("shard {shard}"))
+        Subject::Shard => {
+            let wrong = |_| {
+                Failure::usage(format!(
+                    "`{name}` is not the number of a shard: `flotilla shard list` has them"
+                ))
+            };
+            let shard: u64 = name.parse().map_err(wrong)?;
+            (shards.find(|it| it.shard == shard), format!("shard {shard}"))
         }
-        Subject::Key { key, .. } => {
-            let bytes = parse_key(key).map_err(Failure::usage)?;
-            let reaches = |border: &str| bytes >= parse_key(border).unwrap_or_default();
+        Subject::Key => {
+            let key = stored_key(db, &parse_key(name).map_err(Failure::usage)?);
+            let reaches = |border: &str| key[..] >= parse_key(border).unwrap_or_default()[..];
             let holds =
                 |it: &&ShardOverview| reaches(&it.start) && !it.end.as_deref().is_some_and(reaches);
-            (shards.find(holds), format!("the shard of {key}"))
+            (shards.find(holds), format!("the shard of {name}"))
         }
     };
     let silent: Vec<u64> =
@@ -124,9 +139,11 @@ fn of_shard(overview: &Overview, shard: &ShardOverview) -> Vec<String> {
         (start, None) => format!("the keys from {start} on"),
         (start, Some(end)) => format!("the keys from {start} to before {end}"),
     };
+    // Only a leader reports it.
+    let size = (shard.bytes > 0).then(|| format!(", {}", ByteSize(shard.bytes)));
     let share = (reads + writes) / overview.load().max(1.0) * 100.0;
     let mut sentences = vec![
-        format!("Shard {id} holds {range}: about {keys} keys, {}.", ByteSize(shard.bytes)),
+        format!("Shard {id} holds {range}: about {keys} keys{}.", size.unwrap_or_default()),
         whereabouts(overview, shard),
         format!(
             "It serves {reads:.0} reads and {writes:.0} writes a second, {share:.0} % of the cluster's load."

@@ -1,6 +1,7 @@
 //! `flotilla slow`: the latest slow requests of all nodes, with the time of each step.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 
 use clap::Args;
 use flotilla::server::admin::diagnosis::{SlowRequestView, SlowView, meaning_of};
@@ -22,8 +23,8 @@ pub struct SlowArgs {
     shard: Option<u64>,
 
     /// How many of the latest to show.
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
-    last: usize,
+    #[arg(short = 'n', long, value_name = "N", default_value = "20")]
+    last: NonZeroUsize,
 
     #[command(flatten)]
     format: Format,
@@ -33,13 +34,14 @@ pub struct SlowArgs {
 pub fn run(args: &SlowArgs) -> Result<(), Failure> {
     let mut view: SlowView = read(&args.asked, "/slow")?;
     view.requests.retain(|request| args.shard.is_none() || args.shard == request.shard);
-    view.requests.drain(..view.requests.len().saturating_sub(args.last));
+    view.requests.drain(..view.requests.len().saturating_sub(args.last.get()));
     warn_of(&view.silent);
     if args.format.is_json() {
         return print_json(&view);
     }
     let Some(summary) = summary(&view.requests) else {
-        say!("No slow request is recorded. A request is slow from diagnosis.slow_after on.");
+        let of = args.shard.map(|shard| format!(" for shard {shard}")).unwrap_or_default();
+        say!("No slow request is recorded{of}. A request is slow from diagnosis.slow_after on.");
         return Ok(());
     };
     let mut table =

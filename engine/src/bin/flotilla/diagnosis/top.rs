@@ -6,13 +6,14 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use clap::Args;
 use comfy_table::Table;
+use comfy_table::presets::NOTHING;
 use flotilla::server::admin::diagnosis::{NodeOverview, Overview, ShardOverview};
 use flotilla::server::process::Failure;
 
 use super::{ms_text, nodes_text, overview, steps_text, time_text};
 use crate::order::Asked;
 use crate::output::{Format, print_json};
-use crate::tables::table;
+use crate::tables;
 
 /// Goes to the upper left corner of a terminal, and erases all.
 const CLEAR: &str = "\x1b[H\x1b[2J";
@@ -33,7 +34,7 @@ pub struct TopArgs {
     once: bool,
 
     /// How many shards, keys and clients to show.
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 5)]
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 3)]
     rows: usize,
 
     #[command(flatten)]
@@ -52,7 +53,7 @@ pub fn run(args: &TopArgs) -> Result<(), Failure> {
         return Ok(());
     }
     let mut notice = String::new();
-    while writeln!(std::io::stdout().lock(), "{CLEAR}{notice}{shown}").is_ok() {
+    while draw(&format!("{notice}{shown}")).is_ok() {
         match overview(&args.asked) {
             Ok(next) => (shown, notice) = (screen(&next, args.rows), String::new()),
             Err(failure) => {
@@ -62,6 +63,31 @@ pub fn run(args: &TopArgs) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Replaces what the terminal shows by as much of `text` as fits.
+fn draw(text: &str) -> std::io::Result<()> {
+    let mut out = std::io::stdout().lock();
+    let size = rustix::termios::tcgetwinsize(&out).ok().filter(|it| it.ws_row > 0 && it.ws_col > 0);
+    let (rows, columns) = size.map_or((usize::MAX, 1), |it| (it.ws_row.into(), it.ws_col.into()));
+    write!(out, "{CLEAR}{}", fitting(text, rows, columns))?;
+    out.flush()
+}
+
+/// The first lines of `text` that take at most so many rows, where long ones are wrapped. The verdict must not scroll away.
+fn fitting(text: &str, mut rows: usize, columns: usize) -> String {
+    let fits = |line: &&str| {
+        let left = rows.checked_sub(line.chars().count().div_ceil(columns).max(1));
+        left.inspect(|left| rows = *left).is_some()
+    };
+    text.lines().take_while(fits).collect::<Vec<_>>().join("\n")
+}
+
+/// Without borders, which would take a third of a small terminal.
+fn table(titles: &[&str]) -> Table {
+    let mut table = tables::table(titles);
+    table.load_style(NOTHING);
+    table
 }
 
 fn screen(overview: &Overview, rows: usize) -> String {
@@ -74,26 +100,29 @@ fn screen(overview: &Overview, rows: usize) -> String {
     }
     let tables =
         [nodes(overview), shards(overview, rows), keys(overview, rows), clients(overview, rows)];
-    lines.extend(tables.iter().filter(|table| !table.is_empty()).map(Table::to_string));
+    lines.extend(
+        tables.iter().filter(|table| !table.is_empty()).map(|it| format!("\n{}", it.trim_fmt())),
+    );
     lines.join("\n")
 }
 
 fn nodes(overview: &Overview) -> Table {
     let mut nodes = table(&[
         "#node",
-        "#replicas",
+        "#shards",
         "#leads",
         "#reads/s",
         "#writes/s",
         "#sync ms",
-        "#disk free",
+        "#free",
         "#full in",
-        "state",
+        "",
     ]);
     for node in &overview.nodes {
         let NodeOverview { node_id, replicas, leaders, reads, writes, disk, .. } = node;
         let known = |text: String| if node.answers { text } else { String::new() };
-        let states = [&node.state].into_iter().chain(&node.problems);
+        let states =
+            [&node.state].into_iter().filter(|state| *state != "member").chain(&node.problems);
         nodes.add_row([
             node_id.to_string(),
             replicas.to_string(),
@@ -133,12 +162,12 @@ fn shards(overview: &Overview, rows: usize) -> Table {
     for shard in busiest.into_iter().take(rows) {
         shards.add_row([
             shard.shard.to_string(),
-            shard.start.clone(),
+            if shard.start.is_empty() { "(lowest)".to_owned() } else { shard.start.clone() },
             shard.leader.map_or_else(|| "none".to_owned(), |node| node.to_string()),
             format!("{:.0}", shard.reads),
             format!("{:.0}", shard.writes),
             shard.keys.to_string(),
-            ByteSize(shard.bytes).to_string(),
+            if shard.bytes == 0 { String::new() } else { ByteSize(shard.bytes).to_string() },
             if shard.behind.is_empty() { String::new() } else { nodes_text(&shard.behind) },
         ]);
     }
@@ -167,4 +196,17 @@ fn clients(overview: &Overview, rows: usize) -> Table {
         ]);
     }
     clients
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_screen_ends_where_the_terminal_does() {
+        let text = "verdict\n\na line that is wrapped\nlast";
+        assert_eq!(fitting(text, 6, 10), text);
+        assert_eq!(fitting(text, 5, 10), "verdict\n\na line that is wrapped");
+        assert_eq!(fitting(text, 4, 10), "verdict\n");
+    }
 }

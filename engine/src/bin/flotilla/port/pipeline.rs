@@ -39,6 +39,11 @@ impl<'a> Pipeline<'a> {
         Ok(Pipeline { target, db, client: connection.client, is_broken: false, patience: TIMEOUT })
     }
 
+    /// Gives up when no command has succeeded within the timeout of the target, as a single command would.
+    pub fn impatient(self) -> Pipeline<'a> {
+        Pipeline { patience: self.target.timeout, ..self }
+    }
+
     /// Executes encoded commands, and returns their replies in the same order. Error replies are
     /// those that repetition does not cure.
     pub fn call(&mut self, commands: &[Vec<u8>]) -> Result<Vec<Reply>, Failure> {

@@ -29,9 +29,9 @@ async fn values_expire_stay_and_keep_their_time() {
     let before = SystemTime::now();
     db.put_with("a", "1", &PutOptions::new().expires_in(HOUR)).await.unwrap();
     let expires_at = entry(&db, "a").await.unwrap().expires_at.unwrap();
-    // Timestamps have millisecond precision.
+    // Timestamps have millisecond precision, and a time to live is rounded up.
     assert!(expires_at + Duration::from_millis(1) >= before + HOUR);
-    assert!(expires_at <= SystemTime::now() + HOUR);
+    assert!(expires_at <= SystemTime::now() + HOUR + Duration::from_millis(2));
 
     db.put_with("a", "2", &PutOptions::new().keep_expiry()).await.unwrap();
     assert_eq!(entry(&db, "a").await.unwrap().expires_at, Some(expires_at));

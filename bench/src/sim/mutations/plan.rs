@@ -10,8 +10,9 @@ use flotilla_mutation::Mutation;
 use super::super::judges::Violation;
 use super::super::options::{Changes, FaultRates, Options};
 use super::scenes::{
-    absent_keys, damage, handed, installing, late_lock, leading, levels, members, old_copy,
-    overwritten::while_being_written, publishing, quiescence, reads, rivals, sessions, survivors,
+    absent_keys, damage, handed, installing, late_birth, late_lock, leading, levels, members,
+    old_copy, overwritten::while_being_written, publishing, quiescence, reads, rivals, sessions,
+    survivors,
 };
 
 /// Makes certain events frequent in a life.
@@ -68,7 +69,7 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::KeepTruncatedConfiguration => scene(members::a_truncated_change_is_gone),
         Mutation::RetireBeforeCommit => scene(members::a_leaving_replica_may_be_needed),
         Mutation::NoLastResort => scene(leading::one_log_can_win),
-        Mutation::ReviveReplica => lives(late_messages),
+        Mutation::ReviveReplica => lives_or(late_messages, late_birth::finds_its_replica_ended),
         Mutation::IgnoreRemoval
         | Mutation::BirthBeforeInventory
         | Mutation::BirthBeforeBurial

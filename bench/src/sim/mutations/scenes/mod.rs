@@ -6,7 +6,7 @@
 //!   `members` changes its voters, and `old_copy` restores an old disk.
 //! * `overwritten`, `installing`: one replica with a slow disk. `damage`: a damaged journal.
 //!   `publishing`: a failed checkpoint. `sessions`: forgotten sessions. `absent_keys`: a watched key.
-//! * `late_lock`: a transaction whose steps overtake each other.
+//! * `late_lock`: a transaction whose steps overtake each other. `late_birth`: an order that outlives its replica.
 //! * `survivors`: what is left when most voters are lost.
 //! * `rivals`: two nodes over real sockets, and a copy of one of them.
 
@@ -14,6 +14,7 @@ pub mod absent_keys;
 pub mod damage;
 pub mod handed;
 pub mod installing;
+pub mod late_birth;
 pub mod late_lock;
 pub mod leading;
 pub mod levels;

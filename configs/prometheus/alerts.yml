@@ -3,7 +3,8 @@
 #   promtool check rules configs/prometheus/alerts.yml
 #   promtool test rules configs/prometheus/alerts-test.yml
 #
-# docs/operations.md#alerts says what to do about each alert.
+# docs/operations.md#alerts says what to do about each alert, and docs/monitoring.md how `flotilla-bench alerts` checks
+# them. That takes each multiple of 60 in an expression for seconds.
 #
 # increase() ignores what a counter has at its first scrape, such as damage that was found while the node started. So
 # alerts about single events also match counters above 0 of processes that started within the same period.
@@ -29,6 +30,29 @@ groups:
           summary: "half or more of the nodes of {{ $labels.cluster }} do not answer"
           description: "Shards without a majority of their replicas serve nothing until nodes come back."
 
+      - alert: FlotillaNoLossSurvived
+        # A cluster that never survived a loss, such as a single node, is not meant.
+        expr: |
+          min by (cluster) (flotilla_losses_survived) < 1
+            and max by (cluster) (max_over_time(flotilla_losses_survived[1w])) >= 1
+        for: 30m
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $labels.cluster }} does not survive the loss of another node"
+          description: "For half an hour some shard has had no replica to spare. `flotilla status` says what is missing. Stop no node."
+
+      - alert: FlotillaMovesStuck
+        expr: |
+          max by (cluster) (flotilla_replicas_to_move) > 0
+            unless max by (cluster) (changes(flotilla_replicas_to_move[10m])) > 0
+        for: 20m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $value }} replicas of {{ $labels.cluster }} wait to be moved"
+          description: "None has moved for half an hour: a join, drain or replacement does not end. `flotilla node list` says what it waits for."
+
       - alert: FlotillaRestarts
         expr: changes(process_start_time_seconds{job="flotilla"}[15m]) > 3
         labels:
@@ -47,7 +71,9 @@ groups:
           description: "Requests for their keys fail. `flotilla status` names the shards; a majority of their replicas is missing, or nodes cannot reach each other."
 
       - alert: FlotillaShardsSuspect
+        # A replica that has moved to another node counts as suspect here until it is deleted.
         expr: max by (instance) (flotilla_shards_suspect) > 0
+        for: 1m
         labels:
           severity: page
         annotations:
@@ -147,15 +173,28 @@ groups:
           description: "Reads and deletes work. Free space on the disk of its data directory; no restart is needed."
 
       - alert: FlotillaDiskFilling
+        # No trend in a node's first hour: what it receives when it joins would be taken for its pace.
         expr: |
           min by (instance) (flotilla_disk_free_bytes / flotilla_disk_size_bytes) < 0.1
-            or min by (instance) (flotilla_disk_free_bytes / flotilla_disk_size_bytes < 0.4 and predict_linear(flotilla_disk_free_bytes[6h], 86400) < 0)
+            or min by (instance) (flotilla_disk_free_bytes / flotilla_disk_size_bytes < 0.4
+              and predict_linear(flotilla_disk_free_bytes[6h], 86400) < 0 and flotilla_disk_free_bytes offset 1h)
         for: 1m
         labels:
           severity: ticket
         annotations:
           summary: "the disk of {{ $labels.instance }} fills up: {{ $value | humanizePercentage }} are free"
           description: "Less than a tenth is free, or nothing will be within a day if it goes on like this. The node refuses new data before the disk is full."
+
+      - alert: FlotillaDiskFullSoon
+        # FlotillaDiskFilling looks at six hours, and notices a sudden load late. This metric remembers a short
+        # load for a quarter of an hour, so `for` is longer.
+        expr: min by (instance) (flotilla_disk_full_in_seconds) < 2 * 3600
+        for: 20m
+        labels:
+          severity: page
+        annotations:
+          summary: "the disk of {{ $labels.instance }} is full in {{ $value | humanizeDuration }}"
+          description: "It has been filling at such a pace for twenty minutes. Find what writes, or add space."
 
       - alert: FlotillaDiskSlow
         expr: max by (instance) (flotilla_disk_slow) > 0
@@ -214,9 +253,10 @@ groups:
           description: "The store's disk is full or failing. Memory and journal grow until checkpoints succeed."
 
       - alert: FlotillaCommandsRefused
+        # The window is shorter than `for`: the refusals of a node in the second before its stop must not suffice.
         expr: |
-          sum by (instance) (rate(flotilla_resp_errors_total{kind=~"busy|try_again|disk_full|internal"}[5m]))
-            > 0.01 * sum by (instance) (rate(flotilla_resp_commands_total[5m]))
+          sum by (instance) (rate(flotilla_resp_errors_total{kind=~"busy|try_again|disk_full|internal"}[1m]))
+            > 0.01 * sum by (instance) (rate(flotilla_resp_commands_total[1m]))
         for: 2m
         labels:
           severity: ticket

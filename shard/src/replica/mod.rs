@@ -18,6 +18,7 @@
 //! | `leadership`, `messages`, `quiescence` | the replica in its group |
 //! | `compact`, `log_size`, `snapshots` | freezing memtables, compacting the log, replacing rows |
 //! | `membership` | changing the members of the group |
+//! | `happenings` | events for operators |
 //! | `lag`, `raise_format` | replicas that lag behind; newer formats |
 //!
 //! Invariants:
@@ -44,6 +45,7 @@ pub mod effects;
 mod expiry;
 mod granting;
 mod handovers;
+mod happenings;
 mod jobs;
 mod lag;
 mod leadership;
@@ -65,6 +67,7 @@ use crate::machine::apply_queue::ApplyQueue;
 use crate::machine::{Fetched, Machine};
 use crate::replica::effects::{Effects, Event, Now, RowsUnread, answer, refuse};
 use crate::replica::reads::Reads;
+use crate::replica::state::happenings::Noted;
 use crate::replica::writes::absent_keys::AbsentKeys;
 use crate::replica::writes::proposals::Proposals;
 use crate::request::{Refusal, Request};
@@ -135,6 +138,7 @@ pub struct Replica {
     /// A leader proposes nothing for clients before it has applied this position: the end of its
     /// log at the election, and the term that it won.
     settled_at: Option<Position>,
+    noted: Noted,
     expiring: Expiring,
     absent_keys: AbsentKeys,
     raising: Raising,
@@ -172,10 +176,8 @@ impl Replica {
         let (group, id) = (meta.descriptor.group, raft.id);
         let suspect = raft.suspect && !planted(Mutation::SuspectVotes);
         let rows_lost = restored.needs_snapshot;
-        assert!(
-            rows_lost || restored.applied == applied.index,
-            "Raft applies from the index at which the rows end"
-        );
+        let is_level = restored.applied == applied.index;
+        assert!(rows_lost || is_level, "Raft applies from the index at which the rows end");
         let log = LogSize::new(restored.base.index, restored.last_index, log_bytes);
         let mut replica = Replica {
             group,
@@ -198,6 +200,7 @@ impl Replica {
             log,
             log_cache_bytes_max: u64::MAX,
             settled_at: None,
+            noted: Noted::default(),
             expiring: Expiring::default(),
             absent_keys: AbsentKeys::default(),
             raising: Raising::default(),

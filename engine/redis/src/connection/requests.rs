@@ -5,11 +5,13 @@ use super::socket::Socket;
 use super::work::ReplyFormat;
 use super::{Awaited, Connection, Stalled};
 use crate::backend::Backend;
-use crate::codec::{Decoded, ProtocolError, Replies, is_http};
+use crate::codec::{Arguments, Decoded, ProtocolError, Replies, is_http};
+use crate::commands::command::Command;
 use crate::commands::plan::Plan;
 use crate::commands::{self, COMMANDS};
 use crate::error::CommandError;
 use crate::state::connection::ReplyMode;
+use crate::state::slow_commands::Asked;
 use std::time::Instant;
 
 impl<B: Backend, S: Socket> Connection<B, S> {
@@ -92,10 +94,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             return self.arguments.clear();
         }
         if self.refuses() {
-            self.arguments.clear();
-            self.state.note_refused();
-            let format = self.format();
-            return self.refuse(CommandError::STOPPING, format);
+            return self.refuse_unplanned(CommandError::STOPPING);
         }
         let Some(command) = COMMANDS.find(self.arguments.get(0)) else {
             return self.refuse_unknown();
@@ -113,6 +112,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let planned =
             commands::plan(&self.context.server, &mut self.state, command, &self.arguments, out);
         let request_bytes = self.arguments.frame_bytes();
+        let asked = asked(command, &self.arguments);
         if needed_login != self.state.needs_login {
             self.decoder.limit(self.context.server.options.decoder_limits(self.state.needs_login));
         }
@@ -136,7 +136,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
             Ok(plan) => {
                 let access = self.pipeline.access(&plan);
-                self.start_or_wait(Stalled { plan, access, format, request_bytes }, deadline);
+                let request = Stalled { plan, access, format, request_bytes, asked };
+                self.start_or_wait(request, deadline);
             }
             Err(error) => {
                 // Some libraries do not read this error, and would wait for messages for ever.
@@ -159,6 +160,11 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
         let rest = self.arguments.iter_from(1);
         let error = CommandError::unknown_command(self.arguments.get(0), rest);
+        self.refuse_unplanned(error);
+    }
+
+    /// Refuses the request in `arguments`.
+    fn refuse_unplanned(&mut self, error: CommandError) {
         self.arguments.clear();
         self.state.note_refused();
         let format = self.format();
@@ -179,4 +185,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             self.pipeline.push_reply(reply, format);
         }
     }
+}
+
+/// What is kept of a request in case that it is slow.
+fn asked(command: &Command, arguments: &Arguments) -> Asked {
+    let first = usize::try_from(command.keys.0).ok().filter(|at| (1..arguments.len()).contains(at));
+    Asked::new(command.id, first.map(|at| arguments.get(at)), arguments.len() - 1)
 }

@@ -6,6 +6,7 @@ pub mod cuts;
 pub mod expiring;
 pub mod freshness;
 pub mod handing;
+pub mod happenings;
 pub mod locking;
 pub mod membership;
 pub mod quiescence;

@@ -1,0 +1,86 @@
+//! `/overview`, `/slow` and `/events`: what the whole cluster does, and why it is slow.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `overview` | one second of all nodes, put together |
+//! | `findings` | what is remarkable in it, in words |
+//! | `lists` | the slow requests and the events of all nodes |
+//! | `keys` | hides keys from those who may only watch |
+//!
+//! The JSON is stable for scripts: fields may be added, and the sentences may change.
+
+mod findings;
+mod keys;
+mod lists;
+mod overview;
+#[cfg(test)]
+mod tests;
+
+pub use super::measuring::{ClientActivity, DiskView, SnapshotView};
+pub use findings::meaning_of;
+pub use lists::{EventView, EventsView, SlowRequestView, SlowView, StepView};
+pub use overview::{HotKeyView, NodeOverview, Overview, ShardOverview, VerdictView};
+
+use std::sync::Arc;
+
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use axum::routing::get;
+use axum::{Extension, Json, Router};
+use bytes::Bytes;
+
+use super::cluster::{Asker, NotOpen, Topic};
+use super::guard::SeesKeys;
+use super::shared_result::SharedResult;
+
+/// The kinds of events.
+pub const EVENT_KINDS: [&str; 9] = flotilla_shard::diagnosis::EventKind::NAMES;
+
+pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
+    let routes =
+        Router::new().route("/overview", get(overview).layer(Extension(Overviews::default())));
+    routes.route("/slow", get(slow)).route("/events", get(events))
+}
+
+/// The JSON of an overview: with digests, and with keys.
+type Overviews = Arc<SharedResult<[Bytes; 2]>>;
+
+/// Putting thousands of shards together takes long: it is done once for all who wait.
+async fn overview(
+    Extension(asker): Extension<Asker>,
+    Extension(overviews): Extension<Overviews>,
+    Extension(SeesKeys(sees)): Extension<SeesKeys>,
+) -> Result<impl IntoResponse, NotOpen> {
+    let both = |gathered| {
+        let overview = Overview::of(gathered);
+        [false, true].map(|sees| {
+            let json = serde_json::to_vec(&judged(overview.clone(), SeesKeys(sees)));
+            Bytes::from(json.expect("it has no maps"))
+        })
+    };
+    let work = async {
+        let gathered = asker.gather(Topic::Activity).await.ok()?;
+        tokio::task::spawn_blocking(move || both(gathered)).await.ok()
+    };
+    let both = overviews.next(work).await.ok_or(NotOpen)?;
+    Ok(([(CONTENT_TYPE, "application/json")], both[usize::from(sees)].clone()))
+}
+
+/// Adds the findings, which name only keys that the caller may see.
+fn judged(mut overview: Overview, sees: SeesKeys) -> Overview {
+    for hot in &mut overview.hot_keys {
+        hot.key = keys::shown(std::mem::take(&mut hot.key), sees);
+    }
+    Overview { findings: findings::of(&overview), ..overview }
+}
+
+async fn slow(
+    Extension(asker): Extension<Asker>,
+    Extension(sees): Extension<SeesKeys>,
+) -> Result<Json<SlowView>, NotOpen> {
+    Ok(Json(SlowView::of(asker.gather(Topic::Slow).await?, sees)))
+}
+
+async fn events(Extension(asker): Extension<Asker>) -> Result<Json<EventsView>, NotOpen> {
+    Ok(Json(EventsView::of(asker.gather(Topic::Events).await?)))
+}

@@ -168,7 +168,7 @@ fn requests() -> Vec<PeerMessage> {
 
 fn replies() -> Vec<PeerMessage> {
     let entry =
-        || Entry { value: Bytes::from_static(b"value"), version: 5, expires_at_ms: Some(99) , left_ms: None};
+        || Entry { value: Bytes::from_static(b"value"), version: 5, expires_at_ms: Some(99) , left_ms: None, kind: flotilla_shard::Kind::String };
     let descriptor = Descriptor {
         group: GroupId(7),
         range: KeyRange::new("a", Some("m".into())),

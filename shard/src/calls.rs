@@ -6,6 +6,7 @@
 //! What is absent: when a batch is run, and what becomes of it (`replica::calls`).
 
 use crate::command::{Call, Called, TransactionId};
+use crate::format::{FORMAT_WITH_COLLECTIONS, Format};
 use crate::machine::{Locks, Trial, TrialClock};
 use bytes::Bytes;
 use flotilla_storage::store::PinnedRows;
@@ -41,6 +42,8 @@ pub trait RunCalls: Send + Sync {
 pub enum CallEnd {
     /// With this reply. What it has written counts.
     Done(Bytes),
+    /// With this reply, and it never writes: a repetition needs no record of it.
+    Read(Bytes),
     /// With this reply. It has written nothing.
     Failed(Bytes),
     /// It needs a key of another shard. It has written nothing.
@@ -73,6 +76,8 @@ pub struct CallBatch {
     pub watched: Vec<KeyRange>,
     /// The shard's version.
     pub version: u64,
+    /// The shard's format.
+    pub format: Format,
     /// The times by which rows expire.
     pub clock: TrialClock,
     /// The longest value.
@@ -92,6 +97,8 @@ pub struct CallsRan {
     pub ends: Vec<CallEnd>,
     /// What they would write, without replies.
     pub called: Called,
+    /// That may need more room than it frees.
+    pub stores: bool,
     /// A row has expired, and the log does not say so yet.
     pub meets_unlogged: bool,
     /// Keys were searched for: no guard notices a new one.
@@ -107,14 +114,16 @@ impl CallBatch {
     pub fn run(self, runner: &dyn RunCalls) -> CallsRan {
         let CallBatch { rows, locks, range, closed, version, clock, calls, is_long, .. } = self;
         let shard = (range, closed, version);
+        let limits = (self.value_bytes_max, self.entry_bytes_max);
+        let has_collections = self.format >= FORMAT_WITH_COLLECTIONS;
         let mut trial =
-            Trial::new((rows, locks), shard, clock, (self.value_bytes_max, self.entry_bytes_max));
+            Trial::new((rows, locks), shard, clock, limits, (self.serial, has_collections));
         let (begun, mut ends) = (runner.now(), Vec::with_capacity(calls.len()));
         let (mut reply_bytes, mut rewritten) = (0, Vec::new());
         for call in &calls {
             let deadline = (!is_long).then(|| runner.now() + SHORT);
             let end = runner.run(call, &mut trial, deadline);
-            if let CallEnd::Done(reply) = &end {
+            if let CallEnd::Done(reply) | CallEnd::Read(reply) = &end {
                 reply_bytes += reply.len();
             }
             let is_watched = |key: &Bytes| self.watched.iter().any(|range| range.contains(key));
@@ -137,8 +146,8 @@ impl CallBatch {
             }
         }
         let (meets_unlogged, reads_ranges) = (trial.meets_unlogged(), trial.reads_ranges());
-        let damage = trial.damage();
+        let (damage, stores) = (trial.damage(), trial.stores());
         let called = trial.into_called();
-        CallsRan { ends, called, meets_unlogged, reads_ranges, rewritten, damage }
+        CallsRan { ends, called, stores, meets_unlogged, reads_ranges, rewritten, damage }
     }
 }

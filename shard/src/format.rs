@@ -19,6 +19,7 @@
 //! | 16 | shards that split and merge: handovers in logs and shard records; what the planner and idle shards send |
 //! | 17 | batches with counters; watched ranges and their latest changes in logs and shard records; clients without data |
 //! | 18 | frames only: questions of admin servers to each other |
+//! | 19 | collections: their heads and pages in logs, stores and frames; clients that wait for keys |
 //!
 //! No release reads 2 to 9 as its newest format, and shards rise from 1 to 10 in one step.
 //! [`FORMAT_FOUNDED`] is the only one of them in data.
@@ -74,11 +75,14 @@ pub const FORMAT_WITH_CLIENTS: Format = 17;
 /// From this format on admin servers ask each other on behalf of operators. Frames only.
 pub const FORMAT_WITH_ADMIN_QUESTIONS: Format = 18;
 
+/// From this format on values may be collections.
+pub const FORMAT_WITH_COLLECTIONS: Format = 19;
+
 /// The highest format of logs and stores that this release reads and writes.
-pub const FORMAT_NEWEST: Format = FORMAT_WITH_WATCHES;
+pub const FORMAT_NEWEST: Format = FORMAT_WITH_COLLECTIONS;
 
 /// The highest format whose frames this release reads.
-pub const FRAMES_NEWEST: Format = FORMAT_WITH_ADMIN_QUESTIONS;
+pub const FRAMES_NEWEST: Format = FORMAT_WITH_COLLECTIONS;
 
 /// The formats that changed only frames. A node that reads one stores the latest format before it.
 const FRAMES_ONLY: [Format; 2] = [FORMAT_WITH_INQUIRIES, FORMAT_WITH_ADMIN_QUESTIONS];
@@ -107,7 +111,7 @@ mod tests {
     /// Also for other releases: a node that reads up to 11 has never marked more than 10.
     #[test]
     fn formats_of_frames_are_never_stored() {
-        for (reads, stores) in [(1, 1), (10, 10), (11, 10), (12, 12), (18, 17)] {
+        for (reads, stores) in [(1, 1), (10, 10), (11, 10), (12, 12), (18, 17), (19, 19)] {
             assert_eq!(stored_format(reads), stores);
         }
         assert_eq!([1, 10, 12].map(frames_format), [1, 11, 12]);

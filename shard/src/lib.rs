@@ -17,6 +17,7 @@
 //! | `throttle` | writes go no faster than checkpoints can follow |
 //! | `snapshot` | sending rows to followers that the log cannot bring up to date |
 //! | `birth`, `inventory`, `lifecycle` | replicas that begin and end on a node |
+//! | `collection` | values with many items, in trees of pages |
 //! | `recovery` | from the data on disk to a replica that can start |
 //! | `diagnosis` | events, slow requests and hot keys, for operators |
 //! | `usage` | what the process takes from its machine |
@@ -29,6 +30,7 @@ pub mod birth;
 pub mod calls;
 mod clock;
 pub mod codec;
+pub mod collection;
 pub mod command;
 mod demand;
 pub mod descriptor;
@@ -60,6 +62,7 @@ pub use admission::responses::{charge_response, detach_value, is_counted};
 pub use admission::{Account, Budget, Pace, Part, Permit, Rule};
 pub use birth::Birth;
 pub use codec::{DecodeError, Reader, Writer};
+pub use collection::Kind;
 pub use command::{
     BatchChange, Call, Called, CalledRow, Changes, Command, CommandFailure, Condition, Decision,
     Entry, Expect, ExpireCondition, Expiry, Guard, HandedPiece, Handover, HandoverOutcome,
@@ -71,12 +74,12 @@ pub use descriptor::{Descriptor, Epoch, META_GROUP, NodeId, ReplicaDescriptor};
 pub use flotilla_raft as raft;
 pub use flotilla_raft::{Message, ReplicaId};
 pub use flotilla_storage::store::{PinnedChunk, Row};
-pub use flotilla_storage::{GroupId, KeyRange};
+pub use flotilla_storage::{GroupId, KeyRange, pages};
 pub use format::{
     FORMAT_10, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_ADMIN_QUESTIONS,
-    FORMAT_WITH_CLIENTS, FORMAT_WITH_INQUIRIES, FORMAT_WITH_LIMITS, FORMAT_WITH_LONG_ENTRIES,
-    FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS, FORMAT_WITH_WATCHES,
-    FRAMES_NEWEST, Format, frames_format, is_readable, stored_format,
+    FORMAT_WITH_CLIENTS, FORMAT_WITH_COLLECTIONS, FORMAT_WITH_INQUIRIES, FORMAT_WITH_LIMITS,
+    FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USERS,
+    FORMAT_WITH_WATCHES, FRAMES_NEWEST, Format, frames_format, is_readable, stored_format,
 };
 pub use heartbeats::{
     Contact, Cover, Departures, LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness,

@@ -59,7 +59,13 @@ fn write() -> impl Strategy<Value = Write> {
 }
 
 fn changes() -> impl Strategy<Value = Changes> {
-    let entry = |value, version| Entry { value, version, expires_at_ms: None, left_ms: None };
+    let entry = |value, version| Entry {
+        value,
+        version,
+        expires_at_ms: None,
+        left_ms: None,
+        kind: flotilla_shard::Kind::String,
+    };
     let what = prop_oneof![
         (bytes(), bytes(), any::<u64>())
             .prop_map(move |(key, value, at)| Happened::Put(key, entry(value, at))),
@@ -90,7 +96,15 @@ fn requirement() -> impl Strategy<Value = Requirement> {
 
 fn new_rows() -> impl Strategy<Value = Vec<NewRow>> {
     let row = (bytes(), option::of(bytes()), expiry());
-    vec(row.prop_map(|(key, value, expiry)| NewRow { key, value, expiry }), 0..4)
+    vec(
+        row.prop_map(|(key, value, expiry)| NewRow {
+            key,
+            value,
+            expiry,
+            kind: flotilla_shard::Kind::String,
+        }),
+        0..4,
+    )
 }
 
 fn decision() -> impl Strategy<Value = Decision> {
@@ -380,7 +394,7 @@ fn descriptor() -> impl Strategy<Value = Descriptor> {
 
 fn present() -> impl Strategy<Value = Entry> {
     (bytes(), any::<u64>(), option::of(any::<u64>())).prop_map(|(value, version, expires_at_ms)| {
-        Entry { value, version, expires_at_ms, left_ms: None }
+        Entry { value, version, expires_at_ms, left_ms: None, kind: flotilla_shard::Kind::String }
     })
 }
 

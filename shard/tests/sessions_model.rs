@@ -106,7 +106,13 @@ impl Model {
         match self.table.look_up(&origin) {
             SessionLookup::Never => {
                 let value = Bytes::from(vec![client as u8; bytes]);
-                let entry = Entry { value, version: sequence, expires_at_ms: None, left_ms: None };
+                let entry = Entry {
+                    value,
+                    version: sequence,
+                    expires_at_ms: None,
+                    left_ms: None,
+                    kind: flotilla_shard::Kind::String,
+                };
                 let previous = (bytes > 0).then_some(entry);
                 let outcome = WriteOutcome::Put { version: sequence, written: true, previous };
                 let again = known.applied.insert(sequence, outcome.clone());

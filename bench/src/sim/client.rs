@@ -322,7 +322,12 @@ impl Client {
                 unreachable!("it is a put")
             };
             lines.extend(line);
-            rows.push(NewRow { key, value: Some(value), expiry });
+            rows.push(NewRow {
+                key,
+                value: Some(value),
+                expiry,
+                kind: flotilla_shard::Kind::String,
+            });
         }
         if rows.iter().any(|row| row.expiry != Expiry::Never) {
             return (

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use flotilla_shard::calls::{CallBatch, CallEnd, RunCalls};
-use flotilla_shard::effects::{Effects, ExpiredScan, LogRead, RowRead};
+use flotilla_shard::effects::{Effects, ExpiredScan, LogRead, PageScan, RowRead};
 use flotilla_shard::machine::{Trial, TrialError};
 use flotilla_shard::outbox::Outbox;
 use flotilla_shard::{Call, ColdRead, Step, StepOutcome, Write, WriteOutcome};
@@ -29,6 +29,8 @@ pub enum Job {
     Cold(Box<ColdRead>),
     /// Searches for expired rows.
     Expired(ExpiredScan),
+    /// Searches for dead pages.
+    Pages(PageScan),
     /// Runs programs of clients.
     Calls(Box<CallBatch>),
 }
@@ -41,9 +43,10 @@ impl Job {
         let cold_reads = std::mem::take(&mut effects.cold_reads).into_iter();
         let cold_reads = cold_reads.map(|read| Job::Cold(Box::new(read)));
         let expired = std::mem::take(&mut effects.expired_scans).into_iter().map(Job::Expired);
+        let pages = std::mem::take(&mut effects.page_scans).into_iter().map(Job::Pages);
         let calls = std::mem::take(&mut effects.calls).into_iter();
         let calls = calls.map(|batch| Job::Calls(Box::new(batch)));
-        log_reads.chain(row_reads).chain(cold_reads).chain(expired).chain(calls)
+        log_reads.chain(row_reads).chain(cold_reads).chain(expired).chain(pages).chain(calls)
     }
 
     /// Ends the job.
@@ -52,6 +55,7 @@ impl Job {
             Job::Log(read) => (read.group, read.perform(reader)),
             Job::Rows(read) => (read.group, read.perform()),
             Job::Expired(scan) => (scan.group, scan.perform(SCANNED_ROWS_MAX)),
+            Job::Pages(scan) => (scan.group, scan.perform()),
             Job::Calls(batch) => (batch.group, batch.perform(&Additions)),
             Job::Cold(read) => {
                 let (group, outcome, mut replies) = (read.group, read.run(), Effects::default());
@@ -94,7 +98,9 @@ impl RunCalls for Additions {
                 Err(TrialError::Elsewhere(key)) => return CallEnd::Elsewhere(key),
                 Err(TrialError::Locked(holder)) => return CallEnd::Locked(holder),
                 Err(TrialError::Restoring) => return CallEnd::Restoring,
-                Err(TrialError::TooLarge) => unreachable!("a counter is short"),
+                Err(TrialError::TooLarge | TrialError::TooLong) => {
+                    unreachable!("a counter is short")
+                }
             };
             sums.push(sum.to_string());
         }

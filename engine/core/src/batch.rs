@@ -87,7 +87,12 @@ impl WriteBatch {
 
     /// Adds a write that stores `value` under `key`, without copying.
     pub fn put_bytes(&mut self, key: Bytes, value: Bytes) -> &mut WriteBatch {
-        self.push(Step::Row(NewRow { key, value: Some(value), expiry: Expiry::Never }))
+        self.push(Step::Row(NewRow {
+            key,
+            value: Some(value),
+            expiry: Expiry::Never,
+            kind: flotilla_shard::Kind::String,
+        }))
     }
 
     /// As [`WriteBatch::put`], with the expiry of `options`. Their conditions are those of the whole batch; their timeout is
@@ -107,12 +112,22 @@ impl WriteBatch {
             self.require(&key, Expect::Version(version));
         }
         let (key, value) = (copy(key), Some(copy(value)));
-        self.push(Step::Row(NewRow { key, value, expiry: options.expiry.to_shard() }))
+        self.push(Step::Row(NewRow {
+            key,
+            value,
+            expiry: options.expiry.to_shard(),
+            kind: flotilla_shard::Kind::String,
+        }))
     }
 
     /// Adds the deletion of `key`, which may be absent.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut WriteBatch {
-        self.push(Step::Row(NewRow { key: copy(key), value: None, expiry: Expiry::Never }))
+        self.push(Step::Row(NewRow {
+            key: copy(key),
+            value: None,
+            expiry: Expiry::Never,
+            kind: flotilla_shard::Kind::String,
+        }))
     }
 
     /// Adds the deletion of all keys in `range`. They are locked and deleted one by one, which suits some ten thousand.
@@ -210,7 +225,7 @@ impl Step {
 
     fn into_write(self, with_result: bool) -> Write {
         match self {
-            Step::Row(NewRow { key, value: Some(value), expiry }) => Write::Put {
+            Step::Row(NewRow { key, value: Some(value), expiry, .. }) => Write::Put {
                 key,
                 value,
                 condition: Condition::Always,

@@ -223,7 +223,13 @@ impl Scope<'_> {
                 "ERR keys that begin with \\xff\\xffredis are those of databases 1 to 15: use SELECT",
             ));
         }
-        Ok(self.database.stored(key))
+        let stored = self.database.stored(key);
+        if flotilla_shard::pages::is_reserved(&stored) {
+            return Err(CommandError::fixed(
+                "ERR keys with \\xff\\xffredis\\xff before their last 24 bytes are reserved: choose another one",
+            ));
+        }
+        Ok(stored)
     }
 }
 

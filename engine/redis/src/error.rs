@@ -52,6 +52,9 @@ impl CommandError {
 
     /// Redis's reply if a required key does not exist.
     pub const NO_SUCH_KEY: CommandError = CommandError::fixed("ERR no such key");
+    /// The command is one of another type.
+    pub const WRONG_TYPE: CommandError =
+        CommandError::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
     /// Redis's reply to the number of a database that does not exist.
     pub const NO_SUCH_DATABASE: CommandError = CommandError::fixed("ERR DB index is out of range");
     /// A `SELECT` was refused, and the client sends commands on data nevertheless.
@@ -201,6 +204,7 @@ impl CommandError {
             CommandFailure::NotFinite => {
                 CommandError::fixed("ERR increment would produce NaN or Infinity")
             }
+            CommandFailure::WrongType => CommandError::WRONG_TYPE,
             CommandFailure::NoSuchKey => CommandError::NO_SUCH_KEY,
             CommandFailure::RowDamaged => CommandError::request(format!("ERR {failure}")),
             CommandFailure::Acknowledged | CommandFailure::SessionExpired { .. } => CommandError {

@@ -16,6 +16,7 @@ use crate::metrics::HandoverEnd;
 use crate::peer::PeerMessage;
 use crate::route::pending::Pending;
 use flotilla_shard::diagnosis::EventKind;
+use flotilla_shard::pages::{self, PageId};
 use flotilla_shard::{
     Answer, Consistency, Descriptor, HandedPiece, Handover, HandoverAnswer, HandoverOutcome,
     HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, Operation,
@@ -243,6 +244,11 @@ impl Taking {
             else {
                 return Ok(());
             };
+            if let Some((key, number)) = piece.lacks_pages()
+                && !self.take_pages(key, number).await?
+            {
+                return Ok(());
+            }
             given = given.without(&piece.range).unwrap_or_else(KeyRange::empty);
             self.rows = rows_of_next_piece(&piece, bytes_max);
             core.metrics.handed_bytes.inc_by(piece.payload_bytes() as u64);
@@ -253,6 +259,32 @@ impl Taking {
             self.look_at_taker().await?;
         }
         Ok(())
+    }
+
+    /// Brings the taker all pages of a large collection, from the first one: it is unknown what it has. False if a shard
+    /// refuses, because another round has got further.
+    async fn take_pages(&self, key: &[u8], number: u128) -> Result<bool, RouteError> {
+        let (core, mut next) = (&self.core, pages::OWNER);
+        loop {
+            let (handover, first) =
+                (Box::new(self.handover.clone()), pages::name(key, number, next));
+            let query =
+                HandoverQuery::Pages { handover, first, bytes_max: core.options.piece_bytes * 2 };
+            let HandoverAnswer::Piece(Some(piece)) =
+                core.query(&self.giver, query, core.soon()).await?
+            else {
+                return Ok(false);
+            };
+            let Some(last) = piece.rows.last().and_then(|(name, _)| PageId::of(name)) else {
+                return Ok(true);
+            };
+            core.metrics.handed_bytes.inc_by(piece.payload_bytes() as u64);
+            let step = HandoverStep::Take(self.handover.clone(), *piece);
+            if core.step(&self.taker, step, core.soon()).await? != HandoverOutcome::Done {
+                return Ok(false);
+            }
+            next = last.page + 1;
+        }
     }
 
     /// All keys are taken: the giver deletes their rows, or ends.
@@ -310,8 +342,12 @@ impl Taking {
 
 /// As many as have `bytes` if they are like the rows of `piece`.
 fn rows_of_next_piece(piece: &HandedPiece, bytes: u32) -> u32 {
-    let row_bytes = (piece.payload_bytes() - piece.sessions.len()) / piece.rows.len().max(1);
+    if piece.lacks_pages().is_some() {
+        return 1;
+    }
+    let keys = piece.rows.iter().filter(|(key, _)| !pages::is_name(key)).count().max(1);
+    let row_bytes = (piece.payload_bytes() - piece.sessions.len()) / keys;
     let rows = bytes as usize / row_bytes.max(1);
     // A few small rows say little about the next ones.
-    rows.min(piece.rows.len().max(1) * 16).clamp(1, ROWS[1] as usize) as u32
+    rows.min(keys * 16).clamp(1, ROWS[1] as usize) as u32
 }

@@ -83,6 +83,7 @@ pub(super) fn is_for_clients(request: &ForwardedRequest) -> bool {
             Write::Handover(_)
                 | Write::Restore { .. }
                 | Write::Reap { .. }
+                | Write::Sweep { .. }
                 | Write::Call(_)
                 | Write::Called(_)
         ),

@@ -49,6 +49,7 @@ impl RangeMap {
     }
 
     fn index_of(&self, key: &[u8]) -> Option<usize> {
+        let key = flotilla_shard::pages::key_of(key);
         let after = self.pieces.partition_point(|piece| &piece.range.start[..] <= key);
         let index = after.checked_sub(1)?;
         self.pieces[index].range.contains(key).then_some(index)

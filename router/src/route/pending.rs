@@ -61,8 +61,8 @@ use crate::route::target::{Target, Tries};
 use crate::route::timing::{Ended, first_key};
 use flotilla_shard::request::OperationKind;
 use flotilla_shard::{
-    Admission, Answer, Consistency, Descriptor, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP,
-    NodeId, Operation, Origin, Permit, Waiting, Write,
+    Admission, Answer, Consistency, Descriptor, FORMAT_WITH_COLLECTIONS, FORMAT_WITH_TRANSACTIONS,
+    GroupId, META_GROUP, NodeId, Operation, Origin, Permit, Waiting, Write,
 };
 use std::future::Future;
 use std::pin::Pin;
@@ -238,6 +238,14 @@ impl Pending {
             write @ (Write::Conditional { .. } | Write::Steps { .. } | Write::Watch { .. }),
         ) = &self.operation
             && self.core.cluster.risen() < write.format()
+        {
+            self.await_format(RouteError::older_format());
+            return None;
+        }
+        if let Operation::Write(write @ Write::Transaction { .. }) = &self.operation
+            && write.is_commit()
+            && write.format() == FORMAT_WITH_COLLECTIONS
+            && self.core.cluster.risen() < FORMAT_WITH_COLLECTIONS
         {
             self.await_format(RouteError::older_format());
             return None;

@@ -155,9 +155,16 @@ impl RouterCore {
         let (end, (rows, unlocked)) = ran.await.map_err(|_| no_result())?;
         let is_cut_off = matches!(end, CallEnd::Failed(_));
         match end {
-            CallEnd::Done(reply) | CallEnd::Failed(reply) => {
+            CallEnd::Done(reply) | CallEnd::Read(reply) | CallEnd::Failed(reply) => {
                 Ok(Ran { outcome: WriteOutcome::Called { reply }, rows, unlocked, is_cut_off })
             }
+            // It lacks a page of a collection, and is run again with it.
+            CallEnd::Unread(_) if unlocked != Unlocked::default() => Ok(Ran {
+                outcome: WriteOutcome::Called { reply: Bytes::new() },
+                rows,
+                unlocked,
+                is_cut_off,
+            }),
             CallEnd::Unread(error) => Err(RouteError::Storage(error)),
             // A trial over locked rows has all keys, and its own limit on time.
             _ => Err(no_result()),

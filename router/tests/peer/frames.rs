@@ -99,6 +99,7 @@ fn result() -> impl Strategy<Value = Result<Answer, Refusal>> {
         version,
         expires_at_ms: version.checked_sub(1 << 40),
         left_ms: None,
+        kind: flotilla_shard::Kind::String,
     });
     let descriptor = (any::<u64>(), any::<u64>()).prop_map(|(group, version)| Descriptor {
         group: GroupId(group),

@@ -370,6 +370,7 @@ impl MockShards {
             version: 1,
             expires_at_ms: None,
             left_ms: None,
+            kind: flotilla_shard::Kind::String,
         })
     }
 
@@ -379,7 +380,13 @@ impl MockShards {
             .map(|(key, value)| {
                 (
                     key.clone(),
-                    Entry { value: value.clone(), version: 1, expires_at_ms: None, left_ms: None },
+                    Entry {
+                        value: value.clone(),
+                        version: 1,
+                        expires_at_ms: None,
+                        left_ms: None,
+                        kind: flotilla_shard::Kind::String,
+                    },
                 )
             })
             .collect()
@@ -419,6 +426,7 @@ pub fn value(value: &'static str) -> Answer {
         version: 1,
         expires_at_ms: None,
         left_ms: None,
+        kind: flotilla_shard::Kind::String,
     }))
 }
 

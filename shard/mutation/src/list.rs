@@ -172,6 +172,14 @@ mutations! {
     GiveLockedKeys "hand locked keys over",
     /// A piece that arrives again overwrites what was written since.
     TakePieceAgain "take a piece a second time",
+    /// A taker stores pages of a collection that it serves already.
+    TakePagesLate "take pages behind their head",
+    /// Collections keep their numbers when they move, also back into a shard that sweeps their old pages.
+    TakeWithOldNumbers "take collections with their old numbers",
+    /// A taker sweeps pages whose heads are still on their way.
+    SweepInHandover "sweep pages during a handover",
+    /// Renaming a collection leaves its old key in the page that the sweep goes by.
+    RenameWithoutOwner "rename a collection but not its pages' owner",
     /// A repeated release also stores rows that were released elsewhere, and have moved here since.
     ReleaseMovedRows "release rows that have moved here",
     /// A shard aborts a transaction whose anchor it has given away.

@@ -186,6 +186,7 @@ mod tests {
                 version: 1,
                 expires_at_ms: None,
                 left_ms: None,
+                kind: crate::Kind::String,
             })
         };
         let answer = Answer::Values(vec![entry(10_000), None, entry(10), entry(20_000)]);
@@ -208,7 +209,13 @@ mod tests {
         let kept: Vec<Bytes> = (0..100)
             .map(|_| {
                 let value = Bytes::from(vec![7; 10_000]);
-                let entry = Some(Entry { value, version: 1, expires_at_ms: None, left_ms: None });
+                let entry = Some(Entry {
+                    value,
+                    version: 1,
+                    expires_at_ms: None,
+                    left_ms: None,
+                    kind: crate::Kind::String,
+                });
                 let Answer::Value(Some(held)) = charge_response(Answer::Value(entry), &account)
                 else {
                     unreachable!("constructed above")

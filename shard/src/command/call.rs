@@ -9,7 +9,9 @@
 
 use super::parts::{Guard, Origin, decode_guards, encode_guards};
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::collection::Kind;
 use bytes::Bytes;
+use flotilla_storage::pages;
 
 /// A program with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +46,8 @@ pub enum CalledRow {
         value: Bytes,
         /// When it expires, by the shard's clock, in milliseconds since the Unix epoch.
         expires_at_ms: Option<u64>,
+        /// That of the value.
+        kind: Kind,
     },
 }
 
@@ -71,6 +75,14 @@ impl Call {
 }
 
 impl Called {
+    /// True if it writes the head or a page of a collection.
+    pub(super) fn has_collections(&self) -> bool {
+        self.rows.iter().any(|(key, row)| {
+            pages::is_name(key)
+                || matches!(row, CalledRow::Put { kind, .. } if *kind != Kind::String)
+        })
+    }
+
     pub(super) fn payload_bytes(&self) -> usize {
         let row = |(key, row): &(Bytes, CalledRow)| match row {
             CalledRow::Deleted => key.len(),
@@ -88,8 +100,8 @@ impl Called {
             out.bytes(key);
             match row {
                 CalledRow::Deleted => out.u8(0),
-                CalledRow::Put { value, expires_at_ms } => {
-                    out.u8(1 + u8::from(expires_at_ms.is_some()));
+                CalledRow::Put { value, expires_at_ms, kind } => {
+                    out.u8(1 + u8::from(expires_at_ms.is_some()) + 2 * *kind as u8);
                     expires_at_ms.iter().for_each(|ms| out.u64(*ms));
                     out.bytes(value);
                 }
@@ -113,11 +125,11 @@ impl Called {
             let key = input.bytes()?;
             let row = match input.u8()? {
                 0 => CalledRow::Deleted,
-                kind @ (1 | 2) => {
-                    let expires_at_ms = if kind == 2 { Some(input.u64()?) } else { None };
-                    CalledRow::Put { value: input.bytes()?, expires_at_ms }
+                state => {
+                    let kind = Kind::decode((state - 1) / 2)?;
+                    let expires_at_ms = if state % 2 == 0 { Some(input.u64()?) } else { None };
+                    CalledRow::Put { value: input.bytes()?, expires_at_ms, kind }
                 }
-                _ => return Err(DecodeError("unknown state of a key")),
             };
             rows.push((key, row));
         }

@@ -16,7 +16,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::descriptor::Descriptor;
 use bytes::Bytes;
 use flotilla_storage::store::Row;
-use flotilla_storage::{GroupId, KeyRange};
+use flotilla_storage::{GroupId, KeyRange, pages};
 
 /// Keys that are to move from one shard to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,9 +34,9 @@ pub struct Handover {
 /// Rows on their way to the taker, with all that the giver knows about them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandedPiece {
-    /// Its keys, whether they have rows or not.
+    /// Its keys, whether they have rows or not. None for [pages that go ahead](HandedPiece::lacks_pages) of their head.
     pub range: KeyRange,
-    /// The rows.
+    /// The rows, each head before its pages.
     pub rows: Vec<(Bytes, Row)>,
     /// The giver's session table: writes of these keys may be repeated at the taker. From format 17 on the history of these
     /// keys follows, if they are watched.
@@ -153,6 +153,13 @@ impl Handover {
 }
 
 impl HandedPiece {
+    /// The key and the number of a collection that is too large for a piece: the taker must get its pages first. Its head
+    /// is the only row then.
+    pub fn lacks_pages(&self) -> Option<(&Bytes, u128)> {
+        let [(key, head)] = &self.rows[..] else { return None };
+        Some((key, pages::number_in(head)?))
+    }
+
     /// Bytes of its keys, values and sessions.
     pub fn payload_bytes(&self) -> usize {
         range_bytes(&self.range) + stored_bytes(&self.rows) + self.sessions.len()
@@ -183,6 +190,12 @@ impl HandedPiece {
 }
 
 impl HandoverStep {
+    /// True if it brings the head or a page of a collection.
+    pub(super) fn has_collections(&self) -> bool {
+        let HandoverStep::Take(_, piece) = self else { return false };
+        piece.rows.iter().any(|(key, row)| row.flags != 0 || pages::is_name(key))
+    }
+
     pub(super) fn payload_bytes(&self) -> usize {
         match self {
             HandoverStep::Take(_, piece) => piece.payload_bytes(),

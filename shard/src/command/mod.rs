@@ -291,6 +291,11 @@ pub enum Write {
         /// The part that the shard holds.
         range: KeyRange,
     },
+    /// Removes pages of collections that no longer exist. Only leaders write it. From format 19 on.
+    Sweep {
+        /// Their stored keys.
+        pages: Vec<Bytes>,
+    },
 }
 
 /// One step of [`Write::Atomic`].

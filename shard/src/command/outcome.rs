@@ -60,6 +60,9 @@ pub enum CommandFailure {
     /// A transaction has locked a key. Not recorded: the write may be repeated.
     #[error("a transaction has locked a key")]
     Locked,
+    /// The command needs a string, and the key has a collection.
+    #[error("the key holds a collection, not a string")]
+    WrongType,
 }
 
 /// What is said about keys to which a backup is being restored.
@@ -446,6 +449,7 @@ fn encode_failure(failure: &CommandFailure, out: &mut Writer<'_>) {
         CommandFailure::Restoring => 11,
         CommandFailure::RestoreOver => 12,
         CommandFailure::Locked => 13,
+        CommandFailure::WrongType => 14,
     });
     if let CommandFailure::SessionExpired { watermark_ms } = failure {
         out.u64(*watermark_ms);
@@ -467,6 +471,7 @@ fn decode_failure(input: &mut Reader) -> Result<CommandFailure, DecodeError> {
         11 => CommandFailure::Restoring,
         12 => CommandFailure::RestoreOver,
         13 => CommandFailure::Locked,
+        14 => CommandFailure::WrongType,
         _ => return Err(DecodeError("unknown failure of a command")),
     })
 }

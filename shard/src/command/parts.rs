@@ -1,6 +1,7 @@
 //! What writes and their outcomes are made of: names, values, expiries and conditions, with their encoding.
 
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::collection::Kind;
 use bytes::Bytes;
 use flotilla_raft::Index;
 use flotilla_storage::store::Row;
@@ -53,7 +54,12 @@ pub struct Entry {
     /// The remaining time to live when the reply was sent, by the shard's own clock. Not stored,
     /// and absent in replies from older releases.
     pub left_ms: Option<u64>,
+    /// Of a collection the bytes are its head, which means nothing to a client.
+    pub kind: Kind,
 }
+
+/// Stands before the kind of an entry that is no string.
+const COLLECTION: u8 = 4;
 
 impl Entry {
     /// Appends the bytes of an entry, or of none, to `out`.
@@ -61,6 +67,10 @@ impl Entry {
         match entry {
             None => out.u8(0),
             Some(entry) => {
+                if entry.kind != Kind::String {
+                    out.u8(COLLECTION);
+                    out.u8(entry.kind as u8);
+                }
                 let left_ms = entry.expires_at_ms.and(entry.left_ms);
                 out.u8(1 + u8::from(entry.expires_at_ms.is_some()) + u8::from(left_ms.is_some()));
                 entry.expires_at_ms.into_iter().chain(left_ms).for_each(|ms| out.u64(ms));
@@ -72,6 +82,11 @@ impl Entry {
 
     /// Reads the bytes that [`Entry::encode`] wrote.
     pub(crate) fn decode(input: &mut Reader) -> Result<Option<Entry>, DecodeError> {
+        let mut kind = Kind::String;
+        if input.peek() == Some(COLLECTION) {
+            input.u8()?;
+            kind = Kind::decode(input.u8()?)?;
+        }
         let (expires_at_ms, left_ms) = match input.u8()? {
             0 => return Ok(None),
             1 => (None, None),
@@ -80,7 +95,7 @@ impl Entry {
             _ => return Err(DecodeError("unknown kind of entry")),
         };
         let version = input.u64()?;
-        Ok(Some(Entry { value: input.bytes()?, version, expires_at_ms, left_ms }))
+        Ok(Some(Entry { value: input.bytes()?, version, expires_at_ms, left_ms, kind }))
     }
 }
 
@@ -91,6 +106,7 @@ impl From<Row> for Entry {
             version: row.version,
             expires_at_ms: row.expires_at_ms,
             left_ms: None,
+            kind: Kind::of(row.flags),
         }
     }
 }

@@ -5,7 +5,8 @@ use super::{
     StepOutcome, TransactionStep, Write, WriteOutcome, range_bytes, rows_bytes,
 };
 use crate::format::{
-    FORMAT_OLDEST, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_WATCHES, Format,
+    FORMAT_OLDEST, FORMAT_WITH_COLLECTIONS, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
+    FORMAT_WITH_WATCHES, Format,
 };
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
@@ -52,6 +53,10 @@ impl Write {
     /// The format that a shard needs for writes that wait until it has risen.
     pub fn format(&self) -> Format {
         match self {
+            Write::Sweep { .. } => FORMAT_WITH_COLLECTIONS,
+            Write::Called(called) if called.has_collections() => FORMAT_WITH_COLLECTIONS,
+            Write::Transaction { step, .. } if step.has_collections() => FORMAT_WITH_COLLECTIONS,
+            Write::Handover(step) if step.has_collections() => FORMAT_WITH_COLLECTIONS,
             Write::Conditional { .. } | Write::Transaction { .. } => FORMAT_WITH_TRANSACTIONS,
             Write::Handover(_) => FORMAT_WITH_SPLITS,
             Write::Steps { .. } | Write::Watch { .. } => FORMAT_WITH_WATCHES,
@@ -97,6 +102,7 @@ impl Write {
             | Write::Restore { .. }
             | Write::Call(_)
             | Write::Watch { .. }
+            | Write::Sweep { .. }
             | Write::Handover(_) => false,
             Write::Called(called) => !called.guards.is_empty(),
             Write::Conditional { requirements, rows } => {
@@ -130,6 +136,7 @@ impl Write {
             | Write::DeleteRange { .. }
             | Write::Reap { .. }
             | Write::Watch { .. }
+            | Write::Sweep { .. }
             | Write::CompareAndSwap { new: None, .. } => true,
             Write::Steps { steps, .. } => steps.iter().all(Write::is_delete_only),
             Write::Conditional { rows, .. } => rows.iter().all(|row| row.value.is_none()),
@@ -175,7 +182,7 @@ impl Write {
                 Write::Conditional { .. },
                 WriteOutcome::Batch { .. } | WriteOutcome::Unmet { .. },
             )
-            | (Write::Reap { .. }, WriteOutcome::Reaped { .. }) => true,
+            | (Write::Reap { .. } | Write::Sweep { .. }, WriteOutcome::Reaped { .. }) => true,
             (Write::Transaction { step, .. }, outcome) => step.is_answered_by(outcome),
             (Write::Steps { steps, .. }, WriteOutcome::Atomic { outcomes: Some(all), .. }) => {
                 are_steps_answered(steps, all)
@@ -251,7 +258,10 @@ impl Write {
                 requirements.iter().for_each(|requirement| visit(&requirement.key));
                 steps.iter().for_each(|step| step.visit_keys(visit));
             }
-            Write::DeleteRange { .. } | Write::Handover(_) | Write::Watch { .. } => {}
+            Write::DeleteRange { .. }
+            | Write::Handover(_)
+            | Write::Watch { .. }
+            | Write::Sweep { .. } => {}
         }
     }
 
@@ -296,7 +306,7 @@ impl Write {
             | Write::Reap { .. }
             | Write::DeleteRange { .. } => {}
             Write::Restore { .. } => self.visit_keys(visit),
-            Write::Call(_) | Write::Handover(_) | Write::Watch { .. } => {}
+            Write::Call(_) | Write::Handover(_) | Write::Watch { .. } | Write::Sweep { .. } => {}
             Write::Steps { steps, .. } => steps.iter().for_each(|step| step.for_each_filled(visit)),
             Write::Conditional { rows, .. } => {
                 rows.iter().filter(|row| row.value.is_some()).for_each(|row| visit(&row.key));
@@ -337,7 +347,9 @@ impl Write {
             | Write::Append { key, value }
             | Write::SetRange { key, value, .. }
             | Write::AddFloat { key, delta: value } => key.len() + value.len(),
-            Write::Delete { keys } | Write::Reap { keys } => keys.iter().map(Bytes::len).sum(),
+            Write::Delete { keys } | Write::Reap { keys } | Write::Sweep { pages: keys } => {
+                keys.iter().map(Bytes::len).sum()
+            }
             Write::CompareAndSwap { key, expect, new, .. } => {
                 let expected = if let Expect::Value(value) = expect { value.len() } else { 0 };
                 key.len() + expected + new.as_ref().map_or(0, Bytes::len)

@@ -4,7 +4,9 @@
 use super::parts::{decode_expect, decode_expiry, encode_expect, encode_expiry};
 use super::{Expect, Expiry};
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::collection::Kind;
 use bytes::Bytes;
+use flotilla_storage::pages;
 
 /// The new state of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +17,15 @@ pub struct NewRow {
     pub value: Option<Bytes>,
     /// When the value expires. Never [`Expiry::Keep`] in the steps of a transaction, which read no rows.
     pub expiry: Expiry,
+    /// That of its value. Only transactions write collections, and their pages.
+    pub kind: Kind,
+}
+
+impl NewRow {
+    /// True for the head or a page of a collection.
+    pub(super) fn is_of_collection(&self) -> bool {
+        self.kind != Kind::String || pages::is_name(&self.key)
+    }
 }
 
 /// A condition on a key, which need not be written.
@@ -53,7 +64,7 @@ pub(crate) fn rows_bytes(rows: &[NewRow]) -> usize {
 pub(super) fn encode_rows(rows: &[NewRow], out: &mut Writer<'_>) {
     out.list(rows, |row, out| {
         out.bytes(&row.key);
-        out.bool(row.value.is_some());
+        out.u8(if row.value.is_some() { 1 + row.kind as u8 } else { 0 });
         row.value.iter().for_each(|value| out.bytes(value));
         encode_expiry(&row.expiry, out);
     });
@@ -62,7 +73,8 @@ pub(super) fn encode_rows(rows: &[NewRow], out: &mut Writer<'_>) {
 pub(super) fn decode_rows(input: &mut Reader) -> Result<Vec<NewRow>, DecodeError> {
     input.list(4 + 1 + 1, |input| {
         let key = input.bytes()?;
-        let value = if input.bool()? { Some(input.bytes()?) } else { None };
-        Ok(NewRow { key, value, expiry: decode_expiry(input)? })
+        let kind = input.u8()?.checked_sub(1).map(Kind::decode).transpose()?;
+        let value = kind.map(|_| input.bytes()).transpose()?;
+        Ok(NewRow { key, value, expiry: decode_expiry(input)?, kind: kind.unwrap_or_default() })
     })
 }

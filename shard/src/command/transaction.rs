@@ -182,6 +182,13 @@ impl TransactionStep {
         }
     }
 
+    /// True if it writes, or keeps for other shards, the head or a page of a collection.
+    pub(super) fn has_collections(&self) -> bool {
+        let owed =
+            if let TransactionStep::Commit { owed, .. } = self { &owed.rows[..] } else { &[] };
+        self.rows().iter().chain(owed).any(NewRow::is_of_collection)
+    }
+
     pub(super) fn payload_bytes(&self) -> usize {
         match self {
             TransactionStep::Lock(lock) => {

@@ -44,6 +44,7 @@ const TRANSACTION: u8 = 23;
 const HANDOVER: u8 = 24;
 const STEPS: u8 = 25;
 const WATCH: u8 = 26;
+const SWEEP: u8 = 27;
 
 impl Write {
     /// Appends the write's bytes to `out`.
@@ -194,6 +195,10 @@ impl Write {
                 out.u8(WATCH);
                 out.range(range);
             }
+            Write::Sweep { pages } => {
+                out.u8(SWEEP);
+                out.keys(pages);
+            }
             earlier => unreachable!("{earlier:?} has no encoding"),
         }
     }
@@ -283,6 +288,7 @@ impl Write {
                 })?,
             },
             WATCH => Write::Watch { range: input.range()? },
+            SWEEP => Write::Sweep { pages: input.keys()? },
             _ => return Err(DecodeError("unknown kind of write")),
         })
     }

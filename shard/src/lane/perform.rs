@@ -39,7 +39,7 @@ pub(crate) fn perform(
     effects: Effects,
 ) {
     let Effects { journal, outbound, log_reads, .. } = effects;
-    let Effects { row_reads, cold_reads, expired_scans, calls, .. } = effects;
+    let Effects { row_reads, cold_reads, expired_scans, page_scans, calls, .. } = effects;
     let Effects { frozen, removed, snapshots, observed, happened, .. } = effects;
     let Effects { wakeups, reads_by_lease, reads_by_round, .. } = effects;
     if !journal.is_empty() {
@@ -57,6 +57,10 @@ pub(crate) fn perform(
     read_cold(inbox, wiring, cold_reads);
     calls.into_iter().for_each(|batch| run_calls(inbox, wiring, batch));
     expired_scans.into_iter().for_each(|scan| search_expired(inbox, wiring, scan));
+    for scan in page_scans {
+        let inbox = inbox.clone();
+        wiring.pool.spawn(move || inbox.put(LaneEvent::Replica(scan.group, scan.perform())));
+    }
     if !frozen.is_empty() {
         wiring.checkpoints.submit(lane, frozen);
     }

@@ -18,8 +18,8 @@ use crate::descriptor::{Descriptor, Epoch};
 use crate::format::FORMAT_WITH_WATCHES;
 use HandoverOutcome::{Done, Later, Refused};
 use flotilla_mutation::{Mutation, planted};
-use flotilla_storage::KeyRange;
 use flotilla_storage::store::RowChange;
+use flotilla_storage::{KeyRange, pages};
 
 impl Machine {
     /// The shard's part in handovers.
@@ -118,9 +118,12 @@ impl Machine {
 
     fn take(&mut self, handover: &Handover, piece: &HandedPiece, stamp_ms: u64) -> HandoverOutcome {
         let rest = handover.rest(&self.descriptor.range);
+        if piece.range.is_empty() {
+            return self.take_pages(handover, (piece, &rest), stamp_ms);
+        }
         let is_next = self.handovers.role.takes(handover) && handover.begins(&rest, &piece.range);
         if !is_next && planted(Mutation::TakePieceAgain) && self.has_range(&piece.range) {
-            self.store_piece(piece, stamp_ms);
+            self.store_piece(handover, piece, stamp_ms);
         }
         let is_whole = piece.rows.iter().all(|(key, _)| piece.range.contains(key));
         let range = self.descriptor.range.adjoin(&piece.range).filter(|_| is_next && is_whole);
@@ -132,7 +135,7 @@ impl Machine {
             self.history.absorb(history, &piece.range);
         }
         self.change_range(range, self.descriptor.epoch.version.max(piece.range_version) + 1);
-        self.store_piece(piece, stamp_ms);
+        self.store_piece(handover, piece, stamp_ms);
         if !planted(Mutation::TakeWithoutSessions) {
             self.sessions.absorb(sessions, stamp_ms);
         }
@@ -140,8 +143,34 @@ impl Machine {
         Done
     }
 
-    fn store_piece(&mut self, piece: &HandedPiece, stamp_ms: u64) {
-        let changes = self.restoring_changes(&piece.rows, stamp_ms);
+    /// Stores pages ahead of their head. Once that is taken, clients may have changed them: a late piece is refused.
+    fn take_pages(
+        &mut self,
+        handover: &Handover,
+        (piece, rest): (&HandedPiece, &KeyRange),
+        stamp_ms: u64,
+    ) -> HandoverOutcome {
+        let is_due = |key: &[u8]| rest.contains(key) || planted(Mutation::TakePagesLate);
+        let are_due = piece.rows.iter().all(|(key, _)| pages::is_name(key) && is_due(key));
+        if !self.handovers.role.takes(handover) || piece.rows.is_empty() || !are_due {
+            return Refused;
+        }
+        self.store_piece(handover, piece, stamp_ms);
+        Done
+    }
+
+    fn store_piece(&mut self, handover: &Handover, piece: &HandedPiece, stamp_ms: u64) {
+        let mut changes = self.restoring_changes(&piece.rows, stamp_ms);
+        // The collections may have been here before, and their old pages be about to be swept.
+        let Descriptor { group, epoch, .. } = &handover.giver;
+        let salt = u128::from(group.0) << 64 | u128::from(epoch.version);
+        for change in &mut changes {
+            if let RowChange::Restore { key, row } = change
+                && !planted(Mutation::TakeWithOldNumbers)
+            {
+                pages::renumber(key, row, salt);
+            }
+        }
         let floor = if planted(Mutation::TakeWithoutVersions) { 0 } else { piece.rows_version };
         let version = self.shard.apply_above(floor, changes);
         // Any of the rows may be a transaction's, which has not reached all its shards yet.

@@ -11,11 +11,12 @@
 //! What is absent: watchers, and waiting for changes (`replica::watchers`).
 
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::collection::Kind;
 use crate::command::{Changes, Entry, Happened, KeyChange, Seen};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_storage::KeyRange;
 use flotilla_storage::store::RowChange;
+use flotilla_storage::{KeyRange, pages};
 use std::collections::VecDeque;
 
 /// Keys count as watched for so long after a watcher has last said so.
@@ -137,14 +138,22 @@ impl History {
         if self.is_empty() {
             return Vec::new();
         }
-        let own = |key: &Bytes| self.is_watched(key).then(|| Bytes::copy_from_slice(key));
-        let put = |key, value: &Bytes, version, expires_at_ms| {
+        let is_watched = |key: &[u8]| self.is_watched(key) && !pages::is_name(key);
+        let own = |key: &Bytes| is_watched(key).then(|| Bytes::copy_from_slice(key));
+        let put = |key, (value, flags): (&Bytes, u8), version, expires_at_ms| {
             let (key, value) = (own(key)?, Bytes::copy_from_slice(value));
-            Some(Happened::Put(key, Entry { value, version, expires_at_ms, left_ms: None }))
+            Some(Happened::Put(
+                key,
+                Entry { value, version, expires_at_ms, left_ms: None, kind: Kind::of(flags) },
+            ))
         };
         let watched = changes.iter().filter_map(|change| match change {
-            RowChange::Put { key, value, expires_at_ms, .. } => put(key, value, 0, *expires_at_ms),
-            RowChange::Restore { key, row } => put(key, &row.value, row.version, row.expires_at_ms),
+            RowChange::Put { key, value, expires_at_ms, flags } => {
+                put(key, (value, *flags), 0, *expires_at_ms)
+            }
+            RowChange::Restore { key, row } => {
+                put(key, (&row.value, row.flags), row.version, row.expires_at_ms)
+            }
             RowChange::Delete { key } => own(key).map(Happened::Deleted),
             RowChange::DeleteRange(range) => {
                 (!self.places_in(range).is_empty()).then(|| Happened::Cleared(owned(range)))

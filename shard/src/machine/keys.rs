@@ -1,7 +1,8 @@
 //! Writes that treat all values alike: removing, moving, expiring.
 
-use super::run::{Expires, Missing, Run, failed};
-use crate::command::{CommandFailure, ExpireCondition, Expiry, WriteOutcome};
+use super::collections::Carried;
+use super::run::{Expires, Missing, Run, failed, is_collection};
+use crate::command::{CommandFailure, Entry, ExpireCondition, Expiry, WriteOutcome};
 use bytes::Bytes;
 
 impl Run<'_> {
@@ -28,6 +29,9 @@ impl Run<'_> {
 
     pub(super) fn take(&mut self, key: &Bytes) -> Result<WriteOutcome, Missing> {
         let taken = self.present(key)?;
+        if is_collection(taken.as_ref()) {
+            return failed(CommandFailure::WrongType);
+        }
         if taken.is_some() {
             self.delete(key);
         }
@@ -50,8 +54,10 @@ impl Run<'_> {
         if only_if_absent && self.present(to)?.is_some() {
             return Ok(WriteOutcome::Renamed { version, renamed: false });
         }
+        if let Some(failure) = self.put_elsewhere((from, &source), to, false)? {
+            return failed(failure);
+        }
         self.delete(from);
-        self.put_keeping(to, source.value.clone(), Some(&source))?;
         Ok(WriteOutcome::Renamed { version: self.version, renamed: true })
     }
 
@@ -65,11 +71,32 @@ impl Run<'_> {
         let taken = !replace && self.present(to)?.is_some();
         match source {
             Some(source) if !taken && from != to => {
-                self.put_keeping(to, source.value.clone(), Some(&source))?;
+                if let Some(failure) = self.put_elsewhere((from, &source), to, true)? {
+                    return failed(failure);
+                }
                 Ok(WriteOutcome::Copied { version: self.version, copied: true })
             }
             _ => Ok(WriteOutcome::Copied { version: self.version_before(), copied: false }),
         }
+    }
+
+    /// Gives `to` the value of another key, with its expiry and its pages.
+    fn put_elsewhere(
+        &mut self,
+        source: (&Bytes, &Entry),
+        to: &Bytes,
+        copies: bool,
+    ) -> Result<Option<CommandFailure>, Missing> {
+        match self.carry_pages(source, to, copies)? {
+            Carried::Value(value) => self.put_keeping(to, value, Some(source.1))?,
+            Carried::TooLarge => return Ok(Some(CommandFailure::TooLarge)),
+            Carried::Broken => {
+                // It did where the page was sound.
+                self.takes_version = true;
+                return Ok(Some(CommandFailure::RowDamaged));
+            }
+        }
+        Ok(None)
     }
 
     pub(super) fn expire(
@@ -82,6 +109,9 @@ impl Run<'_> {
         let Some(current) = self.present(key)? else {
             return Ok(WriteOutcome::Expired { version: 0, changed: false, entry: None });
         };
+        if return_value && is_collection(Some(&current)) {
+            return failed(CommandFailure::WrongType);
+        }
         let expires = self.expires(expiry, Some(&current));
         let changed = match expiry {
             Expiry::Keep => false,

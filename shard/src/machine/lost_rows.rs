@@ -59,7 +59,8 @@ impl Run<'_> {
         current: Option<&Entry>,
     ) -> Result<(), Missing> {
         if expires == Expires::Passed || !current.is_some_and(Entry::is_lost) {
-            self.put(key, value, expires);
+            let kind = current.map(|entry| entry.kind).unwrap_or_default();
+            self.put_of_kind(key, (value, kind), expires);
             return Ok(());
         }
         self.takes_version = true;

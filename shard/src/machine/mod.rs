@@ -10,6 +10,7 @@
 //! | `apply_queue` | committed entries that wait to be applied |
 //! | `run` | one write: reading rows and gathering changes |
 //! | `strings`, `keys` | the single kinds of writes |
+//! | `collections` | moving and copying the pages of collections |
 //! | `float`, `natural` | decimal numbers as Redis computes them |
 //! | `sessions` | recognizing retries |
 //! | `lost_rows` | damaged rows that no other replica has |
@@ -29,6 +30,7 @@
 //! What is absent: Raft, and replies to clients (`replica` matches outcomes to requests).
 
 pub mod apply_queue;
+mod collections;
 mod float;
 mod handovers;
 mod history;
@@ -63,14 +65,14 @@ use crate::command::{
     WriteOutcome,
 };
 use crate::descriptor::Descriptor;
-use crate::format::{FORMAT_10, FORMAT_NEWEST, Format};
+use crate::format::{FORMAT_10, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format};
 use crate::machine::sessions::{SessionLookup, SessionTable};
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Index;
-use flotilla_storage::KeyRange;
 use flotilla_storage::store::{Row, RowChange, Shard};
+use flotilla_storage::{KeyRange, pages};
 use run::{Missing, Run};
 use std::collections::BTreeMap;
 use unfinished::RecentWrites;
@@ -114,6 +116,10 @@ pub struct Machine {
     recent_writes: RecentWrites,
     handovers: Handovers,
     history: History,
+    /// False if certainly no page of a collection is stored. Not known after a start.
+    may_have_pages: bool,
+    /// Above the version that the shard had before the last write of a page.
+    pages_written_at: u64,
 }
 
 impl Machine {
@@ -123,6 +129,8 @@ impl Machine {
             descriptor: meta.descriptor,
             format: meta.format,
             newest: FORMAT_NEWEST,
+            pages_written_at: 0,
+            may_have_pages: shard.version() > 0 && meta.format >= FORMAT_WITH_COLLECTIONS,
             shard,
             stamp_ms: meta.stamp_ms,
             ceiling_ms: meta.ceiling_ms,
@@ -263,6 +271,16 @@ impl Machine {
         self.expiring_until_ms > 0
     }
 
+    /// True if there may be pages of collections, so that a search for dead ones is needed.
+    pub fn may_have_pages(&self) -> bool {
+        self.may_have_pages
+    }
+
+    /// A search has found no page at `version`.
+    pub(crate) fn had_no_pages_at(&mut self, version: u64) {
+        self.may_have_pages &= self.pages_written_at > version;
+    }
+
     /// Applies one committed command. `fetched` holds rows from below the memtables, read after
     /// the last applied command.
     pub fn apply(&mut self, command: &Command, fetched: &Fetched) -> Applied {
@@ -390,6 +408,7 @@ impl Machine {
                 range.clip(own).inspect(|range| self.history.watch(range, own, version, stamp_ms));
                 return Ok(WriteOutcome::Batch { version, written: true });
             }
+            Write::Sweep { pages } => return Ok(self.sweep(pages)),
             Write::Restore { restore, step, .. } => {
                 self.expect_format(FORMAT_10);
                 return Ok(self.restore(*restore, step, stamp_ms));
@@ -406,7 +425,7 @@ impl Machine {
             _ => {}
         }
         let mut run = Run::new(&self.shard, fetched, stamp_ms, value_bytes_max);
-        let mut outcome = run.write(write)?;
+        let mut outcome = run.write(write).map_err(|missing| run.with_pages_read(missing))?;
         let has_met_lost = run.has_met_lost();
         let (changes, expiring_until_ms) = run.finish();
         self.expiring_until_ms = self.expiring_until_ms.max(expiring_until_ms);
@@ -431,12 +450,23 @@ impl Machine {
 
     /// Applies the changes that clients have made, and returns their version.
     fn change_rows(&mut self, changes: Vec<RowChange>) -> u64 {
+        self.note_pages(changes.iter().filter_map(|change| match change {
+            RowChange::Put { key, .. } | RowChange::Restore { key, .. } => Some(key),
+            RowChange::Delete { .. } | RowChange::DeleteRange(_) => None,
+        }));
         let watched = self.history.watched(&changes);
         let version = self.shard.apply(changes);
         if !watched.is_empty() {
             self.history.record(version, watched);
         }
         version
+    }
+
+    /// These keys are about to be written.
+    fn note_pages<'a>(&mut self, mut keys: impl Iterator<Item = &'a Bytes>) {
+        if keys.any(|key| pages::is_name(key)) {
+            (self.may_have_pages, self.pages_written_at) = (true, self.shard.version() + 1);
+        }
     }
 
     /// Keeps the replies to programs, for repetitions.
@@ -454,10 +484,15 @@ impl Machine {
     }
 
     fn delete_range(&mut self, range: &KeyRange) -> WriteOutcome {
-        let keeps_given_rows = matches!(self.handovers.role, HandoverRole::Giving(_));
+        // Rows that were given, or pages that have come ahead of their heads.
+        let keeps_other_rows = match self.handovers.role {
+            HandoverRole::Giving(_) => true,
+            HandoverRole::Taking(_) => self.format >= FORMAT_WITH_COLLECTIONS,
+            HandoverRole::Idle | HandoverRole::Ended => false,
+        };
         let version = match range.clip(&self.descriptor.range) {
             None => self.shard.version(),
-            Some(part) if part == self.descriptor.range && !keeps_given_rows => {
+            Some(part) if part == self.descriptor.range && !keeps_other_rows => {
                 self.expiring_until_ms = 0;
                 let version = self.shard.clear();
                 self.history.record(version, self.history.watched(&[RowChange::DeleteRange(part)]));

@@ -138,6 +138,7 @@ impl Machine {
     ) -> Vec<RowChange> {
         let expiries = rows.iter().filter_map(|(_, row)| row.expires_at_ms);
         self.expiring_until_ms = expiries.fold(self.expiring_until_ms, u64::max);
+        self.note_pages(rows.iter().map(|(key, _)| key));
         let lasting = rows.iter().filter(|(_, row)| !row.is_expired(stamp_ms));
         lasting
             .map(|(key, row)| RowChange::Restore { key: key.clone(), row: row.clone() })

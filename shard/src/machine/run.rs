@@ -15,13 +15,15 @@
 
 use super::Fetched;
 use super::trial::Trial;
+use crate::collection::Kind;
 use crate::command::{
     BatchChange, Called, CalledRow, CommandFailure, Condition, Entry, Expect, Expiry, Guard,
     NewRow, Requirement, Step, StepOutcome, Write, WriteOutcome,
 };
 use bytes::Bytes;
+use flotilla_storage::pages;
 use flotilla_storage::store::{Lookup, RowChange, Shard};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 /// The most bytes that the steps of one atomic write may store and return together. Part of the
@@ -84,6 +86,8 @@ pub(super) struct Run<'a> {
     expiring_until_ms: u64,
     /// Bytes of values gathered so far, including superseded ones: the cost of running the write.
     put_bytes: u64,
+    /// The names of the pages that were read.
+    pages_read: RefCell<Vec<Bytes>>,
 }
 
 impl<'a> Run<'a> {
@@ -114,6 +118,7 @@ impl<'a> Run<'a> {
             latest: None,
             expiring_until_ms: 0,
             put_bytes: 0,
+            pages_read: RefCell::default(),
         }
     }
 
@@ -172,6 +177,7 @@ impl<'a> Run<'a> {
             | Write::Restore { .. }
             | Write::Call(_)
             | Write::Watch { .. }
+            | Write::Sweep { .. }
             | Write::Handover(_) => {
                 unreachable!("the machine applies it")
             }
@@ -187,6 +193,9 @@ impl<'a> Run<'a> {
         expiry: Expiry,
     ) -> Result<WriteOutcome, Missing> {
         let previous = self.present(key)?;
+        if return_previous && is_collection(previous.as_ref()) {
+            return failed(CommandFailure::WrongType);
+        }
         let written = match condition {
             Condition::Always => true,
             Condition::IfAbsent => previous.is_none(),
@@ -210,6 +219,9 @@ impl<'a> Run<'a> {
         expiry: Expiry,
     ) -> Result<WriteOutcome, Missing> {
         let current = self.present(key)?;
+        if matches!(expect, Expect::Value(_)) && is_collection(current.as_ref()) {
+            return failed(CommandFailure::WrongType);
+        }
         if !is_as_expected(current.as_ref(), expect) {
             let version = current.as_ref().map_or(0, |entry| entry.version);
             return Ok(WriteOutcome::Swap { version, swapped: false, current });
@@ -313,7 +325,7 @@ impl<'a> Run<'a> {
             return Ok(unmet);
         }
         self.latest = Some(BTreeMap::new());
-        for NewRow { key, value, expiry } in rows {
+        for NewRow { key, value, expiry, .. } in rows {
             let Some(value) = value else {
                 self.delete(key);
                 continue;
@@ -344,6 +356,7 @@ impl<'a> Run<'a> {
                     | Write::Conditional { .. }
                     | Write::Steps { .. }
                     | Write::Watch { .. }
+                    | Write::Sweep { .. }
                     | Write::Handover(_)
                     | Write::Transaction { .. },
                 ) => {
@@ -370,9 +383,9 @@ impl<'a> Run<'a> {
         for (key, row) in &called.rows {
             match row {
                 CalledRow::Deleted => self.delete(key),
-                CalledRow::Put { value, expires_at_ms } => {
+                CalledRow::Put { value, expires_at_ms, kind } => {
                     let expiry = expires_at_ms.map_or(Expiry::Never, Expiry::At);
-                    self.put(key, value.clone(), self.expires(expiry, None));
+                    self.put_of_kind(key, (value.clone(), *kind), self.expires(expiry, None));
                 }
             }
         }
@@ -394,9 +407,10 @@ impl<'a> Run<'a> {
 
     /// The value of `key` for a reader at the time of the stamp, after the changes gathered so far.
     pub(super) fn present(&self, key: &Bytes) -> Result<Option<Entry>, Missing> {
-        if let Some(at) = self.latest.as_ref().and_then(|latest| latest.get(key)) {
+        if let Some(at) = self.latest.as_ref().and_then(|latest| latest.get(pages::stored(key))) {
             return Ok(match &self.changes[*at] {
-                RowChange::Put { value, expires_at_ms, .. } => Some(Entry {
+                RowChange::Put { value, expires_at_ms, flags, .. } => Some(Entry {
+                    kind: Kind::of(*flags),
                     value: value.clone(),
                     version: self.version,
                     expires_at_ms: *expires_at_ms,
@@ -430,8 +444,46 @@ impl<'a> Run<'a> {
         Expires::of(expiry, current, self.stamp_ms)
     }
 
-    /// Adds a put to the changes.
+    /// False for the rows that a transaction has locked.
+    pub(super) fn is_in_one_shard(&self) -> bool {
+        !matches!(self.rows, Rows::Tried(trial) if trial.is_over_locked())
+    }
+
+    /// The number for a copy of the collection `source` at `key`.
+    pub(super) fn draw_number(&self, key: &[u8], source: u128) -> u128 {
+        match self.rows {
+            Rows::Tried(trial) => trial.draw(key),
+            // No other write has this version, and no earlier step of it has had so many bytes.
+            Rows::Shard(..) => pages::draw(&[
+                &source.to_be_bytes(),
+                &self.version.to_be_bytes(),
+                &self.put_bytes.to_be_bytes(),
+            ]),
+        }
+    }
+
+    pub(super) fn note_page_read(&self, name: Bytes) {
+        self.pages_read.borrow_mut().push(name);
+    }
+
+    /// Rows that were fetched are dropped when others are, and pages are found only through their parents.
+    pub(super) fn with_pages_read(&self, Missing(mut keys): Missing) -> Missing {
+        keys.append(&mut self.pages_read.borrow_mut());
+        Missing(keys)
+    }
+
+    /// Adds a put of a string to the changes.
     pub(super) fn put(&mut self, key: &Bytes, value: Bytes, expires: Expires) {
+        self.put_of_kind(key, (value, Kind::String), expires);
+    }
+
+    /// Adds a put to the changes.
+    pub(super) fn put_of_kind(
+        &mut self,
+        key: &Bytes,
+        (value, kind): (Bytes, Kind),
+        expires: Expires,
+    ) {
         let expires_at_ms = match expires {
             Expires::Never => None,
             Expires::At(at_ms) => {
@@ -441,7 +493,10 @@ impl<'a> Run<'a> {
             Expires::Passed => return self.delete(key),
         };
         self.put_bytes += value.len() as u64;
-        self.gather(key, RowChange::Put { key: key.clone(), value, flags: 0, expires_at_ms });
+        self.gather(
+            key,
+            RowChange::Put { key: key.clone(), value, flags: kind as u8, expires_at_ms },
+        );
     }
 
     /// Adds a removal to the changes.
@@ -451,12 +506,14 @@ impl<'a> Run<'a> {
 
     fn gather(&mut self, key: &Bytes, change: RowChange) {
         if let Some(latest) = &mut self.latest {
-            if let Some(at) = latest.get(key) {
+            // The name of a page changes with the key of its head.
+            let key = key.slice_ref(pages::stored(key));
+            if let Some(at) = latest.get(&key) {
                 // The result of the earlier step is never visible.
                 self.changes[*at] = change;
                 return;
             }
-            latest.insert(key.clone(), self.changes.len());
+            latest.insert(key, self.changes.len());
         }
         self.changes.push(change);
     }
@@ -467,9 +524,16 @@ fn is_as_expected(current: Option<&Entry>, expect: &Expect) -> bool {
         (current, Expect::Absent) => current.is_none(),
         (None, _) => false,
         (Some(current), _) if current.is_lost() => true,
-        (Some(current), Expect::Value(value)) => current.value == *value,
+        (Some(current), Expect::Value(value)) => {
+            current.kind == Kind::String && current.value == *value
+        }
         (Some(current), Expect::Version(version)) => current.version == *version,
     }
+}
+
+/// True if there is a value, and it is no string.
+pub(super) fn is_collection(entry: Option<&Entry>) -> bool {
+    entry.is_some_and(|entry| entry.kind != Kind::String)
 }
 
 /// The outcome of a write that failed.

@@ -1,13 +1,16 @@
 //! Writes that compute a new value from the old one: sums and parts of strings.
 
 use super::float::Float;
-use super::run::{Missing, Run, failed};
+use super::run::{Missing, Run, failed, is_collection};
 use crate::command::{CommandFailure, Entry, WriteOutcome};
 use bytes::{Bytes, BytesMut};
 
 impl Run<'_> {
     pub(super) fn add(&mut self, key: &Bytes, delta: i64) -> Result<WriteOutcome, Missing> {
         let current = self.present(key)?;
+        if is_collection(current.as_ref()) {
+            return failed(CommandFailure::WrongType);
+        }
         let number = match &current {
             None => 0,
             Some(entry) => match parse_integer(&entry.value) {
@@ -28,6 +31,9 @@ impl Run<'_> {
         delta: &Bytes,
     ) -> Result<WriteOutcome, Missing> {
         let current = self.present(key)?;
+        if is_collection(current.as_ref()) {
+            return failed(CommandFailure::WrongType);
+        }
         let number = match &current {
             None => Some(Float::ZERO),
             Some(entry) => Float::parse(&entry.value),
@@ -48,6 +54,9 @@ impl Run<'_> {
 
     pub(super) fn append(&mut self, key: &Bytes, value: &Bytes) -> Result<WriteOutcome, Missing> {
         let current = self.present(key)?;
+        if is_collection(current.as_ref()) {
+            return failed(CommandFailure::WrongType);
+        }
         let present = value_of(current.as_ref());
         let length = (present.len() + value.len()) as u64;
         if length > self.value_bytes_max {
@@ -67,6 +76,9 @@ impl Run<'_> {
         value: &Bytes,
     ) -> Result<WriteOutcome, Missing> {
         let current = self.present(key)?;
+        if is_collection(current.as_ref()) {
+            return failed(CommandFailure::WrongType);
+        }
         let present = value_of(current.as_ref());
         if value.is_empty() {
             return Ok(WriteOutcome::Length(present.len() as u64));

@@ -191,7 +191,7 @@ impl Machine {
             return;
         }
         let mut changes = Vec::with_capacity(rows.len());
-        for NewRow { key, value, expiry } in rows.iter().cloned() {
+        for NewRow { key, value, expiry, kind } in rows.iter().cloned() {
             let (value, expires_at_ms) = match (value, Expires::of(expiry, None, stamp_ms)) {
                 (Some(value), Expires::Never) => (value, None),
                 (Some(value), Expires::At(at_ms)) => (value, Some(at_ms)),
@@ -201,7 +201,7 @@ impl Machine {
                 }
             };
             self.expiring_until_ms = self.expiring_until_ms.max(expires_at_ms.unwrap_or(0));
-            let row = Row { version, flags: 0, expires_at_ms, value };
+            let row = Row { version, flags: kind as u8, expires_at_ms, value };
             changes.push(RowChange::Restore { key, row });
         }
         let written_at = self.change_rows(changes);

@@ -13,13 +13,17 @@
 //!
 //! What is absent: the programs, and when a trial is proposed (`replica::calls`).
 
+mod collections;
+
 use super::locks::Locks;
 use super::run::{Missing, Rows, Run};
+use crate::collection::Kind;
 use crate::command::{
     Called, CalledRow, Claim, Entry, Expiry, Guard, NewRow, Step, StepOutcome, TransactionId,
 };
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
+use flotilla_storage::pages::{self, PageId};
 use flotilla_storage::store::{PinnedRows, Row, RowChange, StoreError};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +31,9 @@ use std::sync::Arc;
 
 /// Rows that were written; `None`: deleted.
 type Written = BTreeMap<Bytes, Option<Row>>;
+
+/// Pages that were written, with their latest names; `None`: deleted. Renaming a collection changes no id.
+type WrittenPages = BTreeMap<PageId, (Bytes, Option<Bytes>)>;
 
 /// The most keys that are read from the store at once.
 const KEYS_MAX: usize = 1024;
@@ -44,6 +51,8 @@ pub enum TrialError {
     Restoring,
     /// The program writes more than an entry may have.
     TooLarge,
+    /// Its time is over. Only programs say so themselves.
+    TooLong,
 }
 
 /// The times by which a trial judges expiry.
@@ -101,7 +110,12 @@ impl LockedRows {
     /// For its transaction a locked row stays, even if it expires.
     fn row(&self, entry: &Entry) -> Row {
         let expires_at_ms = entry.expires_at_ms.map(|at_ms| at_ms.max(self.now_ms + 1));
-        Row { version: entry.version, flags: 0, expires_at_ms, value: entry.value.clone() }
+        Row {
+            version: entry.version,
+            flags: entry.kind as u8,
+            expires_at_ms,
+            value: entry.value.clone(),
+        }
     }
 }
 
@@ -160,11 +174,20 @@ pub struct Trial {
     entry_bytes_max: usize,
     /// By earlier programs.
     kept: Written,
-    /// Bytes of these, with those that were written over.
+    /// Bytes of these, and of their pages.
     kept_bytes: usize,
     /// By the present one.
     own: Written,
     own_bytes: usize,
+    kept_pages: WrittenPages,
+    own_pages: WrittenPages,
+    /// Something was written that needs room on the disk.
+    stores: bool,
+    /// Tells it from the other trials of its shard, for the numbers of new collections; and how many were drawn.
+    serial: u64,
+    draws: Cell<u64>,
+    /// The shard's format has collections.
+    has_collections: bool,
     /// The versions of rows that were read, 0 for absent ones.
     read: RefCell<BTreeMap<Bytes, u64>>,
     read_bytes: Cell<usize>,
@@ -183,8 +206,13 @@ impl Trial {
         shard: (KeyRange, Option<KeyRange>, u64),
         clock: TrialClock,
         limits: (u64, usize),
+        (serial, has_collections): (u64, bool),
     ) -> Trial {
-        Trial::over(Source::Pinned(rows, locks), shard, clock, limits)
+        Trial {
+            serial,
+            has_collections,
+            ..Trial::over(Source::Pinned(rows, locks), shard, clock, limits)
+        }
     }
 
     /// A trial over the rows of a transaction, which may write `bytes_max` bytes.
@@ -219,6 +247,12 @@ impl Trial {
             kept_bytes: 0,
             own: Written::new(),
             own_bytes: 0,
+            kept_pages: WrittenPages::new(),
+            own_pages: WrittenPages::new(),
+            stores: false,
+            serial: 0,
+            draws: Cell::new(0),
+            has_collections: true,
             read: RefCell::default(),
             read_bytes: Cell::new(0),
             meets_unlogged: Cell::new(false),
@@ -274,6 +308,7 @@ impl Trial {
                 let mut outcome = run.write(&write).map_err(|_| self.unread())?;
                 outcome.for_each_entry(&mut |entry| self.convert(entry));
                 let changes = run.finish().0.unwrap_or_default();
+                self.stores |= changes.iter().any(|change| matches!(change, RowChange::Put { .. }));
                 changes.into_iter().for_each(|change| self.note(change));
                 if self.own_bytes > self.entry_bytes_max {
                     return Err(TrialError::TooLarge);
@@ -365,23 +400,31 @@ impl Trial {
 
     /// What the present program has written is kept for the next ones, and for the log.
     pub fn keep(&mut self) {
-        self.kept_bytes += std::mem::take(&mut self.own_bytes);
-        self.kept.append(&mut self.own);
+        let rows = self.own.keys().filter_map(|key| self.kept.get_key_value(key));
+        let rows = rows.map(|(key, row)| key.len() + row.as_ref().map_or(0, |row| row.value.len()));
+        let pages = self.own_pages.keys().filter_map(|id| self.kept_pages.get(id)).map(page_bytes);
+        let replaced: usize = rows.chain(pages).sum();
+        self.kept_bytes = self.kept_bytes + std::mem::take(&mut self.own_bytes) - replaced;
+        // Appending would rebuild the maps for each program.
+        self.kept.extend(std::mem::take(&mut self.own));
+        self.kept_pages.extend(std::mem::take(&mut self.own_pages));
     }
 
     /// Drops what the present program has written.
     pub fn forget(&mut self) {
         self.own_bytes = 0;
         self.own.clear();
+        self.own_pages.clear();
     }
 
     /// The write for the log, without replies.
-    pub(crate) fn into_called(self) -> Called {
+    pub(crate) fn into_called(mut self) -> Called {
+        self.name_pages();
         let guard = |(key, version)| Guard { key, version };
         let row = |(key, row): (Bytes, Option<Row>)| match row {
             None => (key, CalledRow::Deleted),
-            Some(Row { value, expires_at_ms, .. }) => {
-                (key, CalledRow::Put { value, expires_at_ms })
+            Some(Row { value, expires_at_ms, flags, .. }) => {
+                (key, CalledRow::Put { value, expires_at_ms, kind: Kind::of(flags) })
             }
         };
         Called {
@@ -393,7 +436,8 @@ impl Trial {
 
     /// What a transaction has written and kept, in key order, and what it has read without a lock. Times to live stay
     /// such: the clocks of its shards may differ.
-    pub fn into_rows(self) -> (Vec<NewRow>, Unlocked) {
+    pub fn into_rows(mut self) -> (Vec<NewRow>, Unlocked) {
+        self.name_pages();
         let now_ms = self.now_ms();
         let expiry = |row: &Row| match row.expires_at_ms {
             None => Expiry::Never,
@@ -402,13 +446,19 @@ impl Trial {
         };
         let new_row = |(key, row): (Bytes, Option<Row>)| {
             let expiry = row.as_ref().map_or(Expiry::Never, expiry);
-            NewRow { key, value: row.map(|row| row.value), expiry }
+            let kind = row.as_ref().map_or(Kind::String, |row| Kind::of(row.flags));
+            NewRow { key, value: row.map(|row| row.value), expiry, kind }
         };
         let unlocked = match self.rows {
             Source::Pinned(..) => Unlocked::default(),
             Source::Locked(_, unlocked) => unlocked.into_inner(),
         };
         (self.kept.into_iter().map(new_row).collect(), unlocked)
+    }
+
+    /// True if what was written may need more room than it frees.
+    pub(crate) fn stores(&self) -> bool {
+        self.stores
     }
 
     /// True if the log must say first what has expired.
@@ -453,6 +503,11 @@ impl Trial {
             }
         };
         self.own_bytes += key.len() + size(&row);
+        if let Some(id) = PageId::of(&key).filter(|_| pages::is_name(&key)) {
+            let replaced = self.own_pages.insert(id, (key, row.map(|row| row.value)));
+            self.own_bytes -= replaced.as_ref().map_or(0, page_bytes);
+            return;
+        }
         let length = key.len();
         if let Some(replaced) = self.own.insert(key, row) {
             self.own_bytes -= length + size(&replaced);
@@ -461,14 +516,13 @@ impl Trial {
 
     /// The row of `key` before the next write.
     pub(super) fn find(&self, key: &Bytes) -> Result<Option<Row>, Missing> {
+        if pages::is_name(key) {
+            return self.find_page(key);
+        }
         if let Some(row) = self.own.get(key).or_else(|| self.kept.get(key)) {
             return Ok(row.clone());
         }
-        let found = self.rows.get(key).map_err(|error| {
-            self.note_failure(&error);
-            *self.error.borrow_mut() = Some(error.to_string());
-            Missing(Vec::new())
-        })?;
+        let found = self.read_row(key)?;
         let now_ms = self.now_ms();
         let is_there = found.as_ref().is_some_and(|row| !row.is_expired(now_ms));
         if found.as_ref().is_some_and(|row| !is_there && !row.is_expired(self.clock.revealed_ms)) {
@@ -479,6 +533,14 @@ impl Trial {
             self.read_bytes.set(self.read_bytes.get() + key.len() + 12);
         }
         Ok(found)
+    }
+
+    fn read_row(&self, key: &Bytes) -> Result<Option<Row>, Missing> {
+        self.rows.get(key).map_err(|error| {
+            self.note_failure(&error);
+            *self.error.borrow_mut() = Some(error.to_string());
+            Missing(Vec::new())
+        })
     }
 
     /// The damage that a program has met, if any.
@@ -496,4 +558,8 @@ impl Trial {
     fn unread(&self) -> TrialError {
         TrialError::Unread(self.error.borrow_mut().take().unwrap_or_default())
     }
+}
+
+fn page_bytes((name, page): &(Bytes, Option<Bytes>)) -> usize {
+    name.len() + page.as_ref().map_or(0, Bytes::len)
 }

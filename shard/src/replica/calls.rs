@@ -221,6 +221,7 @@ impl Replica {
             closed: self.machine.restoring().map(|it| it.range.clone()),
             watched: self.machine.history().ranges(),
             version: shard.version(),
+            format: self.machine.format(),
             clock,
             value_bytes_max: self.options.value_bytes_max,
             entry_bytes_max: self.entry_bytes_max(),
@@ -305,6 +306,10 @@ impl Replica {
                     answers.push((request, reply));
                     continue;
                 }
+                CallEnd::Read(reply) => {
+                    answers.push((Request { origin: Origin::default(), ..request }, reply));
+                    continue;
+                }
                 CallEnd::TooLong if batch.is_long => {
                     let refusal = Refusal::Busy { retry_after: self.options.retry_after };
                     refuse(request.reply, request.permit, refusal, effects);
@@ -357,9 +362,9 @@ impl Replica {
         answers: Vec<(Request, Bytes)>,
         effects: &mut Effects,
     ) {
-        let CallsRan { mut called, meets_unlogged, reads_ranges, rewritten, .. } = ran;
+        let CallsRan { mut called, stores, meets_unlogged, reads_ranges, rewritten, .. } = ran;
         let was_alone = batch.is_exact && self.raft.last().index == batch.last;
-        let stores = called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
+        let stores = stores && called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
         // Its repetitions go to another shard, which would not know what this one has done.
         let has_moved = |(it, _): &(Request, Bytes)| self.out_of_range(&it.operation).is_some();
         if called.rows.is_empty() && batch.is_current && !meets_unlogged {
@@ -377,7 +382,8 @@ impl Replica {
                 refuse(request.reply, request.permit, Refusal::DiskFull, effects);
             }
         } else {
-            let replies = answers.iter().map(|(request, reply)| (request.origin, reply.clone()));
+            let named = answers.iter().filter(|(request, _)| request.origin.session != 0);
+            let replies = named.map(|(request, reply)| (request.origin, reply.clone()));
             called.replies = replies.collect();
             if planted(Mutation::ForgetCallGuards) {
                 called.guards.clear();

@@ -161,6 +161,8 @@ pub enum Event {
     },
     /// Search for expired rows.
     Reap,
+    /// The result of a [`PageScan`]; `None`: it has failed.
+    Swept(Option<Box<DeadPages>>),
     /// The result of an [`ExpiredScan`].
     Expired {
         /// The keys of expired rows.
@@ -290,6 +292,29 @@ pub struct ExpiredScan {
     pub now_ms: u64,
 }
 
+/// A search for the pages of collections that no longer exist.
+pub struct PageScan {
+    /// The group.
+    pub group: GroupId,
+    /// The rows at one version, without those that have expired by the log.
+    pub view: View,
+    /// The locks at that version.
+    pub locks: std::sync::Arc<crate::machine::Locks>,
+    /// The lowest number of a collection to look at.
+    pub first: u128,
+}
+
+/// What a [`PageScan`] has found.
+#[derive(Debug)]
+pub struct DeadPages {
+    /// Their stored keys.
+    pub pages: Vec<Bytes>,
+    /// There were pages, dead or not.
+    pub has_met_pages: bool,
+    /// Where the next search begins; `None` at the end.
+    pub next: Option<u128>,
+}
+
 /// The outputs of some replicas; a lane collects them from all its replicas and performs them
 /// together.
 #[derive(Default)]
@@ -306,6 +331,8 @@ pub struct Effects {
     pub cold_reads: Vec<ColdRead>,
     /// Searches, for the read pool; answered by [`Event::Expired`].
     pub expired_scans: Vec<ExpiredScan>,
+    /// Searches, for the read pool; answered by [`Event::Swept`].
+    pub page_scans: Vec<PageScan>,
     /// Calls to run; answered by [`Event::CallsRan`].
     pub calls: Vec<CallBatch>,
     /// Transactions for the router of this node to resolve. May be lost: they are repeated.

@@ -15,8 +15,9 @@ use crate::replica::effects::{Effects, Now, answer};
 use crate::replica::reads::{ColdRead, ReadRequest};
 use crate::replica::writes::absent_keys::AbsentKeys;
 use crate::request::{Answer, HandoverAnswer, HandoverQuery, HandoverState, Operation};
+use bytes::Bytes;
 use flotilla_raft::{Index, Time};
-use flotilla_storage::KeyRange;
+use flotilla_storage::{KeyRange, pages};
 use std::time::Duration;
 
 /// How often a leader reminds the router.
@@ -135,7 +136,16 @@ impl Replica {
             HandoverQuery::Piece { handover, range, .. } if self.has_given(handover, range) => {
                 Some(Box::new(self.piece_without_rows(now, range)))
             }
-            HandoverQuery::Piece { .. } => {
+            HandoverQuery::Pages { handover, first, .. }
+                if self.has_given(
+                    handover,
+                    &KeyRange::only(&first.slice_ref(pages::key_of(first))),
+                ) =>
+            {
+                let piece = self.piece_without_rows(now, &KeyRange::empty());
+                Some(Box::new(HandedPiece { sessions: Bytes::new(), ..piece }))
+            }
+            HandoverQuery::Piece { .. } | HandoverQuery::Pages { .. } => {
                 return answer(
                     read.reply,
                     Ok(Answer::Handover(HandoverAnswer::Piece(None))),

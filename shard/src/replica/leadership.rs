@@ -23,6 +23,7 @@ impl Replica {
         let index = self.raft.last().index;
         self.settled_at = leads.then_some(raft::Position { index, term: change.term });
         self.expiring.restart();
+        self.sweeping.restart();
         self.absent_keys = AbsentKeys::default();
         self.proposals.orphan();
         self.cuts.drain = None;

@@ -59,6 +59,7 @@ pub mod reads;
 mod snapshots;
 mod start;
 mod state;
+mod sweep;
 mod watchers;
 pub mod writes;
 
@@ -85,6 +86,7 @@ use std::time::Instant;
 pub use expiry::shift_ms;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
 pub use state::locking::Overdue;
+use state::sweeping::Sweeping;
 pub(crate) use state::watchers::Keepers;
 
 use lag::Lag;
@@ -140,6 +142,7 @@ pub struct Replica {
     settled_at: Option<Position>,
     noted: Noted,
     expiring: Expiring,
+    sweeping: Sweeping,
     absent_keys: AbsentKeys,
     raising: Raising,
     snapshots: Snapshots,
@@ -202,6 +205,7 @@ impl Replica {
             settled_at: None,
             noted: Noted::default(),
             expiring: Expiring::default(),
+            sweeping: Sweeping::default(),
             absent_keys: AbsentKeys::default(),
             raising: Raising::default(),
             snapshots: Snapshots::default(),
@@ -415,7 +419,11 @@ impl Replica {
             Event::CallsRan { serial, ran } => {
                 self.calls_ran(now, serial, ran.map(|ran| *ran), effects);
             }
-            Event::Reap => self.reap(now, effects),
+            Event::Reap => {
+                self.reap(now, effects);
+                self.sweep(now, effects);
+            }
+            Event::Swept(found) => self.swept(now, found.map(|found| *found)),
             Event::Expired { keys, rest, damaged } => {
                 if let Some(generation) = damaged {
                     self.rows_damaged(now, generation, DAMAGE_FOUND, effects);

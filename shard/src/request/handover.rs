@@ -22,6 +22,16 @@ pub enum HandoverQuery {
         /// Rows that follow the first one fit into this.
         bytes_max: u32,
     },
+    /// Pages of a collection that the shard has given; answered like [`HandoverQuery::Piece`], without rows at their end.
+    /// From format 19 on.
+    Pages {
+        /// The handover.
+        handover: Box<Handover>,
+        /// The name of the first page that is wanted.
+        first: Bytes,
+        /// Pages that follow the first one fit into this.
+        bytes_max: u32,
+    },
 }
 
 /// The answer to a [`HandoverQuery`].
@@ -60,7 +70,10 @@ impl HandoverQuery {
             (self, answer),
             (HandoverQuery::State, HandoverAnswer::State(_))
                 | (HandoverQuery::Middle, HandoverAnswer::Middle(_))
-                | (HandoverQuery::Piece { .. }, HandoverAnswer::Piece(_))
+                | (
+                    HandoverQuery::Piece { .. } | HandoverQuery::Pages { .. },
+                    HandoverAnswer::Piece(_)
+                )
         )
     }
 
@@ -74,6 +87,12 @@ impl HandoverQuery {
                 out.range(range);
                 out.u32(*bytes_max);
             }
+            HandoverQuery::Pages { handover, first, bytes_max } => {
+                out.u8(4);
+                handover.encode(out);
+                out.bytes(first);
+                out.u32(*bytes_max);
+            }
         }
     }
 
@@ -84,6 +103,11 @@ impl HandoverQuery {
             3 => HandoverQuery::Piece {
                 handover: Box::new(Handover::decode(input)?),
                 range: input.range()?,
+                bytes_max: input.u32()?,
+            },
+            4 => HandoverQuery::Pages {
+                handover: Box::new(Handover::decode(input)?),
+                first: input.bytes()?,
                 bytes_max: input.u32()?,
             },
             _ => return Err(DecodeError("unknown read of a handover")),

@@ -254,7 +254,7 @@ impl Operation {
             Operation::Write(Write::Rename { .. }) => Kind::Rename,
             Operation::Write(Write::Copy { .. }) => Kind::Copy,
             Operation::Write(Write::Atomic { .. }) => Kind::Atomic,
-            Operation::Write(Write::Reap { .. }) => Kind::Reap,
+            Operation::Write(Write::Reap { .. } | Write::Sweep { .. }) => Kind::Reap,
             Operation::Write(Write::Call(_) | Write::Called(_)) => Kind::Call,
         }
     }

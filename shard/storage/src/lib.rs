@@ -2,6 +2,7 @@
 //!
 //! * [`journal`]: the shared write-ahead log. Entries that it has reported durable survive a crash.
 //! * [`store`]: memtables above redb. The journal may drop entries that a checkpoint contains.
+//! * [`pages`]: the names of the rows of large collections, and their place in the store.
 //! * [`fs`]: the interface to the operating system; [`sim`] implements it on a simulated disk.
 //!
 //! Everything here is synchronous. Threads are thin shells around values that a simulation can
@@ -12,6 +13,7 @@
 pub mod fs;
 pub mod ids;
 pub mod journal;
+pub mod pages;
 pub mod range;
 pub mod sim;
 pub mod store;

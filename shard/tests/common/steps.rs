@@ -69,7 +69,12 @@ pub fn row(key: &str, value: &str) -> NewRow {
 }
 
 pub fn deleted(key: &str) -> NewRow {
-    NewRow { key: Bytes::copy_from_slice(key.as_bytes()), value: None, expiry: Expiry::Never }
+    NewRow {
+        key: Bytes::copy_from_slice(key.as_bytes()),
+        value: None,
+        expiry: Expiry::Never,
+        kind: flotilla_shard::Kind::String,
+    }
 }
 
 pub fn decision(rows: &[NewRow]) -> Decision {

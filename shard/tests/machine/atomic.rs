@@ -58,6 +58,7 @@ fn steps_see_those_before_them_and_share_one_version() {
             version,
             expires_at_ms: Some(fixture.now_ms + 1000),
             left_ms: None,
+            kind: flotilla_shard::Kind::String,
         };
         let write = atomic(&[], steps);
         let outcome = fixture.write(write.clone());

@@ -157,7 +157,13 @@ fn read_rows(
         while let Some((key, stored)) = layers.next_row()? {
             let Row { value, version, expires_at_ms, .. } =
                 row_of(&key, &stored).map_err(BackupError::Damaged)?;
-            let entry = flotilla_shard::Entry { value, version, expires_at_ms, left_ms: None };
+            let entry = flotilla_shard::Entry {
+                value,
+                version,
+                expires_at_ms,
+                left_ms: None,
+                kind: flotilla_shard::Kind::String,
+            };
             on_row(key, entry.into())?;
         }
     }

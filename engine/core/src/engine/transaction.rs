@@ -292,7 +292,7 @@ impl Run {
     async fn step(&mut self, step: batch::Step) -> Result<StepResult, Error> {
         let present = step.key().and_then(|key| self.value(key)).cloned();
         Ok(match step {
-            batch::Step::Row(NewRow { key, value, expiry }) => {
+            batch::Step::Row(NewRow { key, value, expiry, .. }) => {
                 let deleted = value.is_none().then_some(StepResult::Deleted(present.is_some()));
                 self.set(key, value, expiry);
                 deleted.unwrap_or(StepResult::Stored)
@@ -332,7 +332,8 @@ impl Run {
             expiry = own.or_else(stored).unwrap_or(Expiry::Never);
         }
         let (value, expiry) = if is_gone { (None, Expiry::Never) } else { (value, expiry) };
-        self.written.insert(key.clone(), NewRow { key, value, expiry });
+        self.written
+            .insert(key.clone(), NewRow { key, value, expiry, kind: flotilla_shard::Kind::String });
     }
 
     fn meets(&self, Requirement { key, expect }: &Requirement) -> bool {
@@ -390,7 +391,7 @@ impl Run {
         let (lasting, expiring): (Vec<_>, Vec<_>) =
             rows.into_iter().partition(|row| row.expiry == Expiry::Never);
         let batch = (!lasting.is_empty()).then(|| write_of_rows(Vec::new(), lasting));
-        let put = |NewRow { key, value, expiry }| {
+        let put = |NewRow { key, value, expiry, .. }| {
             Some(Write::Put {
                 key,
                 value: value?,

@@ -226,7 +226,14 @@ impl Engine {
             let expiry =
                 current.as_ref().and_then(|it| it.expires_at_ms).map_or(Expiry::Never, Expiry::At);
             let value = change(current.map(Entry::from).as_ref())?;
-            if locks.commit(vec![NewRow { key: key.clone(), value: value.clone(), expiry }]).await?
+            if locks
+                .commit(vec![NewRow {
+                    key: key.clone(),
+                    value: value.clone(),
+                    expiry,
+                    kind: flotilla_shard::Kind::String,
+                }])
+                .await?
             {
                 return Ok((value, version));
             }

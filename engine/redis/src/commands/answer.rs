@@ -102,7 +102,7 @@ impl CompoundAnswer {
                 replies.array(2 * rows.len());
                 for (key, entry) in rows {
                     replies.bulk(&key);
-                    replies.bulk(&entry.value);
+                    optional(Some(entry), replies);
                 }
                 if let Some(KeyRange { start, end }) = missing {
                     list(&[start, end.unwrap_or_default()], replies);

@@ -6,8 +6,9 @@
 //! Invariant: a name has at most sixteen bytes, so that the lookup compares integers.
 
 use super::id::CommandId;
+use super::leader::{self, Done, Run};
 use super::plan::{Plan, ScriptNeed};
-use crate::acl::CommandShape;
+use crate::acl::{CommandShape, MovableKeys};
 use crate::codec::{Arguments, Replies};
 use crate::database::Scope;
 use crate::error::CommandError;
@@ -45,6 +46,8 @@ pub struct Command {
     /// Positions of the first and the last key, and the step between keys; all 0 without keys. The
     /// last is -1 if all remaining arguments are keys.
     pub keys: (i32, i32, i32),
+    /// The keys that these positions do not describe.
+    pub movable_keys: MovableKeys,
     /// Redis's ACL categories.
     pub categories: &'static [&'static str],
     /// The group in Redis's documentation.
@@ -71,6 +74,8 @@ pub enum Planner {
     Data(fn(Scope<'_>, &Arguments) -> Result<Plan, CommandError>),
     /// Also from the state of the connection and of the server, which it may change.
     Stateful(fn(&mut Request<'_>) -> Result<Plan, CommandError>),
+    /// It is sent to the leader of its keys, which executes this.
+    Leader(fn(&mut Run<'_>) -> Done),
 }
 
 /// What happens to a command after `MULTI`.
@@ -110,6 +115,24 @@ pub const fn data(
     Command { planner, in_scripts, ..stateful(name, arity, flags, keys, categories, no_plan) }
 }
 
+/// A command that the leader of its keys executes. Scripts may use it too.
+pub const fn at_leader(
+    name: &'static str,
+    arity: i32,
+    flags: &'static [&'static str],
+    keys: (i32, i32, i32),
+    categories: &'static [&'static str],
+    execute: fn(&mut Run<'_>) -> Done,
+) -> Command {
+    let (planner, in_scripts) = (Planner::Leader(execute), InScripts::Planned);
+    Command {
+        planner,
+        in_scripts,
+        is_on_data: true,
+        ..stateful(name, arity, flags, keys, categories, no_plan)
+    }
+}
+
 fn no_plan(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     unreachable!("{} has another planner", request.command.name)
 }
@@ -124,11 +147,12 @@ pub const fn stateful(
     plan: fn(&mut Request<'_>) -> Result<Plan, CommandError>,
 ) -> Command {
     Command {
-        id: CommandId(u8::MAX),
+        id: CommandId(u16::MAX),
         name,
         arity,
         flags,
         keys,
+        movable_keys: MovableKeys::None,
         categories,
         group: "",
         since: "",
@@ -153,6 +177,11 @@ impl Command {
         summary: &'static str,
     ) -> Command {
         Command { group, since, complexity, summary, ..self }
+    }
+
+    /// It has keys whose positions depend on its other arguments.
+    pub const fn with_keys(self, movable_keys: MovableKeys) -> Command {
+        Command { movable_keys, ..self }
     }
 
     /// It is executed immediately after `MULTI` too.
@@ -229,13 +258,18 @@ impl Command {
 
     /// What the rules of users need to know of it.
     pub fn shape(&self) -> CommandShape {
-        let (runs_script, needs_no_right) = (self.runs_script(), self.has_flag("no_auth"));
-        CommandShape { name: self.name, keys: self.keys, runs_script, needs_no_right }
+        let (movable_keys, needs_no_right) = (self.movable_keys, self.has_flag("no_auth"));
+        CommandShape { name: self.name, keys: self.keys, movable_keys, needs_no_right }
     }
 
     /// True if it runs a script: the number of keys is one of its arguments.
     pub fn runs_script(&self) -> bool {
-        self.has_flag("movablekeys")
+        self.has_flag("no_mandatory_keys")
+    }
+
+    /// True if the leader of its keys executes it, or its script.
+    pub fn is_call(&self) -> bool {
+        matches!(self.planner, Planner::Leader(_)) || self.runs_script()
     }
 
     /// True if it changes what the client listens to.
@@ -268,6 +302,11 @@ impl Request<'_> {
         match self.command.planner {
             Planner::Data(plan) => plan(self.scope(), self.arguments),
             Planner::Stateful(plan) => plan(self),
+            Planner::Leader(_) => leader::plan(
+                (self.scope(), self.connection.protocol),
+                self.command.shape(),
+                self.arguments,
+            ),
         }
     }
 
@@ -373,7 +412,7 @@ pub const fn sorted<const COUNT: usize>(families: &[&[Command]]) -> [Command; CO
     }
     while count > 0 {
         count -= 1;
-        all[count].id = CommandId(count as u8);
+        all[count].id = CommandId(count as u16);
     }
     all
 }

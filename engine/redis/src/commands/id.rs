@@ -2,4 +2,4 @@
 
 /// The place of a command in the table of all commands, which is in the order of their names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CommandId(pub u8);
+pub struct CommandId(pub u16);

@@ -38,7 +38,7 @@ pub const COMMANDS: &[Command] = &[
         .documented("generic", "3.2.1", "O(N) with N keys", "Counts which of the keys exist."),
     data("type", 2, READ, ONE_KEY, &["@keyspace", "@read", "@fast"],
         |scope, arguments| read(scope, arguments, ReplyWriter::Row(write_type)))
-        .documented("generic", "1.0.0", ONE_READ, "Tells the type of a value, which is string."),
+        .documented("generic", "1.0.0", ONE_READ, "Tells the type of a value."),
     data("unlink", -2, &["write", "fast"], ALL_KEYS, &["@keyspace", "@write", "@fast"], delete)
         .documented("generic", "4.0.0", "O(N) with N keys", "Removes keys and counts those that existed."),
 ];
@@ -113,7 +113,7 @@ fn is_there(row: Option<Entry>, replies: &mut Replies<'_>) -> Result<(), Command
 
 /// The type of the value.
 fn write_type(row: Option<Entry>, replies: &mut Replies<'_>) -> Result<(), CommandError> {
-    replies.status(if row.is_some() { "string" } else { "none" });
+    replies.status(row.map_or("none", |row| row.kind.name()));
     Ok(())
 }
 

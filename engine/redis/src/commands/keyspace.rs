@@ -73,7 +73,10 @@ pub const COMMANDS: &[Command] = &[
         |request| Ok(Plan::Compound(Compound::Scan(scan(request.scope(), request.arguments)?))))
         .documented("generic", "2.8.0", "O(COUNT) for each call", "Lists keys, some at a time.")
         .of_all_shards()
-        .in_scripts(|scope, arguments| keys_in_script(scan(scope, arguments)?.pattern, KeysForm::Scanned)),
+        .in_scripts(|scope, arguments| {
+            let Scan { pattern, kind, .. } = scan(scope, arguments)?;
+            Ok(ScriptNeed::Keys { pattern, kind, form: KeysForm::Scanned })
+        }),
 ];
 
 fn flush(parts: Parts, arguments: &Arguments) -> Result<Plan, CommandError> {
@@ -91,7 +94,7 @@ fn scan(scope: Scope<'_>, arguments: &Arguments) -> Result<Scan, CommandError> {
     let cursor = parse_cursor(arguments.get(1))?;
     let mut pattern = None;
     let mut count = 10;
-    let mut strings = true;
+    let mut kind = None;
     let mut index = 2;
     while index < arguments.len() {
         if index + 1 == arguments.len() {
@@ -106,15 +109,21 @@ fn scan(scope: Scope<'_>, arguments: &Arguments) -> Result<Scan, CommandError> {
         } else if option.eq_ignore_ascii_case(b"match") {
             pattern = Some(Glob::new(arguments.get(index + 1)));
         } else if option.eq_ignore_ascii_case(b"type") {
-            strings = arguments.get(index + 1).eq_ignore_ascii_case(b"string");
+            kind = Some(Bytes::from(arguments.get(index + 1).to_ascii_lowercase()));
         } else {
             return Err(CommandError::SYNTAX);
         }
         index += 2;
     }
-    // All values are strings, so there are no keys of other types.
-    let rows_max = if strings { count.min(SCAN_KEYS_MAX) as u32 } else { 0 };
-    Ok(Scan { database: scope.database, cursor, pattern, rows_max, viewer: scope.viewer.cloned() })
+    let rows_max = count.min(SCAN_KEYS_MAX) as u32;
+    Ok(Scan {
+        database: scope.database,
+        cursor,
+        pattern,
+        kind,
+        rows_max,
+        viewer: scope.viewer.cloned(),
+    })
 }
 
 /// Parses a cursor as Redis does: an unsigned number with an optional plus sign; an empty string is
@@ -139,7 +148,7 @@ fn keys(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {
 }
 
 fn keys_in_script(pattern: Option<Glob>, form: KeysForm) -> Result<ScriptNeed, CommandError> {
-    Ok(ScriptNeed::Keys { pattern, form })
+    Ok(ScriptNeed::Keys { pattern, kind: None, form })
 }
 
 pub async fn run_scan<B: Backend>(
@@ -147,7 +156,7 @@ pub async fn run_scan<B: Backend>(
     scan: Scan,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
-    let Scan { database, cursor, pattern, mut rows_max, viewer } = scan;
+    let Scan { database, cursor, pattern, kind, mut rows_max, viewer } = scan;
     let prefix = pattern.as_ref().map(Glob::literal_prefix).unwrap_or_default();
     let mut parts = database.keys_with(&prefix);
     if cursor != 0 {
@@ -159,20 +168,21 @@ pub async fn run_scan<B: Backend>(
         && pages < SCAN_PAGES_MAX
         && let Some(range) = parts.take(false)
     {
-        let (found, rest) = page_of_keys(&context, range, rows_max, false, deadline).await?;
+        let (found, rest) = page_of_rows(&context, range, rows_max, false, deadline).await?;
         parts.put_back(rest, false);
         pages += 1;
         rows_max = rows_max.saturating_sub(found.len() as u32);
-        let found = found.into_iter().map(|key| database.shown(key));
+        let found = found
+            .into_iter()
+            .filter(|(_, row)| kind.as_ref().is_none_or(|it| it == row.kind.name()));
+        let found = found.map(|(key, _)| database.shown(key));
         let found = found.filter(|key| is_visible(key, &viewer));
         match &pattern {
             Some(pattern) => keys.extend(matching(found, pattern, deadline).await?),
             None => keys.extend(found),
         }
     }
-    // Of another type there are none.
-    let next = parts.start().filter(|_| pages > 0);
-    let cursor = next.map_or(0, |next| context.server.cursors.issue(next));
+    let cursor = parts.start().map_or(0, |next| context.server.cursors.issue(next));
     Ok(CompoundAnswer::ScannedKeys { cursor, keys })
 }
 
@@ -266,6 +276,18 @@ async fn page_of_keys<B: Backend>(
     reverse: bool,
     deadline: Instant,
 ) -> Result<(Vec<Bytes>, Option<KeyRange>), CommandError> {
+    let (rows, rest) = page_of_rows(context, range, rows_max, reverse, deadline).await?;
+    Ok((rows.into_iter().map(|(key, _)| key).collect(), rest))
+}
+
+/// Without their values.
+async fn page_of_rows<B: Backend>(
+    context: &Context<B>,
+    range: KeyRange,
+    rows_max: u32,
+    reverse: bool,
+    deadline: Instant,
+) -> Result<(Vec<(Bytes, flotilla_shard::Entry)>, Option<KeyRange>), CommandError> {
     let options = PageOptions { rows_max, bytes_max: SCAN_PAGE_BYTES, reverse, keys_only: true };
     let start = range.start.clone();
     let page =
@@ -275,7 +297,7 @@ async fn page_of_keys<B: Backend>(
                 None => CommandError::of_route(&error, false),
             },
         )?;
-    Ok((page.rows.into_iter().map(|(key, _)| key).collect(), page.rest))
+    Ok((page.rows, page.rest))
 }
 
 /// The first keys there, or the last ones if `reverse`, and whether these are all.

@@ -8,6 +8,10 @@
 use crate::codec::{Arguments, Replies, parse_integer};
 use crate::error::CommandError;
 
+/// A key has a collection.
+pub const NO_STRINGS: CommandError =
+    CommandError::fixed("ERR The specified keys must contain string values");
+
 /// Maximum number of cells; each has four bytes.
 const CELLS_MAX: usize = 16 << 20;
 

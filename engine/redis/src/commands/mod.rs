@@ -11,6 +11,7 @@
 //! | file | family |
 //! | --- | --- |
 //! | `strings` | values: `GET`, `SET` |
+//! | `collections` | hashes, sets, sorted sets, lists and streams, which the `leader` executes |
 //! | `keys`, `expiry`, `object` | keys that the client names: `DEL`, `TTL`, `OBJECT` |
 //! | `keyspace`, `range` | all keys of a database: `SCAN`, `FLOTILLA.RANGE` |
 //! | `transaction`, `once`, `scripts` | `MULTI`, `FLOTILLA.ONCE`, `EVAL` |
@@ -33,6 +34,7 @@ mod arguments;
 mod atomic;
 mod background;
 mod cluster;
+mod collections;
 pub mod command;
 pub mod declared_keys;
 mod expiry;
@@ -40,9 +42,11 @@ pub mod id;
 mod keys;
 mod keyspace;
 mod lcs;
+pub mod leader;
 mod living;
 mod management;
 mod many;
+mod numbers;
 mod object;
 mod once;
 pub mod plan;
@@ -67,7 +71,7 @@ use management::{absent, acl, client, config, info, listing, login, slow};
 use plan::Plan;
 
 /// The commands of all families.
-const FAMILIES: [&[Command]; 20] = [
+const FAMILIES: &[&[Command]] = &[
     absent::COMMANDS,
     slow::COMMANDS,
     acl::COMMANDS,
@@ -90,7 +94,7 @@ const FAMILIES: [&[Command]; 20] = [
     transaction::COMMANDS,
 ];
 
-static SORTED: [Command; count(&FAMILIES)] = sorted(&FAMILIES);
+static SORTED: [Command; count(FAMILIES)] = sorted(FAMILIES);
 static NAMES: [(u128, CommandId); SORTED.len()] = packed_names(&SORTED);
 
 /// All commands.
@@ -177,7 +181,7 @@ mod tests {
             let mut shown = command.categories.to_vec();
             shown.sort_by_key(|shown| CATEGORIES.iter().position(|it| *it == &shown[1..]));
             assert_eq!(known, shown, "{}", command.name);
-            let has_keys = command.keys.0 != 0 || command.runs_script();
+            let has_keys = command.keys.0 != 0 || command.has_flag("movablekeys");
             assert_eq!(has_keys, !name.keys.is_empty(), "{}", command.name);
         }
     }

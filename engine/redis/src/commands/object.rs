@@ -7,7 +7,7 @@ use super::reply::ReplyWriter;
 use crate::codec::{Arguments, Replies, parse_integer};
 use crate::database::Scope;
 use crate::error::CommandError;
-use flotilla_shard::{Entry, Operation};
+use flotilla_shard::{Entry, Kind, Operation};
 
 /// The commands of this file.
 #[rustfmt::skip]
@@ -66,7 +66,7 @@ fn plan(scope: Scope<'_>, arguments: &Arguments) -> Result<Option<Plan>, Command
 
 fn write_encoding(row: Option<Entry>, replies: &mut Replies<'_>) -> Result<(), CommandError> {
     match row {
-        Some(row) => replies.bulk(encoding(&row.value).as_bytes()),
+        Some(row) => replies.bulk(encoding(&row).as_bytes()),
         None => replies.null(),
     }
     Ok(())
@@ -105,13 +105,18 @@ fn refuse(
     }
 }
 
-/// The encoding that Redis would report for a new `value`.
-fn encoding(value: &[u8]) -> &'static str {
-    if parse_integer(value).is_some() {
-        "int"
-    } else if value.len() <= EMBEDDED_BYTES_MAX {
-        "embstr"
-    } else {
-        "raw"
+/// The encoding that Redis would report; for a string, if it were new.
+fn encoding(Entry { value, kind, .. }: &Entry) -> &'static str {
+    let is_compact = Kind::encoding_in(value) == 0;
+    match kind {
+        Kind::String if parse_integer(value).is_some() => "int",
+        Kind::String if value.len() <= EMBEDDED_BYTES_MAX => "embstr",
+        Kind::String => "raw",
+        Kind::Hash | Kind::SortedSet if is_compact => "listpack",
+        Kind::Set if is_compact => "intset",
+        Kind::Hash | Kind::Set => "hashtable",
+        Kind::SortedSet => "skiplist",
+        Kind::List => "quicklist",
+        Kind::Stream => "stream",
     }
 }

@@ -47,7 +47,7 @@ fn once(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     }
     let planned = match command.planner {
         Planner::Data(plan) => Some(plan(request.scope(), &wrapped)?),
-        Planner::Stateful(_) => None,
+        Planner::Stateful(_) | Planner::Leader(_) => None,
     };
     match planned {
         Some(Plan::Single { operation: operation @ Operation::Write(_), reply }) => {

@@ -124,7 +124,9 @@ pub struct Scan {
     /// The cursor of the previous call; 0 starts a scan.
     pub cursor: u64,
     pub pattern: Option<Glob>,
-    /// Maximum number of keys to read; 0: none can match.
+    /// The name of the type that is wanted.
+    pub kind: Option<Bytes>,
+    /// Maximum number of keys to read.
     pub rows_max: u32,
     pub viewer: Viewer,
 }
@@ -297,8 +299,8 @@ pub enum ScriptNeed {
     Reply(Bytes),
     /// The execution of a plan.
     Plan(Plan),
-    /// The keys that match.
-    Keys { pattern: Option<Glob>, form: KeysForm },
+    /// The keys that match, and have the type with this name.
+    Keys { pattern: Option<Glob>, kind: Option<Bytes>, form: KeysForm },
     /// Another database for the rest of the script.
     Database(Database),
     /// A message to subscribers, when the script has taken effect.

@@ -3,7 +3,7 @@
 use crate::codec::Replies;
 use crate::error::CommandError;
 use flotilla_router::RouteError;
-use flotilla_shard::{Answer, Entry, WriteOutcome};
+use flotilla_shard::{Answer, Entry, Kind, WriteOutcome};
 
 /// How the result of one operation becomes a reply. The functions are those of the command's family.
 ///
@@ -50,9 +50,9 @@ impl ReplyWriter {
         let answer = result.map_err(|error| CommandError::of_route(&error, false))?;
         let Answer::Value(row) = answer else { return Err(CommandError::unexpected_answer()) };
         match self {
-            ReplyWriter::Value => optional(row, replies),
+            ReplyWriter::Value => optional(string(row)?, replies),
             ReplyWriter::Part { start, end } => {
-                let value = row.map(|row| row.value).unwrap_or_default();
+                let value = string(row)?.map(|row| row.value).unwrap_or_default();
                 replies.bulk(part_of(&value, start, end));
             }
             ReplyWriter::Row(write) => return write(row, replies),
@@ -75,9 +75,22 @@ pub fn outcome(result: WriteResult) -> Result<WriteOutcome, CommandError> {
     }
 }
 
-/// A value, or null.
+/// The row, for a command that needs a string.
+///
+/// # Errors
+///
+/// If it has a collection.
+pub fn string(row: Option<Entry>) -> Result<Option<Entry>, CommandError> {
+    if row.as_ref().is_some_and(|row| row.kind != Kind::String) {
+        Err(CommandError::WRONG_TYPE)
+    } else {
+        Ok(row)
+    }
+}
+
+/// A string, or null.
 pub fn optional(row: Option<Entry>, replies: &mut Replies<'_>) {
-    match row {
+    match row.filter(|row| row.kind == Kind::String) {
         Some(row) => replies.bulk(&row.value),
         None => replies.null(),
     }
@@ -116,7 +129,13 @@ mod tests {
 
     fn row(value: &'static [u8]) -> Option<Entry> {
         let value = Bytes::from_static(value);
-        Some(Entry { value, version: 1, expires_at_ms: None, left_ms: None })
+        Some(Entry {
+            value,
+            version: 1,
+            expires_at_ms: None,
+            left_ms: None,
+            kind: flotilla_shard::Kind::String,
+        })
     }
 
     #[test]

@@ -19,6 +19,7 @@ use crate::error::CommandError;
 use crate::state::key_count::database_lines;
 use crate::state::server::Context;
 use bytes::Bytes;
+use flotilla_shard::Kind;
 use futures_util::future::try_join_all;
 use std::sync::Arc;
 use std::time::Instant;
@@ -94,6 +95,9 @@ async fn run_lcs<B: Backend>(
 ) -> Result<CompoundAnswer, CommandError> {
     let asked = context.backend.get_many(keys, deadline);
     let found = asked.await.map_err(|error| CommandError::of_route(&error, false))?;
+    if found.iter().flatten().any(|entry| entry.kind != Kind::String) {
+        return Err(lcs::NO_STRINGS);
+    }
     let values: Vec<Bytes> =
         found.into_iter().map(|entry| entry.map_or_else(Bytes::new, |e| e.value)).collect();
     let [a, b] = &values[..] else { return Err(CommandError::unexpected_answer()) };

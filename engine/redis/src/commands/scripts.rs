@@ -11,7 +11,7 @@ use super::answer::CompoundAnswer;
 use super::arguments::{Subcommand, check_flush, check_subcommand, help, integer, subcommand};
 use super::command::{Command, NO_KEYS, Request, stateful};
 use super::plan::{Atomic, AtomicWork, Compound, KnownScriptsRequest, Plan, Scripts, Steps};
-use crate::acl::User;
+use crate::acl::{MovableKeys, User};
 use crate::backend::Backend;
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::database::Database;
@@ -78,19 +78,19 @@ pub const COMMANDS: &[Command] = &[
     stateful("eval", -3, SCRIPT, NO_KEYS, &["@slow", "@scripting"],
         |request| eval(request, Source::Given, false))
         .documented("scripting", "2.6.0", A_SCRIPT, "Runs a Lua script.")
-        .on_data(),
+        .with_keys(MovableKeys::Counted(2)).on_data(),
     stateful("eval_ro", -3, READ_SCRIPT, NO_KEYS, &["@slow", "@scripting"],
         |request| eval(request, Source::Given, true))
         .documented("scripting", "7.0.0", A_SCRIPT, "Runs a Lua script that only reads.")
-        .on_data(),
+        .with_keys(MovableKeys::Counted(2)).on_data(),
     stateful("evalsha", -3, SCRIPT, NO_KEYS, &["@slow", "@scripting"],
         |request| eval(request, Source::Digest, false))
         .documented("scripting", "2.6.0", A_SCRIPT, "Runs a Lua script that is known by its SHA1.")
-        .on_data(),
+        .with_keys(MovableKeys::Counted(2)).on_data(),
     stateful("evalsha_ro", -3, READ_SCRIPT, NO_KEYS, &["@slow", "@scripting"],
         |request| eval(request, Source::Digest, true))
         .documented("scripting", "7.0.0", A_SCRIPT, "Runs a known Lua script that only reads.")
-        .on_data(),
+        .with_keys(MovableKeys::Counted(2)).on_data(),
     stateful("script", -2, &[], NO_KEYS, &["@slow"], script)
         .documented("scripting", "2.6.0", "O(1)", "Loads, finds, forgets and ends Lua scripts.")
         .with_subcommands(|arguments| check_subcommand("script", &SUBCOMMANDS, arguments)),

@@ -9,7 +9,7 @@ use super::reply::{ReplyWriter, number};
 use crate::codec::Replies;
 use crate::error::CommandError;
 use bytes::Bytes;
-use flotilla_shard::{Answer, Entry, Operation, Step, StepOutcome, Write, WriteOutcome};
+use flotilla_shard::{Answer, Entry, Kind, Operation, Step, StepOutcome, Write, WriteOutcome};
 use std::collections::VecDeque;
 
 impl Steps {
@@ -179,6 +179,9 @@ impl Outcomes {
             }
             StepReply::Lcs(options) => {
                 let values = self.values(2)?;
+                if values.iter().flatten().any(|entry| entry.kind != Kind::String) {
+                    return Some(StepAnswer::Failed(lcs::NO_STRINGS));
+                }
                 let bytes =
                     |at: usize| -> &[u8] { values[at].as_ref().map_or(&[], |entry| &entry.value) };
                 match lcs::find(bytes(0), bytes(1), options) {

@@ -219,7 +219,7 @@ fn longest_subsequence(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, 
 
 /// The length of the value, or 0.
 const LENGTH: ReplyWriter = ReplyWriter::Row(|row, replies| {
-    replies.integer(row.map_or(0, |row| row.value.len() as i64));
+    replies.integer(super::reply::string(row)?.map_or(0, |row| row.value.len() as i64));
     Ok(())
 });
 

@@ -4,7 +4,7 @@
 //! invalid argument is reported in the command's place in the reply, while an unknown command, or a
 //! wrong number of arguments, makes the whole transaction fail. `EXEC` sends one write: guards
 //! with the versions of the watched keys, and the steps. All steps are applied or none, in whichever
-//! shards. If there are scripts among the commands, their interpreter executes all of them.
+//! shards. If there are scripts or commands of collections among them, the leader executes all of them.
 //!
 //! Invariants:
 //!
@@ -149,7 +149,7 @@ fn exec(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         connection.note_selected_by_exec(connection.database);
     }
     let mut keys = guards.iter().map(|guard| guard.key.clone()).collect();
-    let mut work = match queued.iter().any(|(command, _)| command.runs_script()) {
+    let mut work = match queued.iter().any(|(command, _)| command.is_call()) {
         true => AtomicWork::Scripts(no_scripts(
             request.scope().database,
             queued.len(),

@@ -4,15 +4,17 @@ use super::limits;
 use crate::acl::{Denied, Touched};
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::commands::COMMANDS;
-use crate::commands::command::{InScripts, Planner};
+use crate::commands::command::{Command, InScripts, Planner};
+use crate::commands::leader::{Access, Done, Effects, Run, Stop};
 use crate::commands::plan::{KeysForm, ScriptNeed, Steps, Viewer};
 use crate::database::{Database, Scope};
 use crate::error::CommandError;
 use crate::glob::Glob;
 use crate::options::RespOptions;
 use crate::pubsub::{Message, Subscriptions};
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use flotilla_shard::machine::{Trial, TrialError};
+use std::time::Instant;
 
 /// From this many keys `RANDOMKEY` chooses one.
 const RANDOM_KEYS: usize = 128;
@@ -30,6 +32,14 @@ pub struct Commands<'a> {
     pub database: Database,
     /// What was published.
     pub messages: Vec<Message>,
+    /// What commands of collections have left.
+    pub effects: Effects,
+    /// A command that may write or publish was executed.
+    pub may_have_effect: bool,
+    /// The next commands are those of a script.
+    pub is_in_script: bool,
+    /// The end of the call's time.
+    until: Instant,
     /// Why the call cannot go on here.
     pub failed: Option<TrialError>,
 }
@@ -39,12 +49,22 @@ impl<'a> Commands<'a> {
         options: &'a RespOptions,
         subscriptions: &'a Subscriptions,
         trial: &'a mut Trial,
+        until: Instant,
     ) -> Commands<'a> {
-        let database = Database::default();
-        let messages = Vec::new();
-        let (is_read_only, failed) = (false, None);
-        let user = None;
-        Commands { options, subscriptions, trial, is_read_only, user, database, messages, failed }
+        Commands {
+            options,
+            subscriptions,
+            trial,
+            is_read_only: false,
+            user: None,
+            database: Database::default(),
+            messages: Vec::new(),
+            effects: Effects::default(),
+            may_have_effect: false,
+            is_in_script: false,
+            until,
+            failed: None,
+        }
     }
 
     /// The size of the messages.
@@ -71,19 +91,52 @@ impl<'a> Commands<'a> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        let viewer = self.user.as_ref();
-        let scope = Scope { options: self.options, database: self.database, viewer };
-        let done = match plan(scope, arguments, self.is_read_only) {
-            Ok(need) => self.meet(need, &mut Replies::new(out, protocol)),
-            Err(error) => {
+        let (start, events) = (out.len(), self.effects.events.len());
+        match self.dispatch(arguments, protocol, out) {
+            Ok(()) => Ok(()),
+            Err(Stop::Error(error)) => {
+                out.truncate(start);
+                self.effects.events.truncate(events);
                 Replies::new(out, protocol).error(&error.text);
                 Ok(())
             }
-        };
-        if let Err(error) = &done {
-            self.failed = Some(error.clone());
+            Err(Stop::Trial(error)) => Err(self.failed.insert(error).clone()),
         }
-        done
+    }
+
+    fn dispatch(&mut self, arguments: &Arguments, protocol: Protocol, out: &mut BytesMut) -> Done {
+        let viewer = self.user.as_ref();
+        let scope = Scope { options: self.options, database: self.database, viewer };
+        let (command, has_effect) = find(scope, arguments, self.is_read_only)?;
+        self.may_have_effect |= has_effect;
+        self.effects.blocking = None;
+        let need = match (command.in_scripts, command.planner) {
+            (InScripts::Own(plan), _) => plan(scope, arguments)?,
+            (InScripts::Planned, Planner::Data(plan)) => ScriptNeed::Plan(plan(scope, arguments)?),
+            (in_scripts, Planner::Leader(execute))
+                if matches!(in_scripts, InScripts::Planned) || !self.is_in_script =>
+            {
+                let (access, effects) = (&Access::new(self.trial, self.until), &mut self.effects);
+                let (stores, is_in_script) = (command.has_flag("denyoom"), self.is_in_script);
+                return execute(&mut Run {
+                    arguments,
+                    scope,
+                    protocol,
+                    access,
+                    out,
+                    effects,
+                    stores,
+                    is_in_script,
+                });
+            }
+            _ => {
+                return Err(CommandError::fixed(
+                    "ERR This Redis command is not allowed from script",
+                )
+                .into());
+            }
+        };
+        Ok(self.meet(need, &mut Replies::new(out, protocol))?)
     }
 
     fn meet(&mut self, need: ScriptNeed, replies: &mut Replies<'_>) -> Result<(), TrialError> {
@@ -98,7 +151,9 @@ impl<'a> Commands<'a> {
                 }
                 command.reply(outcomes, self.options.reply_bytes_max, replies);
             }
-            ScriptNeed::Keys { pattern, form } => return self.reply_keys(pattern, form, replies),
+            ScriptNeed::Keys { pattern, kind, form } => {
+                return self.reply_keys((pattern, kind), form, replies);
+            }
             ScriptNeed::Database(database) => {
                 self.database = database;
                 replies.ok();
@@ -120,7 +175,7 @@ impl<'a> Commands<'a> {
 
     fn reply_keys(
         &mut self,
-        pattern: Option<Glob>,
+        (pattern, kind): (Option<Glob>, Option<Bytes>),
         form: KeysForm,
         replies: &mut Replies<'_>,
     ) -> Result<(), TrialError> {
@@ -129,12 +184,18 @@ impl<'a> Commands<'a> {
         let mut is_over = false;
         let database = self.database;
         let prefix = pattern.as_ref().map(Glob::literal_prefix).unwrap_or_default();
+        let mut failed = None;
+        let mut has_kind = |key: &Bytes, name: &Bytes| {
+            let found = self.trial.value(key).map_err(|error| failed = Some(error));
+            found.is_ok_and(|found| found.is_some_and(|(kind, _)| name == kind.name()))
+        };
         for range in database.keys_with(&prefix) {
             self.trial.keys(&range, |key| {
                 is_over |= limits::check().is_err();
+                let is_wanted = kind.as_ref().is_none_or(|name| has_kind(key, name));
                 let key = database.shown(key.clone());
                 let is_visible = self.user.as_ref().is_none_or(|user| user.may_know(&key));
-                if is_visible && pattern.as_ref().is_none_or(|it| it.matches(&key)) {
+                if is_wanted && is_visible && pattern.as_ref().is_none_or(|it| it.matches(&key)) {
                     count += 1;
                     if form != KeysForm::Count {
                         bytes += key.len();
@@ -145,6 +206,7 @@ impl<'a> Commands<'a> {
                 !is_over && !is_enough && bytes <= bytes_max
             })?;
         }
+        failed.map_or(Ok(()), Err)?;
         if bytes > bytes_max {
             let text = format!("ERR the keys exceed the limit of {bytes_max} bytes in one reply");
             replies.error(text.as_bytes());
@@ -169,16 +231,16 @@ impl<'a> Commands<'a> {
     }
 }
 
-/// Plans a command with its arguments.
+/// The command for these arguments, and whether it may write or publish.
 ///
 /// # Errors
 ///
-/// [`CommandError`] if there is no such command, it cannot be part of a script, or its arguments are invalid.
-fn plan(
+/// [`CommandError`] if there is no such command, it has other arguments, or may not be used here.
+fn find(
     scope: Scope<'_>,
     arguments: &Arguments,
     is_read_only: bool,
-) -> Result<ScriptNeed, CommandError> {
+) -> Result<(&'static Command, bool), CommandError> {
     let Some(command) = COMMANDS.find(arguments.get(0)) else {
         return Err(CommandError::fixed("ERR Unknown Redis command called from script"));
     };
@@ -202,14 +264,14 @@ fn plan(
             }
         }));
     }
-    if is_read_only && command.has_effect() {
+    // Of a command with subcommands only these are known to write.
+    let has_effect = command.has_effect()
+        || command.check_subcommand.is_some()
+            && Touched::new(command.shape(), 0, arguments).writes();
+    if is_read_only && has_effect {
         return Err(CommandError::fixed(
             "ERR Write commands are not allowed from read-only scripts.",
         ));
     }
-    match (command.in_scripts, command.planner) {
-        (InScripts::Own(plan), _) => plan(scope, arguments),
-        (InScripts::Planned, Planner::Data(plan)) => plan(scope, arguments).map(ScriptNeed::Plan),
-        _ => Err(CommandError::fixed("ERR This Redis command is not allowed from script")),
-    }
+    Ok((command, has_effect))
 }

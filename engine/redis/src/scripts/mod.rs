@@ -103,7 +103,7 @@ impl Scripts {
             Ok(false) => return CallEnd::Done(reply(request.protocol, |it| it.null_array())),
             Err(error) => return ended(error, request.protocol),
         }
-        let mut commands = Commands::new(&self.options, &self.subscriptions, trial);
+        let mut commands = Commands::new(&self.options, &self.subscriptions, trial, until);
         commands.user = request.rights.map(|rights| Arc::new(User::read(b"", &rights)));
         let mut out = BytesMut::new();
         if let Some(count) = request.transaction {
@@ -111,6 +111,7 @@ impl Scripts {
         }
         let kills = self.running.kills.load(Relaxed);
         for part in &request.parts {
+            commands.is_in_script = matches!(part, ScriptPart::Script(_));
             let end = match part {
                 ScriptPart::Reply(reply) => {
                     out.extend_from_slice(reply);
@@ -151,7 +152,13 @@ impl Scripts {
         }
         let answer =
             ScriptAnswer { messages: std::mem::take(&mut commands.messages), reply: out.freeze() };
-        CallEnd::Done(answer.encode())
+        // What a script does may depend on the rows: its repetition must get the first reply.
+        let may_write =
+            |part: &ScriptPart| matches!(part, ScriptPart::Script(it) if !it.is_read_only);
+        let is_read = !commands.may_have_effect
+            && call.guards.is_empty()
+            && !request.parts.iter().any(may_write);
+        if is_read { CallEnd::Read(answer.encode()) } else { CallEnd::Done(answer.encode()) }
     }
 }
 
@@ -167,9 +174,10 @@ impl RunCalls for Scripts {
         };
         let until = deadline.unwrap_or_else(|| Instant::now() + TIME_MAX);
         let protocol = request.protocol;
-        self.running.count.fetch_add(1, Relaxed);
+        let has_script = request.parts.iter().any(|part| matches!(part, ScriptPart::Script(_)));
+        self.running.count.fetch_add(usize::from(has_script), Relaxed);
         let ran = catch_unwind(AssertUnwindSafe(|| self.interpret(request, call, trial, until)));
-        self.running.count.fetch_sub(1, Relaxed);
+        self.running.count.fetch_sub(usize::from(has_script), Relaxed);
         let end = ran.unwrap_or_else(|_| {
             limits::end();
             INTERPRETER.set(None);
@@ -179,7 +187,8 @@ impl RunCalls for Scripts {
         match end {
             CallEnd::TooLong if deadline.is_none() => {
                 let text = format!(
-                    "ERR the script was ended after {} seconds and has written nothing",
+                    "ERR the {} was ended after {} seconds and has written nothing",
+                    if has_script { "script" } else { "command" },
                     TIME_MAX.as_secs_f64()
                 );
                 CallEnd::Failed(reply(protocol, |it| it.error(text.as_bytes())))
@@ -194,6 +203,7 @@ fn ended(error: TrialError, protocol: Protocol) -> CallEnd {
         TrialError::Elsewhere(key) => CallEnd::Elsewhere(key),
         TrialError::Locked(holder) => CallEnd::Locked(holder),
         TrialError::Unread(error) => CallEnd::Unread(error),
+        TrialError::TooLong => CallEnd::TooLong,
         TrialError::Restoring => CallEnd::Restoring,
         TrialError::TooLarge => CallEnd::Failed(reply(protocol, |it| {
             it.error(

@@ -13,7 +13,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{
-    AtomicBool, AtomicI8, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering,
+    AtomicBool, AtomicI8, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering,
 };
 use std::time::Instant;
 use tokio::sync::Notify;
@@ -38,7 +38,7 @@ pub struct Client {
     /// Time of the last activity, in milliseconds after `connected`.
     active_ms: AtomicU64,
     /// The [`CommandId`] of the last command; out of range before the first one.
-    last_command: AtomicU8,
+    last_command: AtomicU16,
     /// The number of its commands.
     commands: AtomicU64,
     protocol: AtomicU8,
@@ -108,7 +108,7 @@ impl Clients {
             local_address,
             connected: Instant::now(),
             active_ms: AtomicU64::new(0),
-            last_command: AtomicU8::new(u8::MAX),
+            last_command: AtomicU16::new(u16::MAX),
             commands: AtomicU64::new(0),
             protocol: AtomicU8::new(2),
             database: AtomicI8::new(0),

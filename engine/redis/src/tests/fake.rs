@@ -244,7 +244,13 @@ impl State {
         self.version += 1;
         self.map.insert(
             key,
-            Entry { value, version: self.version, expires_at_ms: None, left_ms: None },
+            Entry {
+                value,
+                version: self.version,
+                expires_at_ms: None,
+                left_ms: None,
+                kind: flotilla_shard::Kind::String,
+            },
         );
     }
 

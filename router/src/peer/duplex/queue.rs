@@ -182,7 +182,13 @@ mod tests {
 
     fn reply(bytes: usize) -> PeerMessage {
         let value = vec![7; bytes].into();
-        let entry = Entry { value, version: 1, expires_at_ms: None, left_ms: None };
+        let entry = Entry {
+            value,
+            version: 1,
+            expires_at_ms: None,
+            left_ms: None,
+            kind: flotilla_shard::Kind::String,
+        };
         PeerMessage::Reply { id: 1, result: Ok(Answer::Value(Some(entry))) }
     }
 

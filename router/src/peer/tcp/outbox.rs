@@ -350,7 +350,13 @@ mod tests {
         let outbox = Outbox::new(1 << 20, 64 << 10, None, PeerMetrics::new());
         let reply = |left_ms| {
             let (value, expires_at_ms) = ("v".into(), Some(7));
-            let entry = flotilla_shard::Entry { value, version: 1, expires_at_ms, left_ms };
+            let entry = flotilla_shard::Entry {
+                value,
+                version: 1,
+                expires_at_ms,
+                left_ms,
+                kind: flotilla_shard::Kind::String,
+            };
             PeerMessage::Reply { id: 1, result: Ok(Answer::Value(Some(entry))) }
         };
         assert_eq!(outbox.push(vec![reply(Some(5))]).dropped, 0);
@@ -370,8 +376,13 @@ mod tests {
         outbox.connect(Class::Data, FRAMES_NEWEST);
         let reply = |id, bytes| {
             let value = vec![7; bytes].into();
-            let entry =
-                flotilla_shard::Entry { value, version: 1, expires_at_ms: None, left_ms: None };
+            let entry = flotilla_shard::Entry {
+                value,
+                version: 1,
+                expires_at_ms: None,
+                left_ms: None,
+                kind: flotilla_shard::Kind::String,
+            };
             PeerMessage::Reply { id, result: Ok(Answer::Value(Some(entry))) }
         };
         for id in 0..4 {

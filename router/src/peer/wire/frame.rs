@@ -313,7 +313,13 @@ mod tests {
     #[test]
     fn a_message_of_pieces_is_copied_once() {
         let value = Bytes::from(vec![7; 1 << 20]);
-        let entry = Some(Entry { value, version: 1, expires_at_ms: None, left_ms: None });
+        let entry = Some(Entry {
+            value,
+            version: 1,
+            expires_at_ms: None,
+            left_ms: None,
+            kind: flotilla_shard::Kind::String,
+        });
         let reply = PeerMessage::Reply { id: 1, result: Ok(Answer::Value(entry)) };
         let mut encoded = BytesMut::new();
         reply.encode(&mut encoded);

@@ -209,7 +209,7 @@ impl Replica {
             }
             _ => Time::NEVER,
         };
-        clock.min(self.expiring.search_at.unwrap_or(Time::NEVER))
+        clock.min(self.expiring.search_at.unwrap_or(Time::NEVER)).min(self.sweep_tick())
     }
 
     fn tracks_offset(&self) -> bool {
@@ -219,12 +219,17 @@ impl Replica {
 
     /// True if a tick needs a turn because of the clock, or because the next search is due.
     pub(super) fn clock_needs_turn(&mut self, now: &Now) -> bool {
-        let searches = self.expiring.search_at.take_if(|at| *at <= now.time).is_some();
+        let searches = self.expiring.search_at.take_if(|at| *at <= now.time).is_some()
+            | self.sweeping.search_at.take_if(|at| *at <= now.time).is_some();
         searches || self.leads() && !self.expiring.knows_time() || self.must_log_offset(now)
     }
 
-    /// True if the search for expired rows should continue.
+    /// True if the search for expired rows, or that for dead pages, should continue.
     pub fn wants_to_reap(&self, now: &Now) -> bool {
+        self.wants_expired(now) || self.wants_to_sweep(now)
+    }
+
+    fn wants_expired(&self, now: &Now) -> bool {
         self.machine.may_hold_expired()
             && !self.expiring.is_searching
             && self.expiring.search_at.is_none_or(|at| now.time >= at)
@@ -235,7 +240,7 @@ impl Replica {
 
     /// Searches the next rows for expired ones.
     pub(super) fn reap(&mut self, now: &Now, effects: &mut Effects) {
-        if !self.wants_to_reap(now) {
+        if !self.wants_expired(now) {
             return;
         }
         self.expiring.is_searching = true;

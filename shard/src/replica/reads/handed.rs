@@ -1,9 +1,11 @@
 //! Reading rows for a handover, on a thread that may wait for the disk.
 
+use crate::collection::Head;
 use crate::command::{HandedPiece, Handover};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
-use flotilla_storage::store::{PageOptions, StoreError, View};
+use flotilla_storage::pages::{self, PageId};
+use flotilla_storage::store::{Page, PageOptions, Row, StoreError, View};
 
 /// The middle of a shard is one of at most so many keys, which lie about equally far apart.
 const SAMPLES_MAX: usize = 1024;
@@ -23,12 +25,66 @@ pub(super) fn read_piece(
 ) -> Result<HandedPiece, StoreError> {
     let (bytes_max, reverse) = (bytes_max as usize, handover.is_downward);
     let options = PageOptions { rows_max: PIECE_ROWS_MAX, bytes_max, reverse, keys_only: false };
-    let page = view.page(&piece.range, options)?;
-    let range = match &page.more {
+    let Page { rows: found, mut more } = view.page(&piece.range, options)?;
+    let (mut rows, mut bytes, mut is_full) = (Vec::with_capacity(found.len()), 0, false);
+    for (key, row) in found {
+        let room = bytes_max.saturating_sub(bytes);
+        let own = if is_full { None } else { all_pages(view, (&key, &row), room)? };
+        if own.is_none() && !rows.is_empty() {
+            let KeyRange { start, end } = piece.range.clone();
+            more = Some(match reverse {
+                true => KeyRange::new(start, Some(KeyRange::successor(&key))),
+                false => KeyRange::new(key, end),
+            });
+            break;
+        }
+        // A head without its pages travels alone.
+        is_full = own.is_none();
+        for (key, row) in [(key, row)].into_iter().chain(own.into_iter().flatten()) {
+            bytes += key.len() + row.value.len();
+            rows.push((key, row));
+        }
+    }
+    let range = match &more {
         Some(more) => piece.range.without(more).expect("the rest lies at one end"),
         None => piece.range.clone(),
     };
-    Ok(HandedPiece { range, rows: page.rows, ..piece.clone() })
+    Ok(HandedPiece { range, rows, ..piece.clone() })
+}
+
+/// The pages of a row, which most have none of; `None` if they have more than `bytes_max`.
+fn all_pages(
+    view: &View,
+    (key, row): (&Bytes, &Row),
+    bytes_max: usize,
+) -> Result<Option<Vec<(Bytes, Row)>>, StoreError> {
+    let Some(number) = pages::number_in(row) else { return Ok(Some(Vec::new())) };
+    if paged_bytes(row) > bytes_max as u64 {
+        return Ok(None);
+    }
+    let found = read_pages(view, &pages::name(key, number, pages::OWNER), bytes_max)?;
+    let next = found.last().and_then(|(name, _)| PageId::of(name)).map_or(0, |last| last.page + 1);
+    Ok(read_pages(view, &pages::name(key, number, next), 0)?.is_empty().then_some(found))
+}
+
+/// The pages of a collection by their names, from the one named `first` on: as many as fit, and at least one.
+pub(super) fn read_pages(
+    view: &View,
+    first: &[u8],
+    bytes_max: usize,
+) -> Result<Vec<(Bytes, Row)>, StoreError> {
+    let (key, Some(first)) = (pages::key_of(first), PageId::of(first)) else {
+        return Ok(Vec::new());
+    };
+    // Each name repeats the key.
+    let rows_max = PIECE_ROWS_MAX.min(bytes_max / key.len().max(1));
+    let options = PageOptions { rows_max, bytes_max, reverse: false, keys_only: false };
+    let named = |(id, row): (PageId, Row)| (pages::name(key, id.collection, id.page), row);
+    Ok(view.collection_pages((first, false), options)?.into_iter().map(named).collect())
+}
+
+fn paged_bytes(row: &Row) -> u64 {
+    pages::number_in(row).and_then(|_| Head::read(&row.value)).map_or(0, |head| head.paged_bytes())
 }
 
 /// The first key of the upper half of the bytes in `range`; `None` for fewer than two rows, or if it no longer `goes_on`.
@@ -46,7 +102,7 @@ pub(super) fn find_middle(
             if total >= samples.last().map_or(1, |(before, _)| before + gap) {
                 samples.push((total, Bytes::copy_from_slice(key)));
             }
-            total += (key.len() + row.value.len()) as u64 + ROW_BYTES;
+            total += (key.len() + row.value.len()) as u64 + ROW_BYTES + paged_bytes(row);
             if samples.len() == SAMPLES_MAX {
                 samples = samples.into_iter().step_by(2).collect();
                 gap = total / samples.len() as u64;

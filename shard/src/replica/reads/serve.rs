@@ -11,7 +11,7 @@ use crate::admission::responses::{LargeResponse, charge_response, is_large};
 use crate::command::{Entry, Guard, HandedPiece};
 use crate::machine::Machine;
 use crate::replica::expiry::read_clock::ReadClock;
-use crate::replica::reads::handed::{find_middle, read_piece};
+use crate::replica::reads::handed::{find_middle, read_pages, read_piece};
 use crate::replica::reads::queue::{AtLocks, ReadRequest};
 use crate::request::{
     Answer, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, Operation, Refusal, Reply,
@@ -229,7 +229,13 @@ fn versions(values: Vec<Option<Entry>>, watched_at: Option<Index>) -> Option<Vec
             Some(entry) => entry.version,
             None => Guard::absence(watched_at?),
         };
-        Some(Some(Entry { value: Bytes::new(), version, expires_at_ms: None, left_ms: None }))
+        Some(Some(Entry {
+            value: Bytes::new(),
+            version,
+            expires_at_ms: None,
+            left_ms: None,
+            kind: crate::Kind::String,
+        }))
     };
     values.into_iter().map(version).collect()
 }
@@ -333,6 +339,10 @@ impl ColdRead {
             (HandoverQuery::Piece { handover, bytes_max, .. }, Some(piece)) => {
                 let piece = read_piece(&self.view, handover, piece, *bytes_max)?;
                 HandoverAnswer::Piece(Some(Box::new(piece)))
+            }
+            (HandoverQuery::Pages { first, bytes_max, .. }, Some(piece)) => {
+                let rows = read_pages(&self.view, first, *bytes_max as usize)?;
+                HandoverAnswer::Piece(Some(Box::new(HandedPiece { rows, ..(**piece).clone() })))
             }
             _ => {
                 let goes_on = || !self.request.reply.is_abandoned();

@@ -13,4 +13,5 @@ pub mod quiescence;
 pub mod raising;
 pub mod row_checks;
 pub mod snapshots;
+pub mod sweeping;
 pub mod watchers;

@@ -30,7 +30,7 @@
 //! pass in the time. `docs/store-format.md` describes the bytes on disk.
 //!
 //! * `core`: what all shards have in common.
-//! * `shard`, `stack`, `view`, `cursor`, `row`: one shard for its writer and its readers.
+//! * `shard`, `stack`, `view`, `cursor`, `keys_cursor`, `row`: one shard for its writer and its readers.
 //! * `pinned_rows`: all rows of a shard at one version, for a backup.
 //! * `memtable`: rows in memory.
 //! * `file`: the redb file and its published snapshot.
@@ -62,6 +62,7 @@ mod core;
 mod cursor;
 mod error;
 mod file;
+mod keys_cursor;
 mod levels;
 mod maintenance;
 mod memtable;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cursor::Cursor;
 use super::error::StoreError;
 use super::file::read_snapshot::ReadSnapshot;
+use super::keys_cursor::KeysCursor;
 use super::memtable::PinnedMemtable;
 use super::row::{self, Lookup, Row};
 use super::stack::ShardShared;
@@ -99,7 +99,7 @@ impl PinnedRows {
             None => None,
         };
         let memtables = self.memtables.clone();
-        let mut cursor = Cursor::new(memtables, redb.as_ref(), range, false, false, usize::MAX);
+        let mut cursor = KeysCursor::new(memtables, redb.as_ref(), range, false, false, usize::MAX);
         let (mut out, mut stored, mut last) = (Vec::new(), Vec::new(), None);
         let mut older = RowsCheck::default();
         while let Some((key, found)) = cursor.next()? {
@@ -131,6 +131,7 @@ impl PinnedRows {
     ///
     /// As [`PinnedRows::chunk`].
     pub fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
+        let key = crate::pages::stored(key);
         for memtable in &self.memtables {
             match memtable.get(key) {
                 Lookup::Row(row) => return Ok(Some(row)),
@@ -162,7 +163,7 @@ impl PinnedRows {
             None => None,
         };
         let memtables = self.memtables.clone();
-        let mut cursor = Cursor::new(memtables, redb.as_ref(), range, false, true, rows_max);
+        let mut cursor = KeysCursor::new(memtables, redb.as_ref(), range, false, true, rows_max);
         let mut found = Vec::new();
         while found.len() < rows_max
             && let Some(row) = cursor.next()?

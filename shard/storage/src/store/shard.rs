@@ -28,6 +28,7 @@ use super::row::{Lookup, RowChange};
 use super::stack::{ShardShared, Stack};
 use super::view::View;
 use crate::GroupId;
+use crate::pages;
 use crate::range::KeyRange;
 
 /// The writer of one shard.
@@ -77,6 +78,7 @@ impl Shard {
 
     /// Looks up `key` in memory. Never reads the disk.
     pub fn lookup(&self, key: &[u8]) -> Lookup {
+        let key = pages::stored(key);
         let active = self.active.get(key);
         if active != Lookup::Below {
             return active;
@@ -89,7 +91,8 @@ impl Shard {
     /// Applies the changes of one command, in order and atomically for readers, and returns the
     /// version of the command, which is above those of all rows. A command without changes gets one too.
     ///
-    /// A command that only deletes the whole range of the shard is applied as [`Shard::clear`].
+    /// A command that only deletes the whole range of the shard is applied as [`Shard::clear`]. Other deletions of ranges
+    /// leave [pages](crate::pages) alone.
     ///
     /// # Panics
     ///
@@ -99,7 +102,7 @@ impl Shard {
     }
 
     /// As [`Shard::apply`], with a version above `floor`: keys come from a shard that has counted so far.
-    pub fn apply_above(&mut self, floor: u64, changes: Vec<RowChange>) -> u64 {
+    pub fn apply_above(&mut self, floor: u64, mut changes: Vec<RowChange>) -> u64 {
         if let [RowChange::DeleteRange(range)] = &changes[..]
             && range.covers(&self.shared.range)
             && floor <= self.version()
@@ -124,6 +127,7 @@ impl Shard {
             }
         }
         version += 1;
+        place_pages(&mut changes);
         self.active.apply(version, &changes);
         version
     }
@@ -289,5 +293,27 @@ impl Frozen {
     /// True if an import has replaced the rows that this memtable belongs to.
     pub(crate) fn is_stale(&self) -> bool {
         self.shared.store.redb().snapshot().generation(self.group()) != self.shared.generation
+    }
+}
+
+/// Gives pages their stored keys, and takes those out of ranges.
+fn place_pages(changes: &mut Vec<RowChange>) {
+    let mut at = 0;
+    while let Some(change) = changes.get_mut(at) {
+        at += 1;
+        match change {
+            RowChange::Put { key, .. }
+            | RowChange::Restore { key, .. }
+            | RowChange::Delete { key } => {
+                if pages::is_name(key) {
+                    *key = key.slice(key.len() - pages::SUFFIX_BYTES..);
+                }
+            }
+            RowChange::DeleteRange(range) => {
+                let Some(parts) = pages::around(range) else { continue };
+                at -= 1;
+                changes.splice(at..=at, parts.into_iter().flatten().map(RowChange::DeleteRange));
+            }
+        }
     }
 }

@@ -18,10 +18,13 @@ use bytes::Bytes;
 use super::cursor::Cursor;
 use super::error::StoreError;
 use super::file::read_snapshot::ReadSnapshot;
+use super::file::shard_rows::ShardRows;
+use super::keys_cursor::KeysCursor;
 use super::memtable::PinnedMemtable;
 use super::pinned_rows::PinnedRows;
 use super::row::{Lookup, Row};
 use super::stack::{ShardShared, Stack};
+use crate::pages::{self, PageId};
 use crate::range::KeyRange;
 
 /// A count checks whether it is still needed after this many rows: about every millisecond.
@@ -215,6 +218,7 @@ impl View {
         let mut rows = Vec::with_capacity(keys.len());
         let mut bytes = 0;
         for key in keys {
+            let key = pages::stored(key);
             let found = pinned.iter().map(|memtable| memtable.get(key));
             let row = self.first_found(found, redb_visible, key)?;
             let mut row = row.filter(|row| !row.is_expired(self.now_ms));
@@ -231,7 +235,7 @@ impl View {
     }
 
     fn stored(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
-        let (memtables, redb_visible) = self.stack.visible();
+        let (key, (memtables, redb_visible)) = (pages::stored(key), self.stack.visible());
         self.first_found(memtables.map(|memtable| memtable.get(key)), redb_visible, key)
     }
 
@@ -368,14 +372,51 @@ impl View {
         reverse: bool,
         keys_only: bool,
         rows_max: usize,
-    ) -> Result<Cursor, StoreError> {
-        // The active memtable comes first: its version is that of the page.
+    ) -> Result<KeysCursor, StoreError> {
+        let (pinned, redb) = self.sources()?;
+        Ok(KeysCursor::new(pinned, redb.as_ref(), range, reverse, keys_only, rows_max))
+    }
+
+    /// What a scan reads. The active memtable comes first: its version is that of the scan.
+    fn sources(&self) -> Result<(Vec<PinnedMemtable>, Option<Arc<ShardRows>>), StoreError> {
         let (pinned, redb_visible) = self.pinned();
         let redb = match redb_visible {
             true => self.snapshot.shard(self.shard.group, self.shard.store.metrics())?,
             false => None,
         };
-        Ok(Cursor::new(pinned, redb.as_ref(), range, reverse, keys_only, rows_max))
+        Ok((pinned, redb))
+    }
+
+    /// The [pages](crate::pages) of a collection from `first` on, and with `goes_on` those of the following ones: as many
+    /// as `options` allow, always forwards. None are left if none are returned.
+    ///
+    /// # Errors
+    ///
+    /// As [`View::page`].
+    pub fn collection_pages(
+        &self,
+        (first, goes_on): (PageId, bool),
+        options: PageOptions,
+    ) -> Result<Vec<(PageId, Row)>, StoreError> {
+        let PageOptions { rows_max, bytes_max, keys_only, .. } = options;
+        let walk = |view: &View| {
+            let ((pinned, redb), range) = (view.sources()?, pages::from(first, goes_on));
+            let mut cursor =
+                Cursor::new(pinned, redb.as_ref(), range, false, keys_only, rows_max.max(1));
+            let (mut found, mut bytes) = (Vec::new(), 0);
+            while let Some((key, row)) = cursor.next()? {
+                bytes += key.len() + row.value.len();
+                if bytes > bytes_max && !found.is_empty() {
+                    break;
+                }
+                found.extend(PageId::of(&key).map(|id| (id, row)));
+                if found.len() >= rows_max {
+                    break;
+                }
+            }
+            Ok(found)
+        };
+        self.retry_reopened(|view| view.verified(|| walk(view)))
     }
 }
 

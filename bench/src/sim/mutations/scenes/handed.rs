@@ -103,6 +103,7 @@ pub fn a_release_comes_again_after_its_key_has_moved() -> Result<(), Violation> 
         key: Bytes::from(key),
         value: Some(Bytes::from("1")),
         expiry: Expiry::Never,
+        kind: flotilla_shard::Kind::String,
     };
     let decision = Decision { version: DELETED_AT - 1, rows: vec![row("n"), row("x")] };
     taker.step("m", TransactionStep::Release { name: NAME, decision });

@@ -1,5 +1,6 @@
 //! `COMMAND`: the supported commands.
 
+use crate::acl::{MovableKeys, Touched};
 use crate::codec::{Arguments, Replies};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
 use crate::commands::command::{Command, CommandTable, NO_KEYS, Request, stateful};
@@ -181,28 +182,19 @@ fn get_keys(
     let Some(command) = commands.find(arguments.get(2)) else {
         return Err(CommandError::fixed("ERR Invalid command specified"));
     };
-    let (first, last, step) = match command.runs_script() && arguments.len() > 4 {
-        // Their number precedes the keys of a script.
-        true => match usize::try_from(integer(arguments, 4)?) {
-            Ok(count) if count > 0 && count <= arguments.len() - 5 => (3, 2 + count as i32, 1),
-            Ok(0) => {
-                replies.array(0);
-                return Ok(());
-            }
-            _ => return Err(CommandError::fixed("ERR Invalid arguments specified for command")),
-        },
-        false => command.keys,
-    };
-    if first == 0 {
+    let has_keys = command.keys.0 != 0 || command.movable_keys != MovableKeys::None;
+    if !has_keys || command.runs_script() && arguments.len() <= 4 {
         return Err(CommandError::fixed("ERR The command has no key arguments"));
     }
     if !command.accepts(arguments.len() - 2) {
         return Err(CommandError::fixed("ERR Invalid number of arguments specified for command"));
     }
-    let start = 2 + first as usize;
-    let end = if last < 0 { arguments.len() } else { 3 + last as usize };
-    let keys: Vec<&[u8]> =
-        arguments.iter_from(start).take(end - start).step_by(step.max(1) as usize).collect();
+    let touched = Touched::new(command.shape(), 2, arguments);
+    let keys: Vec<&[u8]> = touched.key_places().map(|at| touched.argument(at)).collect();
+    // Only a script may have none.
+    if keys.is_empty() && !(command.runs_script() && integer(arguments, 4)? == 0) {
+        return Err(CommandError::fixed("ERR Invalid arguments specified for command"));
+    }
     replies.array(keys.len());
     for key in keys {
         replies.bulk(key);

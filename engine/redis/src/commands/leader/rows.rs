@@ -1,0 +1,92 @@
+//! The rows that a command works on, and the limits of its time and of what it reads.
+
+use crate::error::CommandError;
+use bytes::Bytes;
+use flotilla_shard::collection::{self, Source};
+use flotilla_shard::machine::{Trial, TrialError};
+use std::cell::{Cell, RefCell};
+use std::time::Instant;
+
+/// The most bytes of pages that one command reads: it may keep all of them in memory.
+const READ_BYTES_MAX: usize = 256 << 20;
+
+/// The clock is read once in so many steps.
+const STEPS: u32 = 64;
+
+/// Why a command ends early.
+#[derive(Debug)]
+pub enum Stop {
+    /// This is its reply.
+    Error(CommandError),
+    /// Its call cannot go on here.
+    Trial(TrialError),
+}
+
+/// The end of a command.
+pub type Done = Result<(), Stop>;
+
+/// A collection that a command has opened.
+pub type Collection<'a> = collection::Collection<&'a Access<'a>>;
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Stop {
+        Stop::Error(error)
+    }
+}
+
+impl From<TrialError> for Stop {
+    fn from(error: TrialError) -> Stop {
+        Stop::Trial(error)
+    }
+}
+
+/// A trial that a command and its collections share.
+pub struct Access<'a> {
+    pub(super) trial: RefCell<&'a mut Trial>,
+    until: Instant,
+    steps: Cell<u32>,
+    read_bytes: Cell<usize>,
+}
+
+impl<'a> Access<'a> {
+    /// For one command, whose time ends at `until`.
+    pub fn new(trial: &'a mut Trial, until: Instant) -> Access<'a> {
+        Access { trial: RefCell::new(trial), until, steps: Cell::new(0), read_bytes: Cell::new(0) }
+    }
+
+    /// Counts a little work.
+    pub(super) fn step(&self) -> Done {
+        self.steps.set(self.steps.get().wrapping_add(1));
+        let is_over = self.steps.get().is_multiple_of(STEPS) && Instant::now() >= self.until;
+        if is_over { Err(TrialError::TooLong.into()) } else { Ok(()) }
+    }
+}
+
+impl Source for &Access<'_> {
+    type Error = Stop;
+
+    fn page(&self, name: &Bytes) -> Result<Option<Bytes>, Stop> {
+        self.step()?;
+        let page = self.trial.borrow().page(name)?;
+        // Pages that are read again, as by many lookups, take no more memory.
+        if page.as_ref().is_some_and(Bytes::is_unique) {
+            self.read_bytes.set(self.read_bytes.get() + page.as_ref().map_or(0, Bytes::len));
+        }
+        if self.read_bytes.get() > READ_BYTES_MAX {
+            return Err(CommandError::fixed(
+                "ERR the command reads more than 256 MiB and has written nothing: read the collection in parts",
+            )
+            .into());
+        }
+        Ok(page)
+    }
+
+    fn draw(&self, key: &[u8]) -> u128 {
+        self.trial.borrow().draw(key)
+    }
+
+    fn broken(&self, _: &[u8]) -> Stop {
+        let words = "a page of the collection is missing or invalid: restore the key from a backup, or delete it";
+        TrialError::Unread(words.to_owned()).into()
+    }
+}

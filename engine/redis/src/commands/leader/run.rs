@@ -1,0 +1,179 @@
+//! What a command can do while the leader executes it.
+
+use super::blocking::Blocking;
+use super::rows::{Access, Collection, Done, Stop};
+use crate::codec::{Arguments, Protocol, Replies, parse_integer};
+use crate::database::Scope;
+use crate::error::CommandError;
+use bytes::{Bytes, BytesMut};
+use flotilla_shard::{Condition, Expiry, Kind, Step, Write};
+
+/// The value of a key.
+pub enum Found<'a> {
+    Absent,
+    String(Bytes),
+    Collection(Collection<'a>),
+}
+
+/// A change of a key, as keyspace notifications name it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// The letter of `notify-keyspace-events` that selects it.
+    pub class: u8,
+    pub name: &'static str,
+    /// In its stored form.
+    pub key: Bytes,
+}
+
+/// What commands leave besides rows and replies.
+#[derive(Debug, Default)]
+pub struct Effects {
+    pub events: Vec<Event>,
+    /// Of the last command.
+    pub blocking: Option<Blocking>,
+}
+
+/// One execution of a command.
+pub struct Run<'a> {
+    pub arguments: &'a Arguments,
+    pub scope: Scope<'a>,
+    pub protocol: Protocol,
+    pub(crate) access: &'a Access<'a>,
+    pub(crate) out: &'a mut BytesMut,
+    pub(crate) effects: &'a mut Effects,
+    /// It may need more room on the disk.
+    pub(crate) stores: bool,
+    pub(crate) is_in_script: bool,
+}
+
+impl<'a> Run<'a> {
+    /// The stored form of the key that is the argument at `index`.
+    pub fn key(&self, index: usize) -> Result<Bytes, Stop> {
+        Ok(self.scope.key(self.arguments.share(index))?)
+    }
+
+    /// The argument at `index` as a number.
+    pub fn integer(&self, index: usize) -> Result<i64, Stop> {
+        Ok(parse_integer(self.arguments.get(index)).ok_or(CommandError::NOT_AN_INTEGER)?)
+    }
+
+    /// True if there is an argument at `index`, and it is `word` in any case.
+    pub fn is(&self, index: usize, word: &str) -> bool {
+        index < self.arguments.len()
+            && self.arguments.get(index).eq_ignore_ascii_case(word.as_bytes())
+    }
+
+    /// The value of `key`, whatever its type.
+    pub fn find(&self, key: &Bytes) -> Result<Found<'a>, Stop> {
+        self.access.step()?;
+        let value = self.access.trial.borrow().value(key)?;
+        Ok(match value {
+            None => Found::Absent,
+            Some((Kind::String, value)) => Found::String(value),
+            Some((kind, head)) => {
+                Found::Collection(Collection::open(self.access, key.clone(), kind, &head)?)
+            }
+        })
+    }
+
+    /// The collection at `key`; one without items if the key is absent.
+    pub fn open(&self, key: &Bytes, kind: Kind) -> Result<Collection<'a>, Stop> {
+        match self.find(key)? {
+            Found::Absent => Ok(Collection::new(self.access, key.clone(), kind)),
+            Found::Collection(found) if found.kind() == kind => Ok(found),
+            Found::Collection(_) | Found::String(_) => Err(CommandError::WRONG_TYPE.into()),
+        }
+    }
+
+    /// A collection without items. Saving it replaces any value of `key`, and its expiry.
+    pub fn create(&self, key: &Bytes, kind: Kind) -> Collection<'a> {
+        let mut created = Collection::new(self.access, key.clone(), kind);
+        created.touch();
+        created
+    }
+
+    /// Writes what has changed in a collection. The last item takes the key along.
+    pub fn save(&mut self, collection: Collection<'a>) -> Done {
+        let Some(saved) = collection.save() else { return Ok(()) };
+        let mut trial = self.access.trial.borrow_mut();
+        if saved.head.is_none() {
+            if trial.value(&saved.key)?.is_none() {
+                return Ok(());
+            }
+            self.effects.events.push(Event { class: b'g', name: "del", key: saved.key.clone() });
+        } else if !trial.has_collections() {
+            return Err(CommandError::fixed(
+                "ERR values other than strings wait until the upgrade is complete: `flotilla upgrade finish`",
+            )
+            .into());
+        }
+        Ok(trial.save(saved, self.stores)?)
+    }
+
+    /// The string at `key`.
+    pub fn string(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
+        match self.find(key)? {
+            Found::Absent => Ok(None),
+            Found::String(value) => Ok(Some(value)),
+            Found::Collection(_) => Err(CommandError::WRONG_TYPE.into()),
+        }
+    }
+
+    /// Replaces any value of `key` by a string.
+    pub fn put_string(&mut self, key: &Bytes, value: Bytes, expiry: Expiry) -> Done {
+        if value.len() > self.scope.options.value_bytes_max {
+            return Err(CommandError::VALUE_TOO_LARGE.into());
+        }
+        let (key, condition) = (key.clone(), Condition::Always);
+        self.write(Write::Put { key, value, condition, return_previous: false, expiry })
+    }
+
+    /// Removes `key`. True if it existed.
+    pub fn delete(&mut self, key: &Bytes) -> Result<bool, Stop> {
+        let existed = self.access.trial.borrow().value(key)?.is_some();
+        self.write(Write::Delete { keys: vec![key.clone()] })?;
+        Ok(existed)
+    }
+
+    fn write(&mut self, write: Write) -> Done {
+        self.access.trial.borrow_mut().execute(Step::Write(write))?;
+        Ok(())
+    }
+
+    /// Writes the reply.
+    pub fn replies(&mut self) -> Replies<'_> {
+        Replies::new(self.out, self.protocol)
+    }
+
+    /// For loops that may be long: fails when the time is over, or the reply is too large.
+    pub fn check(&self) -> Done {
+        let bytes_max = self.scope.options.reply_bytes_max;
+        if self.out.len() > bytes_max {
+            let text = format!(
+                "ERR the reply exceeds the limit of {bytes_max} bytes: ask for less at a time"
+            );
+            return Err(CommandError::request(text).into());
+        }
+        self.access.step()
+    }
+
+    /// The shard's clock, in milliseconds since the Unix epoch.
+    pub fn now_ms(&self) -> u64 {
+        self.access.trial.borrow().now_ms()
+    }
+
+    /// Reports a change of `key`, which counts once the command has taken effect.
+    pub fn notify(&mut self, class: u8, event: &'static str, key: &Bytes) {
+        self.effects.events.push(Event { class, name: event, key: key.clone() });
+    }
+
+    /// The command has found nothing. If it stands alone, its client waits instead of getting the reply.
+    pub fn block(&mut self, blocking: Blocking) {
+        self.effects.blocking = Some(blocking);
+    }
+
+    /// True if a script has sent the command.
+    pub fn is_in_script(&self) -> bool {
+        self.is_in_script
+    }
+}

@@ -1,0 +1,98 @@
+//! The bytes of a head, as `docs/collections.md` has them, and the kinds of values.
+
+use super::node::{Node, put_bytes, put_number, take_bytes, take_number};
+use crate::codec::DecodeError;
+use bytes::Bytes;
+use flotilla_storage::pages::{HAS_PAGES, OWNER, number_in_head};
+
+/// What the value of a key is. The number is that in the flags of its row.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Kind {
+    /// Bytes: no collection.
+    #[default]
+    String = 0,
+    /// Fields with values.
+    Hash = 1,
+    /// Members.
+    Set = 2,
+    /// Members in the order of their scores.
+    SortedSet = 3,
+    /// A sequence.
+    List = 4,
+    /// Entries in the order of their ids, and groups that consume them.
+    Stream = 5,
+}
+
+impl Kind {
+    const ALL: [Kind; 6] =
+        [Kind::String, Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
+
+    /// That of a row with these flags.
+    pub fn of(flags: u8) -> Kind {
+        Kind::decode(flags).unwrap_or_default()
+    }
+
+    pub(crate) fn decode(number: u8) -> Result<Kind, DecodeError> {
+        Kind::ALL.get(usize::from(number)).copied().ok_or(DecodeError("unknown kind of value"))
+    }
+
+    /// Its name in Redis.
+    pub fn name(self) -> &'static str {
+        ["string", "hash", "set", "zset", "list", "stream"][self as usize]
+    }
+
+    /// The encoding that was set for the collection with this `head`.
+    pub fn encoding_in(head: &[u8]) -> u8 {
+        head.first().map_or(0, |first| first & !HAS_PAGES)
+    }
+}
+
+/// The value of a collection's key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Head {
+    /// Below 128.
+    pub encoding: u8,
+    /// Drawn with the first page.
+    pub number: Option<u128>,
+    /// The highest number that a page has had.
+    pub last_page: u64,
+    pub meta: Bytes,
+    pub roots: Vec<Node>,
+}
+
+impl Head {
+    /// `None` unless the bytes are those of a head.
+    pub(crate) fn read(value: &Bytes) -> Option<Head> {
+        let (number, encoding) = (number_in_head(value), Kind::encoding_in(value));
+        let mut rest = value.get(if number.is_some() { 17 } else { 1 }..)?;
+        let last_page = if number.is_some() { take_number(&mut rest)? } else { OWNER };
+        let (meta, mut roots) = (value.slice_ref(take_bytes(&mut rest)?), Vec::new());
+        while !rest.is_empty() {
+            roots.push(Node::read(value.slice_ref(take_bytes(&mut rest)?))?);
+        }
+        Some(Head { encoding, number, last_page, meta, roots })
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let roots: usize = self.roots.iter().map(|root| root.bytes().len() + 2).sum();
+        let mut out = Vec::with_capacity(24 + self.meta.len() + roots);
+        out.push(self.encoding | if self.number.is_some() { HAS_PAGES } else { 0 });
+        if let Some(number) = self.number {
+            out.extend_from_slice(&number.to_be_bytes());
+            put_number(&mut out, self.last_page);
+        }
+        put_bytes(&mut out, &self.meta);
+        self.roots.iter().for_each(|root| put_bytes(&mut out, root.bytes()));
+        out.into()
+    }
+
+    /// The bytes of the items in pages.
+    pub(crate) fn paged_bytes(&self) -> u64 {
+        self.roots.iter().filter(|root| root.level() > 0).map(|root| root.link(0).bytes).sum()
+    }
+
+    /// The pages that the roots refer to.
+    pub(crate) fn children(&self) -> impl Iterator<Item = u64> {
+        self.roots.iter().flat_map(Node::children)
+    }
+}

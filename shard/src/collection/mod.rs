@@ -1,0 +1,33 @@
+//! Collections: values with many items, of which a command reads and writes only a few.
+//!
+//! A collection is the row of its key, the *head*, with the roots of up to eight counted B+ trees. What does not fit into
+//! a root lies in [pages](flotilla_storage::pages). A tree is sorted by its keys, or a sequence whose keys are empty.
+//! Inner nodes count the items below them, so an item is found by its rank as fast as by its key.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `head` | the bytes of a head, and the kinds of values |
+//! | `node` | the bytes of a node |
+//! | `tree` | a collection that is open: reading it |
+//! | `edit` | changing its trees |
+//! | `items` | reading many items |
+//!
+//! Invariants:
+//!
+//! * Pages are read one by one, never as a range: a queue that has lost its first million items does not scan them.
+//! * Every change writes the head, whose version therefore guards all pages.
+//!
+//! What is absent: what the items mean (the Redis protocol's), and where rows come from ([`Source`]).
+
+mod edit;
+mod head;
+mod items;
+mod node;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub(crate) use head::Head;
+pub use head::Kind;
+pub(crate) use node::Node;
+pub use tree::{Collection, Item, Saved, Source, Tree};

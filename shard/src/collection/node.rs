@@ -1,0 +1,194 @@
+//! The bytes of a node of a tree: its level, then slots with a key and a value each.
+//!
+//! The slots of a leaf, level 0, are the items. Those of an inner node are [`Link`]s, whose keys separate the children: each
+//! is above all keys before its child, and above none in it. The first one is empty. Nodes are changed by splicing their
+//! bytes, without taking them apart.
+
+use bytes::Bytes;
+use std::ops::Range;
+
+/// A longer node is split, unless it has too few slots.
+pub(super) const NODE_BYTES_MAX: usize = 1024;
+
+/// A node whose slots are whole.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Node(Bytes);
+
+/// One slot of a node.
+#[derive(Clone, Debug)]
+pub(super) struct Slot<'a> {
+    /// Its bytes in the node.
+    pub place: Range<usize>,
+    pub key: &'a [u8],
+    pub value: &'a [u8],
+}
+
+/// What an inner node knows of a child.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Link {
+    pub page: u64,
+    /// The items below it, and the bytes of their slots.
+    pub count: u64,
+    pub bytes: u64,
+}
+
+/// Appends seven bits at a time, the lowest first.
+pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+#[inline]
+pub(super) fn take_number(input: &mut &[u8]) -> Option<u64> {
+    let (mut number, mut shift) = (0, 0);
+    while shift < 64 {
+        let (byte, rest) = input.split_first()?;
+        *input = rest;
+        number |= u64::from(byte & 0x7f) << shift;
+        if *byte < 0x80 {
+            return Some(number);
+        }
+        shift += 7;
+    }
+    None
+}
+
+pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_number(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+#[inline]
+pub(super) fn take_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(take_number(input)?).ok()?;
+    let (bytes, rest) = input.split_at_checked(length)?;
+    *input = rest;
+    Some(bytes)
+}
+
+/// Appends a slot.
+pub(super) fn put_slot(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    put_bytes(out, key);
+    put_bytes(out, value);
+}
+
+impl Link {
+    /// Appends it as a slot.
+    pub(super) fn put(self, out: &mut Vec<u8>, key: &[u8]) {
+        put_bytes(out, key);
+        out.push(0);
+        let start = out.len();
+        [self.page, self.count, self.bytes].into_iter().for_each(|number| put_number(out, number));
+        out[start - 1] = (out.len() - start) as u8;
+    }
+}
+
+impl Slot<'_> {
+    /// Of an inner node.
+    #[inline]
+    pub(super) fn link(&self) -> Link {
+        let mut input = self.value;
+        let mut next = || take_number(&mut input).unwrap_or(0);
+        Link { page: next(), count: next(), bytes: next() }
+    }
+}
+
+impl Node {
+    pub(super) const EMPTY: Node = Node(Bytes::from_static(&[0]));
+
+    /// `None` unless the bytes are those of a node.
+    pub(crate) fn read(bytes: Bytes) -> Option<Node> {
+        let node = Node(bytes);
+        let end = node.slots().last().map_or(1, |slot| slot.place.end);
+        (end == node.0.len() && (node.level() == 0 || !node.is_empty())).then_some(node)
+    }
+
+    /// A node with these encoded slots. The first key of an inner one is dropped.
+    pub(super) fn of(level: u8, slots: &[&[u8]]) -> Node {
+        let mut bytes = Vec::with_capacity(1 + slots.iter().map(|it| it.len()).sum::<usize>());
+        bytes.push(level);
+        slots.iter().for_each(|part| bytes.extend_from_slice(part));
+        let mut rest = &bytes[1..];
+        if level > 0 && take_bytes(&mut rest).is_some_and(|key| !key.is_empty()) {
+            let end = bytes.len() - rest.len();
+            bytes.splice(1..end, [0]);
+        }
+        if bytes.len() == 1 { Node::EMPTY } else { Node(bytes.into()) }
+    }
+
+    pub(crate) fn bytes(&self) -> &Bytes {
+        &self.0
+    }
+
+    pub(super) fn level(&self) -> u8 {
+        self.0[0]
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.len() == 1
+    }
+
+    pub(super) fn slots(&self) -> impl Iterator<Item = Slot<'_>> {
+        let (length, mut rest) = (self.0.len(), self.0.get(1..).unwrap_or_default());
+        std::iter::from_fn(move || {
+            let start = length - rest.len();
+            let (key, value) = (take_bytes(&mut rest)?, take_bytes(&mut rest)?);
+            Some(Slot { place: start..length - rest.len(), key, value })
+        })
+    }
+
+    /// The pages of its children.
+    pub(crate) fn children(&self) -> impl Iterator<Item = u64> {
+        self.slots().take_while(|_| self.level() > 0).map(|slot| slot.link().page)
+    }
+
+    /// The node with `slots` instead of those at `place`.
+    pub(super) fn splice(&self, place: Range<usize>, slots: &[u8]) -> Node {
+        Node::of(self.level(), &[&self.0[1..place.start], slots, &self.0[place.end..]])
+    }
+
+    /// What its parent has to know if it lies in `page`.
+    pub(super) fn link(&self, page: u64) -> Link {
+        if self.level() == 0 {
+            return Link {
+                page,
+                count: self.slots().count() as u64,
+                bytes: self.0.len() as u64 - 1,
+            };
+        }
+        self.slots().map(|slot| slot.link()).fold(Link { page, ..Link::default() }, |sum, link| {
+            Link { page, count: sum.count + link.count, bytes: sum.bytes + link.bytes }
+        })
+    }
+
+    /// Two halves and the key that separates them; `None` if the node is short, or has too few slots. Inner nodes keep
+    /// two each, however long their keys are: else a tree would grow without end.
+    pub(super) fn halves(&self) -> Option<(Node, Bytes, Node)> {
+        if self.0.len() <= NODE_BYTES_MAX {
+            return None;
+        }
+        let slots: Vec<Slot<'_>> = self.slots().collect();
+        let least = if self.level() == 0 { 1 } else { 2 };
+        let places = least..(slots.len() + 1).saturating_sub(least);
+        let at = places.min_by_key(|at| slots[*at].place.start.abs_diff(self.0.len() / 2))?;
+        let (last, first) = (slots[at - 1].key, slots[at].key);
+        let common = last.iter().zip(first).take_while(|(one, other)| one == other).count();
+        let key = if self.level() == 0 { &first[..first.len().min(common + 1)] } else { first };
+        let (low, high) = self.0[1..].split_at(slots[at].place.start - 1);
+        let half = |slots| Node::of(self.level(), &[slots]);
+        Some((half(low), self.0.slice_ref(key), half(high)))
+    }
+
+    /// One node with the slots of this one and of the `next`, which `key` separates.
+    pub(super) fn join(&self, key: &[u8], next: &Node) -> Node {
+        if self.level() == 0 {
+            return Node::of(0, &[&self.0[1..], &next.0[1..]]);
+        }
+        let mut first_key = Vec::new();
+        put_bytes(&mut first_key, key);
+        Node::of(self.level(), &[&self.0[1..], &first_key, &next.0[2..]])
+    }
+}

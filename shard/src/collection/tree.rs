@@ -1,0 +1,243 @@
+//! A collection that is open: looking up its items, and what saving it writes.
+
+use super::head::{Head, Kind};
+use super::node::{Link, Node, Slot};
+use bytes::Bytes;
+use flotilla_storage::pages::{self, OWNER};
+use std::collections::BTreeMap;
+
+/// Where a collection finds its pages.
+pub trait Source {
+    /// Why a page cannot be read.
+    type Error;
+
+    /// The page with this name; `None` if there is no such row.
+    ///
+    /// # Errors
+    ///
+    /// The source's.
+    fn page(&self, name: &Bytes) -> Result<Option<Bytes>, Self::Error>;
+
+    /// A number that no collection of the shard has had.
+    fn draw(&self, key: &[u8]) -> u128;
+
+    /// The error for a head or a page that is missing or invalid.
+    fn broken(&self, key: &[u8]) -> Self::Error;
+}
+
+/// One of the trees of a collection, from 0 to 7.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tree(pub usize);
+
+/// An item of a tree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    /// Empty in a sequence.
+    pub key: Bytes,
+    /// Its value.
+    pub value: Bytes,
+}
+
+/// What saving a collection writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Saved {
+    /// Its key.
+    pub key: Bytes,
+    /// Its kind.
+    pub kind: Kind,
+    /// `None`: the key is removed with the last item.
+    pub head: Option<Bytes>,
+    /// The expiry of the key stays.
+    pub existed: bool,
+    /// By their names; `None`: removed.
+    pub pages: Vec<(Bytes, Option<Bytes>)>,
+}
+
+/// How an item is looked for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Place<'a> {
+    Key(&'a [u8]),
+    Rank(u64),
+}
+
+/// A collection with its changes, which count only once it is [saved](Collection::save).
+pub struct Collection<S> {
+    source: S,
+    key: Bytes,
+    kind: Kind,
+    pub(super) head: Head,
+    existed: bool,
+    pub(super) is_changed: bool,
+    /// `None`: removed.
+    pub(super) written: BTreeMap<u64, Option<Node>>,
+    had_pages: bool,
+}
+
+static EMPTY: Node = Node::EMPTY;
+
+impl<S: Source> Collection<S> {
+    /// One without items. Saving it replaces the value of `key`.
+    pub fn new(source: S, key: Bytes, kind: Kind) -> Collection<S> {
+        let (head, written) = (Head::default(), BTreeMap::new());
+        let (existed, is_changed, had_pages) = (false, false, false);
+        Collection { source, key, kind, head, existed, is_changed, written, had_pages }
+    }
+
+    /// The one whose key has the value `head`.
+    ///
+    /// # Errors
+    ///
+    /// [`Source::broken`].
+    pub fn open(
+        source: S,
+        key: Bytes,
+        kind: Kind,
+        head: &Bytes,
+    ) -> Result<Collection<S>, S::Error> {
+        let head = Head::read(head).ok_or_else(|| source.broken(&key))?;
+        let had_pages = head.number.is_some();
+        Ok(Collection { head, existed: true, had_pages, ..Collection::new(source, key, kind) })
+    }
+
+    /// It is saved even if nothing else changes.
+    pub fn touch(&mut self) {
+        self.is_changed = true;
+    }
+
+    /// True if it was stored when it was opened.
+    pub fn exists(&self) -> bool {
+        self.existed
+    }
+
+    /// Its kind.
+    pub fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    /// The number of items in a tree.
+    pub fn len(&self, tree: Tree) -> u64 {
+        self.root(tree).link(0).count
+    }
+
+    /// True if no tree has an item.
+    pub fn is_empty(&self) -> bool {
+        self.head.roots.iter().all(Node::is_empty)
+    }
+
+    /// The bytes that its kind keeps besides the trees.
+    pub fn meta(&self) -> &[u8] {
+        &self.head.meta
+    }
+
+    /// Replaces them. They are written with every change, so they should be few.
+    pub fn set_meta(&mut self, meta: Vec<u8>) {
+        self.is_changed |= self.head.meta != meta;
+        self.head.meta = meta.into();
+    }
+
+    /// How Redis would keep it: 0 while it is compact.
+    pub fn encoding(&self) -> u8 {
+        self.head.encoding
+    }
+
+    /// Replaces that, with a number below 128.
+    pub fn set_encoding(&mut self, encoding: u8) {
+        let encoding = encoding & !pages::HAS_PAGES;
+        self.is_changed |= std::mem::replace(&mut self.head.encoding, encoding) != encoding;
+    }
+
+    /// The value of `key`.
+    ///
+    /// # Errors
+    ///
+    /// Those of the source, here and wherever pages are read.
+    pub fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>, S::Error> {
+        let (leaf, _) = self.leaf(tree, Place::Key(key))?;
+        let slot = leaf.slots().find(|slot| slot.key == key);
+        Ok(slot.map(|slot| leaf.bytes().slice_ref(slot.value)))
+    }
+
+    /// The number of items with smaller keys.
+    pub fn rank(&self, tree: Tree, key: &[u8]) -> Result<u64, S::Error> {
+        let (leaf, before) = self.leaf(tree, Place::Key(key))?;
+        Ok(before + leaf.slots().take_while(|slot| slot.key < key).count() as u64)
+    }
+
+    /// The item with so many before it.
+    pub fn at(&self, tree: Tree, rank: u64) -> Result<Option<Item>, S::Error> {
+        self.items(tree, rank..rank.saturating_add(1), false).next().transpose()
+    }
+
+    /// What has to be written; `None` if nothing has changed. Only a stream stays without items.
+    pub fn save(self) -> Option<Saved> {
+        if !self.is_changed && self.written.is_empty() {
+            return None;
+        }
+        let stays = !self.is_empty() || self.kind == Kind::Stream;
+        let Collection { key, kind, head, existed, written, had_pages, .. } = self;
+        let mut changed = Vec::with_capacity(written.len());
+        if let Some(number) = head.number {
+            if stays != had_pages {
+                changed.push((pages::name(&key, number, OWNER), stays.then(|| key.clone())));
+            }
+            let row = |(page, node): (u64, Option<Node>)| {
+                (pages::name(&key, number, page), node.map(|node| node.bytes().clone()))
+            };
+            changed.extend(written.into_iter().map(row));
+        }
+        Some(Saved { key, kind, head: stays.then(|| head.encode()), existed, pages: changed })
+    }
+
+    pub(super) fn root(&self, tree: Tree) -> &Node {
+        self.head.roots.get(tree.0).unwrap_or(&EMPTY)
+    }
+
+    /// The leaf for `place`, and the number of items before it.
+    fn leaf(&self, tree: Tree, place: Place<'_>) -> Result<(Node, u64), S::Error> {
+        let (mut node, mut place, mut before) = (self.root(tree).clone(), place, 0);
+        while node.level() > 0 {
+            let (slot, skipped, within) = descend(&node, place);
+            (node, place, before) = (self.child(&node, slot.link())?, within, before + skipped);
+        }
+        Ok((node, before))
+    }
+
+    /// The child of `parent` that `link` refers to.
+    pub(super) fn child(&self, parent: &Node, link: Link) -> Result<Node, S::Error> {
+        let node = match (self.written.get(&link.page), self.head.number) {
+            (Some(written), _) => written.clone(),
+            (None, Some(number)) => {
+                self.source.page(&pages::name(&self.key, number, link.page))?.and_then(Node::read)
+            }
+            (None, None) => None,
+        };
+        let fits = |node: &Node| Some(node.level()) == parent.level().checked_sub(1);
+        node.filter(fits).ok_or_else(|| self.source.broken(&self.key))
+    }
+
+    /// The number of a page that has never been used.
+    pub(super) fn new_page(&mut self) -> u64 {
+        self.head.number.get_or_insert_with(|| self.source.draw(&self.key));
+        self.head.last_page += 1;
+        self.head.last_page
+    }
+}
+
+/// The slot of the child for `place`, the number of items before it, and the place within it. The rank behind all items
+/// belongs to the last child.
+pub(super) fn descend<'a, 'b>(inner: &'a Node, place: Place<'b>) -> (Slot<'a>, u64, Place<'b>) {
+    let mut slots = inner.slots();
+    let (mut found, mut before) = (slots.next().expect("an inner node has a child"), 0);
+    for slot in slots {
+        let through = before + found.link().count;
+        match place {
+            Place::Key(key) if key < slot.key => break,
+            Place::Rank(rank) if rank < through => break,
+            _ => (found, before) = (slot, through),
+        }
+    }
+    match place {
+        Place::Key(_) => (found, before, place),
+        Place::Rank(rank) => (found, before, Place::Rank(rank - before)),
+    }
+}

@@ -1,0 +1,99 @@
+//! What the writes that treat all values alike do with the pages of a collection: move them with their head, copy them,
+//! and remove those that have none.
+//!
+//! Deleting or overwriting a head needs nothing: the leader finds its pages later (`replica::sweep`).
+
+use super::Machine;
+use super::run::{Expires, Missing, Run};
+use crate::collection::{Head, Kind, Node};
+use crate::command::{Entry, WriteOutcome};
+use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
+use flotilla_storage::pages::{self, OWNER, PageId};
+use flotilla_storage::store::RowChange;
+
+/// The most bytes of pages, with their names, that one write copies. Part of the format.
+const COPIED_BYTES_MAX: u64 = 32 << 20;
+
+/// What became of the pages of a value that gets another key.
+pub(super) enum Carried {
+    /// They are there, if it has any. This is the value for that key.
+    Value(Bytes),
+    TooLarge,
+    /// A page is missing or damaged.
+    Broken,
+}
+
+impl Run<'_> {
+    /// Gives the pages of `source`, the value of `from`, to `to`. Unless it `copies`, and as far as both keys lie in one
+    /// shard, that takes one write.
+    pub(super) fn carry_pages(
+        &mut self,
+        (from, source): (&Bytes, &Entry),
+        to: &Bytes,
+        copies: bool,
+    ) -> Result<Carried, Missing> {
+        let number = pages::number_in_head(&source.value).filter(|_| source.kind != Kind::String);
+        let Some(number) = number else { return Ok(Carried::Value(source.value.clone())) };
+        if !copies && self.is_in_one_shard() {
+            if !planted(Mutation::RenameWithoutOwner) {
+                self.put(&pages::name(to, number, OWNER), to.clone(), Expires::Never);
+            }
+            return Ok(Carried::Value(source.value.clone()));
+        }
+        let Some(head) = Head::read(&source.value) else { return Ok(Carried::Broken) };
+        if head.paged_bytes() > COPIED_BYTES_MAX {
+            return Ok(Carried::TooLarge);
+        }
+        let Some(found) = self.read_pages(from, number, &head)? else { return Ok(Carried::Broken) };
+        let bytes =
+            found.iter().map(|(_, page)| (to.len() + pages::SUFFIX_BYTES + page.len()) as u64);
+        if bytes.sum::<u64>() > COPIED_BYTES_MAX {
+            return Ok(Carried::TooLarge);
+        }
+        let new = self.draw_number(to, number);
+        for (page, bytes) in [(OWNER, to.clone())].into_iter().chain(found) {
+            self.put(&pages::name(to, new, page), bytes, Expires::Never);
+        }
+        Ok(Carried::Value(pages::with_number(&source.value, new)))
+    }
+
+    /// All pages below `head`; `None` if one is missing or damaged. All that are not in memory are asked for at once, as
+    /// far as their parents are.
+    fn read_pages(
+        &self,
+        key: &Bytes,
+        number: u128,
+        head: &Head,
+    ) -> Result<Option<Vec<(u64, Bytes)>>, Missing> {
+        let (mut left, mut found, mut missing) =
+            (Vec::from_iter(head.children()), Vec::new(), Vec::new());
+        let mut is_whole = true;
+        while let Some(page) = left.pop() {
+            let name = pages::name(key, number, page);
+            match self
+                .present(&name)
+                .map(|row| row.filter(|it| !it.is_lost()).and_then(|it| Node::read(it.value)))
+            {
+                Ok(Some(node)) => {
+                    left.extend(node.children());
+                    found.push((page, node.bytes().clone()));
+                    self.note_page_read(name);
+                }
+                Ok(None) => is_whole = false,
+                Err(Missing(names)) if names.is_empty() => return Err(Missing(names)),
+                Err(Missing(names)) => missing.extend(names),
+            }
+        }
+        if missing.is_empty() { Ok(is_whole.then_some(found)) } else { Err(Missing(missing)) }
+    }
+}
+
+impl Machine {
+    /// Removes pages that the leader has found dead. Their numbers are never used again, so nothing is checked.
+    pub(super) fn sweep(&mut self, keys: &[Bytes]) -> WriteOutcome {
+        let stored = keys.iter().filter_map(|key| PageId::of(key));
+        self.shard.apply(stored.map(|id| RowChange::Delete { key: id.stored() }).collect());
+        WriteOutcome::Reaped { count: keys.len() as u64 }
+    }
+}

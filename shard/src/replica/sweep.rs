@@ -1,0 +1,146 @@
+//! The leader's search for dead pages: those of collections that were deleted or overwritten, or have expired.
+//!
+//! Each collection's first page has the key of its head. If that key has no head with the collection's number, all its
+//! pages are dead, and the leader proposes their removal.
+//!
+//! Invariants:
+//!
+//! * What is dead at one version stays so, whatever is applied later: numbers are never used twice. So no removal is late.
+//! * Pages count as living while their key is locked, since its transaction may write a head that has expired meanwhile;
+//!   and while a handover or a restore is under way, whose pages may come before their heads.
+//!
+//! What is absent: when a lane lets a replica search (as for expired rows).
+
+use super::Replica;
+use crate::command::{Claim, HandoverRole, Origin, Write};
+use crate::machine::Locks;
+use crate::replica::effects::{DeadPages, Effects, Event, Now, PageScan};
+use crate::replica::state::sweeping::Round;
+use flotilla_mutation::{Mutation, planted};
+use flotilla_raft::Time;
+use flotilla_storage::pages::{self, OWNER, PageId};
+use flotilla_storage::store::{PageOptions, StoreError, View};
+use std::time::Duration;
+
+/// The most collections that one search looks at, and the most pages that it finds.
+const COLLECTIONS_MAX: usize = 1024;
+const PAGES_MAX: usize = 8192;
+
+/// The pause after a round that has found dead pages, and after one that has not.
+const PAUSE: Duration = Duration::from_secs(1);
+const IDLE_PAUSE: Duration = Duration::from_secs(10);
+
+impl Replica {
+    /// True if the search should continue.
+    pub(super) fn wants_to_sweep(&self, now: &Now) -> bool {
+        let sweeping = &self.sweeping;
+        self.machine.may_have_pages()
+            && !sweeping.is_searching
+            && sweeping.search_at.is_none_or(|at| now.time >= at)
+            && (sweeping.round.is_some() || sweeping.searched != Some(self.version_and_time()))
+            && self.apply_queue.applied().index >= sweeping.removed_at
+            && (*self.handover_role() == HandoverRole::Idle || planted(Mutation::SweepInHandover))
+            && self.machine.restoring().is_none()
+            && self.leads_settled()
+            && !self.is_replacing_rows()
+    }
+
+    fn version_and_time(&self) -> (u64, u64) {
+        (self.version(), self.machine.stamp_ms())
+    }
+
+    /// When the pause after a round ends.
+    pub(super) fn sweep_tick(&self) -> Time {
+        self.sweeping.search_at.unwrap_or(Time::NEVER)
+    }
+
+    /// Searches the next collections.
+    pub(super) fn sweep(&mut self, now: &Now, effects: &mut Effects) {
+        if !self.wants_to_sweep(now) {
+            return;
+        }
+        let begun = self.version_and_time();
+        let first = self.sweeping.round.get_or_insert(Round { begun, ..Round::default() }).next;
+        self.sweeping.is_searching = true;
+        let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
+        let locks = self.machine.transactions().locks().clone();
+        effects.page_scans.push(PageScan { group: self.group, view, locks, first });
+    }
+
+    /// Handles the result of a search; `None`: it has failed.
+    pub(super) fn swept(&mut self, now: &Now, found: Option<DeadPages>) {
+        self.sweeping.is_searching = false;
+        let round = self.sweeping.round.take().filter(|_| self.leads_settled());
+        let (Some(mut round), Some(DeadPages { pages, has_met_pages, next })) = (round, found)
+        else {
+            self.sweeping.search_at = Some(now.time + IDLE_PAUSE);
+            return;
+        };
+        round.has_met_pages |= has_met_pages;
+        round.has_met_dead |= !pages.is_empty();
+        // If the proposal fails, a later search finds them again.
+        if !pages.is_empty()
+            && let Ok(position) =
+                self.propose_write(now, &Origin::default(), &mut Write::Sweep { pages })
+        {
+            self.sweeping.removed_at = position.index;
+        }
+        if let Some(next) = next {
+            self.sweeping.round = Some(Round { next, ..round });
+        } else if round.has_met_pages {
+            self.sweeping.searched = (!round.has_met_dead).then_some(round.begun);
+            self.sweeping.search_at =
+                Some(now.time + if round.has_met_dead { PAUSE } else { IDLE_PAUSE });
+        } else {
+            self.machine.had_no_pages_at(round.begun.0);
+        }
+    }
+}
+
+impl PageScan {
+    /// Searches. May read from the disk.
+    pub fn perform(self) -> Event {
+        let found = find_dead(&self.view, &self.locks, self.first).inspect_err(|error| {
+            tracing::warn!(group = self.group.0, %error, "cannot search for pages of deleted collections");
+        });
+        Event::Swept(found.ok().map(Box::new))
+    }
+}
+
+fn find_dead(view: &View, locks: &Locks, first: u128) -> Result<DeadPages, StoreError> {
+    let mut found = DeadPages { pages: Vec::new(), has_met_pages: false, next: Some(first) };
+    let options = |rows_max, keys_only| PageOptions {
+        rows_max,
+        bytes_max: usize::MAX,
+        reverse: false,
+        keys_only,
+    };
+    for _ in 0..COLLECTIONS_MAX {
+        let Some(collection) = found.next.take() else { break };
+        let next =
+            view.collection_pages((PageId { collection, page: OWNER }, true), options(1, false))?;
+        let Some((id, owner)) = next.into_iter().next() else { break };
+        (found.has_met_pages, found.next) = (true, id.collection.checked_add(1));
+        // Without its first page nothing can be proved.
+        if id.page != OWNER
+            || locks.holder(Claim::Key(&owner.value), |_| true).is_some()
+            || view.get(&owner.value)?.and_then(|head| pages::number_in(&head))
+                == Some(id.collection)
+        {
+            continue;
+        }
+        let room = PAGES_MAX - found.pages.len();
+        let dead =
+            view.collection_pages((PageId { page: OWNER + 1, ..id }, false), options(room, true))?;
+        found.pages.extend(dead.iter().map(|(id, _)| id.stored()));
+        if dead.len() == room {
+            found.next = Some(id.collection);
+            break;
+        }
+        found.pages.push(id.stored());
+        if found.pages.len() == PAGES_MAX {
+            break;
+        }
+    }
+    Ok(found)
+}

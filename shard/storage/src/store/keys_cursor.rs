@@ -1,0 +1,59 @@
+//! A scan of the keys of clients: it passes over the stored [pages](crate::pages) without reading them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::cursor::Cursor;
+use super::error::StoreError;
+use super::file::shard_rows::ShardRows;
+use super::memtable::PinnedMemtable;
+use super::row::Row;
+use crate::pages;
+use crate::range::KeyRange;
+
+/// As [`Cursor`], without pages.
+pub(crate) struct KeysCursor {
+    current: Option<Cursor>,
+    /// Begins the scan on the other side of the pages. Most scans end before.
+    beyond: Option<Box<dyn FnOnce() -> Cursor>>,
+}
+
+impl KeysCursor {
+    /// See [`Cursor::new`].
+    pub(crate) fn new(
+        pinned: Vec<PinnedMemtable>,
+        redb: Option<&Arc<ShardRows>>,
+        range: KeyRange,
+        reverse: bool,
+        keys_only: bool,
+        rows_max: usize,
+    ) -> KeysCursor {
+        let [first, second] = match pages::around(&range) {
+            None => [Some(range), None],
+            Some([below, above]) if reverse => [above, below],
+            Some(parts) => parts,
+        };
+        let beyond = second.map(|range| {
+            let (pinned, redb) = (pinned.clone(), redb.cloned());
+            let begin =
+                move || Cursor::new(pinned, redb.as_ref(), range, reverse, keys_only, rows_max);
+            Box::new(begin) as Box<dyn FnOnce() -> Cursor>
+        });
+        let current = first.map(|it| Cursor::new(pinned, redb, it, reverse, keys_only, rows_max));
+        KeysCursor { current, beyond }
+    }
+
+    /// The next row.
+    pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Row)>, StoreError> {
+        loop {
+            if let Some(cursor) = &mut self.current
+                && let Some(row) = cursor.next()?
+            {
+                return Ok(Some(row));
+            }
+            let Some(begin) = self.beyond.take() else { return Ok(None) };
+            self.current = Some(begin());
+        }
+    }
+}

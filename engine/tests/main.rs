@@ -34,6 +34,7 @@ mod recover;
 mod released;
 mod resp;
 mod resp_cluster;
+mod resp_collections;
 mod resp_databases;
 mod resp_edges;
 mod resp_nodes;

@@ -76,6 +76,8 @@ pub struct ShardMetrics {
     pub snapshots_installed: IntCounter,
     /// Rows that were found to have expired, and are removed.
     pub expired_keys: IntCounter,
+    /// Pages of collections that were found dead, and are removed.
+    pub swept_pages: IntCounter,
     /// Bytes of log that all replicas of the node keep in the journal.
     pub log_bytes: IntGauge,
     /// Shards whose writes wait for the store now.
@@ -204,6 +206,10 @@ impl ShardMetrics {
                 "flotilla_shard_expired_keys_total",
                 "Expired keys that leaders on this node have found and removed.",
             ),
+            swept_pages: counter(
+                "flotilla_shard_swept_pages_total",
+                "Pages of deleted collections that leaders on this node have found and removed.",
+            ),
             log_bytes: IntGauge::new(
                 "flotilla_shard_log_bytes",
                 "Bytes of log that the replicas of this node keep in the journal.",
@@ -238,6 +244,7 @@ impl ShardMetrics {
         registry.register(Box::new(self.rows_lost.clone()))?;
         registry.register(Box::new(self.snapshots_installed.clone()))?;
         registry.register(Box::new(self.expired_keys.clone()))?;
+        registry.register(Box::new(self.swept_pages.clone()))?;
         registry.register(Box::new(self.log_bytes.clone()))?;
         registry.register(Box::new(self.writes_stalled.clone()))?;
         registry.register(Box::new(self.writes_stalled_seconds.clone()))?;

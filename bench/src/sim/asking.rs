@@ -177,6 +177,8 @@ impl World {
         let returned = self.history_clock.stamp(now);
         if let (Some(counter), Outcome::Done(Answer::Written(WriteOutcome::Number(sum)))) =
             (&call.counter, outcome)
+            // Lists are not looked for in backups.
+            && self.keys.all().0.contains(counter)
         {
             let sum = u64::try_from(*sum).unwrap_or(u64::MAX);
             self.scene.judges.increment_lasted(counter, sum, call.called, returned);

@@ -24,11 +24,15 @@ use crate::judge::history::{Line, text};
 
 use super::bank::{Bank, Business};
 use super::clock::{Nanos, nanos};
+use super::lists::{self, Moves};
 use super::options::Options;
 use super::random::Random;
 
 /// The shortest time to live of a key.
 const TTL_MIN: Duration = Duration::from_millis(50);
+
+/// The number of counters that are lists.
+const LISTS: u64 = 4;
 
 /// Clients whose futures were woken, in the order of the wake-ups.
 #[derive(Clone, Debug, Default)]
@@ -225,6 +229,11 @@ impl Client {
                 (Operation::Write(Write::Delete { keys: vec![key] }), vec![line])
             }
             55..65 => self.swap(keys, number, options),
+            65..72 if keys.keep_time => {
+                let (call, line) = self.append(keys, number % LISTS);
+                counter = Some(call.keys[0].clone());
+                (Operation::Write(Write::Call(Box::new(call))), vec![line])
+            }
             65..90 => {
                 let key = keys.key("n", number);
                 counter = Some(key.clone());
@@ -257,6 +266,15 @@ impl Client {
         };
         let origin = if operation.is_write() { self.name(wall_ms) } else { None };
         Call { origin, counter, ..Call::new(operation, lines, request) }
+    }
+
+    /// An increment of a counter that is a list. Every other one moves between two shards.
+    fn append(&mut self, keys: &Keys, number: u64) -> (Program, Line) {
+        let places = [keys.key("l", number), keys.key(&format!("m{number}-"), number + number % 2)];
+        let line = Line { v: Some(Value::from(1)), ..line("incr", &places[0], self.number) };
+        let moves =
+            self.random.pick(&[Moves::Not, Moves::Not, Moves::ByRenaming, Moves::ByCopying]);
+        (lists::call(places, moves), line)
     }
 
     /// A read of `key` after the load; for an account, of all accounts.

@@ -14,6 +14,7 @@ use flotilla_shard::{Call, ColdRead, Step, StepOutcome, Write, WriteOutcome};
 use flotilla_storage::journal::JournalReader;
 
 use super::bank::number;
+use super::lists;
 use super::mailbox::Mailbox;
 
 /// The most rows that one search for expired rows reads.
@@ -71,7 +72,8 @@ impl Job {
     }
 }
 
-/// The program of the clients. Its body is a list of `key=summand`, its reply that of the sums. 0 only reads.
+/// The program of the clients. Its body is a list of `key=summand`, its reply that of the sums. 0 only reads. Or it is one of
+/// [`lists`].
 pub struct Additions;
 
 impl RunCalls for Additions {
@@ -84,28 +86,36 @@ impl RunCalls for Additions {
     }
 
     fn run(&self, call: &Call, trial: &mut Trial, _: Option<Instant>) -> CallEnd {
-        let mut sums = Vec::new();
-        for addition in String::from_utf8_lossy(&call.body).split(' ') {
-            let (key, delta) = addition.split_once('=').expect("clients write it so");
-            let (key, delta) = (key.to_owned().into(), number(delta.as_bytes()));
-            let step =
-                if delta == 0 { Step::Get { key } } else { Step::Write(Write::Add { key, delta }) };
-            let sum = match trial.execute(step) {
-                Ok(StepOutcome::Written(WriteOutcome::Number(sum))) => sum,
-                Ok(StepOutcome::Value(entry)) => entry.map_or(0, |entry| number(&entry.value)),
-                Ok(other) => unreachable!("{other:?} is no sum"),
-                Err(TrialError::Unread(error)) => return CallEnd::Unread(error),
-                Err(TrialError::Elsewhere(key)) => return CallEnd::Elsewhere(key),
-                Err(TrialError::Locked(holder)) => return CallEnd::Locked(holder),
-                Err(TrialError::Restoring) => return CallEnd::Restoring,
-                Err(TrialError::TooLarge | TrialError::TooLong) => {
-                    unreachable!("a counter is short")
-                }
-            };
-            sums.push(sum.to_string());
+        let reply = match lists::is_call(call) {
+            true => lists::run(call, trial).map(|count| count.to_string()),
+            false => add(call, trial),
+        };
+        match reply {
+            Ok(reply) => CallEnd::Done(reply.into()),
+            Err(TrialError::Unread(error)) => CallEnd::Unread(error),
+            Err(TrialError::Elsewhere(key)) => CallEnd::Elsewhere(key),
+            Err(TrialError::Locked(holder)) => CallEnd::Locked(holder),
+            Err(TrialError::Restoring) => CallEnd::Restoring,
+            Err(TrialError::TooLarge | TrialError::TooLong) => unreachable!("a counter is short"),
         }
-        CallEnd::Done(sums.join(" ").into())
     }
+}
+
+fn add(call: &Call, trial: &mut Trial) -> Result<String, TrialError> {
+    let mut sums = Vec::new();
+    for addition in String::from_utf8_lossy(&call.body).split(' ') {
+        let (key, delta) = addition.split_once('=').expect("clients write it so");
+        let (key, delta) = (key.to_owned().into(), number(delta.as_bytes()));
+        let step =
+            if delta == 0 { Step::Get { key } } else { Step::Write(Write::Add { key, delta }) };
+        let sum = match trial.execute(step)? {
+            StepOutcome::Written(WriteOutcome::Number(sum)) => sum,
+            StepOutcome::Value(entry) => entry.map_or(0, |entry| number(&entry.value)),
+            other => unreachable!("{other:?} is no sum"),
+        };
+        sums.push(sum.to_string());
+    }
+    Ok(sums.join(" "))
 }
 
 /// Calls take no time here: limits depend on the machine.

@@ -38,6 +38,7 @@ pub mod judges;
 mod lane;
 mod lifecycle;
 mod lifecycle_steps;
+mod lists;
 mod mailbox;
 mod mutations;
 mod network;

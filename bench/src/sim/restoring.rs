@@ -65,7 +65,9 @@ impl World {
         let mut lasting = Vec::new();
         for (at, (key, stored)) in rows.iter().enumerate() {
             let row = row_of(key, stored).expect("the rows are whole");
-            if row.expires_at_ms.is_none() {
+            // Scans, by which the rows are judged, show no pages.
+            let is_string = row.flags == 0 && !flotilla_shard::pages::is_name(key);
+            if row.expires_at_ms.is_none() && is_string {
                 let key = [format!("x{}", at % 10).as_bytes(), key].concat();
                 lasting.push((Bytes::from(key), row));
             }

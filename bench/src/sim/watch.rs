@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_shard::command::MembersChange;
+use flotilla_shard::pages::{self, PageId};
 use flotilla_shard::raft::{HardState, Position};
 use flotilla_shard::{
     Descriptor, Epoch, GroupId, META_GROUP, Members, Replica, ReplicaDescriptor, ReplicaStart,
@@ -259,6 +260,11 @@ pub fn checksum(replica: &Replica) -> Option<u64> {
             sum = hash(sum, &key);
             sum = hash(sum, &row.value);
             sum = hash(sum, &row.version.to_le_bytes());
+            let Some(collection) = pages::number_in(&row) else { continue };
+            let first = PageId { collection, page: pages::OWNER };
+            for (id, page) in view.collection_pages((first, false), options).ok()? {
+                sum = hash(hash(sum, &id.page.to_le_bytes()), &page.value);
+            }
         }
         match page.more {
             Some(more) => range = more,

@@ -49,6 +49,9 @@ impl World {
                 for change in changes {
                     self.scene.count("changes that were watched");
                     let Happened::Put(key, entry) = change else { continue };
+                    if entry.kind != flotilla_shard::Kind::String {
+                        continue;
+                    }
                     let value = String::from_utf8_lossy(&entry.value).parse().unwrap_or(0);
                     self.scene.judges.counter_watched(&key, value);
                 }

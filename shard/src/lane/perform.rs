@@ -13,7 +13,7 @@ use crate::diagnosis::Diagnosis;
 use crate::lane::{Inbox, LaneEvent, Wiring};
 use crate::outbox::{OutboundMessage, Outbox};
 use crate::replica::effects::{
-    Effects, Event, ExpiredScan, Happening, LogRead, Observed, RowRead, SnapshotOrder,
+    Effects, Event, ExpiredScan, Happening, LogRead, Observed, PageScan, RowRead, SnapshotOrder,
 };
 use crate::replica::reads::{ColdRead, ColdReadOutcome};
 use crate::request::{Operation, Refusal};
@@ -57,10 +57,7 @@ pub(crate) fn perform(
     read_cold(inbox, wiring, cold_reads);
     calls.into_iter().for_each(|batch| run_calls(inbox, wiring, batch));
     expired_scans.into_iter().for_each(|scan| search_expired(inbox, wiring, scan));
-    for scan in page_scans {
-        let inbox = inbox.clone();
-        wiring.pool.spawn(move || inbox.put(LaneEvent::Replica(scan.group, scan.perform())));
-    }
+    page_scans.into_iter().for_each(|scan| search_pages(inbox, wiring, scan));
     if !frozen.is_empty() {
         wiring.checkpoints.submit(lane, frozen);
     }
@@ -127,6 +124,18 @@ fn search_expired(inbox: &Arc<Inbox>, wiring: &Wiring, scan: ExpiredScan) {
         let (group, event) = (scan.group, scan.perform(SCANNED_ROWS_MAX));
         if let Event::Expired { keys, .. } = &event {
             counter.inc_by(keys.len() as u64);
+        }
+        inbox.put(LaneEvent::Replica(group, event));
+    });
+}
+
+/// Searches some collections for dead pages.
+fn search_pages(inbox: &Arc<Inbox>, wiring: &Wiring, scan: PageScan) {
+    let (inbox, counter) = (inbox.clone(), wiring.metrics.swept_pages.clone());
+    wiring.pool.spawn(move || {
+        let (group, event) = (scan.group, scan.perform());
+        if let Event::Swept(Some(dead)) = &event {
+            counter.inc_by(dead.pages.len() as u64);
         }
         inbox.put(LaneEvent::Replica(group, event));
     });

@@ -11,17 +11,17 @@ use flotilla_shard::*;
 
 const OUT_OF_RANGE: WriteOutcome = WriteOutcome::Failed(CommandFailure::OutOfRange);
 
-fn range(start: &str, end: &str) -> KeyRange {
+pub(super) fn range(start: &str, end: &str) -> KeyRange {
     KeyRange::new(bytes(start), (!end.is_empty()).then(|| bytes(end)))
 }
 
-fn shard(group: u64, range: KeyRange) -> Fixture {
+pub(super) fn shard(group: u64, range: KeyRange) -> Fixture {
     let mut shard = Fixture::of_group(GroupId(group), range);
     shard.log(Change::RaiseFormat { format: FORMAT_NEWEST });
     shard
 }
 
-fn apply(shard: &mut Fixture, step: HandoverStep) -> HandoverOutcome {
+pub(super) fn apply(shard: &mut Fixture, step: HandoverStep) -> HandoverOutcome {
     match shard.write(Write::Handover(Box::new(step))) {
         WriteOutcome::Handover(outcome) => outcome,
         other => panic!("a step ended in {other:?}"),
@@ -33,14 +33,14 @@ fn add(key: &str) -> Write {
 }
 
 /// Shard 1 has all keys, and shard 2 expects those from `m` on.
-struct Pair {
-    giver: Fixture,
-    taker: Fixture,
-    handover: Handover,
+pub(super) struct Pair {
+    pub giver: Fixture,
+    pub taker: Fixture,
+    pub handover: Handover,
 }
 
 impl Pair {
-    fn new() -> Pair {
+    pub(super) fn new() -> Pair {
         let (giver, mut taker) = (shard(1, KeyRange::whole()), shard(2, KeyRange::empty()));
         let (from, keys) = (giver.machine.descriptor().clone(), range("m", ""));
         let handover = Handover { giver: from, taker: GroupId(2), range: keys, is_downward: true };
@@ -48,11 +48,11 @@ impl Pair {
         Pair { giver, taker, handover }
     }
 
-    fn give(&mut self, from: &str) -> HandoverOutcome {
+    pub(super) fn give(&mut self, from: &str) -> HandoverOutcome {
         apply(&mut self.giver, HandoverStep::Give(self.handover.clone(), range(from, "")))
     }
 
-    fn piece(&self, range: KeyRange) -> HandoverStep {
+    pub(super) fn piece(&self, range: KeyRange) -> HandoverStep {
         let machine = &self.giver.machine;
         let mut sessions = BytesMut::new();
         machine.meta().sessions.encode(&mut Writer::new(&mut sessions));
@@ -69,7 +69,7 @@ impl Pair {
         HandoverStep::Take(self.handover.clone(), piece)
     }
 
-    fn take(&mut self, range: KeyRange) -> HandoverOutcome {
+    pub(super) fn take(&mut self, range: KeyRange) -> HandoverOutcome {
         let step = self.piece(range);
         apply(&mut self.taker, step)
     }
@@ -78,7 +78,7 @@ impl Pair {
         assert_eq!((self.give("m"), self.take(range("m", ""))), (Done, Done));
     }
 
-    fn finish(&mut self) {
+    pub(super) fn finish(&mut self) {
         for shard in [&mut self.giver, &mut self.taker] {
             assert_eq!(apply(shard, HandoverStep::Finish(self.handover.clone())), Done);
         }

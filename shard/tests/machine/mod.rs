@@ -1,6 +1,7 @@
 //! The state machine over a real shard: effects of commands, retries, and time.
 
 mod atomic;
+mod collections;
 mod expiry;
 mod format;
 mod handovers;

@@ -60,9 +60,19 @@ impl Fixture {
             fetched.insert(key.clone(), view.get(key).expect("a healthy store"));
         });
         assert_eq!(self.machine.meta(), before, "a command that waits has changed nothing");
-        match self.machine.apply(command, &fetched) {
-            Applied::Missing(keys) => panic!("{keys:?} were fetched"),
-            applied => applied,
+        loop {
+            let keys = match self.machine.apply(command, &fetched) {
+                Applied::Missing(keys) => keys,
+                applied => return applied,
+            };
+            assert!(keys.iter().all(|key| pages::is_name(key)), "{keys:?} were fetched");
+            // As in a replica, only the pages that are asked for stay.
+            let before = fetched.len();
+            fetched.retain(|key, _| !pages::is_name(key));
+            fetched.extend(
+                keys.into_iter().map(|key| (key.clone(), view.get(&key).expect("a healthy store"))),
+            );
+            assert!(fetched.len() > before, "each attempt gets further");
         }
     }
 

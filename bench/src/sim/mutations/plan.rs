@@ -122,6 +122,10 @@ fn of_requests(mutation: Mutation) -> Plan {
         Mutation::DecideWithoutAnchor => scene(handed::a_former_owner_is_asked_about_a_transaction),
         Mutation::GiveLockedKeys
         | Mutation::TakePieceAgain
+        | Mutation::TakePagesLate
+        | Mutation::TakeWithOldNumbers
+        | Mutation::SweepInHandover
+        | Mutation::RenameWithoutOwner
         | Mutation::TakeWithoutSessions
         | Mutation::ReadGivenKeys
         | Mutation::KeepGrant

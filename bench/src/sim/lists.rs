@@ -1,0 +1,113 @@
+//! A program of the simulated clients over collections: a counter that is a list of its latest values.
+//!
+//! The list lies at one of two keys, in one shard or two. A call may first rename it to the other key, or copy it there.
+//! Then it reads all items, adds the next number, and drops the oldest. The judges of counters do the rest: a list with a
+//! page that is missing or outdated gives [`BROKEN`], which no counter may have.
+
+use bytes::Bytes;
+use flotilla_shard::collection::{Collection, Source, Tree};
+use flotilla_shard::machine::{Trial, TrialError};
+use flotilla_shard::{Call, Kind, Step, Write};
+
+/// The reply for a list that is not as it was written.
+const BROKEN: i64 = -1;
+
+const ITEMS: Tree = Tree(0);
+const ITEMS_MAX: u64 = 12;
+
+/// What a call does first.
+#[derive(Clone, Copy)]
+pub enum Moves {
+    Not,
+    ByRenaming,
+    ByCopying,
+}
+
+/// The call for the list at one of `keys`.
+pub fn call(keys: [Bytes; 2], moves: Moves) -> Call {
+    Call { keys: keys.into(), guards: Vec::new(), body: vec![moves as u8].into() }
+}
+
+/// True for what [`call`] returns.
+pub fn is_call(call: &Call) -> bool {
+    call.body.len() == 1
+}
+
+/// Runs such a call, and returns the new count.
+///
+/// # Errors
+///
+/// Those of the trial.
+pub fn run(call: &Call, trial: &mut Trial) -> Result<i64, TrialError> {
+    if !trial.has_collections() {
+        return Err(TrialError::Unread("the shard has not risen".to_owned()));
+    }
+    let (mut key, mut other) = (call.keys[0].clone(), call.keys[1].clone());
+    match (trial.value(&key)?, trial.value(&other)?) {
+        (Some(_), Some(_)) => return Ok(BROKEN),
+        (None, Some(_)) => std::mem::swap(&mut key, &mut other),
+        _ => {}
+    }
+    if call.body[0] != Moves::Not as u8 {
+        let (from, to) = (key.clone(), other.clone());
+        trial.execute(Step::Write(match call.body[0] == Moves::ByCopying as u8 {
+            true => Write::Copy { from, to, replace: false },
+            false => Write::Rename { from, to, only_if_absent: false },
+        }))?;
+        let had_list = trial.value(&key)?.is_some();
+        if had_list && trial.value(&other)?.is_none() {
+            return Ok(BROKEN);
+        }
+        trial.execute(Step::Write(Write::Delete { keys: vec![key] }))?;
+        key = other;
+    }
+    match append(trial, key) {
+        Ok((count, list)) => {
+            let saved = list.save().expect("an item was added");
+            trial.save(saved, true).map(|()| count as i64)
+        }
+        Err(None) => Ok(BROKEN),
+        Err(Some(error)) => Err(error),
+    }
+}
+
+fn append(trial: &Trial, key: Bytes) -> Result<(u64, Collection<Pages<'_>>), Option<TrialError>> {
+    let mut list = match trial.value(&key)? {
+        Some((kind, head)) => Collection::open(Pages(trial), key, kind, &head)?,
+        None => Collection::new(Pages(trial), key, Kind::List),
+    };
+    let count = list.meta().first_chunk().copied().map_or(0, u64::from_le_bytes);
+    let items: Vec<_> = list.items(ITEMS, 0..u64::MAX, false).collect::<Result<_, _>>()?;
+    let expected = (count.saturating_sub(ITEMS_MAX) + 1..=count).map(item);
+    if !items.into_iter().map(|item| item.value).eq(expected) {
+        return Err(None);
+    }
+    list.insert_at(ITEMS, u64::MAX, &item(count + 1))?;
+    list.remove_range(ITEMS, 0..u64::from(count >= ITEMS_MAX))?;
+    list.set_meta((count + 1).to_le_bytes().into());
+    Ok((count + 1, list))
+}
+
+/// So long that a page has two or three.
+fn item(number: u64) -> Bytes {
+    format!("{number:0330}").into()
+}
+
+struct Pages<'a>(&'a Trial);
+
+impl Source for Pages<'_> {
+    /// `None`: the list is broken.
+    type Error = Option<TrialError>;
+
+    fn page(&self, name: &Bytes) -> Result<Option<Bytes>, Self::Error> {
+        Ok(self.0.page(name)?)
+    }
+
+    fn draw(&self, key: &[u8]) -> u128 {
+        self.0.draw(key)
+    }
+
+    fn broken(&self, _: &[u8]) -> Self::Error {
+        None
+    }
+}

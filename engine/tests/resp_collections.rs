@@ -1,0 +1,125 @@
+//! Large collections in a cluster: over several shards, while shards split and merge, and after their end.
+#![cfg(feature = "server")]
+
+use crate::resp::cluster::Cluster;
+use crate::resp::script::Connection;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+/// Appends the numbers of `numbers`, each as `width` digits.
+fn push(client: &mut Connection, key: &str, numbers: std::ops::Range<usize>, width: usize) {
+    for first in numbers.clone().step_by(250) {
+        let end = numbers.end.min(first + 250);
+        let items: Vec<String> = (first..end).map(|number| format!("{number:0width$}")).collect();
+        assert_eq!(client.ask(&format!("RPUSH {key} {}", items.join(" "))), format!(":{end}\r\n"));
+    }
+}
+
+fn numbers(reply: &str) -> Vec<usize> {
+    let items = reply.lines().filter(|line| !line.starts_with(['*', '$']));
+    items.map(|line| line.parse().unwrap_or_else(|_| panic!("{line:?} is no number"))).collect()
+}
+
+/// The length of a list, which must be as it was pushed.
+fn length(client: &mut Connection, key: &str) -> usize {
+    let found = numbers(&client.ask(&format!("LRANGE {key} 0 -1")));
+    assert!(found.iter().copied().eq(0..found.len()), "{key} has other items");
+    found.len()
+}
+
+fn swept_pages(cluster: &Cluster) -> u64 {
+    let families = cluster.nodes.iter().flat_map(|node| node.registry().gather());
+    let swept = families.filter(|family| family.name() == "flotilla_shard_swept_pages_total");
+    swept.map(|family| family.get_metric()[0].get_counter().value() as u64).sum()
+}
+
+#[test]
+fn lists_of_all_sizes_move_with_their_keys_while_they_grow() {
+    let cluster = Cluster::start(&[]);
+    let [mut writer, mut reader, _] = cluster.clients().try_into().ok().unwrap();
+    // One is larger than a piece, and a key lies between its own and the names of its pages.
+    let lists = [("a", 3000), ("n", 3), ("p", 3000), ("p\\x00", 40), ("q", 40)];
+    lists.iter().for_each(|(key, count)| push(&mut writer, key, 0..*count, 400));
+    let is_over = AtomicBool::new(false);
+    let mut pushed = 3000;
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            cluster.runtime.block_on(async {
+                for key in [&b"m"[..], b"p\0"] {
+                    let db = &cluster.nodes[0];
+                    db.split(key).await.unwrap();
+                    let shards = db.shards().await.unwrap();
+                    db.merge(shards[0].id, shards[1].id).await.unwrap();
+                }
+            });
+            is_over.store(true, Relaxed);
+        });
+        while !is_over.load(Relaxed) {
+            push(&mut writer, "p", pushed..pushed + 1, 400);
+            pushed += 1;
+        }
+    });
+    assert_eq!(lists.map(|(key, _)| length(&mut reader, key)), [3000, 3, pushed, 40, 40]);
+    assert_eq!(reader.ask("DBSIZE"), ":5\r\n");
+    cluster.stop();
+}
+
+#[test]
+fn commands_over_two_shards_get_the_pages_that_they_need() {
+    let cluster = Cluster::start(&["m"]);
+    let [mut client, mut other, _] = cluster.clients().try_into().ok().unwrap();
+    push(&mut client, "a", 0..2000, 100);
+    assert_eq!(client.ask("EXPIRE a 1000") + &client.ask("COPY a x"), ":1\r\n:1\r\n");
+    assert_eq!(client.ask("RENAME x b") + &client.ask("RENAME a y"), "+OK\r\n+OK\r\n");
+    assert_eq!(numbers(&other.ask("RPOPLPUSH b z")), [1999]);
+    assert_eq!(other.ask("SORT y STORE c"), ":2000\r\n");
+    assert_eq!(
+        ["a", "b", "c", "x", "y"].map(|key| length(&mut other, key)),
+        [0, 1999, 2000, 0, 2000]
+    );
+    assert_eq!([other.ask("PERSIST b"), other.ask("PERSIST c")], [":1\r\n", ":0\r\n"]);
+    // Pages that it has written are found under the new key.
+    let script =
+        "redis.call('rpop','b') redis.call('rename','b','d') return redis.call('lindex','d',-1)";
+    assert_eq!(numbers(&client.ask(&format!("EVAL \"{script}\" 0"))), [1997]);
+    assert_eq!(length(&mut other, "d"), 1998);
+    cluster.stop();
+}
+
+#[test]
+fn a_change_in_a_page_fails_a_transaction_that_watches_the_key() {
+    let cluster = Cluster::start(&[]);
+    let [mut watcher, mut writer, _] = cluster.clients().try_into().ok().unwrap();
+    push(&mut writer, "k", 0..500, 100);
+    for (change, expected) in
+        [("LINDEX k 250", "*1\r\n:500\r\n"), (&format!("LSET k 250 {:0100}", 7), "*-1\r\n")]
+    {
+        watcher.ask("WATCH k");
+        writer.ask(change);
+        assert_eq!(watcher.ask("MULTI") + &watcher.ask("LLEN k"), "+OK\r\n+QUEUED\r\n");
+        assert_eq!(watcher.ask("EXEC"), expected);
+    }
+    cluster.stop();
+}
+
+#[test]
+fn leaders_sweep_the_pages_of_what_was_deleted_overwritten_or_has_expired() {
+    let cluster = Cluster::start(&[]);
+    let mut client = cluster.clients().remove(0);
+    // Each item has a page, beside that with the key, and the root has room for all.
+    ["deleted", "overwritten", "expired", "renamed"]
+        .iter()
+        .for_each(|key| push(&mut client, key, 0..20, 1100));
+    for request in ["DEL deleted", "SET overwritten 1", "PEXPIRE expired 1", "RENAME renamed kept"]
+    {
+        client.ask(request);
+    }
+    let deadline = Instant::now() + Duration::from_secs(90);
+    while swept_pages(&cluster) < 3 * 21 {
+        assert!(Instant::now() < deadline, "{} pages were swept", swept_pages(&cluster));
+        client.ask("EXISTS expired");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    assert_eq!(length(&mut client, "kept"), 20);
+    cluster.stop();
+}

@@ -1,0 +1,285 @@
+//! Collections with pages: the writes that treat all values alike, the sweep, and handovers.
+
+use crate::common::steps::lock;
+use crate::machine::handovers::{Pair, apply, range, shard};
+use crate::machine::support::*;
+use bytes::Bytes;
+use flotilla_shard::collection::{Collection, Saved, Source, Tree};
+use flotilla_shard::effects::{Event, PageScan};
+use flotilla_shard::pages::PageId;
+use flotilla_shard::*;
+use flotilla_storage::store::{PageOptions, View};
+
+const ITEMS: Tree = Tree(0);
+const WRONG_TYPE: WriteOutcome = WriteOutcome::Failed(CommandFailure::WrongType);
+
+/// The rows of a shard, and the number for a new collection.
+struct Rows(View, u128);
+
+impl Source for Rows {
+    type Error = ();
+
+    fn page(&self, name: &Bytes) -> Result<Option<Bytes>, ()> {
+        Ok(self.0.get(name).unwrap().map(|row| row.value))
+    }
+
+    fn draw(&self, _: &[u8]) -> u128 {
+        self.1
+    }
+
+    fn broken(&self, _: &[u8]) {}
+}
+
+impl Fixture {
+    fn open(&self, key: &str) -> Collection<Rows> {
+        let rows = Rows(self.machine.shard().view(), self.machine.shard().version().into());
+        match self.get(key) {
+            Some(entry) => Collection::open(rows, bytes(key), entry.kind, &entry.value).unwrap(),
+            None => Collection::new(rows, bytes(key), Kind::List),
+        }
+    }
+
+    /// Appends items of 200 bytes, as a call would.
+    fn push(&mut self, key: &str, count: u64) {
+        let mut list = self.open(key);
+        for _ in 0..count {
+            list.insert_at(ITEMS, u64::MAX, format!("{:0200}", list.len(ITEMS)).as_bytes())
+                .unwrap();
+        }
+        let Saved { key, head, pages, kind, .. } = list.save().unwrap();
+        let row = |value: Option<Bytes>, kind| {
+            value.map_or(CalledRow::Deleted, |value| CalledRow::Put {
+                value,
+                expires_at_ms: None,
+                kind,
+            })
+        };
+        let pages = pages.into_iter().map(|(name, page)| (name, row(page, Kind::String)));
+        let rows = pages.chain([(key, row(head, kind))]).collect();
+        let outcome = self.write(Write::Called(Box::new(Called { rows, ..Called::default() })));
+        assert!(matches!(outcome, WriteOutcome::Batch { written: true, .. }), "{outcome:?}");
+    }
+
+    /// Reads all items, which must be as they were pushed.
+    fn length(&self, key: &str) -> usize {
+        let list = self.open(key);
+        let items =
+            list.items(ITEMS, 0..u64::MAX, false).map(|item| item.expect("all pages are there"));
+        items.enumerate().inspect(|(at, item)| assert_eq!(item.value, format!("{at:0200}"))).count()
+    }
+
+    fn pages(&self, first: PageId, goes_on: bool) -> Vec<(PageId, Row)> {
+        let all =
+            PageOptions { rows_max: usize::MAX, bytes_max: usize::MAX, ..PageOptions::default() };
+        self.machine.shard().view().collection_pages((first, goes_on), all).unwrap()
+    }
+
+    fn page_count(&self) -> usize {
+        self.pages(PageId::default(), true).len()
+    }
+
+    /// What a leader would propose to remove.
+    fn dead(&self) -> Write {
+        let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
+        let locks = self.machine.transactions().locks().clone();
+        let Event::Swept(Some(dead)) =
+            (PageScan { group: GroupId(1), view, locks, first: 0 }).perform()
+        else {
+            panic!("the store is healthy")
+        };
+        Write::Sweep { pages: dead.pages }
+    }
+
+    /// Returns the number of pages that are left.
+    fn sweep(&mut self) -> usize {
+        self.write(self.dead());
+        self.page_count()
+    }
+}
+
+fn whole() -> Fixture {
+    shard(1, KeyRange::whole())
+}
+
+fn rename(from: &str, to: &str) -> Write {
+    Write::Rename { from: bytes(from), to: bytes(to), only_if_absent: false }
+}
+
+fn copy(from: &str, to: &str) -> Write {
+    Write::Copy { from: bytes(from), to: bytes(to), replace: true }
+}
+
+#[test]
+fn however_a_collection_ends_its_pages_are_swept_and_no_others() {
+    let ends = [
+        Write::Delete { keys: vec![bytes("k")] },
+        put("k", "string", Expiry::Never),
+        expire("k", Expiry::After(5), ExpireCondition::Always),
+        Write::DeleteRange { range: range("k", "") },
+        rename("string", "k"),
+    ];
+    for (end, is_cold) in ends.iter().flat_map(|end| [(end, false), (end, true)]) {
+        let mut shard = whole();
+        shard.set("string", "v", Expiry::Never);
+        shard.push("a", 50);
+        let of_other = shard.page_count();
+        shard.push("k", 500);
+        let all = shard.page_count();
+        assert_eq!(shard.sweep(), all);
+        if is_cold {
+            shard.checkpoint();
+        }
+        shard.write(end.clone());
+        assert_eq!(shard.page_count(), all, "{end:?} touches only the head");
+        shard.now_ms += 5;
+        shard.ceiling(shard.now_ms);
+        assert_eq!((shard.sweep(), shard.length("a")), (of_other, 50), "{end:?}");
+    }
+}
+
+#[test]
+fn a_late_sweep_leaves_the_next_collection_of_the_key_alone() {
+    let mut shard = whole();
+    shard.push("k", 100);
+    shard.write(Write::Delete { keys: vec![bytes("k")] });
+    let late = shard.dead();
+    shard.push("k", 20);
+    shard.write(late);
+    assert_eq!(shard.length("k"), 20);
+}
+
+#[test]
+fn the_pages_of_a_locked_key_stay_although_it_expires() {
+    let mut shard = whole();
+    shard.push("k", 100);
+    shard.write(expire("k", Expiry::After(5), ExpireCondition::Always));
+    assert_eq!((shard.get("k").unwrap().kind, shard.length("k")), (Kind::List, 100));
+    shard.write(lock(1, &["k"]));
+    shard.now_ms += 10;
+    shard.ceiling(shard.now_ms);
+    assert_eq!(shard.dead(), Write::Sweep { pages: Vec::new() });
+}
+
+#[test]
+fn scans_and_counts_see_no_pages() {
+    let mut shard = whole();
+    let above = Bytes::from_static(b"\xff\xffz");
+    shard.push("k", 100);
+    shard.write(Write::Append { key: above.clone(), value: bytes("v") });
+    for _ in 0..2 {
+        let view = shard.machine.shard().view();
+        assert_eq!(view.count(&KeyRange::whole()).unwrap(), 2);
+        for (reverse, expected) in [(false, [&bytes("k"), &above]), (true, [&above, &bytes("k")])] {
+            let page = view
+                .page(&KeyRange::whole(), PageOptions { reverse, ..PageOptions::default() })
+                .unwrap();
+            assert!(page.rows.iter().map(|(key, _)| key).eq(expected));
+        }
+        shard.checkpoint();
+    }
+    shard.write(Write::DeleteRange { range: KeyRange::whole() });
+    assert_eq!(shard.page_count(), 0);
+}
+
+#[test]
+fn renaming_reads_no_page_and_the_sweep_follows_it() {
+    let mut shard = whole();
+    shard.push("a", 5000);
+    let pages = shard.page_count();
+    shard.checkpoint();
+    shard.write(rename("a", "b"));
+    assert!(shard.machine.shard().active_bytes() < 16 << 10);
+    assert_eq!((shard.sweep(), shard.length("b"), shard.get("a")), (pages, 5000, None));
+}
+
+#[test]
+fn copies_share_no_page_also_within_one_write_and_from_the_disk() {
+    let mut shard = whole();
+    shard.push("a", 3000);
+    shard.push("x", 1000);
+    shard.checkpoint();
+    let steps = [copy("a", "b"), rename("b", "c"), copy("c", "d"), copy("x", "y"), copy("x", "z")];
+    shard.write(Write::Atomic { guards: Vec::new(), steps: steps.map(Step::Write).into() });
+    ["c", "y"].into_iter().for_each(|key| shard.push(key, 7));
+    shard.write(Write::Delete { keys: vec![bytes("a")] });
+    shard.sweep();
+    assert_eq!(
+        ["c", "d", "x", "y", "z"].map(|key| shard.length(key)),
+        [3007, 3000, 1000, 1007, 1000]
+    );
+}
+
+#[test]
+fn writes_of_strings_refuse_a_collection() {
+    let mut shard = whole();
+    shard.push("k", 1);
+    let (key, value, expiry) = (bytes("k"), bytes("1"), Expiry::Never);
+    let head = shard.get("k").unwrap().value;
+    for write in [
+        Write::Add { key: key.clone(), delta: 1 },
+        Write::AddFloat { key: key.clone(), delta: value.clone() },
+        Write::Append { key: key.clone(), value: value.clone() },
+        Write::SetRange { key: key.clone(), offset: 0, value: value.clone() },
+        Write::Take { key: key.clone() },
+        Write::Expire {
+            key: key.clone(),
+            expiry,
+            condition: ExpireCondition::Always,
+            return_value: true,
+        },
+        Write::CompareAndSwap { key: key.clone(), expect: Expect::Value(head), new: None, expiry },
+        Write::Put { key, value, condition: Condition::Always, return_previous: true, expiry },
+    ] {
+        assert_eq!((shard.write(write), shard.length("k")), (WRONG_TYPE, 1));
+    }
+}
+
+impl Pair {
+    /// The step that brings the pages of `key` ahead of its head.
+    fn pages_of(&self, key: &str) -> HandoverStep {
+        let collection = pages::number_in_head(&self.giver.get(key).unwrap().value).unwrap();
+        let found = self.giver.pages(PageId { collection, page: pages::OWNER }, false).into_iter();
+        let rows = found
+            .map(|(id, row)| (pages::name(key.as_bytes(), collection, id.page), row))
+            .collect();
+        let HandoverStep::Take(handover, piece) = self.piece(KeyRange::empty()) else {
+            unreachable!()
+        };
+        HandoverStep::Take(handover, HandedPiece { rows, ..piece })
+    }
+}
+
+#[test]
+fn pages_go_ahead_of_their_head_and_never_behind_it() {
+    let mut pair = Pair::new();
+    pair.giver.push("n", 100);
+    assert_eq!(
+        (pair.give("t"), pair.take(range("t", ""))),
+        (HandoverOutcome::Done, HandoverOutcome::Done)
+    );
+    pair.give("m");
+    let pages = pair.pages_of("n");
+    assert_eq!(apply(&mut pair.taker, pages.clone()), HandoverOutcome::Done);
+    // All that the taker serves so far.
+    pair.taker.write(Write::DeleteRange { range: range("t", "") });
+    pair.take(range("m", "t"));
+    pair.taker.push("n", 1);
+    assert_eq!(apply(&mut pair.taker, pages), HandoverOutcome::Refused);
+    pair.finish();
+    assert_eq!(pair.giver.sweep(), 0);
+    assert_eq!((pair.taker.page_count(), pair.taker.length("n")), (pair.taker.sweep(), 101));
+}
+
+#[test]
+fn a_collection_that_arrives_escapes_the_sweep_of_its_old_pages() {
+    let mut pair = Pair::new();
+    pair.giver.push("n", 100);
+    pair.give("m");
+    // As if it had been here before.
+    let old = pair.giver.pages(PageId::default(), true).iter().map(|(id, _)| id.stored()).collect();
+    let pages = pair.pages_of("n");
+    apply(&mut pair.taker, pages);
+    pair.take(range("m", ""));
+    pair.taker.write(Write::Sweep { pages: old });
+    assert_eq!(pair.taker.length("n"), 100);
+}

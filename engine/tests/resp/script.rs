@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// All scripts, by name.
-pub const SCRIPTS: [(&str, &str); 13] = [
+pub const SCRIPTS: [(&str, &str); 15] = [
     ("connection", include_str!("scripts/connection.txt")),
     ("databases", include_str!("scripts/databases.txt")),
     ("expiry", include_str!("scripts/expiry.txt")),
@@ -30,6 +30,8 @@ pub const SCRIPTS: [(&str, &str); 13] = [
     ("lua", include_str!("scripts/lua.txt")),
     ("pubsub", include_str!("scripts/pubsub.txt")),
     ("select", include_str!("scripts/select.txt")),
+    ("stream_groups", include_str!("scripts/stream_groups.txt")),
+    ("streams", include_str!("scripts/streams.txt")),
     ("strings", include_str!("scripts/strings.txt")),
     ("subcommands", include_str!("scripts/subcommands.txt")),
     ("tools", include_str!("scripts/tools.txt")),
@@ -56,6 +58,7 @@ impl Connection {
     pub fn open(server: &Server, version: &str) -> Connection {
         let stream = TcpStream::connect(server.address).expect("the server accepts");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+        stream.set_nodelay(true).expect("requests leave at once");
         let reader = BufReader::new(stream.try_clone().expect("a second handle"));
         let mut connection = Connection { stream, reader };
         if version == "3" {
@@ -67,7 +70,11 @@ impl Connection {
 
     /// Sends a request.
     pub fn send(&mut self, text: &str) {
-        let words = words(text);
+        self.send_words(&words(text));
+    }
+
+    /// Sends a request whose words may have any bytes.
+    pub fn send_words(&mut self, words: &[Vec<u8>]) {
         let mut out = format!("*{}\r\n", words.len()).into_bytes();
         for word in words {
             out.extend(format!("${}\r\n", word.len()).bytes());

@@ -77,6 +77,7 @@ const FAMILIES: &[&[Command]] = &[
     acl::COMMANDS,
     client::COMMANDS,
     cluster::COMMANDS,
+    collections::streams::COMMANDS,
     config::COMMANDS,
     expiry::COMMANDS,
     info::COMMANDS,

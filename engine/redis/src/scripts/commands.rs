@@ -107,7 +107,7 @@ impl<'a> Commands<'a> {
     fn dispatch(&mut self, arguments: &Arguments, protocol: Protocol, out: &mut BytesMut) -> Done {
         let viewer = self.user.as_ref();
         let scope = Scope { options: self.options, database: self.database, viewer };
-        let (command, has_effect) = find(scope, arguments, self.is_read_only)?;
+        let (command, has_effect) = find(scope, arguments, self.is_read_only, self.is_in_script)?;
         self.may_have_effect |= has_effect;
         self.effects.blocking = None;
         let need = match (command.in_scripts, command.planner) {
@@ -240,14 +240,21 @@ fn find(
     scope: Scope<'_>,
     arguments: &Arguments,
     is_read_only: bool,
+    is_in_script: bool,
 ) -> Result<(&'static Command, bool), CommandError> {
-    let Some(command) = COMMANDS.find(arguments.get(0)) else {
-        return Err(CommandError::fixed("ERR Unknown Redis command called from script"));
-    };
+    const UNKNOWN: CommandError =
+        CommandError::fixed("ERR Unknown Redis command called from script");
+    const ARITY: CommandError =
+        CommandError::fixed("ERR Wrong number of args calling Redis command from script");
+    let command = COMMANDS.find(arguments.get(0)).ok_or(UNKNOWN)?;
     if !command.accepts(arguments.len()) {
-        return Err(CommandError::fixed(
-            "ERR Wrong number of args calling Redis command from script",
-        ));
+        return Err(ARITY);
+    }
+    // For scripts a subcommand is a command like any other.
+    if is_in_script && let Some(Err(error)) = command.check_subcommand.map(|check| check(arguments))
+    {
+        let is_unknown = error.text.starts_with(b"ERR unknown subcommand");
+        return Err(if is_unknown { UNKNOWN } else { ARITY });
     }
     if let Some(user) = scope.viewer
         && let Err(denied) = user.check(&Touched::new(command.shape(), 0, arguments))

@@ -1,0 +1,291 @@
+//! The groups of a stream, their consumers and their pending entries, as they are stored.
+
+use super::errors::DAMAGED;
+use super::id::Id;
+use super::record::{Record, id_at_end};
+use super::stream::Stream;
+use crate::commands::leader::{Done, Run, Stop};
+use bytes::Bytes;
+use flotilla_shard::collection::{Item, Tree};
+use std::ops::Range;
+
+const GROUPS: Tree = Tree(1);
+const CONSUMERS: Tree = Tree(2);
+const NAMES: Tree = Tree(3);
+const PENDING: Tree = Tree(4);
+const OWNED: Tree = Tree(5);
+
+/// How a count of entries read is stored, and given by clients, if it is not known.
+pub const UNKNOWN: i64 = -1;
+
+/// A consumer group.
+pub struct Group {
+    pub name: Bytes,
+    number: u64,
+    /// Entries with greater ids have not been delivered.
+    pub last_id: Id,
+    /// How many of all entries that were ever added lie at or before `last_id`.
+    pub entries_read: Option<i64>,
+}
+
+impl Group {
+    fn decode(name: Bytes, value: &[u8]) -> Result<Group, Stop> {
+        let mut record = Record(value);
+        let (number, last_id, read) = (record.number()?, record.id()?, record.signed()?);
+        Ok(Group { name, number, last_id, entries_read: (read != UNKNOWN).then_some(read) })
+    }
+
+    /// A key that begins with the group's number.
+    fn key(&self, rest: &[u8]) -> Vec<u8> {
+        [&self.number.to_be_bytes(), rest].concat()
+    }
+
+    /// The key of a pending entry among those of its consumer.
+    fn owned_key(&self, owner: Owner, id: Id) -> Vec<u8> {
+        [&self.number.to_be_bytes()[..], &owner.0.to_be_bytes(), &id.bytes()].concat()
+    }
+}
+
+/// The number of a consumer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Owner(u64);
+
+/// A consumer of a group.
+pub struct Consumer {
+    pub name: Bytes,
+    pub number: Owner,
+    /// When it last read or claimed entries.
+    pub seen_ms: u64,
+}
+
+impl Consumer {
+    fn decode(name: Bytes, value: &[u8]) -> Result<Consumer, Stop> {
+        let mut record = Record(value);
+        Ok(Consumer { name, number: Owner(record.number()?), seen_ms: record.number()? })
+    }
+}
+
+/// An entry that was delivered, and has not been acknowledged.
+#[derive(Clone, Copy)]
+pub struct Pending {
+    pub id: Id,
+    pub owner: Owner,
+    pub delivered_ms: u64,
+    /// `XCLAIM` can set it to anything, so it wraps, as in Redis.
+    pub deliveries: i64,
+}
+
+impl Pending {
+    fn decode(id: Id, value: &[u8]) -> Result<Pending, Stop> {
+        let mut record = Record(value);
+        let owner = Owner(record.number()?);
+        Ok(Pending { id, owner, delivered_ms: record.number()?, deliveries: record.signed()? })
+    }
+
+    pub fn idle_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.delivered_ms)
+    }
+}
+
+/// Pending entries that lie next to each other, of a group or of one consumer.
+pub struct PendingRange {
+    owner: Option<Owner>,
+    pub ranks: Range<u64>,
+}
+
+impl PendingRange {
+    pub fn count(&self) -> u64 {
+        self.ranks.end - self.ranks.start
+    }
+}
+
+/// Groups.
+impl Stream<'_> {
+    pub fn group(&self, name: Bytes) -> Result<Option<Group>, Stop> {
+        self.trees.get(GROUPS, &name)?.map(|value| Group::decode(name, &value)).transpose()
+    }
+
+    pub fn group_count(&self) -> u64 {
+        self.trees.len(GROUPS)
+    }
+
+    /// All groups, in the order of their names.
+    pub fn groups(&self) -> impl Iterator<Item = Result<Group, Stop>> {
+        let items = self.trees.items(GROUPS, 0..self.group_count(), false);
+        items.map(|item| item.and_then(|Item { key, value }| Group::decode(key, &value)))
+    }
+
+    /// Adds a group, whose name is not in use.
+    pub fn create_group(&mut self, name: Bytes, last_id: Id, entries_read: Option<i64>) -> Done {
+        let number = self.draw_number();
+        self.put_group(&Group { name, number, last_id, entries_read })
+    }
+
+    pub fn put_group(&mut self, group: &Group) -> Done {
+        let read = group.entries_read.unwrap_or(UNKNOWN).to_be_bytes();
+        let value = [&group.number.to_be_bytes()[..], &group.last_id.bytes(), &read].concat();
+        self.trees.put(GROUPS, &group.name, &value).map(drop)
+    }
+
+    /// Removes a group with its consumers and pending entries.
+    pub fn destroy_group(&mut self, group: &Group) -> Done {
+        for tree in [CONSUMERS, NAMES, PENDING, OWNED] {
+            let ranks = self.ranks_of(group, tree)?;
+            self.trees.remove_range(tree, ranks)?;
+        }
+        self.trees.remove(GROUPS, &group.name).map(drop)
+    }
+
+    /// Where the items of `group` lie in `tree`.
+    fn ranks_of(&self, group: &Group, tree: Tree) -> Result<Range<u64>, Stop> {
+        let rank = |number: u64| self.trees.rank(tree, &number.to_be_bytes());
+        Ok(rank(group.number)?..rank(group.number.saturating_add(1))?)
+    }
+}
+
+/// Consumers.
+impl Stream<'_> {
+    pub fn consumer(&self, group: &Group, name: Bytes) -> Result<Option<Consumer>, Stop> {
+        let value = self.trees.get(CONSUMERS, &group.key(&name))?;
+        value.map(|value| Consumer::decode(name, &value)).transpose()
+    }
+
+    pub fn consumer_name(&self, group: &Group, owner: Owner) -> Result<Bytes, Stop> {
+        Ok(self.trees.get(NAMES, &group.key(&owner.0.to_be_bytes()))?.ok_or(DAMAGED)?)
+    }
+
+    pub fn consumer_count(&self, group: &Group) -> Result<u64, Stop> {
+        self.ranks_of(group, CONSUMERS).map(|ranks| ranks.end - ranks.start)
+    }
+
+    /// The consumers of `group`, in the order of their names.
+    pub fn consumers(
+        &self,
+        group: &Group,
+    ) -> Result<impl Iterator<Item = Result<Consumer, Stop>>, Stop> {
+        let items = self.trees.items(CONSUMERS, self.ranks_of(group, CONSUMERS)?, false);
+        Ok(items.map(|item| {
+            let Item { key, value } = item?;
+            let name = key.get(size_of::<u64>()..).ok_or(DAMAGED)?;
+            Consumer::decode(key.slice_ref(name), &value)
+        }))
+    }
+
+    /// Records that a consumer is active now, and creates it if it is new.
+    pub fn see_consumer(
+        &mut self,
+        run: &mut Run<'_>,
+        group: &Group,
+        name: &Bytes,
+    ) -> Result<Owner, Stop> {
+        let owner = match self.consumer(group, name.clone())? {
+            Some(consumer) => consumer.number,
+            None => {
+                let number = self.draw_number();
+                self.trees.put(NAMES, &group.key(&number.to_be_bytes()), name)?;
+                self.notify(run, "xgroup-createconsumer");
+                Owner(number)
+            }
+        };
+        let value = [owner.0, run.now_ms()].map(u64::to_be_bytes);
+        self.trees.put(CONSUMERS, &group.key(name), value.as_flattened())?;
+        Ok(owner)
+    }
+
+    /// Removes a consumer with its pending entries, and returns how many these were.
+    pub fn delete_consumer(&mut self, group: &Group, consumer: &Consumer) -> Result<u64, Stop> {
+        let owned = self.all_pending(group, Some(consumer.number))?;
+        for id in self.pending_ids(&owned)? {
+            self.trees.remove(PENDING, &group.key(&id.bytes()))?;
+        }
+        self.trees.remove_range(OWNED, owned.ranks.clone())?;
+        self.trees.remove(NAMES, &group.key(&consumer.number.0.to_be_bytes()))?;
+        self.trees.remove(CONSUMERS, &group.key(&consumer.name))?;
+        Ok(owned.count())
+    }
+}
+
+/// Pending entries.
+impl Stream<'_> {
+    pub fn pending(&self, group: &Group, id: Id) -> Result<Option<Pending>, Stop> {
+        let value = self.trees.get(PENDING, &group.key(&id.bytes()))?;
+        value.map(|value| Pending::decode(id, &value)).transpose()
+    }
+
+    /// Adds a pending entry or changes it, also to another consumer.
+    pub fn put_pending(&mut self, group: &Group, pending: Pending) -> Done {
+        let Pending { id, owner, delivered_ms, deliveries } = pending;
+        let value = [owner.0.to_be_bytes(), delivered_ms.to_be_bytes(), deliveries.to_be_bytes()];
+        if let Some(old) = self.trees.put(PENDING, &group.key(&id.bytes()), value.as_flattened())? {
+            let old_owner = Pending::decode(id, &old)?.owner;
+            if old_owner == owner {
+                return Ok(());
+            }
+            self.trees.remove(OWNED, &group.owned_key(old_owner, id))?;
+        }
+        self.trees.put(OWNED, &group.owned_key(owner, id), &[]).map(drop)
+    }
+
+    /// False if the entry was not pending.
+    pub fn remove_pending(&mut self, group: &Group, id: Id) -> Result<bool, Stop> {
+        let Some(old) = self.trees.remove(PENDING, &group.key(&id.bytes()))? else {
+            return Ok(false);
+        };
+        self.trees.remove(OWNED, &group.owned_key(Pending::decode(id, &old)?.owner, id))?;
+        Ok(true)
+    }
+
+    /// The pending entries of `group`, or those of one of its consumers.
+    pub fn all_pending(&self, group: &Group, owner: Option<Owner>) -> Result<PendingRange, Stop> {
+        self.pending_between(group, owner, Id::ZERO, Id::MAX)
+    }
+
+    /// As [`Stream::all_pending`], from `start` to `end`, both included.
+    pub fn pending_between(
+        &self,
+        group: &Group,
+        owner: Option<Owner>,
+        start: Id,
+        end: Id,
+    ) -> Result<PendingRange, Stop> {
+        let (tree, first, mut behind) = match owner {
+            Some(owner) => (OWNED, group.owned_key(owner, start), group.owned_key(owner, end)),
+            None => (PENDING, group.key(&start.bytes()), group.key(&end.bytes())),
+        };
+        // The least key that is greater.
+        behind.push(0);
+        let (start, end) = (self.trees.rank(tree, &first)?, self.trees.rank(tree, &behind)?);
+        Ok(PendingRange { owner, ranks: start..end.max(start) })
+    }
+
+    /// The entries of `range`, which belongs to `group`, in the order of their ids.
+    pub fn pending_in(
+        &self,
+        group: &Group,
+        range: &PendingRange,
+    ) -> impl Iterator<Item = Result<Pending, Stop>> {
+        self.pending_items(range).map(move |item| {
+            let item = item?;
+            let id = id_at_end(&item.key)?;
+            match range.owner {
+                Some(_) => Ok(self.pending(group, id)?.ok_or(DAMAGED)?),
+                None => Pending::decode(id, &item.value),
+            }
+        })
+    }
+
+    /// The pending entry at a rank that lies in a range of a whole group.
+    pub fn pending_at(&self, rank: u64) -> Result<Pending, Stop> {
+        let item = self.trees.at(PENDING, rank)?.ok_or(DAMAGED)?;
+        Pending::decode(id_at_end(&item.key)?, &item.value)
+    }
+
+    pub fn pending_ids(&self, range: &PendingRange) -> Result<Vec<Id>, Stop> {
+        self.pending_items(range).map(|item| Ok(id_at_end(&item?.key)?)).collect()
+    }
+
+    fn pending_items(&self, range: &PendingRange) -> impl Iterator<Item = Result<Item, Stop>> {
+        let tree = if range.owner.is_some() { OWNED } else { PENDING };
+        self.trees.items(tree, range.ranks.clone(), false)
+    }
+}

@@ -1,0 +1,128 @@
+//! `XACK` and `XPENDING`: entries that were delivered and not acknowledged.
+
+use super::errors::no_key_or_group;
+use super::groups::Group;
+use super::id::Id;
+use super::stream::Stream;
+use crate::commands::leader::{Done, Run, Stop};
+use crate::error::CommandError;
+use bytes::Bytes;
+
+/// The stream and the group that the first two arguments name.
+pub fn open_group<'a>(run: &Run<'a>) -> Result<(Stream<'a>, Group), Stop> {
+    let (stream, arguments) = (Stream::open(run, 1)?, run.arguments);
+    let group = stream.group(arguments.share(2))?;
+    Ok((stream, group.ok_or_else(|| no_key_or_group(arguments.get(1), arguments.get(2), ""))?))
+}
+
+pub fn xack(run: &mut Run<'_>) -> Done {
+    let mut stream = Stream::open(run, 1)?;
+    let mut acknowledged = 0;
+    if let Some(group) = stream.group(run.arguments.share(2))? {
+        for id in run.arguments.iter_from(3) {
+            acknowledged += i64::from(stream.remove_pending(&group, Id::parse(id)?)?);
+        }
+    }
+    run.replies().integer(acknowledged);
+    if acknowledged > 0 { stream.save(run) } else { Ok(()) }
+}
+
+/// Which entries `XPENDING` lists.
+struct Selection {
+    idle_ms_min: u64,
+    start: Id,
+    end: Id,
+    count: u64,
+    consumer: Option<Bytes>,
+}
+
+impl Selection {
+    fn parse(run: &Run<'_>) -> Result<Selection, Stop> {
+        let arguments = run.arguments;
+        if !(6..=9).contains(&arguments.len()) {
+            return Err(CommandError::SYNTAX.into());
+        }
+        let (idle, index) = if run.is(3, "idle") { (run.integer(4)?, 5) } else { (0, 3) };
+        if arguments.len() < index + 3 {
+            return Err(CommandError::SYNTAX.into());
+        }
+        Ok(Selection {
+            idle_ms_min: idle.max(0) as u64,
+            count: run.integer(index + 2)?.max(0) as u64,
+            start: Id::parse_start(arguments.get(index))?,
+            end: Id::parse_end(arguments.get(index + 1))?,
+            consumer: (index + 3 < arguments.len()).then(|| arguments.share(index + 3)),
+        })
+    }
+}
+
+pub fn xpending(run: &mut Run<'_>) -> Done {
+    let selection = (run.arguments.len() > 3).then(|| Selection::parse(run)).transpose()?;
+    let (stream, group) = open_group(run)?;
+    match selection {
+        Some(selection) => list(run, &stream, &group, selection),
+        None => summarize(run, &stream, &group),
+    }
+}
+
+fn summarize(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group) -> Done {
+    let all = stream.all_pending(group, None)?;
+    let mut replies = run.replies();
+    replies.array(4);
+    replies.integer(all.count() as i64);
+    if all.count() == 0 {
+        replies.null();
+        replies.null();
+        replies.null_array();
+        return Ok(());
+    }
+    stream.pending_at(all.ranks.start)?.id.write(&mut replies);
+    stream.pending_at(all.ranks.end - 1)?.id.write(&mut replies);
+    let mut owners = Vec::new();
+    for consumer in stream.consumers(group)? {
+        let consumer = consumer?;
+        let count = stream.all_pending(group, Some(consumer.number))?.count();
+        if count > 0 {
+            owners.push((consumer.name, count));
+        }
+        run.check()?;
+    }
+    run.replies().array(owners.len());
+    for (name, count) in owners {
+        let mut replies = run.replies();
+        replies.array(2);
+        replies.bulk(&name);
+        replies.bulk(count.to_string().as_bytes());
+        run.check()?;
+    }
+    Ok(())
+}
+
+fn list(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group, selection: Selection) -> Done {
+    let consumer = selection.consumer.map(|name| stream.consumer(group, name)).transpose()?;
+    if let Some(None) = consumer {
+        run.replies().array(0);
+        return Ok(());
+    }
+    let owner = consumer.flatten().map(|consumer| consumer.number);
+    let range = stream.pending_between(group, owner, selection.start, selection.end)?;
+    let (now_ms, mut listed) = (run.now_ms(), Vec::new());
+    for pending in stream.pending_in(group, &range) {
+        if listed.len() as u64 == selection.count {
+            break;
+        }
+        listed.extend(Some(pending?).filter(|it| it.idle_ms(now_ms) >= selection.idle_ms_min));
+        run.check()?;
+    }
+    run.replies().array(listed.len());
+    for pending in listed {
+        let mut replies = run.replies();
+        replies.array(4);
+        pending.id.write(&mut replies);
+        replies.bulk(&stream.consumer_name(group, pending.owner)?);
+        replies.integer(pending.idle_ms(now_ms) as i64);
+        replies.integer(pending.deliveries);
+        run.check()?;
+    }
+    Ok(())
+}

@@ -4,7 +4,14 @@
 //! default, so that `cargo test` works without it.
 #![cfg(feature = "server")]
 
+mod draw;
+mod patterns;
+mod random;
+mod servers;
+mod value;
+
 use crate::resp::script::{self, Connection, Server};
+use crate::resp::served::Served;
 use flotilla::Engine;
 use flotilla::server::resp::RespServer;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -29,6 +36,8 @@ impl Redis {
             .args(["--save", "", "--appendonly", "no"])
             .arg("--dir")
             .arg(directory.path())
+            // `SORT … ALPHA` compares by the locale.
+            .env("LC_ALL", "C")
             .stdout(Stdio::null())
             .spawn()
             .unwrap_or_else(|error| panic!("cannot start {program}: {error}"));
@@ -84,6 +93,34 @@ fn flotilla_replies_as_redis_does() {
         server.shutdown().await;
         engine.shutdown().await.expect("the engine stops");
     });
+}
+
+/// Random requests of all types get the same replies from Redis and from one and eight shards, and
+/// leave the same content. `RANDOM_SEED` and `RANDOM_REQUESTS` choose others, and more.
+#[test]
+#[ignore = "needs a redis-server, named by REDIS_SERVER"]
+fn random_requests_have_the_effects_that_they_have_in_redis() {
+    let program = std::env::var("REDIS_SERVER").expect("REDIS_SERVER names a redis-server");
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
+    let seed = number("RANDOM_SEED").unwrap_or(1);
+    let count = number("RANDOM_REQUESTS").unwrap_or(3000) as usize;
+    let redis = Redis::start(&program);
+    let (one, eight) = (Served::in_memory(&[]), Served::in_memory(&draw::BORDERS));
+    let servers = servers::Servers::connect(&[
+        ("Redis", Server { address: redis.address, is_flotilla: false }),
+        ("one shard", Server { address: one.address(), is_flotilla: true }),
+        ("eight shards", Server { address: eight.address(), is_flotilla: true }),
+    ]);
+    let random::Report { differences, succeeded, refused, elements_max } =
+        random::run(servers, seed, count);
+    assert!(differences.is_empty(), "seed {seed}:\n{}", differences.join("\n"));
+    println!(
+        "{count} requests agree; of those sent alone {succeeded} succeeded and {refused} were \
+         refused; the largest collection had {elements_max} elements"
+    );
+    assert!(succeeded > 3 * refused && refused > 0, "the requests are too good or too bad");
+    one.stop();
+    eight.stop();
 }
 
 /// Rules of which each user gets some. The order of commands and categories counts.

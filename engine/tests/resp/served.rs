@@ -19,11 +19,25 @@ pub struct Served {
 impl Served {
     pub fn start(connections_max: usize) -> Served {
         let directory = tempfile::tempdir().expect("a temporary directory");
+        Served::start_in(directory, &["c", "k", "n"], connections_max)
+    }
+
+    /// For thousands of writes in a row: with these shards, and where syncs take no time, if the
+    /// system has such a place.
+    pub fn in_memory(borders: &[&'static str]) -> Served {
+        const MEMORY: &str = "/dev/shm";
+        let has_room =
+            rustix::fs::statvfs(MEMORY).is_ok_and(|it| it.f_bavail * it.f_frsize > 2 << 30);
+        let directory = if has_room { tempfile::tempdir_in(MEMORY) } else { tempfile::tempdir() };
+        Served::start_in(directory.expect("a temporary directory"), borders, 100)
+    }
+
+    fn start_in(directory: TempDir, borders: &[&'static str], connections_max: usize) -> Served {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         let engine = runtime
             .block_on(
                 Engine::builder(directory.path())
-                    .split_at(["c", "k", "n"])
+                    .split_at(borders.iter().copied())
                     .request_timeout(REQUEST_TIMEOUT)
                     // Else a busy machine would decide what `SLOWLOG` says.
                     .slow_after(REQUEST_TIMEOUT * 2)

@@ -42,6 +42,7 @@ mod resp_range;
 mod resp_redis;
 mod resp_scripts;
 mod resp_shards;
+mod resp_sorted_sets;
 mod server_ends;
 mod shards;
 mod surface;

@@ -21,15 +21,18 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// All scripts, by name.
-pub const SCRIPTS: [(&str, &str); 13] = [
+pub const SCRIPTS: [(&str, &str); 16] = [
     ("connection", include_str!("scripts/connection.txt")),
     ("databases", include_str!("scripts/databases.txt")),
     ("expiry", include_str!("scripts/expiry.txt")),
+    ("geo", include_str!("scripts/geo.txt")),
+    ("hyperloglog", include_str!("scripts/hyperloglog.txt")),
     ("keys", include_str!("scripts/keys.txt")),
     ("lcs", include_str!("scripts/lcs.txt")),
     ("lua", include_str!("scripts/lua.txt")),
     ("pubsub", include_str!("scripts/pubsub.txt")),
     ("select", include_str!("scripts/select.txt")),
+    ("sorted_sets", include_str!("scripts/sorted_sets.txt")),
     ("strings", include_str!("scripts/strings.txt")),
     ("subcommands", include_str!("scripts/subcommands.txt")),
     ("tools", include_str!("scripts/tools.txt")),

@@ -3,7 +3,7 @@
 //! Each family of commands has a list of these entries next to its code, and [`CommandTable`] finds them by name.
 //! Arity, flags, key positions and the like are those of Redis 7.0, because clients route and retry by them.
 //!
-//! Invariant: a name has at most sixteen bytes, so that the lookup compares integers.
+//! The lookup compares integers for names of up to sixteen bytes, which nearly all are.
 
 use super::id::CommandId;
 use super::leader::{self, Done, Run};
@@ -349,9 +349,14 @@ impl CommandTable {
 
     /// The command called `name`, in upper or lower case.
     pub fn find(&self, name: &[u8]) -> Option<&'static Command> {
-        let packed = pack(name)?;
+        let Some(packed) = pack(name) else { return self.find_long(name) };
         let index = self.names.binary_search_by_key(&packed, |(name, _)| *name).ok()?;
         Some(&self.commands[usize::from(self.names[index].1.0)])
+    }
+
+    #[cold]
+    fn find_long(&self, name: &[u8]) -> Option<&'static Command> {
+        self.commands.iter().find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
     }
 
     /// The command with this id.
@@ -364,6 +369,9 @@ impl CommandTable {
         self.commands
     }
 }
+
+/// Stands for names that cannot be packed. No name is packed to it, since it ends in a zero byte.
+const TOO_LONG: u128 = 1 << 8;
 
 /// Packs up to sixteen bytes into an integer, with letters in lower case.
 const fn pack(name: &[u8]) -> Option<u128> {
@@ -437,8 +445,9 @@ pub const fn packed_names<const COUNT: usize>(
     let mut names = [(0, CommandId(0)); COUNT];
     let mut count = 0;
     while count < COUNT {
-        let Some(packed) = pack(commands[count].name.as_bytes()) else {
-            panic!("a command's name has at most sixteen bytes")
+        let packed = match pack(commands[count].name.as_bytes()) {
+            Some(packed) => packed,
+            None => TOO_LONG,
         };
         let mut place = count;
         while place > 0 && names[place - 1].0 > packed {

@@ -1,0 +1,92 @@
+//! HyperLogLog: estimates of the number of different elements, kept in strings.
+//!
+//! The strings have Redis' format (`sketch`), and elements and counts are computed as there
+//! (`estimate`), so values can be moved between both with `GET` and `SET`.
+//!
+//! What is absent: `PFCOUNT` uses a count that Redis has cached in a value, but caches none, since
+//! that would make it a write.
+
+mod estimate;
+mod sketch;
+
+use crate::commands::command::{ALL_KEYS, Command, ONE_KEY, STORE, UPDATE, at_leader};
+use crate::commands::leader::{Done, Run, Stop};
+use flotilla_shard::Expiry;
+use sketch::Sketch;
+
+pub const COMMANDS: &[Command] = &[
+    at_leader("pfadd", -2, UPDATE, ONE_KEY, &["@write", "@hyperloglog", "@fast"], pfadd)
+        .documented(
+            "hyperloglog",
+            "2.8.9",
+            "O(1) for each element",
+            "Adds elements to a HyperLogLog.",
+        ),
+    at_leader("pfcount", -2, &["readonly"], ALL_KEYS, &["@read", "@hyperloglog", "@slow"], pfcount)
+        .documented(
+            "hyperloglog",
+            "2.8.9",
+            "O(1) for each key",
+            "Estimates the number of different elements.",
+        ),
+    at_leader("pfmerge", -2, STORE, ALL_KEYS, &["@write", "@hyperloglog", "@slow"], pfmerge)
+        .documented(
+            "hyperloglog",
+            "2.8.9",
+            "O(1) for each key",
+            "Adds HyperLogLogs to another one.",
+        ),
+];
+
+fn pfadd(run: &mut Run<'_>) -> Done {
+    let key = run.key(1)?;
+    let value = run.string(&key)?;
+    let mut sketch = value.as_deref().map(Sketch::read).transpose()?.unwrap_or_default();
+    let mut changed = value.is_none();
+    for element in run.arguments.iter_from(2) {
+        let (register, value) = estimate::observe(element);
+        changed |= sketch.raise(register, value);
+    }
+    if changed {
+        run.put_string(&key, sketch.into_value(), Expiry::Keep)?;
+        run.notify(b'$', "pfadd", &key);
+    }
+    run.replies().integer(i64::from(changed));
+    Ok(())
+}
+
+fn pfcount(run: &mut Run<'_>) -> Done {
+    let cached = match run.arguments.len() {
+        2 => run.string(&run.key(1)?)?.and_then(|value| sketch::cached_count(&value)),
+        _ => None,
+    };
+    let count = match cached {
+        Some(count) => count,
+        None => estimate::count(&union(run)?.histogram()),
+    };
+    run.replies().integer(count);
+    Ok(())
+}
+
+fn pfmerge(run: &mut Run<'_>) -> Done {
+    let (key, sketch) = (run.key(1)?, union(run)?);
+    run.put_string(&key, sketch.into_value(), Expiry::Keep)?;
+    run.notify(b'$', "pfadd", &key);
+    run.replies().ok();
+    Ok(())
+}
+
+/// The union of the values of all arguments.
+fn union(run: &Run<'_>) -> Result<Sketch, Stop> {
+    let mut union: Option<Sketch> = None;
+    for index in 1..run.arguments.len() {
+        run.check()?;
+        let Some(value) = run.string(&run.key(index)?)? else { continue };
+        let sketch = Sketch::read(&value)?;
+        match &mut union {
+            Some(union) => union.merge(&sketch),
+            None => union = Some(sketch),
+        }
+    }
+    Ok(union.unwrap_or_default())
+}

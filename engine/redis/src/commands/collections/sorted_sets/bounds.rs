@@ -1,0 +1,125 @@
+//! Ranges by rank, by score and by name: how they are read, and which ranks they cover.
+
+use super::layout::SortedSet;
+use crate::commands::leader::{Run, Stop};
+use crate::commands::numbers::parse_double;
+use crate::error::CommandError;
+use std::ops::Range;
+
+const NOT_A_SCORE: CommandError = CommandError::fixed("ERR min or max is not a float");
+const NOT_A_NAME: CommandError = CommandError::fixed("ERR min or max not valid string range item");
+
+/// What the ends of a range are compared with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum By {
+    Rank,
+    Score,
+    Name,
+}
+
+/// The ends of a range.
+pub enum Bounds {
+    /// Both are included; negative ones count from the end.
+    Ranks(i64, i64),
+    Cuts(Cut, Cut),
+}
+
+/// A place between two members.
+pub enum Cut {
+    Start,
+    End,
+    BeforeScore(f64),
+    BehindScore(f64),
+    BeforeName(Vec<u8>),
+}
+
+impl Bounds {
+    /// Reads the arguments at `low` and `high`.
+    pub fn read(run: &Run<'_>, by: By, low: usize, high: usize) -> Result<Bounds, Stop> {
+        let (cut, error): (fn(&[u8], bool) -> Option<Cut>, _) = match by {
+            By::Rank => return Ok(Bounds::Ranks(run.integer(low)?, run.integer(high)?)),
+            By::Score => (Cut::of_score, NOT_A_SCORE),
+            By::Name => (Cut::of_name, NOT_A_NAME),
+        };
+        let cuts = cut(run.arguments.get(low), false).zip(cut(run.arguments.get(high), true));
+        let (low, high) = cuts.ok_or(error)?;
+        Ok(Bounds::Cuts(low, high))
+    }
+
+    /// The ranks of the members within it; the end is never below the start.
+    pub fn ranks(&self, set: &SortedSet<'_>) -> Result<Range<u64>, Stop> {
+        let (start, end) = match self {
+            Bounds::Cuts(low, high) => (low.rank(set)?, high.rank(set)?),
+            Bounds::Ranks(first, last) => {
+                let length = i128::from(set.len());
+                let absolute = |rank: i64| i128::from(rank) + if rank < 0 { length } else { 0 };
+                let clip = |rank: i128| rank.clamp(0, length) as u64;
+                (clip(absolute(*first)), clip(absolute(*last) + 1))
+            }
+        };
+        Ok(start..end.max(start))
+    }
+}
+
+impl Cut {
+    fn of_score(text: &[u8], is_upper: bool) -> Option<Cut> {
+        let excluded = text.strip_prefix(b"(");
+        let score = lenient_score(excluded.unwrap_or(text))?;
+        let is_behind = is_upper != excluded.is_some();
+        Some(if is_behind { Cut::BehindScore(score) } else { Cut::BeforeScore(score) })
+    }
+
+    fn of_name(text: &[u8], is_upper: bool) -> Option<Cut> {
+        match (text, is_upper) {
+            ([b'-'] | [b'-', 0, ..], _) => Some(Cut::Start),
+            ([b'+'] | [b'+', 0, ..], _) => Some(Cut::End),
+            ([b'[', name @ ..], false) | ([b'(', name @ ..], true) => {
+                Some(Cut::BeforeName(name.to_vec()))
+            }
+            // No name lies between a name and the same with a zero byte.
+            ([b'[' | b'(', name @ ..], _) => Some(Cut::BeforeName([name, b"\0"].concat())),
+            _ => None,
+        }
+    }
+
+    /// The number of members before it.
+    fn rank(&self, set: &SortedSet<'_>) -> Result<u64, Stop> {
+        match self {
+            Cut::Start => Ok(0),
+            Cut::End => Ok(set.len()),
+            Cut::BeforeScore(score) => set.rank(*score, b""),
+            Cut::BehindScore(score) => set.rank_behind(*score),
+            Cut::BeforeName(name) => rank_of_name(set, name),
+        }
+    }
+}
+
+/// Redis accepts more as the end of a range than as a score: an empty text, spaces in front,
+/// anything behind a zero byte, and numbers that overflow.
+fn lenient_score(text: &[u8]) -> Option<f64> {
+    let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+    if text.is_empty() {
+        return Some(0.0);
+    }
+    let text = text.trim_ascii_start();
+    let rounded = || std::str::from_utf8(text).ok()?.parse().ok().filter(|it: &f64| !it.is_nan());
+    parse_double(text).or_else(rounded)
+}
+
+/// The number of members below `name`, provided that their names ascend with their ranks.
+fn rank_of_name(set: &SortedSet<'_>, name: &[u8]) -> Result<u64, Stop> {
+    let Some(first) = set.at(0)? else { return Ok(0) };
+    if set.rank_behind(first.score)? == set.len() {
+        return set.rank(first.score, name);
+    }
+    // Redis defines these ranges for equal scores only, but also finds names that ascend with scores.
+    let (mut low, mut high) = (0, set.len());
+    while low < high {
+        let middle = low.midpoint(high);
+        match set.at(middle)? {
+            Some(found) if *found.member < *name => low = middle + 1,
+            _ => high = middle,
+        }
+    }
+    Ok(low)
+}

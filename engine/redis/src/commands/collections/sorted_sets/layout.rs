@@ -1,0 +1,208 @@
+//! How a sorted set lies in two trees.
+//!
+//! | tree | key | value |
+//! | --- | --- | --- |
+//! | `BY_NAME` | 4 bytes of the member's hash, the member | the bits of the score, big-endian |
+//! | `BY_SCORE` | 8 bytes of the score that sort as bytes, the member | empty; `-` if the score is -0 |
+//!
+//! Invariant: both trees have the same members with the same scores, and no score is NaN.
+
+use crate::commands::collections::scan::{BY_NAME, key_of_name, name_of};
+use crate::commands::leader::{Collection, Done, Run, Stop};
+use bytes::Bytes;
+use flotilla_shard::collection::{Item, Kind, Tree};
+use std::ops::Range;
+
+const BY_SCORE: Tree = Tree(1);
+
+const SCORE_BYTES: usize = 8;
+const SIGN: u64 = 1 << 63;
+/// -0 sorts as 0, so the key in `BY_SCORE` cannot have its sign.
+const NEGATIVE_ZERO: &[u8] = b"-";
+
+/// The encodings that `OBJECT ENCODING` shows, and Redis' default limits for the first.
+const LISTPACK: u8 = 0;
+const SKIPLIST: u8 = 1;
+const LISTPACK_MEMBERS_MAX: u64 = 128;
+const LISTPACK_MEMBER_BYTES_MAX: usize = 64;
+
+/// A member with its score.
+#[derive(Clone)]
+pub struct Scored {
+    pub member: Bytes,
+    pub score: f64,
+}
+
+impl Scored {
+    /// Reads an item of `BY_NAME`. Members of plain sets have the score 1.
+    pub fn of_member_item(item: &Item) -> Scored {
+        let member = item.key.slice_ref(name_of(item));
+        Scored { member, score: score_of_value(&item.value) }
+    }
+
+    fn of_order_item(item: &Item) -> Scored {
+        let place = item.key.first_chunk().map_or(SIGN, |bytes| u64::from_be_bytes(*bytes));
+        let score = match place & SIGN {
+            0 => f64::from_bits(!place),
+            _ if item.value == NEGATIVE_ZERO => -0.0,
+            _ => f64::from_bits(place ^ SIGN),
+        };
+        Scored { member: item.key.slice(SCORE_BYTES.min(item.key.len())..), score }
+    }
+
+    /// Sorts as the members of a sorted set do.
+    pub fn order(&self, other: &Scored) -> std::cmp::Ordering {
+        (place(self.score), &self.member).cmp(&(place(other.score), &other.member))
+    }
+}
+
+/// The score in a value of `BY_NAME`; 1 for the empty value of a plain set.
+pub fn score_of_value(value: &[u8]) -> f64 {
+    value.first_chunk().map_or(1.0, |bytes| f64::from_be_bytes(*bytes))
+}
+
+/// A number that sorts as `score` does. That of infinity is not the largest.
+fn place(score: f64) -> u64 {
+    if score < 0.0 { !score.to_bits() } else { score.to_bits() | SIGN }
+}
+
+fn order_key(place: u64, member: &[u8]) -> Vec<u8> {
+    [place.to_be_bytes().as_slice(), member].concat()
+}
+
+/// A sorted set that a command has opened. Ranks count from the lowest score.
+pub struct SortedSet<'a>(Collection<'a>);
+
+impl<'a> SortedSet<'a> {
+    /// The sorted set at `key`, which is empty if there is none.
+    pub fn open(run: &Run<'a>, key: &Bytes) -> Result<SortedSet<'a>, Stop> {
+        Ok(SortedSet(run.open(key, Kind::SortedSet)?))
+    }
+
+    /// The sorted set that the argument at `index` names.
+    pub fn at_argument(run: &Run<'a>, index: usize) -> Result<SortedSet<'a>, Stop> {
+        SortedSet::open(run, &run.key(index)?)
+    }
+
+    /// Writes the changes. An empty set deletes its key.
+    pub fn save(self, run: &mut Run<'a>) -> Done {
+        run.save(self.0)
+    }
+
+    /// Replaces whatever is at `key` by a set of `members`, which differ, and replies with their number.
+    pub fn store(run: &mut Run<'a>, key: &Bytes, members: &[Scored], event: &'static str) -> Done {
+        let mut set = SortedSet(run.create(key, Kind::SortedSet));
+        let longest = members.iter().map(|it| it.member.len()).max().unwrap_or(0);
+        set.note_size(members.len() as u64, longest);
+        for Scored { member, score } in members {
+            run.check()?;
+            set.put(member, *score, None)?;
+        }
+        if !members.is_empty() {
+            run.notify(b'z', event, key);
+        }
+        run.replies().integer(members.len() as i64);
+        set.save(run)
+    }
+
+    pub fn len(&self) -> u64 {
+        self.0.len(BY_SCORE)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// True while Redis would keep it in a single list.
+    pub fn is_listpack(&self) -> bool {
+        self.0.encoding() == LISTPACK
+    }
+
+    pub fn score(&self, member: &[u8]) -> Result<Option<f64>, Stop> {
+        Ok(self.0.get(BY_NAME, &key_of_name(member))?.map(|value| score_of_value(&value)))
+    }
+
+    /// The number of members that sort before this one, which need not exist.
+    pub fn rank(&self, score: f64, member: &[u8]) -> Result<u64, Stop> {
+        self.0.rank(BY_SCORE, &order_key(place(score), member))
+    }
+
+    /// The number of members with this score or a lower one.
+    pub fn rank_behind(&self, score: f64) -> Result<u64, Stop> {
+        self.0.rank(BY_SCORE, &order_key(place(score) + 1, b""))
+    }
+
+    pub fn at(&self, rank: u64) -> Result<Option<Scored>, Stop> {
+        Ok(self.0.at(BY_SCORE, rank)?.as_ref().map(Scored::of_order_item))
+    }
+
+    /// The members with these ranks, read as they are needed.
+    pub fn range(
+        &self,
+        ranks: Range<u64>,
+        reverse: bool,
+    ) -> impl Iterator<Item = Result<Scored, Stop>> {
+        self.0.items(BY_SCORE, ranks, reverse).map(|item| Ok(Scored::of_order_item(&item?)))
+    }
+
+    /// Gives `member` a score. `before` is the one that it has.
+    pub fn put(&mut self, member: &[u8], score: f64, before: Option<f64>) -> Done {
+        match before {
+            Some(before) => drop(self.0.remove(BY_SCORE, &order_key(place(before), member))?),
+            None => self.note_size(self.len() + 1, member.len()),
+        }
+        // A listpack holds whole scores as integers, so that Redis loses the sign of -0 there.
+        let score = if score == 0.0 && self.is_listpack() { 0.0 } else { score };
+        let sign = if score == 0.0 && score.is_sign_negative() { NEGATIVE_ZERO } else { b"" };
+        self.0.put(BY_NAME, &key_of_name(member), &score.to_be_bytes())?;
+        self.0.put(BY_SCORE, &order_key(place(score), member), sign)?;
+        Ok(())
+    }
+
+    /// Returns whether `member` was there.
+    pub fn remove(&mut self, member: &[u8]) -> Result<bool, Stop> {
+        let Some(value) = self.0.remove(BY_NAME, &key_of_name(member))? else { return Ok(false) };
+        self.0.remove(BY_SCORE, &order_key(place(score_of_value(&value)), member))?;
+        Ok(true)
+    }
+
+    /// Removes the members with these ranks, which exist.
+    pub fn remove_range(&mut self, run: &Run<'_>, ranks: Range<u64>) -> Done {
+        if ranks == (0..self.len()) {
+            self.0.remove_range(BY_NAME, ranks.clone())?;
+        } else {
+            let doomed: Vec<Scored> = self.range(ranks.clone(), false).collect::<Result<_, _>>()?;
+            for Scored { member, .. } in doomed {
+                run.check()?;
+                self.0.remove(BY_NAME, &key_of_name(&member))?;
+            }
+        }
+        self.0.remove_range(BY_SCORE, ranks)
+    }
+
+    fn note_size(&mut self, members: u64, member_bytes: usize) {
+        let fits = members <= LISTPACK_MEMBERS_MAX && member_bytes <= LISTPACK_MEMBER_BYTES_MAX;
+        if !fits && self.is_listpack() {
+            self.0.set_encoding(SKIPLIST);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scores_sort_as_their_keys_and_are_read_back() {
+        let tiny = f64::from_bits(1);
+        let scores =
+            [f64::NEG_INFINITY, f64::MIN, -1.5, -tiny, 0.0, tiny, 1.0, f64::MAX, f64::INFINITY];
+        let keys = scores.map(|score| order_key(place(score), b"m"));
+        assert!(keys.is_sorted_by(|one, other| one < other));
+        for (score, key) in scores.into_iter().zip(keys) {
+            let read = Scored::of_order_item(&Item { key: key.into(), value: Bytes::new() });
+            assert_eq!((read.score.to_bits(), &read.member[..]), (score.to_bits(), &b"m"[..]));
+        }
+        assert_eq!(place(-0.0), place(0.0));
+    }
+}

@@ -1,0 +1,170 @@
+//! Commands that take members from an end: `ZPOPMIN`, `ZMPOP`, and those that wait.
+
+use super::layout::SortedSet;
+use super::listing::Listing;
+use crate::codec::parse_integer;
+use crate::commands::leader::{Blocking, Done, Run, Stop, timeout_seconds};
+use crate::error::CommandError;
+use bytes::Bytes;
+use std::ops::Range;
+use std::time::Duration;
+
+const NEGATIVE_COUNT: CommandError =
+    CommandError::fixed("ERR value is out of range, must be positive");
+const NO_KEYS: CommandError = CommandError::fixed("ERR numkeys should be greater than 0");
+const NO_COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");
+
+/// The end from which members are taken.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum End {
+    Lowest,
+    Highest,
+}
+
+/// A set from which members are taken.
+struct Source<'a> {
+    /// The place of its key among the arguments.
+    index: usize,
+    key: Bytes,
+    set: SortedSet<'a>,
+}
+
+impl<'a> Source<'a> {
+    /// The first set that exists, of those that the arguments at `keys` name.
+    fn first(run: &Run<'a>, keys: Range<usize>) -> Result<Option<Source<'a>>, Stop> {
+        for index in keys {
+            let key = run.key(index)?;
+            let set = SortedSet::open(run, &key)?;
+            if !set.is_empty() {
+                return Ok(Some(Source { index, key, set }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The ranks of up to `count` members at `end`.
+    fn ranks(&self, end: End, count: u64) -> Range<u64> {
+        let length = self.set.len();
+        match end {
+            End::Lowest => 0..count.min(length),
+            End::Highest => length.saturating_sub(count)..length,
+        }
+    }
+
+    /// Removes up to `count` members, and writes an array of them.
+    fn pop(self, run: &mut Run<'a>, end: End, count: u64, listing: Listing) -> Done {
+        let ranks = self.ranks(end, count);
+        let members = self.set.range(ranks.clone(), end == End::Highest);
+        listing.write(run, ranks.end - ranks.start, members)?;
+        self.remove(run, end, ranks)
+    }
+
+    fn remove(mut self, run: &mut Run<'a>, end: End, ranks: Range<u64>) -> Done {
+        self.set.remove_range(run, ranks)?;
+        run.notify(b'z', if end == End::Lowest { "zpopmin" } else { "zpopmax" }, &self.key);
+        self.set.save(run)
+    }
+}
+
+/// The argument at `index` as a number of at least `least`.
+pub fn at_least(
+    run: &Run<'_>,
+    index: usize,
+    least: i64,
+    error: CommandError,
+) -> Result<u64, CommandError> {
+    let number = parse_integer(run.arguments.get(index)).filter(|number| *number >= least);
+    number.map(i64::unsigned_abs).ok_or(error)
+}
+
+/// `ZPOPMIN` and `ZPOPMAX`.
+pub fn pop(run: &mut Run<'_>, end: End) -> Done {
+    let (count, listing) = match run.arguments.len() {
+        2 => (1, Listing::Flat),
+        3 => (at_least(run, 2, 0, NEGATIVE_COUNT)?, Listing::of(run, true)),
+        _ => return Err(CommandError::SYNTAX.into()),
+    };
+    match Source::first(run, 1..2)? {
+        Some(source) if count > 0 => source.pop(run, end, count, listing),
+        _ => {
+            run.replies().array(0);
+            Ok(())
+        }
+    }
+}
+
+/// `BZPOPMIN` and `BZPOPMAX`.
+pub fn pop_or_wait(run: &mut Run<'_>, end: End) -> Done {
+    let arguments = run.arguments;
+    let keys = 1..arguments.len() - 1;
+    let timeout = timeout_seconds(arguments.get(keys.end))?;
+    let Some(source) = Source::first(run, keys.clone())? else { return wait(run, keys, timeout) };
+    let ranks = source.ranks(end, 1);
+    run.replies().array(3);
+    run.replies().bulk(arguments.get(source.index));
+    for scored in source.set.range(ranks.clone(), false) {
+        Listing::Flat.write_one(run, &scored?);
+    }
+    source.remove(run, end, ranks)
+}
+
+fn wait(run: &mut Run<'_>, keys: Range<usize>, timeout: Option<Duration>) -> Done {
+    let keys = keys.map(|index| run.key(index)).collect::<Result<_, _>>()?;
+    run.block(Blocking { keys, timeout, takes: true, arguments: None });
+    run.replies().null_array();
+    Ok(())
+}
+
+/// The arguments of `ZMPOP` and `BZMPOP`.
+struct Several {
+    keys: Range<usize>,
+    end: End,
+    count: u64,
+}
+
+impl Several {
+    /// Reads them from the number of keys on, which is at `index`.
+    fn read(run: &Run<'_>, index: usize) -> Result<Several, Stop> {
+        let length = run.arguments.len();
+        let number = at_least(run, index, 1, NO_KEYS)?.min(length as u64) as usize;
+        let keys = index + 1..index + 1 + number;
+        let end = match keys.end {
+            at if run.is(at, "min") => End::Lowest,
+            at if run.is(at, "max") => End::Highest,
+            _ => return Err(CommandError::SYNTAX.into()),
+        };
+        let (count, read) = match keys.end + 1 {
+            at if run.is(at, "count") && at + 1 < length => {
+                (at_least(run, at + 1, 1, NO_COUNT)?, at + 2)
+            }
+            at => (1, at),
+        };
+        if read < length {
+            return Err(CommandError::SYNTAX.into());
+        }
+        Ok(Several { keys, end, count })
+    }
+
+    /// Returns false, without a reply, if none of the sets exists.
+    fn pop(&self, run: &mut Run<'_>) -> Result<bool, Stop> {
+        let Some(source) = Source::first(run, self.keys.clone())? else { return Ok(false) };
+        let name = run.arguments.get(source.index);
+        run.replies().array(2);
+        run.replies().bulk(name);
+        source.pop(run, self.end, self.count, Listing::Pairs)?;
+        Ok(true)
+    }
+}
+
+pub fn zmpop(run: &mut Run<'_>) -> Done {
+    if !Several::read(run, 1)?.pop(run)? {
+        run.replies().null_array();
+    }
+    Ok(())
+}
+
+pub fn bzmpop(run: &mut Run<'_>) -> Done {
+    let several = Several::read(run, 2)?;
+    let timeout = timeout_seconds(run.arguments.get(1))?;
+    if several.pop(run)? { Ok(()) } else { wait(run, several.keys, timeout) }
+}

@@ -36,6 +36,7 @@ mod resp;
 mod resp_cluster;
 mod resp_databases;
 mod resp_edges;
+mod resp_large_collections;
 mod resp_nodes;
 mod resp_pubsub;
 mod resp_range;

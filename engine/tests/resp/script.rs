@@ -21,15 +21,20 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// All scripts, by name.
-pub const SCRIPTS: [(&str, &str); 13] = [
+pub const SCRIPTS: [(&str, &str); 18] = [
+    ("bits", include_str!("scripts/bits.txt")),
     ("connection", include_str!("scripts/connection.txt")),
     ("databases", include_str!("scripts/databases.txt")),
     ("expiry", include_str!("scripts/expiry.txt")),
+    ("hashes", include_str!("scripts/hashes.txt")),
     ("keys", include_str!("scripts/keys.txt")),
     ("lcs", include_str!("scripts/lcs.txt")),
+    ("lists", include_str!("scripts/lists.txt")),
     ("lua", include_str!("scripts/lua.txt")),
     ("pubsub", include_str!("scripts/pubsub.txt")),
     ("select", include_str!("scripts/select.txt")),
+    ("sets", include_str!("scripts/sets.txt")),
+    ("sort", include_str!("scripts/sort.txt")),
     ("strings", include_str!("scripts/strings.txt")),
     ("subcommands", include_str!("scripts/subcommands.txt")),
     ("tools", include_str!("scripts/tools.txt")),

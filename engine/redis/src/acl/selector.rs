@@ -180,6 +180,12 @@ impl Selector {
         patterns.iter().any(|it| it.access & access == access && it.pattern.glob.matches(key))
     }
 
+    /// Whether every key may be read. As in Redis, no pattern but `*` counts.
+    pub fn permits_reading_all(&self) -> bool {
+        let Some(patterns) = &self.keys else { return true };
+        patterns.iter().any(|it| it.access & READ != 0 && it.pattern.text == "*")
+    }
+
     /// Whether messages of a channel may be sent and received. A pattern must be permitted literally.
     pub fn permits_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         let Some(patterns) = &self.channels else { return true };

@@ -183,6 +183,12 @@ impl User {
         self.is_free || self.selectors.iter().any(permits)
     }
 
+    /// True if a selector that permits the request also permits reading all keys.
+    pub fn may_read_all_with(&self, request: &Touched<'_>) -> bool {
+        let permits = |it: &Selector| it.permits_reading_all() && it.check(request).is_ok();
+        self.is_free || self.selectors.iter().any(permits)
+    }
+
     /// True if the user may know all keys.
     pub fn is_free(&self) -> bool {
         self.is_free

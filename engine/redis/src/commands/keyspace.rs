@@ -128,7 +128,7 @@ fn scan(scope: Scope<'_>, arguments: &Arguments) -> Result<Scan, CommandError> {
 
 /// Parses a cursor as Redis does: an unsigned number with an optional plus sign; an empty string is
 /// 0.
-fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
+pub fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
     const INVALID: CommandError = CommandError::fixed("ERR invalid cursor");
     let digits = text.strip_prefix(b"+").unwrap_or(text);
     if text.is_empty() {

@@ -55,6 +55,16 @@ impl Trial {
         pages::draw(&[key, numbers.map(u64::to_be_bytes).as_flattened()])
     }
 
+    /// A number from which a program makes random choices. A transaction gets the same ones in each of its runs: else it
+    /// would lack other pages each time, until it had locked all.
+    pub fn seed(&self, key: &[u8]) -> u64 {
+        let draws = self.draws.replace(self.draws.get() + 1);
+        // The version of a transaction rises with each round of locks.
+        let version = if self.is_over_locked() { 0 } else { self.version };
+        let numbers = [self.serial, version, self.clock.now_ms, self.clock.begun_nanos, draws];
+        pages::draw(&[key, numbers.map(u64::to_be_bytes).as_flattened()]) as u64
+    }
+
     /// Writes a collection. Unless it `stores`, that is possible while the disk is full.
     ///
     /// # Errors

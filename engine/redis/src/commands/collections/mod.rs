@@ -3,6 +3,15 @@
 //! Each type lays its elements out in the trees of a [collection](flotilla_shard::collection). These layouts are stored
 //! formats: `docs/collections.md` has them.
 
+pub mod bits;
+mod counts;
+pub mod hashes;
+pub mod lists;
+mod random;
+mod scan;
+pub mod sets;
+pub mod sort;
+
 /// Orders fields and members, and is the cursor of their scans. Part of the format.
 pub fn hash(member: &[u8]) -> u32 {
     (flotilla_shard::pages::draw(&[member]) >> 96) as u32

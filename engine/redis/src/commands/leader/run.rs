@@ -162,6 +162,11 @@ impl<'a> Run<'a> {
         self.access.trial.borrow().now_ms()
     }
 
+    /// A new number for random choices within the first key. It is the same if the command runs again for a missing row.
+    pub fn seed(&self) -> u64 {
+        self.access.trial.borrow().seed(self.arguments.get(1))
+    }
+
     /// Reports a change of `key`, which counts once the command has taken effect.
     pub fn notify(&mut self, class: u8, event: &'static str, key: &Bytes) {
         self.effects.events.push(Event { class, name: event, key: key.clone() });

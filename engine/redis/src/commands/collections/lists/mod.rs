@@ -1,0 +1,328 @@
+//! Lists: pushes, and the commands that go by index. `pops` takes and moves elements, `search` goes by value.
+//!
+//! A list is the sequence [`ELEMENTS`]. Its tree counts its items, so any index costs O(log N), in the middle too.
+
+mod pops;
+mod search;
+
+use crate::acl::MovableKeys;
+use crate::commands::command::{
+    CHANGE, Command, NO_KEYS, ONE_KEY, READ, STORE, TWO_KEYS, UPDATE, at_leader,
+};
+use crate::commands::leader::{Collection, Done, Run};
+use crate::error::CommandError;
+use flotilla_shard::collection::{Kind, Tree};
+use pops::{blmove, blmpop, blpop, brpop, brpoplpush, lmove, lmpop, lpop, rpop, rpoplpush};
+use search::{linsert, lpos, lrem};
+use std::ops::Range;
+
+/// The tree of a list.
+pub const ELEMENTS: Tree = Tree(0);
+
+pub const COMMANDS: &[Command] = &[
+    at_leader(
+        "blmove",
+        6,
+        &["write", "denyoom", "noscript", "blocking"],
+        TWO_KEYS,
+        &["@write", "@list", "@slow", "@blocking"],
+        blmove,
+    )
+    .not_in_scripts()
+    .documented("list", "6.2.0", "O(log N)", "As LMOVE, but waits for an element."),
+    at_leader(
+        "blmpop",
+        -5,
+        &["write", "blocking", "movablekeys"],
+        NO_KEYS,
+        &["@write", "@list", "@slow", "@blocking"],
+        blmpop,
+    )
+    .with_keys(MovableKeys::Counted(2))
+    .documented("list", "7.0.0", "O(log N + COUNT)", "As LMPOP, but waits for an element."),
+    at_leader(
+        "blpop",
+        -3,
+        &["write", "noscript", "blocking"],
+        (1, -2, 1),
+        &["@write", "@list", "@slow", "@blocking"],
+        blpop,
+    )
+    .not_in_scripts()
+    .documented(
+        "list",
+        "2.0.0",
+        "O(log N)",
+        "Takes the first element of a list, or waits for one.",
+    ),
+    at_leader(
+        "brpop",
+        -3,
+        &["write", "noscript", "blocking"],
+        (1, -2, 1),
+        &["@write", "@list", "@slow", "@blocking"],
+        brpop,
+    )
+    .not_in_scripts()
+    .documented(
+        "list",
+        "2.0.0",
+        "O(log N)",
+        "Takes the last element of a list, or waits for one.",
+    ),
+    at_leader(
+        "brpoplpush",
+        4,
+        &["write", "denyoom", "noscript", "blocking"],
+        TWO_KEYS,
+        &["@write", "@list", "@slow", "@blocking"],
+        brpoplpush,
+    )
+    .not_in_scripts()
+    .documented("list", "2.2.0", "O(log N)", "As RPOPLPUSH, but waits for an element."),
+    at_leader("lindex", 3, &["readonly"], ONE_KEY, &["@read", "@list", "@slow"], lindex)
+        .documented("list", "1.0.0", "O(log N)", "Returns the element at an index."),
+    at_leader("linsert", 5, STORE, ONE_KEY, &["@write", "@list", "@slow"], linsert).documented(
+        "list",
+        "2.2.0",
+        "O(N)",
+        "Inserts an element next to another one.",
+    ),
+    at_leader("llen", 2, READ, ONE_KEY, &["@read", "@list", "@fast"], llen).documented(
+        "list",
+        "1.0.0",
+        "O(1)",
+        "Returns the length of a list.",
+    ),
+    at_leader("lmove", 5, STORE, TWO_KEYS, &["@write", "@list", "@slow"], lmove).documented(
+        "list",
+        "6.2.0",
+        "O(log N)",
+        "Moves an element from one list to another.",
+    ),
+    at_leader(
+        "lmpop",
+        -4,
+        &["write", "movablekeys"],
+        NO_KEYS,
+        &["@write", "@list", "@slow"],
+        lmpop,
+    )
+    .with_keys(MovableKeys::Counted(1))
+    .documented(
+        "list",
+        "7.0.0",
+        "O(log N + COUNT)",
+        "Takes elements from one of several lists.",
+    ),
+    at_leader("lpop", -2, CHANGE, ONE_KEY, &["@write", "@list", "@fast"], lpop).documented(
+        "list",
+        "1.0.0",
+        "O(log N + count)",
+        "Takes the first elements of a list.",
+    ),
+    at_leader("lpos", -3, &["readonly"], ONE_KEY, &["@read", "@list", "@slow"], lpos).documented(
+        "list",
+        "6.0.6",
+        "O(N)",
+        "Returns the indexes of matching elements.",
+    ),
+    at_leader("lpush", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], lpush).documented(
+        "list",
+        "1.0.0",
+        "O(log N) for each element",
+        "Prepends elements to a list.",
+    ),
+    at_leader("lpushx", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], lpushx).documented(
+        "list",
+        "2.2.0",
+        "O(log N) for each element",
+        "Prepends to a list that exists.",
+    ),
+    at_leader("lrange", 4, &["readonly"], ONE_KEY, &["@read", "@list", "@slow"], lrange)
+        .documented("list", "1.0.0", "O(log N + M) for M elements", "Returns a range of a list."),
+    at_leader("lrem", 4, &["write"], ONE_KEY, &["@write", "@list", "@slow"], lrem).documented(
+        "list",
+        "1.0.0",
+        "O(N)",
+        "Removes matching elements from a list.",
+    ),
+    at_leader("lset", 4, STORE, ONE_KEY, &["@write", "@list", "@slow"], lset).documented(
+        "list",
+        "1.0.0",
+        "O(log N)",
+        "Replaces the element at an index.",
+    ),
+    at_leader("ltrim", 4, &["write"], ONE_KEY, &["@write", "@list", "@slow"], ltrim).documented(
+        "list",
+        "1.0.0",
+        "O(log N + M) for M removed elements",
+        "Keeps only a range of a list.",
+    ),
+    at_leader("rpop", -2, CHANGE, ONE_KEY, &["@write", "@list", "@fast"], rpop).documented(
+        "list",
+        "1.0.0",
+        "O(log N + count)",
+        "Takes the last elements of a list.",
+    ),
+    at_leader("rpoplpush", 3, STORE, TWO_KEYS, &["@write", "@list", "@slow"], rpoplpush)
+        .documented("list", "1.2.0", "O(log N)", "Moves the last element to the start of a list."),
+    at_leader("rpush", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], rpush).documented(
+        "list",
+        "1.0.0",
+        "O(log N) for each element",
+        "Appends elements to a list.",
+    ),
+    at_leader("rpushx", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], rpushx).documented(
+        "list",
+        "2.2.0",
+        "O(log N) for each element",
+        "Appends to a list that exists.",
+    ),
+];
+
+/// An end of a list. The left one has index 0.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Left,
+    Right,
+}
+
+impl End {
+    fn parse(run: &Run<'_>, index: usize) -> Result<End, CommandError> {
+        match (run.is(index, "left"), run.is(index, "right")) {
+            (true, _) => Ok(End::Left),
+            (_, true) => Ok(End::Right),
+            _ => Err(CommandError::SYNTAX),
+        }
+    }
+
+    /// The ranks of up to `count` elements at this end of `list`.
+    fn ranks(self, list: &Collection<'_>, count: u64) -> Range<u64> {
+        let length = list.len(ELEMENTS);
+        match self {
+            End::Left => 0..count.min(length),
+            End::Right => length.saturating_sub(count)..length,
+        }
+    }
+
+    fn push(self, list: &mut Collection<'_>, element: &[u8]) -> Done {
+        let rank = self.ranks(list, 0).start;
+        list.insert_at(ELEMENTS, rank, element)
+    }
+
+    fn push_event(self) -> &'static str {
+        if self == End::Left { "lpush" } else { "rpush" }
+    }
+
+    fn pop_event(self) -> &'static str {
+        if self == End::Left { "lpop" } else { "rpop" }
+    }
+}
+
+/// An index counted from the left; negative ones count from the right.
+fn from_left(list: &Collection<'_>, index: i64) -> i64 {
+    if index < 0 { index + list.len(ELEMENTS) as i64 } else { index }
+}
+
+/// The rank of the element with this index, if there is one.
+fn rank_of(list: &Collection<'_>, index: i64) -> Option<u64> {
+    u64::try_from(from_left(list, index)).ok().filter(|rank| *rank < list.len(ELEMENTS))
+}
+
+/// The ranks of the elements from index `first` to index `last`.
+fn ranks_between(list: &Collection<'_>, first: i64, last: i64) -> Range<u64> {
+    let end = from_left(list, last).saturating_add(1).clamp(0, list.len(ELEMENTS) as i64);
+    from_left(list, first).clamp(0, end) as u64..end as u64
+}
+
+/// Writes the elements with these ranks, beginning at the end `from`.
+fn write_elements(run: &mut Run<'_>, list: &Collection<'_>, ranks: Range<u64>, from: End) -> Done {
+    for item in list.items(ELEMENTS, ranks, from == End::Right) {
+        run.replies().bulk(&item?.value);
+        run.check()?;
+    }
+    Ok(())
+}
+
+fn push(run: &mut Run<'_>, end: End, creates: bool) -> Done {
+    let key = run.key(1)?;
+    let mut list = run.open(&key, Kind::List)?;
+    if creates || list.exists() {
+        for element in run.arguments.iter_from(2) {
+            end.push(&mut list, element)?;
+        }
+        run.notify(b'l', end.push_event(), &key);
+    }
+    run.replies().integer(list.len(ELEMENTS) as i64);
+    run.save(list)
+}
+
+fn lpush(run: &mut Run<'_>) -> Done {
+    push(run, End::Left, true)
+}
+
+fn rpush(run: &mut Run<'_>) -> Done {
+    push(run, End::Right, true)
+}
+
+fn lpushx(run: &mut Run<'_>) -> Done {
+    push(run, End::Left, false)
+}
+
+fn rpushx(run: &mut Run<'_>) -> Done {
+    push(run, End::Right, false)
+}
+
+fn llen(run: &mut Run<'_>) -> Done {
+    let length = run.open(&run.key(1)?, Kind::List)?.len(ELEMENTS);
+    run.replies().integer(length as i64);
+    Ok(())
+}
+
+fn lindex(run: &mut Run<'_>) -> Done {
+    let list = run.open(&run.key(1)?, Kind::List)?;
+    // Redis does not read the index if the key is absent.
+    let rank = if list.exists() { rank_of(&list, run.integer(2)?) } else { None };
+    match rank {
+        Some(rank) => write_elements(run, &list, rank..rank + 1, End::Left)?,
+        None => run.replies().null(),
+    }
+    Ok(())
+}
+
+fn lset(run: &mut Run<'_>) -> Done {
+    let key = run.key(1)?;
+    let mut list = run.open(&key, Kind::List)?;
+    if !list.exists() {
+        return Err(CommandError::NO_SUCH_KEY.into());
+    }
+    let rank = rank_of(&list, run.integer(2)?);
+    let rank = rank.ok_or(CommandError::fixed("ERR index out of range"))?;
+    list.set_at(ELEMENTS, rank, run.arguments.get(3))?;
+    run.notify(b'l', "lset", &key);
+    run.replies().ok();
+    run.save(list)
+}
+
+fn lrange(run: &mut Run<'_>) -> Done {
+    let (first, last) = (run.integer(2)?, run.integer(3)?);
+    let list = run.open(&run.key(1)?, Kind::List)?;
+    let ranks = ranks_between(&list, first, last);
+    run.replies().array((ranks.end - ranks.start) as usize);
+    write_elements(run, &list, ranks, End::Left)
+}
+
+fn ltrim(run: &mut Run<'_>) -> Done {
+    let (first, last) = (run.integer(2)?, run.integer(3)?);
+    let key = run.key(1)?;
+    let mut list = run.open(&key, Kind::List)?;
+    if list.exists() {
+        let (kept, length) = (ranks_between(&list, first, last), list.len(ELEMENTS));
+        list.remove_range(ELEMENTS, kept.end..length)?;
+        list.remove_range(ELEMENTS, 0..kept.start)?;
+        run.notify(b'l', "ltrim", &key);
+    }
+    run.replies().ok();
+    run.save(list)
+}

@@ -1,0 +1,117 @@
+//! What `HRANDFIELD`, `SRANDMEMBER`, `SPOP` and `ZRANDMEMBER` share: their counts, and the choice of ranks.
+//!
+//! The trees count their items, so every element is equally likely, and each choice costs O(log N).
+
+use super::scan::{Arrange, BY_NAME, in_order, name_of};
+use crate::codec::{Protocol, Replies};
+use crate::commands::leader::{Collection, Done, Run, Stop};
+use crate::error::CommandError;
+use flotilla_shard::collection::{Item, Kind};
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+/// The option with which a command returns a value behind each name.
+#[derive(Clone, Copy)]
+pub struct WithValues {
+    /// `withvalues` or `withscores`.
+    pub word: &'static str,
+    /// Writes the value of an item of [`BY_NAME`].
+    pub write: fn(&mut Replies<'_>, &Item),
+}
+
+/// Executes `…RAND… key [count [WITH…]]`. `arrange` is used if the count asks for all elements.
+pub fn random_elements(
+    run: &mut Run<'_>,
+    kind: Kind,
+    arrange: Arrange,
+    option: Option<WithValues>,
+) -> Done {
+    let asked = count_and_option(run, option)?;
+    let collection = run.open(&run.key(1)?, kind)?;
+    let length = collection.len(BY_NAME);
+    let Some((count, values)) = asked else {
+        if length == 0 {
+            run.replies().null();
+            return Ok(());
+        }
+        let rank = generator(run).random_range(0..length);
+        return write(run, &item_at(&collection, rank)?, None);
+    };
+    let is_distinct = count >= 0 || length == 0;
+    let count = if is_distinct { count.unsigned_abs().min(length) } else { count.unsigned_abs() };
+    let is_flat = values.is_some() && run.protocol == Protocol::Resp2;
+    run.replies().array(count as usize * (1 + usize::from(is_flat)));
+    if !is_distinct {
+        let mut generator = generator(run);
+        for _ in 0..count {
+            write(run, &item_at(&collection, generator.random_range(0..length))?, values)?;
+        }
+    } else if count == length {
+        for item in in_order(&collection, arrange)? {
+            write(run, &item?, values)?;
+        }
+    } else {
+        for rank in distinct_ranks(run, length, count) {
+            write(run, &item_at(&collection, rank)?, values)?;
+        }
+    }
+    Ok(())
+}
+
+/// `count` different ranks below `length`, or all if there are fewer, in random order.
+pub fn distinct_ranks(run: &Run<'_>, length: u64, count: u64) -> Vec<u64> {
+    let count = count.min(length) as usize;
+    let ranks = rand::seq::index::sample(&mut generator(run), length as usize, count);
+    ranks.into_iter().map(|rank| rank as u64).collect()
+}
+
+/// The item of [`BY_NAME`] at a rank below its length.
+pub fn item_at(collection: &Collection<'_>, rank: u64) -> Result<Item, Stop> {
+    collection.at(BY_NAME, rank)?.ok_or_else(|| CommandError::unexpected_answer().into())
+}
+
+fn generator(run: &Run<'_>) -> SmallRng {
+    SmallRng::seed_from_u64(run.seed())
+}
+
+/// The count, if there is one, and `option` if it was given.
+fn count_and_option(
+    run: &Run<'_>,
+    option: Option<WithValues>,
+) -> Result<Option<(i64, Option<WithValues>)>, Stop> {
+    const NO_MAGNITUDE: CommandError = CommandError::fixed(
+        "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
+    );
+    let arguments = run.arguments.len();
+    if arguments == 2 {
+        return Ok(None);
+    }
+    if arguments > 3 && option.is_none() {
+        return Err(CommandError::SYNTAX.into());
+    }
+    let count = run.integer(2)?;
+    if count == i64::MIN {
+        return Err(NO_MAGNITUDE.into());
+    }
+    let option = option.filter(|option| run.is(3, option.word));
+    if arguments > 3 + usize::from(option.is_some()) {
+        return Err(CommandError::SYNTAX.into());
+    }
+    if option.is_some() && count.abs() > i64::MAX / 2 {
+        return Err(CommandError::fixed("ERR value is out of range").into());
+    }
+    Ok(Some((count, option)))
+}
+
+fn write(run: &mut Run<'_>, item: &Item, values: Option<WithValues>) -> Done {
+    let is_pair = values.is_some() && run.protocol == Protocol::Resp3;
+    let mut replies = run.replies();
+    if is_pair {
+        replies.array(2);
+    }
+    replies.bulk(name_of(item));
+    if let Some(values) = values {
+        (values.write)(&mut replies, item);
+    }
+    run.check()
+}

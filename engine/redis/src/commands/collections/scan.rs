@@ -1,0 +1,150 @@
+//! What `HSCAN`, `SSCAN` and `ZSCAN` share: their arguments, and a cursor over the first tree.
+//!
+//! The keys of that tree are the hash of a name (a field or a member) and then the name. A cursor is the smallest hash
+//! that is still to be returned, so any node can continue a scan, whatever happened to the collection meanwhile.
+//!
+//! Invariants:
+//!
+//! * A reply never ends between equal hashes: a name that is there during a whole scan is returned exactly once.
+//! * A collection that Redis would keep in its compact encoding is returned in one reply, in Redis's order.
+
+use crate::commands::keyspace::parse_cursor;
+use crate::commands::leader::{Collection, Done, Run, Stop};
+use crate::error::CommandError;
+use crate::glob::Glob;
+use bytes::Bytes;
+use flotilla_shard::collection::{Item, Kind, Tree};
+
+/// The tree in which hashes, sets and sorted sets find a name.
+pub const BY_NAME: Tree = Tree(0);
+
+/// The length of the hash with which the keys of [`BY_NAME`] begin.
+const HASH_BYTES: usize = 4;
+
+/// The most items that one request visits, whatever its `COUNT`.
+const ITEMS_MAX: u64 = 100_000;
+
+/// The largest product of the lengths of a pattern and a name: matching may take that many steps, and names, unlike
+/// keys, can be as long as values.
+const MATCH_STEPS_MAX: usize = 1 << 28;
+
+/// Sorts all items of [`BY_NAME`] of a collection with the encoding 0 into Redis's order.
+pub type Arrange = fn(&mut [Item]);
+
+/// The key of a field or member in [`BY_NAME`].
+pub fn key_of_name(name: &[u8]) -> Vec<u8> {
+    [&super::hash(name).to_be_bytes(), name].concat()
+}
+
+/// The field or member of an item of [`BY_NAME`].
+pub fn name_of(item: &Item) -> &[u8] {
+    item.key.get(HASH_BYTES..).unwrap_or_default()
+}
+
+fn hash_of(item: &Item) -> u32 {
+    item.key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash))
+}
+
+/// All items of [`BY_NAME`], in Redis's order where it has one. Those of a large collection are read as they are used.
+pub fn in_order<'c>(
+    collection: &'c Collection<'_>,
+    arrange: Arrange,
+) -> Result<impl Iterator<Item = Result<Item, Stop>> + 'c, Stop> {
+    let length = collection.len(BY_NAME);
+    let arranged = if collection.encoding() == 0 { length } else { 0 };
+    let mut items = collection.items(BY_NAME, 0..arranged, false).collect::<Result<Vec<_>, _>>()?;
+    arrange(&mut items);
+    Ok(items.into_iter().map(Ok).chain(collection.items(BY_NAME, arranged..length, false)))
+}
+
+/// Executes `…SCAN key cursor [MATCH pattern] [COUNT count]`. `value` gives the text that follows each name.
+pub fn scan(
+    run: &mut Run<'_>,
+    kind: Kind,
+    arrange: Arrange,
+    value: Option<fn(&Item) -> Bytes>,
+) -> Done {
+    let cursor = parse_cursor(run.arguments.get(2))?;
+    let collection = run.open(&run.key(1)?, kind)?;
+    let (mut found, mut next) = (Vec::new(), 0);
+    // Redis does not read the options if the key is absent.
+    if collection.exists() {
+        let Options { count, pattern } = options(run)?;
+        (found, next) = match collection.encoding() {
+            0 => (in_order(&collection, arrange)?.collect::<Result<_, _>>()?, 0),
+            _ => page(&collection, cursor, count)?,
+        };
+        if let Some(pattern) = pattern {
+            found = matching(run, found, pattern)?;
+        }
+    }
+    let mut replies = run.replies();
+    replies.array(2);
+    replies.bulk(next.to_string().as_bytes());
+    replies.array(found.len() * (1 + usize::from(value.is_some())));
+    for item in &found {
+        run.replies().bulk(name_of(item));
+        if let Some(value) = value {
+            run.replies().bulk(&value(item));
+        }
+        run.check()?;
+    }
+    Ok(())
+}
+
+struct Options<'a> {
+    count: u64,
+    pattern: Option<&'a [u8]>,
+}
+
+fn options<'a>(run: &Run<'a>) -> Result<Options<'a>, Stop> {
+    let arguments = run.arguments;
+    let mut options = Options { count: 10, pattern: None };
+    for index in (3..arguments.len()).step_by(2) {
+        let has_value = index + 1 < arguments.len();
+        if has_value && run.is(index, "count") {
+            let count = u64::try_from(run.integer(index + 1)?).ok().filter(|count| *count > 0);
+            options.count = count.ok_or(CommandError::SYNTAX)?.min(ITEMS_MAX);
+        } else if has_value && run.is(index, "match") {
+            options.pattern = Some(arguments.get(index + 1)).filter(|pattern| *pattern != b"*");
+        } else {
+            return Err(CommandError::SYNTAX.into());
+        }
+    }
+    Ok(options)
+}
+
+/// About `count` items from `cursor` on, and the next cursor.
+fn page(collection: &Collection<'_>, cursor: u64, count: u64) -> Result<(Vec<Item>, u32), Stop> {
+    let mut found: Vec<Item> = Vec::new();
+    let Ok(cursor) = u32::try_from(cursor) else { return Ok((found, 0)) };
+    let first = collection.rank(BY_NAME, &cursor.to_be_bytes())?;
+    for item in collection.items(BY_NAME, first..collection.len(BY_NAME), false) {
+        let item = item?;
+        // This hash is larger than an earlier one, so it is not 0, which would end the scan.
+        if found.len() as u64 >= count && found.last().map(hash_of) != Some(hash_of(&item)) {
+            return Ok((found, hash_of(&item)));
+        }
+        found.push(item);
+    }
+    Ok((found, 0))
+}
+
+fn matching(run: &Run<'_>, items: Vec<Item>, pattern: &[u8]) -> Result<Vec<Item>, Stop> {
+    const TOO_LONG: CommandError =
+        CommandError::fixed("ERR the pattern is too long for the elements: use a shorter one");
+    let glob = Glob::new(pattern);
+    let mut matching = Vec::new();
+    for item in items {
+        let name = name_of(&item);
+        if name.len().saturating_mul(pattern.len()) > MATCH_STEPS_MAX {
+            return Err(TOO_LONG.into());
+        }
+        // In Redis only the empty pattern matches the empty name, and `*`, which is not applied.
+        if name.is_empty() == pattern.is_empty() && glob.matches(name) {
+            matching.push(item);
+        }
+        run.check()?;
+    }
+    Ok(matching)
+}

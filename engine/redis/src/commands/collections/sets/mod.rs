@@ -1,0 +1,283 @@
+//! Sets: `SADD`, `SMEMBERS` and the other commands on one member or one set; `algebra` combines several sets.
+//!
+//! A member is an item of [`BY_NAME`] with an empty value. The encoding is 0 as long as Redis would keep the set as a
+//! sorted array of integers, and replies then have that order.
+
+mod algebra;
+
+use super::counts::count_to_pop;
+use super::random::{distinct_ranks, item_at, random_elements};
+use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
+use crate::acl::MovableKeys;
+use crate::codec::parse_integer;
+use crate::commands::command::{
+    ALL_KEYS, CHANGE, Command, NO_KEYS, ONE_KEY, READ, STORE, TWO_KEYS, UPDATE, at_leader,
+};
+use crate::commands::leader::{Collection, Done, Run, Stop};
+use crate::error::CommandError;
+use algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
+use flotilla_shard::collection::{Item, Kind};
+
+/// Redis's default of `set-max-intset-entries`.
+const COMPACT_MEMBERS_MAX: u64 = 512;
+
+pub const COMMANDS: &[Command] = &[
+    at_leader("sadd", -3, UPDATE, ONE_KEY, &["@write", "@set", "@fast"], sadd).documented(
+        "set",
+        "1.0.0",
+        "O(log N) for each member",
+        "Adds members to a set.",
+    ),
+    at_leader("scard", 2, READ, ONE_KEY, &["@read", "@set", "@fast"], scard).documented(
+        "set",
+        "1.0.0",
+        "O(1)",
+        "Returns the number of members of a set.",
+    ),
+    at_leader("sdiff", -2, &["readonly"], ALL_KEYS, &["@read", "@set", "@slow"], sdiff).documented(
+        "set",
+        "1.0.0",
+        "O(N log N) in the members of all sets",
+        "Returns the difference of sets.",
+    ),
+    at_leader("sdiffstore", -3, STORE, ALL_KEYS, &["@write", "@set", "@slow"], sdiffstore)
+        .documented(
+            "set",
+            "1.0.0",
+            "O(N log N) in the members of all sets",
+            "Stores the difference of sets.",
+        ),
+    at_leader("sinter", -2, &["readonly"], ALL_KEYS, &["@read", "@set", "@slow"], sinter)
+        .documented(
+            "set",
+            "1.0.0",
+            "O(log N) for each set and each member of the smallest",
+            "Returns the intersection of sets.",
+        ),
+    at_leader(
+        "sintercard",
+        -3,
+        &["readonly", "movablekeys"],
+        NO_KEYS,
+        &["@read", "@set", "@slow"],
+        sintercard,
+    )
+    .with_keys(MovableKeys::Counted(1))
+    .documented("set", "7.0.0", "As SINTER", "Counts the members of the intersection of sets."),
+    at_leader("sinterstore", -3, STORE, ALL_KEYS, &["@write", "@set", "@slow"], sinterstore)
+        .documented("set", "1.0.0", "As SINTER", "Stores the intersection of sets."),
+    at_leader("sismember", 3, READ, ONE_KEY, &["@read", "@set", "@fast"], sismember).documented(
+        "set",
+        "1.0.0",
+        "O(log N)",
+        "Returns whether a set has a member.",
+    ),
+    at_leader("smembers", 2, &["readonly"], ONE_KEY, &["@read", "@set", "@slow"], smembers)
+        .documented("set", "1.0.0", "O(N)", "Returns all members of a set."),
+    at_leader("smismember", -3, READ, ONE_KEY, &["@read", "@set", "@fast"], smismember).documented(
+        "set",
+        "6.2.0",
+        "O(log N) for each member",
+        "Returns which of these members a set has.",
+    ),
+    at_leader("smove", 4, CHANGE, TWO_KEYS, &["@write", "@set", "@fast"], smove).documented(
+        "set",
+        "1.0.0",
+        "O(log N)",
+        "Moves a member to another set.",
+    ),
+    at_leader("spop", -2, CHANGE, ONE_KEY, &["@write", "@set", "@fast"], spop).documented(
+        "set",
+        "1.0.0",
+        "O(log N) for each member",
+        "Removes and returns random members.",
+    ),
+    at_leader("srandmember", -2, &["readonly"], ONE_KEY, &["@read", "@set", "@slow"], srandmember)
+        .documented("set", "1.0.0", "O(log N) for each member", "Returns random members of a set."),
+    at_leader("srem", -3, CHANGE, ONE_KEY, &["@write", "@set", "@fast"], srem).documented(
+        "set",
+        "1.0.0",
+        "O(log N) for each member",
+        "Removes members from a set.",
+    ),
+    at_leader("sscan", -3, &["readonly"], ONE_KEY, &["@read", "@set", "@slow"], sscan).documented(
+        "set",
+        "2.8.0",
+        "O(log N + COUNT)",
+        "Iterates over the members of a set.",
+    ),
+    at_leader("sunion", -2, &["readonly"], ALL_KEYS, &["@read", "@set", "@slow"], sunion)
+        .documented(
+            "set",
+            "1.0.0",
+            "O(N log N) in the members of all sets",
+            "Returns the union of sets.",
+        ),
+    at_leader("sunionstore", -3, STORE, ALL_KEYS, &["@write", "@set", "@slow"], sunionstore)
+        .documented(
+            "set",
+            "1.0.0",
+            "O(N log N) in the members of all sets",
+            "Stores the union of sets.",
+        ),
+];
+
+/// Sorts members that are integers.
+pub fn ascending(items: &mut [Item]) {
+    items.sort_by_cached_key(|item| parse_integer(name_of(item)));
+}
+
+/// Adds a member; true if it is new.
+fn add(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
+    let key = key_of_name(member);
+    // Writing a member again would cost a round of the log, and abort transactions that watch the set.
+    if set.get(BY_NAME, &key)?.is_some() {
+        return Ok(false);
+    }
+    set.put(BY_NAME, &key, b"")?;
+    if set.encoding() == 0
+        && (set.len(BY_NAME) > COMPACT_MEMBERS_MAX || parse_integer(member).is_none())
+    {
+        set.set_encoding(1);
+    }
+    Ok(true)
+}
+
+fn contains(set: &Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
+    Ok(set.get(BY_NAME, &key_of_name(member))?.is_some())
+}
+
+/// Removes a member; true if it was there.
+fn remove(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
+    Ok(set.remove(BY_NAME, &key_of_name(member))?.is_some())
+}
+
+/// Applies `change` to the members from argument 2 on, and replies how often it had an effect.
+fn change_each(
+    run: &mut Run<'_>,
+    event: &'static str,
+    change: fn(&mut Collection<'_>, &[u8]) -> Result<bool, Stop>,
+) -> Done {
+    let key = run.key(1)?;
+    let mut set = run.open(&key, Kind::Set)?;
+    let mut changed = 0;
+    for member in run.arguments.iter_from(2) {
+        changed += i64::from(change(&mut set, member)?);
+    }
+    if changed > 0 {
+        run.notify(b's', event, &key);
+    }
+    run.replies().integer(changed);
+    run.save(set)
+}
+
+fn sadd(run: &mut Run<'_>) -> Done {
+    change_each(run, "sadd", add)
+}
+
+fn srem(run: &mut Run<'_>) -> Done {
+    change_each(run, "srem", remove)
+}
+
+fn smove(run: &mut Run<'_>) -> Done {
+    let (from, to, member) = (run.key(1)?, run.key(2)?, run.arguments.get(3));
+    let mut source = run.open(&from, Kind::Set)?;
+    if !source.exists() || from == to {
+        let is_member = contains(&source, member)?;
+        run.replies().integer(is_member.into());
+        return Ok(());
+    }
+    let mut destination = run.open(&to, Kind::Set)?;
+    let is_moved = remove(&mut source, member)?;
+    run.replies().integer(is_moved.into());
+    if !is_moved {
+        return Ok(());
+    }
+    let is_new = add(&mut destination, member)?;
+    run.notify(b's', "srem", &from);
+    run.save(source)?;
+    if is_new {
+        run.notify(b's', "sadd", &to);
+    }
+    run.save(destination)
+}
+
+/// Replies for each member from argument 2 on whether the set has it.
+fn sismember(run: &mut Run<'_>) -> Done {
+    let set = run.open(&run.key(1)?, Kind::Set)?;
+    for member in run.arguments.iter_from(2) {
+        let is_member = contains(&set, member)?;
+        run.replies().integer(is_member.into());
+    }
+    Ok(())
+}
+
+fn smismember(run: &mut Run<'_>) -> Done {
+    let members = run.arguments.len() - 2;
+    run.replies().array(members);
+    sismember(run)
+}
+
+fn scard(run: &mut Run<'_>) -> Done {
+    let members = run.open(&run.key(1)?, Kind::Set)?.len(BY_NAME);
+    run.replies().integer(members as i64);
+    Ok(())
+}
+
+fn write_members(run: &mut Run<'_>, set: &Collection<'_>) -> Done {
+    for item in in_order(set, ascending)? {
+        run.replies().bulk(name_of(&item?));
+        run.check()?;
+    }
+    Ok(())
+}
+
+fn smembers(run: &mut Run<'_>) -> Done {
+    let set = run.open(&run.key(1)?, Kind::Set)?;
+    run.replies().set(set.len(BY_NAME) as usize);
+    write_members(run, &set)
+}
+
+fn spop(run: &mut Run<'_>) -> Done {
+    if run.arguments.len() > 3 {
+        return Err(CommandError::SYNTAX.into());
+    }
+    let asked = count_to_pop(run)?;
+    let key = run.key(1)?;
+    let mut set = run.open(&key, Kind::Set)?;
+    let length = set.len(BY_NAME);
+    let count = asked.unwrap_or(1).min(length);
+    match asked {
+        Some(_) => run.replies().set(count as usize),
+        None if count == 0 => run.replies().null(),
+        None => {}
+    }
+    if count == 0 {
+        return Ok(());
+    }
+    if count == length {
+        write_members(run, &set)?;
+        set.remove_range(BY_NAME, 0..length)?;
+    } else {
+        let mut ranks = distinct_ranks(run, length, count);
+        for rank in &ranks {
+            run.replies().bulk(name_of(&item_at(&set, *rank)?));
+            run.check()?;
+        }
+        // From the end, so that the other ranks stay valid.
+        ranks.sort_unstable();
+        for rank in ranks.into_iter().rev() {
+            set.remove_range(BY_NAME, rank..rank + 1)?;
+        }
+    }
+    run.notify(b's', "spop", &key);
+    run.save(set)
+}
+
+fn srandmember(run: &mut Run<'_>) -> Done {
+    random_elements(run, Kind::Set, ascending, None)
+}
+
+fn sscan(run: &mut Run<'_>) -> Done {
+    scan(run, Kind::Set, ascending, None)
+}

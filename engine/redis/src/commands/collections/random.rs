@@ -59,7 +59,7 @@ pub fn random_elements(
 }
 
 /// `count` different ranks below `length`, or all if there are fewer, in random order.
-pub fn distinct_ranks(run: &mut Run<'_>, length: u64, count: u64) -> Vec<u64> {
+pub fn distinct_ranks(run: &Run<'_>, length: u64, count: u64) -> Vec<u64> {
     let count = count.min(length) as usize;
     let ranks = rand::seq::index::sample(&mut generator(run), length as usize, count);
     ranks.into_iter().map(|rank| rank as u64).collect()
@@ -70,8 +70,8 @@ pub fn item_at(collection: &Collection<'_>, rank: u64) -> Result<Item, Stop> {
     collection.at(BY_NAME, rank)?.ok_or_else(|| CommandError::unexpected_answer().into())
 }
 
-fn generator(_run: &mut Run<'_>) -> SmallRng {
-    SmallRng::seed_from_u64(rand::random())
+fn generator(run: &Run<'_>) -> SmallRng {
+    SmallRng::seed_from_u64(run.seed())
 }
 
 /// The count, if there is one, and `option` if it was given.

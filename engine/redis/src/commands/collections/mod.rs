@@ -3,6 +3,17 @@
 //! Each type lays its elements out in the trees of a [collection](flotilla_shard::collection). These layouts are stored
 //! formats: `docs/collections.md` has them.
 
+pub mod bits;
+mod counts;
+pub mod geo;
+pub mod hashes;
+pub mod hyperloglog;
+pub mod lists;
+mod random;
+mod scan;
+pub mod sets;
+pub mod sort;
+pub mod sorted_sets;
 pub mod streams;
 
 /// Orders fields and members, and is the cursor of their scans. Part of the format.

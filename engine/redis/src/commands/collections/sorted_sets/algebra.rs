@@ -4,7 +4,7 @@
 
 use super::layout::{Scored, SortedSet, score_of_value};
 use super::listing::Listing;
-use super::pops::at_least;
+use crate::commands::collections::counts::at_least;
 use crate::commands::collections::scan::BY_NAME;
 use crate::commands::leader::{Collection, Done, Found, Run, Stop};
 use crate::commands::numbers::parse_double;
@@ -14,7 +14,6 @@ use flotilla_shard::collection::{Item, Kind};
 use std::collections::HashMap;
 
 const NOT_A_WEIGHT: CommandError = CommandError::fixed("ERR weight value is not a float");
-const NEGATIVE_LIMIT: CommandError = CommandError::fixed("ERR LIMIT can't be negative");
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
@@ -136,7 +135,7 @@ impl<'a> Query<'a> {
             self.with_scores = true;
             Ok(0)
         } else if output == Output::Counted && run.is(at, "limit") && values >= 1 {
-            self.limit = at_least(run, at + 1, 0, NEGATIVE_LIMIT)?;
+            self.limit = at_least(run, at + 1, 0, "ERR LIMIT can't be negative")?;
             Ok(1)
         } else {
             Err(CommandError::SYNTAX.into())

@@ -2,17 +2,12 @@
 
 use super::layout::SortedSet;
 use super::listing::Listing;
-use crate::codec::parse_integer;
+use crate::commands::collections::counts::{at_least, count_to_pop, number_of_keys};
 use crate::commands::leader::{Blocking, Done, Run, Stop, timeout_seconds};
 use crate::error::CommandError;
 use bytes::Bytes;
 use std::ops::Range;
 use std::time::Duration;
-
-const NEGATIVE_COUNT: CommandError =
-    CommandError::fixed("ERR value is out of range, must be positive");
-const NO_KEYS: CommandError = CommandError::fixed("ERR numkeys should be greater than 0");
-const NO_COUNT: CommandError = CommandError::fixed("ERR count should be greater than 0");
 
 /// The end from which members are taken.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,23 +61,14 @@ impl<'a> Source<'a> {
     }
 }
 
-/// The argument at `index` as a number of at least `least`.
-pub fn at_least(
-    run: &Run<'_>,
-    index: usize,
-    least: i64,
-    error: CommandError,
-) -> Result<u64, CommandError> {
-    let number = parse_integer(run.arguments.get(index)).filter(|number| *number >= least);
-    number.map(i64::unsigned_abs).ok_or(error)
-}
-
 /// `ZPOPMIN` and `ZPOPMAX`.
 pub fn pop(run: &mut Run<'_>, end: End) -> Done {
-    let (count, listing) = match run.arguments.len() {
-        2 => (1, Listing::Flat),
-        3 => (at_least(run, 2, 0, NEGATIVE_COUNT)?, Listing::of(run, true)),
-        _ => return Err(CommandError::SYNTAX.into()),
+    if run.arguments.len() > 3 {
+        return Err(CommandError::SYNTAX.into());
+    }
+    let (count, listing) = match count_to_pop(run)? {
+        Some(count) => (count, Listing::of(run, true)),
+        None => (1, Listing::Flat),
     };
     match Source::first(run, 1..2)? {
         Some(source) if count > 0 => source.pop(run, end, count, listing),
@@ -126,8 +112,7 @@ impl Several {
     /// Reads them from the number of keys on, which is at `index`.
     fn read(run: &Run<'_>, index: usize) -> Result<Several, Stop> {
         let length = run.arguments.len();
-        let number = at_least(run, index, 1, NO_KEYS)?.min(length as u64) as usize;
-        let keys = index + 1..index + 1 + number;
+        let keys = index + 1..index + 1 + number_of_keys(run, index)?;
         let end = match keys.end {
             at if run.is(at, "min") => End::Lowest,
             at if run.is(at, "max") => End::Highest,
@@ -135,7 +120,7 @@ impl Several {
         };
         let (count, read) = match keys.end + 1 {
             at if run.is(at, "count") && at + 1 < length => {
-                (at_least(run, at + 1, 1, NO_COUNT)?, at + 2)
+                (at_least(run, at + 1, 1, "ERR count should be greater than 0")?, at + 2)
             }
             at => (1, at),
         };

@@ -37,6 +37,7 @@ mod resp_cluster;
 mod resp_databases;
 mod resp_edges;
 mod resp_nodes;
+mod resp_notifications;
 mod resp_pubsub;
 mod resp_range;
 mod resp_redis;

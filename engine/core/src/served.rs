@@ -66,6 +66,11 @@ impl ServerInfo for Engine {
         self.upgrade_status().iter().all(|node| node.is_new || node.risen >= FORMAT_WITH_USERS)
     }
 
+    fn has_notifications(&self) -> bool {
+        let has_risen = |risen| risen >= flotilla_shard::FORMAT_WITH_COLLECTIONS;
+        self.upgrade_status().iter().all(|node| node.is_new || has_risen(node.risen))
+    }
+
     fn end_scripts(&self) -> bool {
         self.scripts().is_some_and(|scripts| scripts.0.kill())
     }

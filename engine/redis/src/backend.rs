@@ -45,6 +45,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
         None
     }
 
+    /// For watching keys, and for the settings of the cluster; `None`: there are no notifications, and no keys are tracked.
+    fn router(&self) -> Option<&Router> {
+        None
+    }
+
     /// Makes the positions of cursors issued by this server available to other nodes.
     fn share_positions(&self, _positions: Arc<dyn Positions>) {}
 
@@ -197,6 +202,10 @@ impl Backend for Router {
 
     fn shard_range(&self, key: &[u8]) -> Option<KeyRange> {
         self.map().lookup(key).map(|piece| piece.range.clone())
+    }
+
+    fn router(&self) -> Option<&Router> {
+        Some(self)
     }
 
     fn share_positions(&self, positions: Arc<dyn Positions>) {

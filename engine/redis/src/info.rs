@@ -37,6 +37,11 @@ pub trait ServerInfo: Send + Sync + 'static {
         true
     }
 
+    /// True if keyspace notifications can be turned on: leaders of earlier releases would refuse the writes.
+    fn has_notifications(&self) -> bool {
+        true
+    }
+
     /// The host of the address by which the other nodes reach this one; empty if it is not known.
     fn host(&self) -> String {
         String::new()

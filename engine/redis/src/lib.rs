@@ -23,11 +23,13 @@ mod glob;
 mod info;
 mod metrics;
 mod node_questions;
+mod notifications;
 mod options;
 mod pubsub;
 mod scripts;
 mod server;
 mod state;
+mod tracking;
 
 pub use acl::{AccessControl, Login, User};
 pub use backend::Backend;

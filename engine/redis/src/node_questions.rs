@@ -4,6 +4,9 @@
 //! does not know with nothing, and a question without an answer counts for nothing.
 
 use super::info::ServerInfo;
+use super::notifications::classes::Classes;
+use super::notifications::hub::Hub;
+use super::notifications::setting::Versioned;
 use super::pubsub::{Message, Subscriptions};
 use bytes::{Bytes, BytesMut};
 use flotilla_router::questions::Answers;
@@ -19,6 +22,7 @@ const CHANNELS: u8 = 2;
 const LISTENERS: u8 = 3;
 const PATTERNS: u8 = 4;
 const ENDPOINT: u8 = 5;
+const SETTING: u8 = 6;
 
 /// What a node asks all others.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +37,8 @@ pub enum Question {
     Patterns,
     /// Where do clients that know the cluster's nodes reach you?
     Endpoint,
+    /// This is `notify-keyspace-events`. From format 19 on.
+    Setting(Versioned),
 }
 
 impl Question {
@@ -58,6 +64,11 @@ impl Question {
             }
             Question::Patterns => out.u8(PATTERNS),
             Question::Endpoint => out.u8(ENDPOINT),
+            Question::Setting(Versioned { version, classes }) => {
+                out.u8(SETTING);
+                out.u64(*version);
+                out.u32(classes.0);
+            }
         }
         buffer.freeze()
     }
@@ -80,6 +91,10 @@ impl Question {
             }
             PATTERNS => Question::Patterns,
             ENDPOINT => Question::Endpoint,
+            SETTING => Question::Setting(Versioned {
+                version: input.u64()?,
+                classes: Classes(input.u32()?),
+            }),
             _ => return Err(DecodeError("unknown question")),
         };
         input.finish()?;
@@ -89,7 +104,7 @@ impl Question {
     /// The answer about a node's subscriptions.
     pub fn answer(&self, subscriptions: &Subscriptions) -> Bytes {
         match self {
-            Question::Endpoint => Bytes::new(),
+            Question::Endpoint | Question::Setting(_) => Bytes::new(),
             Question::Publish(message) => counts([subscriptions.deliver(message)]),
             Question::Listeners(channels) => {
                 counts(channels.iter().map(|channel| subscriptions.listeners(channel)))
@@ -106,6 +121,8 @@ pub struct QuestionResponder {
     pub subscriptions: Arc<Subscriptions>,
     /// Where they reach it.
     pub endpoint: Arc<OwnEndpoint>,
+    /// Has its copy of `notify-keyspace-events`.
+    pub notifications: Arc<Hub>,
 }
 
 impl Answers for QuestionResponder {
@@ -113,6 +130,10 @@ impl Answers for QuestionResponder {
         match Question::decode(question) {
             Ok(Question::Endpoint) => {
                 self.endpoint.get().map_or_else(Bytes::new, |endpoint| endpoint.encode())
+            }
+            Ok(Question::Setting(setting)) => {
+                self.notifications.setting.receive(setting);
+                Bytes::new()
             }
             Ok(question) => question.answer(&self.subscriptions),
             Err(_) => Bytes::new(),
@@ -225,6 +246,7 @@ mod tests {
             Question::Listeners(vec!["news".into(), "".into()]),
             Question::Patterns,
             Question::Endpoint,
+            Question::Setting(Versioned { version: 7, classes: Classes(9) }),
         ] {
             let bytes = question.encode();
             assert_eq!(Question::decode(bytes.clone()), Ok(question));
@@ -241,7 +263,8 @@ mod tests {
             local: "127.0.0.1:1".parse().unwrap(),
             info: Arc::new(NoFacts),
         });
-        let answers = QuestionResponder { subscriptions: Arc::default(), endpoint };
+        let (subscriptions, notifications) = Default::default();
+        let answers = QuestionResponder { subscriptions, endpoint, notifications };
         for question in [&b""[..], b"\xff", b"\x04more", b"\x05"] {
             assert_eq!(answers.answer(Bytes::from_static(question)), Bytes::new());
         }

@@ -21,13 +21,14 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// All scripts, by name.
-pub const SCRIPTS: [(&str, &str); 13] = [
+pub const SCRIPTS: [(&str, &str); 14] = [
     ("connection", include_str!("scripts/connection.txt")),
     ("databases", include_str!("scripts/databases.txt")),
     ("expiry", include_str!("scripts/expiry.txt")),
     ("keys", include_str!("scripts/keys.txt")),
     ("lcs", include_str!("scripts/lcs.txt")),
     ("lua", include_str!("scripts/lua.txt")),
+    ("notifications", include_str!("scripts/notifications.txt")),
     ("pubsub", include_str!("scripts/pubsub.txt")),
     ("select", include_str!("scripts/select.txt")),
     ("strings", include_str!("scripts/strings.txt")),

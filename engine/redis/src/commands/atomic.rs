@@ -22,16 +22,20 @@ pub fn run_atomic<B: Backend>(
     mut atomic: Atomic,
     deadline: Instant,
 ) -> CompoundFuture {
-    let is_complete = match &atomic.work {
+    let events = context.server.notifications.setting.classes();
+    let is_complete = match &mut atomic.work {
         AtomicWork::Steps(_) => true,
-        AtomicWork::Scripts(scripts) => scripts.missing.is_empty(),
+        AtomicWork::Scripts(scripts) => {
+            scripts.request.events = events;
+            scripts.missing.is_empty()
+        }
     };
     let start = move |atomic: &mut Atomic, context: &Context<B>| {
         atomic.write().map(|write| context.backend.start(Operation::Write(write), deadline))
     };
     let started = is_complete.then(|| start(&mut atomic, context));
     // It may publish messages.
-    let is_detached = !atomic.has_known_effects();
+    let is_detached = !atomic.has_known_effects() || events.is_on() && atomic.is_write();
     let context = context.clone();
     let done = async move {
         let started = match started {

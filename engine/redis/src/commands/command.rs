@@ -8,7 +8,7 @@
 use super::id::CommandId;
 use super::leader::{self, Done, Run};
 use super::plan::{Plan, ScriptNeed};
-use crate::acl::{CommandShape, MovableKeys};
+use crate::acl::{CommandShape, MovableKeys, Touched};
 use crate::codec::{Arguments, Replies};
 use crate::database::Scope;
 use crate::error::CommandError;
@@ -299,6 +299,9 @@ impl Request<'_> {
         if self.connection.database.is_none() && self.command.is_on_data() {
             return Err(CommandError::NO_DATABASE_SELECTED);
         }
+        if self.connection.tracker.is_some() {
+            self.track();
+        }
         match self.command.planner {
             Planner::Data(plan) => plan(self.scope(), self.arguments),
             Planner::Stateful(plan) => plan(self),
@@ -307,6 +310,17 @@ impl Request<'_> {
                 self.command.shape(),
                 self.arguments,
             ),
+        }
+    }
+
+    /// Notes its keys for a client that tracks them. Those of a script count as read.
+    fn track(&mut self) {
+        let touched = Touched::new(self.command.shape(), 0, self.arguments);
+        let keys = touched.key_places().map(|at| self.arguments.get(at));
+        match &mut self.connection.tracker {
+            Some(tracker) if touched.writes() => tracker.note_writes(keys),
+            Some(tracker) if self.command.name != "watch" => tracker.note_reads(keys),
+            _ => {}
         }
     }
 

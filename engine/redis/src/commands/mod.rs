@@ -46,6 +46,7 @@ pub mod leader;
 mod living;
 mod management;
 mod many;
+mod notifying;
 mod numbers;
 mod object;
 mod once;
@@ -67,6 +68,7 @@ use crate::state::server::ServerState;
 use bytes::BytesMut;
 use command::{Command, CommandTable, Request, count, packed_names, sorted};
 use id::CommandId;
+pub use management::notifications::serve as serve_notifications;
 use management::{absent, acl, client, config, info, listing, login, slow};
 use plan::Plan;
 
@@ -125,10 +127,13 @@ pub fn plan(
     }
     let planned = request.plan();
     // Clients that ignore this error must not run a transaction without the watched keys.
-    if planned.is_err() && command.name == "watch" && connection.transaction.is_none() {
-        connection.note_watched(None);
+    if planned.is_err() && command.name == "watch" && request.connection.transaction.is_none() {
+        request.connection.note_watched(None);
     }
-    planned
+    match server.notifications.setting.classes().is_on() {
+        true => notifying::with_events(&request, planned?),
+        false => planned,
+    }
 }
 
 /// Checks whether a request can be planned now.

@@ -10,6 +10,7 @@ use crate::database::{Database, Parts};
 use crate::error::CommandError;
 use crate::glob::Glob;
 use crate::node_questions::{Endpoint, Question};
+use crate::notifications::classes::Classes;
 use crate::pubsub::Message;
 use crate::scripts::digest::Digest;
 use crate::scripts::request::ScriptRequest;
@@ -86,6 +87,17 @@ pub enum Compound {
     Pubsub(Question),
     /// A change of the cluster's users.
     Users(UsersChange),
+    /// A change of keyspace notifications, or the beginning of tracking.
+    Notifications(NotificationsRequest),
+}
+
+/// What needs the changes of all keys from now on.
+#[derive(Clone, Copy, Debug)]
+pub enum NotificationsRequest {
+    /// These events are published. `is_same`: as far as this node knows they are already.
+    Set { classes: Classes, is_same: bool },
+    /// A client tracks keys.
+    Track,
 }
 
 /// A change of the cluster's users.
@@ -273,6 +285,7 @@ impl Compound {
             | Compound::Info(_)
             | Compound::Publish(_)
             | Compound::Users(_)
+            | Compound::Notifications(_)
             | Compound::Wait(_) => None,
         }
     }

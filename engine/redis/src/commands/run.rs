@@ -7,7 +7,7 @@ use super::atomic::run_atomic;
 use super::background::blocking;
 use super::keyspace::{random_key, random_visible_key, run_keys, run_scan};
 use super::lcs::{self, LcsOptions};
-use super::management::acl;
+use super::management::{acl, notifications};
 use super::many::{count_existing, read_many, watch};
 use super::plan::Compound;
 use super::pubsub::publish;
@@ -54,6 +54,7 @@ pub fn run_compound<B: Backend>(
             Box::pin(random_visible_key(context, database, viewer, deadline))
         }
         Compound::Users(change) => Box::pin(acl::run_change(context, change, deadline)),
+        Compound::Notifications(it) => Box::pin(notifications::run_request(context, it, deadline)),
         Compound::Lcs { keys, options } => Box::pin(run_lcs(context, keys, options, deadline)),
         Compound::Watch(keys) => Box::pin(watch(context, keys, deadline)),
         Compound::Atomic(atomic) => run_atomic(&context, *atomic, deadline),

@@ -135,6 +135,7 @@ fn eval(request: &Request<'_>, source: Source, are_read_only: bool) -> Result<Pl
         protocol: request.connection.protocol,
         transaction: None,
         rights: rights_of(&request.connection.user),
+        events: Default::default(),
         parts: vec![ScriptPart::Script(script)],
     };
     let scripts = Scripts { database, request, missing, use_only_declared_keys, are_read_only };
@@ -158,6 +159,7 @@ pub fn no_scripts(database: Database, count: usize, user: &User) -> Scripts {
             protocol: Protocol::default(),
             transaction: Some(count),
             rights: rights_of(user),
+            events: Default::default(),
             parts: Vec::new(),
         },
         missing: Vec::new(),

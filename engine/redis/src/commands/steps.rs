@@ -4,7 +4,7 @@
 
 use super::answer::{CompoundAnswer, StepAnswer};
 use super::lcs;
-use super::plan::{Compound, Plan, StepReply, Steps};
+use super::plan::{Compound, NotificationsRequest, Plan, StepReply, Steps};
 use super::reply::{ReplyWriter, number};
 use crate::codec::Replies;
 use crate::error::CommandError;
@@ -75,6 +75,11 @@ impl Steps {
             Compound::Users(_) => StepReply::Failed(CommandError::fixed(
                 "ERR users cannot be changed within a transaction",
             )),
+            Compound::Notifications(NotificationsRequest::Set { is_same: false, .. }) => {
+                let text = "ERR notify-keyspace-events cannot be changed within a transaction";
+                StepReply::Failed(CommandError::fixed(text))
+            }
+            Compound::Notifications(_) => StepReply::Encoded(Bytes::from_static(b"+OK\r\n")),
             Compound::Publish(message) => {
                 self.messages.push((self.replies.len(), message));
                 StepReply::Encoded(Bytes::new())

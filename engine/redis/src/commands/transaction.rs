@@ -17,6 +17,7 @@
 use super::arguments::keys_from;
 use super::command::{ALL_KEYS, Command, InTransactions, NO_KEYS, Request, stateful};
 use super::management::login::check_queued;
+use super::notifying::may_cause_events;
 use super::plan::{Atomic, AtomicWork, Compound, Plan, StepReply, Steps};
 use super::scripts::{add_to_scripts, no_scripts, reply_here};
 use crate::codec::Arguments;
@@ -149,7 +150,11 @@ fn exec(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         connection.note_selected_by_exec(connection.database);
     }
     let mut keys = guards.iter().map(|guard| guard.key.clone()).collect();
-    let mut work = match queued.iter().any(|(command, _)| command.is_call()) {
+    let classes = request.server.notifications.setting.classes();
+    let is_call = |command: &Command| {
+        command.is_call() || classes.is_on() && may_cause_events(command, classes)
+    };
+    let mut work = match queued.iter().any(|(command, _)| is_call(command)) {
         true => AtomicWork::Scripts(no_scripts(
             request.scope().database,
             queued.len(),

@@ -14,7 +14,7 @@
 //! | `requests` | decoding and planning requests |
 //! | `start` | starting their operations |
 //! | `pipeline`, `access`, `work`, `waiting`, `merged`, `key_uses` | the requests in flight |
-//! | `messages` | messages to a subscriber |
+//! | `messages`, `invalidations` | messages to a subscriber, and to a client that tracks keys |
 //! | `room`, `intake`, `throttle`, `upkeep` | limits on what a connection uses |
 //! | `shedding`, `dropped` | dropping requests of a client that reads no replies |
 //! | `ending`, `stop` | closing the connection, or moving it to another server |
@@ -38,6 +38,7 @@ mod access;
 mod dropped;
 mod ending;
 pub mod intake;
+mod invalidations;
 mod key_uses;
 mod merged;
 mod messages;
@@ -154,7 +155,7 @@ enum Awaited {
     Watch,
     /// A transaction that selects a database if it takes effect.
     Exec,
-    /// A change of the users, which may change the rights of this one.
+    /// A change of the users, which may change the rights of this one; or of what is notified.
     Users,
 }
 

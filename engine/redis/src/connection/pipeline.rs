@@ -69,6 +69,7 @@ pub struct Pipeline<B: Backend> {
     /// Filled only while there is more than one request.
     uses: KeyUses,
     tracking: bool,
+    replied: u64,
 }
 
 impl<B: Backend> Pipeline<B> {
@@ -81,12 +82,18 @@ impl<B: Backend> Pipeline<B> {
             hasher: KeyHasher::default(),
             uses: KeyUses::default(),
             tracking: false,
+            replied: 0,
         }
     }
 
     /// The number of requests in flight.
     pub fn len(&self) -> usize {
         self.requests.len()
+    }
+
+    /// The number of requests that have left it.
+    pub fn replied(&self) -> u64 {
+        self.replied
     }
 
     /// True if no request is in flight.
@@ -236,6 +243,7 @@ impl<B: Backend> Pipeline<B> {
             return None;
         }
         let request = self.requests.pop_front()?;
+        self.replied += 1;
         self.request_bytes -= request.request_bytes;
         self.reads -= usize::from(request.work.is_read());
         if self.tracking {

@@ -111,6 +111,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let needed_login = self.state.needs_login;
         let planned =
             commands::plan(&self.context.server, &mut self.state, command, &self.arguments, out);
+        self.note_tracked(command, !matches!(planned, Ok(Plan::Replied) | Err(_)));
         let request_bytes = self.arguments.frame_bytes();
         let asked = asked(command, &self.arguments);
         if needed_login != self.state.needs_login {

@@ -43,7 +43,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             Plan::Compound(compound) => {
                 self.awaited = match compound {
                     Compound::Watch(_) => Awaited::Watch,
-                    Compound::Users(_) => Awaited::Users,
+                    Compound::Users(_) | Compound::Notifications(_) => Awaited::Users,
                     _ if self.state.is_undecided() => Awaited::Exec,
                     _ => Awaited::Nothing,
                 };

@@ -26,7 +26,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let requests = if may_take { TURN_REQUESTS } else { 0 };
         self.turn = Turn { requests, bytes: TURN_BYTES };
         loop {
-            let mut progressed = self.poll_answers(context);
+            let mut progressed = self.poll_invalidations(context);
+            progressed |= self.poll_answers(context);
             match self.poll_messages(context) {
                 Ok(wrote) => progressed |= wrote,
                 Err(FellBehind) => return Poll::Ready(()),

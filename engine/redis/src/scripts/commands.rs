@@ -1,5 +1,6 @@
 //! The Redis commands of a script, executed on the rows of a trial.
 
+use super::events::Notifier;
 use super::limits;
 use crate::acl::{Denied, Touched};
 use crate::codec::{Arguments, Protocol, Replies};
@@ -10,6 +11,7 @@ use crate::commands::plan::{KeysForm, ScriptNeed, Steps, Viewer};
 use crate::database::{Database, Scope};
 use crate::error::CommandError;
 use crate::glob::Glob;
+use crate::notifications::writes;
 use crate::options::RespOptions;
 use crate::pubsub::{Message, Subscriptions};
 use bytes::{Bytes, BytesMut};
@@ -32,6 +34,10 @@ pub struct Commands<'a> {
     pub database: Database,
     /// What was published.
     pub messages: Vec<Message>,
+    /// Their size, with those that were forgotten.
+    message_bytes: usize,
+    /// Makes messages of keyspace events.
+    pub notifier: Notifier,
     /// What commands of collections have left.
     pub effects: Effects,
     /// A command that may write or publish was executed.
@@ -59,6 +65,8 @@ impl<'a> Commands<'a> {
             user: None,
             database: Database::default(),
             messages: Vec::new(),
+            message_bytes: 0,
+            notifier: Notifier::default(),
             effects: Effects::default(),
             may_have_effect: false,
             is_in_script: false,
@@ -69,7 +77,12 @@ impl<'a> Commands<'a> {
 
     /// The size of the messages.
     pub fn message_bytes(&self) -> usize {
-        self.messages.iter().map(|message| message.channel.len() + message.payload.len()).sum()
+        self.message_bytes
+    }
+
+    fn publish(&mut self, message: Message) {
+        self.message_bytes += message.channel.len() + message.payload.len();
+        self.messages.push(message);
     }
 
     /// The most bytes of a command.
@@ -93,7 +106,11 @@ impl<'a> Commands<'a> {
         }
         let (start, events) = (out.len(), self.effects.events.len());
         match self.dispatch(arguments, protocol, out) {
-            Ok(()) => Ok(()),
+            Ok(()) => {
+                let messages = self.notifier.end(&mut self.effects.events);
+                messages.into_iter().for_each(|message| self.publish(message));
+                Ok(())
+            }
             Err(Stop::Error(error)) => {
                 out.truncate(start);
                 self.effects.events.truncate(events);
@@ -110,6 +127,7 @@ impl<'a> Commands<'a> {
         let (command, has_effect) = find(scope, arguments, self.is_read_only)?;
         self.may_have_effect |= has_effect;
         self.effects.blocking = None;
+        self.notifier.begin((command, has_effect), (scope, arguments), self.trial)?;
         let need = match (command.in_scripts, command.planner) {
             (InScripts::Own(plan), _) => plan(scope, arguments)?,
             (InScripts::Planned, Planner::Data(plan)) => ScriptNeed::Plan(plan(scope, arguments)?),
@@ -147,7 +165,10 @@ impl<'a> Commands<'a> {
                 let steps = std::mem::take(&mut command.steps);
                 let mut outcomes = Vec::with_capacity(steps.len());
                 for step in steps {
-                    outcomes.push(self.trial.execute(step)?);
+                    outcomes.push(match self.notifier.classes.is_on() {
+                        true => writes::execute(self.trial, step, &mut self.effects.events)?,
+                        false => self.trial.execute(step)?,
+                    });
                 }
                 command.reply(outcomes, self.options.reply_bytes_max, replies);
             }
@@ -161,7 +182,7 @@ impl<'a> Commands<'a> {
             ScriptNeed::Publish(message) => {
                 // Those at other nodes are not known here.
                 replies.integer(self.subscriptions.count(&message.channel) as i64);
-                self.messages.push(message);
+                self.publish(message);
             }
             ScriptNeed::Time => {
                 let now_micros = self.trial.now_micros();

@@ -8,6 +8,7 @@
 //! | `request` | a script with its arguments, from the client's node to the leader |
 //! | `commands` | Redis commands within scripts |
 //! | `syntax` | reading Lua without running it |
+//! | `events` | their keyspace events |
 //! | `digest` | the SHA-1 of a script |
 //! | `interpreter`, `prelude.lua` | running Lua, and what it can reach |
 //! | `limits` | the time of a script |
@@ -27,6 +28,7 @@
 
 mod commands;
 pub mod digest;
+mod events;
 mod interpreter;
 mod libraries;
 mod limits;
@@ -105,6 +107,7 @@ impl Scripts {
         }
         let mut commands = Commands::new(&self.options, &self.subscriptions, trial, until);
         commands.user = request.rights.map(|rights| Arc::new(User::read(b"", &rights)));
+        commands.notifier.classes = request.events;
         let mut out = BytesMut::new();
         if let Some(count) = request.transaction {
             Replies::new(&mut out, request.protocol).array(count);

@@ -5,6 +5,7 @@
 
 use crate::codec::Protocol;
 use crate::database::Database;
+use crate::notifications::classes::Classes;
 use crate::pubsub::Message;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, Reader, Writer};
@@ -20,12 +21,17 @@ pub struct ScriptRequest {
     ///
     /// [`FORMAT_WITH_USERS`]: flotilla_shard::FORMAT_WITH_USERS
     pub rights: Option<Bytes>,
+    /// The keyspace events that the answer brings. Set when the request is sent, and only from format 19 on.
+    pub events: Classes,
     /// The parts.
     pub parts: Vec<ScriptPart>,
 }
 
 /// Stands beside the protocol if the rights follow.
 const WITH_RIGHTS: u8 = 2;
+
+/// The same for the classes of events.
+const WITH_EVENTS: u8 = 4;
 
 /// A part of a [`ScriptRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,8 +72,12 @@ impl ScriptRequest {
         let mut buffer = BytesMut::new();
         let mut out = Writer::new(&mut buffer);
         let protocol = u8::from(self.protocol == Protocol::Resp3);
-        out.u8(protocol | if self.rights.is_some() { WITH_RIGHTS } else { 0 });
+        let with_events = if self.events.is_on() { WITH_EVENTS } else { 0 };
+        out.u8(protocol | with_events | if self.rights.is_some() { WITH_RIGHTS } else { 0 });
         self.rights.iter().for_each(|rights| out.bytes(rights));
+        if self.events.is_on() {
+            out.u32(self.events.0);
+        }
         out.bool(self.transaction.is_some());
         out.u32(self.parts.len() as u32);
         for part in &self.parts {
@@ -103,12 +113,13 @@ impl ScriptRequest {
     pub fn decode(bytes: Bytes) -> Result<ScriptRequest, DecodeError> {
         let mut input = Reader::new(bytes);
         let first = input.u8()?;
-        let protocol = match first & !WITH_RIGHTS {
+        let protocol = match first & !(WITH_RIGHTS | WITH_EVENTS) {
             0 => Protocol::Resp2,
             1 => Protocol::Resp3,
             _ => return Err(DecodeError("unknown protocol")),
         };
         let rights = (first & WITH_RIGHTS != 0).then(|| input.bytes()).transpose()?;
+        let events = Classes(if first & WITH_EVENTS != 0 { input.u32()? } else { 0 });
         let is_transaction = input.bool()?;
         let count = input.count(5)?;
         let mut parts = Vec::with_capacity(count);
@@ -133,7 +144,8 @@ impl ScriptRequest {
             });
         }
         input.finish()?;
-        Ok(ScriptRequest { protocol, transaction: is_transaction.then_some(count), rights, parts })
+        let transaction = is_transaction.then_some(count);
+        Ok(ScriptRequest { protocol, transaction, rights, events, parts })
     }
 }
 
@@ -235,7 +247,9 @@ mod tests {
         ];
         for (protocol, transaction) in [(Protocol::Resp2, None), (Protocol::Resp3, Some(3))] {
             let rights = transaction.map(|_| "on ~a +get".into());
-            let request = ScriptRequest { protocol, transaction, rights, parts: parts.clone() };
+            let events = transaction.and(Classes::parse(b"Eg")).unwrap_or_default();
+            let request =
+                ScriptRequest { protocol, transaction, rights, events, parts: parts.clone() };
             let bytes = request.encode();
             assert_eq!(ScriptRequest::decode(bytes.clone()), Ok(request));
             for length in 0..bytes.len() {

@@ -16,6 +16,7 @@ pub use start::{NodeAccess, ServedNode, StartError, informed};
 use crate::acl::AccessControl;
 use crate::backend::Backend;
 use crate::commands::declared_keys::uses_only_declared_keys;
+use crate::commands::serve_notifications;
 use crate::connection::Connection;
 use crate::connection::intake::LargeRequests;
 use crate::connection::stop::{Moved, Stop};
@@ -24,6 +25,7 @@ use crate::cursor::Cursors;
 use crate::info::{ServerInfo, ServerStart};
 use crate::metrics::RespMetrics;
 use crate::node_questions::{ClusterMode, OwnEndpoint, QuestionResponder};
+use crate::notifications::hub::Hub;
 use crate::options::{KEEPALIVE_IDLE, LOGIN_TIME, RespOptions, UNAUTHENTICATED_MAX};
 use crate::state::clients::ClientCount;
 use crate::state::clients::{Client, Clients};
@@ -163,7 +165,10 @@ impl RespServer {
         let access = if loading.is_some() { access.while_starting() } else { access };
         let endpoint = OwnEndpoint { mode, local: local_address, info: info.clone() };
         let endpoint = Arc::new(endpoint);
+        let notifications = Arc::<Hub>::default();
+        clients.count_for(node);
         backend.answer_questions(Arc::new(QuestionResponder {
+            notifications: notifications.clone(),
             subscriptions: subscriptions.clone(),
             endpoint: endpoint.clone(),
         }));
@@ -186,6 +191,7 @@ impl RespServer {
             budget,
             slow_requests: Arc::new(Semaphore::new(1)),
             subscriptions,
+            notifications,
             endpoint,
             scripts: KnownScripts::new(uses_only_declared_keys),
             refused: Arc::new(RefusedConnections::new(handles.len())),
@@ -218,6 +224,7 @@ impl RespServer {
             handle.spawn(acceptor.clone().accept_local(local));
         }
         handle.spawn(acceptor.clone().watch());
+        handle.spawn(notify(acceptor.context.clone(), acceptor.stopping.clone()));
         if let Some(before) = before {
             handle.spawn(acceptor.take_over(before));
         }
@@ -259,6 +266,7 @@ impl RespServer {
             for (stage, end) in STAGES {
                 stop.send_replace(stage);
                 if timeout_at(begun + grace.mul_f64(end), ended.recv()).await.is_ok() {
+                    stop.send_replace(Stop::Now);
                     return;
                 }
             }
@@ -269,6 +277,14 @@ impl RespServer {
         if let Err(error) = waiting.await {
             tracing::warn!(%error, "the RESP server's runtime ended before its connections");
         }
+    }
+}
+
+/// Follows the changes of keys as long as clients are served: those with caches rely on it while the server stops too.
+async fn notify<B: Backend>(context: Arc<Context<B>>, mut stopping: watch::Receiver<Stop>) {
+    tokio::select! {
+        () = serve_notifications(&context) => {}
+        _ = stopping.wait_for(|stop| matches!(stop, Stop::Now | Stop::Move)) => {}
     }
 }
 

@@ -6,7 +6,10 @@
 use crate::codec::Protocol;
 use crate::commands::id::CommandId;
 use crate::database::Database;
+use crate::tracking::inbox::Inbox;
+use crate::tracking::tracker::Mode;
 use bytes::Bytes;
+use flotilla_shard::NodeId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,6 +21,10 @@ use std::sync::atomic::{
 use std::time::Instant;
 use tokio::sync::Notify;
 
+/// The distance between the first ids of two nodes, and the number of nodes whose ids any client can hold as numbers.
+const IDS_OF_NODE: u64 = 1_000_000_000;
+const NODES_APART: u64 = 1_000_000;
+
 /// All connections of a server, by id.
 #[derive(Debug, Default)]
 pub struct Clients {
@@ -28,7 +35,7 @@ pub struct Clients {
 /// One connection.
 #[derive(Debug)]
 pub struct Client {
-    /// Unique within the server's run, counted from 1.
+    /// Unique within the server's run, counted from 1 at node 1: see [`Clients::count_for`].
     pub id: u64,
     /// The address of the client.
     pub address: SocketAddr,
@@ -53,6 +60,8 @@ pub struct Client {
     /// The connection is to be closed.
     is_doomed: AtomicBool,
     labels: Mutex<Labels>,
+    /// Invalidations that other connections have redirected to it.
+    pub redirected: Inbox,
 }
 
 /// Names that a client has given to itself.
@@ -66,6 +75,8 @@ pub struct Labels {
     pub library_name: Bytes,
     /// Set by `CLIENT SETINFO`.
     pub library_version: Bytes,
+    /// Set by `CLIENT TRACKING`: the mode, and where invalidations go.
+    pub tracking: Option<(Mode, Option<u64>)>,
 }
 
 /// A connection, and how much it has asked.
@@ -99,6 +110,18 @@ impl Clients {
         clients.iter().map(count).filter(|client| client.commands > 0).collect()
     }
 
+    /// Has ids differ from those of other nodes. Behind one address a client may name a connection that it has to another
+    /// node, and must not get a stranger's.
+    pub fn count_for(&self, node: NodeId) {
+        let first = node.0.saturating_sub(1) % NODES_APART * IDS_OF_NODE;
+        self.last_id.fetch_max(first, Ordering::Relaxed);
+    }
+
+    /// The connection with this id.
+    pub fn get(&self, id: u64) -> Option<Arc<Client>> {
+        self.by_id.lock().get(&id).cloned()
+    }
+
     /// Adds a new connection.
     pub fn enter(&self, address: SocketAddr, local_address: SocketAddr) -> Arc<Client> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
@@ -117,6 +140,7 @@ impl Clients {
             called: Notify::new(),
             is_doomed: AtomicBool::new(false),
             labels: Mutex::default(),
+            redirected: Inbox::default(),
         });
         self.enter_again(client.clone());
         client
@@ -216,6 +240,11 @@ impl Client {
         self.queued.store(commands.map_or(-1, |count| count as i64), Ordering::Relaxed);
     }
 
+    /// Has the connection look at its state.
+    pub fn call(&self) {
+        self.called.notify_one();
+    }
+
     /// Waits until the connection has to look at its state. True if it is to be closed, on request of another client or
     /// the server.
     pub async fn called(&self) -> bool {
@@ -254,13 +283,20 @@ impl Client {
             (false, false) => "x",
             (false, true) => "xP",
         };
+        let (flags, redirect) = match labels.tracking {
+            None => (flags.to_owned(), -1),
+            Some((mode, redirect)) => {
+                let own = if mode == Mode::Broadcast { "tB" } else { "t" };
+                (flags.replace('N', "") + own, redirect.unwrap_or(0) as i64)
+            }
+        };
         let database = self.database.load(Ordering::Relaxed);
         // Clients expect the sizes of buffers, which are not recorded for each connection.
         write!(
             out,
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={database} sub={channels} \
              psub={patterns} ssub=0 multi={queued} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 \
-             omem=0 tot-mem=0 events=r cmd={command} user={} redir=-1 resp={} lib-name={} lib-ver={}",
+             omem=0 tot-mem=0 events=r cmd={command} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
             self.id,
             self.address,
             self.local_address,

@@ -6,6 +6,7 @@ use crate::acl::{AccessControl, Anonymous, DEFAULT, User, UserSet};
 use crate::codec::Protocol;
 use crate::database::Database;
 use crate::pubsub::{Interest, Subscriber};
+use crate::tracking::tracker::Tracker;
 use bytes::Bytes;
 use std::sync::{Arc, LazyLock};
 use tokio::sync::OwnedSemaphorePermit;
@@ -57,6 +58,8 @@ pub struct ConnectionState {
     pub place: Option<OwnedSemaphorePermit>,
     /// Set while the client listens to channels.
     pub subscriber: Option<Subscriber>,
+    /// Set while the client tracks keys.
+    pub tracker: Option<Box<Tracker>>,
 }
 
 /// Which replies a connection gets; set by `CLIENT REPLY`.
@@ -94,6 +97,7 @@ impl ConnectionState {
             needs_login: true,
             place: None,
             subscriber: None,
+            tracker: None,
         }
     }
 
@@ -239,6 +243,13 @@ impl ConnectionState {
         }
     }
 
+    /// Begins, changes or ends the tracking of keys.
+    pub fn set_tracker(&mut self, tracker: Option<Box<Tracker>>) {
+        let tracking = tracker.as_ref().map(|tracker| (tracker.mode, tracker.redirect));
+        self.client.change_labels(|labels| labels.tracking = tracking);
+        self.tracker = tracker;
+    }
+
     /// Drops the transaction and the watched keys.
     pub fn end_transaction(&mut self) {
         self.transaction = None;
@@ -253,6 +264,7 @@ impl ConnectionState {
             self.become_default(&users, access);
         }
         self.subscriber = None;
+        self.set_tracker(None);
         self.client.note_interests([0; 2]);
         self.select(Some(Database::default()));
         self.replies = ReplyMode::default();

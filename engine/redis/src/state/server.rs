@@ -12,6 +12,7 @@ use crate::cursor::Cursors;
 use crate::info::{ServerInfo, ServerStart};
 use crate::metrics::RespMetrics;
 use crate::node_questions::OwnEndpoint;
+use crate::notifications::hub::Hub;
 use crate::options::RespOptions;
 use crate::pubsub::Subscriptions;
 use flotilla_router::access::Protection;
@@ -55,6 +56,8 @@ pub struct ServerState {
     pub slow_commands: SlowCommands,
     /// What the clients of this node listen to.
     pub subscriptions: Arc<Subscriptions>,
+    /// Which events are published, and which keys the clients of this node have cached.
+    pub notifications: Arc<Hub>,
     /// Where clients that know the cluster's nodes reach this one.
     pub endpoint: Arc<OwnEndpoint>,
     /// The scripts of clients.

@@ -58,6 +58,7 @@ fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<Con
         start: ServerStart { started: Instant::now(), run_id: String::new() },
         key_counter: Default::default(),
         subscriptions: Default::default(),
+        notifications: Default::default(),
         endpoint: Arc::new(OwnEndpoint {
             mode: None,
             local: "127.0.0.1:1".parse().expect("an address"),

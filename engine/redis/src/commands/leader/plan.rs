@@ -26,7 +26,8 @@ pub fn plan(
     let (database, are_read_only) = (scope.database, !touched.writes());
     let arguments = (0..arguments.len()).map(|at| arguments.share(at)).collect();
     let parts = vec![ScriptPart::Command { database, arguments }];
-    let request = ScriptRequest { protocol, transaction: None, rights, parts };
+    let events = Default::default();
+    let request = ScriptRequest { protocol, transaction: None, rights, events, parts };
     let (missing, use_only_declared_keys) = (Vec::new(), !is_sort);
     let work = AtomicWork::Scripts(Scripts {
         database,

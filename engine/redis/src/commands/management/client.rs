@@ -1,6 +1,7 @@
 //! `CLIENT`: names, list and control of connections.
 
 use super::connection::BAD_NAME;
+use super::tracking;
 use crate::codec::{Arguments, parse_integer};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};
 use crate::commands::command::{Command, NO_KEYS, Request, stateful};
@@ -54,11 +55,11 @@ const SUBCOMMANDS: [Subcommand<ClientSubcommand>; 17] = [
 
 const HELP: [&str; 33] = [
     "CACHING (YES|NO)",
-    "    Is refused: keys are not tracked.",
+    "    Track the keys of the next command, or do not, in the modes OPTIN and OPTOUT.",
     "GETNAME",
     "    Return the name of this connection.",
     "GETREDIR",
-    "    Return -1: keys are not tracked.",
+    "    Return the id of the connection that gets the invalidations.",
     "ID",
     "    Return the id of this connection.",
     "INFO",
@@ -78,10 +79,10 @@ const HELP: [&str; 33] = [
     "    Tell which library this connection uses.",
     "SETNAME <name>",
     "    Give this connection a name.",
-    "TRACKING (ON|OFF)",
-    "    Only OFF is accepted: keys are not tracked.",
+    "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...] [OPTIN] [OPTOUT]",
+    "    Control the invalidations for a cache in the client.",
     "TRACKINGINFO",
-    "    Tell that keys are not tracked.",
+    "    Return how keys are tracked for this connection.",
     "UNBLOCK <id> [TIMEOUT|ERROR]",
     "    Return 0: no command blocks.",
     "UNPAUSE",
@@ -101,22 +102,11 @@ fn client(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     let arguments = request.arguments;
     let subcommand = subcommand("client", &SUBCOMMANDS, arguments)?;
     match subcommand {
-        ClientSubcommand::Caching => {
-            return Err(CommandError::fixed(
-                "ERR CLIENT CACHING can be called only when the client is in tracking mode with \
-                 OPTIN or OPTOUT mode enabled",
-            ));
-        }
+        ClientSubcommand::Caching => return tracking::caching(request),
         ClientSubcommand::Kill => kill(request)?,
         ClientSubcommand::Reply => return set_reply_mode(request),
-        ClientSubcommand::Tracking => {
-            if mode(arguments.get(2), ["on", "off"])? == 0 {
-                return Err(CommandError::fixed(
-                    "ERR keys are not tracked here: use the client without its cache",
-                ));
-            }
-            request.replies().ok();
-        }
+        ClientSubcommand::Tracking => return tracking::tracking(request),
+        ClientSubcommand::TrackingInfo => tracking::describe(request),
         ClientSubcommand::Unblock => {
             check_unblock(arguments)?;
             request.replies().integer(0);
@@ -147,7 +137,6 @@ fn client(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         | ClientSubcommand::Help
         | ClientSubcommand::Id
         | ClientSubcommand::Info
-        | ClientSubcommand::TrackingInfo
         | ClientSubcommand::Unpause => describe(request, subcommand),
     }
     Ok(Plan::Replied)
@@ -160,26 +149,17 @@ fn describe(request: &mut Request<'_>, subcommand: ClientSubcommand) {
         ClientSubcommand::Info => describe_clients(request, |other| other.id == client.id),
         _ => String::new(),
     };
+    let redirect = tracking::redirect(request.connection.tracker.as_deref());
     let mut replies = request.replies();
     match subcommand {
         ClientSubcommand::GetName => {
             let name = client.labels().name;
             if name.is_empty() { replies.null() } else { replies.bulk(&name) }
         }
-        ClientSubcommand::GetRedir => replies.integer(-1),
+        ClientSubcommand::GetRedir => replies.integer(redirect),
         ClientSubcommand::Help => help("CLIENT", &HELP, &mut replies),
         ClientSubcommand::Id => replies.integer(client.id as i64),
         ClientSubcommand::Info => replies.text(&info),
-        ClientSubcommand::TrackingInfo => {
-            replies.map(3);
-            replies.bulk(b"flags");
-            replies.set(1);
-            replies.bulk(b"off");
-            replies.bulk(b"redirect");
-            replies.integer(-1);
-            replies.bulk(b"prefixes");
-            replies.array(0);
-        }
         _ => replies.ok(),
     }
 }

@@ -3,8 +3,9 @@
 //! Clients and tools read some parameters to identify the server, and set some at their start. The
 //! reported values are true for this server; parameters without a meaning here are not reported.
 //! Setting a parameter to its current value succeeds; any other value gets Redis's error for an
-//! immutable parameter, except for the thresholds of `SLOWLOG` and `LATENCY`.
+//! immutable parameter, except for the thresholds of `SLOWLOG` and `LATENCY`, and `notify-keyspace-events`.
 
+use super::notifications::plan_change;
 use crate::codec::{Arguments, DecoderLimits, Replies};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
 use crate::commands::command::{Command, NO_KEYS, Request, stateful};
@@ -12,6 +13,7 @@ use crate::commands::plan::Plan;
 use crate::database::DATABASES;
 use crate::error::CommandError;
 use crate::glob::Glob;
+use crate::notifications::classes::Classes;
 use crate::options::KEEPALIVE_IDLE;
 use crate::state::server::ServerState;
 use crate::state::slow_commands::SLOW_COMMANDS_MAX;
@@ -40,7 +42,7 @@ const HELP: [&str; 8] = [
     "GET <pattern>",
     "    Return parameters matching the glob-like <pattern> and their values.",
     "SET <directive> <value>",
-    "    Set the thresholds of SLOWLOG and LATENCY. Other parameters accept the value that they have.",
+    "    Set notify-keyspace-events, or the thresholds of SLOWLOG and LATENCY. Other parameters accept the value that they have.",
     "RESETSTAT",
     "    Reset the totals reported by the INFO command.",
     "REWRITE",
@@ -50,6 +52,9 @@ const HELP: [&str; 8] = [
 /// The parameters that can be set, for this node and until it stops.
 const SLOW_AFTER: &str = "slowlog-log-slower-than";
 const SPIKE_AFTER: &str = "latency-monitor-threshold";
+
+/// The parameter that is set for the cluster, and stays.
+const NOTIFY: &str = "notify-keyspace-events";
 
 /// Units of sizes, as in Redis.
 const UNITS: [(&str, u64); 7] = [
@@ -83,10 +88,7 @@ fn config(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         ConfigSubcommand::Rewrite => {
             return Err(CommandError::fixed("ERR The server is running without a config file"));
         }
-        ConfigSubcommand::Set => {
-            set(server, arguments)?;
-            return request.ok();
-        }
+        ConfigSubcommand::Set => return set(server, arguments)?.map_or_else(|| request.ok(), Ok),
     }
     Ok(Plan::Replied)
 }
@@ -115,13 +117,15 @@ fn get(server: &ServerState, arguments: &Arguments, replies: &mut Replies<'_>) {
     }
 }
 
-/// Sets thresholds, and accepts the current values of other parameters; all of them or none.
-fn set(server: &ServerState, arguments: &Arguments) -> Result<(), CommandError> {
+/// Sets thresholds, and accepts the current values of other parameters; all of them or none. Returns the plan that changes
+/// the notifications.
+fn set(server: &ServerState, arguments: &Arguments) -> Result<Option<Plan>, CommandError> {
     if !arguments.len().is_multiple_of(2) {
         return Err(CommandError::SYNTAX);
     }
     let parameters = parameters(server);
     let (mut seen, mut thresholds): (Vec<&str>, _) = (Vec::new(), Vec::new());
+    let mut plan = None;
     for index in (2..arguments.len()).step_by(2) {
         let (asked, wanted) = (arguments.get(index), arguments.get(index + 1));
         let known = parameters.iter().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(asked));
@@ -140,6 +144,13 @@ fn set(server: &ServerState, arguments: &Arguments) -> Result<(), CommandError> 
                 }
                 Err(reason) => reason,
             }
+        } else if *name == NOTIFY {
+            if let Some(classes) = Classes::parse(wanted) {
+                seen.push(name);
+                plan = plan_change(server, classes)?;
+                continue;
+            }
+            "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."
         } else if !is_same(value, wanted) {
             "can't set immutable config: it is fixed while the node runs"
         } else {
@@ -157,7 +168,7 @@ fn set(server: &ServerState, arguments: &Arguments) -> Result<(), CommandError> 
             _ => diagnosis.spikes.set_threshold_ms(threshold.unwrap_or(0)),
         }
     }
-    Ok(())
+    Ok(plan)
 }
 
 /// The new value of the threshold `name`, `None` for -1; or why it is refused, in the words of Redis.
@@ -203,8 +214,7 @@ fn parameters(server: &ServerState) -> Vec<(&'static str, Cow<'static, str>)> {
         ("maxclients", server.options.connections_max.to_string().into()),
         ("maxmemory", "0".into()),
         ("maxmemory-policy", "noeviction".into()),
-        // There are no channels.
-        ("notify-keyspace-events", "".into()),
+        (NOTIFY, server.notifications.setting.classes().letters().into()),
         ("port", address.port().to_string().into()),
         ("proto-max-bulk-len", DecoderLimits::default().bulk_bytes_max.to_string().into()),
         ("requirepass", "".into()),

@@ -8,4 +8,6 @@ pub mod connection;
 pub mod info;
 pub mod listing;
 pub mod login;
+pub mod notifications;
 pub mod slow;
+mod tracking;

@@ -1,0 +1,75 @@
+//! Turning keyspace notifications on and off for the cluster, and the tasks that a server runs for them.
+//!
+//! What is absent: the events (`notifications`).
+
+use crate::backend::Backend;
+use crate::commands::answer::CompoundAnswer;
+use crate::commands::plan::{Compound, NotificationsRequest, Plan};
+use crate::error::CommandError;
+use crate::node_questions::Question;
+use crate::notifications::classes::Classes;
+use crate::notifications::feed;
+use crate::state::server::{Context, ServerState};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often a node announces the setting, for those that have missed a change.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Refuses notifications and tracking where they would not work yet.
+pub fn check_available(server: &ServerState) -> Result<(), CommandError> {
+    match &server.loading {
+        Some(reason) => Err(CommandError::loading(reason)),
+        None if server.info.has_notifications() => Ok(()),
+        None => Err(CommandError::fixed(
+            "ERR notifications and tracking wait until the upgrade is complete: `flotilla upgrade finish`",
+        )),
+    }
+}
+
+/// The plan of `CONFIG SET notify-keyspace-events`; `None` if there is nothing to do.
+pub fn plan_change(server: &ServerState, classes: Classes) -> Result<Option<Plan>, CommandError> {
+    let known = server.notifications.setting.get();
+    let is_same = known.classes == classes;
+    // Otherwise it is stored in any case: the copy of this node may be behind.
+    if is_same && known.version == 0 {
+        return Ok(None);
+    }
+    check_available(server)?;
+    let request = NotificationsRequest::Set { classes, is_same };
+    Ok(Some(Plan::Compound(Compound::Notifications(request))))
+}
+
+/// Stores a new setting, if there is one, and waits until changes of keys are followed.
+pub async fn run_request<B: Backend>(
+    context: Arc<Context<B>>,
+    request: NotificationsRequest,
+    deadline: Instant,
+) -> Result<CompoundAnswer, CommandError> {
+    let hub = &context.server.notifications;
+    let router = context.backend.router();
+    let router = router.ok_or(CommandError::fixed("ERR this server cannot watch its keys"))?;
+    if let NotificationsRequest::Set { classes, .. } = request {
+        let stored = hub.setting.store(router, classes, deadline).await;
+        let stored = stored.map_err(|error| CommandError::of_route(&error, true))?;
+        router.ask_others(Question::Setting(stored).encode(), deadline).await;
+    }
+    hub.feed_started().await;
+    Ok(CompoundAnswer::Done)
+}
+
+/// Keeps the setting up to date, and runs the feed. Never returns.
+pub async fn serve<B: Backend>(context: &Context<B>) {
+    let Some(router) = context.backend.router() else { return std::future::pending().await };
+    let hub = &context.server.notifications;
+    let announce = async {
+        let mut setting = hub.setting.subscribe();
+        while setting.wait_for(|setting| setting.version > 0).await.is_ok() {
+            tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+            let question = Question::Setting(hub.setting.get()).encode();
+            router.ask_others(question, Instant::now() + ANNOUNCE_INTERVAL).await;
+        }
+    };
+    let subscriptions = &context.server.subscriptions;
+    tokio::join!(hub.setting.follow(router), announce, feed::run(router, hub, subscriptions));
+}

@@ -1,0 +1,67 @@
+//! The letters of `notify-keyspace-events`, and the messages that they ask for.
+
+use crate::database::split_stored_key;
+use crate::pubsub::Message;
+use bytes::Bytes;
+
+/// A bit for each, in the order in which Redis lists them. The bits are sent between nodes and stored.
+const LETTERS: &[u8] = b"g$lshzxetdnKEm";
+
+/// The classes that `A` stands for.
+const ALL: u32 = (1 << 10) - 1;
+
+/// The first letter that is listed beside `A`.
+const BESIDE_ALL: usize = 11;
+
+/// The classes of events that are published, and on which channels.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Classes(pub u32);
+
+impl Classes {
+    /// Reads letters; `None` if one is unknown.
+    pub fn parse(letters: &[u8]) -> Option<Classes> {
+        let bits = |letter: &u8| match letter {
+            b'A' => Some(ALL),
+            _ => LETTERS.iter().position(|known| known == letter).map(|at| 1 << at),
+        };
+        letters.iter().try_fold(0, |all, letter| Some(all | bits(letter)?)).map(Classes)
+    }
+
+    /// The letters, as Redis shows them.
+    pub fn letters(self) -> String {
+        let (all, first) = if self.0 & ALL == ALL { ("A", BESIDE_ALL) } else { ("", 0) };
+        let others = LETTERS[first..].iter().filter(|letter| self.has(**letter));
+        all.chars().chain(others.map(|letter| char::from(*letter))).collect()
+    }
+
+    fn has(self, letter: u8) -> bool {
+        LETTERS.iter().position(|known| *known == letter).is_some_and(|at| self.0 & 1 << at != 0)
+    }
+
+    /// False if there is no channel to publish on.
+    pub fn is_on(self) -> bool {
+        self.0 != 0 && (self.has(b'K') || self.has(b'E'))
+    }
+
+    /// True if events of this class are published.
+    pub fn wants(self, class: u8) -> bool {
+        self.is_on() && self.has(class)
+    }
+
+    /// The messages for an event on a stored key.
+    pub fn messages<'a>(
+        self,
+        class: u8,
+        event: &'a str,
+        key: &'a [u8],
+    ) -> impl Iterator<Item = Message> {
+        let (database, key) = split_stored_key(key);
+        let forms =
+            [(b'K', "space", key, event.as_bytes()), (b'E', "event", event.as_bytes(), key)];
+        let wanted = forms.into_iter().filter(move |form| self.has(class) && self.has(form.0));
+        wanted.map(move |(_, kind, name, payload)| Message {
+            channel: [format!("__key{kind}@{database}__:").as_bytes(), name].concat().into(),
+            payload: Bytes::copy_from_slice(payload),
+        })
+    }
+}

@@ -1,0 +1,89 @@
+//! Finding out whether keys have expired whose timers are due.
+//!
+//! Expiry is no change, and replicas drop such rows silently. So the keys are read, which makes the log decide between
+//! expiry and a renewal under way. A key that is absent then, and has no change that the feed lacks, has expired.
+
+use bytes::Bytes;
+use flotilla_router::Router;
+use flotilla_shard::{Answer, Changes, Entry, Happened, KeyRange, Operation, Seen};
+use futures_util::future::join_all;
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+/// The most bytes of changes that are looked through.
+const CHANGES_BYTES_MAX: u32 = 1 << 20;
+
+/// What has become of a key.
+#[derive(Clone, Debug)]
+pub enum Fate {
+    /// It has this row.
+    Present(Entry),
+    Expired,
+    /// It is absent, and has a change that the feed will get.
+    Changed,
+    /// It is absent; why is not known yet.
+    Absent,
+    /// Its shard did not answer.
+    Unknown,
+}
+
+/// The fates of `keys`, for a feed that has `seen` so much.
+pub async fn fates(
+    router: &Router,
+    mut keys: Vec<Bytes>,
+    seen: &Seen,
+    deadline: Instant,
+) -> Vec<(Bytes, Fate)> {
+    keys.sort_unstable();
+    let map = router.map();
+    let shard_of = |key: &Bytes| map.lookup(key).map(|piece| &piece.range);
+    let shards = keys.chunk_by(|key, next| shard_of(key) == shard_of(next));
+    let asked: Vec<_> = shards.map(|keys| in_shard(router, keys, seen, deadline)).collect();
+    let fates = join_all(asked).await;
+    keys.iter().cloned().zip(fates.into_iter().flatten()).collect()
+}
+
+/// The same for sorted keys of one shard.
+async fn in_shard(router: &Router, keys: &[Bytes], seen: &Seen, deadline: Instant) -> Vec<Fate> {
+    let Ok(rows) = router.get_within(keys.to_vec(), u64::MAX, true, deadline).await else {
+        return vec![Fate::Unknown; keys.len()];
+    };
+    let changed = match rows.iter().any(Option::is_none) {
+        true => changed(router, keys, seen, deadline).await,
+        false => None,
+    };
+    let fate = |(key, row)| match (row, &changed) {
+        (Some(row), _) => Fate::Present(row),
+        (None, None) => Fate::Absent,
+        (None, Some(changed)) if changed.contains::<Bytes>(key) => Fate::Changed,
+        (None, Some(_)) => Fate::Expired,
+    };
+    keys.iter().zip(rows).map(fate).collect()
+}
+
+/// Those of `keys` that have changes beyond `seen`; `None` if that cannot be found out now.
+async fn changed(
+    router: &Router,
+    keys: &[Bytes],
+    seen: &Seen,
+    deadline: Instant,
+) -> Option<BTreeSet<Bytes>> {
+    let range = KeyRange::new(keys.first()?.clone(), Some(KeyRange::successor(keys.last()?)));
+    let seen = Box::new(seen.clip(&range));
+    let read = Operation::Changes { seen, bytes_max: CHANGES_BYTES_MAX, wait_ms: 0 };
+    let Ok(Answer::Changes(Changes::Next { changes, through: Some(_) })) =
+        router.start(read, deadline).await
+    else {
+        return None;
+    };
+    let mut changed = BTreeSet::new();
+    for change in changes {
+        match change.what {
+            Happened::Put(key, _) | Happened::Deleted(key) => changed.extend([key]),
+            Happened::Cleared(range) => {
+                changed.extend(keys.iter().filter(|key| range.contains(key)).cloned());
+            }
+        }
+    }
+    Some(changed)
+}

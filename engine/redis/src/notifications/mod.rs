@@ -1,0 +1,32 @@
+//! Keyspace notifications, and the changes of keys that they and `tracking` depend on.
+//!
+//! ```text
+//! write ──> leader runs it, and adds its events to the reply ──> client's node publishes them at all nodes
+//! watch of all keys, at each node ──> timers ──> `expired`, for the subscribers of that node
+//!                                └──> invalidations
+//! ```
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `classes` | which events are wanted, and their messages |
+//! | `setting` | `notify-keyspace-events` of the cluster |
+//! | `writes` | the events of writes on strings and keys |
+//! | `hub` | what the connections of a node share with its feed |
+//! | `feed` | following the changes of all keys |
+//! | `timers` | when keys will expire |
+//! | `expiry` | finding out that they have |
+//!
+//! Invariants:
+//!
+//! * An event is published at most once, and only after it has taken effect.
+//! * While no event is wanted and no client tracks keys, nothing here runs but the exchange of the setting.
+//!
+//! What is absent: the way of messages (`pubsub`), and the events of collections (their commands).
+
+pub mod classes;
+mod expiry;
+pub mod feed;
+pub mod hub;
+pub mod setting;
+mod timers;
+pub mod writes;

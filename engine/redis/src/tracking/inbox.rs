@@ -1,0 +1,90 @@
+//! Invalidations that are not sent yet.
+
+use bytes::Bytes;
+use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
+
+/// With more bytes of keys everything is invalid.
+const BYTES_MAX: usize = 1 << 20;
+
+/// The memory of a key besides its bytes.
+const OVERHEAD_BYTES: usize = 64;
+
+/// The keys that a cache has to drop.
+#[derive(Debug, Default)]
+pub struct Invalid {
+    /// All of them; none is listed then.
+    pub is_all: bool,
+    pub keys: BTreeSet<Bytes>,
+    /// The keys may share one message.
+    pub is_broadcast: bool,
+    bytes: usize,
+}
+
+impl Invalid {
+    pub fn is_empty(&self) -> bool {
+        !self.is_all && self.keys.is_empty()
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.is_all || self.keys.contains(key)
+    }
+
+    pub fn add(&mut self, key: &Bytes) {
+        if !self.is_all && self.keys.insert(key.clone()) {
+            self.bytes += key.len() + OVERHEAD_BYTES;
+            if self.bytes > BYTES_MAX {
+                self.add_all();
+            }
+        }
+    }
+
+    pub fn add_all(&mut self) {
+        *self = Invalid { is_all: true, ..Invalid::default() };
+    }
+
+    pub fn merge(&mut self, other: &Invalid) {
+        if other.is_all {
+            self.add_all();
+        }
+        other.keys.iter().for_each(|key| self.add(key));
+        self.is_broadcast |= other.is_broadcast;
+    }
+}
+
+/// Invalidations for a connection, from other tasks.
+#[derive(Debug, Default)]
+pub struct Inbox {
+    invalid: Mutex<Invalid>,
+    /// Spares connections the lock.
+    is_filled: AtomicBool,
+    waker: AtomicWaker,
+}
+
+impl Inbox {
+    /// Adds invalidations.
+    pub fn put(&self, add: impl FnOnce(&mut Invalid)) {
+        add(&mut self.invalid.lock());
+        self.is_filled.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+
+    /// Has a task woken by the next ones.
+    pub fn register(&self, waker: &Waker) {
+        self.waker.register(waker);
+    }
+
+    /// False if there is nothing to take.
+    pub fn is_filled(&self) -> bool {
+        self.is_filled.load(Ordering::Acquire)
+    }
+
+    /// Takes all that are there.
+    pub fn take(&self) -> Option<Invalid> {
+        let is_filled = self.is_filled() && self.is_filled.swap(false, Ordering::AcqRel);
+        is_filled.then(|| std::mem::take(&mut *self.invalid.lock()))
+    }
+}

@@ -1,0 +1,140 @@
+//! Which clients of this node have cached which keys.
+
+use super::inbox::{Inbox, Invalid};
+use crate::database::split_stored_key;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// With more bytes of keys all caches are emptied.
+const BYTES_MAX: usize = 64 << 20;
+
+/// The memory of a key besides its bytes, and of each of its readers.
+const KEY_BYTES: usize = 160;
+const READER_BYTES: usize = 16;
+
+/// See the module's documentation.
+#[derive(Debug, Default)]
+pub struct Table {
+    state: Mutex<State>,
+    joined: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    inboxes: HashMap<u64, Arc<Inbox>>,
+    last_id: u64,
+    /// Sorted ids by key. Those of clients that have left stay until the key changes.
+    readers: HashMap<Bytes, Vec<u64>>,
+    bytes: usize,
+    prefixes: BTreeMap<Bytes, Vec<u64>>,
+}
+
+impl Table {
+    /// Adds a client, and returns its id in this table.
+    pub(super) fn join(&self, inbox: Arc<Inbox>) -> u64 {
+        let state = &mut *self.state.lock();
+        state.last_id += 1;
+        state.inboxes.insert(state.last_id, inbox);
+        self.joined.notify_one();
+        state.last_id
+    }
+
+    /// Removes a client with these prefixes.
+    pub(super) fn leave(&self, id: u64, prefixes: &[Bytes]) {
+        let state = &mut *self.state.lock();
+        state.inboxes.remove(&id);
+        for prefix in prefixes {
+            let Some(ids) = state.prefixes.get_mut(prefix) else { continue };
+            ids.retain(|other| *other != id);
+            if ids.is_empty() {
+                state.prefixes.remove(prefix);
+            }
+        }
+        if state.inboxes.is_empty() {
+            state.invalidate_all();
+        }
+    }
+
+    pub fn has_clients(&self) -> bool {
+        !self.state.lock().inboxes.is_empty()
+    }
+
+    /// Returns when a client has joined since the last call.
+    pub async fn joined(&self) {
+        self.joined.notified().await;
+    }
+
+    /// The client gets all changes of keys that begin so.
+    pub(super) fn add_prefix(&self, id: u64, prefix: Bytes) {
+        self.state.lock().prefixes.entry(prefix).or_default().push(id);
+    }
+
+    /// The client gets the next change of each of these keys.
+    pub(super) fn add_keys(&self, id: u64, keys: &[Bytes]) {
+        let state = &mut *self.state.lock();
+        for key in keys {
+            let readers = state.readers.entry(key.clone()).or_insert_with(|| {
+                state.bytes += key.len() + KEY_BYTES;
+                Vec::new()
+            });
+            if let Err(at) = readers.binary_search(&id) {
+                readers.insert(at, id);
+                state.bytes += READER_BYTES;
+            }
+            if state.bytes > BYTES_MAX {
+                state.invalidate_all();
+            }
+        }
+    }
+
+    /// Invalidates those of `keys` that this client has read, for it alone.
+    pub(super) fn invalidate_for(&self, id: u64, keys: &[Bytes]) {
+        let state = &mut *self.state.lock();
+        for key in keys {
+            let Some(readers) = state.readers.get_mut(key) else { continue };
+            if let Ok(at) = readers.binary_search(&id) {
+                readers.remove(at);
+                state.bytes -= READER_BYTES;
+                state.send(&[id], key);
+            }
+        }
+    }
+
+    /// These stored keys have changed.
+    pub fn invalidate(&self, stored: &[Bytes]) {
+        for stored in stored {
+            let (_, name) = split_stored_key(stored);
+            // Locked for each key, so that no reader waits for long.
+            let state = &mut *self.state.lock();
+            if let Some((key, readers)) = state.readers.remove_entry(name) {
+                state.bytes -= key.len() + KEY_BYTES + readers.len() * READER_BYTES;
+                state.send(&readers, &key);
+            }
+            for (_, ids) in state.prefixes.iter().filter(|(prefix, _)| name.starts_with(prefix)) {
+                // Copied, so that it does not keep the answer of a shard in memory.
+                state.send(ids, &Bytes::copy_from_slice(name));
+            }
+        }
+    }
+
+    /// Any key may have changed.
+    pub fn invalidate_all(&self) {
+        self.state.lock().invalidate_all();
+    }
+}
+
+impl State {
+    fn send(&self, ids: &[u64], key: &Bytes) {
+        for inbox in ids.iter().filter_map(|id| self.inboxes.get(id)) {
+            inbox.put(|invalid| invalid.add(key));
+        }
+    }
+
+    fn invalidate_all(&mut self) {
+        (self.readers, self.bytes) = (HashMap::new(), 0);
+        self.inboxes.values().for_each(|inbox| inbox.put(Invalid::add_all));
+    }
+}

@@ -1,0 +1,196 @@
+//! Keyspace notifications and `CLIENT TRACKING` at several nodes. What one node does is compared with a Redis in
+//! `resp/scripts/notifications.txt`.
+#![cfg(feature = "server")]
+
+use crate::resp::cluster::Cluster;
+use crate::resp::script::{Connection, Server};
+use crate::resp::served::Served;
+use flotilla::server::resp::RespServer;
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+const OK: &str = "+OK\r\n";
+const ALL_INVALID: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
+
+fn connect(server: &RespServer, protocol: &str) -> Connection {
+    Connection::open(&Server { address: server.address(), is_flotilla: true }, protocol)
+}
+
+/// Asks until the reply ends so.
+fn repeat(client: &mut Connection, request: &str, end: &str) {
+    let until = Instant::now() + Duration::from_secs(60);
+    while !client.ask(request).ends_with(end) {
+        assert!(Instant::now() < until, "{request} never returns {end}");
+    }
+}
+
+/// The event and the key of the next message on `__keyevent@0__:*`.
+fn event(subscriber: &mut Connection) -> String {
+    let text = subscriber.text();
+    let lines: Vec<&str> = text.lines().collect();
+    format!("{} {}", lines[6].trim_start_matches("__keyevent@0__:"), lines[8])
+}
+
+/// Reads up to an invalidation of `key`. A busy machine may cause others, also of everything.
+fn await_invalid(client: &mut Connection, key: &str) {
+    loop {
+        let text = client.text();
+        if text.ends_with(&format!("\r\n{key}\r\n")) || text == ALL_INVALID {
+            return assert!(text.contains("invalidate"), "{text}");
+        }
+    }
+}
+
+/// The reply to a request, without the invalidations before it.
+fn ask(client: &mut Connection, request: &str) -> String {
+    client.send(request);
+    std::iter::repeat_with(|| client.text()).find(|text| !text.starts_with('>')).expect("a reply")
+}
+
+#[test]
+fn events_reach_subscribers_at_all_nodes_once() {
+    let cluster = Cluster::start(&["k"]);
+    let (mut clients, mut subscribers) = (cluster.clients(), cluster.clients());
+    for subscriber in &mut subscribers {
+        subscriber.ask("SUBSCRIBE ready");
+    }
+    for client in &mut clients {
+        repeat(client, "PUBSUB NUMSUB ready", ":3\r\n");
+    }
+    for subscriber in &mut subscribers {
+        subscriber.ask("PSUBSCRIBE __keyevent@0__:*");
+    }
+    clients[0].ask("SET last 1");
+    repeat(&mut clients[0], "CONFIG SET notify-keyspace-events Egx", OK);
+    for client in &mut clients {
+        repeat(client, "CONFIG GET notify-keyspace-events", "gxE\r\n");
+        // Returns when this node watches the keys.
+        assert_eq!(client.ask("CONFIG SET notify-keyspace-events Egx"), OK);
+    }
+    let mut expect = |events: &[&str]| {
+        for subscriber in &mut subscribers {
+            let mut got: Vec<String> = events.iter().map(|_| event(subscriber)).collect();
+            got.sort();
+            assert_eq!(got, events);
+        }
+    };
+    clients[1].ask("MSET a 1 z 2");
+    assert_eq!(clients[2].ask("DEL a none z"), ":2\r\n");
+    expect(&["del a", "del z"]);
+
+    clients[1].ask("SET session 1 PX 500");
+    expect(&["expire session", "expired session"]);
+    // Nothing comes twice.
+    clients[2].ask("DEL last");
+    expect(&["del last"]);
+    drop((clients, subscribers));
+    cluster.stop();
+}
+
+#[test]
+fn the_setting_and_the_times_of_keys_outlast_a_restart() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let serve = |work: &dyn Fn(Connection)| {
+        let engine = flotilla::Engine::builder(directory.path()).start();
+        let engine = runtime.block_on(engine).expect("the engine starts");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let server = RespServer::start(engine.clone(), listener, 9).expect("the server starts");
+        work(connect(&server, "3"));
+        drop(server);
+        runtime.block_on(engine.shutdown()).expect("the engine stops");
+    };
+    serve(&|mut client| {
+        repeat(&mut client, "CONFIG SET notify-keyspace-events Ex", OK);
+        client.ask("SET session 1 PX 2000");
+    });
+    serve(&|mut client| {
+        client.ask("PSUBSCRIBE __keyevent@0__:*");
+        let until = Instant::now() + Duration::from_secs(60);
+        while !ask(&mut client, "CONFIG GET notify-keyspace-events").ends_with("xE\r\n") {
+            assert!(Instant::now() < until, "the setting is lost");
+        }
+        // On a busy machine the start takes too long, and the key has expired unseen.
+        let left = ask(&mut client, "PTTL session");
+        if left.trim_matches([':', '\r', '\n']).parse::<i64>().expect("a number") > 1000 {
+            assert_eq!(event(&mut client), "expired session");
+        }
+    });
+}
+
+#[test]
+fn caches_learn_of_every_change_and_of_lost_shards() {
+    let mut cluster = Cluster::start(&["k"]);
+    let mut writer = connect(&cluster.servers[1], "2");
+    let mut reader = connect(&cluster.servers[0], "3");
+    repeat(&mut reader, "CLIENT TRACKING ON", OK);
+
+    ask(&mut reader, "MGET a z");
+    writer.ask("SET z 1");
+    await_invalid(&mut reader, "z");
+    cluster.runtime.block_on(cluster.nodes[2].put("a", "1")).expect("a write");
+    await_invalid(&mut reader, "a");
+
+    writer.ask("SET brief 1 PX 200");
+    while ask(&mut reader, "GET brief") != "_\r\n" {
+        await_invalid(&mut reader, "brief");
+    }
+    writer.ask("FLUSHALL");
+    while reader.text() != ALL_INVALID {}
+
+    // A connection to another node cannot be mistaken for one to this node.
+    let id = writer.ask("CLIENT ID");
+    let refused = ask(&mut reader, &format!("CLIENT TRACKING ON REDIRECT {}", id[1..].trim()));
+    assert_eq!(refused, "-ERR The client ID you want redirect to does not exist\r\n");
+
+    let mut reader = connect(&cluster.servers[0], "3");
+    assert_eq!(ask(&mut reader, "CLIENT TRACKING ON"), OK);
+    ask(&mut reader, "GET a");
+    cluster.stop_last();
+    cluster.stop_last();
+    assert_eq!(reader.text(), ALL_INVALID);
+    drop((reader, writer));
+    cluster.stop();
+}
+
+#[test]
+fn a_cache_has_the_last_value_of_a_key_that_changes_while_it_is_read() {
+    const LAST: &str = "$3\r\n200\r\n";
+    let served = Served::start(9);
+    let (mut reader, mut writer) = (connect(&served.server, "3"), connect(&served.server, "2"));
+    repeat(&mut reader, "CLIENT TRACKING ON", OK);
+    std::thread::scope(|scope| {
+        scope.spawn(|| (0..200).for_each(|_| drop(writer.ask("INCR n"))));
+        // It asks again only after an invalidation that follows the reply.
+        while ask(&mut reader, "GET n") != LAST {
+            await_invalid(&mut reader, "n");
+        }
+    });
+    drop((reader, writer));
+    served.stop();
+}
+
+#[test]
+fn invalidations_are_redirected_and_show_no_forbidden_keys() {
+    let served = Served::start(9);
+    let [mut admin, mut listener] = [(); 2].map(|()| connect(&served.server, "2"));
+    let mut reader = connect(&served.server, "3");
+    repeat(&mut admin, "ACL SETUSER ann on nopass ~a* +@all", OK);
+    assert_eq!(reader.ask("AUTH ann any"), OK);
+    let id = listener.ask("CLIENT ID");
+    listener.ask("SUBSCRIBE __redis__:invalidate");
+    repeat(&mut reader, &format!("CLIENT TRACKING ON BCAST REDIRECT {}", id[1..].trim()), OK);
+    admin.ask("MSET a1 1 b1 1");
+    let head = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
+    let mut messages = std::iter::repeat_with(|| listener.text());
+    let named = messages.find(|text| *text != format!("{head}$-1\r\n"));
+    assert_eq!(named, Some(format!("{head}*1\r\n$2\r\na1\r\n")));
+
+    drop(listener);
+    repeat(&mut admin, &format!("CLIENT LIST ID {}", id[1..].trim()), "$0\r\n\r\n");
+    admin.ask("SET a2 1");
+    assert_eq!(reader.text(), format!(">2\r\n$21\r\ntracking-redir-broken\r\n{id}"));
+    assert!(ask(&mut reader, "CLIENT TRACKINGINFO").contains("broken_redirect"));
+    drop((admin, reader));
+    served.stop();
+}

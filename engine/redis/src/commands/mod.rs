@@ -21,6 +21,8 @@
 //! has the plans. `run` executes those that need more than a single operation, among them transactions and scripts
 //! (`atomic`, `steps`), and `answer` has their results.
 //!
+//! `notifying` sends commands to the leader for their keyspace events.
+//!
 //! Invariants:
 //!
 //! * All arguments are checked before any operation starts: a request that fails with a syntax

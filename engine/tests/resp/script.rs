@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// All scripts, by name.
-pub const SCRIPTS: [(&str, &str); 23] = [
+pub const SCRIPTS: [(&str, &str); 22] = [
     ("bits", include_str!("scripts/bits.txt")),
     ("connection", include_str!("scripts/connection.txt")),
     ("databases", include_str!("scripts/databases.txt")),
@@ -33,6 +33,7 @@ pub const SCRIPTS: [(&str, &str); 23] = [
     ("lcs", include_str!("scripts/lcs.txt")),
     ("lists", include_str!("scripts/lists.txt")),
     ("lua", include_str!("scripts/lua.txt")),
+    ("notifications", include_str!("scripts/notifications.txt")),
     ("pubsub", include_str!("scripts/pubsub.txt")),
     ("select", include_str!("scripts/select.txt")),
     ("sets", include_str!("scripts/sets.txt")),

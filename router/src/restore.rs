@@ -27,7 +27,7 @@ use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::{
     Answer, CommandFailure, FORMAT_10, KeyRange, Operation, RestoreStep, Restores, Restoring, Row,
-    Write, WriteOutcome,
+    Write, WriteOutcome, pages,
 };
 use futures_util::future::join_all;
 use std::time::{Duration, Instant};
@@ -78,7 +78,7 @@ pub enum RestoreError {
     )]
     Over,
     /// Rows are missing.
-    #[error("{restored} of {expected} keys were restored")]
+    #[error("{restored} of {expected} rows were restored")]
     Incomplete {
         /// Rows that are there.
         restored: u64,
@@ -214,7 +214,8 @@ impl Router {
         let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else {
             return Ok(());
         };
-        let range = KeyRange::new(first.clone(), Some(KeyRange::successor(last)));
+        let (first, last) = (first.slice_ref(pages::key_of(first)), pages::key_of(last));
+        let range = KeyRange::new(first, Some(KeyRange::successor(last)));
         let parts = self.map().split(&range).into_iter().map(|part| {
             let rows = rows.iter().filter(|(key, _)| part.contains(key)).cloned().collect();
             self.restore_part(restore, part, rows, deadline)

@@ -7,7 +7,7 @@ use crate::engine::Engine;
 use crate::splits::escape_key;
 use bytes::Bytes;
 use flotilla_router::restore::{Begun, Cancelled};
-use flotilla_shard::{KeyRange, Row};
+use flotilla_shard::{KeyRange, Row, pages};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Longest time for a step. The admin port closes connections after half a minute without data: the reason of
@@ -40,7 +40,10 @@ impl RestoreSteps<'_> {
     /// As [`RestoreTarget::add`](crate::backup::RestoreTarget::add).
     pub async fn add(&self, restore: u64, rows: Vec<(Bytes, Row)>) -> Result<(), BackupError> {
         for (key, row) in &rows {
-            let checked = self.0.check_key(key).and_then(|()| self.0.check_value(&row.value));
+            // The limit on values is for the items of a collection, of which a row may have several.
+            let is_string = row.flags == 0 && !pages::is_name(key);
+            let (key, value) = (pages::key_of(key), if is_string { &row.value[..] } else { &[] });
+            let checked = self.0.check_key(key).and_then(|()| self.0.check_value(value));
             checked.map_err(|error| {
                 let name = escape_key(&key[..key.len().min(40)]);
                 let text =

@@ -57,6 +57,7 @@ impl Write {
             Write::Called(called) if called.has_collections() => FORMAT_WITH_COLLECTIONS,
             Write::Transaction { step, .. } if step.has_collections() => FORMAT_WITH_COLLECTIONS,
             Write::Handover(step) if step.has_collections() => FORMAT_WITH_COLLECTIONS,
+            Write::Restore { step, .. } if step.has_collections() => FORMAT_WITH_COLLECTIONS,
             Write::Conditional { .. } | Write::Transaction { .. } => FORMAT_WITH_TRANSACTIONS,
             Write::Handover(_) => FORMAT_WITH_SPLITS,
             Write::Steps { .. } | Write::Watch { .. } => FORMAT_WITH_WATCHES,

@@ -9,8 +9,8 @@
 
 use crate::codec::{DecodeError, Reader, Writer};
 use bytes::Bytes;
-use flotilla_storage::KeyRange;
 use flotilla_storage::store::Row;
+use flotilla_storage::{KeyRange, pages};
 
 /// One step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum RestoreStep {
         /// The keys in all shards.
         range: KeyRange,
     },
-    /// Adds rows, in key order. Those up to the last key of an earlier step are there already.
+    /// Adds rows, in the [order](flotilla_storage::pages::order) of transfers. Those up to the last key of an earlier step are there already.
     Rows(Vec<(Bytes, Row)>),
     /// All rows of all shards are there: from now on it can only be opened.
     Complete {
@@ -41,6 +41,12 @@ pub enum RestoreStep {
 }
 
 impl RestoreStep {
+    /// True if it brings the head or a page of a collection.
+    pub(super) fn has_collections(&self) -> bool {
+        let RestoreStep::Rows(rows) = self else { return false };
+        rows.iter().any(|(key, row)| row.flags != 0 || pages::is_name(key))
+    }
+
     /// Bytes of keys and values.
     pub(super) fn payload_bytes(&self) -> usize {
         match self {

@@ -6,6 +6,7 @@
 //!   served. Expired rows may be removed.
 //! * Only rows that the restore has added are ever deleted by it: it adds none before all shards have
 //!   answered that they have no others.
+//! * Collections get new numbers: the old ones may be in use here, or their dead pages about to be removed.
 //!
 //! What is absent: the steps over all shards (the router's `restore`).
 
@@ -14,6 +15,7 @@ use crate::command::{CommandFailure, RestoreStep, Restores, Restoring, Write, Wr
 use crate::survivors::skipping_key;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
+use flotilla_storage::pages::{self, OWNER, PageId};
 use flotilla_storage::store::{Row, RowChange};
 
 const OVER: WriteOutcome = WriteOutcome::Failed(CommandFailure::RestoreOver);
@@ -55,12 +57,13 @@ impl Machine {
                 return OVER;
             }
             RestoreStep::Rows(rows) => {
-                let new = rows
-                    .partition_point(|(key, _)| own.last.as_ref().is_some_and(|last| key <= last));
-                let rows = &rows[new..];
+                let is_old = |key: &Bytes| {
+                    own.last.as_ref().is_some_and(|last| pages::order(key, last).is_le())
+                };
+                let rows = &rows[rows.partition_point(|(key, _)| is_old(key))..];
                 own.rows += rows.len() as u64;
                 own.last = rows.last().map(|(key, _)| key.clone()).or(own.last.take());
-                self.add_restored(rows, stamp_ms);
+                self.add_restored(restore, rows, stamp_ms);
             }
             RestoreStep::Complete { refuse_until_ms } => own.complete = Some(*refuse_until_ms),
             RestoreStep::Open { refuse_until_ms } => {
@@ -123,8 +126,9 @@ impl Machine {
         }
     }
 
-    fn add_restored(&mut self, rows: &[(Bytes, Row)], stamp_ms: u64) {
-        let changes = self.restoring_changes(rows, stamp_ms);
+    fn add_restored(&mut self, restore: u64, rows: &[(Bytes, Row)], stamp_ms: u64) {
+        let rows: Vec<_> = rows.iter().cloned().map(|row| renumbered(restore, row)).collect();
+        let changes = self.restoring_changes(&rows, stamp_ms);
         if !changes.is_empty() {
             self.shard.apply(changes);
         }
@@ -151,4 +155,19 @@ impl Machine {
             self.delete_range(&range);
         }
     }
+}
+
+/// A row of a backup as `restore` stores it. A collection's key may have got a prefix, which its first page must name too.
+fn renumbered(restore: u64, (mut key, mut row): (Bytes, Row)) -> (Bytes, Row) {
+    let is_page = pages::is_name(&key);
+    if !is_page && row.flags == 0 {
+        return (key, row);
+    }
+    let owner = key.slice_ref(pages::key_of(&key));
+    // With the key, since collections of different shards may have had the same number.
+    pages::renumber(&mut key, &mut row, pages::draw(&[&restore.to_be_bytes(), &owner]));
+    if is_page && PageId::of(&key).is_some_and(|it| it.page == OWNER) {
+        row.value = owner;
+    }
+    (key, row)
 }

@@ -189,7 +189,8 @@ impl Replica {
 
     fn pin(&mut self, now: &Now, cut: u64) -> PinnedShard {
         let shard = self.machine.shard();
-        let rows = Arc::new(shard.view().pin_rows().within(self.descriptor().range.clone()));
+        let view = shard.view().at(self.machine.stamp_ms());
+        let rows = Arc::new(view.pin_rows().within(self.descriptor().range.clone()));
         let pinned = PinnedShard {
             node: self.node_of(self.id).expect("a leader is a member of its group"),
             version: shard.version(),

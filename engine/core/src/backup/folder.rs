@@ -10,7 +10,9 @@ use super::kind::FileKind;
 use super::layers::{Input, Layers};
 use super::{BackupError, BackupInfo};
 use crate::entry::Entry;
+use crate::splits::escape_key;
 use bytes::Bytes;
+use flotilla_shard::Kind;
 use flotilla_storage::store::{Row, row_of};
 use std::collections::HashSet;
 use std::fs::File;
@@ -129,12 +131,12 @@ pub fn verify_stream(input: impl Read + 'static) -> Result<BackupInfo, BackupErr
 /// # Errors
 ///
 /// [`BackupError`] if the backup is not whole: then `on_row` may have got some of its keys. Also the errors of
-/// `on_row`.
+/// `on_row`, and [`BackupError::Refused`] at a collection of Redis clients, which has no value: see [`read_rows`].
 pub fn read_keys(
     path: &Path,
     on_row: &mut dyn FnMut(Bytes, Entry) -> std::io::Result<()>,
 ) -> Result<BackupInfo, BackupError> {
-    read_rows(open_whole(path)?, on_row)
+    read_values(open_whole(path)?, on_row)
 }
 
 /// As [`read_keys`], from a stream with a full backup.
@@ -146,25 +148,56 @@ pub fn read_stream_keys(
     input: impl Read + 'static,
     on_row: &mut dyn FnMut(Bytes, Entry) -> std::io::Result<()>,
 ) -> Result<BackupInfo, BackupError> {
-    read_rows(Layers::open(vec![(None, Box::new(input))])?, on_row)
+    read_values(Layers::open(vec![(None, Box::new(input))])?, on_row)
 }
 
-fn read_rows(
-    mut layers: Layers,
+/// As [`read_keys`], with the rows as [`RestoreTarget::add`](super::RestoreTarget::add) takes them: also those of
+/// collections.
+///
+/// # Errors
+///
+/// As [`read_keys`].
+pub fn read_rows(
+    path: &Path,
+    on_row: &mut dyn FnMut(Bytes, Row) -> std::io::Result<()>,
+) -> Result<BackupInfo, BackupError> {
+    read_each(open_whole(path)?, |key, row| Ok(on_row(key, row)?))
+}
+
+/// As [`read_rows`], from a stream with a full backup.
+///
+/// # Errors
+///
+/// As [`read_keys`].
+pub fn read_stream_rows(
+    input: impl Read + 'static,
+    on_row: &mut dyn FnMut(Bytes, Row) -> std::io::Result<()>,
+) -> Result<BackupInfo, BackupError> {
+    read_each(Layers::open(vec![(None, Box::new(input))])?, |key, row| Ok(on_row(key, row)?))
+}
+
+fn read_values(
+    layers: Layers,
     on_row: &mut dyn FnMut(Bytes, Entry) -> std::io::Result<()>,
+) -> Result<BackupInfo, BackupError> {
+    read_each(layers, |key, row| match Kind::of(row.flags) {
+        Kind::String => Ok(on_row(key, flotilla_shard::Entry::from(row).into())?),
+        kind => Err(BackupError::Refused(format!(
+            "the key {} has the type {}, and no value: use `flotilla backup export`, or `read_rows`",
+            escape_key(&key),
+            kind.name()
+        ))),
+    })
+}
+
+fn read_each(
+    mut layers: Layers,
+    mut on_row: impl FnMut(Bytes, Row) -> Result<(), BackupError>,
 ) -> Result<BackupInfo, BackupError> {
     while layers.next_shard()?.is_some() {
         while let Some((key, stored)) = layers.next_row()? {
-            let Row { value, version, expires_at_ms, .. } =
-                row_of(&key, &stored).map_err(BackupError::Damaged)?;
-            let entry = flotilla_shard::Entry {
-                value,
-                version,
-                expires_at_ms,
-                left_ms: None,
-                kind: flotilla_shard::Kind::String,
-            };
-            on_row(key, entry.into())?;
+            let row = row_of(&key, &stored).map_err(BackupError::Damaged)?;
+            on_row(key, row)?;
         }
     }
     Ok(layers.info())

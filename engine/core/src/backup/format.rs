@@ -11,13 +11,16 @@ use std::io::{self, Read};
 use std::time::{Duration, SystemTime};
 
 /// The version of the format. Later releases read all earlier ones.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
 
 /// The version of backups without users, which earlier releases read too.
 const WITHOUT_USERS: u32 = 1;
 
 /// The version of backups with all shards.
 const WITHOUT_GAPS: u32 = 2;
+
+/// The version of backups of clusters whose format has no collections.
+const WITHOUT_COLLECTIONS: u32 = 3;
 
 /// The first bytes of a backup.
 const MAGIC: &[u8; 16] = b"FLOTILLA BACKUP\n";
@@ -82,12 +85,15 @@ pub(super) struct Begin {
     pub(super) users: Option<Bytes>,
     /// The ranges of the shards that had no replica left. They have a block of their own.
     pub(super) missing: Vec<KeyRange>,
+    /// It may have collections, whose rows earlier releases would take for values.
+    pub(super) has_collections: bool,
 }
 
 impl Begin {
     fn version(&self) -> u32 {
         match (self.missing.is_empty(), &self.users) {
-            (false, _) => FORMAT_VERSION,
+            _ if self.has_collections => FORMAT_VERSION,
+            (false, _) => WITHOUT_COLLECTIONS,
             (true, Some(_)) => WITHOUT_GAPS,
             (true, None) => WITHOUT_USERS,
         }
@@ -249,6 +255,7 @@ impl<R: Read> Decoder<R> {
             };
             begin.missing = missing;
         }
+        begin.has_collections = self.version > WITHOUT_COLLECTIONS;
         Ok(begin)
     }
 
@@ -342,6 +349,7 @@ fn decode_body(kind: u8, body: Bytes) -> Result<Part, String> {
                     shards,
                     users,
                     missing,
+                    has_collections: false,
                 })
             }
             2 => Part::Shard { version: input.u64()?, record: input.bytes()? },

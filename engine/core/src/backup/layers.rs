@@ -9,6 +9,7 @@ use super::format::{Begin, Decoder, Part, unread};
 use super::{BackupError, BackupInfo};
 use bytes::Bytes;
 use flotilla_shard::KeyRange;
+use flotilla_storage::pages;
 use flotilla_storage::store::{RowsCheck, changes_of, rows_of};
 use std::collections::VecDeque;
 use std::io::Read;
@@ -36,6 +37,8 @@ pub(super) struct Layers {
     shards: usize,
     has_ended: bool,
     rows: u64,
+    /// The rows that are no pages.
+    keys: u64,
     bytes: u64,
     /// The backup may be cut off: then it just ends.
     is_unfinished: bool,
@@ -73,6 +76,7 @@ impl Layers {
             shards: 0,
             has_ended: true,
             rows: 0,
+            keys: 0,
             bytes: 0,
             is_unfinished: false,
             is_cut: false,
@@ -86,7 +90,7 @@ impl Layers {
 
     /// The same, with what was read so far.
     pub(super) fn info(&self) -> BackupInfo {
-        BackupInfo { keys: self.rows, bytes: self.bytes, ..BackupInfo::of(self.begin()) }
+        BackupInfo { keys: self.keys, bytes: self.bytes, ..BackupInfo::of(self.begin()) }
     }
 
     /// True if the unfinished backup has no more rows.
@@ -149,7 +153,7 @@ impl Layers {
             for layer in &mut self.layers {
                 layer.read_ahead().map_err(|error| layer.fail(error))?;
                 if let Some((key, _)) = layer.next.front()
-                    && next.as_ref().is_none_or(|next| key < next)
+                    && next.as_ref().is_none_or(|next| pages::order(key, next).is_lt())
                 {
                     next = Some(key.clone());
                 }
@@ -166,7 +170,9 @@ impl Layers {
             }
             // Deleted keys have an empty stored form.
             if let Some((key, stored)) = newest.filter(|(_, stored)| !stored.is_empty()) {
-                self.check.add_row(&key, &stored);
+                let layer = &self.layers[0];
+                let added = self.check.add_row_in(&layer.range, &key, &stored);
+                added.map_err(|what| layer.fail(layer.decoder.damaged(what)))?;
                 return Ok(Some((key, stored)));
             }
         }
@@ -183,6 +189,7 @@ impl Layers {
         }
         self.has_ended = true;
         self.rows += check.rows();
+        self.keys += check.keys();
         self.bytes += check.bytes();
         Ok(())
     }
@@ -256,7 +263,7 @@ impl Layer {
                 if !self.range.contains(&key) {
                     return Err(self.decoder.damaged("a key is outside of its shard"));
                 }
-                if self.last_key.as_ref().is_some_and(|last| *last >= key) {
+                if self.last_key.as_ref().is_some_and(|last| pages::order(last, &key).is_ge()) {
                     return Err(self.decoder.damaged("keys are out of order"));
                 }
                 self.last_key = Some(key.clone());

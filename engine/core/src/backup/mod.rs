@@ -19,7 +19,7 @@
 //! | `encryption` | files that only holders of a secret can read |
 //! | `stopped` | a stopped node, to back it up |
 //! | `survivor`, `scratch` | the last node of a cluster that has lost the others |
-//! | `restore`, `target` | a data directory from a backup |
+//! | `restore`, `target`, `placed_pages` | a data directory from a backup |
 //! | `running` | a running cluster with the keys of a backup |
 //!
 //! Invariants:
@@ -42,6 +42,7 @@ mod format;
 mod info;
 mod kind;
 mod layers;
+mod placed_pages;
 mod restore;
 mod running;
 mod scratch;
@@ -58,7 +59,10 @@ pub use create::{BackupOptions, create};
 pub use encryption::{Encrypted, decrypted, use_secret};
 pub use error::BackupError;
 pub use flotilla_storage::store::PinnedChunk;
-pub use folder::{BackupFile, list, read_keys, read_stream_keys, verify, verify_stream};
+pub use folder::{
+    BackupFile, list, read_keys, read_rows, read_stream_keys, read_stream_rows, verify,
+    verify_stream,
+};
 pub use format::FORMAT_VERSION;
 pub use info::BackupInfo;
 pub use kind::FileKind;

@@ -6,6 +6,7 @@
 use super::create::sync_folder;
 use super::folder::open_whole;
 use super::layers::Layers;
+use super::placed_pages::SPOOLS;
 use super::target::Target;
 use super::write::Progress;
 use super::{BackupError, BackupInfo};
@@ -17,6 +18,7 @@ use bytes::Bytes;
 use flotilla_router::users::UserList;
 use flotilla_shard::{DecodeError, Reader};
 use flotilla_storage::fs::{FileSystem, LOCK_FILE, LockError, RealFs};
+use flotilla_storage::pages;
 use std::ffi::OsString;
 use std::io::Read;
 use std::path::Path;
@@ -80,7 +82,7 @@ pub fn restore_from(
 }
 
 /// Everything that a restore writes into a directory. Nothing else is ever deleted.
-const WRITTEN: [&str; 11] = [
+const WRITTEN: [&str; 13] = [
     LOCK_FILE,
     "node",
     "node.new",
@@ -91,6 +93,8 @@ const WRITTEN: [&str; 11] = [
     "users.new",
     JOURNAL,
     STORE,
+    SPOOLS[0],
+    SPOOLS[1],
     RESTORING_FILE,
 ];
 
@@ -179,7 +183,7 @@ fn fill(
     while let Some(shard) = layers.next_shard()? {
         target.begin_source(&shard)?;
         while let Some((key, stored)) = layers.next_row()? {
-            progress.keys += 1;
+            progress.keys += u64::from(!pages::is_name(&key));
             progress.bytes_read += (key.len() + stored.len()) as u64;
             if target.add(&key, &stored)? {
                 on_progress(&progress);

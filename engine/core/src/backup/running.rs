@@ -11,6 +11,7 @@ use bytes::Bytes;
 use flotilla_router::restore::{Begun, Cancelled};
 use flotilla_shard::Row;
 use flotilla_shard::machine::ShardMeta;
+use flotilla_storage::pages;
 use flotilla_storage::store::row_of;
 use std::io::Read;
 use std::path::Path;
@@ -27,7 +28,7 @@ pub trait RestoreTarget {
     /// [`BackupError`] if there are, or the cluster cannot do it.
     fn begin(&mut self, backup: u64, prefix: &Bytes) -> Result<Begun, BackupError>;
 
-    /// Adds rows, in key order.
+    /// Adds rows, in key order. The key of a large collection is followed by more rows, whose keys begin with it.
     ///
     /// # Errors
     ///
@@ -39,7 +40,7 @@ pub trait RestoreTarget {
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if there are not as many as `keys`.
+    /// [`BackupError`] if there are not as many rows as `keys`, which counts all rows of collections.
     fn finish(
         &mut self,
         restore: u64,
@@ -121,6 +122,7 @@ fn fill(
     // Other keys are written by other names.
     let mut sessions_ms = if prefix.is_empty() { layers.begin().created_ms } else { 0 };
     let (mut progress, mut piece, mut piece_bytes) = (Progress::default(), Vec::new(), 0);
+    let mut rows = 0;
     while let Some(shard) = layers.next_shard()? {
         let meta = ShardMeta::decode(shard.record.clone());
         let meta = meta.map_err(|error| BackupError::Damaged(error.to_string()))?;
@@ -129,10 +131,16 @@ fn fill(
         }
         while let Some((key, stored)) = layers.next_row()? {
             let row = row_of(&key, &stored).map_err(BackupError::Damaged)?;
-            progress.keys += 1;
+            let is_page = pages::is_name(&key);
+            rows += 1;
+            progress.keys += u64::from(!is_page);
             progress.bytes_read += (key.len() + stored.len()) as u64;
             piece_bytes += prefix.len() + key.len() + stored.len();
             let key = if prefix.is_empty() { key } else { [&prefix[..], &key].concat().into() };
+            if pages::is_name(&key) != is_page {
+                let text = "with this prefix a key would be one that is reserved for collections";
+                return Err(BackupError::Refused(text.to_owned()));
+            }
             piece.push((key, row));
             if piece_bytes >= PIECE_BYTES {
                 piece_bytes = 0;
@@ -144,6 +152,6 @@ fn fill(
     if !piece.is_empty() {
         target.add(restore, piece)?;
     }
-    target.finish(restore, prefix, progress.keys, sessions_ms)?;
+    target.finish(restore, prefix, rows, sessions_ms)?;
     Ok(layers.info())
 }

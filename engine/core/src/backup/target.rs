@@ -4,6 +4,7 @@ use super::BackupError;
 use super::create::sync_folder;
 use super::format::Begin;
 use super::layers::LayerShard;
+use super::placed_pages::PlacedPages;
 use super::restore::RestoreOptions;
 use crate::data::directory::{Directory, RESTORING_FILE};
 use crate::data::directory::{JOURNAL, STORE};
@@ -33,7 +34,7 @@ use std::sync::mpsc::channel;
 const APPLIED: (u64, u64) = (1, 1);
 
 /// Rows are written to the store in chunks of this size, unless a row is larger.
-const CHUNK_BYTES: usize = 1 << 20;
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
 
 /// A directory that is being filled.
 pub(super) struct Target {
@@ -45,6 +46,9 @@ pub(super) struct Target {
     import: Option<Import>,
     check: RowsCheck,
     chunk: Vec<u8>,
+    /// Bytes of rows since the last report of progress.
+    added_bytes: usize,
+    pages: PlacedPages,
     /// The shards of the backup with keys of the present one.
     sources: Vec<(KeyRange, u64, ShardMeta)>,
     /// Sessions that may have written before the backup began before this.
@@ -92,6 +96,8 @@ impl Target {
             import: None,
             check: RowsCheck::default(),
             chunk: Vec::new(),
+            added_bytes: 0,
+            pages: PlacedPages::new(path),
             sources: Vec::new(),
             sessions_ms: begin.created_ms,
             births: Vec::new(),
@@ -107,18 +113,25 @@ impl Target {
         Ok(())
     }
 
-    /// Adds the next row. True if the store has taken a chunk.
+    /// Adds the next row. True if a chunk is complete.
     pub(super) fn add(&mut self, key: &Bytes, stored: &Bytes) -> Result<bool, BackupError> {
         while !self.shards[0].range.contains(key) {
             self.end_shard()?;
         }
+        if let Some((key, stored)) = self.pages.place(key, stored)? {
+            self.load(&key, &stored)?;
+        }
+        self.added_bytes += key.len() + stored.len();
+        let is_full = self.added_bytes >= CHUNK_BYTES;
+        self.added_bytes %= CHUNK_BYTES;
+        Ok(is_full)
+    }
+
+    /// Adds the row that is the next one in the store.
+    fn load(&mut self, key: &Bytes, stored: &Bytes) -> Result<(), BackupError> {
         self.check.add_row(key, stored);
         push_row(&mut self.chunk, key, stored);
-        let is_full = self.chunk.len() >= CHUNK_BYTES;
-        if is_full {
-            self.write_chunk()?;
-        }
-        Ok(is_full)
+        if self.chunk.len() >= CHUNK_BYTES { self.write_chunk() } else { Ok(()) }
     }
 
     /// All rows of a shard of the backup are there.
@@ -148,7 +161,8 @@ impl Target {
     fn write_chunk(&mut self) -> Result<(), BackupError> {
         let descriptor = &self.shards[0];
         let import = self.import.get_or_insert_with(|| {
-            self.checkpointer.handle().import(descriptor.group, descriptor.range.clone())
+            // Stored pages lie outside of the range of their keys.
+            self.checkpointer.handle().import(descriptor.group, KeyRange::whole())
         });
         let chunk = Bytes::from(std::mem::take(&mut self.chunk));
         if chunk.is_empty() {
@@ -158,6 +172,9 @@ impl Target {
     }
 
     fn end_shard(&mut self) -> Result<(), BackupError> {
+        while let Some(rows) = self.pages.next_held()? {
+            rows.iter().try_for_each(|(key, stored)| self.load(key, stored))?;
+        }
         self.write_chunk()?;
         let import = self.import.take().expect("writing begins it");
         let descriptor = self.shards.pop_front().expect("the present one");

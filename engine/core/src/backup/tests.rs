@@ -10,6 +10,7 @@ use crate::data::directory::{Directory, RESTORING_FILE};
 use bytes::Bytes;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::{Descriptor, Epoch, GroupId, KeyRange, NodeId};
+use flotilla_storage::pages::{self, HAS_PAGES};
 use flotilla_storage::store::{
     PinnedRows, RowChange, Shard, Store, StoreMetrics, StoreOptions, rows_of,
 };
@@ -63,6 +64,9 @@ impl Cluster {
             self.shards[shard_of(first)].apply(vec![RowChange::DeleteRange(range)]);
             return;
         }
+        if kind == 4 {
+            return self.change_collection(first / 50 * 50, count, dice);
+        }
         for number in first..(first + count).min(KEYS) {
             let value = vec![dice.roll(256) as u8; dice.roll(40) as usize].into();
             let change = match kind {
@@ -71,6 +75,26 @@ impl Cluster {
             };
             self.shards[shard_of(number)].apply(vec![change]);
         }
+    }
+
+    /// Writes some pages of one of two collections that take turns under a key, and a key between the head and their names.
+    fn change_collection(&mut self, number: u64, count: u64, dice: &mut Dice) {
+        let (key, collection) = (key(number), u128::from(number + dice.roll(2)));
+        let put = |key, value, flags| RowChange::Put { key, value, flags, expires_at_ms: None };
+        let head = [&[HAS_PAGES][..], &collection.to_be_bytes()].concat().into();
+        let mut changes =
+            vec![put(key.clone(), head, 1), put(KeyRange::successor(&key), key.clone(), 0)];
+        changes.push(put(pages::name(&key, collection, pages::OWNER), key.clone(), 0));
+        for _ in 0..count {
+            let key = pages::name(&key, collection, 1 + dice.roll(80));
+            let value = vec![dice.roll(256) as u8; 20].into();
+            changes.push(if dice.roll(4) == 0 {
+                RowChange::Delete { key }
+            } else {
+                put(key, value, 0)
+            });
+        }
+        self.shards[usize::from(number >= 150)].apply(changes);
     }
 
     fn rows(&self) -> Vec<(Bytes, Bytes)> {
@@ -184,7 +208,8 @@ fn backups_have_exactly_the_rows_of_their_moment() {
                     let info = file.info.unwrap();
                     with_base += u32::from(info.base.is_some());
                     let (found, expected) = (newest(folder.path()), cluster.rows());
-                    assert_eq!(info.keys, expected.len() as u64, "seed {seed}, round {round}");
+                    let keys = expected.iter().filter(|(key, _)| !pages::is_name(key));
+                    assert_eq!(info.keys, keys.count() as u64, "seed {seed}, round {round}");
                     assert!(found == expected, "seed {seed}, round {round}");
                 }
                 Err(BackupError::Node(_)) => spoil(folder.path(), dice),

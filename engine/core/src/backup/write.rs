@@ -9,7 +9,9 @@ use super::layers::Layers;
 use super::source::Source;
 use super::{BackupError, BackupInfo};
 use bytes::Bytes;
-use flotilla_shard::KeyRange;
+use flotilla_shard::machine::ShardMeta;
+use flotilla_shard::{FORMAT_WITH_COLLECTIONS, KeyRange};
+use flotilla_storage::pages::order;
 use flotilla_storage::store::{PinnedChunk, RowsCheck, push_row, rows_of};
 use std::collections::VecDeque;
 use std::io::Write;
@@ -76,12 +78,12 @@ pub(super) fn write(
 ) -> Result<BackupInfo, BackupError> {
     let shards = source.shards().to_vec();
     let base = older.as_ref().filter(|older| older.is_base).map(|older| older.layers.begin().id);
-    let begin = Begin::new(source, created, base);
+    let begin = Begin::new(source, created, base)?;
     let more = begin.more();
     let mut info = BackupInfo::of(&begin);
     let keys_estimate = shards.iter().map(|shard| shard.keys_estimate).sum();
     let mut progress = Progress { keys: 0, keys_estimate, bytes_read: 0 };
-    let is_base = base.is_some();
+    let (is_base, mut rows) = (base.is_some(), 0);
     let mut blocks = Blocks { out, encoder: Encoder::default(), is_base, rows: Vec::new() };
     blocks.put(&Part::Begin(begin))?;
     more.iter().try_for_each(|part| blocks.put(part))?;
@@ -106,25 +108,29 @@ pub(super) fn write(
             let (range, blocks) = (&shard.range, &mut blocks);
             let mut merge = Merge { blocks, check: &mut check, range, is_complete };
             merge.add_all(newer, &mut older, chunk.last.as_ref())?;
-            progress.keys = info.keys + check.rows();
+            progress.keys = info.keys + check.keys();
             on_progress(&progress);
-            match chunk.last {
-                Some(last) => after = Some(last),
-                None => break,
-            }
+            let Some(last) = chunk.last else { break };
+            after = Some(last);
         }
         blocks.put(&Part::ShardEnd { rows: check.rows(), digest: check.digest() })?;
-        info.keys += check.rows();
+        rows += check.rows();
+        info.keys += check.keys();
         info.bytes += check.bytes();
     }
     older.map_or(Ok(()), Older::check_end)?;
-    blocks.put(&Part::End { rows: info.keys })?;
+    blocks.put(&Part::End { rows })?;
     Ok(info)
 }
 
 impl Begin {
-    fn new(source: &dyn Source, created: SystemTime, base: Option<u64>) -> Begin {
-        Begin {
+    fn new(
+        source: &mut dyn Source,
+        created: SystemTime,
+        base: Option<u64>,
+    ) -> Result<Begin, BackupError> {
+        Ok(Begin {
+            has_collections: may_have_collections(source)?,
             id: rand::random(),
             base,
             created_ms: milliseconds(created),
@@ -133,8 +139,20 @@ impl Begin {
             shards: source.shards().iter().map(|shard| shard.range.clone()).collect(),
             users: source.users(),
             missing: source.missing().to_vec(),
+        })
+    }
+}
+
+/// Judges by the formats of the shards, since the version of a backup is written before its rows are known. Earlier releases
+/// could not restore the records of such shards either.
+fn may_have_collections(source: &mut dyn Source) -> Result<bool, BackupError> {
+    for at in 0..source.shards().len() {
+        let meta = ShardMeta::decode(source.record(at)?);
+        if !meta.is_ok_and(|meta| meta.format < FORMAT_WITH_COLLECTIONS) {
+            return Ok(true);
         }
     }
+    Ok(false)
 }
 
 /// Rows of the source and of an older backup, in key order.
@@ -155,13 +173,14 @@ impl Merge<'_, '_> {
         last: Option<&Bytes>,
     ) -> Result<(), BackupError> {
         for (key, stored) in newer {
-            while let Some((old, stored)) = older.next_if(|old| *old < key)? {
+            while let Some((old, stored)) = older.next_if(|old| order(old, &key).is_lt())? {
                 self.add_old(&old, &stored)?;
             }
             let old = older.next_if(|old| *old == key)?;
             self.add_new(&key, &stored, old.is_some_and(|(_, old)| old == stored))?;
         }
-        while let Some((old, stored)) = older.next_if(|old| last.is_none_or(|last| old <= last))? {
+        let is_within = |old: &Bytes| last.is_none_or(|last| order(old, last).is_le());
+        while let Some((old, stored)) = older.next_if(is_within)? {
             self.add_old(&old, &stored)?;
         }
         Ok(())
@@ -277,7 +296,8 @@ impl<'a> OlderRows<'a> {
         newer: &[(Bytes, Bytes)],
         chunk: &PinnedChunk,
     ) -> Result<bool, BackupError> {
-        let is_behind = |key: &Bytes| chunk.last.as_ref().is_some_and(|last| key > last);
+        let is_behind =
+            |key: &Bytes| chunk.last.as_ref().is_some_and(|last| order(key, last).is_gt());
         let (mut others, mut newer) = (RowsCheck::default(), newer.iter().peekable());
         let (mut at, mut bytes) = (0, 0);
         while at < self.next.len() || self.read()? {
@@ -285,7 +305,7 @@ impl<'a> OlderRows<'a> {
             if is_behind(key) {
                 break;
             }
-            while newer.next_if(|(newer, _)| newer < key).is_some() {}
+            while newer.next_if(|(newer, _)| order(newer, key).is_lt()).is_some() {}
             if newer.next_if(|(newer, _)| newer == key).is_none() {
                 others.add_row(key, stored);
             }

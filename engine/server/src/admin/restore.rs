@@ -25,10 +25,11 @@ use super::client::Body as Sent;
 use super::node::AdminNode;
 use flotilla_engine::Engine;
 use flotilla_engine::backup::{BackupError, RestoreTarget};
-use flotilla_engine::host::RestoreSteps;
+use flotilla_engine::host::{RestoreSteps, VALUE_BYTES_LIMIT};
 use flotilla_engine::splits::{escape_key, parse_key};
 
-/// A request for rows is no longer than the longest value and this.
+/// A request for rows is no longer than the longest value of any setting and this: rows of collections may exceed that of
+/// the node.
 const ROWS_BYTES: usize = 4 << 20;
 
 /// How often a step is tried when nodes do not respond, and the pause in between.
@@ -53,7 +54,7 @@ pub enum RestoreOrder {
         restore: String,
         /// As for the beginning.
         prefix: String,
-        /// How many keys were restored.
+        /// How many rows were restored.
         keys: u64,
         /// Unknown sessions that began until then are refused. Milliseconds since the Unix epoch.
         sessions_ms: u64,
@@ -127,8 +128,7 @@ pub(super) async fn rows(State(node): State<Arc<dyn AdminNode>>, body: Body) -> 
 
 async fn add_rows(node: &dyn AdminNode, body: Body) -> Result<(), BackupError> {
     let engine = engine(node)?;
-    let value_bytes_max = usize::try_from(engine.limits().value_bytes_max).unwrap_or(usize::MAX);
-    let body = to_bytes(body, value_bytes_max.saturating_add(ROWS_BYTES)).await;
+    let body = to_bytes(body, VALUE_BYTES_LIMIT as usize + ROWS_BYTES).await;
     let body = body.map_err(|error| BackupError::Refused(format!("the rows: {error}")))?;
     let rows = match Write::decode(&mut Reader::new(body)) {
         Ok(Write::Restore { restore, step, .. }) => match *step {

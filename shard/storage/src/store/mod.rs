@@ -31,7 +31,7 @@
 //!
 //! * `core`: what all shards have in common.
 //! * `shard`, `stack`, `view`, `cursor`, `keys_cursor`, `row`: one shard for its writer and its readers.
-//! * `pinned_rows`: all rows of a shard at one version, for a backup.
+//! * `pinned_rows`, `transfer_cursor`: all rows of a shard at one version, for a backup.
 //! * `memtable`: rows in memory.
 //! * `file`: the redb file and its published snapshot.
 //! * `checkpoint`: from frozen memtables into redb.
@@ -75,6 +75,7 @@ mod row;
 mod shard;
 mod stack;
 mod transfer;
+mod transfer_cursor;
 mod view;
 
 pub use checkpoint::CheckpointReport;
@@ -95,7 +96,9 @@ pub use pinned_rows::{PinnedChunk, PinnedRows};
 pub use read_pool::ReadPool;
 pub use row::{Lookup, Row, RowChange};
 pub use shard::{Frozen, Shard, ShardReader};
-pub use transfer::check::{RowsCheck, changes_of, push_row, row_of, rows_of};
+pub use transfer::check::{
+    RowsCheck, changes_of, collection_in, push_row, row_of, rows_of, stored_form,
+};
 pub use transfer::export::Export;
 pub use transfer::import::{Import, ImportDone, ImportEnd};
 pub use view::{Page, PageOptions, View};

@@ -18,6 +18,8 @@ use super::row::{self, Lookup, Row};
 use super::stack::ShardShared;
 use super::transfer::check::RowsCheck;
 use super::transfer::chunk;
+use super::transfer_cursor::TransferCursor;
+use crate::pages::{self, PageId};
 use crate::range::KeyRange;
 
 /// The most rows that a chunk considers if it leaves out old ones: the larger, the more has to be read again
@@ -49,6 +51,8 @@ pub struct PinnedRows {
     memtables: Vec<PinnedMemtable>,
     /// `None` if the memtables hide everything below them.
     snapshot: Option<Arc<ReadSnapshot>>,
+    /// The time of the view.
+    now_ms: u64,
     _pin: Arc<()>,
 }
 
@@ -57,9 +61,10 @@ impl PinnedRows {
         shard: Arc<ShardShared>,
         memtables: Vec<PinnedMemtable>,
         snapshot: Option<Arc<ReadSnapshot>>,
+        now_ms: u64,
     ) -> PinnedRows {
         let (range, _pin) = (shard.range.clone(), shard.store.redb().pin());
-        PinnedRows { range, shard, memtables, snapshot, _pin }
+        PinnedRows { range, shard, memtables, snapshot, now_ms, _pin }
     }
 
     /// The same, with chunks that have only keys of `range`.
@@ -70,6 +75,10 @@ impl PinnedRows {
     /// The rows behind the key `after`, or from the first one: as many as fit into `bytes_max`, at least one.
     /// Those with a version below `since` are counted instead of returned. Rows that have expired are included.
     /// May read from the disk.
+    ///
+    /// A head is followed by its [pages], under their names, unless it had expired at the time of the view: then both are
+    /// left out. A chunk never ends before the first page. So `after` is the name of a page to go on within a collection,
+    /// and its key to go on behind it.
     ///
     /// # Errors
     ///
@@ -90,23 +99,14 @@ impl PinnedRows {
         since: u64,
         bytes_max: usize,
     ) -> Result<PinnedChunk, StoreError> {
-        let start = after.map_or_else(|| self.range.start.clone(), KeyRange::successor);
-        let start = start.max(self.range.start.clone());
-        let range = KeyRange { start, end: self.range.end.clone() };
-        let metrics = self.shard.store.metrics();
-        let redb = match &self.snapshot {
-            Some(snapshot) => snapshot.shard(self.shard.group, metrics)?,
-            None => None,
-        };
-        let memtables = self.memtables.clone();
-        let mut cursor = KeysCursor::new(memtables, redb.as_ref(), range, false, false, usize::MAX);
+        let mut cursor = self.cursor_behind(after)?;
         let (mut out, mut stored, mut last) = (Vec::new(), Vec::new(), None);
         let mut older = RowsCheck::default();
         while let Some((key, found)) = cursor.next()? {
             row::encode(&key, &found, &mut stored);
             let returned = out.len() + chunk::row_bytes(&key, &stored);
             let considered = returned + older.bytes() as usize;
-            if last.is_some()
+            if last.as_deref().is_some_and(|last| pages::is_name(last) || !pages::is_name(&key))
                 && (returned > bytes_max
                     || considered > bytes_max.saturating_mul(CONSIDERED_BYTES)
                     || older.rows() >= CONSIDERED_ROWS)
@@ -125,13 +125,32 @@ impl PinnedRows {
         Ok(PinnedChunk { rows: out.into(), older, digest, last: None })
     }
 
+    fn cursor_behind(&self, after: Option<&[u8]>) -> Result<TransferCursor, StoreError> {
+        let key = after.map(pages::key_of);
+        let start = key.map_or_else(Bytes::new, KeyRange::successor).max(self.range.start.clone());
+        let range = KeyRange { start, end: self.range.end.clone() };
+        let redb = match &self.snapshot {
+            Some(snapshot) => snapshot.shard(self.shard.group, self.shard.store.metrics())?,
+            None => None,
+        };
+        let mut cursor = TransferCursor::new(self.memtables.clone(), redb, range, self.now_ms);
+        if let Some(name) = after.filter(|it| pages::is_name(it) && self.range.contains(it))
+            && let (Some(key), Some(last)) = (key, PageId::of(name))
+            && let Some(page) = last.page.checked_add(1)
+            && self.get(key)?.as_ref().and_then(pages::number_in) == Some(last.collection)
+        {
+            cursor.enter(Bytes::copy_from_slice(key), PageId { page, ..last });
+        }
+        Ok(cursor)
+    }
+
     /// The row under `key`, even if it has expired. May read from the disk.
     ///
     /// # Errors
     ///
     /// As [`PinnedRows::chunk`].
     pub fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
-        let key = crate::pages::stored(key);
+        let key = pages::stored(key);
         for memtable in &self.memtables {
             match memtable.get(key) {
                 Lookup::Row(row) => return Ok(Some(row)),
@@ -247,6 +266,42 @@ mod tests {
         store.checkpoint(&[shard.freeze((3, 1), Bytes::new(), 0)]).unwrap();
         assert_eq!(values(&pinned), before);
         assert_eq!(values(&shard.view().pin_rows()), []);
+    }
+
+    /// Collection 7 has a head. That of 8 is gone, and that of 9 has expired.
+    #[test]
+    fn pages_follow_their_living_head_in_chunks_of_any_size() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = StoreOptions::default();
+        let (store, _) = Store::open(directory.path(), options, StoreMetrics::new()).unwrap();
+        let mut shard = store.create_shard(GroupId(1), KeyRange::whole(), Bytes::new());
+        let put =
+            |key, value, flags, expires_at_ms| RowChange::Put { key, value, flags, expires_at_ms };
+        let plain = |key| put(key, Bytes::from("value"), 0, None);
+        let head = |number: u128| [&[pages::HAS_PAGES][..], &number.to_be_bytes()].concat().into();
+        let names =
+            |key: &'static [u8], number| (0..50).map(move |it| pages::name(key, number, it));
+        let all = names(b"k", 7).chain(names(b"gone", 8)).chain(names(b"old", 9));
+        shard.apply(all.chain(["a", "k\0"].map(Bytes::from)).map(plain).collect());
+        store.checkpoint(&[shard.freeze((1, 1), Bytes::new(), 0)]).unwrap();
+        store.release_merged_memtables();
+        let heads = [put("k".into(), head(7), 1, None), put("old".into(), head(9), 1, Some(5))];
+        shard.apply(heads.into_iter().chain([plain(pages::name(b"k", 7, 50))]).collect());
+
+        let pinned = shard.view().at(5).pin_rows();
+        let mut expected: Vec<Bytes> = vec!["a".into(), "k".into()];
+        expected.extend(names(b"k", 7).chain([pages::name(b"k", 7, 50), "k\0".into()]));
+        for bytes_max in [1, 300, usize::MAX] {
+            let (mut keys, mut after) = (Vec::new(), None::<Bytes>);
+            while keys.is_empty() || after.is_some() {
+                let found = pinned.chunk(after.as_deref(), 0, bytes_max).unwrap();
+                keys.extend(chunk::decode(&found.rows).unwrap().into_iter().map(|row| row.0));
+                after = found.last;
+            }
+            assert_eq!(keys, expected, "{bytes_max} bytes");
+        }
+        let behind = pinned.chunk(Some(b"k"), 0, usize::MAX).unwrap().rows;
+        assert_eq!(chunk::decode(&behind).unwrap().len(), 1);
     }
 
     /// A reader who has the older rows needs only the newer ones, and can tell whether the others are the same.

@@ -168,6 +168,15 @@ pub(crate) fn decode_entry<'a>(key: &[u8], stored: &'a [u8]) -> Result<Option<St
     Ok(Some(Stored { version, flags: *flags, expires_at_ms, value }))
 }
 
+/// The value in a verified stored row if it has flags.
+pub(crate) fn flagged_value(stored: &[u8]) -> Option<&[u8]> {
+    match stored.get(4..6)? {
+        [_, 0] => None,
+        [HAS_EXPIRY, _] => stored.get(22..),
+        _ => stored.get(14..),
+    }
+}
+
 /// The length of the key comes first: otherwise bytes could move between key and row without
 /// changing the checksum.
 fn checksum(key: &[u8], body: &[u8]) -> u32 {

@@ -362,7 +362,7 @@ impl View {
     pub fn pin_rows(&self) -> PinnedRows {
         let (pinned, redb_visible) = self.pinned();
         let snapshot = redb_visible.then(|| self.snapshot.clone());
-        PinnedRows::new(self.shard.clone(), pinned, snapshot)
+        PinnedRows::new(self.shard.clone(), pinned, snapshot, self.now_ms)
     }
 
     /// A scan of `range`; `rows_max`: about how many rows the caller will read.

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use bytes::Bytes;
-use flotilla::backup::{BackupError, Begun, Cancelled, RestoreTarget, read_keys};
+use flotilla::backup::{BackupError, Begun, Cancelled, RestoreTarget, read_rows};
 use flotilla::server::admin::restore::RemoteTarget;
 use flotilla::server::resp::{split_stored_key, stored_key};
-use flotilla_shard::Row;
+use flotilla_shard::{Row, pages};
 
 /// Passes on the keys of one database.
 pub struct OneDatabase {
@@ -18,6 +18,8 @@ pub struct OneDatabase {
     /// What the stored keys will begin with.
     prefix: Bytes,
     are_names_new: bool,
+    /// How many rows were passed on: large collections have many.
+    rows: u64,
     /// How many keys were passed on; `None` if all were there already, since a restore was interrupted at its end.
     pub keys: Option<u64>,
     /// Other databases that have keys.
@@ -27,7 +29,15 @@ pub struct OneDatabase {
 impl OneDatabase {
     pub fn new(cluster: RemoteTarget, db: u8, prefix: &[u8]) -> OneDatabase {
         let (are_names_new, prefix) = (!prefix.is_empty(), stored_key(db, prefix).into());
-        OneDatabase { cluster, db, prefix, are_names_new, keys: None, others: BTreeSet::new() }
+        OneDatabase {
+            cluster,
+            db,
+            prefix,
+            are_names_new,
+            rows: 0,
+            keys: None,
+            others: BTreeSet::new(),
+        }
     }
 }
 
@@ -54,7 +64,9 @@ impl RestoreTarget for OneDatabase {
         if moved.is_empty() {
             return Ok(());
         }
-        self.keys = self.keys.map(|keys| keys + moved.len() as u64);
+        let added = moved.iter().filter(|(key, _)| !pages::is_name(key)).count();
+        self.keys = self.keys.map(|keys| keys + added as u64);
+        self.rows += moved.len() as u64;
         self.cluster.add(restore, moved)
     }
 
@@ -67,7 +79,7 @@ impl RestoreTarget for OneDatabase {
     ) -> Result<(), BackupError> {
         // Other keys are written by other names.
         let sessions_ms = if self.are_names_new { 0 } else { sessions_ms };
-        self.cluster.finish(restore, &self.prefix, self.keys.unwrap_or(0), sessions_ms)
+        self.cluster.finish(restore, &self.prefix, self.rows, sessions_ms)
     }
 
     fn cancel(&mut self, only: Option<u64>) -> Result<Cancelled, BackupError> {
@@ -78,7 +90,7 @@ impl RestoreTarget for OneDatabase {
 /// Reads a backup to its end, which checks it, and returns the databases that have keys.
 pub fn databases_in(backup: &Path) -> Result<BTreeSet<u8>, BackupError> {
     let mut found = BTreeSet::new();
-    read_keys(backup, &mut |stored, _| {
+    read_rows(backup, &mut |stored, _| {
         found.insert(split_stored_key(&stored).0);
         Ok(())
     })?;

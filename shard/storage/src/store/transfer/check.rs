@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::chunk::{self, Digest};
 use super::row::{self, Row};
+use crate::pages::{self, PageId};
 use crate::range::KeyRange;
 
 /// The rows of one shard so far.
@@ -12,6 +13,9 @@ pub struct RowsCheck {
     digest: Digest,
     last_key: Option<Bytes>,
     bytes: u64,
+    pages: u64,
+    /// The number in the last head, if it has pages.
+    collection: Option<u128>,
 }
 
 impl RowsCheck {
@@ -20,9 +24,13 @@ impl RowsCheck {
         self.digest.add(key, stored);
         self.bytes += (key.len() + stored.len()) as u64;
         self.last_key = Some(key.clone());
+        match pages::is_name(key) {
+            true => self.pages += 1,
+            false => self.collection = collection_in(stored),
+        }
     }
 
-    /// Adds the next row if its key lies in `range` and behind those before.
+    /// Adds the next row if its key lies in `range` and behind those before, and a page only behind its head.
     ///
     /// # Errors
     ///
@@ -36,8 +44,15 @@ impl RowsCheck {
         if !range.contains(key) {
             return Err("a key is outside of its shard".to_owned());
         }
-        if self.last_key.as_ref().is_some_and(|last| last >= key) {
+        let last = self.last_key.as_deref();
+        if last.is_some_and(|last| pages::order(last, key).is_ge()) {
             return Err("keys are out of order".to_owned());
+        }
+        if pages::is_name(key)
+            && (last.map(pages::key_of) != Some(pages::key_of(key))
+                || self.collection != PageId::of(key).map(|page| page.collection))
+        {
+            return Err("a page does not follow the head of its collection".to_owned());
         }
         self.add_row(key, stored);
         Ok(())
@@ -46,6 +61,11 @@ impl RowsCheck {
     /// The number of rows.
     pub fn rows(&self) -> u64 {
         self.digest.rows
+    }
+
+    /// The number of keys: of the rows that are no pages.
+    pub fn keys(&self) -> u64 {
+        self.digest.rows - self.pages
     }
 
     /// The digest over all of them, for [`ImportEnd`](crate::store::ImportEnd).
@@ -75,6 +95,18 @@ pub fn rows_of(chunk: &Bytes) -> Result<Vec<(Bytes, Bytes)>, String> {
 /// A description of the damage.
 pub fn row_of(key: &[u8], stored: &[u8]) -> Result<Row, String> {
     row::decode(key, stored).map(|stored| stored.to_row())
+}
+
+/// The stored form of `row` under `key`.
+pub fn stored_form(key: &[u8], row: &Row) -> Bytes {
+    let mut stored = Vec::new();
+    row::encode(key, row, &mut stored);
+    stored.into()
+}
+
+/// The number of the collection if a verified stored row is a head that has pages.
+pub fn collection_in(stored: &[u8]) -> Option<u128> {
+    row::flagged_value(stored).and_then(pages::number_in_head)
 }
 
 /// As [`rows_of`] for a chunk of changes, where deleted keys have an empty stored form.

@@ -1,0 +1,123 @@
+//! The rows of a restored shard in the order of the store, which loads only ascending keys.
+//!
+//! A backup has the pages of a collection behind its head. The store has all pages together, in the order of their numbers,
+//! between the keys. So collections get ascending numbers, and their pages wait in a file until the shard's end, as do the few
+//! keys that belong behind them.
+
+use super::BackupError;
+use super::target::CHUNK_BYTES;
+use crate::splits::escape_key;
+use bytes::Bytes;
+use flotilla_storage::pages::{self, PageId};
+use flotilla_storage::store::{collection_in, push_row, row_of, rows_of, stored_form};
+use std::fs::File;
+use std::io::{Read, Seek, Write};
+use std::path::{Path, PathBuf};
+
+/// The files in the data directory: for pages, and for the keys behind them.
+pub(super) const SPOOLS: [&str; 2] = ["restoring.pages", "restoring.keys"];
+
+/// A key and its stored row.
+type Stored = (Bytes, Bytes);
+
+/// Gives collections their numbers, and holds rows back.
+pub(super) struct PlacedPages {
+    /// The number of the last head.
+    collection: u128,
+    /// No stored page has a lower key.
+    first_page: Bytes,
+    spools: [Spool; 2],
+}
+
+impl PlacedPages {
+    pub(super) fn new(directory: &Path) -> PlacedPages {
+        let spool = |name| Spool { path: directory.join(name), file: None, chunk: Vec::new() };
+        let collection = u128::from(rand::random::<u64>()) << 64;
+        PlacedPages {
+            collection,
+            first_page: PageId::default().stored(),
+            spools: SPOOLS.map(spool),
+        }
+    }
+
+    /// Takes the next row of the backup, and returns it if the store can take it now.
+    pub(super) fn place(
+        &mut self,
+        key: &Bytes,
+        stored: &Bytes,
+    ) -> Result<Option<Stored>, BackupError> {
+        let row = || row_of(key, stored).map_err(BackupError::Damaged);
+        let [held_pages, held_keys] = &mut self.spools;
+        if let Some(page) = PageId::of(key).filter(|_| pages::is_name(key)) {
+            let key = PageId { collection: self.collection, ..page }.stored();
+            held_pages.push(&key, &stored_form(&key, &row()?))?;
+            return Ok(None);
+        }
+        if pages::is_reserved(key) {
+            let text = format!("the key {} is reserved for collections", escape_key(key));
+            return Err(BackupError::Refused(text));
+        }
+        let mut stored = stored.clone();
+        if collection_in(&stored).is_some() {
+            let mut head = row()?;
+            self.collection += 1;
+            head.value = pages::with_number(&head.value, self.collection);
+            stored = stored_form(key, &head);
+        }
+        if *key > self.first_page {
+            held_keys.push(key, &stored)?;
+            return Ok(None);
+        }
+        Ok(Some((key.clone(), stored)))
+    }
+
+    /// At the end of a shard: the next of the rows that were held back. `None` after the last ones.
+    pub(super) fn next_held(&mut self) -> Result<Option<Vec<Stored>>, BackupError> {
+        for spool in &mut self.spools {
+            if let Some(chunk) = spool.pop()? {
+                return rows_of(&chunk).map(Some).map_err(BackupError::Unstored);
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Chunks of rows, which are all written before the first is read.
+struct Spool {
+    path: PathBuf,
+    /// With the lengths of its chunks that were not read yet, and whether reading has begun.
+    file: Option<(File, std::collections::VecDeque<usize>, bool)>,
+    /// The last rows.
+    chunk: Vec<u8>,
+}
+
+impl Spool {
+    fn push(&mut self, key: &[u8], stored: &[u8]) -> std::io::Result<()> {
+        push_row(&mut self.chunk, key, stored);
+        if self.chunk.len() < CHUNK_BYTES {
+            return Ok(());
+        }
+        let (file, lengths, _) = match &mut self.file {
+            Some(open) => open,
+            None => self.file.insert((File::create_new(&self.path)?, Default::default(), false)),
+        };
+        lengths.push_back(self.chunk.len());
+        file.write_all(&std::mem::take(&mut self.chunk))
+    }
+
+    fn pop(&mut self) -> std::io::Result<Option<Bytes>> {
+        if let Some((file, lengths, is_read)) = &mut self.file {
+            if !std::mem::replace(is_read, true) {
+                file.rewind()?;
+            }
+            if let Some(length) = lengths.pop_front() {
+                let mut chunk = vec![0; length];
+                file.read_exact(&mut chunk)?;
+                return Ok(Some(chunk.into()));
+            }
+            self.file = None;
+            std::fs::remove_file(&self.path)?;
+        }
+        Ok((!self.chunk.is_empty()).then(|| std::mem::take(&mut self.chunk).into()))
+    }
+}

@@ -1,0 +1,66 @@
+//! A scan of a shard for another store: each head is followed by its [pages](crate::pages), under their names.
+//!
+//! Pages are reached only through their head, so those of removed collections never appear.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::cursor::Cursor;
+use super::error::StoreError;
+use super::file::shard_rows::ShardRows;
+use super::keys_cursor::KeysCursor;
+use super::memtable::PinnedMemtable;
+use super::row::Row;
+use crate::pages::{self, OWNER, PageId};
+use crate::range::KeyRange;
+
+/// The rows of a range in the [order](pages::order) of transfers.
+pub(crate) struct TransferCursor {
+    pinned: Vec<PinnedMemtable>,
+    redb: Option<Arc<ShardRows>>,
+    keys: KeysCursor,
+    /// The key of the last head, and the rest of its pages.
+    pages: Option<(Bytes, Cursor)>,
+    now_ms: u64,
+}
+
+impl TransferCursor {
+    /// See [`Cursor::new`]. Collections with pages that have expired at `now_ms` are left out: some of their pages may be
+    /// removed already.
+    pub(crate) fn new(
+        pinned: Vec<PinnedMemtable>,
+        redb: Option<Arc<ShardRows>>,
+        range: KeyRange,
+        now_ms: u64,
+    ) -> TransferCursor {
+        let keys = KeysCursor::new(pinned.clone(), redb.as_ref(), range, false, false, usize::MAX);
+        TransferCursor { pinned, redb, keys, pages: None, now_ms }
+    }
+
+    /// The next rows are the pages from `first` on of the collection whose head has `key`.
+    pub(crate) fn enter(&mut self, key: Bytes, first: PageId) {
+        let (pinned, range) = (self.pinned.clone(), pages::from(first, false));
+        let cursor = Cursor::new(pinned, self.redb.as_ref(), range, false, false, usize::MAX);
+        self.pages = Some((key, cursor));
+    }
+
+    /// The next row.
+    pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Row)>, StoreError> {
+        if let Some((key, cursor)) = &mut self.pages
+            && let Some((stored, row)) = cursor.next()?
+        {
+            return Ok(Some(([&key[..], &stored].concat().into(), row)));
+        }
+        self.pages = None;
+        while let Some((key, row)) = self.keys.next()? {
+            match pages::number_in(&row) {
+                Some(_) if row.is_expired(self.now_ms) => continue,
+                Some(collection) => self.enter(key.clone(), PageId { collection, page: OWNER }),
+                None => {}
+            }
+            return Ok(Some((key, row)));
+        }
+        Ok(None)
+    }
+}

@@ -12,6 +12,7 @@ mod embedded_api;
 mod embedded_batches;
 mod embedded_client;
 mod embedded_cluster;
+mod embedded_collections;
 mod embedded_ends;
 mod embedded_lifecycle;
 mod embedded_places;

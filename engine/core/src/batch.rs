@@ -7,8 +7,8 @@ use crate::names::{SessionName, WriteName};
 use crate::options::{PutCondition, PutExpiry, PutOptions};
 use bytes::Bytes;
 use flotilla_shard::{
-    BatchChange, CommandFailure, Condition, ExpireCondition, Expiry, KeyRange, NewRow, Requirement,
-    StepOutcome, Write, WriteOutcome,
+    BatchChange, CommandFailure, Condition, ExpireCondition, Expiry, KeyRange, Kind, NewRow,
+    Requirement, StepOutcome, Write, WriteOutcome,
 };
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ impl WriteBatch {
             key,
             value: Some(value),
             expiry: Expiry::Never,
-            kind: flotilla_shard::Kind::String,
+            kind: Kind::String,
         }))
     }
 
@@ -116,7 +116,7 @@ impl WriteBatch {
             key,
             value,
             expiry: options.expiry.to_shard(),
-            kind: flotilla_shard::Kind::String,
+            kind: Kind::String,
         }))
     }
 
@@ -126,7 +126,7 @@ impl WriteBatch {
             key: copy(key),
             value: None,
             expiry: Expiry::Never,
-            kind: flotilla_shard::Kind::String,
+            kind: Kind::String,
         }))
     }
 
@@ -290,6 +290,7 @@ pub(crate) fn of_sum(failure: &CommandFailure, key: &Bytes) -> Error {
     match failure {
         CommandFailure::NotAnInteger => Error::NotANumber { key: key.clone() },
         CommandFailure::Overflow => Error::Overflow { key: key.clone() },
+        CommandFailure::WrongType => Error::of_collection(key, None),
         other => Error::of_failure(other),
     }
 }

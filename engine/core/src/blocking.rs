@@ -394,6 +394,13 @@ pub struct BlockingSnapshotScan {
     scan: SnapshotScan,
 }
 
+impl BlockingSnapshotScan {
+    /// As [`SnapshotScan::skip_collections`].
+    pub fn skip_collections(self) -> BlockingSnapshotScan {
+        BlockingSnapshotScan { scan: self.scan.skip_collections() }
+    }
+}
+
 impl Iterator for BlockingSnapshotScan {
     type Item = Result<KeyValue, Error>;
 
@@ -548,6 +555,11 @@ impl BlockingScan {
     /// As [`Scan::keys_only`].
     pub fn keys_only(self) -> BlockingScan {
         BlockingScan { scan: self.scan.keys_only() }
+    }
+
+    /// As [`Scan::skip_collections`].
+    pub fn skip_collections(self) -> BlockingScan {
+        BlockingScan { scan: self.scan.skip_collections() }
     }
 
     /// As [`Scan::reverse`].

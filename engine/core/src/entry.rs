@@ -1,9 +1,10 @@
 //! Results of calls: values with their versions, rows, and the outcome of a compare-and-swap.
 
+use crate::engine::outcome_of;
 use crate::error::Error;
 use crate::error::unexpected;
 use bytes::Bytes;
-use flotilla_shard::{Budget, WriteOutcome, detach_value};
+use flotilla_shard::{Answer, Budget, CommandFailure, Kind, WriteOutcome, detach_value};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The version of a value: identifies the write that stored it.
@@ -59,6 +60,14 @@ impl Entry {
     pub(crate) fn to_keep(entry: flotilla_shard::Entry, budget: &Budget) -> Entry {
         let value = detach_value(entry.value, budget);
         Entry::from(flotilla_shard::Entry { value, ..entry })
+    }
+}
+
+/// Fails if the entry of `key` is a collection, whose bytes are no value.
+pub(crate) fn check_string(key: &[u8], entry: Option<&flotilla_shard::Entry>) -> Result<(), Error> {
+    match entry.map_or(Kind::String, |entry| entry.kind) {
+        Kind::String => Ok(()),
+        kind => Err(Error::of_collection(key, Some(kind))),
     }
 }
 
@@ -137,12 +146,16 @@ pub enum Cas {
 }
 
 impl Cas {
-    pub(crate) fn of(outcome: WriteOutcome) -> Result<Cas, Error> {
-        match outcome {
+    pub(crate) fn of(key: &[u8], answer: Answer) -> Result<Cas, Error> {
+        if matches!(answer, Answer::Written(WriteOutcome::Failed(CommandFailure::WrongType))) {
+            return Err(Error::of_collection(key, None));
+        }
+        match outcome_of(answer)? {
             WriteOutcome::Swap { swapped: true, version, .. } => {
                 Ok(Cas::Swapped { version: Version(version) })
             }
             WriteOutcome::Swap { swapped: false, current, .. } => {
+                check_string(key, current.as_ref())?;
                 Ok(Cas::Mismatch { current: current.map(Entry::from) })
             }
             other => unexpected(&other),

@@ -4,7 +4,7 @@ use crate::splits::SplitError;
 use flotilla_router::RouteError;
 use flotilla_router::client::ConnectFailure;
 use flotilla_shard::machine::ATOMIC_BYTES_MAX;
-use flotilla_shard::{CommandFailure, GroupId};
+use flotilla_shard::{CommandFailure, GroupId, Kind};
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
@@ -75,7 +75,8 @@ pub enum Error {
         /// The key of the counter.
         key: bytes::Bytes,
     },
-    /// A row does not have the types of the keyspace through which it was read. Without effect.
+    /// A row does not have the types of the keyspace through which it was read, or it has no value, because Redis clients
+    /// keep a collection there. Without effect.
     WrongType {
         /// Its whole key.
         key: bytes::Bytes,
@@ -361,7 +362,7 @@ impl Error {
             }
             Error::WrongType { key, why } => {
                 let key = key.escape_ascii();
-                write!(f, "the row `{key}` does not have the types of its keyspace: {why}")
+                write!(f, "the row `{key}` has another type: {why}")
             }
             Error::InvalidArgument(text) => f.write_str(text),
             Error::FellBehind => f.write_str(
@@ -380,6 +381,14 @@ impl Error {
         }
     }
 
+    /// The error for a call that needs the value of `key`, where a collection is, of this `kind` if that is known.
+    pub(crate) fn of_collection(key: &[u8], kind: Option<Kind>) -> Error {
+        let name = kind.map_or("collection", Kind::name);
+        let why =
+            format!("it is a {name} of Redis clients; read it with one of them, or delete it");
+        Error::WrongType { key: bytes::Bytes::copy_from_slice(key), why }
+    }
+
     /// The error for a write that committed without effect.
     pub(crate) fn of_failure(failure: &CommandFailure) -> Error {
         match failure {
@@ -391,6 +400,8 @@ impl Error {
                 let bytes_max = ATOMIC_BYTES_MAX;
                 Error::TooLarge { bytes: bytes_max + 1, bytes_max }
             }
+            // Writes that can fail so look for it first: this is the result of another one with the same name.
+            CommandFailure::WrongType => Error::NameTaken,
             // The engine sends no writes with other failures.
             other => panic!("unexpected failure of a write: {other}"),
         }

@@ -5,12 +5,12 @@
 //!
 //! What is absent: a snapshot over several pages or shards.
 
-use crate::entry::{Entry, KeyValue};
+use crate::entry::{Entry, KeyValue, check_string};
 use crate::error::Error;
 use crate::options::deadline_after;
 use bytes::Bytes;
 use flotilla_router::{Page, PageOptions, RouteError, Router};
-use flotilla_shard::{Consistency, KeyRange};
+use flotilla_shard::{Consistency, KeyRange, Kind};
 use futures_core::Stream;
 use std::collections::VecDeque;
 use std::future::Future;
@@ -21,6 +21,9 @@ use std::time::Duration;
 /// Maximum number of rows per page: enough to make the round trip negligible.
 const PAGE_ROWS_MAX: u64 = 1024;
 
+/// Minimum number of rows per page if collections are skipped: there may be many before the limit is reached.
+const SKIPPING_ROWS_MIN: u64 = 64;
+
 /// Maximum size of a page, which a slow reader keeps in memory.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 
@@ -28,7 +31,8 @@ const PAGE_BYTES_MAX: u64 = 1 << 20;
 /// [`Engine::scan_prefix`](crate::Engine::scan_prefix).
 ///
 /// Nothing is read before it is polled. It implements [`futures_core::Stream`]; programs without the
-/// `futures` crates can call [`Scan::next`]. The stream ends after an error.
+/// `futures` crates can call [`Scan::next`]. The stream ends after an error, except for
+/// [`Error::WrongType`], which stands for a collection of Redis clients.
 #[must_use = "a scan reads nothing until it is polled"]
 pub struct Scan {
     router: Router,
@@ -36,6 +40,7 @@ pub struct Scan {
     rest: Option<KeyRange>,
     reverse: bool,
     keys_only: bool,
+    skips_collections: bool,
     /// The key behind which it begins, until it does.
     after: Option<Bytes>,
     /// The prefix that is cut off all keys.
@@ -65,6 +70,7 @@ impl Scan {
             rest: (!range.is_empty()).then_some(range),
             reverse: false,
             keys_only: false,
+            skips_collections: false,
             after: None,
             prefix: Bytes::new(),
             rows_left: None,
@@ -107,6 +113,13 @@ impl Scan {
         self
     }
 
+    /// Leaves out the hashes, lists and other collections of Redis clients. Without this each of them is an
+    /// [`Error::WrongType`], unless the scan is of [keys only](Scan::keys_only).
+    pub fn skip_collections(mut self) -> Scan {
+        self.skips_collections = true;
+        self
+    }
+
     /// Ends the scan after `rows` rows.
     pub fn limit(mut self, rows: u64) -> Scan {
         self.rows_left = Some(rows);
@@ -135,7 +148,8 @@ impl Scan {
     ///
     /// # Errors
     ///
-    /// An [`Error`] if a page could not be read; the next call returns `None`.
+    /// An [`Error`] if a page could not be read; the next call returns `None`. [`Error::WrongType`] for a
+    /// collection; the next call goes on behind it.
     pub async fn next(&mut self) -> Option<Result<KeyValue, Error>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
@@ -185,6 +199,9 @@ impl Scan {
             };
             if let Some((mut key, entry)) = row {
                 self.rows_left = self.rows_left.map(|rows| rows - 1);
+                if !self.keys_only {
+                    check_string(&key, Some(&entry))?;
+                }
                 bytes::Buf::advance(&mut key, self.prefix.len());
                 return Poll::Ready(Some(Ok(KeyValue::of(
                     key,
@@ -212,8 +229,9 @@ impl Scan {
         if self.fetching.is_none()
             && let Some(range) = self.take_rest()
         {
+            let rows_min = if self.skips_collections { SKIPPING_ROWS_MIN } else { 0 };
             let options = PageOptions {
-                rows_max: rows_max.unwrap_or(u64::MAX).min(PAGE_ROWS_MAX) as u32,
+                rows_max: rows_max.unwrap_or(u64::MAX).clamp(rows_min, PAGE_ROWS_MAX) as u32,
                 bytes_max: PAGE_BYTES_MAX,
                 reverse: self.reverse != (end == End::Back),
                 keys_only: self.keys_only,
@@ -249,7 +267,10 @@ impl Scan {
         self.rest.take()?.clip(&behind)
     }
 
-    fn add(&mut self, end: End, Page { rows, rest }: Page) {
+    fn add(&mut self, end: End, Page { mut rows, rest }: Page) {
+        if self.skips_collections {
+            rows.retain(|(_, entry)| entry.kind == Kind::String);
+        }
         match &mut self.pages[end as usize] {
             page if page.is_empty() => *page = rows.into(),
             page => page.extend(rows),

@@ -15,7 +15,7 @@ use crate::error::{Error, unexpected};
 use crate::names::{SessionName, WriteName};
 use crate::options::PutOptions;
 use bytes::Bytes;
-use flotilla_shard::{Expiry, Operation, Origin, Write, WriteOutcome};
+use flotilla_shard::{Answer, Expiry, Operation, Origin, Write, WriteOutcome};
 use std::time::Duration;
 
 impl Engine {
@@ -134,8 +134,8 @@ impl Session {
             self.engine.check_value(value)?;
         }
         let expect = expect.to_shard();
-        let write = Write::CompareAndSwap { key, expect, new, expiry: Expiry::Never };
-        Cas::of(self.change(name, write, None).await?)
+        let write = Write::CompareAndSwap { key: key.clone(), expect, new, expiry: Expiry::Never };
+        Cas::of(&key, self.send(name, write, None).await?)
     }
 
     /// As [`Engine::write`]. Dropping the future does not cancel the write; repeat it under the same name.
@@ -154,6 +154,15 @@ impl Session {
         write: Write,
         timeout: Option<Duration>,
     ) -> Result<WriteOutcome, Error> {
+        outcome_of(self.send(name, write, timeout).await?)
+    }
+
+    async fn send(
+        &self,
+        name: WriteName,
+        write: Write,
+        timeout: Option<Duration>,
+    ) -> Result<Answer, Error> {
         let WriteName { sequence, lowest_unacknowledged } = name;
         if sequence == 0 || lowest_unacknowledged > sequence {
             return Err(Error::BadSequence { sequence, lowest_unacknowledged });
@@ -166,6 +175,6 @@ impl Session {
         };
         let deadline = self.engine.deadline(timeout);
         let operation = Operation::Write(write);
-        outcome_of(self.engine.router().start_as(origin, operation, deadline).await?)
+        Ok(self.engine.router().start_as(origin, operation, deadline).await?)
     }
 }

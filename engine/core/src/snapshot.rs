@@ -16,9 +16,9 @@ use crate::keys::Keys;
 use crate::options::deadline_after;
 use bytes::Bytes;
 use flotilla_router::cut::{Cut, CutError};
-use flotilla_shard::KeyRange;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::replica::shift_ms;
+use flotilla_shard::{KeyRange, Kind, pages};
 use flotilla_storage::store::{row_of, rows_of};
 use futures_core::Stream;
 use futures_util::future::try_join_all;
@@ -104,18 +104,21 @@ impl Snapshot {
     ///
     /// # Errors
     ///
-    /// [`Error::OutsideSnapshot`], [`Error::SnapshotOver`], or another [`Error`] if its node cannot be reached.
+    /// [`Error::OutsideSnapshot`], [`Error::SnapshotOver`], [`Error::WrongType`] for a collection, or another [`Error`] if its node cannot be reached.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         let key = Bytes::copy_from_slice(key.as_ref());
         if !self.kept.range.contains(&key) {
             return Err(Error::OutsideSnapshot);
+        }
+        if pages::is_reserved(&key) {
+            return Ok(None);
         }
         let end = Some(KeyRange::successor(&key));
         let mut rest = Some(KeyRange { start: key, end });
         while let Some(range) = rest {
             let page = self.kept.read(range, 1).await?;
             if let Some(row) = page.rows.into_iter().next() {
-                return Ok(Some(row.value));
+                return Ok(Some(row?.value));
             }
             rest = page.rest;
         }
@@ -146,13 +149,20 @@ impl Snapshot {
 
     fn scan_range(&self, range: &KeyRange) -> SnapshotScan {
         let (kept, rest) = (Arc::clone(&self.kept), self.kept.range.clip(range));
-        SnapshotScan { kept, rest, rows: Vec::new().into_iter(), reading: None }
+        SnapshotScan {
+            kept,
+            rest,
+            rows: Vec::new().into_iter(),
+            reading: None,
+            skips_collections: false,
+        }
     }
 }
 
 /// Some rows, and the range behind them.
 struct Page {
-    rows: Vec<KeyValue>,
+    /// With an error for each collection.
+    rows: Vec<Result<KeyValue, Error>>,
     rest: Option<KeyRange>,
 }
 
@@ -167,7 +177,9 @@ impl Kept {
         let is_first = shard.range.start == range.start;
         let mut after = (!is_first).then(|| key_before(&range.start, self.key_bytes_max));
         let chunk = loop {
-            let chunk = self.cut.chunk(at, after, 0, bytes_max).await?;
+            let mut chunk = self.cut.chunk(at, after, 0, bytes_max).await?;
+            // The other pages of a collection are of no use here.
+            chunk.last = chunk.last.map(|last| last.slice_ref(pages::key_of(&last)));
             match chunk.last {
                 Some(last) if last < range.start => after = Some(last),
                 _ => break chunk,
@@ -175,7 +187,7 @@ impl Kept {
         };
         let mut rows = Vec::new();
         for (key, stored) in rows_of(&chunk.rows).map_err(Error::Corrupt)? {
-            if range.contains(&key) {
+            if range.contains(&key) && !pages::is_name(&key) {
                 rows.extend(self.row(at, &key, &stored).await?);
             }
         }
@@ -187,8 +199,13 @@ impl Kept {
         Ok(Page { rows, rest: rest.filter(|rest| !rest.is_empty()) })
     }
 
-    /// `None` if it had expired.
-    async fn row(&self, at: usize, key: &Bytes, stored: &[u8]) -> Result<Option<KeyValue>, Error> {
+    /// `None` if it had expired; the inner error if it is a collection.
+    async fn row(
+        &self,
+        at: usize,
+        key: &Bytes,
+        stored: &[u8],
+    ) -> Result<Option<Result<KeyValue, Error>>, Error> {
         let row = row_of(key, stored).map_err(Error::Corrupt)?;
         let mut expires_at = None;
         if let Some(at_ms) = row.expires_at_ms {
@@ -198,9 +215,12 @@ impl Kept {
             }
             expires_at = Some(time_of(at_ms.saturating_add_signed(-clock.shift_ms)));
         }
+        if row.flags != 0 {
+            return Ok(Some(Err(Error::of_collection(key, Some(Kind::of(row.flags))))));
+        }
         // Copies, since one row would keep the memory of all that were read with it.
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(&row.value));
-        Ok(Some(KeyValue { key, value, version: Version(row.version), expires_at }))
+        Ok(Some(Ok(KeyValue { key, value, version: Version(row.version), expires_at })))
     }
 
     async fn read_clock(&self, at: usize) -> Result<Clock, Error> {
@@ -233,24 +253,31 @@ impl From<CutError> for Error {
     }
 }
 
-/// A stream of the rows of a [`Snapshot`], in key order. It ends after an error.
+/// A stream of the rows of a [`Snapshot`], in key order. It ends after an error, except for [`Error::WrongType`].
 #[must_use = "a scan reads nothing until it is polled"]
 pub struct SnapshotScan {
     kept: Arc<Kept>,
     /// What was not read yet.
     rest: Option<KeyRange>,
-    rows: std::vec::IntoIter<KeyValue>,
+    rows: std::vec::IntoIter<Result<KeyValue, Error>>,
     reading: Option<Reading>,
+    skips_collections: bool,
 }
 
 type Reading = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 
 impl SnapshotScan {
+    /// As [`Scan::skip_collections`](crate::Scan::skip_collections).
+    pub fn skip_collections(mut self) -> SnapshotScan {
+        self.skips_collections = true;
+        self
+    }
+
     /// Returns the next row; `None` at the end. Dropping the future loses no row.
     ///
     /// # Errors
     ///
-    /// As [`Snapshot::get`]; the next call returns `None`.
+    /// As [`Snapshot::get`]; the next call returns `None`, or goes on behind a collection.
     pub async fn next(&mut self) -> Option<Result<KeyValue, Error>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
@@ -262,8 +289,9 @@ impl Stream for SnapshotScan {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         loop {
-            if let Some(row) = this.rows.next() {
-                return Poll::Ready(Some(Ok(row)));
+            let skips = this.skips_collections;
+            if let Some(row) = this.rows.find(|row| row.is_ok() || !skips) {
+                return Poll::Ready(Some(row));
             }
             if this.reading.is_none() {
                 let Some(range) = this.rest.take() else { return Poll::Ready(None) };

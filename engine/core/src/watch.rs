@@ -3,7 +3,7 @@
 //! What is absent: finding and keeping the changes (the router's `watch`, and the shards).
 
 use crate::engine::Engine;
-use crate::entry::{Entry, KeyValue};
+use crate::entry::{Entry, KeyValue, check_string};
 use crate::error::Error;
 use crate::keys::{Keys, with_prefix};
 use crate::options::WAIT_MAX;
@@ -149,6 +149,7 @@ impl Watch {
     /// # Errors
     ///
     /// * [`Error::FellBehind`] and [`Error::Shutdown`]: the next call returns `None`.
+    /// * [`Error::WrongType`] for a change of a collection of Redis clients, which has no value. The next call goes on.
     /// * Another [`Error`] if a shard was out of reach for the engine's request timeout. The next call tries again, and no
     ///   change is missed.
     pub async fn next(&mut self) -> Option<Result<Change, Error>> {
@@ -164,16 +165,19 @@ impl Watch {
         self.end.as_ref()
     }
 
-    fn change_of(&self, happened: Happened) -> Change {
+    fn change_of(&self, happened: Happened) -> Result<Change, Error> {
         let cut = |key: Bytes| key.slice(self.prefix.len()..);
-        match happened {
-            Happened::Put(key, entry) => Change::Put(KeyValue::of(cut(key), Entry::from(entry))),
+        Ok(match happened {
+            Happened::Put(key, entry) => {
+                check_string(&key, Some(&entry))?;
+                Change::Put(KeyValue::of(cut(key), Entry::from(entry)))
+            }
             Happened::Deleted(key) => Change::Delete(cut(key)),
             Happened::Cleared(KeyRange { start, end }) => {
                 let end = end.filter(|end| end.starts_with(&self.prefix));
                 Change::DeleteRange(KeyRange::new(cut(start), end.map(cut)))
             }
-        }
+        })
     }
 }
 
@@ -189,7 +193,7 @@ impl Stream for Watch {
             false => ready!(self.watcher.poll_next(context)),
         };
         let result = match next {
-            Ok(change) => Ok(self.change_of(change.what)),
+            Ok(change) => self.change_of(change.what),
             Err(WatchError::Behind) => Err(Error::FellBehind),
             Err(WatchError::Route(error)) => Err(error.into()),
         };

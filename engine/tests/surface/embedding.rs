@@ -26,7 +26,7 @@ fn engine(db: &Engine, tx: &Transaction, options: &PutOptions) {
     future::<Outcome<Option<Version>>>(db.expire_with("k", options));
     future::<Outcome<i64>>(tx.add("k", 1));
     future::<Outcome<Vec<StepResult>>>(tx.apply(WriteBatch::new()));
-    let mut scan: Scan = db.scan(String::new()..).after("k").keys_only();
+    let mut scan: Scan = db.scan(String::new()..).after("k").keys_only().skip_collections();
     future::<Option<Outcome<KeyValue>>>(scan.next_back());
     future::<Outcome<Vec<KeyValue>>>(scan.into_vec());
     is::<PutOptions>(PutOptions::default().if_version(Version::from(u64::from(Version::from(1)))));
@@ -40,6 +40,7 @@ fn blocking(db: &BlockingEngine, tx: &BlockingTransaction, options: &PutOptions)
     is::<(Applied, Option<Version>)>((db.apply(WriteBatch::new())?, db.expire_with("k", options)?));
     is::<(i64, Vec<StepResult>)>((tx.add("k", 1)?, tx.apply(WriteBatch::new())?));
     is::<Option<Outcome<KeyValue>>>(db.scan(..).after("k").keys_only().next_back());
+    is::<BlockingScan>(db.scan(..).skip_collections());
     Ok(())
 }
 

@@ -162,6 +162,11 @@ impl<K: Key, V: Value> BlockingTypedScan<K, V> {
         BlockingTypedScan { scan: self.scan.limit(rows) }
     }
 
+    /// As [`TypedScan::skip_collections`].
+    pub fn skip_collections(self) -> BlockingTypedScan<K, V> {
+        BlockingTypedScan { scan: self.scan.skip_collections() }
+    }
+
     /// As [`TypedScan::reverse`].
     pub fn reverse(self) -> BlockingTypedScan<K, V> {
         BlockingTypedScan { scan: self.scan.reverse() }

@@ -51,6 +51,9 @@ use nodes::Nodes;
 pub use shards::ClusterShard;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+const RESERVED: &str = "keys with \\xff\\xffredis\\xff at their beginning, or before their last 24 bytes, are reserved for \
+    collections: choose another one";
 pub use transaction::Transaction;
 pub(crate) use writes::{put_of, version_of_put};
 
@@ -222,6 +225,9 @@ impl Engine {
         let (bytes, bytes_max) = (key.len() as u64, self.shared.limits.key_bytes_max);
         if bytes == 0 || bytes > bytes_max {
             return Err(Error::InvalidKey { bytes, bytes_max });
+        }
+        if flotilla_shard::pages::is_reserved(key) {
+            return Err(Error::InvalidArgument(RESERVED.to_owned()));
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Reads of single keys, several keys, and ranges.
 
 use super::Engine;
-use crate::entry::{Entry, KeyValue};
+use crate::entry::{Entry, KeyValue, check_string};
 use crate::error::{Error, unexpected};
 use crate::keys::{Keys, with_prefix};
 use crate::options::ReadOptions;
@@ -20,7 +20,7 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidKey`], or another [`Error`]. Reads have no effect.
+    /// [`Error::InvalidKey`], [`Error::WrongType`] for a collection of Redis clients, or another [`Error`]. Reads have no effect.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         let entry = self.get_with(key, &ReadOptions::default()).await?;
         Ok(entry.map(|entry| entry.value))
@@ -75,13 +75,13 @@ impl Engine {
             None => {
                 let deadline = deadline.unwrap_or_else(|| self.deadline(options.timeout));
                 // Most reads never get here, and need no room for a request.
-                Box::pin(router.start_read(read, options.consistency, deadline)).await?
+                Box::pin(router.start_read(read.clone(), options.consistency, deadline)).await?
             }
         };
-        match answer {
-            Answer::Value(entry) => Ok(entry.map(|entry| Entry::to_keep(entry, router.budget()))),
-            other => unexpected(&other),
-        }
+        let Operation::Get { key } = &read else { unreachable!("it was made above") };
+        let Answer::Value(entry) = answer else { unexpected(&answer) };
+        check_string(key, entry.as_ref())?;
+        Ok(entry.map(|entry| Entry::to_keep(entry, router.budget())))
     }
 
     /// True if `key` has a value. That is not sent, however large it is.
@@ -147,7 +147,9 @@ impl Engine {
         let keys: Vec<Bytes> =
             keys.into_iter().map(|key| self.copy_key(key.as_ref())).collect::<Result<_, _>>()?;
         let deadline = self.deadline(options.timeout);
-        let found = self.router().get_many_with(keys, options.consistency, deadline).await?;
+        let found =
+            self.router().get_many_with(keys.clone(), options.consistency, deadline).await?;
+        keys.iter().zip(&found).try_for_each(|(key, entry)| check_string(key, entry.as_ref()))?;
         let keep = |entry| Entry::to_keep(entry, self.router().budget());
         Ok(found.into_iter().map(|entry| entry.map(keep)).collect())
     }

@@ -21,7 +21,7 @@ use flotilla_router::transaction::{Coordinator, Footprint};
 use flotilla_router::{Page, PageOptions, RouteError};
 use flotilla_shard::machine::parse_integer;
 use flotilla_shard::{
-    Condition, Entry, Expect, Expiry, FORMAT_WITH_TRANSACTIONS, Guard, KeyRange, NewRow,
+    Condition, Entry, Expect, Expiry, FORMAT_WITH_TRANSACTIONS, Guard, KeyRange, Kind, NewRow,
     Requirement, Step, Write, WriteOutcome, detach_value,
 };
 use futures_util::FutureExt;
@@ -87,7 +87,7 @@ impl Transaction {
         let mut run = self.shared.run.lock().await;
         let run = self.catch_up(&mut run).await?;
         run.fetch(keys.iter().collect()).await?;
-        Ok(keys.iter().map(|key| run.value(key).cloned()).collect())
+        keys.iter().map(|key| Ok(run.string(key)?.cloned())).collect()
     }
 
     /// The first keys of `range` with their values, `rows_max` at most, with what this run has written. Until the
@@ -186,7 +186,20 @@ impl Transaction {
 }
 
 impl Run {
-    /// The value of a key that was read or written.
+    /// The value of a key that was read or written, unless it is a collection.
+    fn string(&self, key: &Bytes) -> Result<Option<&Bytes>, Error> {
+        match self.kind(key) {
+            Kind::String => Ok(self.value(key)),
+            kind => Err(Error::of_collection(key, Some(kind))),
+        }
+    }
+
+    fn kind(&self, key: &Bytes) -> Kind {
+        let own = self.written.get(key).map(|row| row.kind);
+        own.or_else(|| Some(self.stored(key)?.kind)).unwrap_or_default()
+    }
+
+    /// The bytes of a key that was read or written: its value, or the head of its collection.
     fn value(&self, key: &Bytes) -> Option<&Bytes> {
         match self.written.get(key) {
             Some(row) => row.value.as_ref(),
@@ -251,13 +264,18 @@ impl Run {
                 Some(locks) => locks.page(&left, options).await?,
             };
             let stored = rows.into_iter().filter(|(key, _)| !self.written.contains_key(key));
-            found.extend(
-                stored.map(|(key, entry)| (key, detach_value(entry.value, router.budget()))),
-            );
+            let keep = |entry: Entry| (detach_value(entry.value, router.budget()), entry.kind);
+            found.extend(stored.map(|(key, entry)| (key, keep(entry))));
             rest = after;
         }
-        found.extend(own.filter_map(|(key, row)| Some((key.clone(), row.value.clone()?))));
-        Ok(found.into_iter().take(rows_max as usize).collect())
+        found.extend(
+            own.filter_map(|(key, row)| Some((key.clone(), (row.value.clone()?, row.kind)))),
+        );
+        let row = |(key, (value, kind)): (Bytes, _)| match keys_only || kind == Kind::String {
+            true => Ok((key, value)),
+            false => Err(Error::of_collection(&key, Some(kind))),
+        };
+        found.into_iter().take(rows_max as usize).map(row).collect()
     }
 
     /// Unless it is `with_results`, deleted keys are not read.
@@ -298,7 +316,7 @@ impl Run {
                 deleted.unwrap_or(StepResult::Stored)
             }
             batch::Step::Add(key, number) => {
-                let before = present.map_or(Some(0), |text| parse_integer(&text));
+                let before = self.string(&key)?.map_or(Some(0), |text| parse_integer(text));
                 let before = before.ok_or_else(|| Error::NotANumber { key: key.clone() })?;
                 let sum = before
                     .checked_add(number)
@@ -308,7 +326,8 @@ impl Run {
             }
             batch::Step::Expire(_, _) if present.is_none() => StepResult::Expires(false),
             batch::Step::Expire(key, expiry) => {
-                self.set(key, present, expiry);
+                let kind = self.kind(&key);
+                self.set_of_kind(key, (present, kind), expiry);
                 StepResult::Expires(true)
             }
             batch::Step::DeleteRange(range) => {
@@ -320,7 +339,16 @@ impl Run {
         })
     }
 
-    fn set(&mut self, key: Bytes, value: Option<Bytes>, mut expiry: Expiry) {
+    fn set(&mut self, key: Bytes, value: Option<Bytes>, expiry: Expiry) {
+        self.set_of_kind(key, (value, Kind::String), expiry);
+    }
+
+    fn set_of_kind(
+        &mut self,
+        key: Bytes,
+        (value, kind): (Option<Bytes>, Kind),
+        mut expiry: Expiry,
+    ) {
         // As in a shard, a value without any time is gone for the steps behind it.
         let is_gone = match expiry {
             Expiry::At(at_ms) => at_ms <= self.engine.router().environment().wall_ms(),
@@ -331,16 +359,16 @@ impl Run {
             let own = self.written.get(&key).map(|own| own.expiry);
             expiry = own.or_else(stored).unwrap_or(Expiry::Never);
         }
-        let (value, expiry) = if is_gone { (None, Expiry::Never) } else { (value, expiry) };
-        self.written
-            .insert(key.clone(), NewRow { key, value, expiry, kind: flotilla_shard::Kind::String });
+        let (value, expiry, kind) =
+            if is_gone { (None, Expiry::Never, Kind::String) } else { (value, expiry, kind) };
+        self.written.insert(key.clone(), NewRow { key, value, expiry, kind });
     }
 
     fn meets(&self, Requirement { key, expect }: &Requirement) -> bool {
         match expect {
             None => self.value(key).is_some(),
             Some(Expect::Absent) => self.value(key).is_none(),
-            Some(Expect::Value(value)) => self.value(key) == Some(value),
+            Some(Expect::Value(value)) => self.string(key) == Ok(Some(value)),
             // What this run has written has no version yet.
             Some(Expect::Version(version)) => {
                 !self.written.contains_key(key)
@@ -366,6 +394,8 @@ impl Run {
         match &mut self.locks {
             Some(locks) => Ok(locks.commit(rows).await?),
             None if !self.ranges.is_empty() => Ok(false),
+            // Only a transaction with locks can write a head, with its new expiry.
+            None if rows.iter().any(|row| row.kind != Kind::String) => Ok(false),
             None => self.commit_unlocked(rows).await,
         }
     }

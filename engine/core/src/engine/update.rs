@@ -8,12 +8,12 @@
 use super::Engine;
 use super::chains::{Basis, Link};
 use crate::batch::of_sum;
-use crate::entry::{Cas, Entry, Version};
+use crate::entry::{Cas, Entry, Version, check_string};
 use crate::error::{Error, unexpected};
 use bytes::Bytes;
 use flotilla_router::transaction::Footprint;
 use flotilla_shard::{
-    Answer, Expect, Expiry, FORMAT_WITH_TRANSACTIONS, NewRow, Operation, Write, WriteOutcome,
+    Answer, Expect, Expiry, FORMAT_WITH_TRANSACTIONS, Kind, NewRow, Operation, Write, WriteOutcome,
 };
 use std::time::Instant;
 
@@ -112,14 +112,14 @@ impl Engine {
                     continue;
                 }
             };
-            let (key, expect, expiry) = (key.clone(), basis.expect(), Expiry::Keep);
-            let swap = Write::CompareAndSwap { key, expect, new: new.clone(), expiry };
+            let (expect, expiry) = (basis.expect(), Expiry::Keep);
+            let swap = Write::CompareAndSwap { key: key.clone(), expect, new: new.clone(), expiry };
             let send = || self.router().start(Operation::Write(swap), deadline);
             let Some(sent) = link.extend(&basis, &new, send) else {
                 overtaken += 1;
                 continue;
             };
-            match Cas::of(super::outcome_of(sent.await?)?)? {
+            match Cas::of(&key, sent.await?)? {
                 Cas::Swapped { .. } => return Ok(new),
                 Cas::Mismatch { current } => link.mend(basis.chain, Some(current)),
             }
@@ -223,6 +223,7 @@ impl Engine {
             locks.lock().await?;
             let locked = locks.rows().expect("they were just locked");
             let (current, version) = (locked.rows[key].clone(), Version(locked.version));
+            check_string(key, current.as_ref())?;
             let expiry =
                 current.as_ref().and_then(|it| it.expires_at_ms).map_or(Expiry::Never, Expiry::At);
             let value = change(current.map(Entry::from).as_ref())?;
@@ -231,7 +232,7 @@ impl Engine {
                     key: key.clone(),
                     value: value.clone(),
                     expiry,
-                    kind: flotilla_shard::Kind::String,
+                    kind: Kind::String,
                 }])
                 .await?
             {

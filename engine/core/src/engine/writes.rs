@@ -8,7 +8,7 @@ use crate::keys::Keys;
 use crate::options::{PutCondition, PutExpiry, PutOptions};
 use bytes::Bytes;
 use flotilla_shard::{
-    Condition, ExpireCondition, Expiry, Guard, Step, StepOutcome, Write, WriteOutcome,
+    Condition, ExpireCondition, Expiry, Guard, Operation, Step, StepOutcome, Write, WriteOutcome,
 };
 use std::time::{Duration, Instant, SystemTime};
 
@@ -161,8 +161,8 @@ impl Engine {
         expiry: Expiry,
         deadline: Instant,
     ) -> Result<Cas, Error> {
-        let write = Write::CompareAndSwap { key, expect, new, expiry };
-        Cas::of(self.change(write, deadline).await?)
+        let write = Write::CompareAndSwap { key: key.clone(), expect, new, expiry };
+        Cas::of(&key, self.router().start(Operation::Write(write), deadline).await?)
     }
 
     /// Applies all writes of `batch` atomically, and returns the version of the values that it stored. Its

@@ -130,6 +130,11 @@ impl<K: Key, V: Value> TypedScan<K, V> {
         TypedScan { scan: self.scan.limit(rows), ..self }
     }
 
+    /// As [`Scan::skip_collections`].
+    pub fn skip_collections(self) -> TypedScan<K, V> {
+        TypedScan { scan: self.scan.skip_collections(), ..self }
+    }
+
     /// As [`Scan::reverse`].
     pub fn reverse(self) -> TypedScan<K, V> {
         TypedScan { scan: self.scan.reverse(), ..self }

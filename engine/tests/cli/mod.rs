@@ -4,6 +4,7 @@
 mod backup;
 mod clients;
 mod cluster;
+mod collections;
 mod contexts;
 mod data;
 mod diagnosis;

@@ -54,7 +54,7 @@ fn reply_to(
 }
 
 /// A connection of a small Redis 6.2 with a password. It has a string that expires, one that does not, one
-/// with a key too long for a node, and a hash.
+/// with a key too long for a node, a hash that expires, and a key of a module.
 #[derive(Default)]
 struct MockRedis {
     is_logged_in: bool,
@@ -103,23 +103,26 @@ fn answer(words: &[&str]) -> String {
     };
     match words {
         ["INFO", ..] => bulk("redis_version:6.2.0\r\nredis_mode:standalone\r\n"),
-        ["SCAN", "0", ..] => page("17", &["short", "hash"]),
+        ["SCAN", "0", ..] => page("17", &["short", "hash", "json"]),
         ["SCAN", "17", ..] => page("0", &["plain", "vanished", &long]),
         ["TYPE", "hash"] => "+hash\r\n".to_owned(),
-        ["STRLEN", "hash"] => "-WRONGTYPE Operation against a key\r\n".to_owned(),
+        ["TYPE", "json"] => "+ReJSON-RL\r\n".to_owned(),
+        ["HSCAN", "hash", "0", ..] => page("5", &["a", "1"]),
+        ["HSCAN", "hash", "5", ..] => page("0", &["b", "2", "a", "1"]),
+        ["STRLEN", "hash" | "json"] => "-WRONGTYPE Operation against a key\r\n".to_owned(),
         ["TYPE", _] => "+string\r\n".to_owned(),
         ["STRLEN", _] => ":5\r\n".to_owned(),
         ["GET", "vanished"] => "$-1\r\n".to_owned(),
         ["GET", _] => bulk("value"),
         ["PTTL", "vanished"] => ":-2\r\n".to_owned(),
-        ["PTTL", "short"] => ":3600000\r\n".to_owned(),
+        ["PTTL", "short" | "hash"] => ":3600000\r\n".to_owned(),
         ["PTTL", _] => ":-1\r\n".to_owned(),
         _ => format!("-ERR unknown command `{}`\r\n", words[0]),
     }
 }
 
 #[test]
-fn strings_of_a_redis_are_copied_and_the_rest_is_named() {
+fn keys_of_a_redis_are_copied_and_the_rest_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(&dir.path().join("node"), "1");
     let redis = serve(|| {
@@ -133,10 +136,11 @@ fn strings_of_a_redis_are_copied_and_the_rest_is_named() {
         call(&node, &[&["import", "--redis", source], &password[..]].concat())
     };
     let copied = import("open sesame\n", &redis);
-    let totals = "imported 2 keys\nleft out: 1 hash, 1 refused (named above)\n";
+    let totals = "imported 3 keys\nleft out: 1 ReJSON-RL, 1 refused (named above)\n";
     assert_eq!((copied.code, &copied.stdout[..]), (Some(0), totals), "{copied:?}");
     assert!(copied.stderr.contains("left out `kkk"), "{copied:?}");
-    assert_eq!(call(&node, &["scan"]).stdout, "plain\tvalue\nshort\tvalue\n");
+    assert_eq!(call(&node, &["scan"]).stdout, "hash\t\t(hash)\nplain\tvalue\nshort\tvalue\n");
+    assert_eq!([node.redis("HLEN hash"), node.redis("PERSIST hash")], [":2\r\n", ":1\r\n"]);
     let ttl = node.redis("PTTL short");
     let left: u64 = ttl.trim().trim_start_matches(':').parse().unwrap_or_else(|_| panic!("{ttl}"));
     assert!((3_000_000..=3_600_100).contains(&left), "{left}");

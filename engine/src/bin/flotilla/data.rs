@@ -3,7 +3,8 @@
 //! Keys are written as split keys are: text with `\xNN` for any byte and `\\` for a backslash.
 //! `get` prints the value unchanged; `put` reads it unchanged from standard input, or escaped from
 //! the command line. Exit code 1 means that the command failed, or that `get` found no value.
-//! With `-o json` rows are objects as in [exports](crate::port::Row), without their expiry.
+//! With `-o json` rows are objects as in [exports](crate::port::Row), without their expiry. Of a collection
+//! only the type is shown.
 
 use std::fmt;
 use std::io::{IsTerminal, Read, Write};
@@ -14,12 +15,13 @@ use clap::Args;
 use flotilla::settings::{RESP_PORT, typed};
 use flotilla::splits::{SplitError, escape_key, parse_key};
 
-use crate::client::{Client, ClientError, Reply};
+use crate::client::{Client, ClientError, Reply, encode};
 use crate::context::destination::{Destination, Port};
 use crate::databases::db_number;
 use crate::output::Format;
-use crate::port::Row;
+use crate::port::{Row, kind_named, write_start};
 use flotilla::server::process::Failure;
+use flotilla_shard::collection::Kind;
 
 /// Number of keys in one call of `SCAN`.
 const PAGE_KEYS: &[u8] = b"256";
@@ -88,13 +90,25 @@ impl Place {
     }
 
     /// A row as an object of JSON, without a line end.
-    fn json(&self, key: Vec<u8>, value: Vec<u8>) -> Vec<u8> {
+    fn json(&self, key: Vec<u8>, content: Content) -> Vec<u8> {
         let mut object = Vec::new();
-        let row = Row { db: self.db, key, value, expires_at_ms: None };
-        row.write(&mut object).expect("memory takes all bytes");
+        let written = match content {
+            Content::Value(value) => {
+                Row { db: self.db, key, value, expires_at_ms: None }.write(&mut object)
+            }
+            Content::Collection(kind) => write_start(&mut object, self.db, &key)
+                .and_then(|()| writeln!(object, "\"type\":\"{}\"}}", kind.name())),
+        };
+        written.expect("memory takes all bytes");
         object.pop();
         object
     }
+}
+
+/// What is shown of a key.
+enum Content {
+    Value(Vec<u8>),
+    Collection(Kind),
 }
 
 /// Arguments of `flotilla get`.
@@ -244,9 +258,19 @@ impl Connection<'_> {
 pub fn get(args: &GetArgs) -> Result<(), Failure> {
     let key = parse_key(&args.key).map_err(Failure::usage)?;
     let mut connection = args.place.connect()?;
-    match connection.call(&[b"GET", &key])? {
+    match connection.ask(&[b"GET", &key])? {
+        Reply::Error(error) if error.starts_with("WRONGTYPE") => {
+            let kind = kinds(&mut connection, &[&key])?.pop().flatten();
+            Err(Failure::runtime(format!(
+                "`{}` is a {}, not a string: read it with a Redis client, or with `flotilla export --prefix`",
+                args.key,
+                kind.map_or("collection", Kind::name)
+            )))
+        }
+        Reply::Error(error) => Err(connection.refused(&error)),
         Reply::Bulk(Some(value)) if args.format.is_json() => {
-            say!("{}", String::from_utf8_lossy(&args.place.json(key.to_vec(), value)));
+            let object = args.place.json(key.to_vec(), Content::Value(value));
+            say!("{}", String::from_utf8_lossy(&object));
             Ok(())
         }
         Reply::Bulk(Some(value)) => write_raw(&value),
@@ -309,8 +333,8 @@ fn bad_value(error: &SplitError) -> Failure {
     }
 }
 
-/// Runs `flotilla scan`: a line for each row, key and value escaped, with a tab in between. The array of
-/// `-o json` is written row by row, and closed only if the scan succeeds.
+/// Runs `flotilla scan`: a line for each row, key and value escaped, with a tab in between. A collection has no
+/// value, and its type in a third column. The array of `-o json` is written row by row, and closed only if the scan succeeds.
 pub fn scan(args: &ScanArgs) -> Result<(), Failure> {
     let prefix = parse_key(&args.prefix).map_err(Failure::usage)?;
     let pattern = pattern_of(&prefix);
@@ -328,7 +352,11 @@ pub fn scan(args: &ScanArgs) -> Result<(), Failure> {
                 let before: &[u8] = if is_first { b"[\n" } else { b",\n" };
                 out.write_all(before).and_then(|()| out.write_all(&args.place.json(key, value)))
             } else {
-                writeln!(out, "{}\t{}", escape_key(&key), escape_key(&value))
+                let shown = match value {
+                    Content::Value(value) => escape_key(&value),
+                    Content::Collection(kind) => format!("\t({})", kind.name()),
+                };
+                writeln!(out, "{}\t{shown}", escape_key(&key))
             };
             is_first = false;
             if line.is_err() {
@@ -351,7 +379,7 @@ pub fn scan(args: &ScanArgs) -> Result<(), Failure> {
 fn rows(
     connection: &mut Connection<'_>,
     keys: Vec<Vec<u8>>,
-) -> Result<Vec<(Vec<u8>, Vec<u8>)>, Failure> {
+) -> Result<Vec<(Vec<u8>, Content)>, Failure> {
     if keys.is_empty() {
         return Ok(Vec::new());
     }
@@ -361,13 +389,35 @@ fn rows(
         Reply::List(values) if values.len() == keys.len() => values,
         other => return connection.unexpected(&other),
     };
+    let others = keys.iter().zip(&values).filter(|(_, it)| !matches!(it, Reply::Bulk(Some(_))));
+    let others: Vec<&[u8]> = others.map(|(key, _)| &key[..]).collect();
+    let mut kinds = kinds(connection, &others)?.into_iter();
     let rows = keys.into_iter().zip(values);
     Ok(rows
         .filter_map(|(key, value)| match value {
-            Reply::Bulk(Some(value)) => Some((key, value)),
-            _ => None,
+            Reply::Bulk(Some(value)) => Some((key, Content::Value(value))),
+            _ => Some((key, Content::Collection(kinds.next()??))),
         })
         .collect())
+}
+
+/// The kind of each key that is a collection.
+fn kinds(connection: &mut Connection<'_>, keys: &[&[u8]]) -> Result<Vec<Option<Kind>>, Failure> {
+    let commands: Vec<_> = keys.iter().map(|key| encode(&[b"TYPE", key])).collect();
+    let client = &mut connection.client;
+    let sent = client.send(commands.iter().map(Vec::as_slice));
+    let replies: Result<Vec<_>, _> =
+        sent.and_then(|()| keys.iter().map(|_| client.receive()).collect());
+    let kind = |reply| match reply {
+        Reply::Simple(name) => Ok(kind_named(&name)),
+        Reply::Error(error) => Err(connection.refused(&error)),
+        other => connection.unexpected(&other),
+    };
+    replies
+        .map_err(|error| connection.target.failed("query", &error))?
+        .into_iter()
+        .map(kind)
+        .collect()
 }
 
 /// The cursor and keys of a reply to `SCAN`.

@@ -6,13 +6,14 @@ pub mod words;
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use flotilla::KeyRange;
 use flotilla::backup::{
     BackupError, BackupFile, BackupInfo, BackupOptions, Encrypted, Progress, Source, Survivor,
-    create, has_others, list, open_stopped, read_keys, read_stream_keys, verify, verify_stream,
+    create, has_others, list, open_stopped, read_rows, read_stream_rows, verify, verify_stream,
     write_to,
 };
 use flotilla::server::admin::backup::{RemoteSource, disk_of};
@@ -20,7 +21,7 @@ use flotilla::server::process::{Failure, complain};
 use flotilla::server::resp::split_stored_key;
 use flotilla::settings::{Size, typed};
 use flotilla::splits::parse_key;
-use flotilla::{Entry, KeyRange};
+use flotilla_shard::pages::{self, PageId};
 use indicatif::{HumanBytes, HumanCount};
 use serde_json::json;
 
@@ -31,7 +32,7 @@ use self::words::{
 use crate::context::destination::AdminAddr;
 use crate::databases::db_number;
 use crate::output::{Format, print_json};
-use crate::port::{Row, Selection};
+use crate::port::{Row, Selection, StoredCollection};
 use crate::secret::SecretArgs;
 use crate::streams::{self, is_output, is_stdin};
 use crate::tables;
@@ -163,23 +164,31 @@ impl ExportArgs {
             end: self.below.as_deref().map(parse_key).transpose().map_err(Failure::usage)?,
         };
         let mut out = io::BufWriter::with_capacity(256 << 10, io::stdout().lock());
-        let mut count = 0;
-        let mut write = |stored: Bytes, entry: Entry| {
+        let (mut count, mut collection) = (0, None::<StoredCollection>);
+        let mut write = |stored: Bytes, row: flotilla_shard::Row| {
+            if let Some(page) = PageId::of(&stored).filter(|_| pages::is_name(&stored)) {
+                return collection.as_mut().map_or(Ok(()), |it| it.add(page, &row.value));
+            }
+            collection.take().map_or(Ok(()), |complete| complete.write(&mut out))?;
             let (db, key) = split_stored_key(&stored);
             if !selection.has(db, key) || !range.contains(&stored) {
                 return Ok(());
             }
             count += 1;
-            let since_epoch = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH);
-            let expires_at_ms = entry.expires_at.and_then(|time| since_epoch(time).ok());
-            let expires_at_ms = expires_at_ms.map(|time| time.as_millis() as u64);
-            Row { db, key: key.into(), value: entry.value.into(), expires_at_ms }.write(&mut out)
+            if row.flags != 0 {
+                collection = Some(StoredCollection::new(db, stored.slice_ref(key), row));
+                return Ok(());
+            }
+            let expires_at_ms = row.expires_at_ms;
+            Row { db, key: key.into(), value: row.value.into(), expires_at_ms }.write(&mut out)
         };
         let read = match is_stdin(&self.target) {
-            true => read_stream_keys(io::stdin(), &mut write),
-            false => read_keys(&self.target, &mut write),
+            true => read_stream_rows(io::stdin(), &mut write),
+            false => read_rows(&self.target, &mut write),
         };
-        match read.and_then(|info| Ok((out.flush()?, info))) {
+        let end =
+            || collection.map_or(Ok(()), |last| last.write(&mut out)).and_then(|()| out.flush());
+        match read.and_then(|info| Ok((end()?, info))) {
             // The reader closed the pipe.
             Err(BackupError::Io(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             Err(error) => Err(failed(&error)),

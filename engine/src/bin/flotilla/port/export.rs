@@ -14,16 +14,18 @@ use flotilla::KeyRange;
 use flotilla::backup::Encrypted;
 use flotilla::server::process::{Failure, complain};
 use flotilla::server::resp::{DATABASES, split_stored_key, stored_key};
-use flotilla::splits::parse_key;
+use flotilla::splits::{escape_key, parse_key};
 use indicatif::ProgressBar;
 use tempfile::NamedTempFile;
 
+use super::collections::part::{Part, kind_named};
+use super::collections::reading::Collections;
 use super::line::Row;
 use super::pipeline::Pipeline;
 use super::progress::{keys, progress};
 use crate::backup::words::say_missing;
 use crate::client::{Reply, encode};
-use crate::data::{Target, TargetArgs, parts_of};
+use crate::data::{Target, TargetArgs};
 use crate::databases::db_number;
 use crate::secret::SecretArgs;
 use crate::streams;
@@ -36,6 +38,7 @@ const OUT_BYTES: usize = 256 << 10;
 ///
 /// Each line is an object such as {"db":1,"key":"a","value":"b","expires_at_ms":1893456000000}; without `db` the
 /// key is in database 0. Keys and values that are not UTF-8 are in base64, as key_base64 and value_base64.
+/// Hashes, sets, sorted sets, lists and streams have `type` and `items` instead of a value, large ones in several lines.
 /// `flotilla import` reads such lines.
 ///
 /// The lines are not of one moment: of what clients write meanwhile some may be contained and some not, and
@@ -202,7 +205,7 @@ fn write_rows<W: Write>(
 fn write_databases(
     args: &ExportArgs,
     range: &KeyRange,
-    mut out: &mut dyn Write,
+    out: &mut dyn Write,
     bar: &ProgressBar,
 ) -> Result<(), Broken> {
     let databases = match args.db {
@@ -216,10 +219,7 @@ fn write_databases(
         let mut next = after(&missing, db, range.start.to_vec());
         while let Some(start) = next {
             let page = read_page(&mut pipeline, &start, end, args.partial)?;
-            for row in add_expiries(&mut pipeline, db, page.rows)? {
-                row.write(&mut out)?;
-                bar.inc(1);
-            }
+            write_page(&mut pipeline, db, page.rows, out, bar)?;
             missing.extend(page.missing);
             next = (!page.next.is_empty()).then_some(page.next);
         }
@@ -253,10 +253,12 @@ fn databases(target: &Target) -> Result<Vec<u8>, Failure> {
     }
 }
 
+/// A key and its value; a collection has none.
+type Listed = (Vec<u8>, Option<Vec<u8>>);
+
 /// Some rows of a database.
 struct Rows {
-    /// Keys and values.
-    rows: Vec<[Vec<u8>; 2]>,
+    rows: Vec<Listed>,
     /// The key to continue from; empty at the end.
     next: Vec<u8>,
     /// The stored keys of a shard that was left out.
@@ -298,32 +300,58 @@ fn rows_of(mut parts: Vec<Reply>) -> Option<Rows> {
         };
         let end = Some(take(end)).filter(|end| !end.is_empty());
         missing = Some(KeyRange::new(take(start), end.map(Bytes::from)));
-        parts.truncate(2);
     }
-    let (next, words) = parts_of(parts)?;
-    let mut words = words.into_iter();
-    let rows = std::iter::from_fn(|| Some([words.next()?, words.next()?])).collect();
-    Some(Rows { rows, next, missing })
+    let [Reply::Bulk(Some(next)), Reply::List(words), ..] = &mut parts[..] else { return None };
+    let row = |pair: &mut [Reply]| match pair {
+        [Reply::Bulk(Some(key)), Reply::Bulk(value)] => Some((take(key), value.take())),
+        _ => None,
+    };
+    let rows = words.chunks_mut(2).map(row).collect::<Option<_>>()?;
+    Some(Rows { rows, next: take(next), missing })
 }
 
-/// Leaves out keys that were removed meanwhile.
-fn add_expiries(
+/// Writes the keys with their expiries, except those that were removed meanwhile.
+fn write_page(
     pipeline: &mut Pipeline<'_>,
     db: u8,
-    rows: Vec<[Vec<u8>; 2]>,
-) -> Result<Vec<Row>, Failure> {
-    let commands: Vec<_> = rows.iter().map(|[key, _]| encode(&[b"PEXPIRETIME", key])).collect();
-    let times = pipeline.call(&commands)?;
-    let mut found = Vec::with_capacity(rows.len());
-    for ([key, value], time) in rows.into_iter().zip(times) {
-        let expires_at_ms = match time {
-            Reply::Integer(-2) => continue,
-            Reply::Integer(-1) => None,
-            Reply::Integer(time) if time >= 0 => Some(time.unsigned_abs()),
-            Reply::Error(error) => return Err(pipeline.refused(&error)),
-            _ => return Err(pipeline.confused("PEXPIRETIME")),
-        };
-        found.push(Row { db, key, value, expires_at_ms });
+    rows: Vec<Listed>,
+    mut out: &mut dyn Write,
+    bar: &ProgressBar,
+) -> Result<(), Broken> {
+    let question = |(key, value): &Listed| match value {
+        Some(_) => encode(&[b"PEXPIRETIME", key]),
+        None => encode(&[b"TYPE", key]),
+    };
+    let replies = pipeline.call(&rows.iter().map(question).collect::<Vec<_>>())?;
+    let kind =
+        |reply: &Reply| if let Reply::Simple(name) = reply { kind_named(name) } else { None };
+    let keys = rows.iter().zip(&replies).filter_map(|(row, it)| Some((kind(it)?, row)));
+    let mut collections =
+        Collections::new(db, keys.map(|(kind, (key, _))| (key.clone(), kind)).collect());
+    for ((key, value), reply) in rows.into_iter().zip(replies) {
+        match (value, reply) {
+            (Some(_), Reply::Integer(-2)) => {}
+            (Some(value), Reply::Integer(time @ -1..)) => {
+                Row { db, key, value, expires_at_ms: time.try_into().ok() }.write(&mut out)?;
+                bar.inc(1);
+            }
+            (None, reply) if kind(&reply).is_some() => {
+                let mut write = |part: Part| {
+                    bar.inc(u64::from(!part.has_more));
+                    part.write(&mut out).map_err(Broken::Write)
+                };
+                collections.read_next(pipeline, &mut write)?;
+            }
+            (None, Reply::Simple(name)) if name == b"none" => {}
+            (None, Reply::Simple(_)) => {
+                let key = escape_key(&key);
+                complain(format_args!(
+                    "`{key}` has changed its type while it was read, and is left out"
+                ));
+            }
+            (_, Reply::Error(error)) => return Err(pipeline.refused(&error).into()),
+            _ => return Err(pipeline.confused("PEXPIRETIME or TYPE").into()),
+        }
     }
-    Ok(found)
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! `flotilla import`: stores the [lines](super::line) of a file, or the keys of a
 //! [Redis](super::redis).
 //!
-//! An import writes only whole values, so it can be repeated with the same result, also after it was
+//! An import replaces values and collections, so it can be repeated with the same result, also after it was
 //! interrupted. Lines for the same key take effect in their order.
 
 use std::fs::File;
@@ -14,7 +14,8 @@ use flotilla::server::process::Failure;
 use flotilla::settings::typed;
 use flotilla::splits::parse_key;
 
-use super::line::Row;
+use super::collections::part::Succession;
+use super::line::Line;
 use super::redis::{Redis, RedisArgs};
 use super::selection::Selection;
 use super::writer::{Refused, WriteOptions, Writer};
@@ -34,7 +35,8 @@ const BAD_LINES_MAX: u64 = 20;
 /// Store the keys of an export, or copy those of a Redis.
 ///
 /// A line is a JSON object such as {"key":"a","value":"b","expires_at_ms":1893456000000}, as `flotilla
-/// export` writes it, with "db":1 if the key is in database 1. Existing keys are overwritten. Keys whose time is
+/// export` writes it, with "db":1 if the key is in database 1. Hashes, sets, sorted sets, lists and streams have
+/// "type" and "items" instead of "value". Existing keys are overwritten. Keys whose time is
 /// over are left out.
 ///
 /// A Redis is copied with all its databases, and a Redis cluster with all its members.
@@ -149,7 +151,7 @@ fn import_lines(
     writer: &mut Writer<'_>,
 ) -> Result<(), Failure> {
     let (mut number, mut bad) = (0, 0);
-    let mut line = Vec::new();
+    let (mut line, mut succession) = (Vec::new(), Succession::default());
     loop {
         line.clear();
         let read = from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
@@ -164,9 +166,10 @@ fn import_lines(
         if line.trim_ascii().is_empty() {
             continue;
         }
-        match Row::parse(&line) {
-            Ok(row) if !selection.has(row.db, &row.key) => {}
-            Ok(row) => stop_at_refusal(name, writer.put(number, row)?)?,
+        match Line::parse(&line).and_then(|line| succession.check(line.part()).map(|()| line)) {
+            Ok(line) if !selection.has(line.place().0, line.place().1) => {}
+            Ok(Line::String(row)) => stop_at_refusal(name, writer.put(number, row)?)?,
+            Ok(Line::Part(part)) => stop_at_refusal(name, writer.put_part(number, part)?)?,
             Err(reason) if writer.is_dry_run() => {
                 bad += 1;
                 if bad <= BAD_LINES_MAX {
@@ -177,6 +180,9 @@ fn import_lines(
         }
     }
     stop_at_refusal(name, writer.flush()?)?;
+    if let Err(reason) = succession.check(None) {
+        return Err(Failure::runtime(format!("{name} is cut off: {reason}")));
+    }
     match bad {
         0 => Ok(()),
         1 => Err(Failure::runtime(format!("1 line of {name} cannot be imported"))),

@@ -6,6 +6,8 @@
 //! * `expires_at_ms` is in milliseconds since 1970, and absent for keys that do not expire.
 //! * Keys and values that are not UTF-8 are in base64, as `key_base64` and `value_base64`.
 //!
+//! Other types than strings have [lines of their own](super::collections::part).
+//!
 //! For lines that other programs wrote, numbers and booleans stand for their text: `"value":1.50` is
 //! the value `1.50`.
 //!
@@ -18,6 +20,7 @@ use flotilla::server::resp::split_stored_key;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::collections::part::{Part, kind_named, parse_item};
 use crate::databases::check_db;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -34,6 +37,13 @@ pub struct Row {
     pub expires_at_ms: Option<u64>,
 }
 
+/// What a line has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Line {
+    String(Row),
+    Part(Part),
+}
+
 /// The fields as they are in the file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -48,26 +58,28 @@ struct Fields<'a> {
     #[serde(borrow)]
     value_base64: Option<&'a RawValue>,
     expires_at_ms: Option<u64>,
+    r#type: Option<String>,
+    #[serde(borrow)]
+    items: Option<Vec<&'a RawValue>>,
+    part: Option<u64>,
+    more: Option<bool>,
 }
 
 impl Row {
     /// Writes the row as a line.
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
-        out.write_all(b"{")?;
-        if self.db > 0 {
-            write!(out, "\"db\":{},", self.db)?;
-        }
-        write_bytes(out, "key", &self.key)?;
-        out.write_all(b",")?;
+        write_start(out, self.db, &self.key)?;
         write_bytes(out, "value", &self.value)?;
         if let Some(time) = self.expires_at_ms {
             write!(out, ",\"expires_at_ms\":{time}")?;
         }
         out.write_all(b"}\n")
     }
+}
 
+impl Line {
     /// Parses a line. The error says what is wrong, without the line's number.
-    pub fn parse(line: &[u8]) -> Result<Row, String> {
+    pub fn parse(line: &[u8]) -> Result<Line, String> {
         // Otherwise an array would pass as the fields in their order.
         if line.trim_ascii_start().first() != Some(&b'{') {
             return Err(
@@ -78,7 +90,6 @@ impl Row {
         }
         let fields: Fields<'_> = serde_json::from_slice(line).map_err(|error| reason(&error))?;
         let key = bytes_of("key", fields.key, fields.key_base64)?;
-        let value = bytes_of("value", fields.value, fields.value_base64)?;
         if fields.expires_at_ms.is_some_and(|time| i64::try_from(time).is_err()) {
             return Err("`expires_at_ms` is too large: it is in milliseconds since 1970".to_owned());
         }
@@ -92,8 +103,54 @@ impl Row {
         if key.is_empty() {
             return Err("the key is empty; keys have at least one byte".to_owned());
         }
-        Ok(Row { db, key, value, expires_at_ms: fields.expires_at_ms })
+        if fields.r#type.is_some() {
+            return fields.into_part(db, key).map(Line::Part);
+        }
+        if fields.items.is_some() || fields.part.is_some() || fields.more.is_some() {
+            return Err("`items`, `part` and `more` need a `type`".to_owned());
+        }
+        let value = bytes_of("value", fields.value, fields.value_base64)?;
+        Ok(Line::String(Row { db, key, value, expires_at_ms: fields.expires_at_ms }))
     }
+
+    /// Its database and key.
+    pub fn place(&self) -> (u8, &[u8]) {
+        match self {
+            Line::String(Row { db, key, .. }) | Line::Part(Part { db, key, .. }) => (*db, key),
+        }
+    }
+
+    /// Its part of a collection, unless it has a string.
+    pub fn part(&self) -> Option<&Part> {
+        if let Line::Part(part) = self { Some(part) } else { None }
+    }
+}
+
+impl Fields<'_> {
+    fn into_part(self, db: u8, key: Vec<u8>) -> Result<Part, String> {
+        let kind = self.r#type.and_then(|name| kind_named(name.as_bytes()));
+        let kind =
+            kind.ok_or("`type` is none of hash, set, zset, list, stream; strings have none")?;
+        if self.value.is_some() || self.value_base64.is_some() {
+            return Err("a line with a `type` has `items`, and no `value`".to_owned());
+        }
+        let items = self.items.filter(|items| !items.is_empty());
+        let items = items.ok_or("`items` is missing or empty")?.into_iter().zip(1_u64..);
+        let parse = |(item, at)| parse_item(kind, item).map_err(|why| format!("item {at}: {why}"));
+        let items = items.map(parse).collect::<Result<_, _>>()?;
+        let (number, has_more) = (self.part.unwrap_or(0), self.more.unwrap_or(false));
+        Ok(Part { db, key, kind, items, number, has_more, expires_at_ms: self.expires_at_ms })
+    }
+}
+
+/// Writes the beginning of an object, up to the comma behind its key.
+pub fn write_start(out: &mut impl Write, db: u8, key: &[u8]) -> io::Result<()> {
+    out.write_all(b"{")?;
+    if db > 0 {
+        write!(out, "\"db\":{db},")?;
+    }
+    write_bytes(out, "key", key)?;
+    out.write_all(b",")
 }
 
 fn write_bytes(out: &mut impl Write, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -107,7 +164,7 @@ fn write_bytes(out: &mut impl Write, name: &str, bytes: &[u8]) -> io::Result<()>
 }
 
 /// The bytes of a key or value, which is in exactly one of two fields.
-fn bytes_of(
+pub fn bytes_of(
     name: &str,
     plain: Option<&RawValue>,
     encoded: Option<&RawValue>,
@@ -190,7 +247,7 @@ mod tests {
             (r#"{"key":"a","value":true,"expires_at_ms":null}"#, row(b"a", b"true", None)),
             (r#"{"key":"\u0061\ud83d\ude00","value_base64":""}"#, row("a😀".as_bytes(), b"", None)),
         ] {
-            assert_eq!(Row::parse(line.as_bytes()), Ok(expected), "{line}");
+            assert_eq!(Line::parse(line.as_bytes()), Ok(Line::String(expected)), "{line}");
         }
     }
 
@@ -204,8 +261,8 @@ mod tests {
             (r#"{"db":null,"key":"a","value":""}"#, 0, b"a"),
         ] {
             assert_eq!(
-                Row::parse(line.as_bytes()),
-                Ok(Row { db, ..row(key, b"", None) }),
+                Line::parse(line.as_bytes()),
+                Ok(Line::String(Row { db, ..row(key, b"", None) })),
                 "{line}"
             );
         }
@@ -234,7 +291,7 @@ mod tests {
             (br#"{"key":"a","value":"","expires_at_ms":9223372036854775808}"#, "is too large"),
             (b"{\"key\":\"a\",\"value\":\"f\xfcr\"}", "invalid unicode code point"),
         ] {
-            let error = Row::parse(line).unwrap_err();
+            let error = Line::parse(line).unwrap_err();
             assert!(error.contains(reason), "{}: {error}", line.escape_ascii());
         }
     }
@@ -251,7 +308,7 @@ mod tests {
             let row = Row { db, key, value, expires_at_ms };
             let line = written(&row);
             prop_assert_eq!(line.matches('\n').count(), 1);
-            prop_assert_eq!(Row::parse(line.as_bytes()), Ok(row));
+            prop_assert_eq!(Line::parse(line.as_bytes()), Ok(Line::String(row)));
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! * [`line`]: the format.
 //! * [`export`], [`import`], [`redis`]: from a node, into a node, from a Redis.
+//! * [`collections`]: the other types than strings.
 //! * [`selection`]: which keys to read.
 //! * [`writer`]: stores rows in batches; [`pipeline`]: many commands at once, repeated while the node cannot take them.
 //!
@@ -9,6 +10,7 @@
 //!
 //! What is absent: a copy from one moment. Clients may write meanwhile.
 
+mod collections;
 mod export;
 mod import;
 mod line;
@@ -18,9 +20,11 @@ mod redis;
 mod selection;
 mod writer;
 
+pub use collections::part::kind_named;
+pub use collections::stored::StoredCollection;
 pub use export::{ExportArgs, export};
 pub use import::{ImportArgs, import};
-pub use line::Row;
+pub use line::{Row, write_start};
 pub use pipeline::Pipeline;
 pub use selection::Selection;
 pub use writer::into_databases;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use flotilla::server::process::Failure;
 
+use super::collections::reading::Server;
 use crate::client::{Client, ClientError, Reply};
 use crate::data::Target;
 
@@ -20,6 +21,15 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Codes of errors after which a command may succeed. After `INDOUBT` it may have been executed.
 const TEMPORARY: [&str; 4] = ["BUSY ", "INDOUBT ", "LOADING ", "TRYAGAIN "];
+
+/// Encoded commands that are sent and repeated together: a single one, or a transaction from `MULTI` to `EXEC`.
+pub struct Request {
+    pub bytes: Vec<u8>,
+    pub commands: usize,
+}
+
+/// The same, borrowed.
+type Sent<'a> = (&'a [u8], usize);
 
 /// A connection that is renewed if it breaks. All its commands are for one database.
 pub struct Pipeline<'a> {
@@ -47,6 +57,15 @@ impl<'a> Pipeline<'a> {
     /// Executes encoded commands, and returns their replies in the same order. Error replies are
     /// those that repetition does not cure.
     pub fn call(&mut self, commands: &[Vec<u8>]) -> Result<Vec<Reply>, Failure> {
+        self.call_each(&commands.iter().map(|command| (&command[..], 1)).collect::<Vec<_>>())
+    }
+
+    /// As [`Pipeline::call`]. The reply to a transaction is the first error of its commands, or that of `EXEC`.
+    pub fn request(&mut self, requests: &[Request]) -> Result<Vec<Reply>, Failure> {
+        self.call_each(&requests.iter().map(|it| (&it.bytes[..], it.commands)).collect::<Vec<_>>())
+    }
+
+    fn call_each(&mut self, commands: &[Sent<'_>]) -> Result<Vec<Reply>, Failure> {
         let mut replies = Vec::with_capacity(commands.len());
         for commands in commands.chunks(COMMANDS_MAX) {
             replies.extend(self.call_together(commands)?);
@@ -68,7 +87,7 @@ impl<'a> Pipeline<'a> {
         Failure::runtime(format!("{} sent an invalid reply to {command}", self.target.addr))
     }
 
-    fn call_together(&mut self, commands: &[Vec<u8>]) -> Result<Vec<Reply>, Failure> {
+    fn call_together(&mut self, commands: &[Sent<'_>]) -> Result<Vec<Reply>, Failure> {
         let mut replies: Vec<Option<Reply>> = commands.iter().map(|_| None).collect();
         let mut left = commands.len();
         let (mut since, mut pause) = (Instant::now(), PAUSE_MIN);
@@ -98,7 +117,7 @@ impl<'a> Pipeline<'a> {
     /// Sends the commands that have no reply yet. Returns why some still have none.
     fn attempt(
         &mut self,
-        commands: &[Vec<u8>],
+        commands: &[Sent<'_>],
         replies: &mut [Option<Reply>],
     ) -> Result<Option<String>, ClientError> {
         if self.is_broken
@@ -108,10 +127,17 @@ impl<'a> Pipeline<'a> {
         }
         self.is_broken = true;
         let open = || commands.iter().zip(&*replies).filter(|(_, reply)| reply.is_none());
-        self.client.send(open().map(|(command, _)| &command[..]))?;
+        self.client.send(open().map(|((bytes, _), _)| *bytes))?;
         let mut reason = None;
-        for reply in replies.iter_mut().filter(|reply| reply.is_none()) {
-            match self.client.receive()? {
+        for ((_, count), reply) in commands.iter().zip(replies).filter(|(_, it)| it.is_none()) {
+            let mut received = self.client.receive()?;
+            for _ in 1..*count {
+                let next = self.client.receive()?;
+                if !matches!(received, Reply::Error(_)) {
+                    received = next;
+                }
+            }
+            match received {
                 Reply::Error(text) if TEMPORARY.iter().any(|code| text.starts_with(code)) => {
                     reason = Some(text);
                 }
@@ -132,6 +158,20 @@ impl<'a> Pipeline<'a> {
             Reply::Error(error) => Ok(Some(error)),
             _ => Ok(None),
         }
+    }
+}
+
+impl Server for Pipeline<'_> {
+    fn call_all(&mut self, commands: &[Vec<u8>]) -> Result<Vec<Reply>, Failure> {
+        self.call(commands)
+    }
+
+    fn failure(&self, error: &str) -> Failure {
+        self.refused(error)
+    }
+
+    fn has_expire_time(&self) -> bool {
+        true
     }
 }
 
@@ -181,6 +221,17 @@ mod tests {
         let sent =
             |names: &str| names.chars().map(|name| format!("*1 $1 {name} ")).collect::<String>();
         assert_eq!(serving.join().unwrap(), ["ABCD", "BC", "C", "C"].map(sent));
+    }
+
+    #[test]
+    fn a_transaction_is_repeated_as_a_whole() {
+        let (target, serving) =
+            serve(&["+OK\r\n-LOADING soon\r\n-EXECABORT no\r\n|+OK\r\n+QUEUED\r\n*1\r\n:1\r\n"]);
+        let mut pipeline = Pipeline::connect(&target, 0).unwrap();
+        let bytes = ["MULTI", "A", "EXEC"].map(|name| encode(&[name.as_bytes()])).concat();
+        let replies = pipeline.request(&[Request { bytes, commands: 3 }]).unwrap();
+        assert_eq!(replies, [Reply::List(vec![Reply::Integer(1)])]);
+        assert_eq!(serving.join().unwrap(), ["*1 $5 MULTI *1 $1 A *1 $4 EXEC "; 2]);
     }
 
     /// A new connection has database 0.

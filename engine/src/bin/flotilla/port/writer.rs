@@ -1,4 +1,7 @@
 //! Stores rows in batches, and counts what happened to them.
+//!
+//! A collection of one part is a row like others. The parts of a larger one are stored one after the other, and meanwhile
+//! a key beside it marks it as incomplete: so `--if-absent` does not keep what an interrupted import has left.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
@@ -9,8 +12,10 @@ use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
 use indicatif::ProgressBar;
 
+use super::collections::filling::{Filled, Filling, beside};
+use super::collections::part::Part;
 use super::line::Row;
-use super::pipeline::{COMMANDS_MAX, Pipeline};
+use super::pipeline::{COMMANDS_MAX, Pipeline, Request};
 use super::progress::{keys, progress};
 use crate::client::{Reply, encode};
 use crate::data::Target;
@@ -50,6 +55,8 @@ pub struct Writer<'a> {
     /// How much waits in all batches.
     rows: usize,
     bytes: usize,
+    /// The [length](Filling::length) of the collection whose next part follows; `None` if it is left out.
+    length: Option<u64>,
     progress: ProgressBar,
     totals: Totals,
 }
@@ -58,17 +65,21 @@ pub struct Writer<'a> {
 struct Batch<'a> {
     /// `None` in a dry run.
     pipeline: Option<Pipeline<'a>>,
-    commands: Vec<Vec<u8>>,
-    /// Number and key of each command.
-    names: Vec<(u64, Vec<u8>)>,
+    commands: Vec<Request>,
+    names: Vec<Name>,
     keys: HashSet<Vec<u8>>,
 }
+
+/// The number and key of a row, and the checks if it is a collection.
+type Name = (u64, Vec<u8>, Option<Filling>);
 
 /// What became of the rows of a batch.
 #[derive(Default)]
 struct Stored {
     written: u64,
     existing: u64,
+    /// Pending entries of streams.
+    unclaimed: u64,
     refused: Vec<Refused>,
 }
 
@@ -81,22 +92,44 @@ impl Batch<'_> {
         let Some(pipeline) = &mut self.pipeline else {
             return Ok(Stored { written: commands.len() as u64, ..stored });
         };
-        for ((number, key), reply) in names.into_iter().zip(pipeline.call(&commands)?) {
-            match reply {
-                Reply::Simple(_) => stored.written += 1,
+        for ((number, key, filling), reply) in names.into_iter().zip(pipeline.request(&commands)?) {
+            let filled = match (reply, filling) {
+                (Reply::Simple(_), None) => Some(Filled::Stored { unclaimed: 0 }),
                 // Also if the reply to the first attempt was lost: then this import stored it.
-                Reply::Bulk(None) => stored.existing += 1,
-                Reply::Error(error) => match permanent(&error) {
-                    Some(reason) => {
-                        let reason = reason.to_owned();
-                        stored.refused.push(Refused { number, key, reason });
-                    }
+                (Reply::Bulk(None), None) => Some(Filled::Existing),
+                (Reply::List(replies), Some(filling)) => filling.judge(&replies),
+                (Reply::Error(error), _) => match permanent(&error) {
+                    Some(reason) => Some(Filled::Refused(reason.to_owned())),
                     None => return Err(pipeline.refused(&error)),
                 },
-                _ => return Err(pipeline.confused("SET")),
+                _ => None,
+            };
+            match filled.ok_or_else(|| pipeline.confused("a write"))? {
+                Filled::Stored { unclaimed } => {
+                    stored.written += 1;
+                    stored.unclaimed += unclaimed;
+                }
+                Filled::Existing => stored.existing += 1,
+                Filled::Refused(reason) => stored.refused.push(Refused { number, key, reason }),
+                Filled::Incomplete(reason) => {
+                    pipeline.call(&[encode(&[b"DEL", &key])])?;
+                    stored.refused.push(Refused { number, key, reason });
+                }
             }
         }
         Ok(stored)
+    }
+
+    /// Executes a command at once. True if it replies with a number above 0, which it never does in a dry run, or for a
+    /// key that cannot be.
+    fn ask(&mut self, words: &[&[u8]]) -> Result<bool, Failure> {
+        let Some(pipeline) = &mut self.pipeline else { return Ok(false) };
+        match pipeline.call(&[encode(words)])?.pop() {
+            Some(Reply::Error(error)) if permanent(&error).is_none() => {
+                Err(pipeline.refused(&error))
+            }
+            reply => Ok(matches!(reply, Some(Reply::Integer(1..)))),
+        }
     }
 }
 
@@ -105,7 +138,8 @@ impl<'a> Writer<'a> {
     pub fn connect(target: &'a Target, options: WriteOptions) -> Result<Writer<'a>, Failure> {
         let totals = Totals { is_dry_run: options.is_dry_run, ..Totals::default() };
         let (batches, progress) = (BTreeMap::new(), progress(true));
-        let mut writer = Writer { target, options, batches, rows: 0, bytes: 0, progress, totals };
+        let (rows, bytes, length) = (0, 0, None);
+        let mut writer = Writer { target, options, batches, rows, bytes, length, progress, totals };
         writer.batch(writer.options.db.unwrap_or(0))?;
         Ok(writer)
     }
@@ -138,13 +172,6 @@ impl<'a> Writer<'a> {
             self.leave_out("expired", 1);
             return Ok(Vec::new());
         }
-        let db = self.options.db.unwrap_or(row.db);
-        // The writes of a batch may be executed in any order.
-        let is_full = self.rows >= COMMANDS_MAX || self.bytes >= BATCH_BYTES;
-        let refused = match is_full || self.batch(db)?.keys.contains(&row.key) {
-            true => self.flush()?,
-            false => Vec::new(),
-        };
         let time = row.expires_at_ms.map(|time| time.to_string());
         let mut words: Vec<&[u8]> = vec![b"SET", &row.key, &row.value];
         if let Some(time) = &time {
@@ -153,13 +180,73 @@ impl<'a> Writer<'a> {
         if self.options.if_absent {
             words.push(b"NX");
         }
-        let command = encode(&words);
+        let request = Request { bytes: encode(&words), commands: 1 };
+        self.add(self.options.db.unwrap_or(row.db), request, (number, row.key, None))
+    }
+
+    /// As [`Writer::put`], for the next part of a collection.
+    pub fn put_part(&mut self, number: u64, mut part: Part) -> Result<Vec<Refused>, Failure> {
+        part.key.splice(..0, self.options.under.iter().copied());
+        part.db = self.options.db.unwrap_or(part.db);
+        if part.number == 0 && part.expires_at_ms.is_some_and(|time| time <= now_ms()) {
+            self.length = None;
+            self.leave_out("expired", 1);
+            return Ok(Vec::new());
+        }
+        if part.number == 0 && !part.has_more {
+            let (request, filling) = Filling::of(&part, 0, self.options.if_absent);
+            return self.add(part.db, request, (number, part.key, Some(filling)));
+        }
+        let mut refused = self.flush()?;
+        let mark = beside(&part.key, "importing");
+        if part.number == 0 {
+            self.length = self.begin_parts(&part, &mark)?.then_some(0);
+        }
+        let Some(before) = self.length else { return Ok(refused) };
+        let (request, filling) = Filling::of(&part, before, false);
+        let (length, batch) = (filling.length, self.batch(part.db)?);
+        batch.commands.push(request);
+        batch.names.push((number, part.key.clone(), Some(filling)));
+        let stored = batch.store()?;
+        let is_refused = !stored.refused.is_empty();
+        if is_refused && part.number > 0 {
+            batch.ask(&[b"DEL", &part.key])?;
+        }
+        if is_refused || !part.has_more {
+            batch.ask(&[b"DEL", &mark])?;
+        }
+        self.length = (!is_refused).then_some(length);
+        let written = if part.has_more { 0 } else { stored.written };
+        self.progress.inc(written);
+        refused.extend(self.count(part.db, Stored { written, ..stored }));
+        Ok(refused)
+    }
+
+    /// Sets the `mark` of a collection of several parts. False if its key is to be kept.
+    fn begin_parts(&mut self, part: &Part, mark: &[u8]) -> Result<bool, Failure> {
+        let (if_absent, batch) = (self.options.if_absent, self.batch(part.db)?);
+        if if_absent && batch.ask(&[b"EXISTS", &part.key])? && !batch.ask(&[b"EXISTS", mark])? {
+            self.leave_out("existing", 1);
+            return Ok(false);
+        }
+        batch.ask(&[b"SET", mark, b"the key before this one is incomplete: repeat the import"])?;
+        Ok(true)
+    }
+
+    /// Adds a write to the batch of its database.
+    fn add(&mut self, db: u8, request: Request, name: Name) -> Result<Vec<Refused>, Failure> {
+        // The writes of a batch may be executed in any order.
+        let is_full = self.rows >= COMMANDS_MAX || self.bytes >= BATCH_BYTES;
+        let refused = match is_full || self.batch(db)?.keys.contains(&name.1) {
+            true => self.flush()?,
+            false => Vec::new(),
+        };
         self.rows += 1;
-        self.bytes += command.len();
+        self.bytes += request.bytes.len();
         let batch = self.batch(db)?;
-        batch.commands.push(command);
-        batch.keys.insert(row.key.clone());
-        batch.names.push((number, row.key));
+        batch.commands.push(request);
+        batch.keys.insert(name.1.clone());
+        batch.names.push(name);
         Ok(refused)
     }
 
@@ -167,19 +254,24 @@ impl<'a> Writer<'a> {
     pub fn flush(&mut self) -> Result<Vec<Refused>, Failure> {
         (self.rows, self.bytes) = (0, 0);
         let mut refused = Vec::new();
-        let mut existing = 0;
-        for (db, batch) in &mut self.batches {
-            self.progress.inc(batch.commands.len() as u64);
-            let stored = batch.store()?;
-            if stored.written > 0 {
-                *self.totals.written.entry(*db).or_default() += stored.written;
-            }
-            existing += stored.existing;
-            refused.extend(stored.refused);
+        for db in self.batches.keys().copied().collect::<Vec<_>>() {
+            let batch = self.batch(db)?;
+            let (count, stored) = (batch.commands.len() as u64, batch.store()?);
+            self.progress.inc(count);
+            refused.extend(self.count(db, stored));
         }
         refused.sort_by_key(|row| row.number);
-        self.leave_out("existing", existing);
         Ok(refused)
+    }
+
+    /// Adds to the totals, and returns the rows that were refused.
+    fn count(&mut self, db: u8, stored: Stored) -> Vec<Refused> {
+        if stored.written > 0 {
+            *self.totals.written.entry(db).or_default() += stored.written;
+        }
+        self.leave_out("existing", stored.existing);
+        self.leave_out("pending but deleted from a stream", stored.unclaimed);
+        stored.refused
     }
 
     /// Counts keys that are not stored, by a reason or their type.
@@ -258,15 +350,6 @@ impl fmt::Display for Totals {
             false => write!(f, "imported {written}{databases}")?,
         }
         for (at, (what, count)) in self.left_out.iter().enumerate() {
-            let what = match (&what[..], count) {
-                ("hash", 2..) => "hashes",
-                ("list", 2..) => "lists",
-                ("set", 2..) => "sets",
-                ("stream", 2..) => "streams",
-                ("zset", 1) => "sorted set",
-                ("zset", _) => "sorted sets",
-                (what, _) => what,
-            };
             write!(f, "{}{count} {what}", if at == 0 { "\nleft out: " } else { ", " })?;
         }
         Ok(())
@@ -292,13 +375,10 @@ mod tests {
     fn totals_name_what_was_left_out() {
         let mut totals = Totals { written: [(0, 1)].into(), ..Totals::default() };
         assert_eq!(totals.to_string(), "imported 1 key");
-        totals.left_out = [("hash", 12), ("list", 1), ("zset", 2)]
+        totals.left_out = [("ReJSON-RL", 12), ("expired", 1)]
             .map(|(what, count)| (what.to_owned(), count))
             .into();
-        assert_eq!(
-            totals.to_string(),
-            "imported 1 key\nleft out: 12 hashes, 1 list, 2 sorted sets"
-        );
+        assert_eq!(totals.to_string(), "imported 1 key\nleft out: 12 ReJSON-RL, 1 expired");
         let totals = |written: &[(u8, u64)]| {
             Totals { written: written.iter().copied().collect(), ..Totals::default() }.to_string()
         };

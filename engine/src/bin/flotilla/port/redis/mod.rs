@@ -1,17 +1,17 @@
-//! The keys of a Redis: strings with their expiry, in the databases where they were.
+//! The keys of a Redis: strings and collections with their expiry, in the databases where they were.
 //!
 //! * [`server`]: a connection to one Redis, and what it lacks when it refuses something.
 //! * [`cluster`]: the members of a Redis cluster.
-//! * [`strings`]: the keys of one database.
+//! * [`keys`]: the keys of one database.
 //!
 //! All members are found and asked for their databases before the first key is stored. `SCAN` returns every key that
 //! exists all the time, some of them twice.
 //!
-//! What is absent: TLS, and other types than strings, which are counted.
+//! What is absent: TLS, and the types of modules, which are counted.
 
 mod cluster;
+mod keys;
 mod server;
-mod strings;
 
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ const REDIS_PORT: u16 = 6379;
 /// The Redis to copy from.
 #[derive(Debug, Args)]
 pub struct RedisArgs {
-    /// Copy the strings of this Redis instead of a file; of a Redis cluster, name any member.
+    /// Copy the keys of this Redis instead of a file; of a Redis cluster, name any member.
     #[arg(long, value_name = "HOST:PORT", value_parser = redis_address)]
     redis: Option<String>,
 
@@ -112,7 +112,7 @@ impl<'a> Redis<'a> {
         Ok(redis)
     }
 
-    /// Copies the strings whose keys have this prefix, and counts the other types.
+    /// Copies the keys that have this prefix.
     pub fn copy(self, prefix: &[u8], writer: &mut Writer<'_>) -> Result<(), Failure> {
         for Member { target, databases } in &self.members {
             let mut server = Server::connect(target, self.args)?;
@@ -120,7 +120,7 @@ impl<'a> Redis<'a> {
                 server.select(*db)?;
                 // Others have been refused, or all keys go into one that exists.
                 let number = u8::try_from(*db).unwrap_or(0);
-                server.copy_strings(number, prefix, writer)?;
+                server.copy_database(number, prefix, writer)?;
             }
         }
         let refused = writer.flush()?;

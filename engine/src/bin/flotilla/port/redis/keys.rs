@@ -1,4 +1,4 @@
-//! Copying the strings of one database.
+//! Copying the keys of one database.
 //!
 //! A value and its expiry belong together: the expiry is read before and after the value, and both are read again if
 //! it has changed. That needs no right to `MULTI`.
@@ -10,6 +10,8 @@ use flotilla::server::process::Failure;
 use super::server::Server;
 use crate::client::{Reply, encode};
 use crate::data::{parts_of, pattern_of};
+use crate::port::collections::part::kind_named;
+use crate::port::collections::reading::{self, Collections, Server as _};
 use crate::port::line::Row;
 use crate::port::writer::{Refused, Writer, now_ms};
 
@@ -23,9 +25,9 @@ const VALUE_BYTES_MAX: u64 = 60 << 20;
 const ATTEMPTS: u32 = 20;
 
 impl Server<'_> {
-    /// Copies the strings of the selected database whose keys have this prefix, and counts the other types.
+    /// Copies the keys of the selected database that have this prefix, and counts those of unknown types.
     /// `db` is the number of the database for the copies.
-    pub fn copy_strings(
+    pub fn copy_database(
         &mut self,
         db: u8,
         prefix: &[u8],
@@ -59,7 +61,7 @@ impl Server<'_> {
         let commands =
             keys.iter().flat_map(|key| [encode(&[b"TYPE", key]), encode(&[b"STRLEN", key])]);
         let replies = self.call_all(&commands.collect::<Vec<_>>())?;
-        let mut group = Vec::new();
+        let (mut group, mut collections) = (Vec::new(), Vec::new());
         let mut group_bytes = 0;
         for (key, reply) in keys.into_iter().zip(replies.chunks(2)) {
             let bytes = match reply {
@@ -69,7 +71,10 @@ impl Server<'_> {
                 // It has vanished.
                 [Reply::Simple(kind), _] if kind == b"none" => continue,
                 [Reply::Simple(kind), _] => {
-                    writer.leave_out(&String::from_utf8_lossy(kind), 1);
+                    match kind_named(kind) {
+                        Some(kind) => collections.push((key, kind)),
+                        None => writer.leave_out(&String::from_utf8_lossy(kind), 1),
+                    }
                     continue;
                 }
                 [Reply::Error(error), ..] => return Err(self.refused(error)),
@@ -88,7 +93,11 @@ impl Server<'_> {
             group_bytes += bytes;
             group.push(key);
         }
-        self.copy_values(db, group, writer)
+        self.copy_values(db, group, writer)?;
+        let mut collections = Collections::new(db, collections);
+        let mut put = |part| writer.put_part(0, part).map(|refused| writer.name_refused(&refused));
+        while collections.read_next(self, &mut put)? {}
+        Ok(())
     }
 
     fn copy_values(
@@ -163,8 +172,17 @@ impl Server<'_> {
         }
         Ok(changed)
     }
+}
 
-    /// Sends the commands together and waits for all replies.
+impl reading::Server for Server<'_> {
+    fn failure(&self, error: &str) -> Failure {
+        self.refused(error)
+    }
+
+    fn has_expire_time(&self) -> bool {
+        self.has_expire_time
+    }
+
     fn call_all(&mut self, commands: &[Vec<u8>]) -> Result<Vec<Reply>, Failure> {
         let client = &mut self.connection.client;
         let sent = client.send(commands.iter().map(|command| &command[..]));

@@ -1,0 +1,10 @@
+//! Hashes, sets, sorted sets, lists and streams on their way out and in, a part at a time.
+//!
+//! * [`part`]: some items of a collection, and their line in an export.
+//! * [`reading`], [`stored`]: parts from a node or a Redis, and from a backup.
+//! * [`filling`]: the transaction that stores a part.
+
+pub mod filling;
+pub mod part;
+pub mod reading;
+pub mod stored;

@@ -1,0 +1,236 @@
+//! Hashes, sets, sorted sets, lists and streams through backups, exports and imports.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::cli::port::{call, start};
+use crate::cli::process::{Ended, Node, Process, free_addresses, run_with};
+use crate::resp::client::Client;
+
+/// The keys that [`fill`] writes. The second sorts between the first and the names of its pages, and the last behind all
+/// stored pages.
+const KEYS: [&str; 10] =
+    ["k", "k\\x00", "list", "set", "small", "stream", "unread", "void", "zset", "\\xff\\xffz"];
+
+/// Sends an inline command, and returns all lines of its reply.
+fn ask(client: &mut Client, command: &str) -> Vec<String> {
+    client.send(command);
+    let (mut lines, mut left) = (Vec::new(), 1);
+    while left > 0 {
+        let line = client.line();
+        assert!(!line.starts_with('-'), "{command:.60}: {line}");
+        let count = line[1..].parse::<usize>().ok();
+        left += count.filter(|_| line.starts_with('*')).unwrap_or(0);
+        left -= 1;
+        lines.push(match count.filter(|_| line.starts_with('$')) {
+            Some(length) => client.bytes(length).escape_ascii().to_string(),
+            None => line,
+        });
+    }
+    lines
+}
+
+fn connect(address: &str) -> Client {
+    Client::connect(address.parse().unwrap())
+}
+
+/// Collections of many pages and of several lines in an export, and small ones.
+fn fill(address: &str) {
+    let client = &mut connect(address);
+    let words = |each: fn(u32) -> String| (0..2100).map(each).collect::<Vec<_>>().join(" ");
+    let entries = "for n = 1, 1100 do redis.call('XADD', KEYS[1], n .. '-1', 'n', n, '', 'x') end";
+    for command in [
+        &format!("HSET k {}", words(|n| format!("f{n} v{n}"))),
+        "PEXPIREAT k 9000000000000",
+        "SET \"k\\x00\" string",
+        &format!("RPUSH list {}", words(|n| format!("element-{}", n % 7))),
+        &format!("SADD set \"\" \"\\xff\" {}", words(|n| format!("m{n}"))),
+        "HSET small z 1 a \"\\xfe\" m \"\"",
+        "PEXPIREAT small 9000000000001",
+        &format!("EVAL \"{entries}\" 1 stream"),
+        "XGROUP CREATE stream workers 0",
+        "XGROUP CREATE stream late $",
+        "XGROUP CREATECONSUMER stream late idle",
+        "XREADGROUP GROUP workers ann COUNT 1050 STREAMS stream >",
+        "XCLAIM stream workers bob 0 7-1 RETRYCOUNT 5 JUSTID",
+        "XACK stream workers 2-1",
+        "XDEL stream 1100-1",
+        "XADD unread 5-5 f v",
+        "XGROUP CREATE void group $ MKSTREAM",
+        &format!("ZADD zset -inf low 1e300 high {}", words(|n| format!("{n}.1 m{n}"))),
+        &format!("RPUSH \"\\xff\\xffz\" {}", words(|n| n.to_string())),
+    ] {
+        ask(client, command);
+    }
+}
+
+/// What clients see of the keys of [`fill`] behind `prefix`, apart from idle times.
+fn contents(address: &str, prefix: &str) -> Vec<Vec<String>> {
+    let (client, mut found) = (&mut connect(address), Vec::new());
+    for key in KEYS {
+        let mut ask =
+            |command: &str| ask(client, &command.replace('@', &format!("\"{prefix}{key}\"")));
+        let sorted = |lines: Vec<String>, width| {
+            let mut items: Vec<String> = lines[1..].chunks(width).map(|it| it.join("=")).collect();
+            items.sort();
+            items
+        };
+        found.push(ask("PEXPIRETIME @"));
+        found.push(match &ask("TYPE @")[0][..] {
+            "+hash" if key == "k" => sorted(ask("HGETALL @"), 2),
+            "+hash" => ask("HGETALL @"),
+            "+set" => sorted(ask("SMEMBERS @"), 1),
+            "+zset" => ask("ZRANGE @ 0 -1 WITHSCORES"),
+            "+list" => ask("LRANGE @ 0 -1"),
+            "+stream" => {
+                let mut facts = ask("XINFO STREAM @");
+                facts.drain(3..7);
+                [facts, ask("XRANGE @ - +"), ask("XINFO GROUPS @")].concat()
+            }
+            _ => ask("GET @"),
+        });
+        if key == "stream" {
+            let pending = ask("XPENDING @ workers - + 2000");
+            found.push(
+                pending[1..].chunks(5).map(|it| [&it[1][..], &it[2], &it[4]].join(" ")).collect(),
+            );
+        }
+    }
+    found
+}
+
+#[track_caller]
+fn assert_same(found: &[Vec<String>], expected: &[Vec<String>]) {
+    for (found, expected) in found.iter().zip(expected) {
+        let differs = found.iter().zip(expected).find(|(one, other)| one != other);
+        assert_eq!((differs, found.len()), (None, expected.len()), "{:?}", expected.first());
+    }
+}
+
+#[track_caller]
+fn succeeded(ended: Ended) -> Ended {
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    ended
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+#[test]
+fn collections_return_from_backups() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir.path().join("node"), "2");
+    fill(&node.resp);
+    let folder = format!("{}/backups/", text(dir.path()));
+    let admin = ["--admin-addr", &node.admin];
+    let backup = |words: &[&str]| succeeded(run_with(&[&["backup"], words].concat()));
+    let create = || backup(&[&["create", &folder, "--same-disk"], &admin[..]].concat()).stdout;
+    assert!(create().contains(": 10 keys in "));
+    // More than an offline restore keeps in memory.
+    let large = "for n = 1, 40 do redis.call('RPUSH', KEYS[1], string.rep('x', 30000)) end";
+    for command in ["HDEL k f7", "LTRIM list 500 -1", &format!("EVAL \"{large}\" 1 list")] {
+        ask(&mut connect(&node.resp), command);
+    }
+    let changes = create();
+    assert!(
+        changes.contains(": 10 keys in ") && changes.contains("only what changed"),
+        "{changes}"
+    );
+    backup(&["verify", &folder]);
+    let expected = contents(&node.resp, "");
+
+    let data = dir.path().join("restored");
+    let made = backup(&["restore", &folder, "--data-dir", text(&data), "--split-at", "k\\x00,t"]);
+    assert!(made.stdout.contains("restored 10 keys"), "{made:?}");
+    let restored = Node::serve(&data, &[]);
+    restored.await_ready();
+    assert_same(&contents(&restored.resp, ""), &expected);
+    assert_eq!(restored.redis("DBSIZE"), ":10\r\n");
+
+    // Beside the collections whose numbers the backup has: changing these must not change the copies.
+    let copied = backup(&[&["restore", &folder, "--prefix", "l/"], &admin[..]].concat());
+    assert!(copied.stdout.contains("restored 10 keys"), "{copied:?}");
+    for command in ["HSET k f8 other", "LSET list 700 other", "DEL set stream zset"] {
+        ask(&mut connect(&node.resp), command);
+    }
+    assert_same(&contents(&node.resp, "l/"), &expected);
+
+    let file = dir.path().join("all.jsonl");
+    let exported = backup(&["export", &folder]);
+    assert_eq!(exported.stderr, "exported 10 keys\n");
+    std::fs::write(&file, exported.stdout).unwrap();
+    succeeded(call(&restored, &["import", text(&file), "--under", "copy/"]));
+    assert_same(&contents(&restored.resp, "copy/"), &expected);
+}
+
+#[test]
+fn collections_are_exported_and_imported_again_and_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let [from, to] = [("from", "2"), ("to", "3")].map(|(name, n)| start(&dir.path().join(name), n));
+    fill(&from.resp);
+    let (file, expected) = (dir.path().join("all.jsonl"), contents(&from.resp, ""));
+    assert_eq!(succeeded(call(&from, &["export", text(&file)])).stderr, "exported 10 keys\n");
+    let lines = std::fs::read_to_string(&file).unwrap();
+    let import = |lines: &str, more: &[&str]| {
+        std::fs::write(&file, lines).unwrap();
+        call(&to, &[&["import", text(&file)], more].concat())
+    };
+
+    let cut = import(
+        &lines[..lines.find("{\"key\":\"list\",\"type\":\"list\",\"part\":2").unwrap()],
+        &[],
+    );
+    assert!(cut.code == Some(1) && cut.stderr.contains("part 2 of `list` is missing"), "{cut:?}");
+    let rest = import(&lines, &["--if-absent"]);
+    assert_eq!(rest.stdout, "imported 8 keys\nleft out: 2 existing\n", "{rest:?}");
+    assert_same(&contents(&to.resp, ""), &expected);
+    let none = import(&lines, &["--if-absent"]);
+    assert_eq!(none.stdout, "imported 0 keys\nleft out: 10 existing\n", "{none:?}");
+    assert_eq!(succeeded(import(&lines, &[])).stdout, "imported 10 keys\n");
+    assert_same(&contents(&to.resp, ""), &expected);
+    assert_eq!(to.redis("DBSIZE"), ":10\r\n");
+
+    let stream = |items| format!("{{\"key\":\"s\",\"type\":\"stream\",\"items\":[{items}]}}");
+    let deleted = import(&stream(r#"["group","g","2-0"],["pending","g","1-0","ann",1,1]"#), &[]);
+    assert_eq!(deleted.stdout, "imported 1 key\nleft out: 1 pending but deleted from a stream\n");
+    let disorder = import(&stream(r#"["entry","2-0","f","v"],["entry","1-0","f","v"]"#), &[]);
+    assert!(disorder.code == Some(1) && disorder.stderr.contains("not ascending"), "{disorder:?}");
+    assert_eq!(to.redis("EXISTS s"), ":0\r\n");
+
+    let got = call(&to, &["get", "list"]);
+    assert!(
+        got.code == Some(1) && got.stderr.contains("`list` is a list, not a string"),
+        "{got:?}"
+    );
+    assert_eq!(call(&to, &["scan", "--prefix", "k"]).stdout, "k\t\t(hash)\nk\\x00\tstring\n");
+    let json = call(&to, &["scan", "--prefix", "z", "-o", "json"]).stdout;
+    assert_eq!(json, "[\n{\"key\":\"zset\",\"type\":\"zset\"}\n]\n");
+    assert_eq!(call(&to, &["delete", "--prefix", "s"]).stdout, "3\n");
+}
+
+#[test]
+#[ignore = "needs a redis-server, named by REDIS_SERVER"]
+fn collections_of_a_real_redis_are_copied() {
+    let program = std::env::var("REDIS_SERVER").expect("REDIS_SERVER names a redis-server");
+    let (dir, [redis]) = (tempfile::tempdir().unwrap(), free_addresses());
+    let (host, port) = redis.rsplit_once(':').unwrap();
+    let mut command = Command::new(program);
+    command.args(["--port", port, "--bind", host, "--save", "", "--dir", text(dir.path())]);
+    let _server = Process::start_with_log(&mut command, Stdio::null());
+    let begun = Instant::now();
+    while std::net::TcpStream::connect(&redis).is_err() {
+        assert!(begun.elapsed() < Duration::from_secs(20), "the Redis does not listen");
+        std::thread::yield_now();
+    }
+    fill(&redis);
+    let node = start(&dir.path().join("node"), "3");
+    for _ in 0..2 {
+        assert_eq!(
+            succeeded(call(&node, &["import", "--redis", &redis])).stdout,
+            "imported 10 keys\n"
+        );
+        assert_same(&contents(&node.resp, ""), &contents(&redis, ""));
+    }
+}

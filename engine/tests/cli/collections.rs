@@ -144,6 +144,10 @@ fn collections_return_from_backups() {
     let data = dir.path().join("restored");
     let made = backup(&["restore", &folder, "--data-dir", text(&data), "--split-at", "k\\x00,t"]);
     assert!(made.stdout.contains("restored 10 keys"), "{made:?}");
+    let store = succeeded(run_with(&["inspect", "store", text(&data), "-o", "json"]));
+    let store: serde_json::Value = serde_json::from_str(&store.stdout).unwrap();
+    let shards = store["shards"].as_array().unwrap();
+    assert!(shards.len() >= 3 && shards.iter().all(|it| it["rows"] == it["rows_read"]), "{store}");
     let restored = Node::serve(&data, &[]);
     restored.await_ready();
     assert_same(&contents(&restored.resp, ""), &expected);

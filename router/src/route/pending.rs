@@ -242,8 +242,8 @@ impl Pending {
             self.await_format(RouteError::older_format());
             return None;
         }
-        if let Operation::Write(write @ Write::Transaction { .. }) = &self.operation
-            && write.is_commit()
+        if let Operation::Write(write) = &self.operation
+            && (write.is_commit() || matches!(write, Write::Restore { .. }))
             && write.format() == FORMAT_WITH_COLLECTIONS
             && self.core.cluster.risen() < FORMAT_WITH_COLLECTIONS
         {

@@ -17,7 +17,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
 use flotilla_router::restore::{Begun, Cancelled};
-use flotilla_shard::{KeyRange, Reader, RestoreStep, Row, Write, Writer};
+use flotilla_shard::{KeyRange, Reader, RestoreStep, Row, Write, Writer, pages};
 use serde::{Deserialize, Serialize};
 
 use super::backup::{ask, refused};
@@ -139,7 +139,7 @@ async fn add_rows(node: &dyn AdminNode, body: Body) -> Result<(), BackupError> {
     };
     let (restore, rows) = rows
         .ok_or_else(|| BackupError::Refused("the request has no rows of a restore".to_owned()))?;
-    if !rows.is_sorted_by(|(one, _), (next, _)| one < next) {
+    if !rows.is_sorted_by(|(one, _), (next, _)| pages::order(one, next).is_lt()) {
         return Err(BackupError::Refused("the rows are not in the order of their keys".to_owned()));
     }
     RestoreSteps(&engine).add(restore, rows).await

@@ -10,6 +10,7 @@ use flotilla::splits::escape_key;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_storage::fs::{DirectoryLock, FileSystem, LOCK_FILE, LockError, RealFs, read_only};
 use flotilla_storage::journal::{Inspection, PlaceKind, inspect};
+use flotilla_storage::pages::PageId;
 use flotilla_storage::store::{PageOptions, ShardState, Store, StoreMetrics, StoreOptions};
 use serde_json::{Value, json};
 
@@ -357,6 +358,17 @@ impl ShardReport {
                     damage = Some(error.to_string());
                     break;
                 }
+            }
+        }
+        // Scans pass over the pages of collections.
+        let mut next = Some(PageId::default()).filter(|_| damage.is_none());
+        while let Some(first) = next.take() {
+            match view.collection_pages((first, true), PageOptions::default()) {
+                Ok(pages) => {
+                    rows_read += pages.len() as u64;
+                    next = pages.last().map(|(last, _)| PageId { page: last.page + 1, ..*last });
+                }
+                Err(error) => damage = Some(error.to_string()),
             }
         }
         ShardReport { state, range: format!("[{from}, {to})"), rows_read, damage }

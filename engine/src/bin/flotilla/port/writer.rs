@@ -310,7 +310,7 @@ impl<'a> Writer<'a> {
 /// The text of an error that concerns the key or value itself.
 fn permanent(error: &str) -> Option<&str> {
     let text = error.strip_prefix("ERR ")?;
-    let starts = ["the key is empty", "keys that begin with "];
+    let starts = ["the key is empty", "keys that begin with ", "keys with "];
     let is_permanent = text.contains(" exceeds the limit of ")
         || starts.iter().any(|start| text.starts_with(start));
     is_permanent.then_some(text)

@@ -33,6 +33,7 @@ mod recover;
 #[cfg(feature = "server")]
 mod released;
 mod resp;
+mod resp_blocking;
 mod resp_cluster;
 mod resp_databases;
 mod resp_edges;

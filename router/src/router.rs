@@ -113,6 +113,14 @@ impl Router {
         pending
     }
 
+    /// Starts an [`Operation::Wait`]. It never waits for room, and goes on while the node stops: other clients may
+    /// depend on it. Otherwise as [`Router::start`].
+    pub fn start_wait(&self, operation: Operation, deadline: Instant) -> Pending {
+        let mut pending = Pending::step(self.core.clone(), operation, None, deadline);
+        pending.advance();
+        pending
+    }
+
     /// Starts a read with the given `consistency`. Otherwise as [`Router::start`].
     pub fn start_read(
         &self,

@@ -102,7 +102,7 @@ pub use replica::{
 };
 pub use request::{
     Answer, Consistency, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, HandoverState, Marks,
-    Operation, PinnedShard, Refusal, Reply, Request, SharedReply,
+    Operation, PinnedShard, Refusal, Reply, Request, SharedReply, Standing, Turn, Wait, WaitStep,
 };
 pub use snapshot::{
     SnapshotEvent, SnapshotHandle, SnapshotMessage, SnapshotMetrics, SnapshotOptions, SnapshotSink,

@@ -203,6 +203,17 @@ fn handover_step() -> BoxedStrategy<HandoverStep> {
     .boxed()
 }
 
+fn wait() -> impl Strategy<Value = Wait> {
+    let stay = |(ticket, tried, waits)| WaitStep::Stay { ticket, tried, waits };
+    let step = prop_oneof![
+        Just(WaitStep::Arrive),
+        any::<(u64, u64, bool)>().prop_map(stay),
+        Just(WaitStep::Leave)
+    ];
+    (any::<(u64, u32)>(), vec(bytes(), 0..3), bytes(), step)
+        .prop_map(|((waiter, takes), keys, queue, step)| Wait { waiter, keys, queue, takes, step })
+}
+
 fn handover_query() -> BoxedStrategy<HandoverQuery> {
     let piece = (handover().prop_map(Box::new), range(), any::<u32>()).prop_map(
         |(handover, range, bytes_max)| HandoverQuery::Piece { handover, range, bytes_max },
@@ -370,6 +381,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         (range(), any::<(u64, u32, u32)>()).prop_map(|(range, (version, bytes_max, wait_ms))| {
             Operation::Changes { seen: Box::new(Seen::new(range, version)), bytes_max, wait_ms }
         }),
+        wait().prop_map(|wait| Operation::Wait(Box::new(wait))),
         range().prop_map(|range| Operation::HasKeys { range }),
         range().prop_map(|range| Operation::Restoring { range }),
     ]
@@ -498,6 +510,10 @@ fn result() -> impl Strategy<Value = Result<Answer, Refusal>> {
         any::<u64>().prop_map(Answer::Count),
         handover_answer().prop_map(Answer::Handover),
         changes().prop_map(Answer::Changes),
+        any::<(u64, Option<(u32, u64)>)>().prop_map(|(ticket, turn)| {
+            let turn = turn.map(|(key, number)| Turn { key, number });
+            Answer::Standing(Standing { ticket, turn })
+        }),
         any::<bool>().prop_map(Answer::HasKeys),
         (any::<u8>(), restores())
             .prop_map(|(format, restores)| Answer::Restoring { format, restores }),

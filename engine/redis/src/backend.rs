@@ -29,6 +29,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// once, however often it is started.
     fn start_as(&self, origin: Origin, operation: Operation, deadline: Instant) -> Self::Pending;
 
+    /// Starts an [`Operation::Wait`], which needs no room in the node's budget.
+    fn start_wait(&self, operation: Operation, deadline: Instant) -> Self::Pending {
+        self.start(operation, deadline)
+    }
+
     /// Starts several operations concurrently; the futures are in the order of the operations.
     fn start_all(&self, operations: Vec<Operation>, deadline: Instant) -> Vec<Self::Pending>;
 
@@ -180,6 +185,10 @@ impl Backend for Router {
 
     fn start_as(&self, origin: Origin, operation: Operation, deadline: Instant) -> Pending {
         Router::start_as(self, origin, operation, deadline)
+    }
+
+    fn start_wait(&self, operation: Operation, deadline: Instant) -> Pending {
+        Router::start_wait(self, operation, deadline)
     }
 
     fn start_all(&self, operations: Vec<Operation>, deadline: Instant) -> Vec<Pending> {

@@ -56,9 +56,9 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// True for a watcher. It waits by design, so it counts neither as work in flight nor in latencies.
+    /// True for a watcher or a blocked client. It waits by design, so it counts neither as work in flight nor in latencies.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.kind == OperationKind::Changes
+        matches!(self.kind, OperationKind::Changes | OperationKind::Wait)
     }
 }
 

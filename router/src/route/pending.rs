@@ -250,6 +250,12 @@ impl Pending {
             self.await_format(RouteError::older_format());
             return None;
         }
+        if matches!(self.operation, Operation::Wait(_))
+            && self.core.cluster.risen() < FORMAT_WITH_COLLECTIONS
+        {
+            self.await_format(RouteError::older_format());
+            return None;
+        }
         let has_ranges =
             matches!(&self.operation, Operation::Write(it) if it.step_ranges().next().is_some());
         if self.needs_locks || has_ranges {

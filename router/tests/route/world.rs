@@ -290,7 +290,9 @@ impl MockShards {
         let range = shard.range.clone();
         Ok(match &request.operation {
             Operation::Handover(_) => unreachable!("these shards keep their ranges"),
-            Operation::Changes { .. } => unreachable!("these shards keep no changes"),
+            Operation::Changes { .. } | Operation::Wait(_) => {
+                unreachable!("these shards keep no changes")
+            }
             Operation::Cut { .. } | Operation::LockedPage { .. } => {
                 unreachable!("the simulation has backups and transactions")
             }

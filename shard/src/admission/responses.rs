@@ -81,6 +81,7 @@ pub(crate) fn is_large(answer: &Answer) -> bool {
         | Answer::HasKeys(_)
         | Answer::Handover(_)
         | Answer::Changes(_)
+        | Answer::Standing(_)
         | Answer::Restoring { .. } => false,
     }
 }
@@ -132,6 +133,7 @@ pub fn charge_response(mut answer: Answer, account: &Account) -> Answer {
         | Answer::HasKeys(_)
         | Answer::Handover(_)
         | Answer::Changes(_)
+        | Answer::Standing(_)
         | Answer::Restoring { .. } => {}
     }
     answer

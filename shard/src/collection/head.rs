@@ -86,6 +86,11 @@ impl Head {
         out.into()
     }
 
+    /// The number of items in the first tree.
+    pub(crate) fn first_count(&self) -> u64 {
+        self.roots.first().map_or(0, |root| root.link(0).count)
+    }
+
     /// The bytes of the items in pages.
     pub(crate) fn paged_bytes(&self) -> u64 {
         self.roots.iter().filter(|root| root.level() > 0).map(|root| root.link(0).bytes).sum()

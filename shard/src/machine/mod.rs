@@ -18,6 +18,7 @@
 //! | `transactions`, `unfinished`, `locks` | the steps of writes over several shards, and what is kept between them |
 //! | `handovers` | keys that leave for a neighbour, or come from one |
 //! | `history` | the latest changes of watched keys |
+//! | `touched` | the keys that have changed while clients wait |
 //! | `trial` | what writes would do, for programs of clients |
 //! | `meta` | the shard's record in a checkpoint |
 //!
@@ -43,6 +44,7 @@ mod restoring;
 mod run;
 pub mod sessions;
 mod strings;
+mod touched;
 mod transactions;
 mod trial;
 mod unfinished;
@@ -61,8 +63,8 @@ pub use unfinished::Transactions;
 
 use crate::codec::Writer;
 use crate::command::{
-    Called, Change, Command, CommandFailure, HandoverRole, MembersChange, Origin, Restores, Write,
-    WriteOutcome,
+    Called, Change, Command, CommandFailure, HandoverRole, MembersChange, Origin, RestoreStep,
+    Restores, Write, WriteOutcome,
 };
 use crate::descriptor::Descriptor;
 use crate::format::{FORMAT_10, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format};
@@ -75,6 +77,7 @@ use flotilla_storage::store::{Row, RowChange, Shard};
 use flotilla_storage::{KeyRange, pages};
 use run::{Missing, Run};
 use std::collections::BTreeMap;
+use touched::Touched;
 use unfinished::RecentWrites;
 
 /// Rows that were read from below the memtables for waiting commands.
@@ -116,6 +119,7 @@ pub struct Machine {
     recent_writes: RecentWrites,
     handovers: Handovers,
     history: History,
+    touched: Touched,
     /// False if certainly no page of a collection is stored. Not known after a start.
     may_have_pages: bool,
     /// Above the version that the shard had before the last write of a page.
@@ -143,6 +147,7 @@ impl Machine {
             recent_writes: RecentWrites::default(),
             handovers: meta.handovers,
             history: meta.history,
+            touched: Touched::default(),
         }
     }
 
@@ -235,6 +240,11 @@ impl Machine {
     /// Drops the oldest of them beyond `bytes_max`.
     pub(crate) fn trim_history(&mut self, bytes_max: usize) {
         self.history.trim(bytes_max);
+    }
+
+    /// The keys that have changed while clients wait here.
+    pub(crate) fn touched(&mut self) -> &mut Touched {
+        &mut self.touched
     }
 
     /// Looks up a write by its name, as of the last applied command.
@@ -409,8 +419,11 @@ impl Machine {
                 return Ok(WriteOutcome::Batch { version, written: true });
             }
             Write::Sweep { pages } => return Ok(self.sweep(pages)),
-            Write::Restore { restore, step, .. } => {
+            Write::Restore { restore, step, range } => {
                 self.expect_format(FORMAT_10);
+                if matches!(**step, RestoreStep::Open { .. }) {
+                    self.touched.note_range(range);
+                }
                 return Ok(self.restore(*restore, step, stamp_ms));
             }
             Write::Called(called) => {
@@ -432,6 +445,9 @@ impl Machine {
         if let Some(changes) = changes {
             // Watchers know when rows expire. Many are never reaped, so none is reported.
             let is_reap = matches!(write, Write::Reap { .. });
+            if is_reap {
+                self.touched.note(&changes);
+            }
             _ = if is_reap { self.shard.apply(changes) } else { self.change_rows(changes) };
             if planted(Mutation::RuleBeforeRaise) && self.format < self.newest {
                 // As if the newer format counted versions differently.
@@ -454,6 +470,7 @@ impl Machine {
             RowChange::Put { key, .. } | RowChange::Restore { key, .. } => Some(key),
             RowChange::Delete { .. } | RowChange::DeleteRange(_) => None,
         }));
+        self.touched.note(&changes);
         let watched = self.history.watched(&changes);
         let version = self.shard.apply(changes);
         if !watched.is_empty() {
@@ -494,6 +511,7 @@ impl Machine {
             None => self.shard.version(),
             Some(part) if part == self.descriptor.range && !keeps_other_rows => {
                 self.expiring_until_ms = 0;
+                self.touched.note_range(&part);
                 let version = self.shard.clear();
                 self.history.record(version, self.history.watched(&[RowChange::DeleteRange(part)]));
                 version

@@ -145,6 +145,7 @@ impl Replica {
             }
         }
         self.tend_watchers(now, effects);
+        self.tend_waiters(now, effects);
         self.note_lasting_damage(effects);
         proposed
     }

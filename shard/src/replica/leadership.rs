@@ -30,6 +30,7 @@ impl Replica {
         self.handing.given_at = raft::Index(0);
         self.reset_locking(&self.not_leader(change.leader), effects);
         self.refuse_watchers(&self.not_leader(change.leader), effects);
+        self.refuse_waiters(&self.not_leader(change.leader), effects);
         for read in self.reads.take_timed() {
             refuse(read.reply, read.permit, self.not_leader(change.leader), effects);
         }

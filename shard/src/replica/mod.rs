@@ -11,7 +11,7 @@
 //! | `apply` | handling Raft's output, and applying committed entries |
 //! | `writes`, `reads`, `calls` | from a request to its reply |
 //! | `granting` | reads on other threads |
-//! | `watchers` | waiting for changes |
+//! | `watchers`, `waiters` | waiting for changes, and for elements |
 //! | `locks` | waiting for transactions over several shards |
 //! | `handovers` | keys that move to or from a neighbour |
 //! | `expiry` | the shard's clock, and rows that expire |
@@ -60,6 +60,7 @@ mod snapshots;
 mod start;
 mod state;
 mod sweep;
+mod waiters;
 mod watchers;
 pub mod writes;
 
@@ -102,6 +103,7 @@ use state::quiescence::Quiescence;
 use state::raising::Raising;
 use state::row_checks::RowChecks;
 use state::snapshots::Snapshots;
+use state::waiters::Waiters;
 use state::watchers::Watchers;
 
 /// The reason to replace rows whose damage the store has reported.
@@ -154,6 +156,7 @@ pub struct Replica {
     locking: Locking,
     handing: Handing,
     watchers: Watchers,
+    waiters: Waiters,
     /// Other threads may read the rows until then.
     granted_until: Option<Time>,
     /// The node may lead, as last reported: a sole voter leads in any case.
@@ -217,6 +220,7 @@ impl Replica {
             locking: Locking::default(),
             handing: Handing::default(),
             watchers: Watchers::default(),
+            waiters: Waiters::default(),
             granted_until: None,
             may_lead: true,
             suspect,
@@ -259,7 +263,8 @@ impl Replica {
         let membership = if self.suspect { Time::NEVER } else { self.membership.next_tick() };
         let own = self.raft_tick().min(self.clock_tick()).min(membership).min(self.locks_tick());
         let own = if self.suspect { Time::NEVER } else { own.min(self.lag.next_tick()) };
-        let own = own.min(self.handover_tick()).min(self.watchers_tick());
+        let own =
+            own.min(self.handover_tick()).min(self.watchers_tick()).min(self.waiters.next_tick());
         self.cuts.next_tick().map_or(own, |moments| own.min(moments))
     }
 
@@ -334,6 +339,7 @@ impl Replica {
         self.check_locks(now, effects);
         self.expire(now, effects);
         self.tend_watchers(now, effects);
+        self.tend_waiters(now, effects);
         self.needs_turn |= self.raft.has_ready()
             || had_waiting
             || self.clock_needs_turn(now)
@@ -543,6 +549,7 @@ impl Replica {
     fn answer_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
         self.revoke_grant();
         self.refuse_watchers(refusal, effects);
+        self.refuse_waiters(refusal, effects);
         for waiting in self.proposals.drain() {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);

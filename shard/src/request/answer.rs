@@ -5,6 +5,7 @@
 
 use super::cut::CutAnswer;
 use super::handover::HandoverAnswer;
+use super::wait::Standing;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{Changes, Entry, Restores, WriteOutcome};
 use crate::descriptor::{Descriptor, NodeId};
@@ -54,6 +55,8 @@ pub enum Answer {
     Handover(HandoverAnswer),
     /// Of [`Operation::Changes`](super::Operation::Changes).
     Changes(Changes),
+    /// Of [`Operation::Wait`](super::Operation::Wait).
+    Standing(Standing),
 }
 
 /// What shows a reader of several shards that it has not seen half of a transaction.
@@ -85,6 +88,7 @@ impl Answer {
             | Answer::Cut(_)
             | Answer::HasKeys(_)
             | Answer::Restoring { .. }
+            | Answer::Standing(_)
             | Answer::Handover(_) => {}
         }
     }
@@ -264,6 +268,10 @@ fn encode_answer(answer: &Answer, out: &mut Writer<'_>) {
             out.u8(29);
             changes.encode(out);
         }
+        Answer::Standing(standing) => {
+            out.u8(30);
+            standing.encode(out);
+        }
     }
 }
 
@@ -298,6 +306,7 @@ fn decode_answer(input: &mut Reader) -> Result<Answer, DecodeError> {
         }
         28 => Answer::Handover(HandoverAnswer::decode(input)?),
         29 => Answer::Changes(Changes::decode(input)?),
+        30 => Answer::Standing(Standing::decode(input)?),
         _ => return Err(DecodeError("unknown answer")),
     })
 }

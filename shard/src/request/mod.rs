@@ -16,11 +16,13 @@ mod answer;
 mod cut;
 mod handover;
 mod operation;
+mod wait;
 
 pub use answer::{Answer, Marks, Refusal, decode_result, encode_result};
 pub use cut::{CutAnswer, CutStep, PinnedShard};
 pub use handover::{HandoverAnswer, HandoverQuery, HandoverState};
 pub use operation::{Operation, OperationKind, Target};
+pub use wait::{Standing, Turn, Wait, WaitStep};
 
 use crate::admission::Permit;
 use crate::command::Origin;

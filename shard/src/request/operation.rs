@@ -6,6 +6,7 @@
 use super::answer::Answer;
 use super::cut::CutStep;
 use super::handover::HandoverQuery;
+use super::wait::Wait;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{Claim, Seen, Write, range_bytes};
 use bytes::Bytes;
@@ -110,6 +111,8 @@ pub enum Operation {
         /// How long to wait while there are none.
         wait_ms: u32,
     },
+    /// A client waits until its keys may have something for it. From format 19 on.
+    Wait(Box<Wait>),
 }
 
 /// What an operation concerns.
@@ -153,11 +156,12 @@ pub enum OperationKind {
     Handover,
     Watch,
     Changes,
+    Wait,
 }
 
 impl OperationKind {
     /// Their names in metrics, in this order.
-    pub const NAMES: [&'static str; 26] = [
+    pub const NAMES: [&'static str; 27] = [
         "get",
         "get_many",
         "page",
@@ -184,6 +188,7 @@ impl OperationKind {
         "handover_step",
         "watch",
         "changes",
+        "wait",
     ];
 }
 
@@ -214,6 +219,7 @@ impl Operation {
             | (Operation::HasKeys { .. }, Answer::HasKeys(_))
             | (Operation::Restoring { .. }, Answer::Restoring { .. }) => true,
             (Operation::Cut { step, .. }, Answer::Cut(answer)) => step.is_answered_by(answer),
+            (Operation::Wait(wait), Answer::Standing(standing)) => wait.is_answered_by(standing),
             (Operation::Handover(query), Answer::Handover(answer)) => query.is_answered_by(answer),
             _ => false,
         }
@@ -232,6 +238,7 @@ impl Operation {
             Operation::Count { .. } => Kind::Count,
             Operation::Cut { .. } => Kind::Cut,
             Operation::Changes { .. } => Kind::Changes,
+            Operation::Wait(_) => Kind::Wait,
             Operation::Write(Write::Watch { .. }) => Kind::Watch,
             Operation::Handover(_) | Operation::Write(Write::Handover(_)) => Kind::Handover,
             Operation::HasKeys { .. }
@@ -275,6 +282,7 @@ impl Operation {
             | Operation::HasKeys { range }
             | Operation::Restoring { range } => Target::Range(range),
             Operation::Changes { seen, .. } => Target::Range(seen.range()),
+            Operation::Wait(wait) => Target::Keys(&wait.keys),
             Operation::Write(write) => Target::Write(write),
             Operation::Handover(_) => Target::Keys(&[]),
             Operation::Get { key } => Target::Keys(std::slice::from_ref(key)),
@@ -393,6 +401,10 @@ impl Operation {
                 out.u32(*bytes_max);
                 out.u32(*wait_ms);
             }
+            Operation::Wait(wait) => {
+                out.u8(15);
+                wait.encode(out);
+            }
         }
     }
 
@@ -444,6 +456,7 @@ impl Operation {
                 bytes_max: input.u32()?,
                 wait_ms: input.u32()?,
             },
+            15 => Operation::Wait(Box::new(Wait::decode(input)?)),
             _ => return Err(DecodeError("unknown operation")),
         })
     }

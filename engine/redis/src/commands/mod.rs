@@ -19,7 +19,7 @@
 //!
 //! They are made of common parts: `command` describes an entry, `arguments`, `times` and `lcs` read arguments, `plan`
 //! has the plans. `run` executes those that need more than a single operation, among them transactions and scripts
-//! (`atomic`, `steps`), and `answer` has their results.
+//! (`atomic`, `steps`) and commands that wait (`blocking`), and `answer` has their results.
 //!
 //! Invariants:
 //!
@@ -33,6 +33,7 @@ pub mod answer;
 mod arguments;
 mod atomic;
 mod background;
+pub mod blocking;
 mod cluster;
 mod collections;
 pub mod command;

@@ -12,7 +12,7 @@ use crate::glob::Glob;
 use crate::node_questions::{Endpoint, Question};
 use crate::pubsub::Message;
 use crate::scripts::digest::Digest;
-use crate::scripts::request::ScriptRequest;
+use crate::scripts::request::{ScriptPart, ScriptRequest};
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{Guard, Operation, Origin, Step, Write};
 use std::net::SocketAddr;
@@ -231,7 +231,7 @@ pub enum StepReply {
 }
 
 /// Scripts, and the other commands of their transaction.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Scripts {
     /// Where they begin.
     pub database: Database,
@@ -282,6 +282,17 @@ impl Atomic {
     /// True if it may change data.
     pub fn is_write(&self) -> bool {
         !matches!(&self.work, AtomicWork::Scripts(scripts) if scripts.are_read_only)
+    }
+
+    /// The name and arguments, if this is one command outside a transaction.
+    pub fn sole_command(&self) -> Option<&[Bytes]> {
+        let AtomicWork::Scripts(Scripts { request, .. }) = &self.work else { return None };
+        match &request.parts[..] {
+            [ScriptPart::Command { arguments, .. }] if request.transaction.is_none() => {
+                Some(arguments)
+            }
+            _ => None,
+        }
     }
 
     /// True if it uses only its `keys`, and publishes no messages, which keep their order among all requests.

@@ -49,6 +49,7 @@ impl Steps {
             | Operation::Cut { .. }
             | Operation::HasKeys { .. }
             | Operation::Changes { .. }
+            | Operation::Wait(_)
             | Operation::Handover(_)
             | Operation::Restoring { .. } => {
                 unreachable!("no command plans it as a single operation")

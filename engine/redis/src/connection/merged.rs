@@ -7,6 +7,9 @@
 //!
 //! What is absent: which requests wait (see [`pipeline`](super::pipeline)).
 
+use super::gathered::Member;
+use crate::codec::Protocol;
+use crate::commands::plan::{Atomic, AtomicWork};
 use bytes::Bytes;
 use flotilla_router::RouteError;
 use flotilla_shard::{Answer, CommandFailure, Operation, Step, StepOutcome, Write, WriteOutcome};
@@ -21,31 +24,52 @@ const REQUESTS_MAX: usize = 1024;
 /// The most bytes of keys and values that leave together, unless a single request has more.
 const BYTES_MAX: u64 = 1 << 20;
 
+/// Both limits if a command on a collection is among them: what does not fit a short call is sent again.
+const GATHERED_MAX: (usize, u64) = (512, 128 << 10);
+
 /// The operations of requests on one key, in their order.
 #[derive(Debug, Default)]
 pub struct MergedWrite {
     steps: Vec<Step>,
     bytes: u64,
     has_write: bool,
+    /// The number of commands on a collection between the steps: then all leave as a call.
+    commands: usize,
+    /// The protocol and the rights of these commands.
+    caller: Option<(Protocol, Option<Bytes>)>,
 }
 
 impl MergedWrite {
     /// A single operation, also on several keys.
-    pub fn of(operation: &Operation) -> MergedWrite {
+    pub fn of(member: Member<'_>) -> MergedWrite {
         let mut merged = MergedWrite::default();
-        merged.push(operation);
+        merged.push(member);
         merged
     }
 
     /// True if another operation may leave with these.
-    pub fn admits(&self, operation: &Operation) -> bool {
-        let bytes = self.bytes + operation.payload_bytes();
-        self.steps.is_empty() || (self.steps.len() < REQUESTS_MAX && bytes <= BYTES_MAX)
+    pub fn admits(&self, member: Member<'_>) -> bool {
+        let (requests_max, bytes_max) = match member {
+            Member::Command(command) if self.commands > 0 && self.caller != caller_of(command) => {
+                return false;
+            }
+            Member::Operation(_) if self.commands == 0 => (REQUESTS_MAX, BYTES_MAX),
+            _ => GATHERED_MAX,
+        };
+        self.len() == 0 || (self.len() < requests_max && self.bytes + bytes_of(member) <= bytes_max)
     }
 
     /// Adds an operation on the key.
-    pub fn push(&mut self, operation: &Operation) {
-        self.bytes += operation.payload_bytes();
+    pub fn push(&mut self, member: Member<'_>) {
+        self.bytes += bytes_of(member);
+        let operation = match member {
+            Member::Operation(operation) => operation,
+            Member::Command(command) => {
+                self.commands += 1;
+                self.caller = caller_of(command);
+                return;
+            }
+        };
         self.has_write |= operation.is_write();
         self.steps.push(match operation {
             Operation::Get { key } => Step::Get { key: Bytes::clone(key) },
@@ -56,7 +80,12 @@ impl MergedWrite {
 
     /// Number of operations.
     pub fn len(&self) -> usize {
-        self.steps.len()
+        self.steps.len() + self.commands
+    }
+
+    /// True if they have to leave as a call: see [`gathered`](super::gathered).
+    pub fn has_commands(&self) -> bool {
+        self.commands > 0
     }
 
     /// True if there is anything to gain: reads alone run side by side anyway.
@@ -68,6 +97,20 @@ impl MergedWrite {
     pub fn into_operation(self) -> Operation {
         Operation::Write(Write::Atomic { guards: Vec::new(), steps: self.steps })
     }
+}
+
+fn bytes_of(member: Member<'_>) -> u64 {
+    match member {
+        Member::Operation(operation) => operation.payload_bytes(),
+        Member::Command(command) => {
+            command.sole_command().into_iter().flatten().map(|argument| argument.len() as u64).sum()
+        }
+    }
+}
+
+fn caller_of(command: &Atomic) -> Option<(Protocol, Option<Bytes>)> {
+    let AtomicWork::Scripts(scripts) = &command.work else { return None };
+    Some((scripts.request.protocol, scripts.request.rights.clone()))
 }
 
 /// The common result of merged requests; clones share it.

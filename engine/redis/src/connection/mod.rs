@@ -13,7 +13,8 @@
 //! | `stream`, `output`, `read_ahead` | moving bytes |
 //! | `requests` | decoding and planning requests |
 //! | `start` | starting their operations |
-//! | `pipeline`, `access`, `work`, `waiting`, `merged`, `key_uses` | the requests in flight |
+//! | `pipeline`, `access`, `work`, `waiting`, `merged`, `gathered`, `key_uses` | the requests in flight |
+//! | `blocked` | a client that waits in a blocking command |
 //! | `messages` | messages to a subscriber |
 //! | `room`, `intake`, `throttle`, `upkeep` | limits on what a connection uses |
 //! | `shedding`, `dropped` | dropping requests of a client that reads no replies |
@@ -35,8 +36,10 @@
 //! What is absent: accepting connections, and the meaning of commands.
 
 mod access;
+mod blocked;
 mod dropped;
 mod ending;
+mod gathered;
 pub mod intake;
 mod key_uses;
 mod merged;
@@ -156,6 +159,8 @@ enum Awaited {
     Exec,
     /// A change of the users, which may change the rights of this one.
     Users,
+    /// A command that may wait for elements.
+    Blocking,
 }
 
 /// A planned request that waits for earlier ones.

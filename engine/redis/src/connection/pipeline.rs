@@ -6,7 +6,7 @@
 //! requests run concurrently only if their order does not matter: if their keys differ, or all of
 //! them only read. A read that was overtaken by an earlier one is repeated (see [`key_uses`](super::key_uses)).
 //! Other requests on one key wait until the earlier results are there, and then leave
-//! together (see [`merged`](super::merged)). Requests on several keys, or on any key, wait outside
+//! together (see [`merged`](super::merged) and [`gathered`](super::gathered)). Requests on several keys, or on any key, wait outside
 //! until the earlier replies are complete, and with them all that follow.
 //!
 //! Keys are compared by hash; a collision only causes an unnecessary wait.
@@ -172,8 +172,10 @@ impl<B: Backend> Pipeline<B> {
             self.uses.enter(access.keys.as_slice(), access.alone);
         }
         self.request_bytes += request_bytes;
-        self.reads += usize::from(work.is_read());
-        let request = RequestInFlight { work, access, repeatable, format, request_bytes, timed };
+        let is_read = work.is_read();
+        self.reads += usize::from(is_read);
+        let request =
+            RequestInFlight { work, access, repeatable, format, request_bytes, is_read, timed };
         self.requests.push_back(request);
     }
 
@@ -237,7 +239,7 @@ impl<B: Backend> Pipeline<B> {
         }
         let request = self.requests.pop_front()?;
         self.request_bytes -= request.request_bytes;
-        self.reads -= usize::from(request.work.is_read());
+        self.reads -= usize::from(request.is_read);
         if self.tracking {
             let Access { keys, alone } = &request.access;
             self.uses.leave(keys.as_slice(), *alone, request.work.rows());
@@ -272,7 +274,9 @@ impl<B: Backend> Pipeline<B> {
             }),
             Work::Queued(_)
             | Work::Waiting { .. }
+            | Work::WaitingCommand { .. }
             | Work::Merged { .. }
+            | Work::Gathered { .. }
             | Work::Single(..)
             | Work::Compound(_) => unreachable!("a request that is ready has its result"),
         };

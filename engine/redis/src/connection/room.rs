@@ -68,7 +68,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// Accounts for the expected size of large replies.
     pub(super) fn expect(&mut self) {
         let are_large = self.reply_bytes >= LARGE_REPLY_BYTES;
-        let reads = if are_large { self.pipeline.reads() } else { 0 };
+        // The reply to a blocked client may be hours away.
+        let reads = self.pipeline.reads().saturating_sub(self.is_blocked().into());
+        let reads = if are_large { reads } else { 0 };
         self.upkeep.expect(reads * self.reply_bytes);
     }
 

@@ -5,6 +5,7 @@ use super::work::Work;
 use super::{Awaited, Connection, Stalled};
 use crate::backend::Backend;
 use crate::codec::Replies;
+use crate::commands::blocking::{may_block, run_blocking};
 use crate::commands::plan::{Compound, Plan};
 use crate::commands::pubsub::subscribe;
 use crate::commands::run::run_compound;
@@ -40,6 +41,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 self.batch.push(operation);
                 Work::Queued(reply)
             }
+            Plan::Compound(Compound::Atomic(atomic)) if may_block(&atomic) => {
+                self.awaited = Awaited::Blocking;
+                Work::Compound(run_blocking(&self.context, &self.state.client, *atomic))
+            }
             Plan::Compound(compound) => {
                 self.awaited = match compound {
                     Compound::Watch(_) => Awaited::Watch,
@@ -57,24 +62,25 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 unreachable!("a request with a reply is not started")
             }
         };
-        self.pipeline.push(
-            work,
-            (access, repeatable),
-            format,
-            request_bytes,
-            Some((asked, deadline - timeout)),
-        );
+        // A wait for elements is no slowness.
+        let timed = (!self.is_blocked()).then_some((asked, deadline - timeout));
+        self.pipeline.push(work, (access, repeatable), format, request_bytes, timed);
         self.expect();
     }
 
     /// Appends a request that starts when earlier ones on its key have ended.
     fn let_wait(&mut self, request: Stalled, began: Instant) {
         let Stalled { plan, access, format, request_bytes, asked } = request;
-        let Plan::Single { operation, reply } = plan else {
-            unreachable!("the pipeline lets only single operations wait")
+        let work = match plan {
+            Plan::Single { operation, reply } => {
+                Work::Waiting { writer: reply, operation, is_alone: false }
+            }
+            Plan::Compound(Compound::Atomic(command)) => {
+                Work::WaitingCommand { command, is_alone: false }
+            }
+            _ => unreachable!("the pipeline lets only single operations and commands wait"),
         };
         self.has_repeated |= !self.batch.is_empty();
-        let work = Work::Waiting { writer: reply, operation, is_alone: false };
         self.pipeline.push(work, (access, None), format, request_bytes, Some((asked, began)));
         self.expect();
     }
@@ -82,8 +88,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// Starts requests that waited for others on their keys.
     pub(super) fn start_waiting(&mut self) {
         let deadline = Instant::now() + self.context.server.options.request_timeout;
-        let backend = &self.context.backend;
-        self.pipeline.start_waiting(|waiting| backend.start_all(waiting, deadline));
+        self.pipeline.start_waiting(&self.context, deadline);
     }
 
     /// Starts the collected operations as one batch.

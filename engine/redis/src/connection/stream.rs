@@ -139,6 +139,14 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         if !self.upkeep.has_room_ahead() {
             return Ok(self.start_shedding());
         }
+        self.poll_store(context)
+    }
+
+    /// Receives bytes and stores them undecoded. Returns true if bytes or the end of the stream arrived.
+    pub(super) fn poll_store(
+        &mut self,
+        context: &mut std::task::Context<'_>,
+    ) -> std::io::Result<bool> {
         let buffer = self.read_ahead.buffer(self.read_bytes);
         let room = buffer.capacity() - buffer.len();
         let Poll::Ready(result) = pin!(self.stream.read_buf(buffer)).poll(context) else {

@@ -26,6 +26,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let requests = if may_take { TURN_REQUESTS } else { 0 };
         self.turn = Turn { requests, bytes: TURN_BYTES };
         loop {
+            if self.is_blocked() && self.poll_blocked(context).is_err() {
+                return Poll::Ready(());
+            }
             let mut progressed = self.poll_answers(context);
             match self.poll_messages(context) {
                 Ok(wrote) => progressed |= wrote,
@@ -85,7 +88,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// its replies: then it is ready, and the connection is closed.
     fn poll_upkeep(&mut self, context: &mut std::task::Context<'_>) -> Poll<()> {
         let unsent = self.unsent();
-        let idle = self.pipeline.is_empty() && unsent == 0;
+        let idle = self.pipeline.len() == usize::from(self.is_blocked()) && unsent == 0;
         self.upkeep.hold(self.held_bytes());
         if !self.upkeep.poll_tick(context, idle) {
             return Poll::Pending;
@@ -151,6 +154,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             if self.pipeline.is_empty() {
                 match std::mem::take(&mut self.awaited) {
                     Awaited::Nothing | Awaited::Users => {}
+                    Awaited::Blocking => self.closing |= self.state.client.blocked.end(),
                     Awaited::Watch => self.state.note_watched(finished.watched),
                     Awaited::Exec => self.state.note_executed(!finished.is_void && !has_failed),
                 }

@@ -1,20 +1,31 @@
 //! Requests that wait inside the pipeline for earlier ones on their keys.
 
 use super::access::{Access, Keys};
+use super::gathered::GatheredResult;
 use super::key_uses::ByHash;
 use super::merged::{MergedResult, MergedWrite};
 use super::pipeline::Pipeline;
 use super::work::{Repeatable, Work};
 use crate::backend::Backend;
-use crate::commands::plan::Plan;
+use crate::commands::blocking::may_block;
+use crate::commands::plan::{Compound, Plan};
+use crate::commands::run::run_compound;
+use crate::state::server::Context;
 use flotilla_shard::Operation;
+use std::sync::Arc;
+use std::time::Instant;
 
 impl<B: Backend> Pipeline<B> {
     /// True if a request that [`Pipeline::admits`] refuses may wait inside, without delaying those that follow.
     pub fn lets_wait(&self, plan: &Plan, access: &Access) -> bool {
         let is_after_all =
             self.requests.front().is_some_and(|request| request.access.keys == Keys::All);
-        matches!((plan, &access.keys), (Plan::Single { .. }, Keys::One(_))) && !is_after_all
+        let may_wait = match plan {
+            Plan::Single { .. } => true,
+            Plan::Compound(Compound::Atomic(it)) => it.sole_command().is_some() && !may_block(it),
+            _ => false,
+        };
+        may_wait && access.keys.as_slice().len() == 1 && !is_after_all
     }
 
     /// True if the first request waits: then others on its key have just ended.
@@ -39,11 +50,13 @@ impl<B: Backend> Pipeline<B> {
     }
 
     /// Starts all requests that wait and whose keys have no other requests in flight.
-    pub fn start_waiting(&mut self, start: impl FnOnce(Vec<Operation>) -> Vec<B::Pending>) {
+    pub fn start_waiting(&mut self, server: &Arc<Context<B>>, deadline: Instant) {
         let (mut together, mut alone) = (Vec::new(), Vec::new());
         let mut operations = Vec::new();
         for (merged, positions) in self.merge() {
-            if merged.is_worth_it() {
+            if merged.has_commands() {
+                self.start_commands(server, &positions, deadline);
+            } else if merged.is_worth_it() {
                 operations.push(merged.into_operation());
                 together.push(positions);
             } else {
@@ -56,7 +69,7 @@ impl<B: Backend> Pipeline<B> {
         if operations.is_empty() {
             return;
         }
-        let mut pendings = start(operations).into_iter();
+        let mut pendings = server.backend.start_all(operations, deadline).into_iter();
         let mut next = || pendings.next().expect("every started operation has a future");
         for positions in together {
             let result = MergedResult::new(next());
@@ -80,13 +93,34 @@ impl<B: Backend> Pipeline<B> {
         }
     }
 
+    /// Starts the requests at these positions, of which at least one is a command on a collection.
+    fn start_commands(&mut self, server: &Arc<Context<B>>, positions: &[usize], deadline: Instant) {
+        if let [at] = positions {
+            let work = &mut self.requests[*at].work;
+            let Work::WaitingCommand { command, .. } = work.take() else {
+                unreachable!("it waits")
+            };
+            *work = Work::Compound(run_compound(server, Compound::Atomic(command), deadline));
+            return;
+        }
+        let members = positions.iter().filter_map(|at| Some(self.requests[*at].work.waiting()?.0));
+        let result = GatheredResult::start(server, members, deadline);
+        for (at, position) in positions.iter().enumerate() {
+            let request = &mut self.requests[*position];
+            // Repeated, a read would see the writes behind it.
+            request.repeatable = None;
+            let waiting = Box::new(request.work.take());
+            request.work = Work::Gathered { waiting, result: result.clone(), at };
+        }
+    }
+
     /// The operations that can start now: those on each key, with the positions of their requests.
     fn merge(&mut self) -> Vec<(MergedWrite, Vec<usize>)> {
         let mut found: Vec<(MergedWrite, Vec<usize>)> = Vec::new();
         // By key the place in `found`; `None` if the key is busy.
         let mut places: ByHash<Option<usize>> = ByHash::default();
         for (at, request) in self.requests.iter().enumerate() {
-            let Work::Waiting { operation, is_alone, .. } = &request.work else {
+            let Some((member, is_alone)) = request.work.waiting() else {
                 if !request.work.is_answered() || request.repeatable.is_some() {
                     places.extend(request.access.keys.as_slice().iter().map(|key| (*key, None)));
                 }
@@ -98,7 +132,7 @@ impl<B: Backend> Pipeline<B> {
                 let is_free = keys.iter().all(|key| !places.contains_key(key));
                 places.extend(keys.iter().map(|key| (*key, None)));
                 if is_free {
-                    found.push((MergedWrite::of(operation), vec![at]));
+                    found.push((MergedWrite::of(member), vec![at]));
                 }
                 continue;
             };
@@ -108,13 +142,13 @@ impl<B: Backend> Pipeline<B> {
             });
             let Some(index) = *place else { continue };
             let (merged, positions) = &mut found[index];
-            if !merged.admits(operation) || (*is_alone && merged.len() > 0) {
+            if !merged.admits(member) || (is_alone && merged.len() > 0) {
                 *place = None;
                 continue;
             }
-            merged.push(operation);
+            merged.push(member);
             positions.push(at);
-            if *is_alone {
+            if is_alone {
                 *place = None;
             }
         }

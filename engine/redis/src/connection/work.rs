@@ -1,12 +1,15 @@
 //! One request in flight.
 
 use super::access::Access;
+use super::gathered::{GatheredResult, Member, Share};
 use super::merged::MergedResult;
 use crate::codec::Protocol;
+use crate::commands::COMMANDS;
 use crate::commands::answer::{CompoundAnswer, CompoundFuture};
-use crate::commands::plan::{Compound, Plan};
+use crate::commands::plan::{Atomic, Compound, Plan};
 use crate::commands::reply::ReplyWriter;
-use crate::error::CommandError;
+use crate::error::{CommandError, ErrorKind};
+use crate::scripts::pipelined::decode_answer;
 use crate::state::slow_commands::Asked;
 use bytes::Bytes;
 use flotilla_router::RouteError;
@@ -23,6 +26,8 @@ pub struct RequestInFlight<P> {
     pub repeatable: Option<Repeatable>,
     pub format: ReplyFormat,
     pub request_bytes: usize,
+    /// What [`Work::is_read`] returned at the beginning.
+    pub is_read: bool,
     /// What it is, and when it began; `None` for a reply that was complete at once.
     pub timed: Option<(Asked, Instant)>,
 }
@@ -50,6 +55,22 @@ pub enum Work<P> {
         operation: Operation,
         /// It must not leave with others.
         is_alone: bool,
+    },
+    /// A command on a collection that waits for earlier requests on its key.
+    WaitingCommand {
+        /// Its plan.
+        command: Box<Atomic>,
+        /// It must not leave with others.
+        is_alone: bool,
+    },
+    /// One of several requests on a key, in flight as one call.
+    Gathered {
+        /// What it was before.
+        waiting: Box<Work<P>>,
+        /// Their common result.
+        result: GatheredResult,
+        /// Its position among them.
+        at: usize,
     },
     /// One of several operations on a key, in flight.
     Merged {
@@ -107,9 +128,61 @@ impl<P> Work<P> {
             | Work::Single(writer, _)
             | Work::Answered(writer, _) => writer.is_unbounded(),
             Work::Compound(_) | Work::CompoundAnswered(_) => true,
+            Work::WaitingCommand { command, .. } => !only_adds(command),
+            Work::Gathered { waiting, .. } => waiting.is_read(),
             Work::Replied(_) => false,
         }
     }
+
+    /// A request that waits, and whether it must leave alone.
+    pub fn waiting(&self) -> Option<(Member<'_>, bool)> {
+        match self {
+            Work::Waiting { operation, is_alone, .. } => {
+                Some((Member::Operation(operation), *is_alone))
+            }
+            Work::WaitingCommand { command, is_alone } => {
+                Some((Member::Command(command), *is_alone))
+            }
+            _ => None,
+        }
+    }
+
+    /// Takes the work out.
+    pub fn take(&mut self) -> Work<P> {
+        std::mem::replace(self, Work::Replied(Bytes::new()))
+    }
+
+    /// What becomes of a request that has waited, and was sent with others as one call.
+    fn after(self, share: Share) -> Work<P> {
+        match (self, share) {
+            (Work::Waiting { writer, operation, .. }, Share::Again { is_alone }) => {
+                Work::Waiting { writer, operation, is_alone }
+            }
+            (Work::WaitingCommand { command, .. }, Share::Again { is_alone }) => {
+                Work::WaitingCommand { command, is_alone }
+            }
+            (Work::Waiting { writer, .. }, Share::Done(result)) => match decode_answer(result) {
+                Some(answer) => Work::Answered(writer, Ok(answer)),
+                None => Work::CompoundAnswered(Err(CommandError::unexpected_answer())),
+            },
+            (_, Share::Done(reply)) => Work::CompoundAnswered(Ok(CompoundAnswer::Encoded(reply))),
+            (work, Share::Failed(error)) => {
+                let is_write = work.waiting().is_none_or(|(member, _)| member.is_write());
+                let is_harmless = error.kind == ErrorKind::InDoubt && !is_write;
+                let timeout = || {
+                    CommandError::of_route(&RouteError::Timeout { maybe_committed: false }, false)
+                };
+                Work::CompoundAnswered(Err(if is_harmless { timeout() } else { error }))
+            }
+            (_, Share::Again { .. }) => unreachable!("only requests that wait are gathered"),
+        }
+    }
+}
+
+/// True for commands like `RPUSH` and `ZADD`, whose replies are short.
+fn only_adds(command: &Atomic) -> bool {
+    let command = command.sole_command().and_then(|arguments| COMMANDS.find(arguments.first()?));
+    command.is_some_and(|it| it.flags.contains(&"denyoom") && it.flags.contains(&"fast"))
 }
 
 /// A read that began while earlier ones of its keys were in flight, and may have to be repeated.
@@ -140,7 +213,7 @@ impl Repeatable {
 
 impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> {
     pub fn is_waiting(&self) -> bool {
-        matches!(self.work, Work::Waiting { .. })
+        matches!(self.work, Work::Waiting { .. } | Work::WaitingCommand { .. })
     }
 
     /// The operation of a request that waits.
@@ -153,7 +226,7 @@ impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> 
 
     /// Replaces the work of a request that waits.
     pub fn begin(&mut self, work: impl FnOnce(ReplyWriter, Operation) -> Work<P>) {
-        match std::mem::replace(&mut self.work, Work::Replied(Bytes::new())) {
+        match self.work.take() {
             Work::Waiting { writer, operation, .. } => self.work = work(writer, operation),
             _ => unreachable!("it waits"),
         }
@@ -164,7 +237,13 @@ impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> 
         match &mut self.work {
             Work::Replied(_) | Work::Answered(..) | Work::CompoundAnswered(_) => true,
             Work::Queued(_) => unreachable!("queued requests are started before any is polled"),
-            Work::Waiting { .. } => false,
+            Work::Waiting { .. } | Work::WaitingCommand { .. } => false,
+            Work::Gathered { waiting, result, at } => {
+                if let Poll::Ready(share) = result.poll(*at, context) {
+                    self.work = waiting.take().after(share);
+                }
+                self.work.is_answered()
+            }
             Work::Merged { writer, operation, result, at } => match result.poll(*at, context) {
                 Poll::Ready(Some(result)) => {
                     self.work = Work::Answered(*writer, result);

@@ -14,6 +14,7 @@ use crate::options::RespOptions;
 use crate::pubsub::{Message, Subscriptions};
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::machine::{Trial, TrialError};
+use flotilla_shard::{Step, StepOutcome};
 use std::time::Instant;
 
 /// From this many keys `RANDOMKEY` chooses one.
@@ -137,6 +138,23 @@ impl<'a> Commands<'a> {
             }
         };
         Ok(self.meet(need, &mut Replies::new(out, protocol))?)
+    }
+
+    /// Executes a read or a write that the client's node has planned.
+    ///
+    /// # Errors
+    ///
+    /// As [`Commands::execute`].
+    pub fn execute_step(&mut self, step: Step) -> Result<StepOutcome, TrialError> {
+        self.may_have_effect |= matches!(step, Step::Write(_));
+        self.trial.execute(step)
+    }
+
+    /// Undoes all that the call has done so far.
+    pub fn forget(&mut self) {
+        self.trial.forget();
+        self.effects.events.clear();
+        self.messages.clear();
     }
 
     fn meet(&mut self, need: ScriptNeed, replies: &mut Replies<'_>) -> Result<(), TrialError> {

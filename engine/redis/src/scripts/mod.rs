@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `request` | a script with its arguments, from the client's node to the leader |
 //! | `commands` | Redis commands within scripts |
+//! | `attempts`, `pipelined` | blocking commands, and requests of a pipeline, which travel as scripts do |
 //! | `syntax` | reading Lua without running it |
 //! | `digest` | the SHA-1 of a script |
 //! | `interpreter`, `prelude.lua` | running Lua, and what it can reach |
@@ -25,12 +26,14 @@
 //!
 //! What is absent: when scripts run, and their effects (`flotilla_shard::calls`).
 
+pub mod attempts;
 mod commands;
 pub mod digest;
 mod interpreter;
 mod libraries;
 mod limits;
 pub mod loaded;
+pub mod pipelined;
 pub mod request;
 mod shebang;
 pub mod syntax;
@@ -122,6 +125,13 @@ impl Scripts {
                     let arguments = Arguments::of(arguments);
                     let done = commands.execute(&arguments, request.protocol, &mut out);
                     done.map_or_else(End::Trial, |()| End::Replied)
+                }
+                ScriptPart::Attempt(attempt) => attempt
+                    .execute(&mut commands, request.protocol, &mut out)
+                    .map_or_else(End::Trial, |()| End::Replied),
+                ScriptPart::Pipeline(requests) => {
+                    pipelined::execute(requests, &mut commands, request.protocol, &mut out)
+                        .map_or_else(End::Trial, |()| End::Replied)
                 }
                 ScriptPart::Script(script) => INTERPRETER.with_borrow_mut(|kept| {
                     let interpreter =

@@ -3,6 +3,8 @@
 //!
 //! Invariant: the bytes are part of the protocol between nodes, from format 10 on. Later fields need a later format.
 
+use super::attempts::Attempt;
+use super::pipelined::Pipelined;
 use crate::codec::Protocol;
 use crate::database::Database;
 use crate::pubsub::Message;
@@ -41,6 +43,10 @@ pub enum ScriptPart {
     Script(Script),
     /// Nothing to execute: this is the reply.
     Reply(Bytes),
+    /// An attempt at a blocking command, as the only part. From format 19 on.
+    Attempt(Attempt),
+    /// Requests of a pipeline, as the only part. From format 19 on.
+    Pipeline(Vec<Pipelined>),
 }
 
 /// A script and its arguments.
@@ -90,6 +96,14 @@ impl ScriptRequest {
                     out.u8(2);
                     out.bytes(reply);
                 }
+                ScriptPart::Attempt(attempt) => {
+                    out.u8(3);
+                    attempt.encode(&mut out);
+                }
+                ScriptPart::Pipeline(requests) => {
+                    out.u8(4);
+                    out.list(requests, Pipelined::encode);
+                }
             }
         }
         buffer.freeze()
@@ -129,6 +143,8 @@ impl ScriptRequest {
                     is_read_only: input.bool()?,
                 }),
                 2 => ScriptPart::Reply(input.bytes()?),
+                3 => ScriptPart::Attempt(Attempt::decode(&mut input)?),
+                4 => ScriptPart::Pipeline(input.list(6, Pipelined::decode)?),
                 _ => return Err(DecodeError("unknown part")),
             });
         }
@@ -185,16 +201,16 @@ impl ScriptAnswer {
     }
 }
 
-fn decode_database(input: &mut Reader) -> Result<Database, DecodeError> {
+pub(super) fn decode_database(input: &mut Reader) -> Result<Database, DecodeError> {
     Database::new(input.u8()?.into()).map_err(|_| DecodeError("unknown database"))
 }
 
-fn encode_list(list: &[Bytes], out: &mut Writer<'_>) {
+pub(super) fn encode_list(list: &[Bytes], out: &mut Writer<'_>) {
     out.u32(list.len() as u32);
     list.iter().for_each(|item| out.bytes(item));
 }
 
-fn decode_list(input: &mut Reader) -> Result<Vec<Bytes>, DecodeError> {
+pub(super) fn decode_list(input: &mut Reader) -> Result<Vec<Bytes>, DecodeError> {
     let count = input.count(4)?;
     let mut list = Vec::with_capacity(count);
     for _ in 0..count {
@@ -230,6 +246,15 @@ mod tests {
         };
         let parts = vec![
             ScriptPart::Command { database, arguments: vec!["GET".into(), "k".into()] },
+            ScriptPart::Attempt(Attempt {
+                database,
+                arguments: vec!["BLPOP".into()],
+                may_take: true,
+            }),
+            ScriptPart::Pipeline(vec![
+                Pipelined::Command { database, arguments: vec!["LLEN".into(), "k".into()] },
+                Pipelined::Operation(flotilla_shard::Operation::Get { key: "k".into() }),
+            ]),
             ScriptPart::Script(script),
             ScriptPart::Reply(Bytes::from_static(b"+PONG\r\n")),
         ];

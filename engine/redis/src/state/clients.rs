@@ -3,6 +3,7 @@
 //! A connection updates its own entry; commands read all entries. Fields that change with each
 //! batch of requests are atomics, so that updates are cheap.
 
+use super::blocked::{Blocked, Interrupt};
 use crate::codec::Protocol;
 use crate::commands::id::CommandId;
 use crate::database::Database;
@@ -34,6 +35,8 @@ pub struct Client {
     pub address: SocketAddr,
     /// The address of the server.
     pub local_address: SocketAddr,
+    /// Whether it waits in a blocking command.
+    pub blocked: Blocked,
     connected: Instant,
     /// Time of the last activity, in milliseconds after `connected`.
     active_ms: AtomicU64,
@@ -106,6 +109,7 @@ impl Clients {
             id,
             address,
             local_address,
+            blocked: Blocked::default(),
             connected: Instant::now(),
             active_ms: AtomicU64::new(0),
             last_command: AtomicU16::new(u16::MAX),
@@ -135,6 +139,16 @@ impl Clients {
     /// The number of connections.
     pub fn len(&self) -> usize {
         self.by_id.lock().len()
+    }
+
+    /// The number of clients that wait in a blocking command.
+    pub fn blocked(&self) -> usize {
+        self.by_id.lock().values().filter(|client| client.blocked.is_waiting()).count()
+    }
+
+    /// Ends the wait of a client. False if there is none with this id that waits.
+    pub fn unblock(&self, id: u64, interrupt: Interrupt) -> bool {
+        self.by_id.lock().get(&id).is_some_and(|client| client.blocked.unblock(interrupt))
     }
 
     /// Closes the connections for which `doomed` is true, and returns their number.
@@ -249,6 +263,8 @@ impl Client {
         let queued = self.queued.load(Ordering::Relaxed);
         let [channels, patterns] = [0, 1].map(|at| self.interests[at].load(Ordering::Relaxed));
         let flags = match (queued < 0, self.is_subscriber()) {
+            (true, false) if self.blocked.is_waiting() => "b",
+            (true, true) if self.blocked.is_waiting() => "Pb",
             (true, false) => "N",
             (true, true) => "P",
             (false, false) => "x",

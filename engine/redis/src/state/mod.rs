@@ -13,6 +13,7 @@
 //!
 //! What is absent: commands. They use this state, and nothing here refers to them.
 
+pub mod blocked;
 pub mod clients;
 pub mod connection;
 pub mod key_count;

@@ -124,6 +124,7 @@ impl State {
             | Operation::HasKeys { .. }
             | Operation::Restoring { .. }
             | Operation::Changes { .. }
+            | Operation::Wait(_)
             | Operation::Handover(_) => {
                 unreachable!("no command makes or restores backups")
             }

@@ -306,6 +306,7 @@ pub(super) fn result_bytes(
             piece.payload_bytes() + piece.rows.len() * 24
         }
         Ok(Answer::Handover(_)) => 512,
+        Ok(Answer::Standing(_)) => 24,
         Ok(Answer::Changes(changes)) => {
             16 + changes.list().iter().map(|change| change.bytes()).sum::<usize>()
         }

@@ -118,7 +118,10 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
             }
             None
         }
-        Operation::Cut { .. } | Operation::Handover(_) | Operation::Changes { .. } => {
+        Operation::Cut { .. }
+        | Operation::Handover(_)
+        | Operation::Changes { .. }
+        | Operation::Wait(_) => {
             unreachable!("the replica serves it")
         }
         Operation::LockedPage { .. } => unreachable!("it has become a page"),
@@ -326,6 +329,7 @@ impl ColdRead {
             Operation::Handover(query) => Answer::Handover(self.find_handed(query)?),
             Operation::Cut { .. }
             | Operation::Changes { .. }
+            | Operation::Wait(_)
             | Operation::LockedPage { .. }
             | Operation::Restoring { .. }
             | Operation::Write(_) => {

@@ -14,4 +14,5 @@ pub mod raising;
 pub mod row_checks;
 pub mod snapshots;
 pub mod sweeping;
+pub mod waiters;
 pub mod watchers;

@@ -54,6 +54,8 @@ impl Replica {
         } else if request.operation.is_write() {
             // Proposed at the end of the turn, together with those that come meanwhile.
             self.queued_writes.push_back(request);
+        } else if matches!(request.operation, Operation::Wait(_)) {
+            self.serve_waiter(now, request, effects);
         } else {
             let consistency = request.consistency;
             let read = ReadRequest::of(request);

@@ -6,6 +6,7 @@ use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand}
 use crate::commands::command::{Command, NO_KEYS, Request, stateful};
 use crate::commands::plan::Plan;
 use crate::error::CommandError;
+use crate::state::blocked::Interrupt;
 use crate::state::clients::{Client, is_label};
 use crate::state::connection::{ConnectionState, ReplyMode};
 use bytes::Bytes;
@@ -83,7 +84,7 @@ const HELP: [&str; 33] = [
     "TRACKINGINFO",
     "    Tell that keys are not tracked.",
     "UNBLOCK <id> [TIMEOUT|ERROR]",
-    "    Return 0: no command blocks.",
+    "    End the wait of a connection in a blocking command.",
     "UNPAUSE",
     "    Is accepted: clients are never paused.",
 ];
@@ -118,8 +119,9 @@ fn client(request: &mut Request<'_>) -> Result<Plan, CommandError> {
             request.replies().ok();
         }
         ClientSubcommand::Unblock => {
-            check_unblock(arguments)?;
-            request.replies().integer(0);
+            let (id, interrupt) = whom_to_unblock(arguments)?;
+            let has_waited = request.server.clients.unblock(id, interrupt);
+            request.replies().integer(has_waited.into());
         }
         ClientSubcommand::List => {
             let list = list(request)?;
@@ -206,8 +208,8 @@ fn mode<const N: usize>(asked: &[u8], modes: [&str; N]) -> Result<usize, Command
     found.ok_or(CommandError::SYNTAX)
 }
 
-/// No command blocks, so no client can be unblocked.
-fn check_unblock(arguments: &Arguments) -> Result<(), CommandError> {
+/// The id of the client to unblock, and how.
+fn whom_to_unblock(arguments: &Arguments) -> Result<(u64, Interrupt), CommandError> {
     if arguments.len() > 4 {
         return Err(CommandError::fixed(
             "ERR unknown subcommand or wrong number of arguments for 'UNBLOCK'. Try CLIENT HELP.",
@@ -216,8 +218,12 @@ fn check_unblock(arguments: &Arguments) -> Result<(), CommandError> {
     if arguments.len() == 4 && mode(arguments.get(3), ["timeout", "error"]).is_err() {
         return Err(CommandError::fixed("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
-    parse_integer(arguments.get(2)).ok_or(CommandError::NOT_AN_INTEGER)?;
-    Ok(())
+    let id = parse_integer(arguments.get(2)).ok_or(CommandError::NOT_AN_INTEGER)?;
+    let is_error = arguments.len() == 4 && arguments.get(3).eq_ignore_ascii_case(b"error");
+    Ok((
+        u64::try_from(id).unwrap_or(0),
+        if is_error { Interrupt::Error } else { Interrupt::Timeout },
+    ))
 }
 
 /// The connections to close: those that match all given filters.

@@ -77,7 +77,7 @@ fn clients(server: &ServerState, out: &mut String) -> fmt::Result {
     write!(out, "connected_clients:{}\r\n", server.clients.len())?;
     write!(out, "cluster_connections:0\r\n")?;
     write!(out, "maxclients:{}\r\n", server.options.connections_max)?;
-    write!(out, "blocked_clients:0\r\n")
+    write!(out, "blocked_clients:{}\r\n", server.clients.blocked())
 }
 
 /// The memory of the whole process: an embedded engine shares it with its host.

@@ -1,0 +1,273 @@
+//! A blocking command at its client's node: it tries, waits for a turn, and tries again.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `shape` | its keys, and with whom it competes |
+//! | `places` | its places in the queues at the leaders |
+//!
+//! Invariants:
+//!
+//! * Only an attempt takes an element, and it is an ordinary named write. None begins once a client that has waited
+//!   is known to be gone.
+//! * An attempt under way is awaited before the timeout, `CLIENT UNBLOCK` or the end of the server is answered.
+//! * While others wait for one of its keys, the command takes only in its turn.
+//! * It times out only after it has found nothing.
+//!
+//! What is absent: the commands (`collections`), and what the leader does with an attempt (`scripts::attempts`).
+
+mod places;
+mod shape;
+
+use super::answer::{CompoundAnswer, CompoundFuture};
+use super::atomic::run_atomic;
+use super::plan::{Atomic, AtomicWork, Scripts};
+use crate::backend::Backend;
+use crate::codec::Replies;
+use crate::error::{CommandError, ErrorKind};
+use crate::scripts::attempts::{Attempt, Attempted};
+use crate::scripts::request::ScriptPart;
+use crate::state::blocked::Interrupt;
+use crate::state::clients::Client;
+use crate::state::server::Context;
+use bytes::{Bytes, BytesMut};
+use flotilla_shard::collection::Kind;
+use places::Places;
+use shape::{Form, Shape};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// An attempt has this many times the time of other requests: if its outcome stays unknown, an element may be lost.
+const ATTEMPT_TIMEOUTS: u32 = 6;
+
+/// The pause before an attempt is repeated that has had no effect and has not found the keys empty.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// For so long a command that has not waited is executed although its client has closed its sending end.
+const FIRST_ATTEMPT_TIME: Duration = Duration::from_millis(250);
+
+/// The most keys for which a command waits.
+const KEYS_MAX: usize = 10_000;
+
+const TOO_MANY_KEYS: CommandError =
+    CommandError::fixed("ERR a blocking command may wait for at most 10000 keys");
+const UNBLOCKED: CommandError =
+    CommandError::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK");
+
+/// Why a command ends without a reply of a leader.
+enum End {
+    Failed(CommandError),
+    Interrupted(Interrupt),
+}
+
+/// The keys from which an attempt may take.
+#[derive(Clone, Copy)]
+enum Reach<'a> {
+    All,
+    /// The one on which it has a turn. The others are not read, so it needs no transaction over their shards.
+    Only(&'a Bytes),
+    /// It only looks at all of them.
+    Nothing,
+}
+
+/// A blocking command under way.
+struct Waiter<B> {
+    context: Arc<Context<B>>,
+    client: Arc<Client>,
+    /// Without parts.
+    scripts: Scripts,
+    /// All keys of the command.
+    keys: Vec<Bytes>,
+    arguments: Vec<Bytes>,
+    shape: Shape,
+    begun: Instant,
+    /// From then on no attempt is made for a client that is gone.
+    heeds_from: Option<Instant>,
+}
+
+/// True for a command that stands alone and may block.
+pub fn may_block(atomic: &Atomic) -> bool {
+    atomic.sole_command().and_then(Shape::of).is_some()
+}
+
+/// Executes a command for which [`may_block`] is true.
+pub fn run_blocking<B: Backend>(
+    context: &Arc<Context<B>>,
+    client: &Arc<Client>,
+    atomic: Atomic,
+) -> CompoundFuture {
+    let arguments = atomic.sole_command().unwrap_or_default().to_vec();
+    let (Some(shape), AtomicWork::Scripts(mut scripts)) = (Shape::of(&arguments), atomic.work)
+    else {
+        unreachable!("only commands that may block come here")
+    };
+    scripts.request.parts.clear();
+    let (context, client, begun) = (context.clone(), client.clone(), Instant::now());
+    let heeds_from = Some(begun + FIRST_ATTEMPT_TIME);
+    let mut waiter =
+        Waiter { context, client, scripts, keys: atomic.keys, arguments, shape, begun, heeds_from };
+    Box::pin(async move {
+        let mut out = BytesMut::new();
+        match waiter.run().await {
+            Ok(reply) => return Ok(CompoundAnswer::Encoded(reply)),
+            Err(End::Failed(error)) => return Err(error),
+            Err(End::Interrupted(Interrupt::Error)) => return Err(UNBLOCKED),
+            Err(End::Interrupted(Interrupt::Stopping)) => return Err(CommandError::STOPPING),
+            Err(End::Interrupted(Interrupt::Gone)) => waiter.client.blocked.note_abandoned(),
+            Err(End::Interrupted(Interrupt::Timeout)) => {
+                Replies::new(&mut out, waiter.scripts.request.protocol).null_array();
+            }
+        }
+        Ok(CompoundAnswer::Encoded(out.freeze()))
+    })
+}
+
+impl<B: Backend> Waiter<B> {
+    async fn run(&mut self) -> Result<Bytes, End> {
+        if self.shape.keys.len() > KEYS_MAX {
+            return Err(End::Failed(TOO_MANY_KEYS));
+        }
+        let keys: Vec<_> = self.shape.keys.clone().map(|at| self.key(at)).collect();
+        let Shape { queue, takes, .. } = self.shape.clone();
+        let mut places = Places::new(self.context.clone(), &keys, queue, takes);
+        let (timeout, arguments) = match self.begin(&mut places).await? {
+            Attempted::Replied(reply) => return Ok(reply),
+            Attempted::FoundNothing { timeout, arguments } => (timeout, arguments),
+            Attempted::LeftToOthers => return Err(End::Failed(CommandError::unexpected_answer())),
+        };
+        if let Some(arguments) = arguments {
+            let shape = Shape::of(&arguments).ok_or_else(CommandError::unexpected_answer);
+            (self.shape, self.arguments) = (shape.map_err(End::Failed)?, arguments);
+        }
+        self.heeds_from = None;
+        self.wait(&mut places, timeout.and_then(|it| self.begun.checked_add(it))).await
+    }
+
+    fn key(&self, at: usize) -> Bytes {
+        self.scripts.database.stored(self.arguments[at].clone())
+    }
+
+    /// Tries until the command has its reply, or has found all keys empty.
+    async fn begin(&self, places: &mut Places<B>) -> Result<Attempted, End> {
+        if self.shape.queue.is_none() {
+            return self.attempt(Reach::All).await;
+        }
+        let deadline = self.begun + self.context.server.options.request_timeout;
+        let is_behind = places.arrive(deadline.into_std()).await;
+        if !is_behind.map_err(|error| End::Failed(CommandError::of_route(&error, false)))? {
+            return self.attempt(Reach::All).await;
+        }
+        loop {
+            if let Some(key) = places.turn() {
+                match self.attempt(Reach::Only(&key)).await? {
+                    replied @ Attempted::Replied(_) => return Ok(replied),
+                    _ => places.found_nothing(),
+                }
+            }
+            match self.attempt(Reach::Nothing).await? {
+                Attempted::LeftToOthers => {}
+                attempted => return Ok(attempted),
+            }
+            // Its turn comes soon, unless the others take everything.
+            tokio::select! {
+                biased;
+                interrupt = self.client.blocked.interrupted(Interrupt::Timeout) => {
+                    return Err(End::Interrupted(interrupt));
+                }
+                _ = timeout(PAUSE, places.next_turn(|| ())) => {}
+            }
+        }
+    }
+
+    /// Tries in each turn, until there is a reply or the wait ends.
+    async fn wait(&self, places: &mut Places<B>, until: Option<Instant>) -> Result<Bytes, End> {
+        let (blocked, mut pause) = (&self.client.blocked, None);
+        loop {
+            let turn = async {
+                if let Some(pause) = pause {
+                    sleep_until(pause).await;
+                }
+                places.next_turn(|| blocked.note_waiting()).await
+            };
+            let key = tokio::select! {
+                biased;
+                interrupt = blocked.interrupted(Interrupt::Timeout) => {
+                    return Err(End::Interrupted(interrupt));
+                }
+                () = reached(until) => return Err(End::Interrupted(Interrupt::Timeout)),
+                key = turn => key,
+            };
+            match self.attempt(Reach::Only(&key)).await {
+                Ok(Attempted::Replied(reply)) if self.ends_wait(&reply, &key).await => {
+                    return Ok(reply);
+                }
+                Ok(_) => places.found_nothing(),
+                Err(End::Failed(error))
+                    if matches!(error.kind, ErrorKind::TryAgain | ErrorKind::Busy) =>
+                {
+                    pause = Some(Instant::now() + PAUSE);
+                }
+                Err(end) => return Err(end),
+            }
+        }
+    }
+
+    /// False for an error which says only that `key` has got another type: as in Redis, the client waits on.
+    async fn ends_wait(&self, reply: &Bytes, key: &Bytes) -> bool {
+        let is_wrong_type = reply.starts_with(b"-WRONGTYPE");
+        if !is_wrong_type || self.shape.form != Form::Moved {
+            return !is_wrong_type;
+        }
+        // If the source is a list, the error is about the destination.
+        let deadline = std::time::Instant::now() + self.context.server.options.request_timeout;
+        let found =
+            self.context.backend.get_within(vec![key.clone()], u64::MAX, true, deadline).await;
+        found.ok().is_none_or(|found| found.iter().flatten().any(|entry| entry.kind == Kind::List))
+    }
+
+    /// Runs the command once.
+    async fn attempt(&self, reach: Reach<'_>) -> Result<Attempted, End> {
+        let at = match reach {
+            Reach::Only(key) => self.shape.keys.clone().find(|at| self.key(*at) == key),
+            Reach::All | Reach::Nothing => None,
+        };
+        let (arguments, keys) = match at.filter(|_| self.shape.form != Form::Moved) {
+            Some(at) => (self.shape.narrowed(&self.arguments, at), vec![self.key(at)]),
+            None => (self.arguments.clone(), self.keys.clone()),
+        };
+        let mut scripts = self.scripts.clone();
+        let (database, may_take) = (scripts.database, !matches!(reach, Reach::Nothing));
+        scripts.request.parts =
+            vec![ScriptPart::Attempt(Attempt { database, arguments, may_take })];
+        let atomic = Atomic { guards: Vec::new(), keys, work: AtomicWork::Scripts(scripts) };
+        let time = self.context.server.options.request_timeout * ATTEMPT_TIMEOUTS;
+        let gone = async {
+            self.client.blocked.interrupted(Interrupt::Gone).await;
+            if self.heeds_from.is_some() {
+                reached(self.heeds_from).await;
+            }
+        };
+        // Started only if the client is not gone. Dropped, it is not repeated.
+        let done =
+            async { run_atomic(&self.context, atomic, (Instant::now() + time).into_std()).await };
+        let answer = tokio::select! {
+            biased;
+            () = gone => return Err(End::Interrupted(Interrupt::Gone)),
+            answer = done => answer.map_err(End::Failed)?,
+        };
+        let attempted = match answer {
+            CompoundAnswer::Encoded(bytes) => Attempted::decode(bytes).ok(),
+            _ => None,
+        };
+        attempted.ok_or_else(|| End::Failed(CommandError::unexpected_answer()))
+    }
+}
+
+/// Returns at once if `time` has passed, unlike a new timer; never without one.
+async fn reached(time: Option<Instant>) {
+    match time {
+        Some(time) if time <= Instant::now() => {}
+        Some(time) => sleep_until(time).await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,147 @@
+//! Where the keys of a blocking command stand, and with whom it competes for them.
+//!
+//! What is absent: checking the arguments. The command does that, and one without a shape is run like any other.
+
+use crate::codec::parse_integer;
+use bytes::Bytes;
+use flotilla_shard::collection::Kind;
+use std::ops::Range;
+
+/// See the module's documentation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shape {
+    pub form: Form,
+    /// The positions of the keys for which it waits.
+    pub keys: Range<usize>,
+    /// The queue in which it waits for each of them; `None` if it takes nothing from others.
+    pub queue: Option<Bytes>,
+    /// The most elements that it takes; 0 for streams.
+    pub takes: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// Keys, and a timeout.
+    Listed,
+    /// A timeout, the number of keys, the keys, and options.
+    Counted,
+    /// A source, and a destination.
+    Moved,
+    /// Options, keys, and an id for each.
+    Streams,
+}
+
+impl Shape {
+    /// `None` unless the request may block.
+    pub fn of(arguments: &[Bytes]) -> Option<Shape> {
+        let is = |name: &str| has_word(arguments, 0, name);
+        if is("xread") || is("xreadgroup") {
+            return Shape::of_streams(arguments);
+        }
+        let (form, kind) = match () {
+            () if is("blpop") || is("brpop") => (Form::Listed, Kind::List),
+            () if is("bzpopmin") || is("bzpopmax") => (Form::Listed, Kind::SortedSet),
+            () if is("blmove") || is("brpoplpush") => (Form::Moved, Kind::List),
+            () if is("blmpop") => (Form::Counted, Kind::List),
+            () if is("bzmpop") => (Form::Counted, Kind::SortedSet),
+            () => return None,
+        };
+        let number = |at: usize| usize::try_from(parse_integer(arguments.get(at)?)?).ok();
+        let keys = match form {
+            Form::Counted => 3..number(2)?.checked_add(3)?,
+            Form::Moved => 1..2,
+            _ => 1..arguments.len() - 1,
+        };
+        if keys.is_empty() || keys.end >= arguments.len() {
+            return None;
+        }
+        // Behind the keys stand the side, `COUNT` and its number.
+        let count = number(keys.end + 2).filter(|_| form == Form::Counted).unwrap_or(1);
+        let takes = u32::try_from(count.max(1)).unwrap_or(u32::MAX);
+        Some(Shape { form, keys, queue: Some(Bytes::from_static(kind.name().as_bytes())), takes })
+    }
+
+    fn of_streams(arguments: &[Bytes]) -> Option<Shape> {
+        let (mut at, mut waits, mut queue) = (1, false, None);
+        while !has_word(arguments, at, "streams") {
+            let is = |name: &str| has_word(arguments, at, name);
+            waits |= is("block");
+            if is("group") {
+                queue = Some([&b"group "[..], arguments.get(at + 1)?].concat().into());
+            }
+            at += match () {
+                () if is("block") || is("count") => 2,
+                () if is("group") => 3,
+                () if at < arguments.len() => 1,
+                () => return None,
+            };
+        }
+        let keys = at + 1..at + 1 + (arguments.len() - at - 1) / 2;
+        // With another id a consumer reads its history, and never waits.
+        let reads_new = queue.is_none() || arguments[keys.end..].iter().all(|id| id == ">");
+        let shape = Shape { form: Form::Streams, keys, queue, takes: 0 };
+        (waits && reads_new && !shape.keys.is_empty()).then_some(shape)
+    }
+
+    /// The same request for the key at position `at` alone.
+    pub fn narrowed(&self, arguments: &[Bytes], at: usize) -> Vec<Bytes> {
+        let (before, key) = (&arguments[..self.keys.start], &arguments[at..=at]);
+        let after = &arguments[self.keys.end..];
+        match self.form {
+            Form::Listed | Form::Moved => [before, key, after].concat(),
+            Form::Counted => [&before[..2], &[Bytes::from_static(b"1")], key, after].concat(),
+            Form::Streams => [before, key, &after[at - self.keys.start..][..1]].concat(),
+        }
+    }
+}
+
+fn has_word(arguments: &[Bytes], at: usize, word: &str) -> bool {
+    arguments.get(at).is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(text: &'static str) -> Vec<Bytes> {
+        text.split(' ').map(Bytes::from).collect()
+    }
+
+    #[test]
+    fn a_request_is_narrowed_to_its_last_key() {
+        let table = [
+            ("BLPOP a b 0", "BLPOP b 0", 1),
+            ("blmove a b LEFT LEFT 9", "blmove a b LEFT LEFT 9", 1),
+            ("BZMPOP 0 2 a b MIN COUNT 7", "BZMPOP 0 1 b MIN COUNT 7", 7),
+            ("XREAD COUNT 2 BLOCK 0 STREAMS a b 1 2", "XREAD COUNT 2 BLOCK 0 STREAMS b 2", 0),
+            (
+                "XREADGROUP GROUP streams c BLOCK 0 STREAMS a b > >",
+                "XREADGROUP GROUP streams c BLOCK 0 STREAMS b >",
+                0,
+            ),
+        ];
+        for (request, narrowed, takes) in table {
+            let shape = Shape::of(&words(request)).expect(request);
+            assert_eq!(shape.narrowed(&words(request), shape.keys.end - 1), words(narrowed));
+            assert_eq!(shape.takes, takes);
+        }
+    }
+
+    #[test]
+    fn requests_that_never_wait_have_no_shape() {
+        let requests = [
+            "LPOP a",
+            "BLPOP",
+            "BLMPOP 0 9223372036854775807 a LEFT",
+            "BLMPOP 0 0 a LEFT",
+            "XREAD STREAMS a 0",
+            "XREAD BLOCK 0",
+            "XREAD BLOCK 0 STREAMS a",
+            "XREADGROUP BLOCK 0 GROUP",
+            "XREADGROUP GROUP g c BLOCK 0 STREAMS a b > 0",
+        ];
+        for request in requests {
+            assert_eq!(Shape::of(&words(request)), None, "{request}");
+        }
+    }
+}

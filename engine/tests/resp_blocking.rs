@@ -1,0 +1,273 @@
+//! Clients that wait in blocking commands at several nodes. What a command does without waiting is compared with a Redis in
+//! `resp/scripts`.
+#![cfg(feature = "server")]
+
+use crate::resp::cluster::Cluster;
+use crate::resp::script::{Connection, Server};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+const NULL: &str = "*-1\r\n";
+
+/// Three nodes, with the keys below `m` in one shard and the others in a second one, and a client of each node.
+struct Scene {
+    cluster: Cluster,
+    clients: Vec<Connection>,
+}
+
+impl Scene {
+    fn start() -> Scene {
+        let cluster = Cluster::start(&["m"]);
+        let mut clients = cluster.clients();
+        for key in ["a", "z"] {
+            repeat(&mut clients[0], &format!("RPUSH {key} ready"), |reply| reply.starts_with(':'));
+            clients[0].ask(&format!("DEL {key}"));
+        }
+        Scene { cluster, clients }
+    }
+
+    fn connect(&self, node: usize) -> Connection {
+        let address = self.cluster.servers[node].address();
+        Connection::open(&Server { address, is_flotilla: true }, "2")
+    }
+
+    fn ask(&mut self, request: &str) -> String {
+        self.clients[0].ask(request)
+    }
+
+    /// A new client of `node` that waits in `request`, and its id.
+    fn block_with_id(&mut self, node: usize, request: &str) -> (Connection, String) {
+        let mut client = self.connect(node);
+        let id = client.ask("CLIENT ID")[1..].trim().to_owned();
+        client.send(request);
+        let list = format!("CLIENT LIST ID {id}");
+        repeat(&mut self.clients[node], &list, |reply| reply.contains(" flags=b "));
+        (client, id)
+    }
+
+    fn block(&mut self, node: usize, request: &str) -> Connection {
+        self.block_with_id(node, request).0
+    }
+
+    fn await_blocked(&mut self, node: usize, count: usize) {
+        let line = format!("blocked_clients:{count}\r\n");
+        repeat(&mut self.clients[node], "INFO clients", |reply| reply.contains(&line));
+    }
+
+    fn stop(self) {
+        drop(self.clients);
+        self.cluster.stop();
+    }
+}
+
+fn repeat(client: &mut Connection, request: &str, is_wanted: impl Fn(&str) -> bool) {
+    let until = Instant::now() + Duration::from_secs(60);
+    loop {
+        let reply = client.ask(request);
+        if is_wanted(&reply) {
+            return;
+        }
+        assert!(Instant::now() < until, "{request} returns {reply}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// The strings in the next reply, or its only line.
+fn words(client: &mut Connection) -> String {
+    let reply = client.text();
+    let lines: Vec<&str> = reply.lines().filter(|line| !line.starts_with(['*', '$'])).collect();
+    lines.join(" ")
+}
+
+#[test]
+fn clients_of_all_nodes_are_served_in_the_order_in_which_they_came() {
+    let mut scene = Scene::start();
+    let mut waiters: Vec<_> = [2, 0, 1, 0].map(|node| scene.block(node, "BLPOP a z 0")).into();
+    // The first is woken for nothing, by an element and by another type, and keeps its place.
+    for request in ["MULTI", "RPUSH a gone", "LPOP a", "EXEC", "ZADD a 1 other", "DEL a"] {
+        scene.ask(request);
+    }
+    // A newcomer gets nothing that others have waited for.
+    scene.clients[1].send("RPUSH a 1 2 3");
+    scene.clients[1].send("BLPOP a 0.05");
+    assert_eq!([scene.clients[1].text(), scene.clients[1].text()], [":3\r\n", NULL]);
+    let served: Vec<String> = waiters[..3].iter_mut().map(words).collect();
+    assert_eq!(served, ["a 1", "a 2", "a 3"]);
+
+    // Both keys are filled at once, in two shards: one element is taken.
+    for request in ["MULTI", "RPUSH a x", "RPUSH z x", "EXEC"] {
+        scene.ask(request);
+    }
+    assert!(["a x", "z x"].contains(&&*words(&mut waiters[3])));
+    assert_eq!(waiters[3].ask("EXISTS a z"), ":1\r\n");
+    scene.stop();
+}
+
+#[test]
+fn every_write_that_fills_a_key_wakes() {
+    let mut scene = Scene::start();
+    let script = "EVAL \"redis.call('rpush', KEYS[1], 'x')\" 1 a";
+    let fillings: [&[&str]; 5] = [
+        &["RPUSH b x", "RENAME b a"],
+        &["RPUSH z x", "RENAME z a"],
+        &["RPUSH y x", "COPY y a"],
+        &["RPUSH z x", "LMOVE z a LEFT LEFT"],
+        &["SET a string", "FLUSHALL", script],
+    ];
+    for (turn, requests) in fillings.into_iter().enumerate() {
+        let mut waiter = scene.block(turn % 3, "BLMPOP 0 2 c a LEFT");
+        requests.iter().for_each(|request| assert!(!scene.ask(request).starts_with('-')));
+        assert_eq!(words(&mut waiter), "a x", "{requests:?}");
+    }
+
+    // One element passes a chain of clients, over both shards.
+    let (mut first, mut second) = (scene.block(1, "BRPOPLPUSH a z 0"), scene.block(2, "BLPOP z 0"));
+    scene.ask("RPUSH a x");
+    assert_eq!([words(&mut first), words(&mut second)], ["x", "z x"]);
+
+    // An error leaves the element to the next client.
+    scene.ask("SET b string");
+    let (mut first, mut second) = (scene.block(1, "BRPOPLPUSH a b 0"), scene.block(2, "BLPOP a 0"));
+    scene.ask("RPUSH a x");
+    assert!(first.text().starts_with("-WRONGTYPE"));
+    assert_eq!(words(&mut second), "a x");
+    scene.stop();
+}
+
+#[test]
+fn a_wait_ends_without_taking_anything() {
+    let mut scene = Scene::start();
+    assert_eq!(scene.ask("BLPOP a z 0.01"), NULL);
+    let endings = [("", NULL), ("ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n")];
+    for (reason, reply) in endings {
+        let (mut waiter, id) = scene.block_with_id(0, "BLPOP a 0");
+        // It waits behind the blocking command.
+        waiter.send("INCR behind");
+        assert_eq!(waiter_count(&mut scene), 1);
+        assert_eq!(scene.ask("GET behind"), "$-1\r\n");
+        let unblock = format!("CLIENT UNBLOCK {id} {reason}");
+        assert_eq!([scene.ask(unblock.trim()), scene.ask(unblock.trim())], [":1\r\n", ":0\r\n"]);
+        assert_eq!([waiter.text(), waiter.text()], [reply, ":1\r\n"]);
+        scene.ask("DEL behind");
+    }
+
+    let (mut gone, killed) = (scene.block(1, "BLPOP a 0"), scene.block_with_id(1, "BLPOP a 0"));
+    gone.send("INCR behind");
+    drop(gone);
+    assert_eq!(scene.clients[1].ask(&format!("CLIENT KILL ID {}", killed.1)), ":1\r\n");
+    scene.await_blocked(1, 0);
+    let mut last = scene.block(2, "BLPOP a 0");
+    scene.ask("RPUSH a 1 2");
+    assert_eq!(words(&mut last), "a 1");
+    assert_eq!([scene.ask("LLEN a"), scene.ask("GET behind")], [":1\r\n", "$-1\r\n"]);
+
+    let mut waiter = scene.block(2, "BLPOP z 0");
+    let server = scene.cluster.servers.pop().expect("a server");
+    let stopping = scene.cluster.runtime.spawn(async move { server.shutdown().await });
+    assert!(waiter.text().starts_with("-LOADING the node is stopping"));
+    drop((waiter, last, scene.clients.pop()));
+    scene.cluster.runtime.block_on(stopping).expect("the server stops");
+    scene.stop();
+}
+
+fn waiter_count(scene: &mut Scene) -> usize {
+    scene.ask("CLIENT LIST").matches(" flags=b ").count()
+}
+
+#[test]
+fn each_element_has_one_receiver_while_timeouts_pass() {
+    const ELEMENTS: usize = 200;
+    let mut scene = Scene::start();
+    let work = |mut client: Connection| {
+        let mut received = Vec::new();
+        loop {
+            client.send("BLPOP a z 0.002");
+            match words(&mut client).split_once(' ') {
+                Some((_, "end")) => return received,
+                Some((_, element)) => received.push(element.parse::<usize>().expect("a number")),
+                None => {}
+            }
+        }
+    };
+    let clients = (0..6).map(|worker| scene.connect(worker % 3));
+    let workers: Vec<_> = clients.map(|client| std::thread::spawn(move || work(client))).collect();
+    for element in (0..ELEMENTS).step_by(2) {
+        scene.ask(&format!("RPUSH {} {element} {}", ["a", "z"][element / 2 % 2], element + 1));
+    }
+    repeat(&mut scene.clients[0], "EXISTS a z", |reply| reply == ":0\r\n");
+    scene.ask("RPUSH z end end end end end end");
+    let received = workers.into_iter().flat_map(|worker| worker.join().expect("a worker"));
+    let mut received: Vec<usize> = received.collect();
+    received.sort_unstable();
+    assert_eq!(received, (0..ELEMENTS).collect::<Vec<_>>());
+    scene.stop();
+}
+
+#[test]
+fn clients_wait_on_through_a_split_a_merge_and_the_end_of_the_leaders_node() {
+    const WAITERS: usize = 120;
+    let mut scene = Scene::start();
+    let mut both = scene.block(1, "BLPOP b k 0");
+    let node = scene.cluster.nodes[0].clone();
+    let shard_of = |node: &flotilla::Engine| {
+        let mut shards = node.status().shards.into_iter();
+        shards.find(|shard| shard.range.contains(b"a")).expect("a shard")
+    };
+    let upper = scene.cluster.runtime.block_on(node.split("f")).expect("a split");
+    scene.ask("RPUSH k x");
+    assert_eq!(words(&mut both), "k x");
+    let mut both = scene.block(2, "BLPOP b k 0");
+    scene.cluster.runtime.block_on(node.merge(shard_of(&node).group, upper)).expect("a merge");
+    scene.ask("RPUSH k y");
+    assert_eq!(words(&mut both), "k y");
+
+    let leads = |node: &flotilla::Engine| shard_of(node).role == flotilla::Role::Leader;
+    let leader = scene.cluster.nodes.iter().position(leads).unwrap_or(2);
+    scene.cluster.nodes.swap(leader, 2);
+    scene.cluster.servers.swap(leader, 2);
+    scene.clients.swap(leader, 2);
+    let _lost = scene.block(2, "BLPOP a 0");
+    let mut waiters: Vec<_> = (0..WAITERS).map(|at| scene.connect(at % 2)).collect();
+    waiters.iter_mut().for_each(|waiter| waiter.send("BLPOP a 0"));
+    (0..2).for_each(|node| scene.await_blocked(node, WAITERS / 2));
+    scene.cluster.stop_last();
+    let elements: BTreeSet<String> = (0..WAITERS).map(|element| element.to_string()).collect();
+    let push = format!("RPUSH a {}", Vec::from_iter(elements.iter().cloned()).join(" "));
+    assert_eq!(scene.ask(&push), format!(":{WAITERS}\r\n"));
+    let received = waiters.iter_mut().map(|waiter| words(waiter)[2..].to_owned());
+    assert_eq!(received.collect::<BTreeSet<_>>(), elements);
+    scene.stop();
+}
+
+#[test]
+fn a_pipeline_on_one_collection_travels_in_few_calls_and_each_request_has_its_own_reply() {
+    const PUSHES: usize = 2000;
+    let mut scene = Scene::start();
+    let large = "v".repeat(20_000);
+    let mut script = vec![("DEL a".to_owned(), ":0".to_owned())];
+    for length in 1..=PUSHES {
+        script.push((format!("RPUSH a {length}"), format!(":{length}")));
+        let others = [
+            ("EXPIRE a 1000".to_owned(), ":1".to_owned()),
+            ("GET a".to_owned(), "-WRONGTYPE".to_owned()),
+            ("LSET a 99999 v".to_owned(), "-ERR index out of range".to_owned()),
+            (format!("LSET a 0 {large}"), "+OK".to_owned()),
+            ("LINDEX a 0".to_owned(), format!("$20000\r\n{large}")),
+            ("LSET a 0 small".to_owned(), "+OK".to_owned()),
+            ("LINDEX a -1".to_owned(), format!("$3\r\n{length}")),
+        ];
+        script.extend(others.into_iter().filter(|_| length % 300 == 0 && length < 1000));
+    }
+    script.iter().for_each(|(request, _)| scene.clients[0].send(request));
+    for (at, (_, expected)) in script.iter().enumerate() {
+        let reply = scene.clients[0].text();
+        assert!(reply.starts_with(expected), "request {at}: {reply}");
+    }
+    let families = scene.cluster.nodes[0].registry().gather();
+    let requests = families.iter().filter(|it| it.name() == "flotilla_router_requests_total");
+    let counters = requests.flat_map(|family| family.get_metric());
+    let calls = counters.filter(|it| it.get_label().iter().any(|label| label.value() == "call"));
+    let calls: f64 = calls.map(|counter| counter.get_counter().get_value()).sum();
+    assert!((1.0..PUSHES as f64 / 2.0).contains(&calls), "{calls} calls");
+    scene.stop();
+}

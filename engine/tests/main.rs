@@ -34,6 +34,7 @@ mod recover;
 #[cfg(feature = "server")]
 mod released;
 mod resp;
+mod resp_blocking;
 mod resp_cluster;
 mod resp_collections;
 mod resp_databases;

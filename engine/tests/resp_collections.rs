@@ -30,7 +30,7 @@ fn length(client: &mut Connection, key: &str) -> usize {
 fn swept_pages(cluster: &Cluster) -> u64 {
     let families = cluster.nodes.iter().flat_map(|node| node.registry().gather());
     let swept = families.filter(|family| family.name() == "flotilla_shard_swept_pages_total");
-    swept.map(|family| family.get_metric()[0].get_counter().value() as u64).sum()
+    swept.map(|family| family.get_metric()[0].get_counter().get_value() as u64).sum()
 }
 
 #[test]

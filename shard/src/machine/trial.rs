@@ -393,9 +393,13 @@ impl Trial {
         self.kept_bytes + self.own_bytes + self.read_bytes.get()
     }
 
-    /// The keys that both the present program and an earlier one have written.
+    /// The keys that both the present program and an earlier one have written. Not those of a collection that stays
+    /// one: watchers learn only that it has changed, not how.
     pub(crate) fn rewritten(&self) -> impl Iterator<Item = &Bytes> {
-        self.own.keys().filter(|key| self.kept.contains_key(*key))
+        let is_head = |row: &Option<Row>| row.as_ref().is_some_and(|row| row.flags != 0);
+        self.own.iter().filter_map(move |(key, row)| {
+            self.kept.get(key).filter(|kept| !is_head(kept) || !is_head(row)).map(|_| key)
+        })
     }
 
     /// What the present program has written is kept for the next ones, and for the log.

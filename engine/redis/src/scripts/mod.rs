@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `request` | a script with its arguments, from the client's node to the leader |
 //! | `commands` | Redis commands within scripts |
+//! | `attempts`, `pipelined` | blocking commands, and requests of a pipeline, which travel as scripts do |
 //! | `syntax` | reading Lua without running it |
 //! | `events` | their keyspace events |
 //! | `digest` | the SHA-1 of a script |
@@ -26,6 +27,7 @@
 //!
 //! What is absent: when scripts run, and their effects (`flotilla_shard::calls`).
 
+pub mod attempts;
 mod commands;
 pub mod digest;
 mod events;
@@ -33,6 +35,7 @@ mod interpreter;
 mod libraries;
 mod limits;
 pub mod loaded;
+pub mod pipelined;
 pub mod request;
 mod shebang;
 pub mod syntax;
@@ -125,6 +128,13 @@ impl Scripts {
                     let arguments = Arguments::of(arguments);
                     let done = commands.execute(&arguments, request.protocol, &mut out);
                     done.map_or_else(End::Trial, |()| End::Replied)
+                }
+                ScriptPart::Attempt(attempt) => attempt
+                    .execute(&mut commands, request.protocol, &mut out)
+                    .map_or_else(End::Trial, |()| End::Replied),
+                ScriptPart::Pipeline(requests) => {
+                    pipelined::execute(requests, &mut commands, request.protocol, &mut out)
+                        .map_or_else(End::Trial, |()| End::Replied)
                 }
                 ScriptPart::Script(script) => INTERPRETER.with_borrow_mut(|kept| {
                     let interpreter =

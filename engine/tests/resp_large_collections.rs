@@ -230,3 +230,24 @@ fn a_long_list_follows_its_model() {
     assert_eq!(model, client.ask("LRANGE a 0 -1"));
     served.stop();
 }
+
+#[test]
+fn small_requests_for_huge_results_are_refused() {
+    let served = Served::start(10);
+    let mut client = Client::connect(&served);
+    client.ask(&format!("SADD s {}", "x".repeat(1 << 20)));
+    client.ask(&format!("RPUSH l{}", " 1".repeat(100)));
+    client.ask("SETBIT l1 67108863 1");
+    for (request, error) in [
+        ("SRANDMEMBER s -9223372036854775807", "the reply exceeds"),
+        (&format!("SSCAN s 0 MATCH *{}y", "x".repeat(1000)), "the pattern is too long"),
+        ("SORT l BY l* ALPHA", "the values to sort or to store exceed"),
+        ("SORT l GET l*", "the reply exceeds"),
+        ("SETBIT l1 67108864 1", "string exceeds"),
+        ("BITFIELD l1 SET u8 4294967295 1", "string exceeds"),
+    ] {
+        let reply = client.connection.ask(request);
+        assert!(reply.starts_with(&format!("-ERR {error}")), "{request:.40}: {reply:.100}");
+    }
+    served.stop();
+}

@@ -139,6 +139,8 @@ fn put(hash: &mut Collection<'_>, field: &[u8], value: &[u8]) -> Result<bool, St
     }
     let stored = [&[place.len() as u8], place.as_slice(), value].concat();
     let is_new = hash.put(BY_NAME, &key, &stored)?.is_none();
+    // For `WATCH` the same value is a change too, as in Redis.
+    hash.touch();
     let is_long = field.len().max(value.len()) > COMPACT_BYTES_MAX;
     if hash.encoding() == 0 && (is_long || hash.len(BY_NAME) > COMPACT_FIELDS_MAX) {
         hash.set_encoding(1);

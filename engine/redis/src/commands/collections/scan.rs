@@ -144,7 +144,7 @@ fn matching(run: &Run<'_>, items: Vec<Item>, pattern: &[u8]) -> Result<Vec<Item>
         if name.is_empty() == pattern.is_empty() && glob.matches(name) {
             matching.push(item);
         }
-        run.check()?;
+        run.check_time()?;
     }
     Ok(matching)
 }

@@ -166,6 +166,26 @@ impl<'a> Pattern<'a> {
     }
 }
 
+/// Counts values that are kept in memory. Many elements may name the same large one.
+struct Kept {
+    bytes_left: usize,
+}
+
+impl Kept {
+    fn new(run: &Run<'_>) -> Kept {
+        Kept { bytes_left: run.scope.options.reply_bytes_max }
+    }
+
+    fn add(&mut self, value: Option<Bytes>) -> Result<Option<Bytes>, CommandError> {
+        const TOO_LARGE: CommandError = CommandError::fixed(
+            "ERR the values to sort or to store exceed the limit of a reply: sort less at a time",
+        );
+        let bytes = value.as_ref().map_or(0, Bytes::len);
+        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(TOO_LARGE)?;
+        Ok(value)
+    }
+}
+
 /// Redis reads patterns and weights as strings of C, which end at a zero byte.
 fn up_to_zero(text: &[u8]) -> &[u8] {
     &text[..memchr::memchr(0, text).unwrap_or(text.len())]
@@ -216,11 +236,11 @@ fn select(
         // Redis does not let the order of a set reach stored data or scripts.
         (by, is_alpha) = (Pattern::Element, true);
     }
-    let mut weighted = Vec::new();
+    let (mut weighted, mut kept) = (Vec::new(), Kept::new(run));
     for element in elements(source, 0..length, false)? {
         // Equal numbers are ordered by their elements, equal texts are not.
         let weight = match by.value(run, &element)? {
-            text if is_alpha => (0.0, text),
+            text if is_alpha => (0.0, kept.add(text)?),
             text => (score(&text.unwrap_or_default())?, Some(element.clone())),
         };
         weighted.push((weight, element));
@@ -254,9 +274,9 @@ fn execute(run: &mut Run<'_>, may_store: bool) -> Done {
         return Ok(());
     };
     let key = run.key(destination)?;
-    let mut list = run.create(&key, Kind::List);
+    let (mut list, mut kept) = (run.create(&key, Kind::List), Kept::new(run));
     for (rank, (element, get)) in (0..).zip(wanted) {
-        list.insert_at(ELEMENTS, rank, &get.value(run, element)?.unwrap_or_default())?;
+        list.insert_at(ELEMENTS, rank, &kept.add(get.value(run, element)?)?.unwrap_or_default())?;
     }
     if count > 0 {
         run.notify(b'l', "sortstore", &key);

@@ -57,8 +57,11 @@ impl<'a> Access<'a> {
     /// Counts a little work.
     pub(super) fn step(&self) -> Done {
         self.steps.set(self.steps.get().wrapping_add(1));
-        let is_over = self.steps.get().is_multiple_of(STEPS) && Instant::now() >= self.until;
-        if is_over { Err(TrialError::TooLong.into()) } else { Ok(()) }
+        if self.steps.get().is_multiple_of(STEPS) { self.check_time() } else { Ok(()) }
+    }
+
+    pub(super) fn check_time(&self) -> Done {
+        if Instant::now() >= self.until { Err(TrialError::TooLong.into()) } else { Ok(()) }
     }
 }
 

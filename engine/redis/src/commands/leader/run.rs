@@ -162,6 +162,11 @@ impl<'a> Run<'a> {
         self.access.trial.borrow().now_ms()
     }
 
+    /// For loops whose single steps may be long: fails when the time is over. It reads the clock each time.
+    pub fn check_time(&self) -> Done {
+        self.access.check_time()
+    }
+
     /// A new number for random choices within the first key. It is the same if the command runs again for a missing row.
     pub fn seed(&self) -> u64 {
         self.access.trial.borrow().seed(self.arguments.get(1))

@@ -211,7 +211,7 @@ fn bitop(run: &mut Run<'_>) -> Done {
         let source = run.string(&run.key(index)?)?.unwrap_or_default();
         result.resize(result.len().max(source.len()), 0);
         combine(&mut result, &source);
-        run.check()?;
+        run.check_time()?;
     }
     run.replies().integer(result.len() as i64);
     if !result.is_empty() {

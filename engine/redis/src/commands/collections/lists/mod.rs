@@ -300,6 +300,8 @@ fn lset(run: &mut Run<'_>) -> Done {
     let rank = rank_of(&list, run.integer(2)?);
     let rank = rank.ok_or(CommandError::fixed("ERR index out of range"))?;
     list.set_at(ELEMENTS, rank, run.arguments.get(3))?;
+    // For `WATCH` the same element is a change too, as in Redis.
+    list.touch();
     run.notify(b'l', "lset", &key);
     run.replies().ok();
     run.save(list)
@@ -321,6 +323,8 @@ fn ltrim(run: &mut Run<'_>) -> Done {
         let (kept, length) = (ranks_between(&list, first, last), list.len(ELEMENTS));
         list.remove_range(ELEMENTS, kept.end..length)?;
         list.remove_range(ELEMENTS, 0..kept.start)?;
+        // For `WATCH` it is a change even if all elements stay, as in Redis.
+        list.touch();
         run.notify(b'l', "ltrim", &key);
     }
     run.replies().ok();

@@ -129,12 +129,9 @@ pub fn ascending(items: &mut [Item]) {
 
 /// Adds a member; true if it is new.
 fn add(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
-    let key = key_of_name(member);
-    // Writing a member again would cost a round of the log, and abort transactions that watch the set.
-    if set.get(BY_NAME, &key)?.is_some() {
+    if set.put(BY_NAME, &key_of_name(member), b"")?.is_some() {
         return Ok(false);
     }
-    set.put(BY_NAME, &key, b"")?;
     if set.encoding() == 0
         && (set.len(BY_NAME) > COMPACT_MEMBERS_MAX || parse_integer(member).is_none())
     {

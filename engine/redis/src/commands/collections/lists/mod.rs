@@ -2,6 +2,7 @@
 //!
 //! A list is the sequence [`ELEMENTS`]. Its tree counts its items, so any index costs O(log N), in the middle too.
 
+mod ends;
 mod pops;
 mod search;
 
@@ -11,13 +12,13 @@ use crate::commands::command::{
 };
 use crate::commands::leader::{Collection, Done, Run};
 use crate::error::CommandError;
-use flotilla_shard::collection::{Kind, Tree};
+use ends::{End, write_elements};
+use flotilla_shard::collection::Kind;
 use pops::{blmove, blmpop, blpop, brpop, brpoplpush, lmove, lmpop, lpop, rpop, rpoplpush};
 use search::{linsert, lpos, lrem};
 use std::ops::Range;
 
-/// The tree of a list.
-pub const ELEMENTS: Tree = Tree(0);
+pub use ends::ELEMENTS;
 
 pub const COMMANDS: &[Command] = &[
     at_leader(
@@ -181,45 +182,6 @@ pub const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// An end of a list. The left one has index 0.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
-    Left,
-    Right,
-}
-
-impl End {
-    fn parse(run: &Run<'_>, index: usize) -> Result<End, CommandError> {
-        match (run.is(index, "left"), run.is(index, "right")) {
-            (true, _) => Ok(End::Left),
-            (_, true) => Ok(End::Right),
-            _ => Err(CommandError::SYNTAX),
-        }
-    }
-
-    /// The ranks of up to `count` elements at this end of `list`.
-    fn ranks(self, list: &Collection<'_>, count: u64) -> Range<u64> {
-        let length = list.len(ELEMENTS);
-        match self {
-            End::Left => 0..count.min(length),
-            End::Right => length.saturating_sub(count)..length,
-        }
-    }
-
-    fn push(self, list: &mut Collection<'_>, element: &[u8]) -> Done {
-        let rank = self.ranks(list, 0).start;
-        list.insert_at(ELEMENTS, rank, element)
-    }
-
-    fn push_event(self) -> &'static str {
-        if self == End::Left { "lpush" } else { "rpush" }
-    }
-
-    fn pop_event(self) -> &'static str {
-        if self == End::Left { "lpop" } else { "rpop" }
-    }
-}
-
 /// An index counted from the left; negative ones count from the right.
 fn from_left(list: &Collection<'_>, index: i64) -> i64 {
     if index < 0 { index + list.len(ELEMENTS) as i64 } else { index }
@@ -234,15 +196,6 @@ fn rank_of(list: &Collection<'_>, index: i64) -> Option<u64> {
 fn ranks_between(list: &Collection<'_>, first: i64, last: i64) -> Range<u64> {
     let end = from_left(list, last).saturating_add(1).clamp(0, list.len(ELEMENTS) as i64);
     from_left(list, first).clamp(0, end) as u64..end as u64
-}
-
-/// Writes the elements with these ranks, beginning at the end `from`.
-fn write_elements(run: &mut Run<'_>, list: &Collection<'_>, ranks: Range<u64>, from: End) -> Done {
-    for item in list.items(ELEMENTS, ranks, from == End::Right) {
-        run.replies().bulk(&item?.value);
-        run.check()?;
-    }
-    Ok(())
 }
 
 fn push(run: &mut Run<'_>, end: End, creates: bool) -> Done {

@@ -1,6 +1,6 @@
 //! Commands that find elements of a list by their value. As in Redis, they read the list up to the last match they need.
 
-use super::{ELEMENTS, End};
+use super::ends::{ELEMENTS, End};
 use crate::commands::collections::counts::at_least;
 use crate::commands::leader::{Collection, Done, Run, Stop};
 use crate::error::CommandError;

@@ -4,22 +4,22 @@
 //! sorted array of integers, and replies then have that order.
 
 mod algebra;
+mod members;
 
 use super::counts::count_to_pop;
 use super::random::{distinct_ranks, item_at, random_elements};
-use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
+use super::scan::{BY_NAME, in_order, name_of, scan};
 use crate::acl::MovableKeys;
-use crate::codec::parse_integer;
 use crate::commands::command::{
     ALL_KEYS, CHANGE, Command, NO_KEYS, ONE_KEY, READ, STORE, TWO_KEYS, UPDATE, at_leader,
 };
 use crate::commands::leader::{Collection, Done, Run, Stop};
 use crate::error::CommandError;
 use algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
-use flotilla_shard::collection::{Item, Kind};
+use flotilla_shard::collection::Kind;
+use members::{add, contains, remove};
 
-/// Redis's default of `set-max-intset-entries`.
-const COMPACT_MEMBERS_MAX: u64 = 512;
+pub use members::ascending;
 
 pub const COMMANDS: &[Command] = &[
     at_leader("sadd", -3, UPDATE, ONE_KEY, &["@write", "@set", "@fast"], sadd).documented(
@@ -121,33 +121,6 @@ pub const COMMANDS: &[Command] = &[
             "Stores the union of sets.",
         ),
 ];
-
-/// Sorts members that are integers.
-pub fn ascending(items: &mut [Item]) {
-    items.sort_by_cached_key(|item| parse_integer(name_of(item)));
-}
-
-/// Adds a member; true if it is new.
-fn add(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
-    if set.put(BY_NAME, &key_of_name(member), b"")?.is_some() {
-        return Ok(false);
-    }
-    if set.encoding() == 0
-        && (set.len(BY_NAME) > COMPACT_MEMBERS_MAX || parse_integer(member).is_none())
-    {
-        set.set_encoding(1);
-    }
-    Ok(true)
-}
-
-fn contains(set: &Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
-    Ok(set.get(BY_NAME, &key_of_name(member))?.is_some())
-}
-
-/// Removes a member; true if it was there.
-fn remove(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
-    Ok(set.remove(BY_NAME, &key_of_name(member))?.is_some())
-}
 
 /// Applies `change` to the members from argument 2 on, and replies how often it had an effect.
 fn change_each(

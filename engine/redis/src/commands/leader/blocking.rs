@@ -27,8 +27,9 @@ pub struct Blocking {
 pub fn timeout_seconds(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
     let invalid = CommandError::fixed("ERR timeout is not a float or out of range");
     let ms = parse_double(argument).ok_or(invalid)? * 1000.0;
+    // There Redis' conversion overflows.
     if ms >= i64::MAX as f64 {
-        return Err(OUT_OF_RANGE);
+        return Err(NEGATIVE);
     }
     // Less than a millisecond is not for ever.
     timeout(ms.ceil() as i64)
@@ -44,11 +45,11 @@ pub fn timeout_ms(argument: &[u8]) -> Result<Option<Duration>, CommandError> {
     timeout(parse_integer(argument).ok_or(invalid)?)
 }
 
-const OUT_OF_RANGE: CommandError = CommandError::fixed("ERR timeout is out of range");
+const NEGATIVE: CommandError = CommandError::fixed("ERR timeout is negative");
 
 /// A timeout of more than a century counts as none: clocks cannot add every number.
 fn timeout(ms: i64) -> Result<Option<Duration>, CommandError> {
     const CENTURY_MS: u64 = 100 * 365 * 24 * 3_600_000;
-    let ms = u64::try_from(ms).map_err(|_| CommandError::fixed("ERR timeout is negative"))?;
+    let ms = u64::try_from(ms).map_err(|_| NEGATIVE)?;
     Ok((1..CENTURY_MS).contains(&ms).then(|| Duration::from_millis(ms)))
 }

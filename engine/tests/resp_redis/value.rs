@@ -91,7 +91,9 @@ impl Value {
             b"HGETALL" => self.parts_mut().as_chunks_mut::<2>().0.sort(),
             b"XPENDING" if request.len() > 3 => self.parts_mut().iter_mut().for_each(hide_time),
             b"XINFO" => self.hide_times_and_trees(),
-            // That of a string depends on the commands that made it: a documented difference.
+            // Documented differences: in Redis the encoding of a string depends on the commands
+            // that made it, and `SORT` changes that of a sorted set.
+            b"OBJECT" if self.bytes() == b"skiplist" => *self = Value::Text(b"listpack".to_vec()),
             b"OBJECT" if matches!(self.bytes(), b"int" | b"embstr" | b"raw") => {
                 *self = self.shape();
             }

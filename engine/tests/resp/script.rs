@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// All scripts, by name.
-pub const SCRIPTS: [(&str, &str); 22] = [
+pub const SCRIPTS: [(&str, &str); 24] = [
     ("bits", include_str!("scripts/bits.txt")),
     ("connection", include_str!("scripts/connection.txt")),
     ("databases", include_str!("scripts/databases.txt")),
@@ -39,6 +39,8 @@ pub const SCRIPTS: [(&str, &str); 22] = [
     ("sets", include_str!("scripts/sets.txt")),
     ("sort", include_str!("scripts/sort.txt")),
     ("sorted_sets", include_str!("scripts/sorted_sets.txt")),
+    ("stream_groups", include_str!("scripts/stream_groups.txt")),
+    ("streams", include_str!("scripts/streams.txt")),
     ("strings", include_str!("scripts/strings.txt")),
     ("subcommands", include_str!("scripts/subcommands.txt")),
     ("tools", include_str!("scripts/tools.txt")),

@@ -20,6 +20,7 @@ use crate::state::key_count::database_lines;
 use crate::state::server::Context;
 use bytes::Bytes;
 use flotilla_shard::Kind;
+use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use std::sync::Arc;
 use std::time::Instant;
@@ -72,10 +73,7 @@ pub fn run_compound<B: Backend>(
             let sent = publish(&context, message, deadline);
             Box::pin(async move { Ok(CompoundAnswer::Number(sent.await)) })
         }
-        Compound::Cluster(request) => {
-            let asked = cluster::ask(context, request, deadline);
-            Box::pin(async move { Ok(asked.await) })
-        }
+        Compound::Cluster(request) => Box::pin(cluster::ask(context, request, deadline).map(Ok)),
         Compound::Pubsub(question) => {
             let asked = pubsub::ask(context, question, deadline);
             Box::pin(async move { Ok(asked.await) })

@@ -242,8 +242,7 @@ impl<B: Backend> Pipeline<B> {
         if !self.poll_first(context, server) {
             return None;
         }
-        let request = self.requests.pop_front()?;
-        self.replied += 1;
+        let request = self.requests.pop_front().inspect(|_| self.replied += 1)?;
         self.request_bytes -= request.request_bytes;
         self.reads -= usize::from(request.work.is_read());
         if self.tracking {

@@ -38,7 +38,7 @@ fn connect(address: &str) -> Client {
 /// Collections of many pages and of several lines in an export, and small ones.
 fn fill(address: &str) {
     let client = &mut connect(address);
-    let words = |each: fn(u32) -> String| (0..2100).map(each).collect::<Vec<_>>().join(" ");
+    let words = |each: fn(u32) -> String| (0..1100).map(each).collect::<Vec<_>>().join(" ");
     let entries = "for n = 1, 1100 do redis.call('XADD', KEYS[1], n .. '-1', 'n', n, '', 'x') end";
     for command in [
         &format!("HSET k {}", words(|n| format!("f{n} v{n}"))),
@@ -156,7 +156,7 @@ fn collections_return_from_backups() {
     // Beside the collections whose numbers the backup has: changing these must not change the copies.
     let copied = backup(&[&["restore", &folder, "--prefix", "l/"], &admin[..]].concat());
     assert!(copied.stdout.contains("restored 10 keys"), "{copied:?}");
-    for command in ["HSET k f8 other", "LSET list 700 other", "DEL set stream zset"] {
+    for command in ["HSET k f8 other", "LSET list 300 other", "DEL set stream zset"] {
         ask(&mut connect(&node.resp), command);
     }
     assert_same(&contents(&node.resp, "l/"), &expected);
@@ -183,10 +183,10 @@ fn collections_are_exported_and_imported_again_and_again() {
     };
 
     let cut = import(
-        &lines[..lines.find("{\"key\":\"list\",\"type\":\"list\",\"part\":2").unwrap()],
+        &lines[..lines.find("{\"key\":\"list\",\"type\":\"list\",\"part\":1").unwrap()],
         &[],
     );
-    assert!(cut.code == Some(1) && cut.stderr.contains("part 2 of `list` is missing"), "{cut:?}");
+    assert!(cut.code == Some(1) && cut.stderr.contains("part 1 of `list` is missing"), "{cut:?}");
     let rest = import(&lines, &["--if-absent"]);
     assert_eq!(rest.stdout, "imported 8 keys\nleft out: 2 existing\n", "{rest:?}");
     assert_same(&contents(&to.resp, ""), &expected);

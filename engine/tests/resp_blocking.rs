@@ -107,6 +107,10 @@ fn clients_of_all_nodes_are_served_in_the_order_in_which_they_came() {
 fn every_write_that_fills_a_key_wakes() {
     let mut scene = Scene::start();
     let script = "EVAL \"redis.call('rpush', KEYS[1], 'x')\" 1 a";
+    let mut waiter = scene.block(1, "BZPOPMIN a 0");
+    scene.ask("ZADD z 1 x");
+    scene.ask("ZUNIONSTORE a 1 z");
+    assert_eq!([words(&mut waiter), scene.ask("DEL z")], ["a x 1", ":1\r\n"]);
     let fillings: [&[&str]; 5] = [
         &["RPUSH b x", "RENAME b a"],
         &["RPUSH z x", "RENAME z a"],
@@ -135,6 +139,31 @@ fn every_write_that_fills_a_key_wakes() {
 }
 
 #[test]
+fn an_entry_wakes_all_readers_and_one_consumer_of_each_group() {
+    let mut scene = Scene::start();
+    for group in ["g", "h"] {
+        assert_eq!(scene.ask(&format!("XGROUP CREATE a {group} $ MKSTREAM")), "+OK\r\n");
+    }
+    let consume = |group: &str| format!("XREADGROUP GROUP {group} c BLOCK 0 STREAMS a >");
+    let read = "XREAD BLOCK 0 STREAMS z a $ $".to_owned();
+    let requests = [consume("g"), consume("g"), consume("h"), read.clone(), read];
+    let mut waiters: Vec<_> = (0..5).map(|at| scene.block(at % 3, &requests[at])).collect();
+    let mut second = waiters.remove(1);
+    scene.ask("XADD a 1-1 f v");
+    waiters.iter_mut().for_each(|waiter| assert_eq!(words(waiter), "a 1-1 f v"));
+    scene.ask("XGROUP DESTROY a g");
+    assert!(second.text().starts_with("-NOGROUP the consumer group this client was blocked on"));
+    for removal in ["DEL a", "FLUSHALL", "PEXPIRE a 1"] {
+        scene.ask("XGROUP CREATE a h $ MKSTREAM");
+        let mut waiters = [1, 2].map(|node| scene.block(node, &consume("h")));
+        scene.ask(removal);
+        let replies = waiters.each_mut().map(words);
+        assert_eq!(replies, ["-UNBLOCKED the stream key no longer exists"; 2], "{removal}");
+    }
+    scene.stop();
+}
+
+#[test]
 fn a_wait_ends_without_taking_anything() {
     let mut scene = Scene::start();
     assert_eq!(scene.ask("BLPOP a z 0.01"), NULL);
@@ -143,7 +172,7 @@ fn a_wait_ends_without_taking_anything() {
         let (mut waiter, id) = scene.block_with_id(0, "BLPOP a 0");
         // It waits behind the blocking command.
         waiter.send("INCR behind");
-        assert_eq!(waiter_count(&mut scene), 1);
+        scene.await_blocked(0, 1);
         assert_eq!(scene.ask("GET behind"), "$-1\r\n");
         let unblock = format!("CLIENT UNBLOCK {id} {reason}");
         assert_eq!([scene.ask(unblock.trim()), scene.ask(unblock.trim())], [":1\r\n", ":0\r\n"]);
@@ -168,10 +197,6 @@ fn a_wait_ends_without_taking_anything() {
     drop((waiter, last, scene.clients.pop()));
     scene.cluster.runtime.block_on(stopping).expect("the server stops");
     scene.stop();
-}
-
-fn waiter_count(scene: &mut Scene) -> usize {
-    scene.ask("CLIENT LIST").matches(" flags=b ").count()
 }
 
 #[test]

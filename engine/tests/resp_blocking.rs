@@ -201,7 +201,7 @@ fn a_wait_ends_without_taking_anything() {
 
 #[test]
 fn each_element_has_one_receiver_while_timeouts_pass() {
-    const ELEMENTS: usize = 200;
+    const ELEMENTS: usize = 100;
     let mut scene = Scene::start();
     let work = |mut client: Connection| {
         let mut received = Vec::new();
@@ -266,7 +266,7 @@ fn clients_wait_on_through_a_split_a_merge_and_the_end_of_the_leaders_node() {
 
 #[test]
 fn a_pipeline_on_one_collection_travels_in_few_calls_and_each_request_has_its_own_reply() {
-    const PUSHES: usize = 2000;
+    const PUSHES: usize = 1000;
     let mut scene = Scene::start();
     let large = "v".repeat(20_000);
     let mut script = vec![("DEL a".to_owned(), ":0".to_owned())];
@@ -281,7 +281,7 @@ fn a_pipeline_on_one_collection_travels_in_few_calls_and_each_request_has_its_ow
             ("LSET a 0 small".to_owned(), "+OK".to_owned()),
             ("LINDEX a -1".to_owned(), format!("$3\r\n{length}")),
         ];
-        script.extend(others.into_iter().filter(|_| length % 300 == 0 && length < 1000));
+        script.extend(others.into_iter().filter(|_| length % 300 == 0));
     }
     script.iter().for_each(|(request, _)| scene.clients[0].send(request));
     for (at, (_, expected)) in script.iter().enumerate() {

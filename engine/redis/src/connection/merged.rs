@@ -25,7 +25,7 @@ const REQUESTS_MAX: usize = 1024;
 const BYTES_MAX: u64 = 1 << 20;
 
 /// Both limits if a command on a collection is among them: what does not fit a short call is sent again.
-const GATHERED_MAX: (usize, u64) = (512, 128 << 10);
+const GATHERED_MAX: (usize, u64) = (256, 128 << 10);
 
 /// The operations of requests on one key, in their order.
 #[derive(Debug, Default)]

@@ -40,7 +40,7 @@ pub struct Commands<'a> {
     /// The next commands are those of a script.
     pub is_in_script: bool,
     /// The end of the call's time.
-    until: Instant,
+    pub until: Instant,
     /// Why the call cannot go on here.
     pub failed: Option<TrialError>,
 }

@@ -15,8 +15,8 @@ use flotilla_shard::request::{decode_result, encode_result};
 use flotilla_shard::{Answer, DecodeError, Operation, Reader, Step, StepOutcome, Writer};
 use std::time::{Duration, Instant};
 
-/// No further request is begun after this time: half of that for a short call.
-const TIME_MAX: Duration = Duration::from_micros(2500);
+/// No further request is begun after this time: half of that for a batch of calls.
+const TIME_MAX: Duration = Duration::from_millis(10);
 
 /// Nor after results of this size. A read with a larger one is left to a call of its own, which is not logged.
 const RESULT_BYTES_MAX: usize = 16 << 10;
@@ -41,6 +41,8 @@ pub(super) fn execute(
     out: &mut BytesMut,
 ) -> Result<(), TrialError> {
     let (until, mut result) = (Instant::now() + TIME_MAX, BytesMut::new());
+    // Each request has at least the time that it would have alone.
+    commands.until += TIME_MAX;
     out.extend_from_slice(&[RESULTS]);
     for (at, request) in requests.iter().enumerate() {
         let had_effect = std::mem::take(&mut commands.may_have_effect);

@@ -30,6 +30,7 @@ use crate::state::blocked::Interrupt;
 use crate::state::clients::Client;
 use crate::state::server::Context;
 use bytes::{Bytes, BytesMut};
+use flotilla_router::RouteError;
 use flotilla_shard::collection::Kind;
 use places::Places;
 use shape::{Form, Shape};
@@ -46,6 +47,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// For so long a command that has not waited is executed although its client has closed its sending end.
 const FIRST_ATTEMPT_TIME: Duration = Duration::from_millis(250);
 
+/// After so many attempts in vain at single keys, a pop over several shards locks all of them.
+const SPREAD_ATTEMPTS: usize = 8;
+
 /// The most keys for which a command waits.
 const KEYS_MAX: usize = 10_000;
 
@@ -60,14 +64,10 @@ enum End {
     Interrupted(Interrupt),
 }
 
-/// The keys from which an attempt may take.
-#[derive(Clone, Copy)]
-enum Reach<'a> {
-    All,
-    /// The one on which it has a turn. The others are not read, so it needs no transaction over their shards.
-    Only(&'a Bytes),
-    /// It only looks at all of them.
-    Nothing,
+impl End {
+    fn of_read(error: RouteError) -> End {
+        End::Failed(CommandError::of_route(&error, false))
+    }
 }
 
 /// A blocking command under way.
@@ -149,22 +149,23 @@ impl<B: Backend> Waiter<B> {
 
     /// Tries until the command has its reply, or has found all keys empty.
     async fn begin(&self, places: &mut Places<B>) -> Result<Attempted, End> {
+        let is_spread = places.are_spread() && self.shape.form != Form::Streams;
         if self.shape.queue.is_none() {
-            return self.attempt(Reach::All).await;
+            return self.attempt_all(is_spread, true).await;
         }
         let deadline = self.begun + self.context.server.options.request_timeout;
         let is_behind = places.arrive(deadline.into_std()).await;
-        if !is_behind.map_err(|error| End::Failed(CommandError::of_route(&error, false)))? {
-            return self.attempt(Reach::All).await;
+        if !is_behind.map_err(End::of_read)? {
+            return self.attempt_all(is_spread, true).await;
         }
         loop {
             if let Some(key) = places.turn() {
-                match self.attempt(Reach::Only(&key)).await? {
+                match self.attempt(Some(&key), true).await? {
                     replied @ Attempted::Replied(_) => return Ok(replied),
                     _ => places.found_nothing(),
                 }
             }
-            match self.attempt(Reach::Nothing).await? {
+            match self.attempt_all(is_spread, false).await? {
                 Attempted::LeftToOthers => {}
                 attempted => return Ok(attempted),
             }
@@ -197,7 +198,7 @@ impl<B: Backend> Waiter<B> {
                 () = reached(until) => return Err(End::Interrupted(Interrupt::Timeout)),
                 key = turn => key,
             };
-            match self.attempt(Reach::Only(&key)).await {
+            match self.attempt(Some(&key), true).await {
                 Ok(Attempted::Replied(reply)) if self.ends_wait(&reply, &key).await => {
                     return Ok(reply);
                 }
@@ -219,24 +220,40 @@ impl<B: Backend> Waiter<B> {
             return !is_wrong_type;
         }
         // If the source is a list, the error is about the destination.
-        let deadline = std::time::Instant::now() + self.context.server.options.request_timeout;
-        let found =
-            self.context.backend.get_within(vec![key.clone()], u64::MAX, true, deadline).await;
-        found.ok().is_none_or(|found| found.iter().flatten().any(|entry| entry.kind == Kind::List))
+        self.kinds(vec![key.clone()]).await.ok().is_none_or(|kinds| kinds == [Some(Kind::List)])
     }
 
-    /// Runs the command once.
-    async fn attempt(&self, reach: Reach<'_>) -> Result<Attempted, End> {
-        let at = match reach {
-            Reach::Only(key) => self.shape.keys.clone().find(|at| self.key(*at) == key),
-            Reach::All | Reach::Nothing => None,
-        };
+    /// Runs the command for all its keys. A pop with keys in several shards reads which is the first that exists, and is
+    /// run for that alone: a transaction would lock them all, against pushes and against every other worker.
+    async fn attempt_all(&self, is_spread: bool, may_take: bool) -> Result<Attempted, End> {
+        for _ in 0..if is_spread { SPREAD_ATTEMPTS } else { 0 } {
+            let kinds = self.kinds(self.keys.clone()).await.map_err(End::of_read)?;
+            let first = kinds.iter().position(Option::is_some);
+            match self.attempt(self.keys.get(first.unwrap_or(0)), may_take).await? {
+                // Another client was faster.
+                Attempted::FoundNothing { .. } if first.is_some() => {}
+                attempted => return Ok(attempted),
+            }
+        }
+        self.attempt(None, may_take).await
+    }
+
+    /// The types of `keys` at one moment.
+    async fn kinds(&self, keys: Vec<Bytes>) -> Result<Vec<Option<Kind>>, RouteError> {
+        let deadline = std::time::Instant::now() + self.context.server.options.request_timeout;
+        let found = self.context.backend.get_within(keys, u64::MAX, true, deadline).await?;
+        Ok(found.into_iter().map(|entry| Some(entry?.kind)).collect())
+    }
+
+    /// Runs the command once, for all its keys or for `only` one.
+    async fn attempt(&self, only: Option<&Bytes>, may_take: bool) -> Result<Attempted, End> {
+        let at = only.and_then(|key| self.shape.keys.clone().find(|at| self.key(*at) == key));
         let (arguments, keys) = match at.filter(|_| self.shape.form != Form::Moved) {
             Some(at) => (self.shape.narrowed(&self.arguments, at), vec![self.key(at)]),
             None => (self.arguments.clone(), self.keys.clone()),
         };
         let mut scripts = self.scripts.clone();
-        let (database, may_take) = (scripts.database, !matches!(reach, Reach::Nothing));
+        let database = scripts.database;
         scripts.request.parts =
             vec![ScriptPart::Attempt(Attempt { database, arguments, may_take })];
         let atomic = Atomic { guards: Vec::new(), keys, work: AtomicWork::Scripts(scripts) };

@@ -64,6 +64,11 @@ impl<B: Backend> Places<B> {
         Places { server, queue, takes, parts }
     }
 
+    /// True if the keys lie in several shards.
+    pub fn are_spread(&self) -> bool {
+        self.parts.len() > 1
+    }
+
     /// Takes places in the shards where others wait for the keys already. False: there is none.
     ///
     /// # Errors

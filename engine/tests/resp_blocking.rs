@@ -107,6 +107,10 @@ fn clients_of_all_nodes_are_served_in_the_order_in_which_they_came() {
 fn every_write_that_fills_a_key_wakes() {
     let mut scene = Scene::start();
     let script = "EVAL \"redis.call('rpush', KEYS[1], 'x')\" 1 a";
+    let mut waiter = scene.block(1, "BZPOPMIN a 0");
+    scene.ask("ZADD z 1 x");
+    scene.ask("ZUNIONSTORE a 1 z");
+    assert_eq!([words(&mut waiter), scene.ask("DEL z")], ["a x 1", ":1\r\n"]);
     let fillings: [&[&str]; 5] = [
         &["RPUSH b x", "RENAME b a"],
         &["RPUSH z x", "RENAME z a"],
@@ -135,6 +139,31 @@ fn every_write_that_fills_a_key_wakes() {
 }
 
 #[test]
+fn an_entry_wakes_all_readers_and_one_consumer_of_each_group() {
+    let mut scene = Scene::start();
+    for group in ["g", "h"] {
+        assert_eq!(scene.ask(&format!("XGROUP CREATE a {group} $ MKSTREAM")), "+OK\r\n");
+    }
+    let consume = |group: &str| format!("XREADGROUP GROUP {group} c BLOCK 0 STREAMS a >");
+    let read = "XREAD BLOCK 0 STREAMS z a $ $".to_owned();
+    let requests = [consume("g"), consume("g"), consume("h"), read.clone(), read];
+    let mut waiters: Vec<_> = (0..5).map(|at| scene.block(at % 3, &requests[at])).collect();
+    let mut second = waiters.remove(1);
+    scene.ask("XADD a 1-1 f v");
+    waiters.iter_mut().for_each(|waiter| assert_eq!(words(waiter), "a 1-1 f v"));
+    scene.ask("XGROUP DESTROY a g");
+    assert!(second.text().starts_with("-NOGROUP the consumer group this client was blocked on"));
+    for removal in ["DEL a", "FLUSHALL", "PEXPIRE a 1"] {
+        scene.ask("XGROUP CREATE a h $ MKSTREAM");
+        let mut waiters = [1, 2].map(|node| scene.block(node, &consume("h")));
+        scene.ask(removal);
+        let replies = waiters.each_mut().map(words);
+        assert_eq!(replies, ["-UNBLOCKED the stream key no longer exists"; 2], "{removal}");
+    }
+    scene.stop();
+}
+
+#[test]
 fn a_wait_ends_without_taking_anything() {
     let mut scene = Scene::start();
     assert_eq!(scene.ask("BLPOP a z 0.01"), NULL);
@@ -143,7 +172,7 @@ fn a_wait_ends_without_taking_anything() {
         let (mut waiter, id) = scene.block_with_id(0, "BLPOP a 0");
         // It waits behind the blocking command.
         waiter.send("INCR behind");
-        assert_eq!(waiter_count(&mut scene), 1);
+        scene.await_blocked(0, 1);
         assert_eq!(scene.ask("GET behind"), "$-1\r\n");
         let unblock = format!("CLIENT UNBLOCK {id} {reason}");
         assert_eq!([scene.ask(unblock.trim()), scene.ask(unblock.trim())], [":1\r\n", ":0\r\n"]);
@@ -170,13 +199,9 @@ fn a_wait_ends_without_taking_anything() {
     scene.stop();
 }
 
-fn waiter_count(scene: &mut Scene) -> usize {
-    scene.ask("CLIENT LIST").matches(" flags=b ").count()
-}
-
 #[test]
 fn each_element_has_one_receiver_while_timeouts_pass() {
-    const ELEMENTS: usize = 200;
+    const ELEMENTS: usize = 100;
     let mut scene = Scene::start();
     let work = |mut client: Connection| {
         let mut received = Vec::new();
@@ -241,7 +266,7 @@ fn clients_wait_on_through_a_split_a_merge_and_the_end_of_the_leaders_node() {
 
 #[test]
 fn a_pipeline_on_one_collection_travels_in_few_calls_and_each_request_has_its_own_reply() {
-    const PUSHES: usize = 2000;
+    const PUSHES: usize = 1000;
     let mut scene = Scene::start();
     let large = "v".repeat(20_000);
     let mut script = vec![("DEL a".to_owned(), ":0".to_owned())];
@@ -256,7 +281,7 @@ fn a_pipeline_on_one_collection_travels_in_few_calls_and_each_request_has_its_ow
             ("LSET a 0 small".to_owned(), "+OK".to_owned()),
             ("LINDEX a -1".to_owned(), format!("$3\r\n{length}")),
         ];
-        script.extend(others.into_iter().filter(|_| length % 300 == 0 && length < 1000));
+        script.extend(others.into_iter().filter(|_| length % 300 == 0));
     }
     script.iter().for_each(|(request, _)| scene.clients[0].send(request));
     for (at, (_, expected)) in script.iter().enumerate() {

@@ -68,7 +68,7 @@ fn repeat(client: &mut Connection, request: &str, is_wanted: impl Fn(&str) -> bo
             return;
         }
         assert!(Instant::now() < until, "{request} returns {reply}");
-        std::thread::sleep(Duration::from_millis(1));
+        std::thread::yield_now();
     }
 }
 

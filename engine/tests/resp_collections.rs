@@ -117,8 +117,9 @@ fn leaders_sweep_the_pages_of_what_was_deleted_overwritten_or_has_expired() {
     let deadline = Instant::now() + Duration::from_secs(90);
     while swept_pages(&cluster) < 3 * 21 {
         assert!(Instant::now() < deadline, "{} pages were swept", swept_pages(&cluster));
+        // Has the leader log the time, and lets some pass.
+        client.ask("BLPOP expired2 0.05");
         client.ask("EXISTS expired");
-        std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(length(&mut client, "kept"), 20);
     cluster.stop();

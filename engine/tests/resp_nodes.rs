@@ -36,7 +36,7 @@ fn a_scan_continues_through_any_node() {
     let (cursor, _) = scan(&mut clients[2], "0", "COUNT 7");
     for client in &mut clients {
         assert_eq!(scan(client, &cursor, "COUNT 10000 MATCH a*").1, &keys[7..150]);
-        assert_eq!(scan(client, &cursor, "TYPE hash"), ("0".to_owned(), Vec::new()));
+        assert_eq!(scan(client, &cursor, "COUNT 10000 TYPE hash"), ("0".to_owned(), Vec::new()));
     }
 
     // One cursor was never issued, and the node that issued the other is stopped below.

@@ -124,14 +124,7 @@ impl ShardMetrics {
     ///
     /// Never: names and buckets are constants, and a test checks them.
     pub fn new() -> ShardMetrics {
-        let memory_bytes = IntGaugeVec::new(
-            Opts::new(
-                "flotilla_memory_bytes",
-                "Bytes held for requests, by the part of the node that holds them.",
-            ),
-            &["part"],
-        )
-        .expect("name, help and label are valid");
+        let memory_bytes = memory_bytes();
         let part = |part: &Part| memory_bytes.with_label_values(&[part.as_str()]);
         let memory_parts = Part::ALL.iter().map(part).collect();
         let admission_refusals = IntCounterVec::new(
@@ -210,16 +203,14 @@ impl ShardMetrics {
                 "flotilla_shard_swept_pages_total",
                 "Pages of deleted collections that leaders on this node have found and removed.",
             ),
-            log_bytes: IntGauge::new(
+            log_bytes: gauge(
                 "flotilla_shard_log_bytes",
                 "Bytes of log that the replicas of this node keep in the journal.",
-            )
-            .expect("name and help are valid"),
-            writes_stalled: IntGauge::new(
+            ),
+            writes_stalled: gauge(
                 "flotilla_shard_writes_stalled",
                 "Shards whose writes wait until the store has merged earlier ones.",
-            )
-            .expect("name and help are valid"),
+            ),
             writes_stalled_seconds: Counter::new(
                 "flotilla_shard_writes_stalled_seconds_total",
                 "Time during which writes of any shard waited for the store.",
@@ -277,4 +268,19 @@ fn histogram(name: &str, help: &str) -> Histogram {
 
 fn counter(name: &str, help: &str) -> IntCounter {
     IntCounter::new(name, help).expect("name and help are valid")
+}
+
+fn memory_bytes() -> IntGaugeVec {
+    IntGaugeVec::new(
+        Opts::new(
+            "flotilla_memory_bytes",
+            "Bytes held for requests, by the part of the node that holds them.",
+        ),
+        &["part"],
+    )
+    .expect("name, help and label are valid")
+}
+
+fn gauge(name: &str, help: &str) -> IntGauge {
+    IntGauge::new(name, help).expect("name and help are valid")
 }

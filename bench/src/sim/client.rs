@@ -255,17 +255,17 @@ impl Client {
                 let line = line("get", &key, self.number);
                 (Operation::Get { key }, vec![line])
             }
-            _ => {
-                let prefix = format!("{:02}/", number % keys.groups);
-                let range = KeyRange::prefix(prefix.into_bytes());
-                let (rows_max, bytes_max) = (10, 1 << 20);
-                let reverse = self.random.permille(500);
-                let keys_only = false;
-                (Operation::Page { range, rows_max, bytes_max, reverse, keys_only }, Vec::new())
-            }
+            _ => (self.page(number % keys.groups), Vec::new()),
         };
         let origin = if operation.is_write() { self.name(wall_ms) } else { None };
         Call { origin, counter, ..Call::new(operation, lines, request) }
+    }
+
+    /// A few rows of a group.
+    fn page(&mut self, group: u64) -> Operation {
+        let range = KeyRange::prefix(format!("{group:02}/").into_bytes());
+        let reverse = self.random.permille(500);
+        Operation::Page { range, rows_max: 10, bytes_max: 1 << 20, reverse, keys_only: false }
     }
 
     /// An increment of a counter that is a list. Every other one moves between two shards.

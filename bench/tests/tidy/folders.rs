@@ -31,11 +31,12 @@ const PLACES: [(&str, &str, Arrows); 6] = [
         "shard/src/",
         "crate::",
         &[
-            ("command", &[]),
+            ("collection", &[]),
+            ("command", &["collection"]),
             ("throttle", &[]),
             ("request", &["admission", "command"]),
             ("admission", &["command", "request"]),
-            ("machine", &["command"]),
+            ("machine", &["collection", "command"]),
             ("snapshot", &["machine"]),
             ("heartbeats", &[]),
             ("diagnosis", &["command", "request"]),
@@ -43,6 +44,7 @@ const PLACES: [(&str, &str, Arrows); 6] = [
                 "replica",
                 &[
                     "admission",
+                    "collection",
                     "command",
                     "diagnosis",
                     "heartbeats",

@@ -74,7 +74,7 @@ const RAFT_DEPENDENCIES: [&str; 3] = ["bytes", "flotilla-mutation", "thiserror"]
 
 /// Folders and files that must stay free of IO, clocks, threads and random order: a simulation
 /// replays them byte for byte. A name that ends with `/` covers all files below the folder.
-const IO_FREE: [&str; 14] = [
+const IO_FREE: [&str; 15] = [
     "router/src/nodes/absence.rs",
     "router/src/nodes/changes.rs",
     "router/src/nodes/meter.rs",
@@ -82,6 +82,7 @@ const IO_FREE: [&str; 14] = [
     "router/src/nodes/progress.rs",
     "shard/raft/src/",
     "shard/src/codec.rs",
+    "shard/src/collection/",
     "shard/src/command/",
     "shard/src/descriptor.rs",
     "shard/src/format.rs",

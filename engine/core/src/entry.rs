@@ -1,6 +1,5 @@
 //! Results of calls: values with their versions, rows, and the outcome of a compare-and-swap.
 
-use crate::engine::outcome_of;
 use crate::error::Error;
 use crate::error::unexpected;
 use bytes::Bytes;
@@ -165,5 +164,14 @@ impl Cas {
     /// True if the condition held and the write took effect.
     pub fn is_swapped(&self) -> bool {
         matches!(self, Cas::Swapped { .. })
+    }
+}
+
+/// The outcome of a write, or the error if it committed without effect.
+pub(crate) fn outcome_of(answer: Answer) -> Result<WriteOutcome, Error> {
+    match answer {
+        Answer::Written(WriteOutcome::Failed(failure)) => Err(Error::of_failure(&failure)),
+        Answer::Written(outcome) => Ok(outcome),
+        other => unexpected(&other),
     }
 }

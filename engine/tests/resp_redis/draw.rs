@@ -37,7 +37,7 @@ const ODD_WORDS: [&str; 14] = [
 const ODD_MEMBERS: [&[u8]; 8] =
     [b"", b"007", b"-0", b"1.5", b"two words", b"\r\n", b"zero\0byte", b"\xff\xfe"];
 
-const ODD_SCORES: [&str; 8] = ["inf", "-inf", "+inf", "0.1", "1e300", "-1e-7", "1e17", "3.0"];
+const ODD_SCORES: [&str; 8] = ["inf", "-inf", "+inf", "0.1", "1e300", "-1e-7", "1e19", "3.0"];
 
 /// Large collections draw from this many members.
 const MANY: usize = 4000;

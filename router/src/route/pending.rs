@@ -234,25 +234,7 @@ impl Pending {
             self.fail(self.out_of_time());
             return None;
         }
-        if let Operation::Write(
-            write @ (Write::Conditional { .. } | Write::Steps { .. } | Write::Watch { .. }),
-        ) = &self.operation
-            && self.core.cluster.risen() < write.format()
-        {
-            self.await_format(RouteError::older_format());
-            return None;
-        }
-        if let Operation::Write(write) = &self.operation
-            && (write.is_commit() || matches!(write, Write::Restore { .. }))
-            && write.format() == FORMAT_WITH_COLLECTIONS
-            && self.core.cluster.risen() < FORMAT_WITH_COLLECTIONS
-        {
-            self.await_format(RouteError::older_format());
-            return None;
-        }
-        if matches!(self.operation, Operation::Wait(_))
-            && self.core.cluster.risen() < FORMAT_WITH_COLLECTIONS
-        {
+        if format_to_await(&self.operation).is_some_and(|it| self.core.cluster.risen() < it) {
             self.await_format(RouteError::older_format());
             return None;
         }
@@ -569,5 +551,19 @@ impl Drop for Pending {
 impl std::fmt::Debug for Pending {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Pending").field("tries", &self.tries).finish_non_exhaustive()
+    }
+}
+
+/// The format to which the cluster must have risen before `operation` is sent, if it may be sent in one that has not.
+fn format_to_await(operation: &Operation) -> Option<flotilla_shard::Format> {
+    match operation {
+        Operation::Write(
+            write @ (Write::Conditional { .. } | Write::Steps { .. } | Write::Watch { .. }),
+        ) => Some(write.format()),
+        Operation::Write(write) if write.is_commit() || matches!(write, Write::Restore { .. }) => {
+            Some(write.format()).filter(|format| *format == FORMAT_WITH_COLLECTIONS)
+        }
+        Operation::Wait(_) => Some(FORMAT_WITH_COLLECTIONS),
+        _ => None,
     }
 }

@@ -1,3 +1,5 @@
+//! Trees beside a vector, over rows in memory.
+
 use super::node::NODE_BYTES_MAX;
 use super::*;
 use bytes::Bytes;

@@ -181,8 +181,7 @@ impl Replica {
         let membership = Membership::new(raft.id, &meta, &later_members);
         let (group, id) = (meta.descriptor.group, raft.id);
         let suspect = raft.suspect && !planted(Mutation::SuspectVotes);
-        let rows_lost = restored.needs_snapshot;
-        let is_level = restored.applied == applied.index;
+        let (rows_lost, is_level) = (restored.needs_snapshot, restored.applied == applied.index);
         assert!(rows_lost || is_level, "Raft applies from the index at which the rows end");
         let log = LogSize::new(restored.base.index, restored.last_index, log_bytes);
         let mut replica = Replica {

@@ -13,6 +13,7 @@
 pub mod fs;
 pub mod ids;
 pub mod journal;
+mod page_names;
 pub mod pages;
 pub mod range;
 pub mod sim;

@@ -16,17 +16,16 @@
 //!
 //! What is absent: what heads and pages contain, and the removal of dead pages (both the shard's).
 
+use crate::page_names::MARKER;
 use crate::range::KeyRange;
 use crate::store::Row;
 use bytes::Bytes;
 use std::cmp::Ordering;
 
-/// Lies behind the keys of Redis' databases 1 to 15, whose prefix is reserved already.
-const MARKER: &[u8; 8] = b"\xff\xffredis\xff";
-const BEHIND_MARKER: &[u8] = b"\xff\xffredit";
+pub use crate::page_names::{SUFFIX_BYTES, is_name, key_of, name, stored};
 
-/// The length of a stored key, which is the end of a name.
-pub const SUFFIX_BYTES: usize = MARKER.len() + 16 + 8;
+/// The first key behind all stored pages.
+const BEHIND_MARKER: &[u8] = b"\xff\xffredit";
 
 /// The page that has the key of its collection's head.
 pub const OWNER: u64 = 0;
@@ -55,29 +54,6 @@ impl PageId {
     pub fn stored(self) -> Bytes {
         name(&[], self.collection, self.page)
     }
-}
-
-/// The name of a page of the collection whose head has `key`.
-pub fn name(key: &[u8], collection: u128, page: u64) -> Bytes {
-    [key, MARKER, &collection.to_be_bytes(), &page.to_be_bytes()].concat().into()
-}
-
-/// True for the name of a page.
-#[inline]
-pub fn is_name(key: &[u8]) -> bool {
-    key.len() > SUFFIX_BYTES && key[key.len() - SUFFIX_BYTES..].starts_with(MARKER)
-}
-
-/// The key that a name begins with; any other key as it is.
-#[inline]
-pub fn key_of(key: &[u8]) -> &[u8] {
-    if is_name(key) { &key[..key.len() - SUFFIX_BYTES] } else { key }
-}
-
-/// What the store keeps the row of `key` under.
-#[inline]
-pub fn stored(key: &[u8]) -> &[u8] {
-    if is_name(key) { &key[key.len() - SUFFIX_BYTES..] } else { key }
 }
 
 /// True for keys that no client may use.

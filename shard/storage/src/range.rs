@@ -62,7 +62,7 @@ impl KeyRange {
 
     /// True if `key` lies in the range. The name of a [page](crate::pages) counts as its key.
     pub fn contains(&self, key: &[u8]) -> bool {
-        let key = crate::pages::key_of(key);
+        let key = crate::page_names::key_of(key);
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
     }
 

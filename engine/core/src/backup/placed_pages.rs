@@ -5,7 +5,6 @@
 //! keys that belong behind them.
 
 use super::BackupError;
-use super::target::CHUNK_BYTES;
 use crate::splits::escape_key;
 use bytes::Bytes;
 use flotilla_storage::pages::{self, PageId};
@@ -13,6 +12,9 @@ use flotilla_storage::store::{collection_in, push_row, row_of, rows_of, stored_f
 use std::fs::File;
 use std::io::{Read, Seek, Write};
 use std::path::{Path, PathBuf};
+
+/// Rows are written to the store in chunks of this size, unless a row is larger.
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
 
 /// The files in the data directory: for pages, and for the keys behind them.
 pub(super) const SPOOLS: [&str; 2] = ["restoring.pages", "restoring.keys"];

@@ -4,7 +4,7 @@ use super::BackupError;
 use super::create::sync_folder;
 use super::format::Begin;
 use super::layers::LayerShard;
-use super::placed_pages::PlacedPages;
+use super::placed_pages::{CHUNK_BYTES, PlacedPages};
 use super::restore::RestoreOptions;
 use crate::data::directory::{Directory, RESTORING_FILE};
 use crate::data::directory::{JOURNAL, STORE};
@@ -32,9 +32,6 @@ use std::sync::mpsc::channel;
 /// The rows count as the effect of this entry, which is in no log: replicas that join later cannot take
 /// them from the log, and get a snapshot.
 const APPLIED: (u64, u64) = (1, 1);
-
-/// Rows are written to the store in chunks of this size, unless a row is larger.
-pub(super) const CHUNK_BYTES: usize = 1 << 20;
 
 /// A directory that is being filled.
 pub(super) struct Target {

@@ -37,6 +37,7 @@ mod writes;
 use crate::batch::{Step, WriteBatch};
 use crate::client::RunningClient;
 use crate::data::takeover::Ending;
+pub(crate) use crate::entry::outcome_of;
 use crate::error::{Error, unexpected};
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};
@@ -287,14 +288,5 @@ impl std::fmt::Debug for Engine {
             .field("cluster_name", &name)
             .field("nodes", &nodes)
             .finish_non_exhaustive()
-    }
-}
-
-/// The outcome of a write, or the error if it committed without effect.
-pub(crate) fn outcome_of(answer: Answer) -> Result<WriteOutcome, Error> {
-    match answer {
-        Answer::Written(WriteOutcome::Failed(failure)) => Err(Error::of_failure(&failure)),
-        Answer::Written(outcome) => Ok(outcome),
-        other => unexpected(&other),
     }
 }

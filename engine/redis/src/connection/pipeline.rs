@@ -279,13 +279,7 @@ impl<B: Backend> Pipeline<B> {
                 finished.is_void = answer.is_void();
                 answer.write(&mut replies);
             }),
-            Work::Queued(_)
-            | Work::Waiting { .. }
-            | Work::WaitingCommand { .. }
-            | Work::Merged { .. }
-            | Work::Gathered { .. }
-            | Work::Single(..)
-            | Work::Compound(_) => unreachable!("a request that is ready has its result"),
+            _ => unreachable!("a request that is ready has its result"),
         };
         if let Err(error) = written {
             replies.error(&error.text);

@@ -5,10 +5,9 @@
 //! What is absent: waiting (`commands::blocking`).
 
 use super::commands::Commands;
-use super::request::{decode_database, decode_list, encode_list};
+use super::parts::{Attempt, decode_list, encode_list};
 use crate::codec::{Arguments, Protocol};
 use crate::commands::leader::Blocking;
-use crate::database::Database;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::machine::TrialError;
 use flotilla_shard::{DecodeError, Reader, Writer};
@@ -16,17 +15,6 @@ use std::time::Duration;
 
 /// Begins a result that is no reply. No reply begins with it.
 const NO_REPLY: u8 = b'?';
-
-/// See the module's documentation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attempt {
-    /// The database of its keys.
-    pub database: Database,
-    /// The name and the arguments of the command.
-    pub arguments: Vec<Bytes>,
-    /// False while others have waited longer: it only checks its arguments, and whether there is anything.
-    pub may_take: bool,
-}
 
 /// The result of an [`Attempt`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,17 +51,6 @@ impl Attempt {
             encode_list(&arguments.unwrap_or_default(), &mut out);
         }
         Ok(())
-    }
-
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        out.u8(self.database.number());
-        encode_list(&self.arguments, out);
-        out.bool(self.may_take);
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<Attempt, DecodeError> {
-        let (database, arguments) = (decode_database(input)?, decode_list(input)?);
-        Ok(Attempt { database, arguments, may_take: input.bool()? })
     }
 }
 

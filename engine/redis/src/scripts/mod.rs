@@ -6,6 +6,7 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `request` | a script with its arguments, from the client's node to the leader |
+//! | `parts` | those parts of a request that carry blocking commands and pipelines |
 //! | `commands` | Redis commands within scripts |
 //! | `attempts`, `pipelined` | blocking commands, and requests of a pipeline, which travel as scripts do |
 //! | `syntax` | reading Lua without running it |
@@ -35,6 +36,7 @@ mod interpreter;
 mod libraries;
 mod limits;
 pub mod loaded;
+pub mod parts;
 pub mod pipelined;
 pub mod request;
 mod shebang;
@@ -117,37 +119,8 @@ impl Scripts {
         }
         let kills = self.running.kills.load(Relaxed);
         for part in &request.parts {
-            commands.is_in_script = matches!(part, ScriptPart::Script(_));
-            let end = match part {
-                ScriptPart::Reply(reply) => {
-                    out.extend_from_slice(reply);
-                    End::Replied
-                }
-                ScriptPart::Command { database, arguments } => {
-                    commands.database = *database;
-                    let arguments = Arguments::of(arguments);
-                    let done = commands.execute(&arguments, request.protocol, &mut out);
-                    done.map_or_else(End::Trial, |()| End::Replied)
-                }
-                ScriptPart::Attempt(attempt) => attempt
-                    .execute(&mut commands, request.protocol, &mut out)
-                    .map_or_else(End::Trial, |()| End::Replied),
-                ScriptPart::Pipeline(requests) => {
-                    pipelined::execute(requests, &mut commands, request.protocol, &mut out)
-                        .map_or_else(End::Trial, |()| End::Replied)
-                }
-                ScriptPart::Script(script) => INTERPRETER.with_borrow_mut(|kept| {
-                    let interpreter =
-                        kept.get_or_insert_with(|| Interpreter::new(self.running.clone()));
-                    let limit = (until, kills);
-                    let end =
-                        interpreter.run(script, &mut commands, limit, request.protocol, &mut out);
-                    if interpreter.is_worn() {
-                        *kept = None;
-                    }
-                    end
-                }),
-            };
+            let end =
+                self.execute(part, &mut commands, (until, kills), (request.protocol, &mut out));
             if out.len() + commands.message_bytes()
                 > self.options.reply_bytes_max + self.options.value_bytes_max
             {
@@ -165,13 +138,47 @@ impl Scripts {
         }
         let answer =
             ScriptAnswer { messages: std::mem::take(&mut commands.messages), reply: out.freeze() };
-        // What a script does may depend on the rows: its repetition must get the first reply.
-        let may_write =
-            |part: &ScriptPart| matches!(part, ScriptPart::Script(it) if !it.is_read_only);
         let is_read = !commands.may_have_effect
             && call.guards.is_empty()
-            && !request.parts.iter().any(may_write);
+            && !request.parts.iter().any(may_vary);
         if is_read { CallEnd::Read(answer.encode()) } else { CallEnd::Done(answer.encode()) }
+    }
+
+    /// Executes one part. A script ends at the time of `limit`, or when there are more kills than it has.
+    fn execute(
+        &self,
+        part: &ScriptPart,
+        commands: &mut Commands<'_>,
+        limit: (Instant, u64),
+        (protocol, out): (Protocol, &mut BytesMut),
+    ) -> End {
+        commands.is_in_script = matches!(part, ScriptPart::Script(_));
+        match part {
+            ScriptPart::Reply(reply) => {
+                out.extend_from_slice(reply);
+                End::Replied
+            }
+            ScriptPart::Command { database, arguments } => {
+                commands.database = *database;
+                let arguments = Arguments::of(arguments);
+                let done = commands.execute(&arguments, protocol, out);
+                done.map_or_else(End::Trial, |()| End::Replied)
+            }
+            ScriptPart::Attempt(attempt) => {
+                attempt.execute(commands, protocol, out).map_or_else(End::Trial, |()| End::Replied)
+            }
+            ScriptPart::Pipeline(requests) => pipelined::execute(requests, commands, protocol, out)
+                .map_or_else(End::Trial, |()| End::Replied),
+            ScriptPart::Script(script) => INTERPRETER.with_borrow_mut(|kept| {
+                let interpreter =
+                    kept.get_or_insert_with(|| Interpreter::new(self.running.clone()));
+                let end = interpreter.run(script, commands, limit, protocol, out);
+                if interpreter.is_worn() {
+                    *kept = None;
+                }
+                end
+            }),
+        }
     }
 }
 
@@ -208,6 +215,16 @@ impl RunCalls for Scripts {
             }
             end => end,
         }
+    }
+}
+
+/// True if a part that has not written may do so when it is repeated, which must get the first reply then.
+fn may_vary(part: &ScriptPart) -> bool {
+    match part {
+        ScriptPart::Script(script) => !script.is_read_only,
+        // They end early, or undo what they have done.
+        ScriptPart::Pipeline(_) | ScriptPart::Attempt(_) => true,
+        ScriptPart::Command { .. } | ScriptPart::Reply(_) => false,
     }
 }
 

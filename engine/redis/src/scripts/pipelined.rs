@@ -6,13 +6,12 @@
 //! What is absent: which requests come together (`connection::gathered`).
 
 use super::commands::Commands;
-use super::request::{decode_database, decode_list, encode_list};
+use super::parts::Pipelined;
 use crate::codec::{Arguments, Protocol};
-use crate::database::Database;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::machine::TrialError;
 use flotilla_shard::request::{decode_result, encode_result};
-use flotilla_shard::{Answer, DecodeError, Operation, Reader, Step, StepOutcome, Writer};
+use flotilla_shard::{Answer, Operation, Reader, Step, StepOutcome, Writer};
 use std::time::{Duration, Instant};
 
 /// No further request is begun after this time: half of that for a batch of calls.
@@ -23,15 +22,6 @@ const RESULT_BYTES_MAX: usize = 16 << 10;
 
 /// Begins the results. A call that has failed as a whole has an error in their place.
 const RESULTS: u8 = b'*';
-
-/// One request of a pipeline.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Pipelined {
-    /// A command that the leader executes. Its result is its reply.
-    Command { database: Database, arguments: Vec<Bytes> },
-    /// A read or a write of the key. Its result is an [`Answer`].
-    Operation(Operation),
-}
 
 /// Executes the first of the `requests`, at least one, and writes their results.
 pub(super) fn execute(
@@ -85,27 +75,6 @@ impl Pipelined {
         };
         encode_result(&Ok(answer), &mut Writer::new(out));
         Ok(())
-    }
-
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        out.bool(matches!(self, Pipelined::Operation(_)));
-        match self {
-            Pipelined::Command { database, arguments } => {
-                out.u8(database.number());
-                encode_list(arguments, out);
-            }
-            Pipelined::Operation(operation) => operation.encode(out),
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<Pipelined, DecodeError> {
-        Ok(match input.bool()? {
-            true => Pipelined::Operation(Operation::decode(input)?),
-            false => Pipelined::Command {
-                database: decode_database(input)?,
-                arguments: decode_list(input)?,
-            },
-        })
     }
 }
 

@@ -3,8 +3,7 @@
 //!
 //! Invariant: the bytes are part of the protocol between nodes, from format 10 on. Later fields need a later format.
 
-use super::attempts::Attempt;
-use super::pipelined::Pipelined;
+use super::parts::{Attempt, Pipelined, decode_database, decode_list, encode_list};
 use crate::codec::Protocol;
 use crate::database::Database;
 use crate::notifications::classes::Classes;
@@ -211,24 +210,6 @@ impl ScriptAnswer {
         }
         Ok(ScriptAnswer { messages, reply: input.rest() })
     }
-}
-
-pub(super) fn decode_database(input: &mut Reader) -> Result<Database, DecodeError> {
-    Database::new(input.u8()?.into()).map_err(|_| DecodeError("unknown database"))
-}
-
-pub(super) fn encode_list(list: &[Bytes], out: &mut Writer<'_>) {
-    out.u32(list.len() as u32);
-    list.iter().for_each(|item| out.bytes(item));
-}
-
-pub(super) fn decode_list(input: &mut Reader) -> Result<Vec<Bytes>, DecodeError> {
-    let count = input.count(4)?;
-    let mut list = Vec::with_capacity(count);
-    for _ in 0..count {
-        list.push(input.bytes()?);
-    }
-    Ok(list)
 }
 
 #[cfg(test)]

@@ -121,11 +121,9 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
         Operation::Cut { .. }
         | Operation::Handover(_)
         | Operation::Changes { .. }
-        | Operation::Wait(_) => {
-            unreachable!("the replica serves it")
-        }
+        | Operation::Wait(_)
+        | Operation::Write(_) => unreachable!("the replica serves or proposes it"),
         Operation::LockedPage { .. } => unreachable!("it has become a page"),
-        Operation::Write(_) => unreachable!("writes are proposed, not served"),
     };
     let is_large = matches!(&hot, Some(Ok(answer)) if is_large(answer));
     match hot {

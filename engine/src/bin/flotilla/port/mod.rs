@@ -1,6 +1,6 @@
 //! `flotilla export` and `flotilla import`: all keys as lines of JSON, and back, also from a Redis.
 //!
-//! * [`line`]: the format.
+//! * [`line`], [`fields`]: the format; [`clock`]: its times.
 //! * [`export`], [`import`], [`redis`]: from a node, into a node, from a Redis.
 //! * [`collections`]: the other types than strings.
 //! * [`selection`]: which keys to read.
@@ -10,8 +10,10 @@
 //!
 //! What is absent: a copy from one moment. Clients may write meanwhile.
 
+mod clock;
 mod collections;
 mod export;
+mod fields;
 mod import;
 mod line;
 mod pipeline;
@@ -23,8 +25,9 @@ mod writer;
 pub use collections::part::kind_named;
 pub use collections::stored::StoredCollection;
 pub use export::{ExportArgs, export};
+pub use fields::write_start;
 pub use import::{ImportArgs, import};
-pub use line::{Row, write_start};
+pub use line::Row;
 pub use pipeline::Pipeline;
 pub use selection::Selection;
 pub use writer::into_databases;

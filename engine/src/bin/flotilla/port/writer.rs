@@ -12,6 +12,7 @@ use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
 use indicatif::ProgressBar;
 
+use super::clock::now_ms;
 use super::collections::filling::{Filled, Filling, beside};
 use super::collections::part::Part;
 use super::line::Row;
@@ -314,12 +315,6 @@ fn permanent(error: &str) -> Option<&str> {
     let is_permanent = text.contains(" exceeds the limit of ")
         || starts.iter().any(|start| text.starts_with(start));
     is_permanent.then_some(text)
-}
-
-/// Milliseconds since 1970.
-pub fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// What became of the keys.

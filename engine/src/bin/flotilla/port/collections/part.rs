@@ -23,7 +23,7 @@ use flotilla_shard::collection::Kind;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::port::line::{bytes_of, write_start};
+use crate::port::fields::{bytes_of, write_start};
 
 /// A part ends at so many items or bytes, unless its only item is larger.
 const ITEMS_MAX: usize = 1000;

@@ -14,7 +14,7 @@ use flotilla_shard::collection::Kind;
 use super::part::{Item, Part, Parts, id_text, parse_id, parsed};
 use crate::client::{Reply, encode};
 use crate::data::parts_of;
-use crate::port::writer::now_ms;
+use crate::port::clock::now_ms;
 
 /// Items in the first request for a key, and in any.
 const ITEMS_FIRST: u64 = 32;

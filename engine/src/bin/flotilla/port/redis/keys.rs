@@ -10,10 +10,11 @@ use flotilla::server::process::Failure;
 use super::server::Server;
 use crate::client::{Reply, encode};
 use crate::data::{parts_of, pattern_of};
+use crate::port::clock::now_ms;
 use crate::port::collections::part::kind_named;
 use crate::port::collections::reading::{self, Collections, Server as _};
 use crate::port::line::Row;
-use crate::port::writer::{Refused, Writer, now_ms};
+use crate::port::writer::{Refused, Writer};
 
 /// Keys in one call of `SCAN`.
 const PAGE_KEYS: &[u8] = b"500";

@@ -54,6 +54,8 @@ struct Taking {
     rows: u32,
     /// Since when the giver has put off the next piece.
     put_off_since: Option<Instant>,
+    /// The first page that the taker may lack of a large collection.
+    next_page: Option<PageId>,
 }
 
 impl RouterCore {
@@ -95,6 +97,7 @@ impl RouterCore {
                     begun,
                     rows: ROWS[0],
                     put_off_since: None,
+                    next_page: None,
                 };
                 taking.run().await
             }
@@ -261,10 +264,12 @@ impl Taking {
         Ok(())
     }
 
-    /// Brings the taker all pages of a large collection, from the first one: it is unknown what it has. False if a shard
+    /// Brings the taker all pages of a large collection, from the first one unless an earlier round has begun. False if a shard
     /// refuses, because another round has got further.
-    async fn take_pages(&self, key: &[u8], number: u128) -> Result<bool, RouteError> {
-        let (core, mut next) = (&self.core, pages::OWNER);
+    async fn take_pages(&mut self, key: &[u8], number: u128) -> Result<bool, RouteError> {
+        let (core, begun) =
+            (self.core.clone(), self.next_page.filter(|it| it.collection == number));
+        let mut next = begun.map_or(pages::OWNER, |it| it.page);
         loop {
             let (handover, first) =
                 (Box::new(self.handover.clone()), pages::name(key, number, next));
@@ -284,6 +289,7 @@ impl Taking {
                 return Ok(false);
             }
             next = last.page + 1;
+            self.next_page = Some(PageId { page: next, ..last });
         }
     }
 

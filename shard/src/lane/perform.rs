@@ -134,7 +134,7 @@ fn search_pages(inbox: &Arc<Inbox>, wiring: &Wiring, scan: PageScan) {
     let (inbox, counter) = (inbox.clone(), wiring.metrics.swept_pages.clone());
     wiring.pool.spawn(move || {
         let (group, event) = (scan.group, scan.perform());
-        if let Event::Swept(Some(dead)) = &event {
+        if let Event::Swept(Ok(dead)) = &event {
             counter.inc_by(dead.pages.len() as u64);
         }
         inbox.put(LaneEvent::Replica(group, event));

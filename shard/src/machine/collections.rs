@@ -71,10 +71,11 @@ impl Run<'_> {
         let mut is_whole = true;
         while let Some(page) = left.pop() {
             let name = pages::name(key, number, page);
-            match self
-                .present(&name)
-                .map(|row| row.filter(|it| !it.is_lost()).and_then(|it| Node::read(it.value)))
-            {
+            let row = self.present(&name);
+            if row.as_ref().is_ok_and(|row| row.as_ref().is_some_and(Entry::is_lost)) {
+                return Ok(None);
+            }
+            match row.map(|row| row.and_then(|row| Node::read(row.value))) {
                 Ok(Some(node)) => {
                     left.extend(node.children());
                     found.push((page, node.bytes().clone()));

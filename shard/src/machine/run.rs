@@ -394,15 +394,34 @@ impl<'a> Run<'a> {
 
     /// True if all guards hold.
     pub(super) fn hold(&self, guards: &[Guard]) -> Result<bool, Missing> {
+        let mut missing = Vec::new();
         for guard in guards {
             // Versions start at 1, so that 0 stands for an absent key. A key that existed and has
             // expired is absent now: it has changed.
-            let found = self.present(&guard.key)?;
-            if !found.map_or(guard.version == 0, |entry| entry.passes(guard)) {
-                return Ok(false);
+            let holds =
+                |found: Option<Entry>| found.map_or(guard.version == 0, |it| it.passes(guard));
+            match self.present(&guard.key).map(holds) {
+                Ok(true) => {}
+                // What follows is not needed, wherever the rows before it are stored.
+                Ok(false) if missing.is_empty() => return Ok(false),
+                Ok(false) => break,
+                Err(Missing(keys)) if keys.is_empty() => return Err(Missing(keys)),
+                Err(Missing(keys)) => missing.extend(keys),
             }
         }
-        Ok(true)
+        if missing.is_empty() { Ok(true) } else { Err(Missing(missing)) }
+    }
+
+    /// The values of `keys`. All that are missing are asked for at once: each request begins the write again.
+    pub(super) fn all_present(&self, keys: &[Bytes]) -> Result<Vec<Option<Entry>>, Missing> {
+        let (mut found, mut missing) = (Vec::with_capacity(keys.len()), None);
+        for key in keys {
+            match self.present(key) {
+                Ok(entry) => found.push(entry),
+                Err(Missing(keys)) => missing.get_or_insert_with(Vec::new).extend(keys),
+            }
+        }
+        missing.map_or(Ok(found), |keys| Err(Missing(keys)))
     }
 
     /// The value of `key` for a reader at the time of the stamp, after the changes gathered so far.

@@ -19,6 +19,7 @@ use crate::command::{
 };
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
+use flotilla_storage::pages;
 use flotilla_storage::store::{Row, RowChange};
 use std::borrow::Cow;
 
@@ -120,7 +121,10 @@ impl Machine {
     /// The other `rows` were released in another shard and have moved here since: clients may have written them again.
     fn still_locked<'a>(&self, id: TransactionId, rows: &'a [NewRow]) -> Cow<'a, [NewRow]> {
         let locks = self.transactions.locks();
-        let is_locked = |row: &&NewRow| locks.holder(Claim::Key(&row.key), |it| it == id).is_some();
+        // Pages go with their head: after a lost majority their own locks, which came later, may be missing.
+        let is_locked = |NewRow { key, .. }: &&NewRow| {
+            locks.holder(Claim::Key(&key.slice_ref(pages::key_of(key))), |it| it == id).is_some()
+        };
         match self.has_changed_range() && !planted(Mutation::ReleaseMovedRows) {
             true => rows.iter().filter(is_locked).cloned().collect(),
             false => Cow::Borrowed(rows),
@@ -213,7 +217,7 @@ impl Run<'_> {
     /// Reads what a transaction needs of the keys that it locks.
     pub(super) fn read_locked(&self, lock: &Lock) -> Result<WriteOutcome, Missing> {
         let guards_hold = self.hold(&lock.guards)?;
-        let rows = lock.reads.iter().map(|key| self.present(key)).collect::<Result<_, _>>()?;
+        let rows = self.all_present(&lock.reads)?;
         let (version, value_bytes_max) = (self.version_before(), self.value_bytes_max);
         let locked = Locked { version, now_ms: self.stamp_ms, value_bytes_max, guards_hold, rows };
         let outcome = WriteOutcome::Transaction(TransactionOutcome::Locked(Box::new(locked)));

@@ -465,6 +465,11 @@ impl Trial {
         self.stores
     }
 
+    /// The replies are logged even if nothing is written: a repetition might write, and must find them.
+    pub fn insist_on_log(&self) {
+        self.meets_unlogged.set(true);
+    }
+
     /// True if the log must say first what has expired.
     pub(crate) fn meets_unlogged(&self) -> bool {
         self.meets_unlogged.get()

@@ -245,8 +245,13 @@ impl Replica {
             is_current,
             is_void,
             generation,
+            arrivals: self.arrivals(),
         };
         self.calls.running.insert(serial, batch);
+    }
+
+    fn arrivals(&self) -> (u64, u64) {
+        (self.descriptor().epoch.version, self.machine.restores().latest)
     }
 
     /// Handles the result of a batch; `None`: this node runs no calls.
@@ -266,8 +271,9 @@ impl Replica {
             }
             return;
         };
-        if batch.is_void || batch.term != self.raft.term() {
-            // Led before and again: the log has grown in between.
+        if batch.is_void || batch.term != self.raft.term() || batch.arrivals != self.arrivals() {
+            // Led before and again, or rows have come: the log has grown in between.
+            self.needs_turn = true;
             batch.requests.into_iter().rev().for_each(|it| self.calls.waiting.push_front(it));
             return;
         }

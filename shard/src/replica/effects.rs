@@ -161,8 +161,8 @@ pub enum Event {
     },
     /// Search for expired rows.
     Reap,
-    /// The result of a [`PageScan`]; `None`: it has failed.
-    Swept(Option<Box<DeadPages>>),
+    /// The result of a [`PageScan`]. If it has failed: the generation of the rows, if they are damaged.
+    Swept(Result<Box<DeadPages>, Option<u64>>),
     /// The result of an [`ExpiredScan`].
     Expired {
         /// The keys of expired rows.

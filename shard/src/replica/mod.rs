@@ -428,7 +428,7 @@ impl Replica {
                 self.reap(now, effects);
                 self.sweep(now, effects);
             }
-            Event::Swept(found) => self.swept(now, found.map(|found| *found)),
+            Event::Swept(found) => self.swept(now, found, effects),
             Event::Expired { keys, rest, damaged } => {
                 if let Some(generation) = damaged {
                     self.rows_damaged(now, generation, DAMAGE_FOUND, effects);

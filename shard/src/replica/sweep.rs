@@ -67,8 +67,22 @@ impl Replica {
         effects.page_scans.push(PageScan { group: self.group, view, locks, first });
     }
 
-    /// Handles the result of a search; `None`: it has failed.
-    pub(super) fn swept(&mut self, now: &Now, found: Option<DeadPages>) {
+    /// Handles the result of a search.
+    pub(super) fn swept(
+        &mut self,
+        now: &Now,
+        found: Result<Box<DeadPages>, Option<u64>>,
+        effects: &mut Effects,
+    ) {
+        if let Err(Some(generation)) = found {
+            self.rows_damaged(
+                now,
+                generation,
+                "a search for dead pages has met a damaged row",
+                effects,
+            );
+        }
+        let found = found.ok().map(|found| *found);
         self.sweeping.is_searching = false;
         let round = self.sweeping.round.take().filter(|_| self.leads_settled());
         let (Some(mut round), Some(DeadPages { pages, has_met_pages, next })) = (round, found)
@@ -103,7 +117,9 @@ impl PageScan {
         let found = find_dead(&self.view, &self.locks, self.first).inspect_err(|error| {
             tracing::warn!(group = self.group.0, %error, "cannot search for pages of deleted collections");
         });
-        Event::Swept(found.ok().map(Box::new))
+        let damaged =
+            |error| matches!(error, StoreError::Corrupt { .. }).then(|| self.view.generation());
+        Event::Swept(found.map(Box::new).map_err(damaged))
     }
 }
 

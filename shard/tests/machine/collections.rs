@@ -1,6 +1,6 @@
 //! Collections with pages: the writes that treat all values alike, the sweep, and handovers.
 
-use crate::common::steps::lock;
+use crate::common::steps::{keys, lock, lock_reading};
 use crate::machine::handovers::{Pair, apply, range, shard};
 use crate::machine::support::*;
 use bytes::Bytes;
@@ -78,16 +78,14 @@ impl Fixture {
         self.pages(PageId::default(), true).len()
     }
 
-    /// What a leader would propose to remove.
-    fn dead(&self) -> Write {
+    fn scan(&self) -> PageScan {
         let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
         let locks = self.machine.transactions().locks().clone();
-        let Event::Swept(Some(dead)) =
-            (PageScan { group: GroupId(1), view, locks, first: 0 }).perform()
-        else {
-            panic!("the store is healthy")
-        };
-        Write::Sweep { pages: dead.pages }
+        PageScan { group: GroupId(1), view, locks, first: 0 }
+    }
+
+    fn dead(&self) -> Write {
+        removal(self.scan())
     }
 
     /// Returns the number of pages that are left.
@@ -95,6 +93,12 @@ impl Fixture {
         self.write(self.dead());
         self.page_count()
     }
+}
+
+/// What a leader would propose after the search.
+fn removal(scan: PageScan) -> Write {
+    let Event::Swept(Ok(dead)) = scan.perform() else { panic!("the store is healthy") };
+    Write::Sweep { pages: dead.pages }
 }
 
 fn whole() -> Fixture {
@@ -146,6 +150,26 @@ fn a_late_sweep_leaves_the_next_collection_of_the_key_alone() {
     shard.push("k", 20);
     shard.write(late);
     assert_eq!(shard.length("k"), 20);
+}
+
+#[test]
+fn a_search_is_not_misled_by_what_is_applied_while_it_waits_for_its_thread() {
+    let mut shard = whole();
+    shard.push("a", 100);
+    let scan = shard.scan();
+    shard.write(rename("a", "b"));
+    assert_eq!(removal(scan), Write::Sweep { pages: Vec::new() });
+}
+
+#[test]
+fn a_lock_asks_for_all_its_cold_rows_at_once() {
+    let mut shard = whole();
+    shard.checkpoint();
+    let change = command::Change::Write(lock_reading(1, &["a", "b", "c"]));
+    let command =
+        Command { origin: Origin::default(), stamp_ms: shard.now_ms, value_bytes_max: 9, change };
+    let applied = shard.machine.apply(&command, &machine::Fetched::new());
+    assert_eq!(applied, machine::Applied::Missing(keys(&["a", "b", "c"])));
 }
 
 #[test]

@@ -38,15 +38,13 @@ use crate::batch::{Step, WriteBatch};
 use crate::client::RunningClient;
 use crate::data::takeover::Ending;
 pub(crate) use crate::entry::outcome_of;
-use crate::error::{Error, unexpected};
+use crate::error::Error;
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};
 use bytes::Bytes;
 pub use collector::EngineCollector;
 use flotilla_router::Router;
-use flotilla_shard::{
-    Answer, Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome,
-};
+use flotilla_shard::{Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome};
 pub(crate) use nodes::Member;
 use nodes::Nodes;
 pub use shards::ClusterShard;

@@ -168,6 +168,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     fn refuse_unplanned(&mut self, error: CommandError) {
         self.arguments.clear();
         self.state.note_refused();
+        // `CLIENT CACHING` was about this request.
+        let is_queued = self.state.transaction.is_some();
+        self.state.tracker.iter_mut().for_each(|tracker| tracker.has_opted &= is_queued);
         let format = self.format();
         self.refuse(error, format);
     }

@@ -168,6 +168,11 @@ impl<'a> Commands<'a> {
         self.trial.execute(step)
     }
 
+    /// See [`Trial::insist_on_log`].
+    pub fn insist_on_log(&self) {
+        self.trial.insist_on_log();
+    }
+
     /// Undoes all that the call has done so far.
     pub fn forget(&mut self) {
         self.trial.forget();

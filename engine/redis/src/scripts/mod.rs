@@ -222,9 +222,9 @@ impl RunCalls for Scripts {
 fn may_vary(part: &ScriptPart) -> bool {
     match part {
         ScriptPart::Script(script) => !script.is_read_only,
-        // They end early, or undo what they have done.
-        ScriptPart::Pipeline(_) | ScriptPart::Attempt(_) => true,
-        ScriptPart::Command { .. } | ScriptPart::Reply(_) => false,
+        // It may undo what it has done.
+        ScriptPart::Attempt(_) => true,
+        ScriptPart::Command { .. } | ScriptPart::Pipeline(_) | ScriptPart::Reply(_) => false,
     }
 }
 

@@ -8,6 +8,7 @@
 use super::commands::Commands;
 use super::parts::Pipelined;
 use crate::codec::{Arguments, Protocol};
+use crate::commands::COMMANDS;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::machine::TrialError;
 use flotilla_shard::request::{decode_result, encode_result};
@@ -48,10 +49,25 @@ pub(super) fn execute(
             break;
         }
     }
+    // A late copy of this call may get further, while the client's node sends the rest again.
+    if requests.iter().any(Pipelined::may_write) {
+        commands.may_have_effect = true;
+        commands.insist_on_log();
+    }
     Ok(())
 }
 
 impl Pipelined {
+    fn may_write(&self) -> bool {
+        match self {
+            Pipelined::Operation(operation) => operation.is_write(),
+            Pipelined::Command { arguments, .. } => {
+                let command = arguments.first().and_then(|name| COMMANDS.find(name));
+                command.is_some_and(|command| !command.has_flag("readonly"))
+            }
+        }
+    }
+
     fn execute(
         &self,
         commands: &mut Commands<'_>,

@@ -251,7 +251,7 @@ mod tests {
             ScriptPart::Script(script),
             ScriptPart::Reply(Bytes::from_static(b"+PONG\r\n")),
         ];
-        for (protocol, transaction) in [(Protocol::Resp2, None), (Protocol::Resp3, Some(3))] {
+        for (protocol, transaction) in [(Protocol::Resp2, None), (Protocol::Resp3, Some(5))] {
             let rights = transaction.map(|_| "on ~a +get".into());
             let events = transaction.and(Classes::parse(b"Eg")).unwrap_or_default();
             let request =

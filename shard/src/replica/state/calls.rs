@@ -72,6 +72,9 @@ pub struct Batch {
     pub is_void: bool,
     /// Of the rows.
     pub generation: u64,
+    /// The version of the range and the last restore. Rows that come back keep their versions, but collections get
+    /// other numbers: no guard notices that.
+    pub arrivals: (u64, u64),
 }
 
 /// Calls whose entry is in the log.

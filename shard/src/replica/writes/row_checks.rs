@@ -103,7 +103,9 @@ impl Replica {
             let Operation::Write(write) = &request.operation else { continue };
             let (mut waits, mut may_fail) = (false, false);
             write.for_each_read(&mut |key| {
-                if matches!(shard.lookup(key), Lookup::Below) {
+                // A write with many cold rows comes here once for each read.
+                let has_enough = waits && needed.keys.len() >= KEYS_MAX;
+                if !has_enough && matches!(shard.lookup(key), Lookup::Below) {
                     match known.get(key) {
                         Some(row) => may_fail |= row.as_ref().is_some_and(is_lost),
                         None => {

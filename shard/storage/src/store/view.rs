@@ -1,7 +1,7 @@
 //! A shard at one moment, for reading on any thread.
 //!
 //! A view is a stack of memtables and a matching snapshot of redb. Point reads see the newest state
-//! of the stack (commands applied after the view was taken may be visible). Reads of many rows,
+//! of the stack (commands applied after the view was taken may be visible), unless the view is fixed. Reads of many rows,
 //! pages and counts run at one pinned version and never show half a command.
 //!
 //! Drop a view right after use: while it exists, redb cannot reuse pages.
@@ -107,7 +107,7 @@ impl View {
         View { now_ms, ..self }
     }
 
-    /// The view whose reads of many rows see the present version, however late they run. If the store is reopened and
+    /// The view whose reads see the present version, however late they run. If the store is reopened and
     /// the shard has changed meanwhile, they fail: see [`View::is_outdated`].
     pub fn fixed(self) -> View {
         View { fixed: Some(self.stack.active.pin()), ..self }
@@ -235,6 +235,10 @@ impl View {
     }
 
     fn stored(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
+        if self.fixed.is_some() {
+            let (key, (pinned, redb_visible)) = (pages::stored(key), self.pinned());
+            return self.first_found(pinned.iter().map(|it| it.get(key)), redb_visible, key);
+        }
         let (key, (memtables, redb_visible)) = (pages::stored(key), self.stack.visible());
         self.first_found(memtables.map(|memtable| memtable.get(key)), redb_visible, key)
     }

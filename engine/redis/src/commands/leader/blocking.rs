@@ -1,4 +1,4 @@
-//! What a blocking command would wait for, and for how long.
+//! How long a blocking command would wait. Its keys are known to its client's node (`blocking::shape`).
 
 use crate::codec::parse_integer;
 use crate::commands::numbers::parse_double;
@@ -9,12 +9,8 @@ use std::time::Duration;
 /// A command has found nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Blocking {
-    /// The stored keys that it waits for.
-    pub keys: Vec<Bytes>,
     /// `None`: for ever.
     pub timeout: Option<Duration>,
-    /// What it finds is gone for others. Else all that wait get it.
-    pub takes: bool,
     /// The request for later attempts, if it differs.
     pub arguments: Option<Vec<Bytes>>,
 }

@@ -9,7 +9,7 @@
 //! | `plan` | from the client's request to a call |
 //! | `run` | what a command can do |
 //! | `rows` | where collections find their pages, within the limits of a command |
-//! | `blocking` | what a command would wait for |
+//! | `blocking` | how long a command would wait |
 
 mod blocking;
 mod plan;

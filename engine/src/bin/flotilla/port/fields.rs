@@ -47,7 +47,7 @@ pub fn bytes_of(
 }
 
 /// The text of a string, number or boolean. Numbers keep their digits.
-pub fn text_of(name: &str, value: &RawValue) -> Result<String, String> {
+fn text_of(name: &str, value: &RawValue) -> Result<String, String> {
     match value.get().as_bytes().first() {
         Some(b'"') => serde_json::from_str(value.get())
             .map_err(|error| format!("`{name}` is not a valid string: {}", reason(&error))),

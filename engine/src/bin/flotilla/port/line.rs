@@ -21,7 +21,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::collections::part::{Part, kind_named, parse_item};
-use super::fields::{bytes_of, reason, text_of, write_bytes, write_start};
+use super::fields::{bytes_of, reason, write_bytes, write_start};
 use crate::databases::check_db;
 
 /// A key with its value.

@@ -6,7 +6,6 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;

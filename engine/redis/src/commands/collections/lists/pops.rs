@@ -52,9 +52,8 @@ fn take_from_first(run: &mut Run<'_>, keys: Range<usize>, what: Take) -> Result<
     Ok(false)
 }
 
-fn wait_for(run: &mut Run<'_>, keys: Range<usize>, timeout: Option<Duration>) -> Done {
-    let keys = keys.map(|index| run.key(index)).collect::<Result<_, _>>()?;
-    run.block(Blocking { keys, timeout, takes: true, arguments: None });
+fn wait_for(run: &mut Run<'_>, timeout: Option<Duration>) -> Done {
+    run.block(Blocking { timeout, arguments: None });
     Ok(())
 }
 
@@ -84,7 +83,7 @@ pub fn rpop(run: &mut Run<'_>) -> Done {
 /// Takes from the first list, or waits. The argument at `timeout` has the seconds.
 fn take_or_wait(run: &mut Run<'_>, keys: Range<usize>, what: Take, timeout: usize) -> Done {
     let timeout = timeout_seconds(run.arguments.get(timeout))?;
-    if take_from_first(run, keys.clone(), what)? { Ok(()) } else { wait_for(run, keys, timeout) }
+    if take_from_first(run, keys.clone(), what)? { Ok(()) } else { wait_for(run, timeout) }
 }
 
 pub fn blpop(run: &mut Run<'_>) -> Done {
@@ -159,7 +158,7 @@ pub fn rpoplpush(run: &mut Run<'_>) -> Done {
 /// Moves an element, or waits. The last argument has the seconds.
 fn move_or_wait(run: &mut Run<'_>, from: End, to: End) -> Done {
     let timeout = timeout_seconds(run.arguments.get(run.arguments.len() - 1))?;
-    if move_element(run, from, to)? { Ok(()) } else { wait_for(run, 1..2, timeout) }
+    if move_element(run, from, to)? { Ok(()) } else { wait_for(run, timeout) }
 }
 
 pub fn blmove(run: &mut Run<'_>) -> Done {

@@ -84,7 +84,7 @@ pub fn pop_or_wait(run: &mut Run<'_>, end: End) -> Done {
     let arguments = run.arguments;
     let keys = 1..arguments.len() - 1;
     let timeout = timeout_seconds(arguments.get(keys.end))?;
-    let Some(source) = Source::first(run, keys.clone())? else { return wait(run, keys, timeout) };
+    let Some(source) = Source::first(run, keys.clone())? else { return wait(run, timeout) };
     let ranks = source.ranks(end, 1);
     run.replies().array(3);
     run.replies().bulk(arguments.get(source.index));
@@ -94,9 +94,8 @@ pub fn pop_or_wait(run: &mut Run<'_>, end: End) -> Done {
     source.remove(run, end, ranks)
 }
 
-fn wait(run: &mut Run<'_>, keys: Range<usize>, timeout: Option<Duration>) -> Done {
-    let keys = keys.map(|index| run.key(index)).collect::<Result<_, _>>()?;
-    run.block(Blocking { keys, timeout, takes: true, arguments: None });
+fn wait(run: &mut Run<'_>, timeout: Option<Duration>) -> Done {
+    run.block(Blocking { timeout, arguments: None });
     run.replies().null_array();
     Ok(())
 }
@@ -151,5 +150,5 @@ pub fn zmpop(run: &mut Run<'_>) -> Done {
 pub fn bzmpop(run: &mut Run<'_>) -> Done {
     let several = Several::read(run, 2)?;
     let timeout = timeout_seconds(run.arguments.get(1))?;
-    if several.pop(run)? { Ok(()) } else { wait(run, several.keys, timeout) }
+    if several.pop(run)? { Ok(()) } else { wait(run, timeout) }
 }

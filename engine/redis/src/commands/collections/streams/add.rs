@@ -28,7 +28,7 @@ pub fn xadd(run: &mut Run<'_>) -> Done {
     }
     trim.check(false)?;
     let strings = arguments.len() - index;
-    let wanted = wanted.filter(|_| strings > 0 && strings % 2 == 0);
+    let wanted = wanted.filter(|_| strings > 0 && strings.is_multiple_of(2));
     let wanted = wanted.ok_or_else(|| CommandError::arity("xadd"))?;
     if wanted == NewId::Exactly(Id::ZERO) {
         return refuse("ERR The ID specified in XADD must be greater than 0-0");

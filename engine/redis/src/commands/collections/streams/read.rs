@@ -170,7 +170,7 @@ fn read(run: &mut Run<'_>, is_of_group: bool) -> Done {
     }
     if parts.is_empty() {
         if options.blocks {
-            block(run, &options, &streams, &wishes);
+            block(run, &options, &wishes);
         }
         run.replies().null_array();
         return Ok(());
@@ -292,7 +292,7 @@ fn write_parts(run: &mut Run<'_>, streams: &Streams<'_>, parts: Vec<(&Bytes, Par
 }
 
 /// Lets the client wait. Its later attempts ask for what follows the ids that `$` means now.
-fn block(run: &mut Run<'_>, options: &Options, streams: &Streams<'_>, wishes: &[Wish]) {
+fn block(run: &mut Run<'_>, options: &Options, wishes: &[Wish]) {
     let arguments = (!options.has_waited).then(|| {
         let mut all: Vec<Bytes> =
             (0..run.arguments.len()).map(|at| run.arguments.share(at)).collect();
@@ -304,7 +304,5 @@ fn block(run: &mut Run<'_>, options: &Options, streams: &Streams<'_>, wishes: &[
         all.insert(1, Bytes::from_static(WAITED.as_bytes()));
         all
     });
-    let keys = streams.values().map(|stream| stream.key.clone()).collect();
-    let takes = options.member.is_some();
-    run.block(Blocking { keys, timeout: options.timeout, takes, arguments });
+    run.block(Blocking { timeout: options.timeout, arguments });
 }

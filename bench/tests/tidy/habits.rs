@@ -10,7 +10,7 @@ const FUNCTION_LINES: usize = 60;
 
 /// Number of long functions. It may only fall: lower it after shortening one, and keep new
 /// functions short.
-const LONG_FUNCTIONS: usize = 34;
+const LONG_FUNCTIONS: usize = 33;
 
 /// The most lines that a function may have.
 const FUNCTION_LINES_MAX: usize = 100;

@@ -20,3 +20,13 @@ pub mod streams;
 pub fn hash(member: &[u8]) -> u32 {
     (flotilla_shard::pages::draw(&[member]) >> 96) as u32
 }
+
+#[cfg(test)]
+mod tests {
+    /// With another hash no stored field would be found.
+    #[test]
+    fn the_hash_is_that_of_the_format() {
+        let members: [&[u8]; 3] = [b"", b"a", b"a member of more than sixteen bytes"];
+        assert_eq!(members.map(super::hash), [0x4ba4_e9fe, 0x3a2f_fd45, 0xf51d_925a]);
+    }
+}

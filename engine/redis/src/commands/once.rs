@@ -57,6 +57,12 @@ fn once(request: &mut Request<'_>) -> Result<Plan, CommandError> {
             let operation = Operation::Write(Write::Delete { keys });
             Ok(Plan::Once { origin, operation, reply: ReplyWriter::Write(reply::number) })
         }
+        None if matches!(command.planner, Planner::Leader(_)) => {
+            Err(CommandError::request(format!(
+                "ERR {} cannot be done once: guard it with a key of your own, in a script",
+                command.name
+            )))
+        }
         _ => Err(CommandError::request(format!(
             "ERR {} is not one write and cannot be done once",
             command.name

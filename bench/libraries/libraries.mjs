@@ -3,15 +3,20 @@
 import { createRequire } from "node:module";
 import assert from "node:assert/strict";
 import http from "node:http";
+import Bull from "bull";
+import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
+import { RedisStore as SessionStore } from "connect-redis";
 import Fastify from "fastify";
 import fastifyLimit from "@fastify/rate-limit";
 import express from "express";
 import { rateLimit } from "express-rate-limit";
+import session from "express-session";
 import { Redis, Cluster } from "ioredis";
 import { RedisStore } from "rate-limit-redis";
 import { RateLimiterRedis, RateLimiterRes } from "rate-limiter-flexible";
 import { createClient } from "redis";
-import { Mutex } from "redis-semaphore";
+import { Mutex, Semaphore } from "redis-semaphore";
+import { IORedisRateLimiter } from "rolling-rate-limiter";
 import { Server } from "socket.io";
 import { io } from "socket.io-client";
 import { createAdapter } from "@socket.io/redis-adapter";
@@ -56,6 +61,20 @@ async function semaphore() {
     await work();
     await mutex.release();
   });
+}
+
+// Of nine clients three get it.
+async function countingSemaphore() {
+  const attempt = (number) => new Semaphore(at(number), "three", 3, { lockTimeout: 60_000, refreshInterval: 0 }).tryAcquire();
+  assert.equal((await Promise.all(range(9).map(attempt))).filter(Boolean).length, 3);
+}
+
+async function rolling() {
+  const limiters = clients.map(
+    (client) => new IORedisRateLimiter({ client, namespace: "rolling:", interval: 600_000, maxInInterval: 30 }),
+  );
+  const limited = await Promise.all(range(90).map((number) => limiters[number % limiters.length].limit("me")));
+  assert.equal(limited.filter(Boolean).length, 60);
 }
 
 async function flexible() {
@@ -138,15 +157,91 @@ async function nodeRedis() {
   assert.equal(await clients[0].exists("node-redis"), 0);
 }
 
+// A session goes from server to server, and ends at all of them.
+async function sessions() {
+  const ports = await Promise.all(
+    servers.map(async (socket) => {
+      const client = await createClient({ socket }).connect();
+      const options = { store: new SessionStore({ client }), secret: "test", resave: false, saveUninitialized: false };
+      const app = express().use(session(options));
+      app.get("/", (request, response) => response.json((request.session.views = (request.session.views ?? 0) + 1)));
+      app.get("/end", (request, response) => request.session.destroy(() => response.json(0)));
+      const server = http.createServer(app);
+      closing.push(() => (server.close(), client.destroy()));
+      return listening(server);
+    }),
+  );
+  let cookie = "";
+  const views = [];
+  for (const [number, path] of ["", "", "", "end", ""].entries()) {
+    const response = await fetch(`http://127.0.0.1:${ports[number % ports.length]}/${path}`, { headers: { cookie } });
+    cookie ||= response.headers.get("set-cookie").split(";")[0];
+    views.push(await response.json());
+  }
+  assert.deepEqual(views, [1, 2, 3, 0, 1]);
+}
+
+// Jobs for Bull and BullMQ: every third has a priority, every fifth a delay, and the first fails once.
+const jobOptions = (number) => ({ attempts: 2, priority: number % 3 ? undefined : 5, delay: number % 5 ? 0 : 300 });
+function double(job, runs) {
+  runs.push(job.data.number);
+  if (job.data.number === 0 && job.attemptsMade === 0) throw new Error("once");
+  return 2 * job.data.number;
+}
+function checkJobs(results, runs) {
+  assert.deepEqual(results, range(30).map((number) => 2 * number));
+  assert.deepEqual(runs.sort((a, b) => a - b), [0, ...range(30)]);
+}
+
+async function bull() {
+  const runs = [];
+  const queues = servers.map((redis) => new Bull("jobs", { redis }));
+  queues.forEach((queue) => queue.process(2, async (job) => double(job, runs)));
+  try {
+    const jobs = await Promise.all(range(30).map((number) => queues[0].add({ number }, jobOptions(number))));
+    checkJobs(await Promise.all(jobs.map((job) => job.finished())), runs);
+    assert.equal(await queues[0].getCompletedCount(), 30);
+    await queues[0].obliterate();
+  } finally {
+    await Promise.all(queues.map((queue) => queue.close()));
+  }
+}
+
+async function bullMq() {
+  const runs = [];
+  const sum = async (job) => Object.values(await job.getChildrenValues()).reduce((a, b) => a + b);
+  const work = async (job) => (job.name === "sum" ? sum(job) : double(job, runs));
+  const workers = servers.map((connection) => new Worker("jobs", work, { connection, concurrency: 2 }));
+  const options = { connection: servers[0] };
+  const [queue, flows] = [new Queue("jobs", options), new FlowProducer(options)];
+  const events = new QueueEvents("jobs", { connection: servers.at(-1), lastEventId: "0" });
+  try {
+    const jobs = await Promise.all(range(30).map((number) => queue.add("double", { number }, jobOptions(number))));
+    checkJobs(await Promise.all(jobs.map((job) => job.waitUntilFinished(events))), runs);
+    const children = [1, 2, 3].map((number) => ({ name: "double", queueName: "jobs", data: { number } }));
+    const { job } = await flows.add({ name: "sum", queueName: "jobs", children });
+    assert.equal(await job.waitUntilFinished(events), 12);
+    assert.equal(await queue.getCompletedCount(), 34);
+    await queue.obliterate();
+  } finally {
+    await Promise.all([...workers, queue, flows, events].map((part) => part.close()));
+  }
+}
+
 const libraries = [
   ["redlock", "locks", redlock],
   ["redis-semaphore", "Mutex", semaphore],
+  ["redis-semaphore", "Semaphore", countingSemaphore],
+  ["rolling-rate-limiter", "sliding window", rolling],
   ["rate-limiter-flexible", "RateLimiterRedis", flexible],
   ["rate-limit-redis", "with Express", expressLimit],
   ["@fastify/rate-limit", "", fastify],
   ["@socket.io/redis-adapter", "rooms", socketIo],
   ["ioredis", "Cluster", cluster],
   ["redis", "transactions, database 2", nodeRedis],
+  ["connect-redis", "with express-session", sessions],
+  ["bull", "priorities, delays, retry", bull],
+  ["bullmq", "priorities, delays, retry, events, flows", bullMq],
 ];
 
 const clustered = (await clients[0].info("cluster")).includes("cluster_enabled:1");
@@ -162,7 +257,7 @@ for (const [name, use, test] of libraries) {
     failed = true;
     outcome = `FAILS: ${error}`.split("\n")[0];
   }
-  console.log(`${name} ${dependencies[name]}${use && ": "}${use}`.padEnd(56), outcome);
+  console.log(`${name} ${dependencies[name]}${use && ": "}${use}`.padEnd(72), outcome);
 }
 closing.forEach((close) => close());
 clients.forEach((client) => client.disconnect());

@@ -1,9 +1,15 @@
 """Python libraries for Redis in their documented use, by clients at several servers: see run.sh."""
 
 import asyncio
+import contextlib
+import datetime
 import importlib.metadata
+import operator
+import os
+import pathlib
+import signal
+import subprocess
 import sys
-import tempfile
 import threading
 import time
 
@@ -13,6 +19,9 @@ ADDRESSES = [tuple(address.rsplit(":", 1)) for address in sys.argv[1:]]
 URLS = [f"redis://{host}:{port}" for host, port in ADDRESSES]
 CLIENTS = [redis.Redis(host=host, port=int(port)) for host, port in ADDRESSES]
 THREADS = 9
+
+os.environ["REDIS_URL"] = URLS[0]
+import jobs  # noqa: E402 (it reads REDIS_URL)
 
 
 def in_threads(work):
@@ -88,7 +97,7 @@ def flask_limiter():
         app.add_url_rule("/", "page", limiter.limit("5 per hour")(lambda: "ok"))
         return app.test_client()
 
-    for strategy in ["fixed-window", "sliding-window-counter"]:
+    for strategy in ["fixed-window", "sliding-window-counter", "moving-window"]:
         servers = [server(url, strategy) for url in URLS]
         codes = [servers[number % len(servers)].get("/").status_code for number in range(8)]
         assert codes == 5 * [200] + 3 * [429], codes
@@ -136,42 +145,89 @@ def aiocache():
     assert asyncio.run(use()) == 1
 
 
+@contextlib.contextmanager
+def workers(command):
+    """A worker process at each server. They find their jobs, and their server, through jobs.py."""
+    place = pathlib.Path(__file__).parent
+    processes = [
+        subprocess.Popen(
+            [sys.executable, "-m", *command.format(url=url, number=number).split()],
+            cwd=place,
+            env={**os.environ, "REDIS_URL": url},
+            stdout=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+        for number, url in enumerate(URLS)
+    ]
+    try:
+        yield
+    finally:
+        for process in processes:
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, "no result within a minute"
+        time.sleep(0.05)
+
+
 def celery():
-    """Results arrive as messages; tasks need another broker, for Redis keeps them in lists."""
-    from celery import Celery
-    from celery.contrib.testing.worker import start_worker
+    from celery import chord
 
-    with tempfile.TemporaryDirectory() as folder:
-        app = Celery(broker="filesystem://", backend=URLS[0])
-        folders = {"data_folder_in": folder, "data_folder_out": folder, "control_folder": folder}
-        app.conf.broker_transport_options = folders
+    with workers("celery --app jobs:celery_app --quiet worker --pool solo --loglevel ERROR --hostname w{number}"):
+        results = [jobs.celery_add.apply_async((number, 1), priority=number % 10) for number in range(30)]
+        assert [result.get(timeout=60) for result in results] == list(range(1, 31))
+        assert jobs.celery_add.apply_async((1, 2), countdown=1).get(timeout=60) == 3
+        assert jobs.celery_fail_once.delay().get(timeout=60) == 1
+        parts = [jobs.celery_add.s(number, 1) for number in range(10)]
+        assert chord(parts)(jobs.celery_total.s()).get(timeout=60) == 55
+        wait_until(lambda: len(jobs.celery_app.control.ping(limit=len(URLS))) == len(URLS))
 
-        @app.task
-        def add(a, b):
-            return a + b
 
-        with start_worker(app, perform_ping_check=False, pool="solo", loglevel="ERROR"):
-            results = [add.delay(number, 1) for number in range(10)]
-            assert [result.get(timeout=30) for result in results] == list(range(1, 11))
+def rq():
+    from rq import Queue, Retry
+
+    queue = Queue(connection=CLIENTS[0])
+    with workers("rq.cli worker --with-scheduler --quiet --logging_level CRITICAL --url {url}"):
+        sums = [queue.enqueue(operator.add, number, 1) for number in range(30)]
+        last = queue.enqueue(operator.add, 1, 1, depends_on=sums)
+        later = queue.enqueue_in(datetime.timedelta(seconds=1), operator.add, 1, 2)
+        failing = queue.enqueue(operator.truediv, 1, 0, retry=Retry(max=2))
+        results = [job.latest_result(timeout=60).return_value for job in [*sums, last, later]]
+        assert results == [*range(1, 31), 2, 3], results
+        wait_until(lambda: failing in queue.failed_job_registry)
+        failing.refresh()
+        assert (failing.retries_left, queue.finished_job_registry.count, len(queue)) == (0, 32, 0)
+
+
+def dramatiq():
+    with workers("dramatiq jobs --processes 1 --threads 2"):
+        messages = [jobs.dramatiq_add.send(number, 1) for number in range(30)]
+        messages.append(jobs.dramatiq_add.send_with_options(args=(30, 1), delay=500))
+        assert [message.get_result(block=True, timeout=60_000) for message in messages] == list(range(1, 32))
 
 
 LIBRARIES = [
     ("redis", "Lock", redis_lock),
     ("redis", "RedisCluster", redis_cluster),
     ("django-redis", "incr, lock, database 1", django_redis),
-    ("Flask-Limiter", "fixed and sliding window", flask_limiter),
+    ("Flask-Limiter", "fixed, sliding and moving window", flask_limiter),
     ("dogpile.cache", "get_or_create", dogpile_cache),
     ("aiocache", "RedLock", aiocache),
-    ("celery", "results", celery),
+    ("celery", "priorities, countdown, retry, chord, ping", celery),
+    ("rq", "results, dependencies, schedule, retry", rq),
+    ("dramatiq", "results, delay", dramatiq),
 ]
 
 failed = False
-CLIENTS[0].flushall()
 for package, use, test in LIBRARIES:
     name = f"{package} {importlib.metadata.version(package)}: {use}"
     try:
         outcome = test() or "works"
     except Exception as error:  # Whatever goes wrong is the result.
         failed, outcome = True, f"FAILS: {type(error).__name__}: {error}"
-    print(f"{name:56} {outcome}", flush=True)
+    print(f"{name:72} {outcome}", flush=True)
 sys.exit(failed)

@@ -3,33 +3,65 @@
 #
 #   bench/libraries/run.sh [HOST:PORT ...]
 #
-# Without addresses it starts three nodes with one shard and with eight, with the binaries in target/release (or below
-# CARGO_TARGET_DIR). With addresses it uses these servers, which may be a Redis; their keys are removed.
+# Without addresses it starts a Redis, then three nodes with one shard, then three with eight. BINARY and KEEP: see
+# ../servers.sh. With addresses it uses these servers, which may be a Redis; their keys are removed.
 #
-# Needs Python 3 with venv, and Node.js with npm. The libraries are installed in target/libraries, with the versions in
-# requirements.txt and package.json.
+# LANGUAGES chooses among these; one that is missing is reported as skipped:
+#
+#   python  Python 3 with venv       versions: requirements.txt
+#   node    Node.js with npm         package.json
+#   go      Go 1.24                  asynq/go.mod
+#   java    Java 17 with Maven       java/pom.xml
+#   ruby    Sidekiq 6                Debian 12: ruby-sidekiq
+#   php     Laravel 8 with phpredis  Debian 12: php-cli php-redis php-laravel-framework
+#   dotnet  Hangfire has no check yet, and is always reported as skipped
+#
+# The first four are installed in target/libraries.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-target=${CARGO_TARGET_DIR:-$here/../../target}
-installed=$target/libraries
+# shellcheck source=bench/servers.sh
+. "$here/../servers.sh"
+# shellcheck source=bench/libraries/install.sh
+. "$here/install.sh"
+need redis-cli "install the Debian package redis-tools"
 
-mkdir -p "$installed"
-if ! cmp -s "$here/requirements.txt" "$installed/requirements.txt"; then
-    python3 -m venv --clear "$installed/python"
-    "$installed/python/bin/pip" install --quiet --disable-pip-version-check -r "$here/requirements.txt"
-    cp "$here/requirements.txt" "$installed/"
-fi
-if ! cmp -s "$here/package.json" "$installed/package.json"; then
-    cp "$here/package.json" "$installed/"
-    (cd "$installed" && npm install --silent --no-audit --no-fund)
-fi
-cp "$here/libraries.mjs" "$installed/"
+skip() { printf '%-72s skipped: %s\n' "$1" "$2"; }
+has_laravel() { has php && php -r 'exit(extension_loaded("redis") && stream_resolve_include_path("Illuminate/autoload.php") ? 0 : 1);'; }
+
+# limited COMMAND...: what the libraries log is shown only after a failure.
+limited() {
+    timeout 600 "$@" 2>"$scratch/$language.log" && return
+    tail -n 30 "$scratch/$language.log" >&2
+    return 1
+}
+
+# check_language LANGUAGE ADDRESS...: a line for each library.
+check_language() {
+    local language=$1
+    shift
+    case $language in
+    python) if install_python; then limited "$python" "$here/libraries.py" "$@"; else skip "Celery, RQ and others" "no venv"; fi ;;
+    node) if install_node; then limited node "$installed/libraries.mjs" "$@"; else skip "Bull, BullMQ and others" "no npm"; fi ;;
+    go) if install_go; then limited "$installed/asynq" check "$@"; else skip asynq "no Go"; fi ;;
+    java) if install_java; then limited java -cp "$installed/jars/*" "$here/java/Libraries.java" "$@"; else skip "Spring Session, Redisson" "no Maven"; fi ;;
+    ruby) if has sidekiq; then limited ruby "$here/jobs.rb" "$@"; else skip Sidekiq "not installed"; fi ;;
+    php) if has_laravel; then limited php "$here/laravel.php" "$@"; else skip Laravel "not installed"; fi ;;
+    dotnet) skip Hangfire "there is no check for .NET" ;;
+    *) echo "LANGUAGES: $language is unknown" >&2 && exit 2 ;;
+    esac
+}
 
 failed=0
-# check ADDRESS...: a line for each library.
+# check ADDRESS...
 check() {
-    "$installed/python/bin/python" "$here/libraries.py" "$@" || failed=1
-    node "$installed/libraries.mjs" "$@" || failed=1
+    local language
+    for language in ${LANGUAGES:-python node go java ruby php dotnet}; do
+        redis-cli -h "${1%:*}" -p "${1##*:}" flushall >/dev/null
+        check_language "$language" "$@" || {
+            echo "$language: FAILS"
+            failed=1
+        }
+    done
 }
 
 if [ $# -gt 0 ]; then
@@ -37,30 +69,22 @@ if [ $# -gt 0 ]; then
     exit "$failed"
 fi
 
-scratch=$(mktemp -d)
-cluster=
-trap 'if [ -n "$cluster" ]; then kill "$cluster" 2>/dev/null || true; fi; rm -rf "$scratch"' EXIT
-for shards in 1 8; do
-    printf '\nThree nodes, shards: %s\n' "$shards"
-    mkfifo "$scratch/ready"
-    FLOTILLA_RESP_CLUSTER=true "$target/release/flotilla-bench" cluster --shards "$shards" \
-        >"$scratch/ready" 2>"$scratch/log" &
-    cluster=$!
-    addresses=()
-    while read -r word _ _ _ _ redis _; do
-        case $word in
-        node) addresses+=("$redis") ;;
-        ready) break ;;
-        esac
-    done <"$scratch/ready"
-    rm "$scratch/ready"
-    if [ "${#addresses[@]}" -ne 3 ]; then
-        cat "$scratch/log" >&2
-        exit 1
-    fi
-    check "${addresses[@]}"
-    kill "$cluster"
-    wait "$cluster" 2>/dev/null || true
-    cluster=
-done
+# check_started TITLE: also stops the servers.
+check_started() {
+    printf '\n%s\n' "$1"
+    check "${ports[@]/#/127.0.0.1:}"
+    stop_servers
+}
+
+need_flotilla
+if has redis-server; then
+    start_redis
+    check_started "$(redis-server --version | cut -d ' ' -f 1-3)"
+else
+    skip Redis "no redis-server"
+fi
+start_flotilla 3 --resp-cluster
+check_started "Three nodes, one shard"
+start_flotilla 3 --resp-cluster --split-at "$eight_shards"
+check_started "Three nodes, eight shards"
 exit "$failed"

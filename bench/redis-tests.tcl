@@ -1,9 +1,9 @@
 # Additions to the harness of Redis' tests, which redis-tests.sh loads into a copy of it. The tests stay as they are.
 #
 # - Each test adds a line to the file RESULTS: passes or fails, the test's name, the failure.
-# - A reply that does not come fails its test, and the next test gets a new connection.
+# - A reply that does not come fails its test. After a failure the next test gets a new connection with the same protocol.
 # - With RESTRICTED=1 no CONFIG SET is sent, except for notify-keyspace-events. While a setting is withheld in this way,
-#   encodings are not compared.
+#   encodings are not compared. Nor is MEMORY USAGE sent: units call it between their tests, where an error ends them.
 
 set ::reply_timeout_ms 30000
 set ::results [open $::env(RESULTS) a]
@@ -33,7 +33,11 @@ proc test {name args} {
     foreach id [array names ::redis::fd] {
         if {$id > $last_client && [info exists ::has_blocked($id)]} {::redis::redisHandle$id close}
     }
-    catch {reconnect}
+    catch {
+        set id [regsub {.*Handle} [srv client] ""]
+        reconnect
+        if {[info exists ::protocol($id)]} {r hello $::protocol($id)}
+    }
 }
 
 rename ::redis::redis_read_reply ::redis::plain_read_reply
@@ -54,6 +58,7 @@ set ::withheld {}
 rename ::redis::__dispatch__raw__ ::redis::plain_dispatch
 proc ::redis::__dispatch__raw__ {id method argv} {
     if {[regexp -nocase {^(b[lrz]m?(pop|move)|xread)} $method]} {set ::has_blocked($id) 1}
+    if {[string equal -nocase $method hello] && [lindex $argv 0] in {2 3}} {set ::protocol($id) [lindex $argv 0]}
     if {$::env(RESTRICTED) && [string equal -nocase $method config] && [lindex $argv 1] ne "notify-keyspace-events"} {
         lassign $argv action setting value
         # Tests read a setting in order to restore it. They get the word "default", by which that is recognized.
@@ -75,4 +80,8 @@ proc ::redis::__dispatch__raw__ {id method argv} {
 rename assert_encoding plain_assert_encoding
 proc assert_encoding {encoding key} {
     if {[dict size $::withheld] == 0} {plain_assert_encoding $encoding $key}
+}
+
+if {$::env(RESTRICTED)} {
+    proc memory_usage {key} {return 1}
 }

@@ -96,8 +96,9 @@ victims() {
 }
 
 all_done() {
-    local queue
-    for queue in "${queues[@]}"; do [ "$(play "$queue" unfinished "${ports[0]}")" = 0 ] || return 1; done
+    local queue result=0
+    for queue in "${queues[@]}"; do [ "$(play "$queue" unfinished "${ports[0]}")" = 0 ] || result=1; done
+    return "$result"
 }
 
 case $servers in
@@ -138,7 +139,9 @@ produce=()
 deadline=$((SECONDS + 300))
 until all_done && sleep 3 && all_done; do
     if [ "$SECONDS" -gt "$deadline" ]; then
-        echo "The queues are not empty after five minutes." >&2
+        for queue in "${queues[@]}"; do
+            echo "$queue: unfinished after five minutes, and counted as lost unless done: $(play "$queue" unfinished "${ports[0]}")" >&2
+        done
         break
     fi
     sleep 5

@@ -56,6 +56,11 @@ def run_rq(role, url):
         worker = rq.SimpleWorker([queue], connection=connection, maintenance_interval=5, worker_ttl=20)
         worker.work(with_scheduler=True, logging_level="WARNING")
     else:
+        # A worker that was cut off while it looked for abandoned jobs has left locks, which last for up to 15 minutes.
+        for lock in [queue.registry_cleaning_key, queue.started_job_registry.cleanup_lock_key]:
+            if (seconds := connection.ttl(lock)) > 10:
+                print(f"{lock} had {seconds} seconds left", file=sys.stderr)
+                connection.expire(lock, 10)
         registries = [queue.scheduled_job_registry, queue.started_job_registry]
         taken = connection.llen(queue.intermediate_queue_key)
         print(len(queue) + taken + sum(connection.zcard(registry.key) for registry in registries))

@@ -14,7 +14,8 @@
 # ../servers.sh. Needs curl, and the languages of the queues: see run.sh.
 #
 # Each queue has a producer and a worker at each server; one that exits is started again. Every fifth job is delayed.
-# They keep a record in a file, from which kills/judge.py decides when the queues are empty, or after five minutes.
+# They keep a record in a file, from which kills/judge.py decides when the queues are empty, or no job has been done for
+# three minutes.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 # shellcheck source=bench/servers.sh
@@ -136,11 +137,14 @@ stop_groups "${produce[@]}"
 produce=()
 
 # Twice in a row, since a job that moves between two lists can escape one count.
-deadline=$((SECONDS + 300))
+runs=0
 until all_done && sleep 3 && all_done; do
+    runs_before=$runs
+    runs=$(cat "$scratch"/*.record | grep -c '^done')
+    if [ "$runs" != "$runs_before" ]; then deadline=$((SECONDS + 180)); fi
     if [ "$SECONDS" -gt "$deadline" ]; then
         for queue in "${queues[@]}"; do
-            echo "$queue: unfinished after five minutes, and counted as lost unless done: $(play "$queue" unfinished "${ports[0]}")" >&2
+            echo "$queue: no job was done for three minutes; unfinished: $(play "$queue" unfinished "${ports[0]}")" >&2
         done
         break
     fi

@@ -57,10 +57,11 @@ def run_rq(role, url):
         worker.work(with_scheduler=True, logging_level="WARNING")
     else:
         # A worker that was cut off while it looked for abandoned jobs has left locks, which last for up to 15 minutes.
-        for lock in [queue.registry_cleaning_key, queue.started_job_registry.cleanup_lock_key]:
-            if (seconds := connection.ttl(lock)) > 10:
+        # One that is younger than a minute may be in use, and two workers without it would both retry a job.
+        for lock, lasts in [(queue.registry_cleaning_key, 899), (queue.started_job_registry.cleanup_lock_key, 300)]:
+            if 0 < (seconds := connection.ttl(lock)) < lasts - 60:
                 print(f"{lock} had {seconds} seconds left", file=sys.stderr)
-                connection.expire(lock, 10)
+                connection.delete(lock)
         registries = [queue.scheduled_job_registry, queue.started_job_registry]
         taken = connection.llen(queue.intermediate_queue_key)
         print(len(queue) + taken + sum(connection.zcard(registry.key) for registry in registries))

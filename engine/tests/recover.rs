@@ -430,7 +430,12 @@ fn await_shards(nodes: &[Node], is_wanted: impl Fn(&[BTreeSet<u64>]) -> bool) {
 
 /// Gives the order until the connections to the lost nodes have ended.
 fn apply(node: &Node, lost: &str, more: &[&str]) -> Ended {
-    let words = [&["recover", "--lost", lost, "--apply", "--admin-addr", &node.admin], more];
+    once_disconnected(node, lost, &[&["--apply"], more].concat())
+}
+
+/// Runs `recover` until the node has noticed that the lost ones are gone: before, it refuses.
+fn once_disconnected(node: &Node, lost: &str, more: &[&str]) -> Ended {
+    let words = [&["recover", "--lost", lost, "--admin-addr", &node.admin], more];
     let until = Instant::now() + Duration::from_secs(60);
     loop {
         let ended = run_with(&words.concat());
@@ -447,6 +452,7 @@ fn a_node_that_restarts_meanwhile_is_not_given_up() {
     let (cluster, mut nodes) = SingleCopies::new();
     let group = shards_of(&nodes[2]).pop_first().unwrap();
     nodes.pop().unwrap().process.end_by(Signal::KILL);
+    once_disconnected(&nodes[0], "3", &[]);
     let words = ["recover", "--lost", "3", "--apply", "--begin-empty", "--admin-addr"];
     let order = Process::start(&mut flotilla(&[&words[..], &[&nodes[0].admin]].concat()));
     nodes[0].process.await_log("going on without lost nodes");
@@ -694,6 +700,7 @@ fn an_interrupted_order_gives_up_nobody_and_the_lost_are_heard_again() {
     nodes.iter().for_each(Node::await_ready);
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     nodes.drain(1..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
+    once_disconnected(&nodes[0], "2,3", &[]);
     let words = ["recover", "--lost", "2,3", "--apply", "--admin-addr", &nodes[0].admin];
     let order = Process::start(&mut flotilla(&words));
     nodes[0].process.await_log("going on without lost nodes");

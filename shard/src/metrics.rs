@@ -76,6 +76,8 @@ pub struct ShardMetrics {
     pub snapshots_installed: IntCounter,
     /// Rows that were found to have expired, and are removed.
     pub expired_keys: IntCounter,
+    /// Pages of collections that were found dead, and are removed.
+    pub swept_pages: IntCounter,
     /// Bytes of log that all replicas of the node keep in the journal.
     pub log_bytes: IntGauge,
     /// Shards whose writes wait for the store now.
@@ -122,14 +124,7 @@ impl ShardMetrics {
     ///
     /// Never: names and buckets are constants, and a test checks them.
     pub fn new() -> ShardMetrics {
-        let memory_bytes = IntGaugeVec::new(
-            Opts::new(
-                "flotilla_memory_bytes",
-                "Bytes held for requests, by the part of the node that holds them.",
-            ),
-            &["part"],
-        )
-        .expect("name, help and label are valid");
+        let memory_bytes = memory_bytes();
         let part = |part: &Part| memory_bytes.with_label_values(&[part.as_str()]);
         let memory_parts = Part::ALL.iter().map(part).collect();
         let admission_refusals = IntCounterVec::new(
@@ -204,16 +199,18 @@ impl ShardMetrics {
                 "flotilla_shard_expired_keys_total",
                 "Expired keys that leaders on this node have found and removed.",
             ),
-            log_bytes: IntGauge::new(
+            swept_pages: counter(
+                "flotilla_shard_swept_pages_total",
+                "Pages of deleted collections that leaders on this node have found and removed.",
+            ),
+            log_bytes: gauge(
                 "flotilla_shard_log_bytes",
                 "Bytes of log that the replicas of this node keep in the journal.",
-            )
-            .expect("name and help are valid"),
-            writes_stalled: IntGauge::new(
+            ),
+            writes_stalled: gauge(
                 "flotilla_shard_writes_stalled",
                 "Shards whose writes wait until the store has merged earlier ones.",
-            )
-            .expect("name and help are valid"),
+            ),
             writes_stalled_seconds: Counter::new(
                 "flotilla_shard_writes_stalled_seconds_total",
                 "Time during which writes of any shard waited for the store.",
@@ -238,6 +235,7 @@ impl ShardMetrics {
         registry.register(Box::new(self.rows_lost.clone()))?;
         registry.register(Box::new(self.snapshots_installed.clone()))?;
         registry.register(Box::new(self.expired_keys.clone()))?;
+        registry.register(Box::new(self.swept_pages.clone()))?;
         registry.register(Box::new(self.log_bytes.clone()))?;
         registry.register(Box::new(self.writes_stalled.clone()))?;
         registry.register(Box::new(self.writes_stalled_seconds.clone()))?;
@@ -270,4 +268,19 @@ fn histogram(name: &str, help: &str) -> Histogram {
 
 fn counter(name: &str, help: &str) -> IntCounter {
     IntCounter::new(name, help).expect("name and help are valid")
+}
+
+fn memory_bytes() -> IntGaugeVec {
+    IntGaugeVec::new(
+        Opts::new(
+            "flotilla_memory_bytes",
+            "Bytes held for requests, by the part of the node that holds them.",
+        ),
+        &["part"],
+    )
+    .expect("name, help and label are valid")
+}
+
+fn gauge(name: &str, help: &str) -> IntGauge {
+    IntGauge::new(name, help).expect("name and help are valid")
 }

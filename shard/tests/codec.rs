@@ -59,7 +59,13 @@ fn write() -> impl Strategy<Value = Write> {
 }
 
 fn changes() -> impl Strategy<Value = Changes> {
-    let entry = |value, version| Entry { value, version, expires_at_ms: None, left_ms: None };
+    let entry = |value, version| Entry {
+        value,
+        version,
+        expires_at_ms: None,
+        left_ms: None,
+        kind: flotilla_shard::Kind::String,
+    };
     let what = prop_oneof![
         (bytes(), bytes(), any::<u64>())
             .prop_map(move |(key, value, at)| Happened::Put(key, entry(value, at))),
@@ -90,7 +96,15 @@ fn requirement() -> impl Strategy<Value = Requirement> {
 
 fn new_rows() -> impl Strategy<Value = Vec<NewRow>> {
     let row = (bytes(), option::of(bytes()), expiry());
-    vec(row.prop_map(|(key, value, expiry)| NewRow { key, value, expiry }), 0..4)
+    vec(
+        row.prop_map(|(key, value, expiry)| NewRow {
+            key,
+            value,
+            expiry,
+            kind: flotilla_shard::Kind::String,
+        }),
+        0..4,
+    )
 }
 
 fn decision() -> impl Strategy<Value = Decision> {
@@ -187,6 +201,17 @@ fn handover_step() -> BoxedStrategy<HandoverStep> {
         }),
     ]
     .boxed()
+}
+
+fn wait() -> impl Strategy<Value = Wait> {
+    let stay = |(ticket, tried, waits)| WaitStep::Stay { ticket, tried, waits };
+    let step = prop_oneof![
+        Just(WaitStep::Arrive),
+        any::<(u64, u64, bool)>().prop_map(stay),
+        Just(WaitStep::Leave)
+    ];
+    (any::<(u64, u32)>(), vec(bytes(), 0..3), bytes(), step)
+        .prop_map(|((waiter, takes), keys, queue, step)| Wait { waiter, keys, queue, takes, step })
 }
 
 fn handover_query() -> BoxedStrategy<HandoverQuery> {
@@ -356,6 +381,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         (range(), any::<(u64, u32, u32)>()).prop_map(|(range, (version, bytes_max, wait_ms))| {
             Operation::Changes { seen: Box::new(Seen::new(range, version)), bytes_max, wait_ms }
         }),
+        wait().prop_map(|wait| Operation::Wait(Box::new(wait))),
         range().prop_map(|range| Operation::HasKeys { range }),
         range().prop_map(|range| Operation::Restoring { range }),
     ]
@@ -380,7 +406,7 @@ fn descriptor() -> impl Strategy<Value = Descriptor> {
 
 fn present() -> impl Strategy<Value = Entry> {
     (bytes(), any::<u64>(), option::of(any::<u64>())).prop_map(|(value, version, expires_at_ms)| {
-        Entry { value, version, expires_at_ms, left_ms: None }
+        Entry { value, version, expires_at_ms, left_ms: None, kind: flotilla_shard::Kind::String }
     })
 }
 
@@ -484,6 +510,10 @@ fn result() -> impl Strategy<Value = Result<Answer, Refusal>> {
         any::<u64>().prop_map(Answer::Count),
         handover_answer().prop_map(Answer::Handover),
         changes().prop_map(Answer::Changes),
+        any::<(u64, Option<(u32, u64)>)>().prop_map(|(ticket, turn)| {
+            let turn = turn.map(|(key, number)| Turn { key, number });
+            Answer::Standing(Standing { ticket, turn })
+        }),
         any::<bool>().prop_map(Answer::HasKeys),
         (any::<u8>(), restores())
             .prop_map(|(format, restores)| Answer::Restoring { format, restores }),

@@ -24,11 +24,15 @@ use crate::judge::history::{Line, text};
 
 use super::bank::{Bank, Business};
 use super::clock::{Nanos, nanos};
+use super::lists::{self, Moves};
 use super::options::Options;
 use super::random::Random;
 
 /// The shortest time to live of a key.
 const TTL_MIN: Duration = Duration::from_millis(50);
+
+/// The number of counters that are lists.
+const LISTS: u64 = 4;
 
 /// Clients whose futures were woken, in the order of the wake-ups.
 #[derive(Clone, Debug, Default)]
@@ -225,6 +229,11 @@ impl Client {
                 (Operation::Write(Write::Delete { keys: vec![key] }), vec![line])
             }
             55..65 => self.swap(keys, number, options),
+            65..72 if keys.keep_time => {
+                let (call, line) = self.append(keys, number % LISTS);
+                counter = Some(call.keys[0].clone());
+                (Operation::Write(Write::Call(Box::new(call))), vec![line])
+            }
             65..90 => {
                 let key = keys.key("n", number);
                 counter = Some(key.clone());
@@ -246,17 +255,26 @@ impl Client {
                 let line = line("get", &key, self.number);
                 (Operation::Get { key }, vec![line])
             }
-            _ => {
-                let prefix = format!("{:02}/", number % keys.groups);
-                let range = KeyRange::prefix(prefix.into_bytes());
-                let (rows_max, bytes_max) = (10, 1 << 20);
-                let reverse = self.random.permille(500);
-                let keys_only = false;
-                (Operation::Page { range, rows_max, bytes_max, reverse, keys_only }, Vec::new())
-            }
+            _ => (self.page(number % keys.groups), Vec::new()),
         };
         let origin = if operation.is_write() { self.name(wall_ms) } else { None };
         Call { origin, counter, ..Call::new(operation, lines, request) }
+    }
+
+    /// A few rows of a group.
+    fn page(&mut self, group: u64) -> Operation {
+        let range = KeyRange::prefix(format!("{group:02}/").into_bytes());
+        let reverse = self.random.permille(500);
+        Operation::Page { range, rows_max: 10, bytes_max: 1 << 20, reverse, keys_only: false }
+    }
+
+    /// An increment of a counter that is a list. Every other one moves between two shards.
+    fn append(&mut self, keys: &Keys, number: u64) -> (Program, Line) {
+        let places = [keys.key("l", number), keys.key(&format!("m{number}-"), number + number % 2)];
+        let line = Line { v: Some(Value::from(1)), ..line("incr", &places[0], self.number) };
+        let moves =
+            self.random.pick(&[Moves::Not, Moves::Not, Moves::ByRenaming, Moves::ByCopying]);
+        (lists::call(places, moves), line)
     }
 
     /// A read of `key` after the load; for an account, of all accounts.
@@ -322,7 +340,12 @@ impl Client {
                 unreachable!("it is a put")
             };
             lines.extend(line);
-            rows.push(NewRow { key, value: Some(value), expiry });
+            rows.push(NewRow {
+                key,
+                value: Some(value),
+                expiry,
+                kind: flotilla_shard::Kind::String,
+            });
         }
         if rows.iter().any(|row| row.expiry != Expiry::Never) {
             return (

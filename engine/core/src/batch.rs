@@ -7,8 +7,8 @@ use crate::names::{SessionName, WriteName};
 use crate::options::{PutCondition, PutExpiry, PutOptions};
 use bytes::Bytes;
 use flotilla_shard::{
-    BatchChange, CommandFailure, Condition, ExpireCondition, Expiry, KeyRange, NewRow, Requirement,
-    StepOutcome, Write, WriteOutcome,
+    BatchChange, CommandFailure, Condition, ExpireCondition, Expiry, KeyRange, Kind, NewRow,
+    Requirement, StepOutcome, Write, WriteOutcome,
 };
 use std::time::Duration;
 
@@ -87,7 +87,12 @@ impl WriteBatch {
 
     /// Adds a write that stores `value` under `key`, without copying.
     pub fn put_bytes(&mut self, key: Bytes, value: Bytes) -> &mut WriteBatch {
-        self.push(Step::Row(NewRow { key, value: Some(value), expiry: Expiry::Never }))
+        self.push(Step::Row(NewRow {
+            key,
+            value: Some(value),
+            expiry: Expiry::Never,
+            kind: Kind::String,
+        }))
     }
 
     /// As [`WriteBatch::put`], with the expiry of `options`. Their conditions are those of the whole batch; their timeout is
@@ -107,12 +112,22 @@ impl WriteBatch {
             self.require(&key, Expect::Version(version));
         }
         let (key, value) = (copy(key), Some(copy(value)));
-        self.push(Step::Row(NewRow { key, value, expiry: options.expiry.to_shard() }))
+        self.push(Step::Row(NewRow {
+            key,
+            value,
+            expiry: options.expiry.to_shard(),
+            kind: Kind::String,
+        }))
     }
 
     /// Adds the deletion of `key`, which may be absent.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut WriteBatch {
-        self.push(Step::Row(NewRow { key: copy(key), value: None, expiry: Expiry::Never }))
+        self.push(Step::Row(NewRow {
+            key: copy(key),
+            value: None,
+            expiry: Expiry::Never,
+            kind: Kind::String,
+        }))
     }
 
     /// Adds the deletion of all keys in `range`. They are locked and deleted one by one, which suits some ten thousand.
@@ -210,7 +225,7 @@ impl Step {
 
     fn into_write(self, with_result: bool) -> Write {
         match self {
-            Step::Row(NewRow { key, value: Some(value), expiry }) => Write::Put {
+            Step::Row(NewRow { key, value: Some(value), expiry, .. }) => Write::Put {
                 key,
                 value,
                 condition: Condition::Always,
@@ -275,6 +290,7 @@ pub(crate) fn of_sum(failure: &CommandFailure, key: &Bytes) -> Error {
     match failure {
         CommandFailure::NotAnInteger => Error::NotANumber { key: key.clone() },
         CommandFailure::Overflow => Error::Overflow { key: key.clone() },
+        CommandFailure::WrongType => Error::of_collection(key, None),
         other => Error::of_failure(other),
     }
 }

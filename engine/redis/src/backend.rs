@@ -29,6 +29,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// once, however often it is started.
     fn start_as(&self, origin: Origin, operation: Operation, deadline: Instant) -> Self::Pending;
 
+    /// Starts an [`Operation::Wait`], which needs no room in the node's budget.
+    fn start_wait(&self, operation: Operation, deadline: Instant) -> Self::Pending {
+        self.start(operation, deadline)
+    }
+
     /// Starts several operations concurrently; the futures are in the order of the operations.
     fn start_all(&self, operations: Vec<Operation>, deadline: Instant) -> Vec<Self::Pending>;
 
@@ -42,6 +47,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// The keys of the shard that holds `key`; `None` if it is not known here.
     fn shard_range(&self, _key: &[u8]) -> Option<KeyRange> {
+        None
+    }
+
+    /// For watching keys, and for the settings of the cluster; `None`: there are no notifications, and no keys are tracked.
+    fn router(&self) -> Option<&Router> {
         None
     }
 
@@ -182,6 +192,10 @@ impl Backend for Router {
         Router::start_as(self, origin, operation, deadline)
     }
 
+    fn start_wait(&self, operation: Operation, deadline: Instant) -> Pending {
+        Router::start_wait(self, operation, deadline)
+    }
+
     fn start_all(&self, operations: Vec<Operation>, deadline: Instant) -> Vec<Pending> {
         Router::start_all(self, operations, deadline)
     }
@@ -197,6 +211,10 @@ impl Backend for Router {
 
     fn shard_range(&self, key: &[u8]) -> Option<KeyRange> {
         self.map().lookup(key).map(|piece| piece.range.clone())
+    }
+
+    fn router(&self) -> Option<&Router> {
+        Some(self)
     }
 
     fn share_positions(&self, positions: Arc<dyn Positions>) {

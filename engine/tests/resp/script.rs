@@ -21,15 +21,26 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// All scripts, by name.
-pub const SCRIPTS: [(&str, &str); 13] = [
+pub const SCRIPTS: [(&str, &str); 24] = [
+    ("bits", include_str!("scripts/bits.txt")),
     ("connection", include_str!("scripts/connection.txt")),
     ("databases", include_str!("scripts/databases.txt")),
     ("expiry", include_str!("scripts/expiry.txt")),
+    ("geo", include_str!("scripts/geo.txt")),
+    ("hashes", include_str!("scripts/hashes.txt")),
+    ("hyperloglog", include_str!("scripts/hyperloglog.txt")),
     ("keys", include_str!("scripts/keys.txt")),
     ("lcs", include_str!("scripts/lcs.txt")),
+    ("lists", include_str!("scripts/lists.txt")),
     ("lua", include_str!("scripts/lua.txt")),
+    ("notifications", include_str!("scripts/notifications.txt")),
     ("pubsub", include_str!("scripts/pubsub.txt")),
     ("select", include_str!("scripts/select.txt")),
+    ("sets", include_str!("scripts/sets.txt")),
+    ("sort", include_str!("scripts/sort.txt")),
+    ("sorted_sets", include_str!("scripts/sorted_sets.txt")),
+    ("stream_groups", include_str!("scripts/stream_groups.txt")),
+    ("streams", include_str!("scripts/streams.txt")),
     ("strings", include_str!("scripts/strings.txt")),
     ("subcommands", include_str!("scripts/subcommands.txt")),
     ("tools", include_str!("scripts/tools.txt")),
@@ -56,6 +67,7 @@ impl Connection {
     pub fn open(server: &Server, version: &str) -> Connection {
         let stream = TcpStream::connect(server.address).expect("the server accepts");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+        stream.set_nodelay(true).expect("requests leave at once");
         let reader = BufReader::new(stream.try_clone().expect("a second handle"));
         let mut connection = Connection { stream, reader };
         if version == "3" {
@@ -67,7 +79,11 @@ impl Connection {
 
     /// Sends a request.
     pub fn send(&mut self, text: &str) {
-        let words = words(text);
+        self.send_words(&words(text));
+    }
+
+    /// Sends a request whose words may have any bytes.
+    pub fn send_words(&mut self, words: &[Vec<u8>]) {
         let mut out = format!("*{}\r\n", words.len()).into_bytes();
         for word in words {
             out.extend(format!("${}\r\n", word.len()).bytes());

@@ -290,7 +290,9 @@ impl MockShards {
         let range = shard.range.clone();
         Ok(match &request.operation {
             Operation::Handover(_) => unreachable!("these shards keep their ranges"),
-            Operation::Changes { .. } => unreachable!("these shards keep no changes"),
+            Operation::Changes { .. } | Operation::Wait(_) => {
+                unreachable!("these shards keep no changes")
+            }
             Operation::Cut { .. } | Operation::LockedPage { .. } => {
                 unreachable!("the simulation has backups and transactions")
             }
@@ -370,6 +372,7 @@ impl MockShards {
             version: 1,
             expires_at_ms: None,
             left_ms: None,
+            kind: flotilla_shard::Kind::String,
         })
     }
 
@@ -379,7 +382,13 @@ impl MockShards {
             .map(|(key, value)| {
                 (
                     key.clone(),
-                    Entry { value: value.clone(), version: 1, expires_at_ms: None, left_ms: None },
+                    Entry {
+                        value: value.clone(),
+                        version: 1,
+                        expires_at_ms: None,
+                        left_ms: None,
+                        kind: flotilla_shard::Kind::String,
+                    },
                 )
             })
             .collect()
@@ -419,6 +428,7 @@ pub fn value(value: &'static str) -> Answer {
         version: 1,
         expires_at_ms: None,
         left_ms: None,
+        kind: flotilla_shard::Kind::String,
     }))
 }
 

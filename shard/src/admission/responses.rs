@@ -81,6 +81,7 @@ pub(crate) fn is_large(answer: &Answer) -> bool {
         | Answer::HasKeys(_)
         | Answer::Handover(_)
         | Answer::Changes(_)
+        | Answer::Standing(_)
         | Answer::Restoring { .. } => false,
     }
 }
@@ -132,6 +133,7 @@ pub fn charge_response(mut answer: Answer, account: &Account) -> Answer {
         | Answer::HasKeys(_)
         | Answer::Handover(_)
         | Answer::Changes(_)
+        | Answer::Standing(_)
         | Answer::Restoring { .. } => {}
     }
     answer
@@ -186,6 +188,7 @@ mod tests {
                 version: 1,
                 expires_at_ms: None,
                 left_ms: None,
+                kind: crate::Kind::String,
             })
         };
         let answer = Answer::Values(vec![entry(10_000), None, entry(10), entry(20_000)]);
@@ -208,7 +211,13 @@ mod tests {
         let kept: Vec<Bytes> = (0..100)
             .map(|_| {
                 let value = Bytes::from(vec![7; 10_000]);
-                let entry = Some(Entry { value, version: 1, expires_at_ms: None, left_ms: None });
+                let entry = Some(Entry {
+                    value,
+                    version: 1,
+                    expires_at_ms: None,
+                    left_ms: None,
+                    kind: crate::Kind::String,
+                });
                 let Answer::Value(Some(held)) = charge_response(Answer::Value(entry), &account)
                 else {
                     unreachable!("constructed above")

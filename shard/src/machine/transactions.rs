@@ -19,6 +19,7 @@ use crate::command::{
 };
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
+use flotilla_storage::pages;
 use flotilla_storage::store::{Row, RowChange};
 use std::borrow::Cow;
 
@@ -120,7 +121,10 @@ impl Machine {
     /// The other `rows` were released in another shard and have moved here since: clients may have written them again.
     fn still_locked<'a>(&self, id: TransactionId, rows: &'a [NewRow]) -> Cow<'a, [NewRow]> {
         let locks = self.transactions.locks();
-        let is_locked = |row: &&NewRow| locks.holder(Claim::Key(&row.key), |it| it == id).is_some();
+        // Pages go with their head: after a lost majority their own locks, which came later, may be missing.
+        let is_locked = |NewRow { key, .. }: &&NewRow| {
+            locks.holder(Claim::Key(&key.slice_ref(pages::key_of(key))), |it| it == id).is_some()
+        };
         match self.has_changed_range() && !planted(Mutation::ReleaseMovedRows) {
             true => rows.iter().filter(is_locked).cloned().collect(),
             false => Cow::Borrowed(rows),
@@ -191,7 +195,7 @@ impl Machine {
             return;
         }
         let mut changes = Vec::with_capacity(rows.len());
-        for NewRow { key, value, expiry } in rows.iter().cloned() {
+        for NewRow { key, value, expiry, kind } in rows.iter().cloned() {
             let (value, expires_at_ms) = match (value, Expires::of(expiry, None, stamp_ms)) {
                 (Some(value), Expires::Never) => (value, None),
                 (Some(value), Expires::At(at_ms)) => (value, Some(at_ms)),
@@ -201,7 +205,7 @@ impl Machine {
                 }
             };
             self.expiring_until_ms = self.expiring_until_ms.max(expires_at_ms.unwrap_or(0));
-            let row = Row { version, flags: 0, expires_at_ms, value };
+            let row = Row { version, flags: kind as u8, expires_at_ms, value };
             changes.push(RowChange::Restore { key, row });
         }
         let written_at = self.change_rows(changes);
@@ -213,7 +217,7 @@ impl Run<'_> {
     /// Reads what a transaction needs of the keys that it locks.
     pub(super) fn read_locked(&self, lock: &Lock) -> Result<WriteOutcome, Missing> {
         let guards_hold = self.hold(&lock.guards)?;
-        let rows = lock.reads.iter().map(|key| self.present(key)).collect::<Result<_, _>>()?;
+        let rows = self.all_present(&lock.reads)?;
         let (version, value_bytes_max) = (self.version_before(), self.value_bytes_max);
         let locked = Locked { version, now_ms: self.stamp_ms, value_bytes_max, guards_hold, rows };
         let outcome = WriteOutcome::Transaction(TransactionOutcome::Locked(Box::new(locked)));

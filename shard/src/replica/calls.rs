@@ -221,6 +221,7 @@ impl Replica {
             closed: self.machine.restoring().map(|it| it.range.clone()),
             watched: self.machine.history().ranges(),
             version: shard.version(),
+            format: self.machine.format(),
             clock,
             value_bytes_max: self.options.value_bytes_max,
             entry_bytes_max: self.entry_bytes_max(),
@@ -244,8 +245,13 @@ impl Replica {
             is_current,
             is_void,
             generation,
+            arrivals: self.arrivals(),
         };
         self.calls.running.insert(serial, batch);
+    }
+
+    fn arrivals(&self) -> (u64, u64) {
+        (self.descriptor().epoch.version, self.machine.restores().latest)
     }
 
     /// Handles the result of a batch; `None`: this node runs no calls.
@@ -265,8 +271,9 @@ impl Replica {
             }
             return;
         };
-        if batch.is_void || batch.term != self.raft.term() {
-            // Led before and again: the log has grown in between.
+        if batch.is_void || batch.term != self.raft.term() || batch.arrivals != self.arrivals() {
+            // Led before and again, or rows have come: the log has grown in between.
+            self.needs_turn = true;
             batch.requests.into_iter().rev().for_each(|it| self.calls.waiting.push_front(it));
             return;
         }
@@ -303,6 +310,10 @@ impl Replica {
             let outcome = match end {
                 CallEnd::Done(reply) => {
                     answers.push((request, reply));
+                    continue;
+                }
+                CallEnd::Read(reply) => {
+                    answers.push((Request { origin: Origin::default(), ..request }, reply));
                     continue;
                 }
                 CallEnd::TooLong if batch.is_long => {
@@ -357,9 +368,9 @@ impl Replica {
         answers: Vec<(Request, Bytes)>,
         effects: &mut Effects,
     ) {
-        let CallsRan { mut called, meets_unlogged, reads_ranges, rewritten, .. } = ran;
+        let CallsRan { mut called, stores, meets_unlogged, reads_ranges, rewritten, .. } = ran;
         let was_alone = batch.is_exact && self.raft.last().index == batch.last;
-        let stores = called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
+        let stores = stores && called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
         // Its repetitions go to another shard, which would not know what this one has done.
         let has_moved = |(it, _): &(Request, Bytes)| self.out_of_range(&it.operation).is_some();
         if called.rows.is_empty() && batch.is_current && !meets_unlogged {
@@ -377,7 +388,8 @@ impl Replica {
                 refuse(request.reply, request.permit, Refusal::DiskFull, effects);
             }
         } else {
-            let replies = answers.iter().map(|(request, reply)| (request.origin, reply.clone()));
+            let named = answers.iter().filter(|(request, _)| request.origin.session != 0);
+            let replies = named.map(|(request, reply)| (request.origin, reply.clone()));
             called.replies = replies.collect();
             if planted(Mutation::ForgetCallGuards) {
                 called.guards.clear();

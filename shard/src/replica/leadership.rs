@@ -23,12 +23,14 @@ impl Replica {
         let index = self.raft.last().index;
         self.settled_at = leads.then_some(raft::Position { index, term: change.term });
         self.expiring.restart();
+        self.sweeping.restart();
         self.absent_keys = AbsentKeys::default();
         self.proposals.orphan();
         self.cuts.drain = None;
         self.handing.given_at = raft::Index(0);
         self.reset_locking(&self.not_leader(change.leader), effects);
         self.refuse_watchers(&self.not_leader(change.leader), effects);
+        self.refuse_waiters(&self.not_leader(change.leader), effects);
         for read in self.reads.take_timed() {
             refuse(read.reply, read.permit, self.not_leader(change.leader), effects);
         }

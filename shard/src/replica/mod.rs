@@ -11,7 +11,7 @@
 //! | `apply` | handling Raft's output, and applying committed entries |
 //! | `writes`, `reads`, `calls` | from a request to its reply |
 //! | `granting` | reads on other threads |
-//! | `watchers` | waiting for changes |
+//! | `watchers`, `waiters` | waiting for changes, and for elements |
 //! | `locks` | waiting for transactions over several shards |
 //! | `handovers` | keys that move to or from a neighbour |
 //! | `expiry` | the shard's clock, and rows that expire |
@@ -59,6 +59,8 @@ pub mod reads;
 mod snapshots;
 mod start;
 mod state;
+mod sweep;
+mod waiters;
 mod watchers;
 pub mod writes;
 
@@ -85,6 +87,7 @@ use std::time::Instant;
 pub use expiry::shift_ms;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
 pub use state::locking::Overdue;
+use state::sweeping::Sweeping;
 pub(crate) use state::watchers::Keepers;
 
 use lag::Lag;
@@ -100,6 +103,7 @@ use state::quiescence::Quiescence;
 use state::raising::Raising;
 use state::row_checks::RowChecks;
 use state::snapshots::Snapshots;
+use state::waiters::Waiters;
 use state::watchers::Watchers;
 
 /// The reason to replace rows whose damage the store has reported.
@@ -140,6 +144,7 @@ pub struct Replica {
     settled_at: Option<Position>,
     noted: Noted,
     expiring: Expiring,
+    sweeping: Sweeping,
     absent_keys: AbsentKeys,
     raising: Raising,
     snapshots: Snapshots,
@@ -151,6 +156,7 @@ pub struct Replica {
     locking: Locking,
     handing: Handing,
     watchers: Watchers,
+    waiters: Waiters,
     /// Other threads may read the rows until then.
     granted_until: Option<Time>,
     /// The node may lead, as last reported: a sole voter leads in any case.
@@ -175,8 +181,7 @@ impl Replica {
         let membership = Membership::new(raft.id, &meta, &later_members);
         let (group, id) = (meta.descriptor.group, raft.id);
         let suspect = raft.suspect && !planted(Mutation::SuspectVotes);
-        let rows_lost = restored.needs_snapshot;
-        let is_level = restored.applied == applied.index;
+        let (rows_lost, is_level) = (restored.needs_snapshot, restored.applied == applied.index);
         assert!(rows_lost || is_level, "Raft applies from the index at which the rows end");
         let log = LogSize::new(restored.base.index, restored.last_index, log_bytes);
         let mut replica = Replica {
@@ -202,6 +207,7 @@ impl Replica {
             settled_at: None,
             noted: Noted::default(),
             expiring: Expiring::default(),
+            sweeping: Sweeping::default(),
             absent_keys: AbsentKeys::default(),
             raising: Raising::default(),
             snapshots: Snapshots::default(),
@@ -213,6 +219,7 @@ impl Replica {
             locking: Locking::default(),
             handing: Handing::default(),
             watchers: Watchers::default(),
+            waiters: Waiters::default(),
             granted_until: None,
             may_lead: true,
             suspect,
@@ -255,7 +262,8 @@ impl Replica {
         let membership = if self.suspect { Time::NEVER } else { self.membership.next_tick() };
         let own = self.raft_tick().min(self.clock_tick()).min(membership).min(self.locks_tick());
         let own = if self.suspect { Time::NEVER } else { own.min(self.lag.next_tick()) };
-        let own = own.min(self.handover_tick()).min(self.watchers_tick());
+        let own =
+            own.min(self.handover_tick()).min(self.watchers_tick()).min(self.waiters.next_tick());
         self.cuts.next_tick().map_or(own, |moments| own.min(moments))
     }
 
@@ -330,6 +338,7 @@ impl Replica {
         self.check_locks(now, effects);
         self.expire(now, effects);
         self.tend_watchers(now, effects);
+        self.tend_waiters(now, effects);
         self.needs_turn |= self.raft.has_ready()
             || had_waiting
             || self.clock_needs_turn(now)
@@ -415,7 +424,11 @@ impl Replica {
             Event::CallsRan { serial, ran } => {
                 self.calls_ran(now, serial, ran.map(|ran| *ran), effects);
             }
-            Event::Reap => self.reap(now, effects),
+            Event::Reap => {
+                self.reap(now, effects);
+                self.sweep(now, effects);
+            }
+            Event::Swept(found) => self.swept(now, found, effects),
             Event::Expired { keys, rest, damaged } => {
                 if let Some(generation) = damaged {
                     self.rows_damaged(now, generation, DAMAGE_FOUND, effects);
@@ -535,6 +548,7 @@ impl Replica {
     fn answer_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
         self.revoke_grant();
         self.refuse_watchers(refusal, effects);
+        self.refuse_waiters(refusal, effects);
         for waiting in self.proposals.drain() {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);

@@ -37,20 +37,22 @@ mod writes;
 use crate::batch::{Step, WriteBatch};
 use crate::client::RunningClient;
 use crate::data::takeover::Ending;
-use crate::error::{Error, unexpected};
+pub(crate) use crate::entry::outcome_of;
+use crate::error::Error;
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};
 use bytes::Bytes;
 pub use collector::EngineCollector;
 use flotilla_router::Router;
-use flotilla_shard::{
-    Answer, Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome,
-};
+use flotilla_shard::{Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome};
 pub(crate) use nodes::Member;
 use nodes::Nodes;
 pub use shards::ClusterShard;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+const RESERVED: &str = "keys with \\xff\\xffredis\\xff at their beginning, or before their last 24 bytes, are reserved for \
+    collections: choose another one";
 pub use transaction::Transaction;
 pub(crate) use writes::{put_of, version_of_put};
 
@@ -223,6 +225,9 @@ impl Engine {
         if bytes == 0 || bytes > bytes_max {
             return Err(Error::InvalidKey { bytes, bytes_max });
         }
+        if flotilla_shard::pages::is_reserved(key) {
+            return Err(Error::InvalidArgument(RESERVED.to_owned()));
+        }
         Ok(())
     }
 
@@ -281,14 +286,5 @@ impl std::fmt::Debug for Engine {
             .field("cluster_name", &name)
             .field("nodes", &nodes)
             .finish_non_exhaustive()
-    }
-}
-
-/// The outcome of a write, or the error if it committed without effect.
-pub(crate) fn outcome_of(answer: Answer) -> Result<WriteOutcome, Error> {
-    match answer {
-        Answer::Written(WriteOutcome::Failed(failure)) => Err(Error::of_failure(&failure)),
-        Answer::Written(outcome) => Ok(outcome),
-        other => unexpected(&other),
     }
 }

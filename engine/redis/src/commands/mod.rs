@@ -11,6 +11,7 @@
 //! | file | family |
 //! | --- | --- |
 //! | `strings` | values: `GET`, `SET` |
+//! | `collections` | hashes, sets, sorted sets, lists and streams, which the `leader` executes |
 //! | `keys`, `expiry`, `object` | keys that the client names: `DEL`, `TTL`, `OBJECT` |
 //! | `keyspace`, `range` | all keys of a database: `SCAN`, `FLOTILLA.RANGE` |
 //! | `transaction`, `once`, `scripts` | `MULTI`, `FLOTILLA.ONCE`, `EVAL` |
@@ -18,7 +19,9 @@
 //!
 //! They are made of common parts: `command` describes an entry, `arguments`, `times` and `lcs` read arguments, `plan`
 //! has the plans. `run` executes those that need more than a single operation, among them transactions and scripts
-//! (`atomic`, `steps`), and `answer` has their results.
+//! (`atomic`, `steps`) and commands that wait (`blocking`), and `answer` has their results.
+//!
+//! `notifying` sends commands to the leader for their keyspace events.
 //!
 //! Invariants:
 //!
@@ -32,7 +35,9 @@ pub mod answer;
 mod arguments;
 mod atomic;
 mod background;
+pub mod blocking;
 mod cluster;
+mod collections;
 pub mod command;
 pub mod declared_keys;
 mod expiry;
@@ -40,9 +45,12 @@ pub mod id;
 mod keys;
 mod keyspace;
 mod lcs;
+pub mod leader;
 mod living;
 mod management;
 mod many;
+mod notifying;
+mod numbers;
 mod object;
 mod once;
 pub mod plan;
@@ -63,16 +71,26 @@ use crate::state::server::ServerState;
 use bytes::BytesMut;
 use command::{Command, CommandTable, Request, count, packed_names, sorted};
 use id::CommandId;
+pub use management::notifications::serve as serve_notifications;
 use management::{absent, acl, client, config, info, listing, login, slow};
 use plan::Plan;
 
 /// The commands of all families.
-const FAMILIES: [&[Command]; 20] = [
+const FAMILIES: &[&[Command]] = &[
     absent::COMMANDS,
     slow::COMMANDS,
     acl::COMMANDS,
     client::COMMANDS,
     cluster::COMMANDS,
+    collections::bits::COMMANDS,
+    collections::geo::COMMANDS,
+    collections::hashes::COMMANDS,
+    collections::hyperloglog::COMMANDS,
+    collections::lists::COMMANDS,
+    collections::sets::COMMANDS,
+    collections::sort::COMMANDS,
+    collections::sorted_sets::COMMANDS,
+    collections::streams::COMMANDS,
     config::COMMANDS,
     expiry::COMMANDS,
     info::COMMANDS,
@@ -90,7 +108,7 @@ const FAMILIES: [&[Command]; 20] = [
     transaction::COMMANDS,
 ];
 
-static SORTED: [Command; count(&FAMILIES)] = sorted(&FAMILIES);
+static SORTED: [Command; count(FAMILIES)] = sorted(FAMILIES);
 static NAMES: [(u128, CommandId); SORTED.len()] = packed_names(&SORTED);
 
 /// All commands.
@@ -121,10 +139,13 @@ pub fn plan(
     }
     let planned = request.plan();
     // Clients that ignore this error must not run a transaction without the watched keys.
-    if planned.is_err() && command.name == "watch" && connection.transaction.is_none() {
-        connection.note_watched(None);
+    if planned.is_err() && command.name == "watch" && request.connection.transaction.is_none() {
+        request.connection.note_watched(None);
     }
-    planned
+    match server.notifications.setting.classes().is_on() {
+        true => notifying::with_events(&request, planned?),
+        false => planned,
+    }
 }
 
 /// Checks whether a request can be planned now.
@@ -177,7 +198,7 @@ mod tests {
             let mut shown = command.categories.to_vec();
             shown.sort_by_key(|shown| CATEGORIES.iter().position(|it| *it == &shown[1..]));
             assert_eq!(known, shown, "{}", command.name);
-            let has_keys = command.keys.0 != 0 || command.runs_script();
+            let has_keys = command.keys.0 != 0 || command.has_flag("movablekeys");
             assert_eq!(has_keys, !name.keys.is_empty(), "{}", command.name);
         }
     }

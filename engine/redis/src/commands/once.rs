@@ -47,7 +47,7 @@ fn once(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     }
     let planned = match command.planner {
         Planner::Data(plan) => Some(plan(request.scope(), &wrapped)?),
-        Planner::Stateful(_) => None,
+        Planner::Stateful(_) | Planner::Leader(_) => None,
     };
     match planned {
         Some(Plan::Single { operation: operation @ Operation::Write(_), reply }) => {
@@ -56,6 +56,12 @@ fn once(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         Some(Plan::Compound(Compound::Delete(keys))) => {
             let operation = Operation::Write(Write::Delete { keys });
             Ok(Plan::Once { origin, operation, reply: ReplyWriter::Write(reply::number) })
+        }
+        None if matches!(command.planner, Planner::Leader(_)) => {
+            Err(CommandError::request(format!(
+                "ERR {} cannot be done once: guard it with a key of your own, in a script",
+                command.name
+            )))
         }
         _ => Err(CommandError::request(format!(
             "ERR {} is not one write and cannot be done once",

@@ -10,9 +10,10 @@ use crate::database::{Database, Parts};
 use crate::error::CommandError;
 use crate::glob::Glob;
 use crate::node_questions::{Endpoint, Question};
+use crate::notifications::classes::Classes;
 use crate::pubsub::Message;
 use crate::scripts::digest::Digest;
-use crate::scripts::request::ScriptRequest;
+use crate::scripts::request::{ScriptPart, ScriptRequest};
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{Guard, Operation, Origin, Step, Write};
 use std::net::SocketAddr;
@@ -86,6 +87,17 @@ pub enum Compound {
     Pubsub(Question),
     /// A change of the cluster's users.
     Users(UsersChange),
+    /// A change of keyspace notifications, or the beginning of tracking.
+    Notifications(NotificationsRequest),
+}
+
+/// What needs the changes of all keys from now on.
+#[derive(Clone, Copy, Debug)]
+pub enum NotificationsRequest {
+    /// These events are published. `is_same`: as far as this node knows they are already.
+    Set { classes: Classes, is_same: bool },
+    /// A client tracks keys.
+    Track,
 }
 
 /// A change of the cluster's users.
@@ -124,7 +136,9 @@ pub struct Scan {
     /// The cursor of the previous call; 0 starts a scan.
     pub cursor: u64,
     pub pattern: Option<Glob>,
-    /// Maximum number of keys to read; 0: none can match.
+    /// The name of the type that is wanted.
+    pub kind: Option<Bytes>,
+    /// Maximum number of keys to read.
     pub rows_max: u32,
     pub viewer: Viewer,
 }
@@ -229,7 +243,7 @@ pub enum StepReply {
 }
 
 /// Scripts, and the other commands of their transaction.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Scripts {
     /// Where they begin.
     pub database: Database,
@@ -271,6 +285,7 @@ impl Compound {
             | Compound::Info(_)
             | Compound::Publish(_)
             | Compound::Users(_)
+            | Compound::Notifications(_)
             | Compound::Wait(_) => None,
         }
     }
@@ -280,6 +295,17 @@ impl Atomic {
     /// True if it may change data.
     pub fn is_write(&self) -> bool {
         !matches!(&self.work, AtomicWork::Scripts(scripts) if scripts.are_read_only)
+    }
+
+    /// The name and arguments, if this is one command outside a transaction.
+    pub fn sole_command(&self) -> Option<&[Bytes]> {
+        let AtomicWork::Scripts(Scripts { request, .. }) = &self.work else { return None };
+        match &request.parts[..] {
+            [ScriptPart::Command { arguments, .. }] if request.transaction.is_none() => {
+                Some(arguments)
+            }
+            _ => None,
+        }
     }
 
     /// True if it uses only its `keys`, and publishes no messages, which keep their order among all requests.
@@ -297,8 +323,8 @@ pub enum ScriptNeed {
     Reply(Bytes),
     /// The execution of a plan.
     Plan(Plan),
-    /// The keys that match.
-    Keys { pattern: Option<Glob>, form: KeysForm },
+    /// The keys that match, and have the type with this name.
+    Keys { pattern: Option<Glob>, kind: Option<Bytes>, form: KeysForm },
     /// Another database for the rest of the script.
     Database(Database),
     /// A message to subscribers, when the script has taken effect.

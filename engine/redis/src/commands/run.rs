@@ -7,7 +7,7 @@ use super::atomic::run_atomic;
 use super::background::blocking;
 use super::keyspace::{random_key, random_visible_key, run_keys, run_scan};
 use super::lcs::{self, LcsOptions};
-use super::management::acl;
+use super::management::{acl, notifications};
 use super::many::{count_existing, read_many, watch};
 use super::plan::Compound;
 use super::pubsub::publish;
@@ -19,6 +19,8 @@ use crate::error::CommandError;
 use crate::state::key_count::database_lines;
 use crate::state::server::Context;
 use bytes::Bytes;
+use flotilla_shard::Kind;
+use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use std::sync::Arc;
 use std::time::Instant;
@@ -53,6 +55,7 @@ pub fn run_compound<B: Backend>(
             Box::pin(random_visible_key(context, database, viewer, deadline))
         }
         Compound::Users(change) => Box::pin(acl::run_change(context, change, deadline)),
+        Compound::Notifications(it) => Box::pin(notifications::run_request(context, it, deadline)),
         Compound::Lcs { keys, options } => Box::pin(run_lcs(context, keys, options, deadline)),
         Compound::Watch(keys) => Box::pin(watch(context, keys, deadline)),
         Compound::Atomic(atomic) => run_atomic(&context, *atomic, deadline),
@@ -70,10 +73,7 @@ pub fn run_compound<B: Backend>(
             let sent = publish(&context, message, deadline);
             Box::pin(async move { Ok(CompoundAnswer::Number(sent.await)) })
         }
-        Compound::Cluster(request) => {
-            let asked = cluster::ask(context, request, deadline);
-            Box::pin(async move { Ok(asked.await) })
-        }
+        Compound::Cluster(request) => Box::pin(cluster::ask(context, request, deadline).map(Ok)),
         Compound::Pubsub(question) => {
             let asked = pubsub::ask(context, question, deadline);
             Box::pin(async move { Ok(asked.await) })
@@ -94,6 +94,9 @@ async fn run_lcs<B: Backend>(
 ) -> Result<CompoundAnswer, CommandError> {
     let asked = context.backend.get_many(keys, deadline);
     let found = asked.await.map_err(|error| CommandError::of_route(&error, false))?;
+    if found.iter().flatten().any(|entry| entry.kind != Kind::String) {
+        return Err(lcs::NO_STRINGS);
+    }
     let values: Vec<Bytes> =
         found.into_iter().map(|entry| entry.map_or_else(Bytes::new, |e| e.value)).collect();
     let [a, b] = &values[..] else { return Err(CommandError::unexpected_answer()) };

@@ -4,12 +4,12 @@
 
 use super::answer::{CompoundAnswer, StepAnswer};
 use super::lcs;
-use super::plan::{Compound, Plan, StepReply, Steps};
+use super::plan::{Compound, NotificationsRequest, Plan, StepReply, Steps};
 use super::reply::{ReplyWriter, number};
 use crate::codec::Replies;
 use crate::error::CommandError;
 use bytes::Bytes;
-use flotilla_shard::{Answer, Entry, Operation, Step, StepOutcome, Write, WriteOutcome};
+use flotilla_shard::{Answer, Entry, Kind, Operation, Step, StepOutcome, Write, WriteOutcome};
 use std::collections::VecDeque;
 
 impl Steps {
@@ -49,6 +49,7 @@ impl Steps {
             | Operation::Cut { .. }
             | Operation::HasKeys { .. }
             | Operation::Changes { .. }
+            | Operation::Wait(_)
             | Operation::Handover(_)
             | Operation::Restoring { .. } => {
                 unreachable!("no command plans it as a single operation")
@@ -75,6 +76,11 @@ impl Steps {
             Compound::Users(_) => StepReply::Failed(CommandError::fixed(
                 "ERR users cannot be changed within a transaction",
             )),
+            Compound::Notifications(NotificationsRequest::Set { is_same: false, .. }) => {
+                let text = "ERR notify-keyspace-events cannot be changed within a transaction";
+                StepReply::Failed(CommandError::fixed(text))
+            }
+            Compound::Notifications(_) => StepReply::Encoded(Bytes::from_static(b"+OK\r\n")),
             Compound::Publish(message) => {
                 self.messages.push((self.replies.len(), message));
                 StepReply::Encoded(Bytes::new())
@@ -179,6 +185,9 @@ impl Outcomes {
             }
             StepReply::Lcs(options) => {
                 let values = self.values(2)?;
+                if values.iter().flatten().any(|entry| entry.kind != Kind::String) {
+                    return Some(StepAnswer::Failed(lcs::NO_STRINGS));
+                }
                 let bytes =
                     |at: usize| -> &[u8] { values[at].as_ref().map_or(&[], |entry| &entry.value) };
                 match lcs::find(bytes(0), bytes(1), options) {

@@ -4,7 +4,7 @@
 //! invalid argument is reported in the command's place in the reply, while an unknown command, or a
 //! wrong number of arguments, makes the whole transaction fail. `EXEC` sends one write: guards
 //! with the versions of the watched keys, and the steps. All steps are applied or none, in whichever
-//! shards. If there are scripts among the commands, their interpreter executes all of them.
+//! shards. If there are scripts or commands of collections among them, the leader executes all of them.
 //!
 //! Invariants:
 //!
@@ -17,6 +17,7 @@
 use super::arguments::keys_from;
 use super::command::{ALL_KEYS, Command, InTransactions, NO_KEYS, Request, stateful};
 use super::management::login::check_queued;
+use super::notifying::may_cause_events;
 use super::plan::{Atomic, AtomicWork, Compound, Plan, StepReply, Steps};
 use super::scripts::{add_to_scripts, no_scripts, reply_here};
 use crate::codec::Arguments;
@@ -149,7 +150,11 @@ fn exec(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         connection.note_selected_by_exec(connection.database);
     }
     let mut keys = guards.iter().map(|guard| guard.key.clone()).collect();
-    let mut work = match queued.iter().any(|(command, _)| command.runs_script()) {
+    let classes = request.server.notifications.setting.classes();
+    let is_call = |command: &Command| {
+        command.is_call() || classes.is_on() && may_cause_events(command, classes)
+    };
+    let mut work = match queued.iter().any(|(command, _)| is_call(command)) {
         true => AtomicWork::Scripts(no_scripts(
             request.scope().database,
             queued.len(),

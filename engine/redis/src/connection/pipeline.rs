@@ -6,7 +6,7 @@
 //! requests run concurrently only if their order does not matter: if their keys differ, or all of
 //! them only read. A read that was overtaken by an earlier one is repeated (see [`key_uses`](super::key_uses)).
 //! Other requests on one key wait until the earlier results are there, and then leave
-//! together (see [`merged`](super::merged)). Requests on several keys, or on any key, wait outside
+//! together (see [`merged`](super::merged) and [`gathered`](super::gathered)). Requests on several keys, or on any key, wait outside
 //! until the earlier replies are complete, and with them all that follow.
 //!
 //! Keys are compared by hash; a collision only causes an unnecessary wait.
@@ -69,6 +69,7 @@ pub struct Pipeline<B: Backend> {
     /// Filled only while there is more than one request.
     uses: KeyUses,
     tracking: bool,
+    replied: u64,
 }
 
 impl<B: Backend> Pipeline<B> {
@@ -81,12 +82,18 @@ impl<B: Backend> Pipeline<B> {
             hasher: KeyHasher::default(),
             uses: KeyUses::default(),
             tracking: false,
+            replied: 0,
         }
     }
 
     /// The number of requests in flight.
     pub fn len(&self) -> usize {
         self.requests.len()
+    }
+
+    /// The number of requests that have left it.
+    pub fn replied(&self) -> u64 {
+        self.replied
     }
 
     /// True if no request is in flight.
@@ -172,8 +179,10 @@ impl<B: Backend> Pipeline<B> {
             self.uses.enter(access.keys.as_slice(), access.alone);
         }
         self.request_bytes += request_bytes;
-        self.reads += usize::from(work.is_read());
-        let request = RequestInFlight { work, access, repeatable, format, request_bytes, timed };
+        let is_read = work.is_read();
+        self.reads += usize::from(is_read);
+        let request =
+            RequestInFlight { work, access, repeatable, format, request_bytes, is_read, timed };
         self.requests.push_back(request);
     }
 
@@ -235,9 +244,9 @@ impl<B: Backend> Pipeline<B> {
         if !self.poll_first(context, server) {
             return None;
         }
-        let request = self.requests.pop_front()?;
+        let request = self.requests.pop_front().inspect(|_| self.replied += 1)?;
         self.request_bytes -= request.request_bytes;
-        self.reads -= usize::from(request.work.is_read());
+        self.reads -= usize::from(request.is_read);
         if self.tracking {
             let Access { keys, alone } = &request.access;
             self.uses.leave(keys.as_slice(), *alone, request.work.rows());
@@ -270,11 +279,7 @@ impl<B: Backend> Pipeline<B> {
                 finished.is_void = answer.is_void();
                 answer.write(&mut replies);
             }),
-            Work::Queued(_)
-            | Work::Waiting { .. }
-            | Work::Merged { .. }
-            | Work::Single(..)
-            | Work::Compound(_) => unreachable!("a request that is ready has its result"),
+            _ => unreachable!("a request that is ready has its result"),
         };
         if let Err(error) = written {
             replies.error(&error.text);

@@ -111,6 +111,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let needed_login = self.state.needs_login;
         let planned =
             commands::plan(&self.context.server, &mut self.state, command, &self.arguments, out);
+        self.note_tracked(command, !matches!(planned, Ok(Plan::Replied) | Err(_)));
         let request_bytes = self.arguments.frame_bytes();
         let asked = asked(command, &self.arguments);
         if needed_login != self.state.needs_login {
@@ -167,6 +168,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     fn refuse_unplanned(&mut self, error: CommandError) {
         self.arguments.clear();
         self.state.note_refused();
+        // `CLIENT CACHING` was about this request.
+        let is_queued = self.state.transaction.is_some();
+        self.state.tracker.iter_mut().for_each(|tracker| tracker.has_opted &= is_queued);
         let format = self.format();
         self.refuse(error, format);
     }

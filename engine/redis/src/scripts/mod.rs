@@ -6,8 +6,11 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `request` | a script with its arguments, from the client's node to the leader |
+//! | `parts` | those parts of a request that carry blocking commands and pipelines |
 //! | `commands` | Redis commands within scripts |
+//! | `attempts`, `pipelined` | blocking commands, and requests of a pipeline, which travel as scripts do |
 //! | `syntax` | reading Lua without running it |
+//! | `events` | their keyspace events |
 //! | `digest` | the SHA-1 of a script |
 //! | `interpreter`, `prelude.lua` | running Lua, and what it can reach |
 //! | `limits` | the time of a script |
@@ -25,12 +28,16 @@
 //!
 //! What is absent: when scripts run, and their effects (`flotilla_shard::calls`).
 
+pub mod attempts;
 mod commands;
 pub mod digest;
+mod events;
 mod interpreter;
 mod libraries;
 mod limits;
 pub mod loaded;
+pub mod parts;
+pub mod pipelined;
 pub mod request;
 mod shebang;
 pub mod syntax;
@@ -103,37 +110,17 @@ impl Scripts {
             Ok(false) => return CallEnd::Done(reply(request.protocol, |it| it.null_array())),
             Err(error) => return ended(error, request.protocol),
         }
-        let mut commands = Commands::new(&self.options, &self.subscriptions, trial);
+        let mut commands = Commands::new(&self.options, &self.subscriptions, trial, until);
         commands.user = request.rights.map(|rights| Arc::new(User::read(b"", &rights)));
+        commands.notifier.classes = request.events;
         let mut out = BytesMut::new();
         if let Some(count) = request.transaction {
             Replies::new(&mut out, request.protocol).array(count);
         }
         let kills = self.running.kills.load(Relaxed);
         for part in &request.parts {
-            let end = match part {
-                ScriptPart::Reply(reply) => {
-                    out.extend_from_slice(reply);
-                    End::Replied
-                }
-                ScriptPart::Command { database, arguments } => {
-                    commands.database = *database;
-                    let arguments = Arguments::of(arguments);
-                    let done = commands.execute(&arguments, request.protocol, &mut out);
-                    done.map_or_else(End::Trial, |()| End::Replied)
-                }
-                ScriptPart::Script(script) => INTERPRETER.with_borrow_mut(|kept| {
-                    let interpreter =
-                        kept.get_or_insert_with(|| Interpreter::new(self.running.clone()));
-                    let limit = (until, kills);
-                    let end =
-                        interpreter.run(script, &mut commands, limit, request.protocol, &mut out);
-                    if interpreter.is_worn() {
-                        *kept = None;
-                    }
-                    end
-                }),
-            };
+            let end =
+                self.execute(part, &mut commands, (until, kills), (request.protocol, &mut out));
             if out.len() + commands.message_bytes()
                 > self.options.reply_bytes_max + self.options.value_bytes_max
             {
@@ -151,7 +138,47 @@ impl Scripts {
         }
         let answer =
             ScriptAnswer { messages: std::mem::take(&mut commands.messages), reply: out.freeze() };
-        CallEnd::Done(answer.encode())
+        let is_read = !commands.may_have_effect
+            && call.guards.is_empty()
+            && !request.parts.iter().any(may_vary);
+        if is_read { CallEnd::Read(answer.encode()) } else { CallEnd::Done(answer.encode()) }
+    }
+
+    /// Executes one part. A script ends at the time of `limit`, or when there are more kills than it has.
+    fn execute(
+        &self,
+        part: &ScriptPart,
+        commands: &mut Commands<'_>,
+        limit: (Instant, u64),
+        (protocol, out): (Protocol, &mut BytesMut),
+    ) -> End {
+        commands.is_in_script = matches!(part, ScriptPart::Script(_));
+        match part {
+            ScriptPart::Reply(reply) => {
+                out.extend_from_slice(reply);
+                End::Replied
+            }
+            ScriptPart::Command { database, arguments } => {
+                commands.database = *database;
+                let arguments = Arguments::of(arguments);
+                let done = commands.execute(&arguments, protocol, out);
+                done.map_or_else(End::Trial, |()| End::Replied)
+            }
+            ScriptPart::Attempt(attempt) => {
+                attempt.execute(commands, protocol, out).map_or_else(End::Trial, |()| End::Replied)
+            }
+            ScriptPart::Pipeline(requests) => pipelined::execute(requests, commands, protocol, out)
+                .map_or_else(End::Trial, |()| End::Replied),
+            ScriptPart::Script(script) => INTERPRETER.with_borrow_mut(|kept| {
+                let interpreter =
+                    kept.get_or_insert_with(|| Interpreter::new(self.running.clone()));
+                let end = interpreter.run(script, commands, limit, protocol, out);
+                if interpreter.is_worn() {
+                    *kept = None;
+                }
+                end
+            }),
+        }
     }
 }
 
@@ -167,9 +194,10 @@ impl RunCalls for Scripts {
         };
         let until = deadline.unwrap_or_else(|| Instant::now() + TIME_MAX);
         let protocol = request.protocol;
-        self.running.count.fetch_add(1, Relaxed);
+        let has_script = request.parts.iter().any(|part| matches!(part, ScriptPart::Script(_)));
+        self.running.count.fetch_add(usize::from(has_script), Relaxed);
         let ran = catch_unwind(AssertUnwindSafe(|| self.interpret(request, call, trial, until)));
-        self.running.count.fetch_sub(1, Relaxed);
+        self.running.count.fetch_sub(usize::from(has_script), Relaxed);
         let end = ran.unwrap_or_else(|_| {
             limits::end();
             INTERPRETER.set(None);
@@ -179,7 +207,8 @@ impl RunCalls for Scripts {
         match end {
             CallEnd::TooLong if deadline.is_none() => {
                 let text = format!(
-                    "ERR the script was ended after {} seconds and has written nothing",
+                    "ERR the {} was ended after {} seconds and has written nothing",
+                    if has_script { "script" } else { "command" },
                     TIME_MAX.as_secs_f64()
                 );
                 CallEnd::Failed(reply(protocol, |it| it.error(text.as_bytes())))
@@ -189,11 +218,22 @@ impl RunCalls for Scripts {
     }
 }
 
+/// True if a part that has not written may do so when it is repeated, which must get the first reply then.
+fn may_vary(part: &ScriptPart) -> bool {
+    match part {
+        ScriptPart::Script(script) => !script.is_read_only,
+        // It may undo what it has done.
+        ScriptPart::Attempt(_) => true,
+        ScriptPart::Command { .. } | ScriptPart::Pipeline(_) | ScriptPart::Reply(_) => false,
+    }
+}
+
 fn ended(error: TrialError, protocol: Protocol) -> CallEnd {
     match error {
         TrialError::Elsewhere(key) => CallEnd::Elsewhere(key),
         TrialError::Locked(holder) => CallEnd::Locked(holder),
         TrialError::Unread(error) => CallEnd::Unread(error),
+        TrialError::TooLong => CallEnd::TooLong,
         TrialError::Restoring => CallEnd::Restoring,
         TrialError::TooLarge => CallEnd::Failed(reply(protocol, |it| {
             it.error(

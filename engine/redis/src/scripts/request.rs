@@ -3,8 +3,10 @@
 //!
 //! Invariant: the bytes are part of the protocol between nodes, from format 10 on. Later fields need a later format.
 
+use super::parts::{Attempt, Pipelined, decode_database, decode_list, encode_list};
 use crate::codec::Protocol;
 use crate::database::Database;
+use crate::notifications::classes::Classes;
 use crate::pubsub::Message;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, Reader, Writer};
@@ -20,12 +22,17 @@ pub struct ScriptRequest {
     ///
     /// [`FORMAT_WITH_USERS`]: flotilla_shard::FORMAT_WITH_USERS
     pub rights: Option<Bytes>,
+    /// The keyspace events that the answer brings. Set when the request is sent, and only from format 19 on.
+    pub events: Classes,
     /// The parts.
     pub parts: Vec<ScriptPart>,
 }
 
 /// Stands beside the protocol if the rights follow.
 const WITH_RIGHTS: u8 = 2;
+
+/// The same for the classes of events.
+const WITH_EVENTS: u8 = 4;
 
 /// A part of a [`ScriptRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +48,10 @@ pub enum ScriptPart {
     Script(Script),
     /// Nothing to execute: this is the reply.
     Reply(Bytes),
+    /// An attempt at a blocking command, as the only part. From format 19 on.
+    Attempt(Attempt),
+    /// Requests of a pipeline, as the only part. From format 19 on.
+    Pipeline(Vec<Pipelined>),
 }
 
 /// A script and its arguments.
@@ -66,8 +77,12 @@ impl ScriptRequest {
         let mut buffer = BytesMut::new();
         let mut out = Writer::new(&mut buffer);
         let protocol = u8::from(self.protocol == Protocol::Resp3);
-        out.u8(protocol | if self.rights.is_some() { WITH_RIGHTS } else { 0 });
+        let with_events = if self.events.is_on() { WITH_EVENTS } else { 0 };
+        out.u8(protocol | with_events | if self.rights.is_some() { WITH_RIGHTS } else { 0 });
         self.rights.iter().for_each(|rights| out.bytes(rights));
+        if self.events.is_on() {
+            out.u32(self.events.0);
+        }
         out.bool(self.transaction.is_some());
         out.u32(self.parts.len() as u32);
         for part in &self.parts {
@@ -90,6 +105,14 @@ impl ScriptRequest {
                     out.u8(2);
                     out.bytes(reply);
                 }
+                ScriptPart::Attempt(attempt) => {
+                    out.u8(3);
+                    attempt.encode(&mut out);
+                }
+                ScriptPart::Pipeline(requests) => {
+                    out.u8(4);
+                    out.list(requests, Pipelined::encode);
+                }
             }
         }
         buffer.freeze()
@@ -103,12 +126,13 @@ impl ScriptRequest {
     pub fn decode(bytes: Bytes) -> Result<ScriptRequest, DecodeError> {
         let mut input = Reader::new(bytes);
         let first = input.u8()?;
-        let protocol = match first & !WITH_RIGHTS {
+        let protocol = match first & !(WITH_RIGHTS | WITH_EVENTS) {
             0 => Protocol::Resp2,
             1 => Protocol::Resp3,
             _ => return Err(DecodeError("unknown protocol")),
         };
         let rights = (first & WITH_RIGHTS != 0).then(|| input.bytes()).transpose()?;
+        let events = Classes(if first & WITH_EVENTS != 0 { input.u32()? } else { 0 });
         let is_transaction = input.bool()?;
         let count = input.count(5)?;
         let mut parts = Vec::with_capacity(count);
@@ -129,11 +153,14 @@ impl ScriptRequest {
                     is_read_only: input.bool()?,
                 }),
                 2 => ScriptPart::Reply(input.bytes()?),
+                3 => ScriptPart::Attempt(Attempt::decode(&mut input)?),
+                4 => ScriptPart::Pipeline(input.list(6, Pipelined::decode)?),
                 _ => return Err(DecodeError("unknown part")),
             });
         }
         input.finish()?;
-        Ok(ScriptRequest { protocol, transaction: is_transaction.then_some(count), rights, parts })
+        let transaction = is_transaction.then_some(count);
+        Ok(ScriptRequest { protocol, transaction, rights, events, parts })
     }
 }
 
@@ -185,24 +212,6 @@ impl ScriptAnswer {
     }
 }
 
-fn decode_database(input: &mut Reader) -> Result<Database, DecodeError> {
-    Database::new(input.u8()?.into()).map_err(|_| DecodeError("unknown database"))
-}
-
-fn encode_list(list: &[Bytes], out: &mut Writer<'_>) {
-    out.u32(list.len() as u32);
-    list.iter().for_each(|item| out.bytes(item));
-}
-
-fn decode_list(input: &mut Reader) -> Result<Vec<Bytes>, DecodeError> {
-    let count = input.count(4)?;
-    let mut list = Vec::with_capacity(count);
-    for _ in 0..count {
-        list.push(input.bytes()?);
-    }
-    Ok(list)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -230,12 +239,23 @@ mod tests {
         };
         let parts = vec![
             ScriptPart::Command { database, arguments: vec!["GET".into(), "k".into()] },
+            ScriptPart::Attempt(Attempt {
+                database,
+                arguments: vec!["BLPOP".into()],
+                may_take: true,
+            }),
+            ScriptPart::Pipeline(vec![
+                Pipelined::Command { database, arguments: vec!["LLEN".into(), "k".into()] },
+                Pipelined::Operation(flotilla_shard::Operation::Get { key: "k".into() }),
+            ]),
             ScriptPart::Script(script),
             ScriptPart::Reply(Bytes::from_static(b"+PONG\r\n")),
         ];
-        for (protocol, transaction) in [(Protocol::Resp2, None), (Protocol::Resp3, Some(3))] {
+        for (protocol, transaction) in [(Protocol::Resp2, None), (Protocol::Resp3, Some(5))] {
             let rights = transaction.map(|_| "on ~a +get".into());
-            let request = ScriptRequest { protocol, transaction, rights, parts: parts.clone() };
+            let events = transaction.and(Classes::parse(b"Eg")).unwrap_or_default();
+            let request =
+                ScriptRequest { protocol, transaction, rights, events, parts: parts.clone() };
             let bytes = request.encode();
             assert_eq!(ScriptRequest::decode(bytes.clone()), Ok(request));
             for length in 0..bytes.len() {

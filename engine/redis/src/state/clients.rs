@@ -3,20 +3,28 @@
 //! A connection updates its own entry; commands read all entries. Fields that change with each
 //! batch of requests are atomics, so that updates are cheap.
 
+use super::blocked::{Blocked, Interrupt};
 use crate::codec::Protocol;
 use crate::commands::id::CommandId;
 use crate::database::Database;
+use crate::tracking::inbox::Inbox;
+use crate::tracking::tracker::Mode;
 use bytes::Bytes;
+use flotilla_shard::NodeId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{
-    AtomicBool, AtomicI8, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering,
+    AtomicBool, AtomicI8, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering,
 };
 use std::time::Instant;
 use tokio::sync::Notify;
+
+/// The distance between the first ids of two nodes, and the number of nodes whose ids any client can hold as numbers.
+const IDS_OF_NODE: u64 = 1_000_000_000;
+const NODES_APART: u64 = 1_000_000;
 
 /// All connections of a server, by id.
 #[derive(Debug, Default)]
@@ -28,17 +36,19 @@ pub struct Clients {
 /// One connection.
 #[derive(Debug)]
 pub struct Client {
-    /// Unique within the server's run, counted from 1.
+    /// Unique within the server's run, counted from 1 at node 1: see [`Clients::count_for`].
     pub id: u64,
     /// The address of the client.
     pub address: SocketAddr,
     /// The address of the server.
     pub local_address: SocketAddr,
+    /// Whether it waits in a blocking command.
+    pub blocked: Blocked,
     connected: Instant,
     /// Time of the last activity, in milliseconds after `connected`.
     active_ms: AtomicU64,
     /// The [`CommandId`] of the last command; out of range before the first one.
-    last_command: AtomicU8,
+    last_command: AtomicU16,
     /// The number of its commands.
     commands: AtomicU64,
     protocol: AtomicU8,
@@ -53,6 +63,8 @@ pub struct Client {
     /// The connection is to be closed.
     is_doomed: AtomicBool,
     labels: Mutex<Labels>,
+    /// Invalidations that other connections have redirected to it.
+    pub redirected: Inbox,
 }
 
 /// Names that a client has given to itself.
@@ -66,6 +78,8 @@ pub struct Labels {
     pub library_name: Bytes,
     /// Set by `CLIENT SETINFO`.
     pub library_version: Bytes,
+    /// Set by `CLIENT TRACKING`: the mode, and where invalidations go.
+    pub tracking: Option<(Mode, Option<u64>)>,
 }
 
 /// A connection, and how much it has asked.
@@ -99,6 +113,18 @@ impl Clients {
         clients.iter().map(count).filter(|client| client.commands > 0).collect()
     }
 
+    /// Has ids differ from those of other nodes. Behind one address a client may name a connection that it has to another
+    /// node, and must not get a stranger's.
+    pub fn count_for(&self, node: NodeId) {
+        let first = node.0.saturating_sub(1) % NODES_APART * IDS_OF_NODE;
+        self.last_id.fetch_max(first, Ordering::Relaxed);
+    }
+
+    /// The connection with this id.
+    pub fn get(&self, id: u64) -> Option<Arc<Client>> {
+        self.by_id.lock().get(&id).cloned()
+    }
+
     /// Adds a new connection.
     pub fn enter(&self, address: SocketAddr, local_address: SocketAddr) -> Arc<Client> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
@@ -106,9 +132,10 @@ impl Clients {
             id,
             address,
             local_address,
+            blocked: Blocked::default(),
             connected: Instant::now(),
             active_ms: AtomicU64::new(0),
-            last_command: AtomicU8::new(u8::MAX),
+            last_command: AtomicU16::new(u16::MAX),
             commands: AtomicU64::new(0),
             protocol: AtomicU8::new(2),
             database: AtomicI8::new(0),
@@ -117,6 +144,7 @@ impl Clients {
             called: Notify::new(),
             is_doomed: AtomicBool::new(false),
             labels: Mutex::default(),
+            redirected: Inbox::default(),
         });
         self.enter_again(client.clone());
         client
@@ -135,6 +163,16 @@ impl Clients {
     /// The number of connections.
     pub fn len(&self) -> usize {
         self.by_id.lock().len()
+    }
+
+    /// The number of clients that wait in a blocking command.
+    pub fn blocked(&self) -> usize {
+        self.by_id.lock().values().filter(|client| client.blocked.is_waiting()).count()
+    }
+
+    /// Ends the wait of a client. False if there is none with this id that waits.
+    pub fn unblock(&self, id: u64, interrupt: Interrupt) -> bool {
+        self.by_id.lock().get(&id).is_some_and(|client| client.blocked.unblock(interrupt))
     }
 
     /// Closes the connections for which `doomed` is true, and returns their number.
@@ -216,6 +254,11 @@ impl Client {
         self.queued.store(commands.map_or(-1, |count| count as i64), Ordering::Relaxed);
     }
 
+    /// Has the connection look at its state.
+    pub fn call(&self) {
+        self.called.notify_one();
+    }
+
     /// Waits until the connection has to look at its state. True if it is to be closed, on request of another client or
     /// the server.
     pub async fn called(&self) -> bool {
@@ -249,10 +292,19 @@ impl Client {
         let queued = self.queued.load(Ordering::Relaxed);
         let [channels, patterns] = [0, 1].map(|at| self.interests[at].load(Ordering::Relaxed));
         let flags = match (queued < 0, self.is_subscriber()) {
+            (true, false) if self.blocked.is_waiting() => "b",
+            (true, true) if self.blocked.is_waiting() => "Pb",
             (true, false) => "N",
             (true, true) => "P",
             (false, false) => "x",
             (false, true) => "xP",
+        };
+        let (flags, redirect) = match labels.tracking {
+            None => (flags.to_owned(), -1),
+            Some((mode, redirect)) => {
+                let own = if mode == Mode::Broadcast { "tB" } else { "t" };
+                (flags.replace('N', "") + own, redirect.unwrap_or(0) as i64)
+            }
         };
         let database = self.database.load(Ordering::Relaxed);
         // Clients expect the sizes of buffers, which are not recorded for each connection.
@@ -260,7 +312,7 @@ impl Client {
             out,
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={database} sub={channels} \
              psub={patterns} ssub=0 multi={queued} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 \
-             omem=0 tot-mem=0 events=r cmd={command} user={} redir=-1 resp={} lib-name={} lib-ver={}",
+             omem=0 tot-mem=0 events=r cmd={command} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
             self.id,
             self.address,
             self.local_address,

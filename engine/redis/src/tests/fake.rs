@@ -124,6 +124,7 @@ impl State {
             | Operation::HasKeys { .. }
             | Operation::Restoring { .. }
             | Operation::Changes { .. }
+            | Operation::Wait(_)
             | Operation::Handover(_) => {
                 unreachable!("no command makes or restores backups")
             }
@@ -244,7 +245,13 @@ impl State {
         self.version += 1;
         self.map.insert(
             key,
-            Entry { value, version: self.version, expires_at_ms: None, left_ms: None },
+            Entry {
+                value,
+                version: self.version,
+                expires_at_ms: None,
+                left_ms: None,
+                kind: flotilla_shard::Kind::String,
+            },
         );
     }
 

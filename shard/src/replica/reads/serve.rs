@@ -11,7 +11,7 @@ use crate::admission::responses::{LargeResponse, charge_response, is_large};
 use crate::command::{Entry, Guard, HandedPiece};
 use crate::machine::Machine;
 use crate::replica::expiry::read_clock::ReadClock;
-use crate::replica::reads::handed::{find_middle, read_piece};
+use crate::replica::reads::handed::{find_middle, read_pages, read_piece};
 use crate::replica::reads::queue::{AtLocks, ReadRequest};
 use crate::request::{
     Answer, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, Operation, Refusal, Reply,
@@ -118,11 +118,12 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
             }
             None
         }
-        Operation::Cut { .. } | Operation::Handover(_) | Operation::Changes { .. } => {
-            unreachable!("the replica serves it")
-        }
+        Operation::Cut { .. }
+        | Operation::Handover(_)
+        | Operation::Changes { .. }
+        | Operation::Wait(_)
+        | Operation::Write(_) => unreachable!("the replica serves or proposes it"),
         Operation::LockedPage { .. } => unreachable!("it has become a page"),
-        Operation::Write(_) => unreachable!("writes are proposed, not served"),
     };
     let is_large = matches!(&hot, Some(Ok(answer)) if is_large(answer));
     match hot {
@@ -229,7 +230,13 @@ fn versions(values: Vec<Option<Entry>>, watched_at: Option<Index>) -> Option<Vec
             Some(entry) => entry.version,
             None => Guard::absence(watched_at?),
         };
-        Some(Some(Entry { value: Bytes::new(), version, expires_at_ms: None, left_ms: None }))
+        Some(Some(Entry {
+            value: Bytes::new(),
+            version,
+            expires_at_ms: None,
+            left_ms: None,
+            kind: crate::Kind::String,
+        }))
     };
     values.into_iter().map(version).collect()
 }
@@ -320,6 +327,7 @@ impl ColdRead {
             Operation::Handover(query) => Answer::Handover(self.find_handed(query)?),
             Operation::Cut { .. }
             | Operation::Changes { .. }
+            | Operation::Wait(_)
             | Operation::LockedPage { .. }
             | Operation::Restoring { .. }
             | Operation::Write(_) => {
@@ -333,6 +341,10 @@ impl ColdRead {
             (HandoverQuery::Piece { handover, bytes_max, .. }, Some(piece)) => {
                 let piece = read_piece(&self.view, handover, piece, *bytes_max)?;
                 HandoverAnswer::Piece(Some(Box::new(piece)))
+            }
+            (HandoverQuery::Pages { first, bytes_max, .. }, Some(piece)) => {
+                let rows = read_pages(&self.view, first, *bytes_max as usize)?;
+                HandoverAnswer::Piece(Some(Box::new(HandedPiece { rows, ..(**piece).clone() })))
             }
             _ => {
                 let goes_on = || !self.request.reply.is_abandoned();

@@ -13,4 +13,6 @@ pub mod quiescence;
 pub mod raising;
 pub mod row_checks;
 pub mod snapshots;
+pub mod sweeping;
+pub mod waiters;
 pub mod watchers;

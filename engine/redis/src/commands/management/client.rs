@@ -1,11 +1,13 @@
 //! `CLIENT`: names, list and control of connections.
 
 use super::connection::BAD_NAME;
+use super::tracking;
 use crate::codec::{Arguments, parse_integer};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};
 use crate::commands::command::{Command, NO_KEYS, Request, stateful};
 use crate::commands::plan::Plan;
 use crate::error::CommandError;
+use crate::state::blocked::Interrupt;
 use crate::state::clients::{Client, is_label};
 use crate::state::connection::{ConnectionState, ReplyMode};
 use bytes::Bytes;
@@ -54,11 +56,11 @@ const SUBCOMMANDS: [Subcommand<ClientSubcommand>; 17] = [
 
 const HELP: [&str; 33] = [
     "CACHING (YES|NO)",
-    "    Is refused: keys are not tracked.",
+    "    Track the keys of the next command, or do not, in the modes OPTIN and OPTOUT.",
     "GETNAME",
     "    Return the name of this connection.",
     "GETREDIR",
-    "    Return -1: keys are not tracked.",
+    "    Return the id of the connection that gets the invalidations.",
     "ID",
     "    Return the id of this connection.",
     "INFO",
@@ -78,12 +80,12 @@ const HELP: [&str; 33] = [
     "    Tell which library this connection uses.",
     "SETNAME <name>",
     "    Give this connection a name.",
-    "TRACKING (ON|OFF)",
-    "    Only OFF is accepted: keys are not tracked.",
+    "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...] [OPTIN] [OPTOUT]",
+    "    Control the invalidations for a cache in the client.",
     "TRACKINGINFO",
-    "    Tell that keys are not tracked.",
+    "    Return how keys are tracked for this connection.",
     "UNBLOCK <id> [TIMEOUT|ERROR]",
-    "    Return 0: no command blocks.",
+    "    End the wait of a connection in a blocking command.",
     "UNPAUSE",
     "    Is accepted: clients are never paused.",
 ];
@@ -101,25 +103,15 @@ fn client(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     let arguments = request.arguments;
     let subcommand = subcommand("client", &SUBCOMMANDS, arguments)?;
     match subcommand {
-        ClientSubcommand::Caching => {
-            return Err(CommandError::fixed(
-                "ERR CLIENT CACHING can be called only when the client is in tracking mode with \
-                 OPTIN or OPTOUT mode enabled",
-            ));
-        }
+        ClientSubcommand::Caching => return tracking::caching(request),
         ClientSubcommand::Kill => kill(request)?,
         ClientSubcommand::Reply => return set_reply_mode(request),
-        ClientSubcommand::Tracking => {
-            if mode(arguments.get(2), ["on", "off"])? == 0 {
-                return Err(CommandError::fixed(
-                    "ERR keys are not tracked here: use the client without its cache",
-                ));
-            }
-            request.replies().ok();
-        }
+        ClientSubcommand::Tracking => return tracking::tracking(request),
+        ClientSubcommand::TrackingInfo => tracking::describe(request),
         ClientSubcommand::Unblock => {
-            check_unblock(arguments)?;
-            request.replies().integer(0);
+            let (id, interrupt) = whom_to_unblock(arguments)?;
+            let has_waited = request.server.clients.unblock(id, interrupt);
+            request.replies().integer(has_waited.into());
         }
         ClientSubcommand::List => {
             let list = list(request)?;
@@ -147,7 +139,6 @@ fn client(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         | ClientSubcommand::Help
         | ClientSubcommand::Id
         | ClientSubcommand::Info
-        | ClientSubcommand::TrackingInfo
         | ClientSubcommand::Unpause => describe(request, subcommand),
     }
     Ok(Plan::Replied)
@@ -160,26 +151,17 @@ fn describe(request: &mut Request<'_>, subcommand: ClientSubcommand) {
         ClientSubcommand::Info => describe_clients(request, |other| other.id == client.id),
         _ => String::new(),
     };
+    let redirect = tracking::redirect(request.connection.tracker.as_deref());
     let mut replies = request.replies();
     match subcommand {
         ClientSubcommand::GetName => {
             let name = client.labels().name;
             if name.is_empty() { replies.null() } else { replies.bulk(&name) }
         }
-        ClientSubcommand::GetRedir => replies.integer(-1),
+        ClientSubcommand::GetRedir => replies.integer(redirect),
         ClientSubcommand::Help => help("CLIENT", &HELP, &mut replies),
         ClientSubcommand::Id => replies.integer(client.id as i64),
         ClientSubcommand::Info => replies.text(&info),
-        ClientSubcommand::TrackingInfo => {
-            replies.map(3);
-            replies.bulk(b"flags");
-            replies.set(1);
-            replies.bulk(b"off");
-            replies.bulk(b"redirect");
-            replies.integer(-1);
-            replies.bulk(b"prefixes");
-            replies.array(0);
-        }
         _ => replies.ok(),
     }
 }
@@ -206,8 +188,8 @@ fn mode<const N: usize>(asked: &[u8], modes: [&str; N]) -> Result<usize, Command
     found.ok_or(CommandError::SYNTAX)
 }
 
-/// No command blocks, so no client can be unblocked.
-fn check_unblock(arguments: &Arguments) -> Result<(), CommandError> {
+/// The id of the client to unblock, and how.
+fn whom_to_unblock(arguments: &Arguments) -> Result<(u64, Interrupt), CommandError> {
     if arguments.len() > 4 {
         return Err(CommandError::fixed(
             "ERR unknown subcommand or wrong number of arguments for 'UNBLOCK'. Try CLIENT HELP.",
@@ -216,8 +198,12 @@ fn check_unblock(arguments: &Arguments) -> Result<(), CommandError> {
     if arguments.len() == 4 && mode(arguments.get(3), ["timeout", "error"]).is_err() {
         return Err(CommandError::fixed("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
-    parse_integer(arguments.get(2)).ok_or(CommandError::NOT_AN_INTEGER)?;
-    Ok(())
+    let id = parse_integer(arguments.get(2)).ok_or(CommandError::NOT_AN_INTEGER)?;
+    let is_error = arguments.len() == 4 && arguments.get(3).eq_ignore_ascii_case(b"error");
+    Ok((
+        u64::try_from(id).unwrap_or(0),
+        if is_error { Interrupt::Error } else { Interrupt::Timeout },
+    ))
 }
 
 /// The connections to close: those that match all given filters.

@@ -1,7 +1,8 @@
 //! `flotilla export` and `flotilla import`: all keys as lines of JSON, and back, also from a Redis.
 //!
-//! * [`line`]: the format.
+//! * [`line`], [`fields`]: the format; [`clock`]: its times.
 //! * [`export`], [`import`], [`redis`]: from a node, into a node, from a Redis.
+//! * [`collections`]: the other types than strings.
 //! * [`selection`]: which keys to read.
 //! * [`writer`]: stores rows in batches; [`pipeline`]: many commands at once, repeated while the node cannot take them.
 //!
@@ -9,7 +10,10 @@
 //!
 //! What is absent: a copy from one moment. Clients may write meanwhile.
 
+mod clock;
+mod collections;
 mod export;
+mod fields;
 mod import;
 mod line;
 mod pipeline;
@@ -18,7 +22,10 @@ mod redis;
 mod selection;
 mod writer;
 
+pub use collections::part::kind_named;
+pub use collections::stored::StoredCollection;
 pub use export::{ExportArgs, export};
+pub use fields::write_start;
 pub use import::{ImportArgs, import};
 pub use line::Row;
 pub use pipeline::Pipeline;

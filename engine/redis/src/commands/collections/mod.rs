@@ -1,0 +1,32 @@
+//! The commands of hashes, sets, sorted sets, lists and streams, which [the leader executes](super::leader).
+//!
+//! Each type lays its elements out in the trees of a [collection](flotilla_shard::collection). These layouts are stored
+//! formats: `docs/collections.md` has them.
+
+pub mod bits;
+mod counts;
+pub mod geo;
+pub mod hashes;
+pub mod hyperloglog;
+pub mod lists;
+mod random;
+mod scan;
+pub mod sets;
+pub mod sort;
+pub mod sorted_sets;
+pub mod streams;
+
+/// Orders fields and members, and is the cursor of their scans. Part of the format.
+pub fn hash(member: &[u8]) -> u32 {
+    (flotilla_shard::pages::draw(&[member]) >> 96) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    /// With another hash no stored field would be found.
+    #[test]
+    fn the_hash_is_that_of_the_format() {
+        let members: [&[u8]; 3] = [b"", b"a", b"a member of more than sixteen bytes"];
+        assert_eq!(members.map(super::hash), [0x4ba4_e9fe, 0x3a2f_fd45, 0xf51d_925a]);
+    }
+}

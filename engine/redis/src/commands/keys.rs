@@ -131,8 +131,18 @@ fn has_same_name(row: Option<Entry>, replies: &mut Replies<'_>) -> Result<(), Co
     Ok(())
 }
 
+/// The outcome of a write that gives a value another key.
+fn moved(result: WriteResult) -> Result<WriteOutcome, CommandError> {
+    match result {
+        Ok(WriteOutcome::Failed(CommandFailure::TooLarge)) => Err(CommandError::fixed(
+            "ERR a collection above 32 MiB cannot be copied, or moved to another shard: copy it in parts",
+        )),
+        result => outcome(result),
+    }
+}
+
 fn renamed(result: WriteResult, replies: &mut Replies<'_>) -> Result<(), CommandError> {
-    match outcome(result)? {
+    match moved(result)? {
         WriteOutcome::Renamed { .. } => replies.ok(),
         _ => return Err(CommandError::unexpected_answer()),
     }
@@ -141,7 +151,7 @@ fn renamed(result: WriteResult, replies: &mut Replies<'_>) -> Result<(), Command
 
 /// 1 if a rename or copy that does not overwrite happened, else 0.
 fn has_moved(result: WriteResult, replies: &mut Replies<'_>) -> Result<(), CommandError> {
-    match outcome(result)? {
+    match moved(result)? {
         WriteOutcome::Renamed { renamed: moved, .. }
         | WriteOutcome::Copied { copied: moved, .. } => replies.integer(i64::from(moved)),
         _ => return Err(CommandError::unexpected_answer()),

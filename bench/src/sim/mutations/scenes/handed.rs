@@ -9,7 +9,8 @@ use flotilla_shard::{
     HandedPiece, Handover, HandoverStep, KeyRange, Lock, NewRow, Origin, Transaction,
     TransactionStep, Write, WriteOutcome, Writer,
 };
-use flotilla_storage::store::{Store, StoreMetrics, StoreOptions};
+use flotilla_storage::pages;
+use flotilla_storage::store::{Row, Store, StoreMetrics, StoreOptions};
 use tempfile::TempDir;
 
 use super::super::super::judges::{Rule, Violation};
@@ -22,11 +23,17 @@ const NAME: Origin =
 
 struct Taker {
     machine: Machine,
+    /// The step by which it has taken the keys.
+    taken: Option<HandoverStep>,
     _store: (Store, TempDir),
 }
 
 impl Taker {
     fn new() -> Taker {
+        Taker::with(Vec::new())
+    }
+
+    fn with(rows: Vec<(Bytes, Row)>) -> Taker {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let opened = Store::open(directory.path(), StoreOptions::default(), StoreMetrics::new());
         let (store, group) = (opened.expect("a new store opens").0, GroupId(2));
@@ -36,7 +43,7 @@ impl Taker {
             ShardMeta { format: FORMAT_NEWEST, ..ShardMeta::new(shard(group, KeyRange::empty())) };
         let machine =
             Machine::new(meta, store.create_shard(group, KeyRange::whole(), Bytes::new()));
-        let mut taker = Taker { machine, _store: (store, directory) };
+        let mut taker = Taker { machine, taken: None, _store: (store, directory) };
 
         let (giver, range) = (shard(GroupId(1), KeyRange::whole()), KeyRange::new("m", None));
         let handover = Handover { giver, taker: group, range: range.clone(), is_downward: true };
@@ -44,7 +51,7 @@ impl Taker {
         SessionTable::default().encode(&mut Writer::new(&mut sessions));
         let piece = HandedPiece {
             range,
-            rows: Vec::new(),
+            rows,
             sessions: sessions.freeze(),
             rows_version: DELETED_AT,
             range_version: 2,
@@ -53,7 +60,8 @@ impl Taker {
             ahead_ms: 0,
         };
         for step in [HandoverStep::Expect(handover.clone()), HandoverStep::Take(handover, piece)] {
-            taker.apply(Write::Handover(Box::new(step)));
+            taker.apply(Write::Handover(Box::new(step.clone())));
+            taker.taken = Some(step);
         }
         taker
     }
@@ -130,4 +138,58 @@ pub fn a_former_owner_is_asked_about_a_transaction() -> Result<(), Violation> {
             format!("a shard without the anchor decides: {other:?}"),
         )),
     }
+}
+
+/// The first page of collection 7 at `n`.
+fn page(value: &'static str) -> (Bytes, Row) {
+    (
+        pages::name(b"n", 7, 1),
+        Row { version: 1, flags: 0, expires_at_ms: None, value: value.into() },
+    )
+}
+
+impl Taker {
+    fn with_collection() -> Taker {
+        let value = [&[pages::HAS_PAGES][..], &7_u128.to_be_bytes()].concat().into();
+        let head = Row { version: 1, flags: 1, expires_at_ms: None, value };
+        Taker::with(vec![(Bytes::from("n"), head), page("present")])
+    }
+
+    /// The head at `n` must still lead to the page that came with it.
+    fn check_page(&self) -> Result<(), Violation> {
+        let get = |key: &[u8]| self.machine.shard().view().get(key).ok().flatten();
+        let number = get(b"n").and_then(|head| pages::number_in(&head));
+        match number.and_then(|number| get(&pages::name(b"n", number, 1))).map(|row| row.value) {
+            Some(value) if value == "present" => Ok(()),
+            found => {
+                Err(Violation::new(Rule::Linearizability, format!("the page of n is {found:?}")))
+            }
+        }
+    }
+}
+
+/// Pages that were sent ahead of their head arrive again behind it.
+///
+/// # Errors
+///
+/// If they replace those that are served.
+pub fn pages_come_again_behind_their_head() -> Result<(), Violation> {
+    let mut taker = Taker::with_collection();
+    let Some(HandoverStep::Take(handover, piece)) = taker.taken.take() else {
+        unreachable!("that was its last step")
+    };
+    let late = HandedPiece { range: KeyRange::empty(), rows: vec![page("outdated")], ..piece };
+    taker.apply(Write::Handover(Box::new(HandoverStep::Take(handover, late))));
+    taker.check_page()
+}
+
+/// A collection returns to a shard in which the removal of its old pages is on its way.
+///
+/// # Errors
+///
+/// If that removes the new ones.
+pub fn a_sweep_ends_after_its_collection_has_returned() -> Result<(), Violation> {
+    let mut taker = Taker::with_collection();
+    taker.apply(Write::Sweep { pages: vec![pages::name(b"", 7, 1)] });
+    taker.check_page()
 }

@@ -7,8 +7,9 @@ use crate::tidy::source::{Source, has_word};
 use crate::tidy::tree::{Package, Tree};
 
 /// For each package: the packages of the workspace that it may depend on.
-const ARROWS: [(&str, &[&str]); 12] = [
+const ARROWS: [(&str, &[&str]); 13] = [
     ("flotilla-mutation", &[]),
+    ("flotilla-testkit", &[]),
     ("flotilla-consensus", &["flotilla-mutation"]),
     ("flotilla-raft", &["flotilla-consensus"]),
     ("flotilla-storage", &["flotilla-mutation"]),
@@ -55,6 +56,7 @@ const CONFINED: [(&str, &[&str], &str); 8] = [
             "flotilla-server",
             "flotilla",
             "flotilla-bench",
+            "flotilla-testkit",
         ],
         "consensus and storage are synchronous, so that a simulation can drive them",
     ),

@@ -2,6 +2,7 @@
 
 mod codec;
 mod common;
+mod golden;
 mod lanes;
 mod machine;
 mod replica;

@@ -239,3 +239,21 @@ impl WatchPosition {
         read().ok_or_else(|| Error::InvalidArgument(words.to_owned()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_testkit::golden::{self, Samples};
+
+    #[test]
+    fn a_position_keeps_its_bytes() {
+        let mut seen = Seen::new(KeyRange::new("from", Some("to".into())), 9);
+        seen.raise(&KeyRange::new("middle", None), 10);
+        let position = WatchPosition { cluster: 0x0102_0304_0506_0708, seen };
+        golden::check(env!("CARGO_MANIFEST_DIR"), "src/watch.golden.txt", |file| {
+            let decode = |bytes: Vec<u8>| WatchPosition::from_bytes(&bytes);
+            let samples = Samples::of([("two_parts", position)]);
+            file.codec("position", samples, WatchPosition::to_bytes, decode);
+        });
+    }
+}

@@ -232,6 +232,9 @@ pub fn names_of(answer: Bytes) -> Vec<Bytes> {
 }
 
 #[cfg(test)]
+mod golden;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::tests::NoFacts;

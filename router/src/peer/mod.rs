@@ -33,6 +33,8 @@
 mod admission;
 mod clients;
 mod duplex;
+#[cfg(test)]
+pub(crate) mod golden;
 mod join;
 mod local;
 mod metrics;

@@ -121,3 +121,13 @@ impl RouterCore {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_answers_to_orders_keep_their_bytes() {
+        assert_eq!([done(true), done(false)], ["+", ""]);
+    }
+}

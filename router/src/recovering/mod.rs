@@ -15,6 +15,8 @@
 //! What is absent: excluding the lost nodes for good, which is a change of the list of nodes.
 
 mod answer;
+#[cfg(test)]
+mod golden;
 pub mod plan;
 mod prepared;
 mod wire;

@@ -3,6 +3,7 @@
 mod check_quorum;
 mod codec;
 mod divergence;
+mod golden;
 mod members;
 mod old_copies;
 mod quiescence;

@@ -33,6 +33,8 @@
 pub mod apply_queue;
 mod collections;
 mod float;
+#[cfg(test)]
+mod golden;
 mod handovers;
 mod history;
 mod keys;

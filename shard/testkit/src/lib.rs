@@ -6,6 +6,8 @@
 //! What is absent: clusters and clients. They need the whole product, and are in `engine/tests/kit`.
 #![forbid(unsafe_code)]
 
+pub mod golden;
+
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,7 @@
 //! Connections over an in-memory pipe, with a backend whose results the test can delay.
 
 mod fake;
+mod golden;
 mod limits;
 mod many;
 mod model;

@@ -206,3 +206,6 @@ pub(super) async fn status(Extension(asker): Extension<Asker>) -> Unread {
 pub(super) async fn upgrade(Extension(asker): Extension<Asker>) -> Unread {
     asker.gather(Topic::Upgrade).await.map(Json)
 }
+
+#[cfg(test)]
+mod golden;

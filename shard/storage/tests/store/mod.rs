@@ -10,6 +10,7 @@ mod extents;
 mod failures;
 mod files;
 mod flips;
+mod golden;
 mod import;
 mod import_faults;
 mod levels;

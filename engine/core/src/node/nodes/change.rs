@@ -211,3 +211,14 @@ impl Admission for NodeChanges {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The router's golden bytes have its value.
+    #[test]
+    fn the_row_of_the_node_list_keeps_its_key() {
+        assert_eq!(ROW, b"nodes");
+    }
+}

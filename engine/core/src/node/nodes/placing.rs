@@ -133,3 +133,13 @@ fn unreachable(error: RouteError) -> Error {
          nodes, and no shard moves, splits or merges without it"
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_row_of_the_placement_keeps_its_bytes() {
+        assert_eq!([ROW, PAUSED, AUTOMATIC], [&b"placement"[..], b"paused", b"automatic"]);
+    }
+}

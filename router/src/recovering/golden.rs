@@ -1,0 +1,73 @@
+//! The golden bytes of the questions and answers of a forced recovery.
+
+use super::wire::{Look, Question, is_question};
+use crate::peer::golden::{NUMBER, node_list, replica, shard_report};
+use flotilla_shard::raft::{Index, Position, Term};
+use flotilla_shard::survivors::{Condition, GoOnAlone, Survivor};
+use flotilla_shard::{GroupId, NodeId, ReplicaId, ReplicaNews, ReplicaNote};
+use flotilla_testkit::every_variant;
+use flotilla_testkit::golden::{self, Samples};
+
+fn questions() -> Samples<Question> {
+    let look = |prepares| Question::Look { lost: [NodeId(1), NodeId(2)].into(), prepares };
+    let order = GoOnAlone {
+        voter: replica(3),
+        last: Position::new(5, 2),
+        format: 10,
+        learners: vec![replica(6)],
+        term: Term(9),
+        conf_version: 4,
+        next_replica: ReplicaId(8),
+        version: 7,
+    };
+    let news = ReplicaNews::Birth { meta: "meta".into() };
+    let birth = ReplicaNote { group: GroupId(1), replica: ReplicaId(7), news };
+    let samples = Samples::of([
+        ("look", look(false)),
+        ("look.preparing", look(true)),
+        ("go_on", Question::GoOn { token: NUMBER, orders: vec![(GroupId(11), order)] }),
+        ("begin", Question::Begin { token: NUMBER, notes: vec![birth] }),
+        ("withdraw", Question::Withdraw { token: NUMBER }),
+    ]);
+    every_variant!(samples, Question, [Look, GoOn, Begin, Withdraw])
+}
+
+fn looks() -> Samples<Look> {
+    let survivor = Survivor {
+        node: NodeId(1),
+        replica: ReplicaId(2),
+        descriptor: shard_report().descriptor,
+        format: 17,
+        members: shard_report().members,
+        conf_version: 3,
+        term: Term(8),
+        base: Position::new(10, 4),
+        runs: vec![Position::new(11, 5)],
+        last: Position::new(14, 7),
+        commit: Index(13),
+        version: 15,
+        condition: Condition::LacksRows,
+        leads: false,
+        leaderless_ms: 16,
+        complete_until_ms: 18,
+    };
+    Samples::of([("with_nodes", Some(node_list())), ("without_nodes", None)]).map(|nodes| Look {
+        token: NUMBER,
+        nodes,
+        stored: 20,
+        risen: 19,
+        connected: vec![NodeId(21), NodeId(22)],
+        silent_ms: 23,
+        reports: vec![shard_report()],
+        survivors: vec![survivor.clone()],
+    })
+}
+
+#[test]
+fn questions_and_answers_keep_their_bytes() {
+    assert!(questions().values().all(|question| is_question(&question.encode())));
+    golden::check(env!("CARGO_MANIFEST_DIR"), "src/recovering/golden.txt", |file| {
+        file.codec("question", questions(), Question::encode, Question::decode).tag_at(0);
+        file.codec("look", looks(), Look::encode, Look::decode);
+    });
+}

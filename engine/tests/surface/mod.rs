@@ -26,6 +26,8 @@ mod embedding;
 #[cfg(feature = "server")]
 mod admin;
 #[cfg(feature = "server")]
+mod backend;
+#[cfg(feature = "server")]
 mod cluster;
 #[cfg(feature = "server")]
 mod errors;

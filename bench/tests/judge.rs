@@ -9,6 +9,7 @@ use flotilla_bench::clients::servers::Servers;
 use flotilla_bench::clients::verify::verify;
 use flotilla_bench::clients::writers::{RunningWriters, Writer, WriterCounts, counts};
 use flotilla_bench::judge::register::Register;
+use flotilla_testkit::eventually_async;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -117,9 +118,10 @@ async fn judge(manners: Manners) -> (usize, WriterCounts) {
 
     let writers = Writer::spread(WRITERS, SHARDS, 128);
     let writing = RunningWriters::start(writers, &Servers::new(&[address]), SHARDS);
-    while writing.acknowledged().iter().sum::<u64>() < 1_000 {
-        tokio::task::yield_now().await;
-    }
+    eventually_async("a thousand writes are acknowledged", async || {
+        writing.acknowledged().iter().sum::<u64>() >= 1_000
+    })
+    .await;
     let (mut writers, _) = writing.stop().await.unwrap();
 
     let mut violations: usize = writers.iter().map(|writer| writer.violations.len()).sum();

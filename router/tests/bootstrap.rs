@@ -1,6 +1,8 @@
 //! Cluster bootstrap: agreement, crashes at every durable step, and the text of every refusal.
 
-use crate::peer::support::{envelope, incarnation, listen, read_envelope, recorder, within};
+use crate::peer::support::{
+    envelope, incarnation, listen, read_envelope, recorder, reserve_port, within,
+};
 use bytes::Bytes;
 use flotilla_router::bootstrap::{
     BootstrapError, BootstrapOptions, BootstrapRecord, BootstrapState, BootstrapStore, StoreError,
@@ -329,7 +331,8 @@ async fn other_cluster_names_are_refused() {
 async fn contradictory_peer_lists_are_refused() {
     let cluster = Cluster::new();
     let mut wrong = cluster.options(3);
-    wrong.peers.insert(NodeId(4), "127.0.0.1:9".to_owned());
+    let (_reserved, closed) = reserve_port();
+    wrong.peers.insert(NodeId(4), closed);
     let error = contradiction(&cluster, wrong).await;
     says(&error, &["contradictory peer lists", "1, 2, 3, 4", "same --peers"]);
 }

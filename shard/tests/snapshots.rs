@@ -12,14 +12,13 @@ use flotilla_storage::store::{
     CheckpointCompletion, Checkpointed, Checkpointer, PageOptions, RowChange, Shard, Store,
     StoreError, StoreMetrics, StoreOptions,
 };
+use flotilla_testkit::DEADLINE;
 use parking_lot::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 const GROUP: GroupId = GroupId(3);
 const POSITION: Position = Position { index: Index(41), term: Term(4) };
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Events(Mutex<Sender<SnapshotEvent>>);
 
@@ -104,14 +103,14 @@ impl Node {
         let meta = meta().encode();
         let frozen = shard.freeze((position.index.0, position.term.0), meta, 0);
         self.checkpointer.handle().submit(0, vec![frozen]);
-        let applied = self.checkpoints.recv_timeout(TIMEOUT).expect("a checkpoint");
+        let applied = self.checkpoints.recv_timeout(DEADLINE).expect("a checkpoint");
         assert_eq!(applied, (position.index.0, position.term.0));
     }
 
     /// The next event that does not concern pins.
     fn event(&self) -> SnapshotEvent {
         loop {
-            match self.events.recv_timeout(TIMEOUT).expect("an event") {
+            match self.events.recv_timeout(DEADLINE).expect("an event") {
                 SnapshotEvent::Pinned { .. } | SnapshotEvent::Unpinned { .. } => {}
                 event => return event,
             }

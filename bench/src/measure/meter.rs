@@ -223,6 +223,7 @@ impl Sampler {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_testkit::eventually;
     use std::io::Write as _;
     use std::process::{Child, Command, Stdio};
 
@@ -263,9 +264,7 @@ mod tests {
         let meter = Meter::start(&[server.id()], None).unwrap();
         // A zombie process: the kernel keeps only its id and CPU time.
         server.kill().unwrap();
-        while !process_times(server.id()).unwrap().has_ended {
-            thread::yield_now();
-        }
+        eventually("the process has ended", || process_times(server.id()).unwrap().has_ended);
         let error = meter.stop().unwrap_err().to_string();
         assert!(error.contains(&server.id().to_string()) && error.contains("ended"), "{error}");
         assert!(Meter::start(&[server.id()], None).is_err());

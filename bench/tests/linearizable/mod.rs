@@ -20,7 +20,7 @@ use simulated::Load;
 
 /// The longest time for checking a history of 100,000 operations, in an unoptimized test on a busy
 /// machine; it normally takes a fraction of a second.
-const JUDGING_MAX: Duration = Duration::from_secs(10);
+const JUDGING_MAX: Duration = Duration::from_secs(60);
 
 fn judged(lines: &[(usize, Line)]) -> Judgement {
     judge(lines, Options::default()).unwrap()

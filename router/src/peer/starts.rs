@@ -208,7 +208,7 @@ mod tests {
         let slow: SaveStarts = Box::new(move |_| {
             saving.lock().send(()).expect("the test listens");
             // Bounded, so that a failure ends the test.
-            let _ = may_go_on.lock().recv_timeout(std::time::Duration::from_secs(5));
+            let _ = may_go_on.lock().recv_timeout(flotilla_testkit::DEADLINE);
             Ok(())
         });
         let starts = Starts::new(BTreeMap::new(), slow);

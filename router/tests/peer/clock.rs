@@ -7,6 +7,7 @@ use flotilla_router::peer::frame::{
     Assembly, Decoded, Keepalive, Parsed, decode_frame, encode_keepalive, parse,
 };
 use flotilla_shard::NodeId;
+use flotilla_testkit::eventually_async;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -50,13 +51,12 @@ async fn a_peer_whose_clock_is_ahead_is_seen() {
     let [mut liveness, _data, _bulk] = peer.welcome_all().await;
     one.events.until(Event::Connected(TWO)).await;
     assert!(one.transport.clock_offsets().is_empty(), "no clock was compared yet");
-    answer(&mut liveness, 5_000_000).await;
-    let seen = async {
-        while one.transport.clock_offsets().is_empty() {
-            tokio::task::yield_now().await;
-        }
-    };
-    within("an offset", seen).await;
+    // The node ignores a response that took more than a second, so one may not be enough.
+    eventually_async("the offset is known", async || {
+        answer(&mut liveness, 5_000_000).await;
+        !one.transport.clock_offsets().is_empty()
+    })
+    .await;
     let offset_ms = one.transport.clock_offsets()[&TWO];
     assert!((4000..=5500).contains(&offset_ms), "{offset_ms} ms");
     let gauge = metric(&one.metrics, "flotilla_peer_clock_offset_seconds");
@@ -65,12 +65,8 @@ async fn a_peer_whose_clock_is_ahead_is_seen() {
 
     // A node without a connection has no clock offset.
     drop(liveness);
-    let gone = async {
-        while !one.transport.clock_offsets().is_empty() {
-            tokio::task::yield_now().await;
-        }
-    };
-    within("no offset", gone).await;
+    eventually_async("the offset is forgotten", async || one.transport.clock_offsets().is_empty())
+        .await;
 }
 
 #[tokio::test]
@@ -80,12 +76,10 @@ async fn two_nodes_of_one_machine_agree() {
     let peers = [(1, one_address.as_str()), (2, two_address.as_str())];
     let one = start(options(1, &peers), one_listener);
     let two = start(options(2, &peers), two_listener);
-    let compared = async {
-        while one.transport.clock_offsets().is_empty() || two.transport.clock_offsets().is_empty() {
-            tokio::task::yield_now().await;
-        }
-    };
-    within("clocks", compared).await;
+    eventually_async("both have compared their clocks", async || {
+        [&one, &two].iter().all(|node| !node.transport.clock_offsets().is_empty())
+    })
+    .await;
     let offset_ms = one.transport.clock_offsets()[&TWO];
     assert!(offset_ms.abs() < 500, "{offset_ms} ms on one machine");
 }

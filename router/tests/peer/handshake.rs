@@ -6,6 +6,7 @@ use flotilla_router::peer::{
 };
 use flotilla_router::upgrade::Report;
 use flotilla_shard::{Call, NodeId, Operation, Write};
+use flotilla_testkit::eventually_async;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -133,17 +134,10 @@ async fn a_greeting_that_never_ends() {
 
 /// Waits until the node reports why it cannot connect to `peer`.
 async fn complaint(transport: &TcpTransport, peer: u64) -> String {
-    let said = async {
-        loop {
-            let peers = transport.peers();
-            let status = peers.iter().find(|status| status.node == NodeId(peer)).unwrap();
-            if let Some(error) = &status.last_error {
-                return error.clone();
-            }
-            tokio::task::yield_now().await;
-        }
-    };
-    within("an error", said).await
+    eventually_async("the dialer reports an error", async || {
+        transport.peers().into_iter().find(|status| status.node == NodeId(peer)).unwrap().last_error
+    })
+    .await
 }
 
 #[tokio::test]
@@ -215,12 +209,10 @@ async fn a_release_that_reads_less_than_the_cluster_has_risen_to() {
     let (_stream, answer) = greet(one.transport.local_address(), &greeting).await;
     says(&refusal(answer), 10, &["has risen to format 2", "node 2 reads up to 1", "newer release"]);
     let _welcomed = peer.welcome().await;
-    let reported = async {
-        while !one.transport.peers()[0].last_error.as_ref().is_some_and(|it| it.contains("risen")) {
-            tokio::task::yield_now().await;
-        }
-    };
-    within("an error of the dialer", reported).await;
+    eventually_async("the dialer reports the format", async || {
+        one.transport.peers()[0].last_error.as_ref().is_some_and(|it| it.contains("risen"))
+    })
+    .await;
 }
 
 /// A request that only newer releases read.

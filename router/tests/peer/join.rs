@@ -13,12 +13,13 @@ use flotilla_router::peer::{
 };
 use flotilla_router::tls::Tls;
 use flotilla_shard::{FRAMES_NEWEST, NodeId};
+use flotilla_testkit::eventually_async;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 
 const ONE: NodeId = NodeId(1);
@@ -56,12 +57,7 @@ impl Members {
     }
 
     async fn until_waiting(&self, count: usize) {
-        let reached = async {
-            while self.waiting.load(Relaxed) < count {
-                tokio::task::yield_now().await;
-            }
-        };
-        within("waiting requests", reached).await;
+        eventually_async("the requests wait", async || self.waiting.load(Relaxed) >= count).await;
     }
 }
 
@@ -118,21 +114,13 @@ fn address(node: &Node) -> String {
     node.transport.local_address().to_string()
 }
 
-/// A port that stays reserved and refuses connections.
-fn closed_port() -> (TcpSocket, String) {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let address = socket.local_addr().unwrap().to_string();
-    (socket, address)
-}
-
 #[tokio::test]
 async fn a_node_joins_one_that_was_alone() {
     let members = Members::new(100);
     let mut one = start(member_options(members.clone()), listen().0);
     let one_address = address(&one);
     let (listener, two_address) = listen();
-    let (_closed, closed_address) = closed_port();
+    let (_closed, closed_address) = reserve_port();
 
     let port = two_address.rsplit_once(':').unwrap().1;
     let request = newcomer(2, &format!("0.0.0.0:{port}"));
@@ -203,7 +191,8 @@ async fn a_cluster_that_does_not_decide_is_reported() {
 async fn a_slow_decision_is_awaited() {
     let members = Members::new(0);
     let mut slow = member_options(members.clone());
-    slow.timing.handshake_timeout = Duration::from_millis(50);
+    // The request itself must arrive within this time.
+    slow.timing.handshake_timeout = Duration::from_secs(2);
     let one = start(slow, listen().0);
     let one_address = address(&one);
     let joining = tokio::spawn(join_at(&[&one_address], newcomer(2, "a:1")));
@@ -255,7 +244,7 @@ async fn other_programs_are_recognized() {
     assert!(matches!(other, JoinError::NotPeerPort { protocol: None, .. }), "{other:?}");
 
     let silent = program(4, b"").await;
-    let (_closed, closed) = closed_port();
+    let (_closed, closed) = reserve_port();
     let error = join_at(&[&closed, "no-port", &silent], request()).await.unwrap_err();
     assert!(error.is_retryable());
     says(&error, &[&closed, "refused", "no-port", &silent, "without an answer", "Check that"]);
@@ -310,7 +299,7 @@ impl BootstrapStore for Blank {
 
 #[tokio::test]
 async fn a_cluster_that_is_being_created_admits_nodes_later() {
-    let ((listener, address), (_closed, other)) = (listen(), closed_port());
+    let ((listener, address), (_closed, other)) = (listen(), reserve_port());
     let options = BootstrapOptions {
         me: ONE,
         incarnation: 1,
@@ -394,16 +383,13 @@ async fn a_flood_of_new_nodes_is_bounded() {
     within("a refusal", has_failed.recv()).await.unwrap();
     // The others may still be in their handshakes.
     let hello = Hello::good(500, 1).bytes();
-    let peer = async {
-        loop {
-            let mut stream = TcpStream::connect(&one_address).await.unwrap();
-            stream.write_all(&hello).await.unwrap();
-            if let Ok((kind, _)) = read_envelope(&mut stream).await {
-                return kind;
-            }
-        }
-    };
-    assert_eq!(within("the handshake of a peer", peer).await, 2);
+    let (kind, _) = eventually_async("the handshake of a peer is answered", async || {
+        let mut stream = TcpStream::connect(&one_address).await?;
+        stream.write_all(&hello).await?;
+        within("an answer", read_envelope(&mut stream)).await
+    })
+    .await;
+    assert_eq!(kind, 2);
 
     members.may_decide.add_permits(COUNT as usize);
     decides.send_replace(true);

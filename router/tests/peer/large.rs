@@ -1,15 +1,15 @@
 //! Large values, snapshots and small messages between two nodes: which of them delay others.
 
 use crate::peer::support::{
-    Event, FakePeer, FrameReader, Node, all_stand, append, heartbeat, ids, listen, options,
-    recorder, request, start, until_metric, within,
+    Event, FakePeer, FrameReader, Node, all_stand, append, heartbeat, ids, listen, metric, options,
+    recorder, request, start, until_metric,
 };
 use bytes::Bytes;
 use flotilla_router::peer::{LocalNetwork, PeerMessage, SendReport, Transport};
 use flotilla_shard::Part;
 use flotilla_shard::snapshot::TransferId;
 use flotilla_shard::{Budget, NodeId, SnapshotMessage};
-use std::time::{Duration, Instant};
+use flotilla_testkit::eventually_async;
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
@@ -59,12 +59,10 @@ async fn small_messages_pass_a_large_one() {
     let (one, [_, mut data, _]) = with_fake_peer().await;
     one.transport.send(TWO, vec![append(1, Bytes::from(vec![1; LARGE]))]);
     // The peer does not read, so that the send window is full of pieces.
-    let started = async {
-        while crate::peer::support::metric(&one.metrics, "flotilla_peer_sent_bytes_total") == 0.0 {
-            tokio::task::yield_now().await;
-        }
-    };
-    within("the first pieces", started).await;
+    eventually_async("the first pieces are sent", async || {
+        metric(&one.metrics, "flotilla_peer_sent_bytes_total") > 0.0
+    })
+    .await;
     for group in 2..=5 {
         one.transport.send(TWO, vec![append(group, Bytes::from_static(b"small"))]);
     }
@@ -110,12 +108,10 @@ async fn a_broken_large_request_was_not_sent() {
     let (mut one, [_, data, _]) = with_fake_peer().await;
     let sent = vec![put(1, 10, LARGE), put(2, 11, LARGE), put(1, 12, 5)];
     assert_eq!(one.transport.send(TWO, sent), SendReport::default());
-    let started = async {
-        while crate::peer::support::metric(&one.metrics, "flotilla_peer_sent_bytes_total") == 0.0 {
-            tokio::task::yield_now().await;
-        }
-    };
-    within("the first pieces", started).await;
+    eventually_async("the first pieces are sent", async || {
+        metric(&one.metrics, "flotilla_peer_sent_bytes_total") > 0.0
+    })
+    .await;
     drop(data);
     loop {
         match one.events.next().await {
@@ -145,14 +141,12 @@ async fn a_full_bulk_outbox_delays_nothing_else() {
     one.events.until(Event::Connected(TWO)).await;
     all_stand(&one.transport).await;
     // The peer reads nothing from the bulk connection.
-    let filled = async {
-        let mut number = 0;
-        while one.transport.send(TWO, vec![chunk(number, 256 << 10)]).dropped == 0 {
-            number += 1;
-            tokio::task::yield_now().await;
-        }
-    };
-    within("a full outbox", filled).await;
+    let mut number = 0;
+    eventually_async("the outbox is full", async || {
+        number += 1;
+        one.transport.send(TWO, vec![chunk(number, 256 << 10)]).dropped > 0
+    })
+    .await;
     for group in 1..=20 {
         let report = one.transport.send(
             TWO,
@@ -169,7 +163,8 @@ async fn a_full_bulk_outbox_delays_nothing_else() {
     assert_eq!(one.events.try_next(), None, "a disconnection was reported");
 }
 
-/// Two real nodes: small requests during a constant stream of 8 MiB values.
+/// Two real nodes: small requests during a constant stream of 8 MiB values. A wait is measured in large values that
+/// arrive meanwhile, which does not depend on the speed of the machine.
 #[tokio::test]
 async fn small_latency_under_large_load() {
     let (one_listener, one_address) = listen();
@@ -184,25 +179,24 @@ async fn small_latency_under_large_load() {
     for round in 0..40u64 {
         // Messages beyond the outbox's limit are dropped; Raft would repeat them.
         large_sent += 1 - one.transport.send(TWO, vec![append(1, value.clone())]).dropped;
-        let sent = Instant::now();
+        let arrived_before = large_arrived;
         one.transport.send(TWO, vec![append(100 + round, Bytes::from_static(b"small"))]);
         loop {
             let messages = two.events.received(ONE).await;
             large_arrived += ids(&messages).iter().filter(|group| **group == 1).count();
             if ids(&messages).contains(&(100 + round)) {
-                waits.push(sent.elapsed());
+                waits.push(large_arrived - arrived_before);
                 break;
             }
         }
     }
     waits.sort_unstable();
-    println!("small among large: median {:?}, worst {:?}", waits[20], waits[39]);
     assert!(large_sent > 8, "the outbox holds 8, and empties");
     while large_arrived < large_sent {
         let messages = two.events.received(ONE).await;
         large_arrived += ids(&messages).iter().filter(|group| **group == 1).count();
     }
-    assert!(waits[20] < Duration::from_millis(500), "small messages wait {:?}", waits[20]);
+    assert_eq!(waits[20], 0, "small messages wait for large ones: {waits:?}");
 }
 
 /// Messages that wait for sockets count in the node's memory budget until they are sent.

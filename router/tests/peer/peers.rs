@@ -4,6 +4,7 @@ use crate::peer::support::*;
 use bytes::Bytes;
 use flotilla_router::peer::{PeerAddress, SendReport, Transport};
 use flotilla_shard::NodeId;
+use flotilla_testkit::eventually_async;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -235,12 +236,8 @@ async fn a_node_ends_when_most_others_say_that_it_was_removed() {
     let mut one = start(quick(1, &[(2, &address(&two)), (3, &address(&copy))]), first);
     one.events.until(Event::Connected(TWO)).await;
     let refused = || metric(&copy.metrics, "flotilla_peer_rejected_handshakes_total");
-    let many = async {
-        while refused() < 100.0 {
-            tokio::task::yield_now().await;
-        }
-    };
-    within("refusals", many).await;
+    eventually_async("the copy has refused node 1 a hundred times", async || refused() >= 100.0)
+        .await;
     while let Some(event) = one.events.try_next() {
         assert!(!matches!(event, Event::Removed(_)), "node 2 accepts it: {event:?}");
     }

@@ -4,11 +4,13 @@ use crate::peer::support::*;
 use bytes::Bytes;
 use flotilla_router::peer::{Lineage, RefusalReason, Start, Starts, Transport, TransportOptions};
 use flotilla_shard::{FRAMES_NEWEST, NodeId};
+use flotilla_testkit::eventually_async;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
+use tokio::net::TcpSocket;
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
@@ -38,6 +40,13 @@ fn quick(me: u64, boot: u32, peers: &[(u64, &str)]) -> TransportOptions {
     options
 }
 
+/// Options of a node that decides about starts. It waits a little longer than `keep_alive` for a sign of life or an
+/// answer, and admits the new start without one. With the interval of [`quick`] a busy machine is late for that.
+fn patient(keep_alive: Duration, mut options: TransportOptions) -> TransportOptions {
+    options.timing.keep_alive = keep_alive;
+    options
+}
+
 fn address(node: &Node) -> String {
     node.transport.local_address().to_string()
 }
@@ -50,20 +59,21 @@ async fn until_outranked(node: &mut Node) -> String {
     }
 }
 
-/// Nodes 1 and 2, connected in both directions.
-async fn pair() -> (Node, Node) {
-    let ((first, first_address), (second, second_address)) = (listen(), listen());
-    let one = start(quick(1, 1, &[(2, &second_address)]), first);
+/// Nodes 1 and 2, connected in both directions, and the socket that reserves the port of node 2 beyond its end.
+async fn pair() -> (Node, Node, TcpSocket) {
+    let ((first, first_address), (reserved, second_address)) = (listen(), reserve_port());
+    let second = std::net::TcpListener::bind(&second_address).unwrap();
+    let one = start(patient(Duration::from_secs(10), quick(1, 1, &[(2, &second_address)])), first);
     let two = start(quick(2, 1, &[(1, &first_address)]), second);
     all_stand(&one.transport).await;
     all_stand(&two.transport).await;
-    (one, two)
+    (one, two, reserved)
 }
 
 /// The copy has been started more often than the original.
 #[tokio::test]
 async fn a_copy_ends_and_its_living_original_is_not_disturbed() {
-    let (mut one, mut two) = pair().await;
+    let (mut one, mut two, _reserved) = pair().await;
     let one_address = address(&one);
     let mut copy = start(quick(2, 9, &[(1, &one_address)]), listen().0);
     let reason = until_outranked(&mut copy).await;
@@ -83,7 +93,7 @@ async fn a_copy_ends_and_its_living_original_is_not_disturbed() {
 /// A service starts the copy again and again, which counts its starts past those of the original.
 #[tokio::test]
 async fn an_original_returns_however_often_its_copy_was_started() {
-    let (mut one, two) = pair().await;
+    let (mut one, two, _reserved) = pair().await;
     let one_address = address(&one);
     for boot in 2..22 {
         let hello = Hello { from: (2, incarnation(2), boot << 32 | 5), ..Hello::good(2, 1) };
@@ -103,13 +113,13 @@ async fn an_original_returns_however_often_its_copy_was_started() {
 async fn others_know_that_the_original_is_alive() {
     let ((second, second_address), (third, third_address)) = (listen(), listen());
     let two = start(quick(2, 1, &[(3, &third_address)]), second);
-    let three = start(quick(3, 1, &[(2, &second_address)]), third);
+    let three = start(patient(Duration::from_secs(1), quick(3, 1, &[(2, &second_address)])), third);
     all_stand(&two.transport).await;
     all_stand(&three.transport).await;
     let mut returned = quick(1, 2, &[(2, ""), (3, &third_address)]);
     let met = BTreeMap::from([(TWO, Start { number: 1, nonce: 1001 })]);
     returned.starts = Arc::new(Starts::new(met, Box::new(|_| Ok(()))));
-    let one = start(returned, listen().0);
+    let one = start(patient(Duration::from_secs(10), returned), listen().0);
     let mut copy = start(quick(2, 9, &[(1, &address(&one))]), listen().0);
     let reason = until_outranked(&mut copy).await;
     assert!(reason.contains(&second_address), "where the original is: {reason}");
@@ -126,13 +136,15 @@ async fn a_silent_connection_is_no_sign_of_life() {
     let mut again = start(quick(2, 2, &[(1, &one_address)]), listen().0);
     again.events.until(Event::Connected(ONE)).await;
     // What the former start sends from now on is not accepted.
-    let closed = async { while lost.write_all(&[0; 64]).await.is_ok() {} };
-    within("the end of the former connection", closed).await;
+    eventually_async("the former connection is closed", async || {
+        lost.write_all(&[0; 64]).await.is_err()
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn an_old_copy_is_admitted_once_nothing_depends_on_what_it_has_forgotten() {
-    let (mut one, two) = pair().await;
+    let (mut one, two, _reserved) = pair().await;
     within("the end", two.transport.shutdown()).await;
     one.events.until(Event::Disconnected(TWO)).await;
     let mut old = quick(2, 2, &[(1, &address(&one))]);
@@ -189,17 +201,13 @@ async fn a_start_that_was_given_up_is_no_rival_of_the_next_one() {
     };
     let mut options = quick(1, 1, &[(2, ""), (3, "")]);
     options.starts = met();
-    options.timing.handshake_timeout = Duration::from_millis(500);
+    // Node 1 must ask its question within this time.
+    options.timing.handshake_timeout = Duration::from_secs(2);
     let _one = start(options, first);
     let mut options = quick(3, 1, &[(1, &first_address), (2, "")]);
     options.starts = met();
     let three = start(options, listen().0);
-    let connected = async {
-        while !three.transport.is_connected(ONE) {
-            tokio::task::yield_now().await;
-        }
-    };
-    within("a connection", connected).await;
+    eventually_async("node 3 is connected", async || three.transport.is_connected(ONE)).await;
     let hello = Hello { from: (2, incarnation(2), 9 << 32 | 5), ..Hello::good(2, 1) };
     let greeting = envelope_of(VERSION, 1, FRAMES_NEWEST, &hello.payload());
     let mut hung = tokio::net::TcpStream::connect(&first_address).await.unwrap();

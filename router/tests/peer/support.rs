@@ -12,13 +12,14 @@ use flotilla_shard::{
     Consistency, Epoch, GroupId, GroupMessage, LaneGenerations, Message, NodeId, Operation, Origin,
     ReplicaId, Write,
 };
+use flotilla_testkit::{DEADLINE, eventually_async, such_that};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -29,7 +30,7 @@ pub const VERSION: u16 = 4;
 
 /// Fails a test that hangs.
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
-    let waited = tokio::time::timeout(Duration::from_secs(30), future).await;
+    let waited = tokio::time::timeout(DEADLINE, future).await;
     waited.unwrap_or_else(|_| panic!("still waiting: {what}"))
 }
 
@@ -103,13 +104,26 @@ pub fn listen() -> (TcpListener, String) {
     (listener, address)
 }
 
+/// Reserves a port for as long as the socket lives. The port refuses connections, except while the test listens on it.
+pub fn reserve_port() -> (TcpSocket, String) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    (socket, address)
+}
+
 /// Node ids, times 100, are also the incarnations.
 pub fn incarnation(node: u64) -> u64 {
     node * 100
 }
 
+/// No timeout ends a connection, however busy the machine is. A test of a timeout shortens it.
 pub fn options(me: u64, peers: &[(u64, &str)]) -> TransportOptions {
     let mut options = TransportOptions::new(NodeId(me), incarnation(me), 1, CLUSTER);
+    options.timing.silence_max = DEADLINE;
+    options.timing.handshake_timeout = DEADLINE;
+    options.timing.admission_timeout = DEADLINE;
     options.peers = peers
         .iter()
         .map(|(node, address)| {
@@ -148,22 +162,18 @@ pub fn metric(metrics: &PeerMetrics, name: &str) -> f64 {
 
 /// Waits until a metric has the given value.
 pub async fn until_metric(metrics: &PeerMetrics, name: &str, value: f64) {
-    let reached = async {
-        while metric(metrics, name) != value {
-            tokio::task::yield_now().await;
-        }
-    };
-    within(name, reached).await;
+    eventually_async(&format!("{name} is {value}"), async || {
+        such_that(metric(metrics, name), |seen| *seen == value)
+    })
+    .await;
 }
 
 /// Waits until the connections of all classes are open, since earlier messages would be lost.
 pub async fn all_stand(transport: &TcpTransport) {
-    let stands = async {
-        while !transport.peers().iter().all(|peer| peer.is_connected()) {
-            tokio::task::yield_now().await;
-        }
-    };
-    within("all connections", stands).await;
+    eventually_async("all connections are open", async || {
+        transport.peers().iter().all(|peer| peer.is_connected())
+    })
+    .await;
 }
 
 pub fn request(id: u64, value_bytes: usize) -> PeerMessage {

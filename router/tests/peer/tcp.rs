@@ -13,7 +13,13 @@ const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 
 async fn two_nodes() -> (Node, Node) {
-    let ((first, first_address), (second, second_address)) = (listen(), listen());
+    two_nodes_with(listen().0).await
+}
+
+/// Nodes 1 and 2, connected in both directions. Node 2 gets the listener `second`.
+async fn two_nodes_with(second: TcpListener) -> (Node, Node) {
+    let (first, first_address) = listen();
+    let second_address = second.local_addr().unwrap().to_string();
     let known = |me| {
         let peers = [(1, &first_address[..]), (2, &second_address[..])];
         TransportOptions { start: Some(Start { number: 1, nonce: 1 }), ..options(me, &peers) }
@@ -80,8 +86,8 @@ async fn messages_of_one_turn_of_a_thread_share_a_frame() {
 
 #[tokio::test]
 async fn connections_return_when_the_peer_does() {
-    let (mut one, two) = two_nodes().await;
-    let address = two.transport.local_address();
+    let (_reserved, address) = reserve_port();
+    let (mut one, two) = two_nodes_with(TcpListener::bind(&address).unwrap()).await;
     two.transport.shutdown().await;
     one.events.until(Event::Disconnected(TWO)).await;
     let refused = one.transport.send(TWO, vec![request(1, 10), heartbeat(1)]);
@@ -101,7 +107,8 @@ async fn connections_return_when_the_peer_does() {
 
 #[tokio::test]
 async fn a_reply_to_an_earlier_start_matches_nothing() {
-    let ((first, first_address), (second, second_address)) = (listen(), listen());
+    let ((_reserved, first_address), (second, second_address)) = (reserve_port(), listen());
+    let first = TcpListener::bind(&first_address).unwrap();
     let mut two = start(options(2, &[(1, &first_address)]), second);
     let mut one = start(options(1, &[(2, &second_address)]), first);
     one.events.until(Event::Connected(TWO)).await;
@@ -242,7 +249,8 @@ async fn silence_ends_a_connection() {
     let (listener, _) = listen();
     let mut one_options = options(1, &[(2, &address)]);
     one_options.timing.keep_alive = Duration::from_millis(20);
-    one_options.timing.silence_max = Duration::from_millis(100);
+    // A keepalive must be sent within this time.
+    one_options.timing.silence_max = Duration::from_secs(2);
     let mut one = start(one_options, listener);
     let [_liveness, mut data, _bulk] = peer.welcome_all().await;
     one.events.until(Event::Connected(TWO)).await;

@@ -8,6 +8,7 @@ use flotilla_shard::{
     Answer, BatchChange, CutStep, Epoch, GroupId, KeyRange, NodeId, Operation, Refusal, Reply,
     Write, WriteOutcome,
 };
+use flotilla_testkit::{DEADLINE, eventually_async};
 use std::time::{Duration, Instant};
 
 const IN_DOUBT: RouteError = RouteError::Timeout { maybe_committed: true };
@@ -171,7 +172,7 @@ async fn an_overdue_forward_is_swept() {
     world.fault(1, Fault::Hold);
     let started = Instant::now();
     assert_eq!(world.router(2).start(put("a", "1"), soon()).await, Err(IN_DOUBT));
-    assert!(started.elapsed() < Duration::from_secs(10));
+    assert!(started.elapsed() < DEADLINE);
     world.fault(1, Fault::Hold);
     let error = world.router(2).start(get("a"), soon()).await.unwrap_err();
     assert_eq!(error, RouteError::Timeout { maybe_committed: false });
@@ -245,11 +246,11 @@ async fn a_busy_leader_is_asked_again() {
     let world = World::new(&[]);
     let full = world.nodes[0].budget.acquire_forwarded(BUDGET_BYTES / 4 * 3).unwrap();
     let mut write = world.router(3).start(put("b", "1"), late());
-    let asked_again = || world.nodes[2].metric("flotilla_router_retries_total") >= 2.0;
-    while !asked_again() {
+    eventually_async("the leader is asked again", async || {
         assert!(futures_util::poll!(&mut write).is_pending());
-        tokio::task::yield_now().await;
-    }
+        world.nodes[2].metric("flotilla_router_retries_total") >= 2.0
+    })
+    .await;
     drop(full);
     assert_eq!(write.await, Ok(written()));
     let busy = || Fault::Refuse(Refusal::Busy { retry_after: Duration::from_millis(7) });

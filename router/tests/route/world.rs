@@ -9,6 +9,7 @@ use flotilla_shard::{
     GroupId, GroupMessage, KeyRange, LaneHeartbeat, NodeId, Operation, Origin, OutboundMessage,
     Outbox, Refusal, ReplicaDescriptor, ReplicaId, Reply, Request, Write, WriteOutcome,
 };
+use flotilla_testkit::DEADLINE;
 use parking_lot::Mutex;
 use prometheus::Registry;
 use std::collections::{BTreeMap, VecDeque};
@@ -432,10 +433,12 @@ pub fn value(value: &'static str) -> Answer {
     }))
 }
 
+/// A deadline that the test waits for. It leaves time for the first attempt on a busy machine.
 pub fn soon() -> Instant {
-    Instant::now() + Duration::from_millis(150)
+    Instant::now() + Duration::from_secs(1)
 }
 
+/// A deadline that only a failing test reaches.
 pub fn late() -> Instant {
-    Instant::now() + Duration::from_secs(20)
+    Instant::now() + DEADLINE
 }

@@ -118,6 +118,7 @@ pub(super) fn start(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_testkit::eventually;
 
     #[test]
     fn poisson_arrivals_have_the_mean_rate_and_uneven_intervals() {
@@ -140,10 +141,11 @@ mod tests {
         let mut all = Vec::new();
         for due in &threads {
             let mut backlog = VecDeque::new();
-            while due.take(&mut backlog) {
+            eventually("the schedule has ended", || {
+                let goes_on = due.take(&mut backlog);
                 assert!(backlog.iter().all(|moment| *moment <= Instant::now()));
-                thread::yield_now();
-            }
+                !goes_on
+            });
             due.take(&mut backlog);
             assert!((48..=50).contains(&backlog.len()), "{}", backlog.len());
             all.extend(backlog);

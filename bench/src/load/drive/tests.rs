@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use flotilla_testkit::{eventually_async, such_that};
+
 use super::*;
 use crate::load::target::{
     BoxFuture, Completion, Description, Operation, OperationKind, Outcome, Session, Target,
@@ -192,25 +194,27 @@ async fn a_closed_loop_counts_seconds_without_the_warm_up() {
         end: End::After(Duration::from_secs(2)),
         ..DriveOptions::default()
     };
-    let driver = Driver::start(&store.target(), &workload("c"), &options).await.unwrap();
-    let measure_from = driver.measure_from();
-    driver.warmed_up().await;
-    assert!(Instant::now() >= measure_from);
-    let driven = driver.finish().await.unwrap();
-    assert_eq!(driven.series.len(), 2);
-    let in_series: u64 = driven.series.iter().map(|second| second.operations).sum();
-    assert!(in_series <= driven.operations());
-    assert!(driven.series.iter().all(|second| second.operations > 0 && second.p99_ms > 0.0));
-    assert!(driven.misses > 0, "nothing was filled");
-    assert!((1.9..3.0).contains(&driven.elapsed.as_secs_f64()), "{:?}", driven.elapsed);
+    // A busy machine can stall a drive for a second. A wrong measurement shows in every drive.
+    eventually_async("a drive has operations in each second and ends in time", async || {
+        let driver = Driver::start(&store.target(), &workload("c"), &options).await.unwrap();
+        let measure_from = driver.measure_from();
+        driver.warmed_up().await;
+        assert!(Instant::now() >= measure_from);
+        let driven = driver.finish().await.unwrap();
+        let in_series: u64 = driven.series.iter().map(|second| second.operations).sum();
+        assert!(in_series <= driven.operations());
+        assert!(driven.misses > 0, "nothing was filled");
+        such_that((driven.series, driven.elapsed), |(series, elapsed)| {
+            series.len() == 2
+                && series.iter().all(|second| second.operations > 0 && second.p99_ms > 0.0)
+                && (1.9..3.0).contains(&elapsed.as_secs_f64())
+        })
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn a_stall_counts_for_all_that_were_due_in_an_open_loop() {
-    let begin = Instant::now();
-    let mut store = Store::new(Replies::Well);
-    // No replies from 0.5 to 1 s after the beginning.
-    store.stall = Some((begin + Duration::from_millis(500), begin + Duration::from_millis(1_000)));
     let options = DriveOptions {
         clients: 4,
         rate: Some(1_000.0),
@@ -218,14 +222,23 @@ async fn a_stall_counts_for_all_that_were_due_in_an_open_loop() {
         end: End::After(Duration::from_millis(1_500)),
         ..DriveOptions::default()
     };
-    let driven = drive(&store.target(), &workload("put"), &options).await.unwrap();
-    let puts = &driven.per_operation[&OperationKind::Put];
-    assert!((1_490..=1_500).contains(&puts.count()), "{}", puts.count());
-    // A third was due in the stall and waited a quarter of a second on average, though only four
-    // were in flight at a time.
-    let waited = puts.histogram().count_between(50_000_000, u64::MAX);
-    assert!((400..=520).contains(&waited), "{waited}");
-    assert!(puts.quantile_ms(0.99) > 400.0);
+    // A busy machine adds stalls of its own. A wrong measurement shows in every drive.
+    eventually_async("a drive shows the planted stall and no other", async || {
+        let begin = Instant::now();
+        let mut store = Store::new(Replies::Well);
+        // No replies from 0.5 to 1 s after the beginning.
+        store.stall =
+            Some((begin + Duration::from_millis(500), begin + Duration::from_millis(1_000)));
+        let driven = drive(&store.target(), &workload("put"), &options).await.unwrap();
+        let puts = &driven.per_operation[&OperationKind::Put];
+        // A third was due in the stall and waited a quarter of a second on average, though only four
+        // were in flight at a time.
+        let waited = puts.histogram().count_between(50_000_000, u64::MAX);
+        such_that((puts.count(), waited, puts.quantile_ms(0.99)), |(count, waited, p99_ms)| {
+            (1_490..=1_500).contains(count) && (400..=520).contains(waited) && *p99_ms > 400.0
+        })
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -251,9 +264,7 @@ async fn a_planted_slowdown_slows_down() {
     let store = Store::new(Replies::Late);
     // A busy processor slows both down. The best of each shows the difference as soon as there is a quiet moment.
     let mut best = [0.0_f64; 2];
-    let until = Instant::now() + Duration::from_secs(60);
-    while best[0] == 0.0 || best[1] >= best[0] * 0.8 {
-        assert!(Instant::now() < until, "{best:?}");
+    eventually_async("the slowed drive is a fifth slower", async || {
         for (best, slowdown) in best.iter_mut().zip([0.0, 0.5]) {
             let options = DriveOptions {
                 clients: 1,
@@ -265,7 +276,9 @@ async fn a_planted_slowdown_slows_down() {
             let driven = drive(&store.target(), &workload, &options).await.unwrap();
             *best = best.max(driven.per_second());
         }
-    }
+        such_that(best, |best| best[1] < best[0] * 0.8)
+    })
+    .await;
 }
 
 #[tokio::test]

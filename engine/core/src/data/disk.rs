@@ -417,6 +417,7 @@ pub(crate) fn event_sink(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_testkit::eventually;
     use std::sync::mpsc::sync_channel;
 
     fn free(bytes: u64) -> Reading {
@@ -545,9 +546,7 @@ mod tests {
         let no_event = Box::new(|event| panic!("{event:?}"));
         let monitor =
             DiskMonitor::start(options, probe, no_event, metrics.clone(), || {}).expect("a thread");
-        while !monitor.speed().is_slow() {
-            thread::yield_now();
-        }
+        eventually("the disk counts as slow", || monitor.speed().is_slow());
         assert_eq!(metrics.slow.get(), 0, "its leaderships stay");
     }
 }

@@ -160,9 +160,13 @@ mod tests {
 
     #[test]
     fn only_a_stopping_owner_is_awaited() {
-        let free_at = Instant::now() + 2 * HOLDER_AWAITED_MAX;
-        let take = || if Instant::now() < free_at { Err(()) } else { Ok(()) };
+        // The owner leaves after twice the time for which it is awaited. That time is counted in pauses between
+        // attempts, which a busy machine can only lengthen.
+        let pauses = 2 * HOLDER_AWAITED_MAX.as_micros() / PAUSE.as_micros();
+        let attempts = std::cell::Cell::new(0);
+        let take = || if attempts.replace(attempts.get() + 1) < pauses { Err(()) } else { Ok(()) };
         assert_eq!(take_over(take, |()| true, || false), Err(()), "it stays");
+        attempts.set(0);
         assert_eq!(take_over(take, |()| true, || true), Ok(()));
         assert_eq!(take_over(|| Err::<(), _>(()), |()| false, || true), Err(()), "not taken");
     }

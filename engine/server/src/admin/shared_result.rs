@@ -32,6 +32,7 @@ impl<T: Clone> SharedResult<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_testkit::eventually_async;
     use futures_util::future::join_all;
     use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -44,7 +45,7 @@ mod tests {
         };
         assert_eq!(join_all((0..20).map(|_| shared.next(work()))).await, [Some(0); 20]);
         let over = Instant::now();
-        while Instant::now() == over {}
+        eventually_async("the clock has advanced", async || Instant::now() > over).await;
         assert_eq!(shared.next(work()).await, Some(1));
     }
 }

@@ -300,7 +300,7 @@ impl Drop for Outbox {
 mod tests {
     use super::*;
     use flotilla_shard::{Answer, Budget, Part};
-    use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+    use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::{Duration, Instant};
 
     /// The account asserts that no bytes are released before they were added. One message at a time, so
@@ -313,30 +313,28 @@ mod tests {
         let account = budget.account(Part::Outboxes);
         let outbox = Outbox::new(1 << 20, 64 << 10, Some(account.clone()), PeerMetrics::new());
         outbox.connect(Class::Data, FRAMES_NEWEST);
-        let (released, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+        let is_over = AtomicBool::new(false);
+        let (report, released) = std::sync::mpsc::channel();
         let until = Instant::now() + Duration::from_secs(1);
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
-                let (mut taken, mut large) = (VecDeque::new(), None);
+                // The writer owns the sender, so that its panic ends the wait for a report.
+                let (report, mut taken, mut large) = (report, VecDeque::new(), None);
+                // It polls without a pause, to take a message while the push is still under way.
                 while !is_over.load(Ordering::Acquire) {
                     outbox.take(Class::Data, &mut taken, &mut large, false);
                     for message in taken.drain(..) {
                         outbox.release(Class::Data, message.cost_bytes());
-                        released.fetch_add(1, Ordering::Release);
+                        report.send(()).expect("the test listens");
                     }
                 }
             });
-            let wait_for = |count| {
-                while released.load(Ordering::Acquire) < count && !writer.is_finished() {
-                    std::hint::spin_loop();
-                }
-            };
             let mut sent = 0;
             while sent < MESSAGES && Instant::now() < until && !writer.is_finished() {
                 let reply = PeerMessage::Reply { id: sent, result: Ok(Answer::Count(1)) };
                 assert_eq!(outbox.push(vec![reply]).dropped, 0);
                 sent += 1;
-                wait_for(sent);
+                let _ = released.recv_timeout(flotilla_testkit::DEADLINE);
             }
             is_over.store(true, Ordering::Release);
             writer.join().expect("the writer failed");

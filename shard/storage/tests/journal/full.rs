@@ -10,6 +10,7 @@ use flotilla_storage::journal::{
     Recovery, make_room,
 };
 use flotilla_storage::sim::SimFs;
+use flotilla_testkit::eventually;
 use parking_lot::Mutex;
 
 use super::support::*;
@@ -292,9 +293,7 @@ fn a_journal_that_waits_deletes_its_reserve() {
     fs.fail_space_after(Some(0));
     handle.submit(0, vec![birth(1)]);
     handle.health().want_reserve(false);
-    while has_reserve() {
-        std::thread::yield_now();
-    }
+    eventually("the reserve is deleted", || !has_reserve());
     fs.fail_space_after(None);
     assert_eq!(told.recv().unwrap(), Ok(1));
     thread.shutdown().unwrap();
@@ -327,17 +326,13 @@ fn the_thread_holds_writes_and_reports_them_when_there_is_space() {
     assert!(!health.is_full());
     fs.fail_space_after(Some(0));
     handle.submit(0, vec![append(1, 1, 1, 1)]);
-    while !health.is_full() || health.oldest_wait_ms() == 0 {
-        std::thread::yield_now();
-    }
+    eventually("the write waits for space", || health.is_full() && health.oldest_wait_ms() > 0);
     handle.submit(0, vec![append(1, 1, 2, 2)]);
     assert!(told.try_recv().is_err(), "nothing is durable");
     fs.fail_space_after(None);
     assert_eq!(told.recv().unwrap(), Ok(1));
     assert_eq!(told.recv().unwrap(), Ok(1));
-    while health.is_full() {
-        std::thread::yield_now();
-    }
+    eventually("the journal has space again", || !health.is_full());
     assert_eq!(health.oldest_wait_ms(), 0);
     thread.shutdown().unwrap();
     fs.crash();
@@ -354,9 +349,7 @@ fn a_thread_without_space_can_be_shut_down() {
     let (handle, thread) = JournalThread::start(journal, vec![lane], JournalMetrics::new());
     fs.fail_space_after(Some(0));
     handle.submit(0, vec![birth(1)]);
-    while !handle.health().is_full() {
-        std::thread::yield_now();
-    }
+    eventually("the journal is full", || handle.health().is_full());
     assert!(is_full(&thread.shutdown()));
     assert!(told.recv().unwrap().unwrap_err().contains("no space"));
     assert!(told.try_recv().is_err(), "one failure report, and no writes reported");

@@ -8,6 +8,7 @@ use flotilla_storage::journal::{
     Change, Completion, JournalError, JournalHandle, JournalMetrics, JournalThread, Write,
 };
 use flotilla_storage::sim::SimFs;
+use flotilla_testkit::eventually;
 use parking_lot::Mutex;
 use prometheus::{Encoder, Registry, TextEncoder};
 
@@ -89,10 +90,10 @@ fn what_gathers_during_a_sync_shares_the_next_one() {
     let (handle, thread, lanes) = start(&fs, 2);
     fs.stall();
     handle.submit(0, vec![ticketed(0, birth(1))]);
-    // Wait, without a clock, until the thread syncs that round: only the thread writes.
-    while fs.content(&segment_paths(&fs)[0]).unwrap()[4096..4100] == [0; 4] {
-        std::thread::yield_now();
-    }
+    // Wait until the thread syncs that round: only the thread writes.
+    eventually("the thread has written the first batch", || {
+        fs.content(&segment_paths(&fs)[0]).unwrap()[4096..4100] != [0; 4]
+    });
     for ticket in 1..=50 {
         handle.submit(0, vec![ticketed(ticket, append(1, 1, ticket, ticket))]);
     }
@@ -111,9 +112,9 @@ fn small_writes_do_not_wait_for_large_ones_of_other_groups() {
     let (handle, thread, lanes) = start(&fs, 1);
     fs.stall();
     handle.submit(0, vec![ticketed(0, birth(1)), ticketed(0, birth(2))]);
-    while fs.content(&segment_paths(&fs)[0]).unwrap()[4096..4100] == [0; 4] {
-        std::thread::yield_now();
-    }
+    eventually("the thread has written the first batch", || {
+        fs.content(&segment_paths(&fs)[0]).unwrap()[4096..4100] != [0; 4]
+    });
     let large = |ticket: u64, from: u64| {
         let entries = (from..from + 10).map(|index| entry(index, 1, &[1; 30_000])).collect();
         write(1, ticket, Change::Append { state: None, entries })
@@ -159,9 +160,7 @@ fn the_idle_thread_proves_its_last_batch() {
     handle.submit(0, vec![ticketed(1, birth(1))]);
     assert_eq!(lanes[0].recv().unwrap(), Told::Durable(vec![(1, 1)]));
     let path = segment_paths(&fs)[0].clone();
-    while batches(&fs, &path).len() < 3 {
-        std::thread::yield_now();
-    }
+    eventually("the last batch is proven", || batches(&fs, &path).len() >= 3);
     drop(handle);
     thread.shutdown().unwrap();
     assert_eq!(batches(&fs, &path).len(), 3, "proven once");

@@ -10,6 +10,7 @@ use flotilla_storage::store::{
     PageOptions, RowChange, Space, Store, StoreError, StoreFile, StoreMetrics, StoreOptions,
 };
 use flotilla_storage::{GroupId, KeyRange};
+use flotilla_testkit::{DEADLINE, eventually};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redb::StorageBackend;
@@ -21,7 +22,6 @@ use crate::store::support::{
 };
 
 const RESERVE_BYTES: u64 = 1 << 20;
-const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn options() -> StoreOptions {
     StoreOptions {
@@ -409,7 +409,7 @@ fn a_shutdown_ends_the_copy() {
         stopping.recv().unwrap();
     });
     let checkpointer = Checkpointer::start(scene.store.clone(), Vec::new()).unwrap();
-    copying.recv_timeout(WAIT_MAX).unwrap();
+    copying.recv_timeout(DEADLINE).unwrap();
     checkpointer.begin_shutdown();
     asked.send(()).unwrap();
     checkpointer.shutdown().unwrap();
@@ -530,21 +530,20 @@ fn a_real_file_shrinks_under_its_readers_and_can_be_opened_again_while_they_exis
     let mut shards = emptied(&store, true);
     let (before, has_shrunk) = (store.file_bytes(), AtomicBool::new(false));
     let checkpointer = Checkpointer::start(store.clone(), Vec::new()).unwrap();
+    let until = Instant::now() + DEADLINE;
     std::thread::scope(|scope| {
         for shard in &shards {
             let (reader, rows, has_shrunk) = (shard.shard.reader(), &shard.rows, &has_shrunk);
             scope.spawn(move || {
-                while !has_shrunk.load(Relaxed) {
+                while !has_shrunk.load(Relaxed) && Instant::now() < until {
                     check(&reader.view(), rows);
                 }
             });
         }
-        let until = Instant::now() + WAIT_MAX;
-        while metric(&store, "flotilla_store_redb_file_bytes") * 2.0 > before as f64
-            && Instant::now() < until
-        {
+        eventually("the file has half of its size", || {
             shards[0].check();
-        }
+            metric(&store, "flotilla_store_redb_file_bytes") * 2.0 <= before as f64
+        });
         has_shrunk.store(true, Relaxed);
     });
     checkpointer.shutdown().unwrap();
@@ -564,16 +563,16 @@ fn a_real_file_shrinks_although_checkpoints_never_cease() {
     let (store, _) = Store::open(dir.path(), options(), StoreMetrics::new()).unwrap();
     let (mut shards, before) = (emptied(&store, false), store.file_bytes());
     let checkpointer = Checkpointer::start(store.clone(), vec![Arc::new(Lane)]).unwrap();
-    let until = Instant::now() + WAIT_MAX;
+    let until = Instant::now() + DEADLINE;
     while store.file_bytes() * 2 > before {
         assert!(Instant::now() < until, "{} of {before}", store.file_bytes());
         let shard = &mut shards[1];
         shard.apply(Command::Changes(vec![put(key(0), shard.log.len().to_string())]));
         checkpointer.handle().submit(0, vec![shard.freeze()]);
-        while store.state(shard.group).unwrap().applied != shard.applied() {
-            assert!(Instant::now() < until, "the checkpoint is made");
+        eventually("the checkpoint is made", || {
             shard.check();
-        }
+            store.state(shard.group).unwrap().applied == shard.applied()
+        });
         shard.check();
     }
     checkpointer.shutdown().unwrap();
@@ -632,10 +631,10 @@ fn a_copy_that_ends_between_two_steps_is_not_begun_again_at_once() {
         handle.submit(0, vec![frozen]);
         reached.send(Instant::now()).unwrap();
     });
-    let failed_at = copying.recv_timeout(WAIT_MAX).unwrap();
+    let failed_at = copying.recv_timeout(DEADLINE).unwrap();
     let (reached, copying) = mpsc::channel();
     scene.at(Moment::Swapping, move || reached.send(Instant::now()).unwrap());
-    let pause = copying.recv_timeout(WAIT_MAX).unwrap() - failed_at;
+    let pause = copying.recv_timeout(DEADLINE).unwrap() - failed_at;
     checkpointer.shutdown().unwrap();
     assert_eq!(scene.watch.copies.load(Relaxed), 2);
     assert!(pause >= Duration::from_secs(2), "{pause:?}");

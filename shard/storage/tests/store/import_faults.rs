@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::store::{Import, ImportEnd, Shard, Store, StoreError};
+use flotilla_testkit::eventually;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -55,9 +56,9 @@ fn a_power_loss_at_any_step_leaves_the_old_rows_or_the_new() {
             let (sender, done) = crossbeam_channel::bounded(1);
             import.swap(Box::new(move |result| sender.send(result.is_ok()).unwrap()));
             // Without power the swap would be retried forever; the shutdown ends that.
-            while metric(&store, "flotilla_store_unavailable") == 0.0 && done.is_empty() {
-                std::thread::yield_now();
-            }
+            eventually("the swap is done or has failed", || {
+                metric(&store, "flotilla_store_unavailable") > 0.0 || !done.is_empty()
+            });
             checkpointer.shutdown().unwrap();
             swapped = done.recv().unwrap();
         } else {

@@ -82,8 +82,12 @@ async fn writes_sent_over_a_lost_connection_are_unknown_and_the_session_reconnec
 
 #[tokio::test]
 async fn operations_that_were_never_sent_had_no_effect() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
+    // This socket keeps other tests from getting the port when the listener is gone.
+    let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+    reserved.set_reuseaddr(true).unwrap();
+    reserved.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = reserved.local_addr().unwrap();
+    let listener = TcpListener::bind(address).await.unwrap();
     let mut session = connect(address).await;
     // The server is gone, and no other listens on its port.
     drop(listener.accept().await.unwrap());

@@ -5,15 +5,16 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla::server::admin::view::{NodeView, Readiness};
-use flotilla::server::admin::{AdminNode, AdminServer, Response, get};
+use flotilla::server::admin::{AdminNode, AdminServer};
 use flotilla_shard::{Epoch, NodeId, Role, ShardStatus};
 use flotilla_storage::{GroupId, KeyRange};
 use prometheus::Registry;
 use serde_json::{Value, json};
+
+use crate::kit::{DEADLINE, http};
 
 /// A node whose state the test sets.
 struct FakeNode {
@@ -85,13 +86,13 @@ impl TestServer {
         TestServer { node, server: Some(server), address, runtime }
     }
 
-    fn get(&self, path: &str) -> Response {
-        get(&self.address, path, Duration::from_secs(10)).unwrap()
+    fn get(&self, path: &str) -> http::Response {
+        http::get(&self.address, path).unwrap()
     }
 
     fn json(&self, path: &str) -> (u16, Value) {
         let response = self.get(path);
-        (response.code, serde_json::from_slice(&response.body).unwrap())
+        (response.code, response.json())
     }
 }
 
@@ -187,9 +188,8 @@ fn metrics_are_prometheus_text() {
     let response = server.get("/metrics");
     assert_eq!(response.code, 200);
     assert!(response.head.to_lowercase().contains("content-type: text/plain; version=0.0.4"));
-    let text = String::from_utf8(response.body).unwrap();
     assert_eq!(
-        text,
+        response.text(),
         "# HELP flotilla_test_total A test.\n# TYPE flotilla_test_total counter\nflotilla_test_total 1\n"
     );
 }
@@ -201,12 +201,9 @@ fn other_paths_and_methods_are_refused() {
         assert_eq!(server.get(path).code, 404, "{path}");
     }
     for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {
-        let mut stream = TcpStream::connect(&server.address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        write!(stream, "{method} /status HTTP/1.0\r\nContent-Length: 0\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        assert!(answer.starts_with("HTTP/1.0 405"), "{method}: {answer}");
+        let response =
+            http::request(&server.address, &format!("{method} /status"), &[], "").unwrap();
+        assert_eq!(response.code, 405, "{method}");
     }
 }
 
@@ -215,7 +212,7 @@ fn invalid_requests_close_the_connection_and_do_no_harm() {
     let server = TestServer::open(Vec::new());
     for nonsense in [&b"\x00\xff\x00\xff\r\n\r\n"[..], &[b'A'; 1 << 20]] {
         let mut stream = TcpStream::connect(&server.address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
         // The server may close the connection while the test still writes.
         let _ = stream.write_all(nonsense);
         let mut answer = Vec::new();
@@ -236,31 +233,23 @@ fn it_answers_while_many_connections_idle() {
 
 #[test]
 fn upgrades_are_reported_and_ordered_by_json_only() {
-    use flotilla::server::admin::post;
     let server = TestServer::open(Vec::new());
     assert_eq!(server.json("/upgrade").0, 503, "this node says nothing about it");
-    let ask =
-        |body: &str| post(&server.address, "/upgrade", body, Duration::from_secs(10)).unwrap();
+    let ask = |body: &str| http::post_json(&server.address, "/upgrade", body).unwrap();
     let refused = ask("{\"order\":\"finish\"}");
     assert_eq!(refused.code, 409);
-    assert!(String::from_utf8_lossy(&refused.body).contains("does not support upgrade orders"));
+    assert!(refused.text().contains("does not support upgrade orders"));
     assert_eq!(ask("{\"order\":\"sink\"}").code, 422);
     // As an HTML form on another site would send it.
-    let mut stream = TcpStream::connect(&server.address).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    let form = "Content-Type: text/plain\r\nContent-Length: 18";
-    write!(stream, "POST /upgrade HTTP/1.0\r\n{form}\r\n\r\n{{\"order\":\"finish\"}}").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    assert!(answer.starts_with("HTTP/1.0 415"), "{answer}");
+    let (form, order) = (["Content-Type: text/plain"], r#"{"order":"finish"}"#);
+    assert_eq!(http::request(&server.address, "POST /upgrade", &form, order).unwrap().code, 415);
 }
 
 #[test]
 fn nodes_are_listed_and_ordered_by_json_only() {
-    use flotilla::server::admin::post;
     let server = TestServer::open(Vec::new());
     assert_eq!(server.json("/nodes").0, 503, "this node says nothing about them");
-    let ask = |body: &str| post(&server.address, "/nodes", body, Duration::from_secs(10)).unwrap();
+    let ask = |body: &str| http::post_json(&server.address, "/nodes", body).unwrap();
     for order in [
         r#"{"order":"drain","node":3}"#,
         r#"{"order":"undrain","node":3}"#,
@@ -271,7 +260,7 @@ fn nodes_are_listed_and_ordered_by_json_only() {
     ] {
         let refused = ask(order);
         assert_eq!(refused.code, 409, "{order}");
-        let reason = String::from_utf8_lossy(&refused.body).into_owned();
+        let reason = refused.text();
         assert!(reason.contains("does not support orders about nodes"), "{reason}");
     }
     for order in [
@@ -283,13 +272,6 @@ fn nodes_are_listed_and_ordered_by_json_only() {
         assert_eq!(ask(order).code, 422, "{order}");
     }
     // As an HTML form on another site would send it.
-    let mut stream = TcpStream::connect(&server.address).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    let (form, order) = ("Content-Type: text/plain", r#"{"order":"drain","node":3}"#);
-    let length = order.len();
-    write!(stream, "POST /nodes HTTP/1.0\r\n{form}\r\nContent-Length: {length}\r\n\r\n{order}")
-        .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    assert!(answer.starts_with("HTTP/1.0 415"), "{answer}");
+    let (form, order) = (["Content-Type: text/plain"], r#"{"order":"drain","node":3}"#);
+    assert_eq!(http::request(&server.address, "POST /nodes", &form, order).unwrap().code, 415);
 }

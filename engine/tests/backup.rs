@@ -1,5 +1,8 @@
 //! Backups of running clusters, and new clusters from them.
 
+use crate::kit::{
+    TestCluster, await_three_copies, builder_in, eventually_async, open_engine, shut_down,
+};
 use flotilla::backup::{
     BackupError, BackupFile, BackupInfo, BackupOptions, Cancelled, RestoreError, RestoreOptions,
     list, read_keys, restore, restore_from, verify, verify_stream,
@@ -7,7 +10,6 @@ use flotilla::backup::{
 use flotilla::splits::even_splits;
 use flotilla::{Engine, Error, PutOptions, ReadOptions, SessionName, Version, WriteName};
 use std::io::Cursor;
-use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -43,7 +45,7 @@ async fn number(db: &Engine, key: [u8; 1]) -> u64 {
 #[tokio::test]
 async fn all_shards_are_as_of_one_moment() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Engine::builder(directory.path().join("cluster"));
+    let cluster = builder_in(directory.path().join("cluster"));
     let db = cluster.replicas(3).shards(4).start().await.unwrap();
     for key in KEYS {
         db.put(key, 0u64.to_be_bytes()).await.unwrap();
@@ -64,10 +66,11 @@ async fn all_shards_are_as_of_one_moment() {
     });
     let mut last = 0;
     for round in 0..8 {
+        eventually_async("writes go on", async || number(&db, KEYS[0]).await > last).await;
         let backup = back_up(&db).await.unwrap();
         let target = directory.path().join(format!("restored-{round}"));
         assert_eq!(restore_bytes(&backup, &target).unwrap().keys, 4);
-        let restored = Engine::open(&target).await.unwrap();
+        let restored = open_engine(&target).await;
         let mut counts = Vec::new();
         for key in KEYS {
             counts.push(number(&restored, key).await);
@@ -84,8 +87,8 @@ async fn all_shards_are_as_of_one_moment() {
 
 #[tokio::test]
 async fn a_restored_cluster_knows_versions_expiry_and_sessions_and_grows() {
-    let directory = tempfile::tempdir().unwrap();
-    let db = Engine::builder(directory.path().join("a")).shards(4).start().await.unwrap();
+    let cluster = TestCluster::new(1);
+    let db = builder_in(cluster.path().join("old")).shards(4).start().await.unwrap();
     let session = db.session(SessionName::new());
     let first = WriteName { sequence: 1, lowest_unacknowledged: 1 };
     for number in 0..2000u32 {
@@ -97,24 +100,25 @@ async fn a_restored_cluster_knows_versions_expiry_and_sessions_and_grows() {
     db.put_with("brief", "a", &brief).await.unwrap();
     let version = session.put(first, "named", "once").await.unwrap();
     let entry = db.get_with("lasting", &ReadOptions::default()).await.unwrap().unwrap();
+    let read_at = Instant::now();
     let backup = back_up(&db).await.unwrap();
     db.put("later", "not in the backup").await.unwrap();
     db.shutdown().await.unwrap();
 
     let info = verify_bytes(&backup).unwrap();
     assert_eq!(info.shards, 4);
-    let target = directory.path().join("b");
+    let target = cluster.dir(1);
     assert_eq!(restore_bytes(&backup, &target).unwrap(), info);
     let refused = restore_bytes(&backup, &target).unwrap_err();
     assert!(matches!(refused.cause(), BackupError::NotEmpty), "{refused}");
 
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let first_node = Engine::builder(&target).peer_listener(listener).start().await.unwrap();
+    let first_node = cluster.start(1).await;
     let found = first_node.get_with("lasting", &ReadOptions::default()).await.unwrap().unwrap();
     assert_eq!((found.version, &found.value), (entry.version, &entry.value));
     let (was, is) = (entry.expires_at.unwrap(), found.expires_at.unwrap());
-    assert!(was.duration_since(is).unwrap_or_else(|late| late.duration()) < Duration::from_secs(2));
+    // The time of the cluster may stand still between the backup and the start.
+    let apart = was.duration_since(is).unwrap_or_else(|late| late.duration());
+    assert!(apart < read_at.elapsed().max(Duration::from_secs(2)), "{apart:?}");
     assert_eq!(first_node.get("brief").await.unwrap(), None);
     assert_eq!(first_node.get("later").await.unwrap(), None);
     // The write was done before the backup: it is recognized, and not done again.
@@ -124,37 +128,22 @@ async fn a_restored_cluster_knows_versions_expiry_and_sessions_and_grows() {
     assert_ne!(first_node.put("named", "new").await.unwrap(), version);
 
     // Replicas that join get the rows, which no log contains.
-    let join = |name: &str| {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let builder = Engine::builder(directory.path().join(name)).peer_listener(listener);
-        builder.join([&address]).start()
-    };
-    let others = [join("c").await.unwrap(), join("d").await.unwrap()];
-    let deadline = Instant::now() + Duration::from_secs(60);
-    let has_three = |node: &Engine| {
-        let shards = node.status().shards;
-        !shards.is_empty() && shards.iter().all(|shard| shard.nodes.len() == 3)
-    };
-    while !others.iter().all(has_three) {
-        assert!(Instant::now() < deadline, "{:?}", others[1].status());
-        tokio::task::yield_now().await;
-    }
+    let others = [cluster.start(2).await, cluster.start(3).await];
+    await_three_copies(&others).await;
     first_node.shutdown().await.unwrap();
     let (mut rows, mut scan) = (0, others[0].scan(..));
     while let Some(row) = scan.next().await {
         rows += usize::from(row.unwrap().value.len() == 300);
     }
     assert_eq!(rows, 2000);
-    for node in others {
-        node.shutdown().await.unwrap();
-    }
+    shut_down(others).await;
 }
 
 /// Whatever happened to the file, nothing of it is served.
 #[tokio::test]
 async fn what_is_no_whole_backup_is_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let db = Engine::builder(directory.path().join("a")).shards(2).start().await.unwrap();
+    let db = builder_in(directory.path().join("a")).shards(2).start().await.unwrap();
     for number in 0..100u8 {
         db.put([number.wrapping_mul(37)], "value").await.unwrap();
     }
@@ -199,7 +188,7 @@ async fn all(db: &Engine) -> Vec<(Vec<u8>, Vec<u8>)> {
 #[tokio::test]
 async fn later_backups_in_a_folder_have_only_what_changed() {
     let directory = tempfile::tempdir().unwrap();
-    let db = Engine::builder(directory.path().join("a")).shards(3).start().await.unwrap();
+    let db = builder_in(directory.path().join("a")).shards(3).start().await.unwrap();
     let folder = directory.path().join("backups/");
     put_all(&db, 0..5000, "a value that does not compress to nothing").await;
     let mut states = Vec::new();
@@ -230,7 +219,7 @@ async fn later_backups_in_a_folder_have_only_what_changed() {
         let target = directory.path().join(format!("restored-{at}"));
         let options = RestoreOptions::default();
         restore_from(&file.path, &target, &options, &mut |_| {}).unwrap();
-        let restored = Engine::open(&target).await.unwrap();
+        let restored = open_engine(&target).await;
         assert!(all(&restored).await == *rows, "backup {at}");
         restored.shutdown().await.unwrap();
     }
@@ -263,7 +252,7 @@ async fn later_backups_in_a_folder_have_only_what_changed() {
 #[tokio::test]
 async fn a_backup_can_be_restored_into_other_shards() {
     let directory = tempfile::tempdir().unwrap();
-    let db = Engine::builder(directory.path().join("a")).shards(3).start().await.unwrap();
+    let db = builder_in(directory.path().join("a")).shards(3).start().await.unwrap();
     put_all(&db, 0..500, "value").await;
     let (session, name) =
         (db.session(SessionName::new()), WriteName { sequence: 1, lowest_unacknowledged: 1 });
@@ -275,7 +264,7 @@ async fn a_backup_can_be_restored_into_other_shards() {
         let target = directory.path().join(format!("{shards}"));
         let options = RestoreOptions::default().split_at(even_splits(shards).unwrap());
         restore(Cursor::new(backup.clone()), &target, &options, &mut |_| {}).unwrap();
-        let restored = Engine::open(&target).await.unwrap();
+        let restored = open_engine(&target).await;
         assert_eq!(restored.status().shards.len(), shards as usize);
         assert!(all(&restored).await == rows);
         let repeated = restored.session(session.name()).put(name, "named", "twice").await;
@@ -310,7 +299,7 @@ async fn backups_of_earlier_releases_are_restored() {
     let directory = tempfile::tempdir().unwrap();
     let target = directory.path().join("restored");
     restore_from(&folder, &target, &RestoreOptions::default(), &mut |_| {}).unwrap();
-    let restored = Engine::open(&target).await.unwrap();
+    let restored = open_engine(&target).await;
     assert_eq!(all(&restored).await.len(), 4);
     restored.shutdown().await.unwrap();
 }
@@ -328,7 +317,7 @@ async fn versions(db: &Engine) -> Vec<(Vec<u8>, Version)> {
 #[tokio::test]
 async fn a_backup_is_restored_into_a_running_cluster() {
     let directory = tempfile::tempdir().unwrap();
-    let db = Engine::builder(directory.path().join("a")).shards(3).start().await.unwrap();
+    let db = builder_in(directory.path().join("a")).shards(3).start().await.unwrap();
     put_all(&db, 0..3000, &"value".repeat(100)).await;
     let long = PutOptions::new().expires_in(Duration::from_secs(3600));
     db.put_with("lasting", "a", &long).await.unwrap();
@@ -346,7 +335,7 @@ async fn a_backup_is_restored_into_a_running_cluster() {
     db.put("still", "served").await.unwrap();
     db.shutdown().await.unwrap();
 
-    let cluster = Engine::builder(directory.path().join("b"));
+    let cluster = builder_in(directory.path().join("b"));
     let db = cluster.replicas(3).shards(5).start().await.unwrap();
     assert_eq!(db.restore_backup(&folder, "").await.unwrap().keys, rows.len() as u64);
     assert!(all(&db).await == rows && versions(&db).await == kept);
@@ -372,7 +361,7 @@ async fn a_backup_is_restored_into_a_running_cluster() {
 #[tokio::test]
 async fn nothing_is_left_of_a_damaged_backup() {
     let directory = tempfile::tempdir().unwrap();
-    let db = Engine::builder(directory.path().join("a")).shards(2).start().await.unwrap();
+    let db = builder_in(directory.path().join("a")).shards(2).start().await.unwrap();
     put_all(&db, 0..3000, &"value".repeat(200)).await;
     let path = directory.path().join("one.backup");
     let file = db.backup_to(&path, BackupOptions::default()).await.unwrap();
@@ -389,7 +378,7 @@ async fn nothing_is_left_of_a_damaged_backup() {
 #[tokio::test]
 async fn restores_that_run_at_once_harm_no_other() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Engine::builder(directory.path().join("a"));
+    let cluster = builder_in(directory.path().join("a"));
     let db = cluster.replicas(3).shards(4).start().await.unwrap();
     put_all(&db, 0..40, "value").await;
     let mut total = 0;

@@ -4,16 +4,13 @@
 
 mod browser;
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::cli::process::{Node, Process, free_addresses, run_with, serve};
+use crate::kit::{Node, TestCluster, http, run_with};
 use browser::Browser;
 
 /// In the first shard.
@@ -29,11 +26,8 @@ const LEFT: &str = "\u{e012}";
 
 /// The whole response to a request with one header.
 fn request(node: &Node, line: &str, header: &str) -> String {
-    let mut stream = TcpStream::connect(&node.admin).unwrap();
-    write!(stream, "{line} HTTP/1.0\r\n{header}\r\n\r\n").unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
+    let response = http::request(&node.admin, line, &[header], "").unwrap();
+    format!("{}{}", response.head, response.text())
 }
 
 #[test]
@@ -64,9 +58,9 @@ fn only_browsers_are_led_to_the_console_and_only_users_get_it() {
 #[test]
 #[ignore = "needs chromium and chromedriver"]
 fn the_console_shows_a_cluster_through_load_a_split_and_failures() {
-    let dir = tempfile::tempdir().unwrap();
-    let [first, _second, third] = start_cluster(dir.path());
-    let browser = Browser::start(&dir.path().join("browser"));
+    let cluster = TestCluster::new(3).flags(&["--split-at", "g,n,t"]);
+    let [first, _second, third] = cluster.serve_all().try_into().ok().unwrap();
+    let browser = Browser::start(&cluster.path().join("browser"));
     let origin = format!("http://{}/", first.admin);
     browser.resize(1440, 1000);
     browser.open(&origin);
@@ -99,31 +93,16 @@ fn the_console_shows_a_cluster_through_load_a_split_and_failures() {
     browser.save_screenshot("no-answer");
 }
 
-/// Three nodes with four shards.
-fn start_cluster(dir: &Path) -> [Node; 3] {
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let processes = ["1", "2", "3"].map(|id| {
-        let arguments = ["--node-id", id, "--peers", &peers, "--split-at", "g,n,t"];
-        Process::start(&mut serve(&dir.join(id), &arguments))
-    });
-    let nodes = processes.map(Node::of);
-    nodes.iter().for_each(Node::await_ready);
-    nodes
-}
-
 /// Writes the hostile key some hundred times a second, until the result is dropped.
 fn start_load(node: &Node) -> mpsc::Sender<()> {
-    let mut stream = TcpStream::connect(&node.resp).unwrap();
-    let mut replies = BufReader::new(stream.try_clone().unwrap()).lines();
+    let mut client = node.client();
     let (running, ended) = mpsc::channel();
     std::thread::spawn(move || {
-        write!(stream, "CLIENT SETNAME {HOSTILE_NAME}\r\n").unwrap();
-        assert_eq!(replies.next().unwrap().unwrap(), "+OK");
+        assert_eq!(client.ask_value(&format!("CLIENT SETNAME {HOSTILE_NAME}")), "+OK");
         let writes = format!("SET \"{HOSTILE_KEY}\" value\r\n").repeat(20);
         while ended.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
-            stream.write_all(writes.as_bytes()).unwrap();
-            replies.by_ref().take(20).for_each(drop);
+            client.write(&writes);
+            (0..20).for_each(|_| drop(client.reply()));
         }
     });
     running

@@ -2,15 +2,15 @@
 //! names if no replica has them.
 #![cfg(feature = "server")]
 
+use crate::kit::{
+    Client, builder_in, copy_directory, eventually_async, flotilla, serve_redis, such_that,
+};
 use bytes::Bytes;
-use flotilla::server::resp::RespServer;
 use flotilla::{Builder, Engine, Error, Status};
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::process::Output;
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// A boundary between two shards; long enough to be found in a file, where it is in the records of
@@ -23,11 +23,10 @@ fn directory() -> TempDir {
 }
 
 fn builder(directory: &TempDir) -> Builder {
-    Engine::builder(directory.path())
+    builder_in(directory.path())
         .split_at([LOW, HIGH])
         .segment_bytes(12 << 20)
         .disk_reserve_bytes(1 << 20)
-        .request_timeout(Duration::from_secs(10))
 }
 
 /// Keys in all three shards.
@@ -53,18 +52,13 @@ async fn assert_served(db: &Engine) {
 
 /// Waits until every replica has its rows.
 async fn rebuilt(db: &Engine) {
-    let is_whole = || {
-        db.statuses().iter().all(|node| {
-            node.shards.iter().all(|shard| !shard.needs_snapshot && shard.leader.is_some())
-        })
+    let is_whole = |node: &Status| {
+        node.shards.iter().all(|shard| !shard.needs_snapshot && shard.leader.is_some())
     };
-    let mut looks = tokio::time::interval(Duration::from_millis(10));
-    let wait = async {
-        while !is_whole() {
-            looks.tick().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), wait).await.expect("the rows come back");
+    eventually_async("the rows are back", async || {
+        such_that(db.statuses(), |nodes| nodes.iter().all(is_whole))
+    })
+    .await;
 }
 
 /// Damages every copy of `needle` in a file. Returns their number.
@@ -99,24 +93,19 @@ async fn written(directory: &TempDir, replicas: u64) -> Vec<PathBuf> {
         let groups = found["groups"].as_array().unwrap();
         groups.iter().all(|group| group["base_index"].as_u64() > Some(0))
     };
-    for _ in 0..20 {
+    eventually_async("the logs are compacted", async || {
         let build = builder(directory).replicas(replicas).log_retain_bytes(1);
         let db = build.checkpoint_age(Duration::from_millis(10)).start().await.unwrap();
         fill(&db).await;
         db.shutdown().await.unwrap();
-        if nodes.iter().all(is_cut) {
-            return nodes;
-        }
-    }
-    panic!("the logs were never compacted");
+        nodes.iter().all(is_cut)
+    })
+    .await;
+    nodes
 }
 
 fn inspect(part: &str, directory: &Path) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_flotilla"))
-        .args(["inspect", part, "--json"])
-        .arg(directory)
-        .output()
-        .expect("the binary runs")
+    flotilla(&["inspect", part, "--json"]).arg(directory).output().expect("the binary runs")
 }
 
 #[tokio::test]
@@ -218,15 +207,15 @@ async fn replicas_that_a_damaged_journal_hits_are_replaced() {
 
     let db = builder(&directory).replicas(3).start().await.unwrap();
     assert_served(&db).await;
-    let until = Instant::now() + Duration::from_secs(60);
+
     let is_whole = |status: &Status| {
         status.shards.len() == 3
             && status.shards.iter().all(|shard| !shard.suspect && shard.nodes.len() == 3)
     };
-    while !db.statuses().iter().all(is_whole) {
-        assert!(Instant::now() < until, "{:?}", db.statuses());
-        tokio::task::yield_now().await;
-    }
+    eventually_async("all replicas are sound", async || {
+        such_that(db.statuses(), |nodes| nodes.iter().all(is_whole))
+    })
+    .await;
     // Each shard has had other members: the replicas on node 1 are new ones.
     assert!(db.status().shards.iter().any(|shard| shard.epoch.conf_version > 1));
     fill(&db).await;
@@ -249,13 +238,14 @@ async fn a_single_replica_names_what_it_lost_and_serves_the_rest_when_told_to() 
     }
     for accept in [true, false] {
         let build = builder(&directory).accept_data_loss(accept);
-        let db = build.request_timeout(Duration::from_millis(500)).start().await.unwrap();
+        let db = build.start().await.unwrap();
         assert_eq!(db.get("z7").await, Ok(Some(Bytes::from(value("z7")))));
         db.put("z7", value("z7")).await.unwrap();
+        let impatient = db.with_timeout(Duration::from_millis(500));
         for key in ["a7", "m7"] {
-            let refused = db.get(key).await.unwrap_err();
+            let refused = impatient.get(key).await.unwrap_err();
             assert!(!refused.maybe_committed(), "{refused}");
-            let refused = db.put(key, "new").await.unwrap_err();
+            let refused = impatient.put(key, "new").await.unwrap_err();
             assert!(!refused.maybe_committed(), "{refused}");
         }
         db.shutdown().await.unwrap();
@@ -269,20 +259,6 @@ async fn a_single_replica_names_what_it_lost_and_serves_the_rest_when_told_to() 
     assert!(losses[0].contains(&format!("from `{HIGH}`")), "{losses:?}");
 }
 
-/// Sends a Redis command; returns the first line of the reply.
-fn asked(address: SocketAddr, command: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.write_all(format!("{command}\r\n").as_bytes()).unwrap();
-    let mut line = String::new();
-    BufReader::new(stream).read_line(&mut line).unwrap();
-    line.trim_end().to_owned()
-}
-
-fn served(db: &Engine) -> RespServer {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    RespServer::start(db.clone(), listener, 100).unwrap()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_rows_of_a_single_replica_are_reported_and_healed_by_writing_them() {
     let directory = directory();
@@ -294,8 +270,8 @@ async fn damaged_rows_of_a_single_replica_are_reported_and_healed_by_writing_the
 
     // Damaged rows must not prevent the start, nor access to other rows.
     let db = builder(&directory).start().await.unwrap();
-    let server = served(&db);
-    let ask = |command: &str| asked(server.address(), command);
+    let server = serve_redis(&db, 100);
+    let ask = |command: &str| Client::connect(server.address()).ask_value(command);
     for key in ["a7", "m7"] {
         assert!(matches!(db.get(key).await, Err(Error::Corrupt(_))));
         for command in [format!("GET {key}"), format!("INCR {key}"), format!("DEL {key}")] {
@@ -350,16 +326,7 @@ async fn rows_that_the_log_still_holds_are_rebuilt() {
     let db = builder(&directory).checkpoint_age(Duration::from_secs(3600)).start().await.unwrap();
     fill(&db).await;
     let copy = self::directory();
-    for part in ["", "journal", "store"] {
-        fs::create_dir_all(copy.path().join(part)).unwrap();
-        for entry in fs::read_dir(directory.path().join(part)).unwrap() {
-            let from = entry.unwrap().path();
-            if from.is_file() {
-                let to = copy.path().join(part).join(from.file_name().unwrap());
-                fs::copy(from, to).unwrap();
-            }
-        }
-    }
+    copy_directory(directory.path(), copy.path());
     db.shutdown().await.unwrap();
     fs::write(store_file(copy.path()), [0xaa; 8192]).unwrap();
     let db = builder(&copy).start().await.unwrap();
@@ -403,14 +370,15 @@ async fn an_accepted_loss_is_answered_as_corrupt_and_the_rest_served() {
     assert!(words.contains(LOW) && words.contains("accept_data_loss"), "{words}");
     for accept in [true, false] {
         let build = builder(&directory).accept_data_loss(accept);
-        let db = build.request_timeout(Duration::from_secs(5)).start().await.unwrap();
-        let server = served(&db);
+        let db = build.start().await.unwrap();
+        let server = serve_redis(&db, 100);
+        let ask = |command: &str| Client::connect(server.address()).ask_value(command);
         for command in ["GET a7", "SET a7 new", "DEL m7", "INCR m7"] {
-            let answer = asked(server.address(), command);
+            let answer = ask(command);
             assert!(answer.starts_with("-ERR corrupt data"), "{command}: {answer}");
         }
-        assert_eq!(asked(server.address(), "SET z7 new"), "+OK");
-        assert_eq!(asked(server.address(), "STRLEN z7"), ":3");
+        assert_eq!(ask("SET z7 new"), "+OK");
+        assert_eq!(ask("STRLEN z7"), ":3");
         server.shutdown().await;
         db.shutdown().await.unwrap();
     }

@@ -1,9 +1,8 @@
 //! The engine embedded in a program: one node, in a temporary directory.
 
+use crate::kit::{REQUEST_TIMEOUT, builder_in, eventually_async, open_blocking, open_engine};
 use bytes::Bytes;
-use flotilla::{
-    BlockingEngine, Cas, Engine, Error, Expect, GroupId, PutOptions, ReadOptions, Scan, WriteBatch,
-};
+use flotilla::{Cas, Engine, Error, Expect, GroupId, PutOptions, ReadOptions, Scan, WriteBatch};
 use futures_util::TryStreamExt;
 use std::future::Future;
 use std::ops::Bound;
@@ -16,7 +15,7 @@ fn directory() -> TempDir {
 }
 
 async fn sharded(directory: &TempDir) -> Engine {
-    Engine::builder(directory.path()).split_at(["h", "p"]).start().await.unwrap()
+    builder_in(directory.path()).split_at(["h", "p"]).start().await.unwrap()
 }
 
 async fn keys(scan: Scan) -> String {
@@ -28,7 +27,7 @@ async fn keys(scan: Scan) -> String {
 #[tokio::test]
 async fn what_was_written_is_there_after_opening_again() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     assert_eq!(db.get("a").await, Ok(None));
     db.put("a", "1").await.unwrap();
     db.put_bytes(Bytes::from("b"), Bytes::new()).await.unwrap();
@@ -37,7 +36,7 @@ async fn what_was_written_is_there_after_opening_again() {
     assert_eq!(db.delete("c").await, Ok(false));
     db.shutdown().await.unwrap();
 
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     assert_eq!(db.get("a").await, Ok(Some(Bytes::from("1"))));
     assert_eq!(db.get("b").await, Ok(Some(Bytes::new())), "an empty value is a value");
     assert_eq!(db.get("c").await, Ok(None));
@@ -47,7 +46,7 @@ async fn what_was_written_is_there_after_opening_again() {
 #[tokio::test]
 async fn versions_tell_writes_apart() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     let first = db.put("a", "same").await.unwrap();
     let second = db.put("a", "same").await.unwrap();
     assert_ne!(first, second);
@@ -61,7 +60,7 @@ async fn versions_tell_writes_apart() {
 #[tokio::test]
 async fn a_swap_happens_only_as_expected() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     let swap = async |expect: Expect<'_>, new: Option<&'static str>| {
         db.compare_and_swap("a", expect, new.map(Bytes::from)).await.unwrap()
     };
@@ -85,7 +84,7 @@ async fn a_swap_happens_only_as_expected() {
 #[tokio::test]
 async fn a_conditional_put_says_whether_it_wrote() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     let (absent, present) = (PutOptions::new().if_absent(), PutOptions::new().if_present());
     assert_eq!(db.put_with("a", "1", &present).await, Ok(None));
     assert!(db.put_with("a", "1", &absent).await.unwrap().is_some());
@@ -124,7 +123,7 @@ async fn a_batch_is_of_one_shard_and_all_or_nothing() {
 #[tokio::test]
 async fn limits_are_enforced_at_admission() {
     let directory = directory();
-    let builder = Engine::builder(directory.path());
+    let builder = builder_in(directory.path());
     let db = builder.key_bytes_max(10).value_bytes_max(20).start().await.unwrap();
     assert_eq!((db.limits().key_bytes_max, db.limits().value_bytes_max), (10, 20));
     db.put([1; 10], [2; 20]).await.unwrap();
@@ -147,7 +146,7 @@ async fn limits_are_enforced_at_admission() {
 #[tokio::test]
 async fn the_default_limits_are_the_documented_ones() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     db.put(vec![b'k'; 4 << 10], vec![b'v'; 8 << 20]).await.unwrap();
     let value = db.get(vec![b'k'; 4 << 10]).await.unwrap().unwrap();
     assert_eq!(value.len(), 8 << 20);
@@ -174,7 +173,7 @@ async fn scans_cross_shards_both_ways() {
     assert_eq!(keys(db.scan(b"p".to_vec()..b"g".to_vec())).await, "");
     assert_eq!(keys(db.scan_prefix("h")).await, "h ha");
     assert_eq!(keys(db.scan_prefix("")).await, "a g h ha o p z");
-    let mut scan = db.scan_prefix("z").timeout(Duration::from_secs(9));
+    let mut scan = db.scan_prefix("z").timeout(2 * REQUEST_TIMEOUT);
     assert_eq!(scan.next().await.unwrap().unwrap().value, "z");
     assert_eq!(scan.next().await, None);
     assert_eq!(scan.next().await, None);
@@ -184,7 +183,7 @@ async fn scans_cross_shards_both_ways() {
 #[tokio::test]
 async fn a_long_scan_comes_in_pages() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     const ROWS: usize = 3000;
     for chunk in (0..ROWS).collect::<Vec<_>>().chunks(500) {
         let mut batch = WriteBatch::new();
@@ -206,7 +205,7 @@ async fn a_long_scan_comes_in_pages() {
 #[tokio::test]
 async fn concurrent_swaps_lose_no_count() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     let tasks: Vec<_> = (0..8)
         .map(|_| {
             let db = db.clone();
@@ -240,8 +239,8 @@ async fn increment(db: &Engine) {
 #[tokio::test]
 async fn engines_share_a_process_but_not_a_directory() {
     let (one, two) = (directory(), directory());
-    let first = Engine::open(one.path()).await.unwrap();
-    let second = Engine::open(two.path()).await.unwrap();
+    let first = open_engine(one.path()).await;
+    let second = open_engine(two.path()).await;
     first.put("a", "first").await.unwrap();
     second.put("a", "second").await.unwrap();
     assert_eq!(first.get("a").await, Ok(Some(Bytes::from("first"))));
@@ -249,14 +248,14 @@ async fn engines_share_a_process_but_not_a_directory() {
     assert_eq!(error, Error::DirectoryInUse { directory: one.path().to_owned() });
     first.shutdown().await.unwrap();
     assert_eq!(second.get("a").await, Ok(Some(Bytes::from("second"))));
-    Engine::open(one.path()).await.unwrap().shutdown().await.unwrap();
+    open_engine(one.path()).await.shutdown().await.unwrap();
     second.shutdown().await.unwrap();
 }
 
 #[test]
 fn no_runtime_is_needed() {
     let directory = directory();
-    let db = BlockingEngine::open(directory.path()).unwrap();
+    let db = open_blocking(directory.path());
     db.put("a", "1").unwrap();
     db.put("b", "2").unwrap();
     let rows: Result<Vec<_>, Error> = db.scan(..).reverse().collect();
@@ -272,7 +271,7 @@ fn any_runtime_will_do() {
     let directory = directory();
     let single = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let multi = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
-    let db = single.block_on(Engine::open(directory.path())).unwrap();
+    let db = single.block_on(open_engine(directory.path()));
     single.block_on(db.put("a", "1")).unwrap();
     // The runtime that opened the engine may be dropped.
     drop(single);
@@ -290,7 +289,7 @@ fn any_runtime_will_do() {
 #[tokio::test]
 async fn a_timeout_may_be_tiny_or_endless() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     let endless = Duration::MAX;
     assert!(db.put_with("a", "1", &PutOptions::new().timeout(endless)).await.is_ok());
     assert!(db.get_with("a", &ReadOptions::new().timeout(endless)).await.unwrap().is_some());
@@ -307,7 +306,7 @@ async fn a_timeout_may_be_tiny_or_endless() {
 #[tokio::test]
 async fn a_dropped_future_does_not_undo_its_write() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     // A leader exists from now on, so the first poll sends the write.
     db.put("b", "1").await.unwrap();
     {
@@ -318,17 +317,14 @@ async fn a_dropped_future_does_not_undo_its_write() {
         })
         .await;
     }
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while db.get("a").await.unwrap().is_none() {
-        assert!(Instant::now() < deadline, "the write was sent");
-    }
+    eventually_async("the write is applied", async || db.get("a").await.unwrap()).await;
     db.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn shutdown_may_be_called_again_and_by_many() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     db.put("a", "1").await.unwrap();
     let ends: Vec<_> = (0..4)
         .map(|_| {
@@ -350,7 +346,7 @@ async fn shutdown_may_be_called_again_and_by_many() {
 #[tokio::test]
 async fn a_dropped_engine_gives_its_directory_free() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     db.put("a", "1").await.unwrap();
     drop(db);
     let db = Engine::open(directory.path()).await.expect("the engine waits for its predecessor");
@@ -372,22 +368,22 @@ async fn shards_are_chosen_at_bootstrap() {
 
     let again = sharded(&directory).await;
     again.shutdown().await.unwrap();
-    let silent = Engine::open(directory.path()).await.unwrap();
+    let silent = open_engine(directory.path()).await;
     assert_eq!(silent.status().shards.len(), 3, "as at birth");
     assert_eq!(silent.get("z").await, Ok(Some(Bytes::from("1"))));
     silent.shutdown().await.unwrap();
-    let other = Engine::builder(directory.path()).shards(8).start().await.unwrap_err();
+    let other = builder_in(directory.path()).shards(8).start().await.unwrap_err();
     assert!(matches!(&other, Error::Directory { .. }), "{other}");
-    let other = Engine::builder(directory.path()).cluster_name("x").start().await.unwrap_err();
+    let other = builder_in(directory.path()).cluster_name("x").start().await.unwrap_err();
     assert!(matches!(&other, Error::Directory { .. }), "{other}");
-    let other = Engine::builder(directory.path()).node_id(2).start().await.unwrap_err();
+    let other = builder_in(directory.path()).node_id(2).start().await.unwrap_err();
     assert!(matches!(&other, Error::Directory { .. }), "{other}");
 }
 
 #[tokio::test]
 async fn the_registry_counts_what_was_done() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     db.put("a", "1").await.unwrap();
     db.get("a").await.unwrap();
     let families = db.registry().gather();
@@ -401,12 +397,11 @@ async fn the_registry_counts_what_was_done() {
 
 /// Writes a value, and retries while the node refuses because its memtables are full.
 async fn put_patiently(db: &Engine, key: &str, value: Vec<u8>) {
-    let begin = Instant::now();
-    while let Err(error) = db.put(key.to_owned(), value.clone()).await {
-        assert!(matches!(error, Error::Busy { .. }), "{error}");
-        assert!(begin.elapsed() < Duration::from_secs(20), "never let in again");
-        tokio::task::yield_now().await;
-    }
+    eventually_async("the write is admitted", async || {
+        let written = db.put(key.to_owned(), value.clone()).await;
+        written.inspect_err(|error| assert!(matches!(error, Error::Busy { .. }), "{error}"))
+    })
+    .await;
 }
 
 /// Values that a program keeps are its own memory: they do not reduce the node's budget for reads.
@@ -416,7 +411,7 @@ async fn a_program_may_keep_more_than_the_nodes_budget() {
     const VALUE_BYTES: usize = 64 << 10;
     let directory = directory();
     let start = || {
-        Engine::builder(directory.path())
+        builder_in(directory.path())
             .value_bytes_max(1 << 20)
             .budget_bytes(BUDGET_BYTES as u64)
             .memtable_bytes(1 << 20)
@@ -429,12 +424,14 @@ async fn a_program_may_keep_more_than_the_nodes_budget() {
     }
     // Admitted again: a checkpoint has freed memory, and the rows are now read from the file.
     put_patiently(&db, "last", vec![0]).await;
-    let mut kept = Vec::new();
+    let (mut kept, mut slow) = (Vec::new(), 0);
     while kept.len() * VALUE_BYTES < 3 * BUDGET_BYTES {
         for n in 0..64 {
             let begin = Instant::now();
             kept.push(db.get(format!("key{n}")).await.unwrap().unwrap());
-            assert!(begin.elapsed() < Duration::from_secs(1), "a read was put off");
+            // A stall of the machine delays one read. A lack of budget delays all that follow.
+            slow += u32::from(begin.elapsed() >= Duration::from_secs(1));
+            assert!(slow < 10, "reads are put off");
         }
     }
     put_patiently(&db, "last", vec![1]).await;

@@ -1,6 +1,7 @@
 //! The engine's API beyond plain reads and writes: expiry, updates, ranges, sessions, weaker reads,
 //! status subscriptions, and shutdown.
 
+use crate::kit::{builder_in, eventually_async, open_engine, such_that};
 use flotilla::{
     Bytes, Cas, Consistency, Engine, Entry, Error, Expect, PutOptions, ReadOptions, SessionName,
     WriteName,
@@ -15,7 +16,7 @@ fn directory() -> TempDir {
 }
 
 async fn open(directory: &TempDir) -> Engine {
-    Engine::builder(directory.path()).split_at(["h", "p"]).start().await.unwrap()
+    builder_in(directory.path()).split_at(["h", "p"]).start().await.unwrap()
 }
 
 async fn entry(db: &Engine, key: &str) -> Option<Entry> {
@@ -54,9 +55,7 @@ async fn values_expire_stay_and_keep_their_time() {
     let brief = PutOptions::new().expires_in(Duration::from_millis(50));
     db.put_with("b", "1", &brief).await.unwrap();
     // The key expires by itself and never returns.
-    while db.get("b").await.unwrap().is_some() {
-        tokio::task::yield_now().await;
-    }
+    eventually_async("the key has expired", async || db.get("b").await.unwrap().is_none()).await;
     assert_eq!(db.get_many(["b"]).await.unwrap(), [None]);
     assert!(db.scan_prefix("b").next().await.is_none());
     assert!(db.put_with("b", "2", &PutOptions::new().if_absent()).await.unwrap().is_some());
@@ -172,7 +171,7 @@ async fn a_named_write_has_one_effect_over_a_restart() {
 #[tokio::test]
 async fn any_replica_serves_reads_that_need_not_be_current() {
     let directory = directory();
-    let builder = Engine::builder(directory.path()).replicas(3).lanes(1);
+    let builder = builder_in(directory.path()).replicas(3).lanes(1);
     let db = builder.split_at(["h", "p"]).start().await.unwrap();
     for key in ["a", "m", "z"] {
         db.put(key, "1").await.unwrap();
@@ -182,10 +181,12 @@ async fn any_replica_serves_reads_that_need_not_be_current() {
         let options = ReadOptions::new().consistency(consistency);
         for key in ["a", "m", "z"] {
             // Another replica may lag, but gets the write eventually.
-            while db.get_with(key, &options).await.unwrap().is_none() {
-                assert_ne!(consistency, Consistency::Linearizable, "{key}");
-                tokio::task::yield_now().await;
-            }
+            eventually_async("the replica has the write", async || {
+                let found = db.get_with(key, &options).await.unwrap();
+                assert!(found.is_some() || consistency != Consistency::Linearizable, "{key}");
+                found
+            })
+            .await;
         }
         assert!(
             db.get_many_with(["a", "m", "z"], &options).await.unwrap().iter().all(Option::is_some)
@@ -204,7 +205,7 @@ async fn any_replica_serves_reads_that_need_not_be_current() {
 #[tokio::test]
 async fn subscribers_are_notified_of_leaders_and_of_the_end() {
     let directory = directory();
-    let db = Engine::builder(directory.path()).replicas(3).lanes(1).start().await.unwrap();
+    let db = builder_in(directory.path()).replicas(3).lanes(1).start().await.unwrap();
     let mut status = db.subscribe();
     let ready = status.wait_for(|status| status.is_ready()).await.unwrap().clone();
     assert_eq!(ready.shards.len(), 1);
@@ -219,7 +220,7 @@ async fn subscribers_are_notified_of_leaders_and_of_the_end() {
 #[tokio::test]
 async fn a_hundred_shards_on_one_lane_elect_leaders_and_expire_their_keys() {
     let directory = directory();
-    let builder = Engine::builder(directory.path()).replicas(3).lanes(1).shards(100);
+    let builder = builder_in(directory.path()).replicas(3).lanes(1).shards(100);
     let db = builder.start().await.unwrap();
     let soon = PutOptions::new().expires_in(Duration::from_millis(1));
     let keys = (0..100u32).map(|shard| (shard * 65_536 / 100 + 1) as u16);
@@ -232,8 +233,8 @@ async fn a_hundred_shards_on_one_lane_elect_leaders_and_expire_their_keys() {
     }
     assert_eq!(db.status().shards.len(), 100);
     for key in keys {
-        let gone = async { while db.get(key.to_be_bytes()).await.unwrap().is_some() {} };
-        tokio::time::timeout(Duration::from_secs(20), gone).await.expect("it expires");
+        let is_gone = async || db.get(key.to_be_bytes()).await.unwrap().is_none();
+        eventually_async("the key has expired", is_gone).await;
     }
     db.shutdown().await.unwrap();
 }
@@ -242,8 +243,7 @@ async fn a_hundred_shards_on_one_lane_elect_leaders_and_expire_their_keys() {
 #[tokio::test]
 async fn a_shard_that_another_node_of_the_process_leads_is_served_directly() {
     let directory = directory();
-    let db =
-        Engine::builder(directory.path()).replicas(3).lanes(1).shards(6).start().await.unwrap();
+    let db = builder_in(directory.path()).replicas(3).lanes(1).shards(6).start().await.unwrap();
     let count = |name: &str| {
         let families = prometheus::core::Collector::collect(&db.collector("counted"));
         let metrics = families.iter().filter(|it| it.name() == name);
@@ -254,21 +254,24 @@ async fn a_shard_that_another_node_of_the_process_leads_is_served_directly() {
         db.put((shard * 10_923).to_be_bytes(), "x").await.unwrap();
     }
     let names = ["flotilla_router_forwarded_total", "flotilla_router_served_forwards_total"];
-    let before = names.map(count);
-    for at in 0..200u16 {
-        db.put((at * 327).to_be_bytes(), "x").await.unwrap();
-    }
-    assert!(count(names[0]) - before[0] >= 60.0, "one node leads nearly all shards");
-    // Nodes have a few questions of their own.
-    assert!(count(names[1]) - before[1] < 30.0, "they were sent as messages");
+    // A round fails while one node leads nearly all shards. Nodes also send a few requests of their own.
+    eventually_async("a round is forwarded without messages", async || {
+        let before = names.map(count);
+        for at in 0..200u16 {
+            db.put((at * 327).to_be_bytes(), "x").await.unwrap();
+        }
+        let counted = (count(names[0]) - before[0], count(names[1]) - before[1]);
+        such_that(counted, |(forwarded, messages)| *forwarded >= 60.0 && *messages < 30.0)
+    })
+    .await;
     db.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn engines_share_a_registry_of_the_program() {
     let (one, two) = (directory(), directory());
-    let single = Engine::open(one.path()).await.unwrap();
-    let three = Engine::builder(two.path()).replicas(3).lanes(1).start().await.unwrap();
+    let single = open_engine(one.path()).await;
+    let three = builder_in(two.path()).replicas(3).lanes(1).start().await.unwrap();
     let registry = flotilla::Registry::new();
     registry.register(Box::new(single.collector("one"))).unwrap();
     registry.register(Box::new(three.collector("three"))).unwrap();
@@ -303,7 +306,7 @@ async fn engines_share_a_registry_of_the_program() {
 #[tokio::test]
 async fn a_clean_end_completes_every_call_truthfully() {
     let directory = directory();
-    let db = Engine::builder(directory.path()).replicas(3).lanes(1).start().await.unwrap();
+    let db = builder_in(directory.path()).replicas(3).lanes(1).start().await.unwrap();
     db.put("warm", "up").await.unwrap();
     let writes: Vec<_> = (0..300)
         .map(|n| {
@@ -311,6 +314,7 @@ async fn a_clean_end_completes_every_call_truthfully() {
             tokio::spawn(async move { db.put(format!("key/{n}"), "x").await })
         })
         .collect();
+    // The runtime has one thread: this gives the first writes their turn to begin.
     tokio::task::yield_now().await;
     db.shutdown().await.unwrap();
     let mut results = Vec::new();
@@ -318,7 +322,7 @@ async fn a_clean_end_completes_every_call_truthfully() {
         results.push(write.await.unwrap());
     }
     drop(db);
-    let db = Engine::builder(directory.path()).replicas(3).lanes(1).start().await.unwrap();
+    let db = builder_in(directory.path()).replicas(3).lanes(1).start().await.unwrap();
     let mut refused = 0;
     for (n, result) in results.into_iter().enumerate() {
         let stored = db.get(format!("key/{n}")).await.unwrap().is_some();

@@ -1,19 +1,15 @@
 //! Counters, updates and batches with all kinds of steps: in one shard, over several, and in transactions.
 
+use crate::kit::{builder_in, start_engine, temporary_builder};
 use flotilla::StepResult::{Cleared, Deleted, Expires, Stored, Sum};
 use flotilla::{
-    Builder, Bytes, Engine, Error, Expect, PutOptions, ReadOptions, SessionName, StepResult,
-    Version, WriteBatch, WriteName,
+    Bytes, Engine, Error, Expect, PutOptions, ReadOptions, SessionName, StepResult, Version,
+    WriteBatch, WriteName,
 };
 use futures_util::future::try_join_all;
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
-
-/// Only the order of events matters here, also on a machine that stalls.
-pub async fn start(builder: Builder) -> Engine {
-    builder.request_timeout(Duration::from_secs(60)).start().await.unwrap()
-}
 
 #[derive(Clone, Copy, Debug)]
 enum Way {
@@ -27,7 +23,7 @@ impl Way {
 
     async fn open(self) -> Engine {
         let borders = if matches!(self, Way::OneShard) { &[][..] } else { &["c", "r/2", "t"] };
-        start(Builder::temporary().split_at(borders.iter().copied())).await
+        start_engine(temporary_builder().split_at(borders.iter().copied())).await
     }
 
     async fn apply(self, db: &Engine, batch: &WriteBatch) -> Result<Vec<StepResult>, Error> {
@@ -122,7 +118,7 @@ async fn a_step_that_fails_undoes_the_others() {
 async fn a_batch_with_a_name_counts_once_also_after_a_restart() {
     for borders in [&[][..], &["c"]] {
         let directory = tempfile::tempdir().unwrap();
-        let open = || start(Engine::builder(directory.path()).split_at(borders.iter().copied()));
+        let open = || start_engine(builder_in(directory.path()).split_at(borders.iter().copied()));
         let (db, mut batch) = (open().await, WriteBatch::new());
         batch
             .add("a", 1)
@@ -149,7 +145,7 @@ fn increment(value: Option<&[u8]>) -> Option<Bytes> {
 /// Each way gets in the way of the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_update_of_a_busy_key_fails_or_counts_twice() {
-    let db = start(Builder::temporary().replicas(3)).await;
+    let db = start_engine(temporary_builder().replicas(3)).await;
     db.put_with("n", "0", &PutOptions::new().expires_in(HOUR)).await.unwrap();
     let task = |number: i64| {
         let db = db.clone();
@@ -182,7 +178,7 @@ async fn no_update_of_a_busy_key_fails_or_counts_twice() {
 
 #[tokio::test]
 async fn concurrent_updates_run_once_each_and_outlive_one_that_is_dropped() {
-    let (db, runs) = (start(Builder::temporary()).await, std::cell::Cell::new(0));
+    let (db, runs) = (start_engine(temporary_builder()).await, std::cell::Cell::new(0));
     let counted = |value: Option<&[u8]>| {
         runs.set(runs.get() + 1);
         increment(value)
@@ -204,7 +200,7 @@ async fn concurrent_updates_run_once_each_and_outlive_one_that_is_dropped() {
 
 #[tokio::test]
 async fn only_the_holder_renews_a_lock() {
-    let (db, hour) = (start(Builder::temporary()).await, PutOptions::new().expires_in(HOUR));
+    let (db, hour) = (start_engine(temporary_builder()).await, PutOptions::new().expires_in(HOUR));
     let first = db.put_with("lock", "one", &hour.if_absent()).await.unwrap().unwrap();
     db.delete("lock").await.unwrap();
     for version in [first, Version::from(0), Version::from(u64::MAX), Version::from(1 << 63)] {

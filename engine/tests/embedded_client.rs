@@ -1,67 +1,35 @@
 //! Clients without data, connected to nodes over sockets.
 
+use crate::kit::{
+    REQUEST_TIMEOUT, TestCluster, builder_in, eventually, eventually_async, free_addresses,
+    shut_down, start_engine,
+};
 use flotilla::backup::{BackupError, BackupOptions};
 use flotilla::{
-    BlockingEngine, Builder, Bytes, Cas, Change, ConnectFailure, Consistency, Engine, Error,
-    Expect, NodeId, NodeOrder, NodeState, ReadOptions, Registry, SessionName, StepResult,
-    UpgradeOrder, WriteBatch, WriteName,
+    BlockingEngine, Bytes, Cas, Change, ConnectFailure, Consistency, Engine, Error, Expect, NodeId,
+    NodeOrder, NodeState, ReadOptions, Registry, SessionName, StepResult, UpgradeOrder, WriteBatch,
+    WriteName,
 };
 use futures_util::TryStreamExt;
 use futures_util::future::{join, join_all, try_join_all};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
-use tempfile::TempDir;
+use std::time::Duration;
 
 #[cfg(feature = "server")]
 mod processes;
 #[cfg(feature = "server")]
 mod wire;
 
-/// Only the order of events matters here, also on a machine that stalls.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn directories<const COUNT: usize>() -> [TempDir; COUNT] {
-    [(); COUNT].map(|()| tempfile::tempdir().unwrap())
-}
-
-/// A node with a peer port, and its address.
-fn node(directory: &TempDir) -> (Builder, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    (Engine::builder(directory.path()).peer_listener(listener).request_timeout(TIMEOUT), address)
-}
-
-async fn single(directory: &TempDir) -> (Engine, String) {
-    let (builder, address) = node(directory);
-    (builder.start().await.unwrap(), address)
-}
-
 /// Three nodes, and three shards that begin at the first key, at `h` and at `q`.
-async fn cluster(directories: &[TempDir; 3]) -> (Vec<Engine>, Vec<String>) {
-    let (builders, addresses): (Vec<_>, Vec<_>) = directories.iter().map(node).unzip();
-    let starts = builders.into_iter().zip(1..).map(|(builder, id)| {
-        builder.node_id(id).peers((1..).zip(&addresses)).split_at(["h", "q"]).start()
-    });
-    (try_join_all(starts).await.unwrap(), addresses)
+async fn three_nodes() -> (TestCluster, Vec<Engine>) {
+    let cluster = TestCluster::new(3);
+    let nodes = cluster.start_all(|node| node.split_at(["h", "q"])).await;
+    (cluster, nodes)
 }
 
 async fn connect(address: &str) -> Engine {
-    Engine::client([address]).request_timeout(TIMEOUT).connect().await.unwrap()
-}
-
-async fn shut_down(engines: impl IntoIterator<Item = Engine>) {
-    try_join_all(engines.into_iter().map(async |it| it.shutdown().await)).await.unwrap();
-}
-
-/// Waits until `is_true`; there is no notification for most changes.
-async fn wait(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
-    let until = Instant::now() + TIMEOUT;
-    let mut looks = tokio::time::interval(Duration::from_millis(5));
-    while !is_true().await {
-        assert!(Instant::now() < until, "{what} has not happened in a minute");
-        looks.tick().await;
-    }
+    Engine::client([address]).request_timeout(REQUEST_TIMEOUT).connect().await.unwrap()
 }
 
 /// The sum of a counter or gauge over all its labels.
@@ -127,21 +95,21 @@ impl Load<'_> {
 
     async fn goes_on(&self) {
         let goal = self.rounds.load(Relaxed) + 20;
-        wait("progress", async || self.rounds.load(Relaxed) >= goal).await;
+        eventually_async("the load makes progress", async || self.rounds.load(Relaxed) >= goal)
+            .await;
     }
 }
 
 #[tokio::test]
 async fn all_kinds_of_calls_work_through_a_client() {
-    let directories = directories();
-    let (nodes, addresses) = cluster(&directories).await;
-    let db = connect(&addresses[1]).await;
+    let (cluster, nodes) = three_nodes().await;
+    let db = connect(cluster.address(2)).await;
     let version = db.put("apple", "red").await.unwrap();
     assert_eq!(nodes[2].get("apple").await.unwrap().unwrap(), "red");
     let swap = || db.compare_and_swap("apple", Expect::Version(version), Some("green".into()));
     assert!(matches!(swap().await, Ok(Cas::Swapped { .. })));
     assert!(matches!(swap().await, Ok(Cas::Mismatch { .. })));
-    assert_eq!(db.expire("apple", TIMEOUT * 60).await, Ok(true));
+    assert_eq!(db.expire("apple", REQUEST_TIMEOUT * 60).await, Ok(true));
     assert_eq!(db.persist("apple").await, Ok(true));
 
     let mut batch = WriteBatch::new();
@@ -150,7 +118,10 @@ async fn all_kinds_of_calls_work_through_a_client() {
     let values = db.get_many(["tomato", "plum", "apple"]).await.unwrap();
     assert_eq!(values, [Some("red".into()), None, Some("green".into())]);
     let local = ReadOptions::new().consistency(Consistency::Local);
-    wait("a local read", async || db.get_with("kiwi", &local).await.unwrap().is_some()).await;
+    eventually_async("a local read finds the key", async || {
+        db.get_with("kiwi", &local).await.unwrap().is_some()
+    })
+    .await;
 
     let snapshot = db.snapshot(..).await.unwrap();
     assert_eq!(db.delete("kiwi").await, Ok(true));
@@ -161,7 +132,7 @@ async fn all_kinds_of_calls_work_through_a_client() {
     // Another client repeats a named write.
     let (session, name) = (SessionName::new(), WriteName { sequence: 1, lowest_unacknowledged: 1 });
     let first = db.session(session).put(name, "once", "1").await.unwrap();
-    let other = connect(&addresses[0]).await;
+    let other = connect(cluster.address(1)).await;
     assert_eq!(other.session(session).put(name, "once", "1").await, Ok(first));
 
     let large = vec![7; 8 << 20];
@@ -172,23 +143,31 @@ async fn all_kinds_of_calls_work_through_a_client() {
     assert_eq!(other.scan(..).try_collect::<Vec<_>>().await, Ok(Vec::new()));
 
     assert_eq!(db.shards().await.unwrap().len(), 3);
-    wait("connecting", async || db.status().connected.len() == 3).await;
+    eventually_async("the client is connected to all nodes", async || {
+        db.status().connected.len() == 3
+    })
+    .await;
     let listed = db.nodes().await.unwrap().nodes;
-    assert!(listed.iter().map(|node| &node.address).eq(&addresses), "{listed:?}");
+    assert!(
+        listed.iter().map(|node| &node.address).eq([1, 2, 3].map(|id| cluster.address(id))),
+        "{listed:?}"
+    );
     assert!(listed.iter().all(|node| node.is_connected && node.replicas == 3), "{listed:?}");
     drop(snapshot);
     shut_down([db, other]).await;
-    wait("leaving", async || metric(&nodes[0], "flotilla_peer_clients") == 0).await;
+    eventually_async("the connection has ended", async || {
+        metric(&nodes[0], "flotilla_peer_clients") == 0
+    })
+    .await;
     shut_down(nodes).await;
 }
 
 #[tokio::test]
 async fn calls_that_need_a_node_say_so_and_all_others_work() {
-    let [directory, backups] = directories();
-    let (builder, address) = node(&directory);
-    let node = builder.cluster_name("shop").key_bytes_max(20).value_bytes_max(999);
+    let (cluster, backups) = (TestCluster::new(1), tempfile::tempdir().unwrap());
+    let node = cluster.builder(1).cluster_name("shop").key_bytes_max(20).value_bytes_max(999);
     let node = node.start().await.unwrap();
-    let db = connect(&address).await;
+    let db = connect(cluster.address(1)).await;
     assert_eq!(db.limits(), node.limits());
     assert_eq!(db.put("k", [0; 1000]).await, Err(Error::TooLarge { bytes: 1000, bytes_max: 999 }));
 
@@ -242,9 +221,8 @@ async fn calls_that_need_a_node_say_so_and_all_others_work() {
 
 #[tokio::test]
 async fn a_client_watches_the_steps_of_its_batches() {
-    let directories = directories();
-    let (nodes, addresses) = cluster(&directories).await;
-    let db = connect(&addresses[0]).await;
+    let (cluster, nodes) = three_nodes().await;
+    let db = connect(cluster.address(1)).await;
     let mut watch = db.watch(..).await.unwrap();
     let mut batch = WriteBatch::new();
     batch.add("a", 2).add("z", 3);
@@ -267,26 +245,23 @@ async fn a_client_watches_the_steps_of_its_batches() {
 
 #[test]
 fn a_client_needs_no_runtime_and_ends_with_its_last_handle() {
-    let [directory] = directories();
-    let (builder, address) = node(&directory);
-    let node = builder.start_blocking().unwrap();
+    let cluster = TestCluster::new(1);
+    let node = cluster.builder(1).start_blocking().unwrap();
     node.put("key", "value").unwrap();
-    let db = BlockingEngine::connect([address]).unwrap();
+    let db = BlockingEngine::connect([cluster.address(1)]).unwrap().with_timeout(REQUEST_TIMEOUT);
     assert_eq!(db.get("key").unwrap().unwrap(), "value");
     drop(db);
-    let left = wait("leaving", async || metric(node.engine(), "flotilla_peer_clients") == 0);
-    tokio::runtime::Runtime::new().unwrap().block_on(left);
+    eventually("the client has left", || metric(node.engine(), "flotilla_peer_clients") == 0);
     node.shutdown().unwrap();
 }
 
 #[tokio::test]
 async fn requests_go_to_their_leaders_in_one_hop() {
-    let directories = directories();
-    let (nodes, addresses) = cluster(&directories).await;
-    let db = connect(&addresses[0]).await;
+    let (cluster, nodes) = three_nodes().await;
+    let db = connect(cluster.address(1)).await;
     let sent = || metric(&db, "flotilla_router_forwarded_total");
     // A round during which leaders change may need more attempts.
-    wait("a round with one attempt for each request", async || {
+    eventually_async("a round needs one attempt for each request", async || {
         let before = sent();
         for key in ["a", "k", "t"].repeat(20) {
             db.put(key, "value").await.unwrap();
@@ -304,17 +279,23 @@ async fn requests_go_to_their_leaders_in_one_hop() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counters_stay_exact_while_leaders_stop_and_return_elsewhere() {
-    let directories = directories();
-    let (mut nodes, addresses) = cluster(&directories).await;
+    let (mut cluster, mut nodes) = three_nodes().await;
     // The only address that the client was given ends first.
-    let db = connect(&addresses[0]).await;
+    let db = connect(cluster.address(1)).await;
     Load::during(&db, async |load| {
-        for at in [0, 1] {
-            wait("leading", async || nodes[at].status().shards_led() > 0).await;
+        for (at, id) in [(0, 1), (1, 2)] {
+            eventually_async("the node leads a shard", async || {
+                nodes[at].status().shards_led() > 0
+            })
+            .await;
             nodes[at].shutdown().await.unwrap();
             load.goes_on().await;
-            nodes[at] = single(&directories[at]).await.0;
-            wait("reconnecting", async || db.status().connected.len() == 3).await;
+            cluster.change_address(id);
+            nodes[at] = start_engine(cluster.bare_builder(id)).await;
+            eventually_async("the client is connected again", async || {
+                db.status().connected.len() == 3
+            })
+            .await;
         }
     })
     .await;
@@ -323,31 +304,34 @@ async fn counters_stay_exact_while_leaders_stop_and_return_elsewhere() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn counters_stay_exact_while_shards_split_merge_and_move_to_a_new_node() {
-    let [one, two] = directories();
-    let (builder, address) = node(&one);
-    let first = builder.copies(1).start().await.unwrap();
-    let db = connect(&address).await;
+    let cluster = TestCluster::new(1);
+    let first = cluster.builder(1).copies(1).start().await.unwrap();
+    let db = connect(cluster.address(1)).await;
     let shards = async || db.shards().await.unwrap();
     let mut second = None;
     Load::during(&db, async |load| {
         // A handover is withdrawn if the transactions keep its keys locked.
         for key in ["c", "m"] {
-            wait("a split", async || first.split(key).await.is_ok()).await;
+            eventually_async("the shard splits", async || first.split(key).await.is_ok()).await;
         }
         load.goes_on().await;
-        wait("splitting", async || shards().await.len() == 3).await;
+        eventually_async("the client sees the split", async || shards().await.len() == 3).await;
         let (middle, upper) = (first.split("c").await.unwrap(), first.split("m").await.unwrap());
-        wait("a merge", async || first.merge(middle, upper).await.is_ok()).await;
-        load.goes_on().await;
-        wait("merging", async || shards().await.len() == 2).await;
-
-        let second = second.insert(node(&two).0.join([&address]).start().await.unwrap());
-        // It admits clients once the first node has reported the cluster's format to it.
-        wait("joining", async || db.status().connected.len() == 2).await;
-        second.order_node(NodeOrder::Drain(NodeId(1))).await.unwrap();
-        wait("moving", async || second.order_node(NodeOrder::Remove(NodeId(1))).await.is_ok())
+        eventually_async("the shards merge", async || first.merge(middle, upper).await.is_ok())
             .await;
-        wait("leaving", async || db.status().connected == [NodeId(2)]).await;
+        load.goes_on().await;
+        eventually_async("the client sees the merge", async || shards().await.len() == 2).await;
+
+        let second = second.insert(cluster.start(2).await);
+        // It admits clients once the first node has reported the cluster's format to it.
+        eventually_async("the new node is known", async || db.status().connected.len() == 2).await;
+        second.order_node(NodeOrder::Drain(NodeId(1))).await.unwrap();
+        eventually_async("the first node can be removed", async || {
+            second.order_node(NodeOrder::Remove(NodeId(1))).await.is_ok()
+        })
+        .await;
+        eventually_async("the connection has ended", async || db.status().connected == [NodeId(2)])
+            .await;
         first.shutdown().await.unwrap();
     })
     .await;
@@ -365,34 +349,31 @@ async fn wrong_addresses_and_other_clusters_are_refused() {
     let silent = silent.local_addr().unwrap().to_string();
     assert_refused(Engine::connect([&silent]).await, ConnectFailure::Unreachable, "timed out");
 
-    let [one, two] = directories();
-    let ((first, here), (second, there)) = join(single(&one), single(&two)).await;
+    let [one, two] = [1, 1].map(TestCluster::new);
+    let (first, second) = join(one.start(1), two.start(1)).await;
+    let (here, there) = (one.address(1), two.address(1));
     // Both are ready, and one node that answers is enough.
-    let ready = Engine::client([&silent, &here]).request_timeout(TIMEOUT).connect().await;
-    shut_down([ready.unwrap(), connect(&there).await]).await;
+    let ready = Engine::client([&silent, here]).request_timeout(REQUEST_TIMEOUT).connect().await;
+    shut_down([ready.unwrap(), connect(there).await]).await;
     let other = ConnectFailure::OtherCluster;
-    assert_refused(Engine::connect([&here, &there]).await, other, "different clusters");
-    assert_refused(Engine::client([&here]).cluster_name("shop").connect().await, other, "\"shop\"");
+    assert_refused(Engine::connect([here, there]).await, other, "different clusters");
+    assert_refused(Engine::client([here]).cluster_name("shop").connect().await, other, "\"shop\"");
     shut_down([first, second]).await;
 }
 
 #[tokio::test]
 async fn a_new_cluster_at_the_same_address_gets_no_request() {
-    let [one, two] = directories();
-    // The port stays bound, so that no other test gets it.
-    let port = TcpListener::bind("127.0.0.1:0").unwrap();
-    let start = async |directory: &TempDir| {
-        let builder = Engine::builder(directory.path()).peer_listener(port.try_clone().unwrap());
-        builder.start().await.unwrap()
-    };
+    let ([one, two], [address]) =
+        ([(); 2].map(|()| tempfile::tempdir().unwrap()), free_addresses());
+    let start = |directory| start_engine(builder_in(directory).listen(address.parse().unwrap()));
     let old = start(&one).await;
-    let db = connect(&port.local_addr().unwrap().to_string()).await;
+    let db = connect(&address).await;
     db.put("key", "old").await.unwrap();
     old.shutdown().await.unwrap();
 
     let new = start(&two).await;
     let soon = ReadOptions::new().timeout(Duration::from_millis(100));
-    wait("the refusal", async || {
+    eventually_async("the request is refused", async || {
         let error = db.get_with("key", &soon).await.unwrap_err();
         matches!(error, Error::Cluster(text) if text.contains("belongs to cluster"))
     })
@@ -400,6 +381,9 @@ async fn a_new_cluster_at_the_same_address_gets_no_request() {
     new.shutdown().await.unwrap();
 
     let old = start(&one).await;
-    wait("reconnecting", async || db.get("key").await == Ok(Some("old".into()))).await;
+    eventually_async("the client is connected again", async || {
+        db.get("key").await == Ok(Some("old".into()))
+    })
+    .await;
     shut_down([db, old]).await;
 }

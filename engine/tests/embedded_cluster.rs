@@ -1,5 +1,8 @@
 //! Several nodes in one process, connected by channels or by sockets.
 
+use crate::kit::{
+    TestCluster, builder_in, eventually_async, open_engine, shut_down, start_engine, such_that,
+};
 use bytes::Bytes;
 use flotilla::{Builder, Engine, Error};
 use futures_util::TryStreamExt;
@@ -14,7 +17,7 @@ fn directory() -> TempDir {
 #[tokio::test]
 async fn three_replicas_in_one_process() {
     let directory = directory();
-    let build = || Engine::builder(directory.path()).replicas(3).shards(4);
+    let build = || builder_in(directory.path()).replicas(3).shards(4);
     let db = build().start().await.unwrap();
     let writes = (0..200u32).map(|n| {
         let db = db.clone();
@@ -40,10 +43,10 @@ async fn three_replicas_in_one_process() {
 
     // Opened with other options, the directory would look empty, or lack voters.
     for misfit in [
-        Engine::builder(directory.path()),
-        Engine::builder(directory.path()).replicas(1),
-        Engine::builder(directory.path()).replicas(2),
-        Engine::builder(directory.path()).replicas(5),
+        builder_in(directory.path()),
+        builder_in(directory.path()).replicas(1),
+        builder_in(directory.path()).replicas(2),
+        builder_in(directory.path()).replicas(5),
         build().cluster_name("other"),
     ] {
         let error = misfit.start().await.unwrap_err();
@@ -58,36 +61,19 @@ async fn three_replicas_in_one_process() {
 #[tokio::test]
 async fn a_single_node_is_not_taken_for_replicas() {
     let directory = directory();
-    Engine::open(directory.path()).await.unwrap().shutdown().await.unwrap();
-    let error = Engine::builder(directory.path()).replicas(3).start().await.unwrap_err();
+    open_engine(directory.path()).await.shutdown().await.unwrap();
+    let error = builder_in(directory.path()).replicas(3).start().await.unwrap_err();
     assert!(matches!(&error, Error::Directory { .. }), "{error}");
-    Engine::open(directory.path()).await.unwrap().shutdown().await.unwrap();
+    open_engine(directory.path()).await.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn three_nodes_over_sockets() {
-    let directories = [directory(), directory(), directory()];
-    let sockets = || {
-        let listeners: Vec<_> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let addresses: Vec<String> =
-            listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
-        (listeners, addresses)
-    };
+    let mut cluster = TestCluster::new(3);
     for round in 0..2u64 {
         // Addresses may change between starts.
-        let (listeners, addresses) = sockets();
-        let peers = || (1..).zip(addresses.iter().cloned());
-        let starts = listeners.into_iter().zip(&directories).zip(1..).map(
-            |((listener, directory), node)| {
-                Engine::builder(directory.path())
-                    .node_id(node)
-                    .peer_listener(listener)
-                    .peers(peers())
-                    .shards(2)
-                    .start()
-            },
-        );
-        let nodes = futures_util::future::try_join_all(starts).await.unwrap();
+        (1..=3).for_each(|id| cluster.change_address(id));
+        let nodes = cluster.start_all(|node| node.shards(2)).await;
         for (n, node) in nodes.iter().enumerate() {
             // Any node accepts any key.
             node.put(format!("a{round}{n}"), "low").await.unwrap();
@@ -98,9 +84,7 @@ async fn three_nodes_over_sockets() {
             let rows: Vec<_> = node.scan(..).try_collect().await.unwrap();
             assert_eq!(rows.len(), expected);
         }
-        for node in nodes {
-            node.shutdown().await.unwrap();
-        }
+        shut_down(nodes).await;
     }
 }
 
@@ -108,7 +92,7 @@ async fn three_nodes_over_sockets() {
 async fn contradictions_are_refused_before_anything_is_written() {
     let directory = directory();
     let path = directory.path().join("new");
-    let build = || Engine::builder(&path);
+    let build = || builder_in(&path);
     let local = || "127.0.0.1:0".parse().unwrap();
     let all = [(1, "127.0.0.1:1"), (2, "127.0.0.1:2"), (3, "127.0.0.1:3")];
     let cases: Vec<(&str, Builder)> = vec![
@@ -146,7 +130,7 @@ async fn a_port_in_use_is_named() {
     let directory = directory();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    let error = Engine::builder(directory.path())
+    let error = builder_in(directory.path())
         .node_id(1)
         .listen(address)
         .peers([(1, address.to_string()), (2, "127.0.0.1:1".to_owned())])
@@ -159,39 +143,25 @@ async fn a_port_in_use_is_named() {
 /// A node that was away gets its share of leaders back, while writes continue.
 #[tokio::test]
 async fn a_node_that_returns_gets_its_leaderships_back() {
-    let directories = [directory(), directory(), directory()];
-    // Kept open, so that no other process takes the address of the stopped node.
-    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let addresses = listeners.each_ref().map(|it| it.local_addr().unwrap().to_string());
-    let start = |n: usize| {
-        Engine::builder(directories[n].path())
-            .node_id(n as u64 + 1)
-            .peer_listener(listeners[n].try_clone().unwrap())
-            .peers((1..).zip(addresses.iter().cloned()))
-            .shards(6)
-            // The delay before a node transfers leadership is a multiple of this.
-            .election_timeout(Duration::from_millis(100))
-            .heartbeat_interval(Duration::from_millis(20))
-            .start()
+    let cluster = TestCluster::new(3);
+    let options = |node: Builder| {
+        // The delay before a node transfers leadership is a multiple of the election timeout.
+        let node = node.election_timeout(Duration::from_millis(100));
+        node.heartbeat_interval(Duration::from_millis(20)).shards(6)
     };
-    let mut nodes = futures_util::future::try_join_all((0..3).map(start)).await.unwrap();
+    let mut nodes = cluster.start_all(options).await;
     let led = |node: &Engine| {
         let shards = &node.statuses()[0].shards;
         shards.iter().filter(|shard| shard.leader == Some(node.statuses()[0].node_id)).count()
     };
     nodes.pop().unwrap().shutdown().await.unwrap();
-    nodes.push(start(2).await.unwrap());
-    let mut looks = tokio::time::interval(Duration::from_millis(5));
-    let balanced = async {
-        while nodes.iter().map(led).any(|led| led != 2) {
-            for shard in 0..6 {
-                nodes[0].put([shard * 43, 1], "a write").await.unwrap();
-            }
-            looks.tick().await;
+    nodes.push(start_engine(options(cluster.builder(3))).await);
+    eventually_async("each node leads two shards", async || {
+        for shard in 0..6 {
+            nodes[0].put([shard * 43, 1], "a write").await.unwrap();
         }
-    };
-    tokio::time::timeout(Duration::from_secs(120), balanced).await.expect("leaders spread again");
-    for node in nodes {
-        node.shutdown().await.unwrap();
-    }
+        such_that(Vec::from_iter(nodes.iter().map(led)), |led| led == &[2; 3])
+    })
+    .await;
+    shut_down(nodes).await;
 }

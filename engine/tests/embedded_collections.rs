@@ -1,8 +1,7 @@
 //! A program that embeds the engine meets the collections of Redis clients: it never gets their bytes as a value.
 #![cfg(feature = "server")]
 
-use crate::resp::client::Client;
-use crate::resp::served::Served;
+use crate::kit::{Client, Served};
 use flotilla::backup::{BackupError, BackupOptions, read_keys};
 use flotilla::{Bytes, Change, Error, Expect, KeyValue, PutOptions, WriteBatch};
 use std::time::Duration;
@@ -10,10 +9,10 @@ use std::time::Duration;
 /// Has a hash of many pages under `k`, and strings before and directly behind it.
 fn serve() -> (Served, Client) {
     let served = Served::start(10);
-    let mut client = Client::connect(served.address());
+    let mut client = served.client();
     let fields: String = (0..2000).map(|number| format!(" f{number} v")).collect();
-    assert_eq!(client.ask(&format!("HSET k{fields}")), ":2000");
-    assert_eq!(client.ask("MSET a 1 \"k\\x00\" 2"), "+OK");
+    assert_eq!(client.ask_value(&format!("HSET k{fields}")), ":2000");
+    assert_eq!(client.ask_value("MSET a 1 \"k\\x00\" 2"), "+OK");
     (served, client)
 }
 
@@ -56,7 +55,7 @@ fn reads_name_a_collection_or_skip_it() {
         );
 
         let mut watch = db.watch_prefix("k").await.unwrap();
-        assert_eq!([client.ask("HSET k f7 w"), client.ask("DEL k")], [":0", ":1"]);
+        assert_eq!([client.ask_value("HSET k f7 w"), client.ask_value("DEL k")], [":0", ":1"]);
         assert_wrong(watch.next().await.unwrap());
         assert_eq!(watch.next().await, Some(Ok(Change::Delete("k".into()))));
     });
@@ -87,8 +86,8 @@ fn writes_that_need_a_value_fail_and_the_others_work() {
         })
         .await
         .unwrap();
-        assert_eq!([client.ask("HLEN k"), client.ask("PERSIST k")], [":2000", ":1"]);
-        assert_eq!([client.ask("HGET k f1999"), client.ask("GET a")], ["v", "1"]);
+        assert_eq!([client.ask_value("HLEN k"), client.ask_value("PERSIST k")], [":2000", ":1"]);
+        assert_eq!([client.ask_value("HGET k f1999"), client.ask_value("GET a")], ["v", "1"]);
 
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("keys.backup");
@@ -97,7 +96,10 @@ fn writes_that_need_a_value_fail_and_the_others_work() {
         assert_eq!(std::fs::read(&file).unwrap()[16], 4, "earlier releases must refuse it");
         assert_eq!(db.restore_backup(&file, "old/").await.unwrap().keys, 3);
         db.put("k", "plain").await.unwrap();
-        assert_eq!([client.ask("GET k"), client.ask("HGET old/k f1999")], ["plain", "v"]);
+        assert_eq!(
+            [client.ask_value("GET k"), client.ask_value("HGET old/k f1999")],
+            ["plain", "v"]
+        );
         assert_eq!(db.delete("old/k").await, Ok(true));
 
         for key in [flotilla_shard::pages::name(b"k", 1, 2), Bytes::from(&b"\xff\xffredis\xff"[..])]

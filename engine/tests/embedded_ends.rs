@@ -1,5 +1,6 @@
 //! The end of an engine: notifications of subscribers, and the start of its successor.
 
+use crate::kit::{builder_in, eventually_async, free_addresses, open_engine};
 use flotilla::{Engine, Error, NodeState, Status};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -20,7 +21,7 @@ async fn last(mut statuses: watch::Receiver<Status>) -> Status {
 #[tokio::test]
 async fn subscribers_are_notified_that_the_engine_was_shut_down() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     let mut statuses = db.subscribe();
     let running = statuses.wait_for(|status| status.is_ready()).await.unwrap().clone();
     assert_eq!((running.state, db.status().shards_led()), (NodeState::Running, 1));
@@ -35,7 +36,7 @@ async fn subscribers_are_notified_that_the_engine_was_shut_down() {
 #[tokio::test]
 async fn subscribers_are_notified_of_the_end_also_when_the_last_handle_is_dropped() {
     let directory = directory();
-    let db = Engine::builder(directory.path()).replicas(3).lanes(1).start().await.unwrap();
+    let db = builder_in(directory.path()).replicas(3).lanes(1).start().await.unwrap();
     let statuses = db.subscribe();
     drop(db);
     let status = last(statuses).await;
@@ -45,7 +46,7 @@ async fn subscribers_are_notified_of_the_end_also_when_the_last_handle_is_droppe
 #[tokio::test]
 async fn subscribers_are_notified_why_a_node_stopped_itself() {
     let directory = directory();
-    let build = Engine::builder(directory.path()).value_bytes_max(1 << 20);
+    let build = builder_in(directory.path()).value_bytes_max(1 << 20);
     let db = build.segment_bytes(3 << 20).disk_reserve_bytes(0).start().await.unwrap();
     let statuses = db.subscribe();
     let failed = tokio::spawn({
@@ -54,7 +55,7 @@ async fn subscribers_are_notified_why_a_node_stopped_itself() {
     });
     // The next journal file cannot be created.
     std::fs::rename(directory.path().join("journal"), directory.path().join("moved")).unwrap();
-    while db.put("a", vec![0; 1 << 20]).await.is_ok() {}
+    eventually_async("a write fails", async || db.put("a", vec![0; 1 << 20]).await.is_err()).await;
     let reason = failed.await.unwrap();
     let status = last(statuses).await;
     assert_eq!(status.state, NodeState::Failed { reason });
@@ -66,7 +67,7 @@ async fn subscribers_are_notified_why_a_node_stopped_itself() {
 #[tokio::test]
 async fn a_program_may_keep_a_borrowed_status() {
     let directory = directory();
-    let db = Engine::builder(directory.path()).replicas(3).lanes(1).start().await.unwrap();
+    let db = builder_in(directory.path()).replicas(3).lanes(1).start().await.unwrap();
     let statuses = db.subscribe();
     let borrowed = statuses.borrow();
     db.put("a", "1").await.unwrap();
@@ -85,7 +86,7 @@ async fn a_program_may_keep_a_borrowed_status() {
 #[tokio::test]
 async fn a_shutdown_ends_the_engine_also_when_its_call_is_dropped() {
     let directory = directory();
-    let db = Engine::open(directory.path()).await.unwrap();
+    let db = open_engine(directory.path()).await;
     let _ = tokio::time::timeout(Duration::ZERO, db.shutdown()).await;
     db.shutdown().await.unwrap();
     assert_eq!(db.status().state, NodeState::Stopped);
@@ -93,14 +94,15 @@ async fn a_shutdown_ends_the_engine_also_when_its_call_is_dropped() {
 
 /// A node that listens, alone in its cluster.
 async fn listening(directory: &Path, address: SocketAddr) -> Result<Engine, Error> {
-    let build = Engine::builder(directory).node_id(1).peers([(1, address.to_string())]);
+    let build = builder_in(directory).node_id(1).peers([(1, address.to_string())]);
     build.listen(address).start().await
 }
 
 #[tokio::test]
 async fn directory_and_port_of_a_dropped_engine_can_be_had_at_once() {
     let (one, two) = (directory(), directory());
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let [reserved] = free_addresses();
+    let listener = TcpListener::bind(reserved).unwrap();
     let address = listener.local_addr().unwrap();
     let taken = listening(one.path(), address).await.unwrap_err();
     assert!(matches!(&taken, Error::Options(_)), "{taken}");

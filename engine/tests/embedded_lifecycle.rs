@@ -1,9 +1,8 @@
 //! The beginning and the end of an embedded engine: temporary directories, and what is left after a shutdown.
 
 use crate::embedded_places::{files, runs_alone};
-use flotilla::{
-    BlockingEngine, Builder, Engine, Error, KEY_BYTES_MAX, VALUE_BYTES_MAX, WriteBatch,
-};
+use crate::kit::temporary_builder;
+use flotilla::{BlockingEngine, Engine, Error, KEY_BYTES_MAX, VALUE_BYTES_MAX, WriteBatch};
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -41,10 +40,10 @@ fn a_temporary_engine_is_small_and_leaves_nothing() {
     drop(last);
     assert_eq!(temporary_directories(), 0);
 
-    let replicated = Builder::temporary().replicas(3).start_blocking().unwrap();
+    let replicated = temporary_builder().replicas(3).start_blocking().unwrap();
     replicated.put("key", "value").unwrap();
     drop(replicated);
-    assert!(Builder::temporary().segment_bytes(1).start_blocking().is_err());
+    assert!(temporary_builder().segment_bytes(1).start_blocking().is_err());
     assert_eq!(temporary_directories(), 0, "also after a start that failed");
 
     fs::remove_dir(std::env::temp_dir()).unwrap();
@@ -56,8 +55,8 @@ fn a_temporary_engine_is_small_and_leaves_nothing() {
 #[tokio::test]
 async fn a_temporary_engine_has_the_usual_limits() {
     for replicas in [1, 3] {
-        let builder = Builder::temporary().replicas(replicas);
-        let db = builder.request_timeout(std::time::Duration::from_secs(60)).start().await.unwrap();
+        let builder = temporary_builder().replicas(replicas);
+        let db = builder.start().await.unwrap();
         let (key, value) = (vec![1; KEY_BYTES_MAX as usize], vec![2; VALUE_BYTES_MAX as usize]);
         db.put(key.clone(), value.clone()).await.unwrap();
         let mut batch = WriteBatch::new();
@@ -78,7 +77,7 @@ async fn an_empty_path_is_refused() {
 
 #[tokio::test]
 async fn a_disk_with_less_than_the_reserve_names_its_setting() {
-    let db = Builder::temporary().disk_reserve_bytes(u64::MAX).start().await.unwrap();
+    let db = temporary_builder().disk_reserve_bytes(u64::MAX).start().await.unwrap();
     let refused = db.put("key", "value").await.unwrap_err();
     assert_eq!(refused, Error::DiskFull);
     let text = refused.to_string();
@@ -99,7 +98,7 @@ async fn memory_is_freed_by_a_shutdown_although_handles_are_left() {
         return;
     }
     let before = resident_bytes();
-    let builder = Builder::temporary().request_timeout(std::time::Duration::from_secs(60));
+    let builder = temporary_builder();
     let db = builder.start().await.unwrap();
     for key in 0..200 {
         db.put([key], vec![key; 400 << 10]).await.unwrap();

@@ -1,7 +1,8 @@
 //! Possible locations of a data directory, and the errors for unsuitable ones. Tests that change
 //! the current directory or the user run in processes of their own.
 
-use flotilla::{BlockingEngine, Engine, UpgradeOrder};
+use crate::kit::{builder_in, eventually, open_blocking};
+use flotilla::{BlockingEngine, UpgradeOrder};
 use std::error::Error as _;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -46,21 +47,22 @@ fn a_program_may_change_its_current_directory() {
     }
     let (home, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     std::env::set_current_dir(&home).unwrap();
-    let build = Engine::builder("data").value_bytes_max(1 << 20).segment_bytes(3 << 20);
+    let build = builder_in("data").value_bytes_max(1 << 20).segment_bytes(3 << 20);
     let db = build.memtable_bytes(1 << 20).disk_reserve_bytes(0).start_blocking().unwrap();
     std::env::set_current_dir(&elsewhere).unwrap();
     // Enough writes for new journal files and for checkpoints.
     for n in 0..12 {
-        while let Err(error) = db.put([n], vec![n; 1 << 20]) {
-            assert!(error.is_retryable(), "{error}");
-        }
+        eventually("the write is admitted", || {
+            db.put([n], vec![n; 1 << 20])
+                .inspect_err(|error| assert!(error.is_retryable(), "{error}"))
+        });
     }
     db.engine().upgrade(UpgradeOrder::Finish).unwrap();
     db.shutdown().unwrap();
     assert_eq!(fs::read_dir(&elsewhere).unwrap().count(), 0, "nothing is written there");
 
     std::env::set_current_dir(home.path().join("data")).unwrap();
-    let db = BlockingEngine::open(".").unwrap();
+    let db = open_blocking(".");
     for n in 0..12 {
         assert_eq!(db.get([n]).unwrap().unwrap(), vec![n; 1 << 20]);
     }
@@ -86,10 +88,10 @@ fn a_directory_may_lie_where_its_user_cannot_list() {
         return;
     }
     assert_eq!(fs::read_dir(".").unwrap_err().kind(), ErrorKind::PermissionDenied);
-    let db = BlockingEngine::open("new/data").unwrap();
+    let db = open_blocking("new/data");
     db.put("a", "1").unwrap();
     db.shutdown().unwrap();
-    let db = BlockingEngine::open("new/data").unwrap();
+    let db = open_blocking("new/data");
     assert_eq!(db.get("a").unwrap().as_deref(), Some(&b"1"[..]));
     db.shutdown().unwrap();
 
@@ -98,7 +100,7 @@ fn a_directory_may_lie_where_its_user_cannot_list() {
     fs::rename("new/data/store/store.redb", "large/store.redb").unwrap();
     symlink(fs::canonicalize("large/store.redb").unwrap(), "new/data/store/store.redb").unwrap();
     mode(Path::new("large"), 0o300);
-    let db = BlockingEngine::open("new/data").unwrap();
+    let db = open_blocking("new/data");
     assert_eq!(db.get("a").unwrap().as_deref(), Some(&b"1"[..]));
     db.shutdown().unwrap();
     mode(Path::new("large"), 0o700);
@@ -122,7 +124,7 @@ fn a_directory_may_lie_where_its_user_cannot_list() {
         let source = denied.source().and_then(|source| source.downcast_ref::<io::Error>());
         assert_eq!(source.map(io::Error::kind), Some(ErrorKind::PermissionDenied));
     }
-    BlockingEngine::open("new/data").unwrap().shutdown().unwrap();
+    open_blocking("new/data").shutdown().unwrap();
 }
 
 /// All files below `directory`.
@@ -136,8 +138,7 @@ pub fn files(directory: &Path) -> Vec<PathBuf> {
 #[tokio::test]
 async fn a_start_that_fails_at_a_file_names_it_and_the_reason() {
     let directory = tempfile::tempdir().unwrap();
-    let build =
-        || Engine::builder(directory.path()).value_bytes_max(1 << 20).segment_bytes(3 << 20);
+    let build = || builder_in(directory.path()).value_bytes_max(1 << 20).segment_bytes(3 << 20);
     let db = build().start().await.unwrap();
     db.put("a", "1").await.unwrap();
     db.shutdown().await.unwrap();

@@ -1,8 +1,8 @@
 //! Ranges, scans from both ends, reads on the caller's thread, and keyspaces with and without types.
 
-use crate::embedded_batches::start;
+use crate::kit::{eventually_async, pace, start_engine, temporary_builder};
 use flotilla::typed::Key;
-use flotilla::{BlockingEngine, Builder, Bytes, Error, KeyRange, PutOptions, WriteBatch};
+use flotilla::{Bytes, Error, KeyRange, PutOptions, WriteBatch};
 use proptest::prelude::*;
 use std::collections::VecDeque;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 #[test]
 fn ranges_are_written_in_all_usual_ways() {
-    let db = BlockingEngine::temporary().unwrap();
+    let db = temporary_builder().start_blocking().unwrap();
     ["a", "b", "c"].iter().for_each(|key| _ = db.put(key, "").unwrap());
     let (text, bytes, vector) = ("b".to_owned(), Bytes::from("b"), b"b".to_vec());
     let counts = [
@@ -39,7 +39,7 @@ fn ranges_are_written_in_all_usual_ways() {
 /// Pages end within shards and at their borders.
 #[tokio::test]
 async fn the_ends_of_a_scan_meet_and_never_pass() {
-    let db = start(Builder::temporary().split_at(["k/1500", "k/1501"])).await;
+    let db = start_engine(temporary_builder().split_at(["k/1500", "k/1501"])).await;
     let (mut batch, space) = (WriteBatch::new(), db.keyspace("k"));
     let keys: Vec<Bytes> = (0..3000).map(|number| format!("{number:04}").into()).collect();
     keys.iter().for_each(|key| _ = batch.put(space.key(key), "value"));
@@ -79,19 +79,12 @@ async fn the_ends_of_a_scan_meet_and_never_pass() {
 #[tokio::test]
 async fn a_row_in_memory_is_read_at_once_until_it_may_have_expired_or_the_engine_ends() {
     for replicas in [1, 3] {
-        let db = start(Builder::temporary().replicas(replicas)).await;
+        let db = start_engine(temporary_builder().replicas(replicas)).await;
         db.put("key", "value").await.unwrap();
         let at_once = |key| pin!(db.get(key)).poll(&mut Context::from_waker(Waker::noop()));
-        let until = std::time::Instant::now() + Duration::from_secs(60);
-        let mut in_a_row = 0;
-        while in_a_row < 1000 {
-            assert!(std::time::Instant::now() < until);
-            in_a_row = if at_once("key") == Poll::Ready(Ok(Some("value".into()))) {
-                in_a_row + 1
-            } else {
-                0
-            };
-        }
+        let is_ready = |_| at_once("key") == Poll::Ready(Ok(Some("value".into())));
+        eventually_async("a thousand reads in a row do not wait", async || (0..1000).all(is_ready))
+            .await;
         db.put_with("short", "", &PutOptions::new().expires_in(Duration::from_millis(50)))
             .await
             .unwrap();
@@ -108,8 +101,7 @@ async fn a_row_in_memory_is_read_at_once_until_it_may_have_expired_or_the_engine
 /// A get must see all that was acknowledged before it began, also the part of a transaction that its shard has only locked.
 #[test]
 fn gets_on_the_callers_thread_are_current_during_transactions_splits_and_merges() {
-    let builder =
-        Builder::temporary().replicas(3).split_at(["m"]).request_timeout(Duration::from_secs(60));
+    let builder = temporary_builder().replicas(3).split_at(["m"]);
     let (db, acknowledged) = (builder.start_blocking().unwrap(), AtomicU64::new(0));
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -129,7 +121,7 @@ fn gets_on_the_callers_thread_are_current_during_transactions_splits_and_merges(
                 .unwrap()
                 .map_or(0, |text| String::from_utf8_lossy(&text).parse().unwrap());
             assert!(read >= least, "{read} after {least} was acknowledged");
-            std::thread::yield_now();
+            pace(Duration::from_micros(20));
         }
     });
     db.shutdown().unwrap();
@@ -137,7 +129,7 @@ fn gets_on_the_callers_thread_are_current_during_transactions_splits_and_merges(
 
 #[test]
 fn a_keyspace_has_its_own_keys_only() {
-    let db = BlockingEngine::temporary().unwrap();
+    let db = temporary_builder().start_blocking().unwrap();
     let (jobs, other) = (db.keyspace("jobs"), db.keyspace("jobs2"));
     for key in [&b""[..], b"1", b"\xff\xff"] {
         jobs.put(key, "job").and(other.put(key, "other")).unwrap();
@@ -154,7 +146,7 @@ fn a_keyspace_has_its_own_keys_only() {
 
 #[test]
 fn rows_of_other_types_are_errors_and_stay() {
-    let db = BlockingEngine::temporary().unwrap();
+    let db = temporary_builder().start_blocking().unwrap();
     let counts = db.keyspace("counts").typed::<u16, i64>();
     assert_eq!(counts.update(&1, |count| Some(count.unwrap_or(0) + 2)), Ok(Some(2)));
     assert_eq!(db.add(counts.key(&1), 1), Ok(3));
@@ -199,7 +191,7 @@ proptest! {
 /// The other task ends at its first turn, so the count is that of the gets which kept the thread to themselves.
 #[tokio::test]
 async fn a_loop_of_gets_lets_other_tasks_of_its_thread_run() {
-    let db = start(Builder::temporary()).await;
+    let db = start_engine(temporary_builder()).await;
     db.put("key", "value").await.unwrap();
     for round in 0..6 {
         let (other, mut gets) = (tokio::spawn(async {}), 0);
@@ -217,7 +209,7 @@ async fn a_loop_of_gets_lets_other_tasks_of_its_thread_run() {
 
 #[tokio::test]
 async fn keyspaces_of_different_names_share_no_key() {
-    let db = start(Builder::temporary()).await;
+    let db = start_engine(temporary_builder()).await;
     let names = ["", "/", "a", "a/", "a/b", "a%2Fb", "a%"];
     for name in names {
         let numbers = db.keyspace(name).typed::<u8, String>();

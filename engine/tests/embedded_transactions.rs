@@ -1,5 +1,6 @@
 //! Batches, transactions and snapshots over several shards: whole or not at all, and as if nothing else happened meanwhile.
 
+use crate::kit::{builder_in, start_engine};
 use flotilla::{
     Bytes, Engine, Error, Expect, PutOptions, ReadOptions, SessionName, Transaction, WriteBatch,
     WriteName,
@@ -14,9 +15,7 @@ const TOTAL: u64 = 100 * ACCOUNTS;
 
 /// The accounts lie in three shards, `a` and `b` in two, and `m` begins the last one.
 async fn open(directory: &TempDir) -> Engine {
-    let builder = Engine::builder(directory.path()).split_at(["account/2", "account/4", "b", "m"]);
-    // Only the order of events matters here, also on a machine that stalls.
-    builder.request_timeout(Duration::from_secs(60)).start().await.unwrap()
+    start_engine(builder_in(directory).split_at(["account/2", "account/4", "b", "m"])).await
 }
 
 fn batch(rows: &[(&str, &str)]) -> WriteBatch {

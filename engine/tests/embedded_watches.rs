@@ -1,12 +1,11 @@
 //! Watches: each change once and in order, through restarts, splits, merges and changes of leaders; or a clear end.
 
-use crate::embedded_batches::start;
+use crate::kit::{TestCluster, builder_in, shut_down, start_engine, temporary_builder};
 use flotilla::{
-    Builder, Change, Engine, Error, KeyRange, PutOptions, Role, Watch, WatchPosition, WriteBatch,
+    Change, Engine, Error, KeyRange, PutOptions, Role, Watch, WatchPosition, WriteBatch,
 };
 use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::time::Duration;
 
 async fn next(watch: &mut Watch) -> String {
@@ -26,7 +25,7 @@ fn stored(watch: &Watch) -> WatchPosition {
 
 #[tokio::test]
 async fn all_kinds_of_writes_are_changes_and_any_place_between_them_is_a_position() {
-    let db = start(Builder::temporary().split_at(["r"])).await;
+    let db = start_engine(temporary_builder().split_at(["r"])).await;
     let queue = db.keyspace("queue");
     queue.put("before", "").await.unwrap();
     let mut watch = queue.watch(..).await.unwrap();
@@ -61,11 +60,11 @@ async fn all_kinds_of_writes_are_changes_and_any_place_between_them_is_a_positio
 #[tokio::test]
 async fn a_watch_goes_on_after_a_restart_with_what_was_written_meanwhile() {
     let directory = tempfile::tempdir().unwrap();
-    let db = start(Engine::builder(directory.path())).await;
+    let db = start_engine(builder_in(directory.path())).await;
     let position = stored(&db.watch_prefix("k").await.unwrap());
     db.put("k", "1").await.unwrap();
     db.shutdown().await.unwrap();
-    let db = start(Engine::builder(directory.path())).await;
+    let db = start_engine(builder_in(directory.path())).await;
     db.put("k", "2").await.unwrap();
     let mut watch = db.watch_from(&position).await.unwrap();
     assert_eq!([next(&mut watch).await, next(&mut watch).await], ["k=1", "k=2"]);
@@ -74,7 +73,7 @@ async fn a_watch_goes_on_after_a_restart_with_what_was_written_meanwhile() {
 
 #[tokio::test]
 async fn a_slow_watcher_is_told_to_read_again_and_one_of_quiet_keys_is_not() {
-    let db = start(Builder::temporary()).await;
+    let db = start_engine(temporary_builder()).await;
     let (mut slow, mut quiet) =
         (db.watch_prefix("big").await.unwrap(), db.watch_prefix("quiet").await.unwrap());
     db.put("big", "first").await.unwrap();
@@ -90,7 +89,8 @@ async fn a_slow_watcher_is_told_to_read_again_and_one_of_quiet_keys_is_not() {
 /// Both have reached the version of the position, and keep all changes behind it.
 #[tokio::test]
 async fn the_position_of_another_cluster_skips_nothing() {
-    let (one, other) = (start(Builder::temporary()).await, start(Builder::temporary()).await);
+    let (one, other) =
+        (start_engine(temporary_builder()).await, start_engine(temporary_builder()).await);
     one.put("k", "old").await.unwrap();
     let position = stored(&one.watch_prefix("k").await.unwrap());
     let _kept = other.watch_prefix("k").await.unwrap();
@@ -128,7 +128,7 @@ async fn follow(watch: &mut Watch, last: &mut BTreeMap<String, u64>, rounds: u64
 
 #[tokio::test]
 async fn changes_follow_their_keys_through_splits_and_merges() {
-    let db = start(Builder::temporary()).await;
+    let db = start_engine(temporary_builder()).await;
     let (mut live, mut late) =
         (db.watch_prefix("n").await.unwrap(), db.watch_prefix("n").await.unwrap());
     let moves = async {
@@ -148,14 +148,8 @@ async fn changes_follow_their_keys_through_splits_and_merges() {
 
 #[tokio::test]
 async fn the_next_leader_goes_on_where_the_last_one_has_ended() {
-    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let peers: Vec<_> =
-        (1..).zip(listeners.iter().map(|it| it.local_addr().unwrap().to_string())).collect();
-    let starts = (1..).zip(listeners).map(|(id, listener)| {
-        let builder = Builder::temporary().request_timeout(Duration::from_secs(60));
-        builder.node_id(id).peer_listener(listener).peers(peers.clone()).start()
-    });
-    let mut nodes = try_join_all(starts).await.unwrap();
+    let cluster = TestCluster::new(3);
+    let mut nodes = cluster.start_all(|node| node).await;
     let mut watches = try_join_all(nodes.iter().map(|node| node.watch_prefix("n"))).await.unwrap();
     count_up(&nodes[0], ROUNDS).await;
     let leader =
@@ -170,13 +164,13 @@ async fn the_next_leader_goes_on_where_the_last_one_has_ended() {
     let mut resumed = nodes[1].watch_from(&stored(&of_leader)).await.unwrap();
     follow(&mut resumed, &mut seen, ROUNDS * 3 / 2).await;
     assert_eq!(seen, last);
-    try_join_all(nodes.iter().map(Engine::shutdown)).await.unwrap();
+    shut_down(nodes).await;
 }
 
 #[tokio::test]
 async fn idle_shards_leave_their_memory_to_a_busy_one_and_no_range_is_empty() {
     let borders = (1..=64).map(|first: u8| vec![first]);
-    let db = start(Builder::temporary().lanes(1).split_at(borders)).await;
+    let db = start_engine(temporary_builder().lanes(1).split_at(borders)).await;
     let mut watch = db.watch(..).await.unwrap();
     for _ in 0..3 {
         db.put("large", vec![7; 1 << 20]).await.unwrap();

@@ -1,25 +1,23 @@
 //! The example services under load, killed and restarted. `cargo test` builds them only when it runs all tests.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
+
+use crate::kit::{Process, eventually, http, promptly, such_that};
 
 /// An example that runs.
 struct Service {
     program: PathBuf,
     directory: tempfile::TempDir,
-    running: Mutex<Option<(Child, String)>>,
+    running: Mutex<Option<(Process, String)>>,
     /// Counts the requests that were answered.
     answered: AtomicU64,
-    until: Instant,
 }
 
 impl Service {
@@ -30,7 +28,6 @@ impl Service {
             directory: tempfile::tempdir().unwrap(),
             running: Mutex::default(),
             answered: AtomicU64::new(0),
-            until: Instant::now() + Duration::from_secs(300),
         };
         service.restart();
         service
@@ -38,58 +35,42 @@ impl Service {
 
     fn restart(&self) {
         let mut running = self.running.lock().unwrap();
-        if let Some((child, _)) = &mut *running {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        // This kills the process, and waits for its end.
+        *running = None;
+        assert!(self.program.exists(), "run `cargo build --examples`");
         let mut command = Command::new(&self.program);
-        command.arg(self.directory.path()).arg("127.0.0.1:0").stdout(Stdio::piped());
-        let (child, address) =
-            running.insert((command.spawn().expect("`cargo build --examples`"), String::new()));
-        BufReader::new(child.stdout.as_mut().unwrap()).read_line(address).unwrap();
-        *address = address.trim().strip_prefix("listening on ").expect("it has started").to_owned();
+        let mut process = Process::start(command.arg(self.directory.path()).arg("127.0.0.1:0"));
+        let address =
+            process.await_line(|line| line.strip_prefix("listening on ").map(str::to_owned));
+        *running = Some((process, address));
     }
 
     /// Kills it `count` times, each time after so many more `answers`.
     fn kill_again_and_again(&self, count: u64, answers: u64) {
         for round in 1..=count {
-            while self.answered.load(SeqCst) < round * answers {
-                assert!(Instant::now() < self.until, "the load has ended");
-                std::thread::park_timeout(Duration::from_millis(1));
-            }
+            promptly("more requests are answered", || {
+                self.answered.load(SeqCst) >= round * answers
+            });
             self.restart();
         }
     }
 
     /// The status and the body; `None` if the outcome is unknown.
     fn try_ask(&self, request: &str) -> Option<(u16, Value)> {
-        assert!(Instant::now() < self.until, "{request} comes too late");
         let address = self.running.lock().unwrap().as_ref()?.1.clone();
-        let (mut stream, mut reply) = (TcpStream::connect(address).ok()?, String::new());
-        write!(stream, "{request} HTTP/1.0\r\nContent-Length: 4\r\n\r\nwork").ok()?;
-        stream.read_to_string(&mut reply).ok()?;
-        let (head, body) = reply.split_once("\r\n\r\n")?;
-        let status = head[9..12].parse().ok().filter(|status| *status != 503)?;
+        let response =
+            http::request(&address, request, &[], "work").ok().filter(|it| it.code != 503)?;
         self.answered.fetch_add(1, SeqCst);
-        Some((status, serde_json::from_str(body).unwrap_or_default()))
+        Some((response.code, serde_json::from_slice(&response.body).unwrap_or_default()))
     }
 
     fn ask(&self, request: &str) -> (u16, Value) {
-        std::iter::repeat_with(|| self.try_ask(request)).flatten().next().unwrap()
+        eventually(&format!("{request} is answered"), || self.try_ask(request))
     }
 
     fn stop_gracefully(&self) {
-        let (mut child, _) = self.running.lock().unwrap().take().unwrap();
-        kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
-        assert!(child.wait().unwrap().success());
-    }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        if let Ok(Some((child, _))) = self.running.get_mut() {
-            let _ = (child.kill(), child.wait());
-        }
+        let (process, _) = self.running.lock().unwrap().take().unwrap();
+        assert_eq!(process.end_by(Signal::TERM).code, Some(0));
     }
 }
 
@@ -100,14 +81,12 @@ const KILLS: u64 = 5;
 fn work(queue: &Service) -> Vec<(u64, bool)> {
     let mut done = Vec::new();
     loop {
-        let (_, job) = queue.ask("POST /take");
-        let Some(id) = job["id"].as_u64() else {
-            let (_, counts) = queue.ask("GET /counts");
-            match counts["ended_rows"] == JOBS {
-                true => return done,
-                false => continue,
-            }
-        };
+        let job = eventually("a job is due, or all have ended", || {
+            such_that(queue.ask("POST /take").1, |job| {
+                job["id"].is_u64() || queue.ask("GET /counts").1["ended_rows"] == JOBS
+            })
+        });
+        let Some(id) = job["id"].as_u64() else { return done };
         assert_eq!(job["work"], "work");
         if id.is_multiple_of(50) || id.is_multiple_of(7) && job["attempt"] == 1 {
             queue.try_ask(&format!("POST /failed/{id}/{}", job["lease"]));

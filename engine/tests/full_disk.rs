@@ -1,11 +1,8 @@
 //! Nodes with full disks: leadership, and which requests are served.
 
+use crate::kit::{TestCluster, eventually_async, shut_down, start_together, such_that};
 use bytes::Bytes;
 use flotilla::{Engine, Error};
-use futures_util::future::try_join_all;
-use std::net::TcpListener;
-use std::time::Duration;
-use tempfile::TempDir;
 
 const SHARDS: u8 = 8;
 
@@ -14,40 +11,24 @@ const RESERVE_OF_A_FULL_DISK: u64 = 1 << 60;
 
 const RESERVE: u64 = 1 << 20;
 
-/// One node for each reserve, numbered from 1.
-async fn start(directory: &TempDir, reserves: [u64; 3]) -> Vec<Engine> {
-    let listeners: Vec<_> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let addresses: Vec<String> =
-        listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
-    let starts = listeners.into_iter().zip(reserves).zip(1..).map(|((listener, reserve), node)| {
-        Engine::builder(directory.path().join(node.to_string()))
-            .node_id(node)
-            .peer_listener(listener)
-            .peers((1..).zip(addresses.iter().cloned()))
-            .shards(u32::from(SHARDS))
-            .segment_bytes(12 << 20)
-            .disk_reserve_bytes(reserve)
-            .request_timeout(Duration::from_secs(20))
-            .start()
+/// Starts one node for each reserve.
+async fn start(cluster: &TestCluster, reserves: [u64; 3]) -> Vec<Engine> {
+    let builders = (1..).zip(reserves).map(|(id, reserve)| {
+        let node = cluster.builder(id).shards(u32::from(SHARDS));
+        node.segment_bytes(12 << 20).disk_reserve_bytes(reserve)
     });
-    try_join_all(starts).await.unwrap()
+    start_together(builders).await
 }
 
 /// Waits until a node knows leaders of all shards, and `is_wanted` holds for each.
 async fn wait_for_leaders(db: &Engine, is_wanted: impl Fn(u64) -> bool) {
-    let holds = || {
-        let status = &db.statuses()[0];
-        status.shards.len() == usize::from(SHARDS)
-            && status.shards.iter().all(|shard| shard.leader.is_some_and(|node| is_wanted(node.0)))
-    };
-    let mut looks = tokio::time::interval(Duration::from_millis(10));
-    let wait = async {
-        while !holds() {
-            looks.tick().await;
-        }
-    };
-    let waited = tokio::time::timeout(Duration::from_secs(60), wait).await;
-    assert!(waited.is_ok(), "{:?}", db.statuses());
+    eventually_async("all shards have the wanted leaders", async || {
+        such_that(db.status().shards, |shards| {
+            shards.len() == usize::from(SHARDS)
+                && shards.iter().all(|shard| shard.leader.is_some_and(|node| is_wanted(node.0)))
+        })
+    })
+    .await;
 }
 
 /// A key in each shard.
@@ -57,8 +38,8 @@ fn keys() -> impl Iterator<Item = [u8; 2]> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_disk_is_full_leaves_leadership_to_those_with_space() {
-    let directory = tempfile::tempdir().unwrap();
-    let nodes = start(&directory, [RESERVE_OF_A_FULL_DISK, RESERVE, RESERVE]).await;
+    let cluster = TestCluster::new(3);
+    let nodes = start(&cluster, [RESERVE_OF_A_FULL_DISK, RESERVE, RESERVE]).await;
     for node in &nodes {
         wait_for_leaders(node, |leader| leader != 1).await;
     }
@@ -73,19 +54,19 @@ async fn a_node_whose_disk_is_full_leaves_leadership_to_those_with_space() {
     }
     // The full node has all of the data too, but takes no leadership back.
     wait_for_leaders(&nodes[0], |leader| leader != 1).await;
-    try_join_all(nodes.iter().map(Engine::shutdown)).await.unwrap();
+    shut_down(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_whose_disks_are_all_full_lead_and_refuse_only_what_needs_room() {
-    let directory = tempfile::tempdir().unwrap();
-    let nodes = start(&directory, [RESERVE; 3]).await;
+    let cluster = TestCluster::new(3);
+    let nodes = start(&cluster, [RESERVE; 3]).await;
     for key in keys() {
         nodes[0].put(key, "before").await.unwrap();
     }
-    try_join_all(nodes.iter().map(Engine::shutdown)).await.unwrap();
+    shut_down(nodes).await;
 
-    let nodes = start(&directory, [RESERVE_OF_A_FULL_DISK; 3]).await;
+    let nodes = start(&cluster, [RESERVE_OF_A_FULL_DISK; 3]).await;
     for node in &nodes {
         wait_for_leaders(node, |_| true).await;
         for key in keys() {
@@ -97,5 +78,5 @@ async fn nodes_whose_disks_are_all_full_lead_and_refuse_only_what_needs_room() {
         nodes[2].delete(key).await.unwrap();
         assert_eq!(nodes[0].get(key).await, Ok(None));
     }
-    try_join_all(nodes.iter().map(Engine::shutdown)).await.unwrap();
+    shut_down(nodes).await;
 }

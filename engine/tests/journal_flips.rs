@@ -3,8 +3,9 @@
 //! all others. The test takes a sample, because each byte needs up to three starts of an engine;
 //! `FLIPS=all` tests every meaningful byte.
 
+use crate::kit::{REQUEST_TIMEOUT, builder_in};
 use bytes::Bytes;
-use flotilla::{Builder, Engine, Error};
+use flotilla::{Builder, Error};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -20,12 +21,11 @@ const SAMPLE: usize = 24;
 type Rows = BTreeMap<&'static str, Option<&'static str>>;
 
 fn builder(directory: &Path) -> Builder {
-    Engine::builder(directory)
+    builder_in(directory)
         .split_at(BOUNDARIES)
         .segment_bytes(12 << 20)
         .disk_reserve_bytes(1 << 20)
         .checkpoint_age(Duration::from_secs(3600))
-        .request_timeout(Duration::from_secs(20))
 }
 
 /// All values that each key ever had, in order.
@@ -58,7 +58,11 @@ fn copy(from: &Path, to: &Path) {
             copy(&entry.path(), &target);
             continue;
         }
-        let content = fs::read(entry.path()).unwrap();
+        let content = match fs::read(entry.path()) {
+            // A running node replaces small files by renaming temporary ones.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            content => content.unwrap(),
+        };
         let used = content.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
         fs::write(&target, &content[..used]).unwrap();
         File::options().write(true).open(&target).unwrap().set_len(content.len() as u64).unwrap();
@@ -103,10 +107,12 @@ fn segment(directory: &Path) -> PathBuf {
 /// Starts an engine without other replicas and reads all keys. Shards in `lost` may return earlier
 /// values, or errors.
 async fn look(build: Builder, lost: &[usize], place: &str) {
-    let db = build.request_timeout(Duration::from_millis(300)).start().await.unwrap();
+    let db = build.start().await.unwrap();
     for (key, values) in HISTORY {
         let is_lost = lost.contains(&shard_of(key));
-        match db.get(key).await {
+        // Only the reads of a lost shard may time out.
+        let timeout = if is_lost { Duration::from_millis(300) } else { REQUEST_TIMEOUT };
+        match db.with_timeout(timeout).get(key).await {
             Ok(found) => {
                 let is = |value: &Option<&str>| found.as_deref() == value.map(str::as_bytes);
                 let is_right = values.last().is_some_and(is);

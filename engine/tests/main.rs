@@ -19,9 +19,11 @@ mod embedded_places;
 mod embedded_reads;
 mod embedded_transactions;
 mod embedded_watches;
+#[cfg(feature = "server")]
 mod examples;
 mod full_disk;
 mod journal_flips;
+mod kit;
 mod leases;
 mod meeting;
 mod nodes;

@@ -1,33 +1,15 @@
 //! Clusters that place their shards by themselves.
 
+use crate::kit::{TestCluster, builder_in, eventually_async, open_blocking, start_engine};
 use flotilla::{Builder, ClusterNode, ClusterShard, Engine, MemberState, NodeId, WriteBatch};
 use std::collections::BTreeSet;
-use std::net::TcpListener;
-use std::time::{Duration, Instant};
-use tempfile::TempDir;
+use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn directory() -> TempDir {
-    tempfile::tempdir().expect("a temporary directory")
-}
-
-/// A node that reacts within seconds, and the address of its peer port.
-fn node(directory: &TempDir) -> (Builder, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("it is bound").to_string();
-    let builder = Engine::builder(directory.path()).peer_listener(listener);
-    (builder.load_period(SECOND).replace_after(2 * SECOND), address)
-}
-
-/// Waits until `is_true`; there is no notification for these changes.
-async fn wait(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
-    let until = Instant::now() + 120 * SECOND;
-    let mut looks = tokio::time::interval(SECOND / 20);
-    while !is_true().await {
-        assert!(Instant::now() < until, "{what} has not happened in two minutes");
-        looks.tick().await;
-    }
+/// Makes a node react within seconds.
+fn quick(node: Builder) -> Builder {
+    node.load_period(SECOND).replace_after(2 * SECOND)
 }
 
 async fn nodes(engine: &Engine) -> Vec<ClusterNode> {
@@ -36,17 +18,19 @@ async fn nodes(engine: &Engine) -> Vec<ClusterNode> {
 
 #[tokio::test]
 async fn a_dead_node_is_replaced_and_gets_work_again_when_it_returns() {
-    let directories = [directory(), directory(), directory(), directory()];
-    let (first, address) = node(&directories[0]);
-    let mut engines = vec![first.shards(8).start().await.unwrap()];
-    for directory in &directories[1..] {
-        engines.push(node(directory).0.join([&address]).start().await.unwrap());
+    let mut cluster = TestCluster::new(1);
+    let mut engines = cluster.start_all(|node| quick(node).shards(8)).await;
+    for id in 2..=4 {
+        engines.push(start_engine(quick(cluster.builder(id))).await);
     }
     let first = engines[0].clone();
     let has_share = |node: &ClusterNode| {
         node.state == MemberState::Member && node.replicas >= 5 && node.learners == 0
     };
-    wait("joining", async || nodes(&first).await.iter().all(has_share)).await;
+    eventually_async("all nodes have their share", async || {
+        nodes(&first).await.iter().all(has_share)
+    })
+    .await;
     for key in (0..=255u8).step_by(8) {
         first.put([key], "before").await.unwrap();
     }
@@ -57,18 +41,22 @@ async fn a_dead_node_is_replaced_and_gets_work_again_when_it_returns() {
         let Ok(plan) = first.placement_plan().await else { return false };
         plan.dead == [NodeId(4)] && plan.steps.iter().any(|it| it.reason.contains("replace_after"))
     };
-    wait("the end of the patience", is_due).await;
+    eventually_async("the plan replaces the dead node", is_due).await;
     assert!(nodes(&first).await[3].replicas > 0, "placement is paused");
     engines[1].resume_placement().await.unwrap();
     let replicas = async || nodes(&first).await.iter().map(|it| it.replicas).collect::<Vec<_>>();
-    wait("the replacement", async || replicas().await == [8, 8, 8, 0]).await;
+    eventually_async("the dead node is replaced", async || replicas().await == [8, 8, 8, 0]).await;
     for key in (0..=255u8).step_by(8) {
         first.put([key], "after").await.unwrap();
     }
 
-    let returned = node(&directories[3]).0.start().await.unwrap();
-    wait("its new share", async || nodes(&first).await.iter().all(has_share)).await;
-    wait("its leading", async || nodes(&first).await[3].leaders > 0).await;
+    cluster.change_address(4);
+    let returned = start_engine(quick(cluster.bare_builder(4))).await;
+    eventually_async("the node has a share again", async || {
+        nodes(&first).await.iter().all(has_share)
+    })
+    .await;
+    eventually_async("the node leads a shard", async || nodes(&first).await[3].leaders > 0).await;
     for key in (0..=255u8).step_by(8) {
         assert_eq!(returned.get([key]).await.unwrap().as_deref(), Some(&b"after"[..]));
     }
@@ -79,8 +67,8 @@ async fn a_dead_node_is_replaced_and_gets_work_again_when_it_returns() {
 
 #[test]
 fn a_new_cluster_is_automatic_and_a_pause_outlasts_a_restart() {
-    let directory = directory();
-    let open = || flotilla::BlockingEngine::open(directory.path()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let open = || open_blocking(directory.path());
     // It ends before it has had time to store anything about placement.
     open().shutdown().unwrap();
     let engine = open();
@@ -100,8 +88,8 @@ async fn shards(engine: &Engine) -> Vec<ClusterShard> {
 
 #[tokio::test]
 async fn a_shard_splits_when_it_grows_and_merges_when_it_is_emptied() {
-    let directory = directory();
-    let builder = Engine::builder(directory.path()).replicas(3).split_bytes(64 << 10);
+    let directory = tempfile::tempdir().unwrap();
+    let builder = builder_in(directory.path()).replicas(3).split_bytes(64 << 10);
     let engine = builder.load_period(SECOND).merge_after(SECOND).start().await.unwrap();
     let mut rows = WriteBatch::new();
     for key in 0..200u8 {
@@ -111,7 +99,10 @@ async fn a_shard_splits_when_it_grows_and_merges_when_it_is_emptied() {
     let is_quarter = |shard: &ClusterShard| {
         shard.voters.len() == 3 && shard.keys_estimate.is_some_and(|keys| (40..=60).contains(&keys))
     };
-    wait("splitting", async || shards(&engine).await.iter().all(is_quarter)).await;
+    eventually_async("each shard has a quarter of the keys", async || {
+        shards(&engine).await.iter().all(is_quarter)
+    })
+    .await;
     assert_eq!(shards(&engine).await.len(), 4);
     for key in 0..200u8 {
         assert_eq!(engine.get([key]).await.unwrap().unwrap(), vec![key; 1000]);
@@ -119,15 +110,15 @@ async fn a_shard_splits_when_it_grows_and_merges_when_it_is_emptied() {
             engine.delete([key]).await.unwrap();
         }
     }
-    wait("merging", async || shards(&engine).await.len() == 1).await;
+    eventually_async("one shard is left", async || shards(&engine).await.len() == 1).await;
     assert_eq!(engine.get([99]).await.unwrap().unwrap(), vec![99; 1000]);
     engine.shutdown().await.unwrap();
 }
 
 #[tokio::test]
 async fn a_hot_range_is_split_where_its_load_is_and_led_by_several_nodes() {
-    let directory = directory();
-    let builder = Engine::builder(directory.path()).replicas(3).split_load(20);
+    let directory = tempfile::tempdir().unwrap();
+    let builder = builder_in(directory.path()).replicas(3).split_load(20);
     let engine = builder.split_idle_percent(0).load_period(SECOND).start().await.unwrap();
     let mut rows = WriteBatch::new();
     for key in 0..=255u8 {
@@ -148,7 +139,7 @@ async fn a_hot_range_is_split_where_its_load_is_and_led_by_several_nodes() {
     };
     tokio::select! {
         () = load => {}
-        () = wait("spreading", is_spread) => {}
+        () = eventually_async("all nodes lead", is_spread) => {}
     }
     let shards = shards(&engine).await;
     let mut later = shards[1..].iter().filter(|shard| !shard.range.is_empty());

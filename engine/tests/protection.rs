@@ -1,29 +1,22 @@
 //! TLS and passwords, as operators and clients meet them.
 
+use crate::kit::{
+    Client, Ended, Node, Process, TestCluster, await_success, eventually, http, path_text, run_with,
+};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use flotilla::server::admin::get;
 use rustix::process::Signal;
-
-use crate::cli::process::{Ended, Node, free_addresses, run_with};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates an authority and the certificate of all nodes; returns their folder.
 pub fn certificates(directory: &Path) -> PathBuf {
     let folder = directory.join("certs");
     for command in ["ca", "node"] {
-        let ended = run_with(&["cert", command, "--certs", text(&folder)]);
+        let ended = run_with(&["cert", command, "--certs", path_text(&folder)]);
         assert_eq!(ended.code, Some(0), "{ended:?}");
     }
     folder
-}
-
-fn text(path: &Path) -> &str {
-    path.to_str().unwrap()
 }
 
 pub fn password(directory: &Path) -> PathBuf {
@@ -36,12 +29,9 @@ pub fn password(directory: &Path) -> PathBuf {
 
 /// Sends inline commands over a plain connection; returns everything up to its end.
 fn talk(address: &str, commands: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    stream.write_all(commands.as_bytes()).unwrap();
-    let mut said = String::new();
-    stream.read_to_string(&mut said).unwrap();
-    said
+    let mut client = Client::connect(address);
+    client.write(commands);
+    client.rest()
 }
 
 fn succeeds(ended: Ended) -> String {
@@ -49,23 +39,11 @@ fn succeeds(ended: Ended) -> String {
     ended.stdout
 }
 
-/// Waits until a command of `flotilla` succeeds.
-fn await_success(arguments: &[&str]) -> String {
-    let until = Instant::now() + TIMEOUT;
-    loop {
-        let ended = run_with(arguments);
-        if ended.code == Some(0) {
-            return ended.stdout;
-        }
-        assert!(Instant::now() < until, "{arguments:?}: {ended:?}");
-    }
-}
-
 #[test]
 fn a_password_is_needed_for_everything_but_health() {
     let dir = tempfile::tempdir().unwrap();
     let file = password(dir.path());
-    let node = Node::serve(&dir.path().join("data"), &["--password-file", text(&file)]);
+    let node = Node::serve(&dir.path().join("data"), &["--password-file", path_text(&file)]);
     let quit = "QUIT\r\n";
     assert_eq!(
         talk(&node.resp, &format!("GET k\r\nPING\r\nAUTH wrong\r\nAUTH default open\r\n{quit}")),
@@ -105,7 +83,7 @@ fn a_password_is_needed_for_everything_but_health() {
     let refused = run_with(&["status", "--admin-addr", &node.admin]);
     assert_ne!(refused.code, Some(0));
     assert!(refused.stdout.contains("--password-file"), "{refused:?}");
-    let login = ["--password-file", text(&file)];
+    let login = ["--password-file", path_text(&file)];
     let status = [&["status", "--admin-addr", &node.admin], &login[..]].concat();
     assert!(succeeds(run_with(&status)).contains("node 1"));
     let read = [&["get", "k", "--addr", &node.resp], &login[..]].concat();
@@ -116,14 +94,15 @@ fn a_password_is_needed_for_everything_but_health() {
 fn ports_with_certificates_take_only_tls() {
     let dir = tempfile::tempdir().unwrap();
     let certs = certificates(dir.path());
-    let node = Node::serve(&dir.path().join("data"), &["--certs", text(&certs)]);
+    let node = Node::serve(&dir.path().join("data"), &["--certs", path_text(&certs)]);
     let refused = talk(&node.resp, "PING\r\n");
     assert!(refused.starts_with("-ERR this port takes only TLS"), "{refused}");
     // Load balancers and container platforms ask in plain text.
-    let plain = |path| get(&node.admin, path, TIMEOUT).unwrap().code;
+    node.await_ready();
+    let plain = |path| node.get(path).code;
     assert_eq!([plain("/healthz"), plain("/readyz"), plain("/status")], [200, 200, 403]);
 
-    let trust = ["--certs", text(&certs)];
+    let trust = ["--certs", path_text(&certs)];
     let put = [&["put", "k", "v", "--addr", &node.resp], &trust[..]].concat();
     succeeds(run_with(&put));
     // Longer than any buffer on the way.
@@ -131,7 +110,7 @@ fn ports_with_certificates_take_only_tls() {
     let row = format!("{{\"key\":\"long\",\"value\":\"{long}\"}}\n");
     let file = dir.path().join("rows");
     std::fs::write(&file, row).unwrap();
-    let import = [&["import", text(&file), "--addr", &node.resp], &trust[..]].concat();
+    let import = [&["import", path_text(&file), "--addr", &node.resp], &trust[..]].concat();
     succeeds(run_with(&import));
     let read = [&["get", "long", "--addr", &node.resp], &trust[..]].concat();
     assert_eq!(succeeds(run_with(&read)).trim_end(), long);
@@ -139,40 +118,31 @@ fn ports_with_certificates_take_only_tls() {
     assert!(succeeds(run_with(&status)).contains("node 1"));
 
     let stranger = dir.path().join("stranger");
-    succeeds(run_with(&["cert", "ca", "--certs", text(&stranger)]));
-    let refused = run_with(&["get", "k", "--addr", &node.resp, "--certs", text(&stranger)]);
+    succeeds(run_with(&["cert", "ca", "--certs", path_text(&stranger)]));
+    let refused = run_with(&["get", "k", "--addr", &node.resp, "--certs", path_text(&stranger)]);
     assert!(refused.code != Some(0) && refused.stderr.contains("certificate"), "{refused:?}");
 }
 
 /// The documented way: all nodes with both, one after the other, and then all without plain text.
 #[test]
 fn a_running_cluster_moves_to_tls_and_back() {
-    let dir = tempfile::tempdir().unwrap();
-    let certs = certificates(dir.path());
-    let addresses: [String; 3] = free_addresses();
-    let peers = (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}"));
-    let peers = peers.collect::<Vec<_>>().join(",");
+    let cluster = TestCluster::new(3);
+    let certs = certificates(cluster.path());
     let [plain, both, tls] =
-        [&[][..], &["--certs", text(&certs), "--insecure"], &["--certs", text(&certs)]];
-    let serve = |id: usize, protection: &[&str]| {
-        let id = id.to_string();
-        let arguments = [&["--node-id", &id, "--peers", &peers], protection].concat();
-        let data = dir.path().join(&id);
-        crate::cli::process::Process::start(&mut crate::cli::process::serve(&data, &arguments))
-    };
-    let started = [1, 2, 3].map(|id| serve(id, plain));
-    let mut nodes = started.map(Node::of);
+        [&[][..], &["--certs", path_text(&certs), "--insecure"], &["--certs", path_text(&certs)]];
+    let mut nodes = cluster.serve_all();
     let mut written = 0;
     for protection in [both, tls, both, plain] {
-        for place in 0..3 {
-            let [node, ..] = &mut nodes[place..] else { unreachable!() };
-            node.process.signal(Signal::TERM);
-            let next = Node::of(serve(place + 1, protection));
+        for (place, id) in (0..3).zip(1..) {
+            nodes[place].process.signal(Signal::TERM);
+            nodes[place].process.await_log("stopping");
+            let next = Node::of(Process::start(&mut cluster.command(id, protection)));
             let former = std::mem::replace(&mut nodes[place], next);
             assert_eq!(former.process.wait().code, Some(0));
             let (key, value) = (format!("k{written}"), format!("v{written}"));
             let address = nodes[place].resp.clone();
-            let trust: &[&str] = if protection == plain { &[] } else { &["--certs", text(&certs)] };
+            let trust: &[&str] =
+                if protection == plain { &[] } else { &["--certs", path_text(&certs)] };
             // No majority without the others: it reaches them.
             await_success(&[&["put", &key, &value, "--addr", &address], trust].concat());
             written += 1;
@@ -180,7 +150,7 @@ fn a_running_cluster_moves_to_tls_and_back() {
     }
     for number in 0..written {
         let read = await_success(&["get", &format!("k{number}"), "--addr", &nodes[0].resp]);
-        assert_eq!(read, format!("v{number}\n"));
+        assert_eq!(read.stdout, format!("v{number}\n"));
     }
 }
 
@@ -189,7 +159,7 @@ fn wrong_files_are_refused_with_the_command_that_mends_them() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let start = |folder: &Path| {
-        let arguments = ["serve", "--data-dir", text(&data), "--certs", text(folder)];
+        let arguments = ["serve", "--data-dir", path_text(&data), "--certs", path_text(folder)];
         let ended = run_with(&arguments);
         assert_eq!(ended.code, Some(2), "{ended:?}");
         assert!(!data.exists(), "nothing was begun");
@@ -209,16 +179,16 @@ fn wrong_files_are_refused_with_the_command_that_mends_them() {
         mode(0o600);
     }
     let other = dir.path().join("other");
-    let node = ["cert", "node", "--certs", text(&certs), "--out", text(&other)];
+    let node = ["cert", "node", "--certs", path_text(&certs), "--out", path_text(&other)];
     succeeds(run_with(&node));
     std::fs::copy(other.join("tls.key"), certs.join("tls.key")).unwrap();
     let unfit = start(&certs);
     assert!(unfit.contains("tls.key does not belong to tls.crt"), "{unfit}");
     // The same names, and a pair that fits.
-    succeeds(run_with(&["cert", "renew", text(&certs), "--certs", text(&certs)]));
-    let shown = succeeds(run_with(&["cert", "show", "--certs", text(&certs)]));
+    succeeds(run_with(&["cert", "renew", path_text(&certs), "--certs", path_text(&certs)]));
+    let shown = succeeds(run_with(&["cert", "show", "--certs", path_text(&certs)]));
     assert!(shown.contains("flotilla://flotilla/node") && shown.contains("localhost"), "{shown}");
-    let node = Node::serve(&data, &["--certs", text(&certs)]);
+    let node = Node::serve(&data, &["--certs", path_text(&certs)]);
     assert_eq!(node.get("/healthz").code, 200);
 }
 
@@ -236,8 +206,8 @@ fn beyond_loopback_a_node_needs_certificates_and_a_password() {
     for words in ["resp_addr", "peer_addr", "certs", "password_file", "--insecure"] {
         assert!(refused.stderr.contains(words), "{refused:?}");
     }
-    assert_eq!(check(&["--certs", text(&certs)]).code, Some(2), "anyone could log in");
-    let protected = check(&["--certs", text(&certs), "--password-file", text(&file)]);
+    assert_eq!(check(&["--certs", path_text(&certs)]).code, Some(2), "anyone could log in");
+    let protected = check(&["--certs", path_text(&certs), "--password-file", path_text(&file)]);
     assert_eq!(protected.code, Some(0), "{protected:?}");
     assert_eq!(check(&["--insecure"]).code, Some(0));
 }
@@ -247,28 +217,37 @@ fn a_certificate_logs_a_user_in() {
     let dir = tempfile::tempdir().unwrap();
     let certs = certificates(dir.path());
     let data = dir.path().join("data");
-    let node = Node::serve(&data, &["--certs", text(&certs)]);
+    let node = Node::serve(&data, &["--certs", path_text(&certs)]);
     let client = |authority: &Path, user: &str, cluster: &str| {
         let folder = dir.path().join(format!("{user}-{cluster}-{}", authority.ends_with("certs")));
-        let arguments =
-            ["--certs", text(authority), "--out", text(&folder), "--cluster-name", cluster];
+        let arguments = [
+            "--certs",
+            path_text(authority),
+            "--out",
+            path_text(&folder),
+            "--cluster-name",
+            cluster,
+        ];
         succeeds(run_with(&[&["cert", "client", user][..], &arguments].concat()));
         folder
     };
     for arguments in
         [&["ann", "on", "allkeys", "+@all"][..], &["ben", "off", "+@all"], &["default", "off"]]
     {
-        succeeds(run_with(&[&["acl", "--data-dir", text(&data), "setuser"], arguments].concat()));
+        succeeds(run_with(
+            &[&["acl", "--data-dir", path_text(&data), "setuser"], arguments].concat(),
+        ));
     }
-    let whoami =
-        |folder: &Path| run_with(&["acl", "--addr", &node.resp, "--certs", text(folder), "whoami"]);
+    let whoami = |folder: &Path| {
+        run_with(&["acl", "--addr", &node.resp, "--certs", path_text(folder), "whoami"])
+    };
     let ann = client(&certs, "ann", "flotilla");
     assert_eq!(succeeds(whoami(&ann)), "ann\n");
-    let status = ["status", "--admin-addr", &node.admin, "--certs", text(&ann)];
+    let status = ["status", "--admin-addr", &node.admin, "--certs", path_text(&ann)];
     assert!(succeeds(run_with(&status)).contains("node 1"));
     // Off, unknown, of another cluster, of a node, or of another authority.
     let stranger = dir.path().join("stranger");
-    succeeds(run_with(&["cert", "ca", "--certs", text(&stranger)]));
+    succeeds(run_with(&["cert", "ca", "--certs", path_text(&stranger)]));
     let foreign = client(&stranger, "ann", "flotilla");
     std::fs::copy(certs.join("ca.crt"), foreign.join("ca.crt")).unwrap();
     let others = [
@@ -289,7 +268,7 @@ fn a_certificate_logs_a_user_in() {
 fn a_broken_handshake_leaves_no_trace() {
     let dir = tempfile::tempdir().unwrap();
     let certs = certificates(dir.path());
-    let node = Node::serve(&dir.path().join("data"), &["--certs", text(&certs)]);
+    let node = Node::serve(&dir.path().join("data"), &["--certs", path_text(&certs)]);
     for address in [&node.admin, &node.resp] {
         for begin in [&b""[..], b"\x16", b"\x16\x03\x01\x00\x05hello"] {
             let mut stream = TcpStream::connect(address).unwrap();
@@ -309,10 +288,8 @@ fn a_broken_handshake_leaves_no_trace() {
 fn clients_that_do_not_log_in_keep_no_others_out() {
     let dir = tempfile::tempdir().unwrap();
     let file = password(dir.path());
-    let node = Node::serve(&dir.path().join("data"), &["--password-file", text(&file)]);
-    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    let files = rustix::process::Rlimit { current: files.maximum, ..files };
-    rustix::process::setrlimit(rustix::process::Resource::Nofile, files).unwrap();
+    let node = Node::serve(&dir.path().join("data"), &["--password-file", path_text(&file)]);
+
     // As many as may be connected without a login.
     let silent: Vec<TcpStream> =
         (0..1024).map(|_| TcpStream::connect(&node.resp).unwrap()).collect();
@@ -329,7 +306,7 @@ fn clients_that_do_not_log_in_keep_no_others_out() {
 fn slow_requests_keep_no_probe_out() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::serve(&dir.path().join("data"), &[]);
-    let admin = node.admin.clone();
+
     let mut slow: Vec<TcpStream> = (0..64)
         .map(|_| {
             let mut stream = TcpStream::connect(&node.admin).unwrap();
@@ -337,15 +314,14 @@ fn slow_requests_keep_no_probe_out() {
             stream
         })
         .collect();
+    let admin = &node.admin;
     let ended = std::thread::scope(|scope| {
-        let probing = scope.spawn(|| get(&admin, "/healthz", TIMEOUT).unwrap().code);
-        let until = Instant::now() + TIMEOUT;
-        while !probing.is_finished() && Instant::now() < until {
+        let probing = scope.spawn(|| http::get(admin, "/healthz").unwrap().code);
+        eventually("the probe is answered", || {
             // An error: this one was closed.
             slow.iter_mut().for_each(|stream| drop(stream.write_all(b"x")));
-            std::thread::park_timeout(Duration::from_millis(200));
-        }
-        assert!(probing.is_finished(), "the slow requests go on for ever");
+            probing.is_finished()
+        });
         probing.join().unwrap()
     });
     assert_eq!(ended, 200);
@@ -356,7 +332,7 @@ fn slow_requests_keep_no_probe_out() {
 fn an_unfinished_handshake_does_not_delay_the_stop() {
     let dir = tempfile::tempdir().unwrap();
     let certs = certificates(dir.path());
-    let node = Node::serve(&dir.path().join("data"), &["--certs", text(&certs)]);
+    let node = Node::serve(&dir.path().join("data"), &["--certs", path_text(&certs)]);
     let mut begun = TcpStream::connect(&node.resp).unwrap();
     begun.write_all(b"\x16\x03").unwrap();
     let silent = TcpStream::connect(&node.resp).unwrap();

@@ -1,25 +1,21 @@
 //! What one node has left when its cluster has lost the others.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use flotilla::backup::{BackupError, RestoreOptions, recover as recover_into};
-use flotilla::{BlockingEngine, Engine};
 use rustix::process::Signal;
-use serde_json::Value;
 
-use crate::cli::process::{Ended, Node, Process, flotilla, free_addresses, run_with, serve};
-use crate::cli::start_nodes;
-
-fn text(path: &Path) -> &str {
-    path.to_str().unwrap()
-}
+use crate::kit::{
+    Ended, Node, Process, TestCluster, builder_in, eventually, flotilla, free_addresses,
+    open_blocking, path_text, promptly, run_with, such_that, within,
+};
 
 fn recover(data: &Path, into: &Path, more: &[&str]) -> Ended {
-    run_with(&[&["recover", "--data-dir", text(data), "--into", text(into)], more].concat())
+    run_with(
+        &[&["recover", "--data-dir", path_text(data), "--into", path_text(into)], more].concat(),
+    )
 }
 
 /// All files of a directory with their content.
@@ -36,13 +32,24 @@ fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
+/// Kills a recovery into `new` while the file `step` exists. It begins anew if the kill comes too late.
+fn kill_recovery_at(step: &Path, data: &Path, new: &Path) {
+    let words = ["recover", "--data-dir", path_text(data), "--into", path_text(new)];
+    eventually(&format!("a recovery is killed at {}", step.display()), || {
+        let mut recovery = Process::start(&mut flotilla(&words));
+        promptly("the recovery reaches the step", || step.exists() || recovery.has_ended());
+        drop(recovery);
+        // Without this mark the directory is complete or not begun, and a recovery would refuse it.
+        if new.exists() && !new.join("restoring").exists() {
+            std::fs::remove_dir_all(new).unwrap();
+        }
+        step.exists()
+    });
+}
+
 #[test]
 fn the_last_of_three_nodes_becomes_a_new_cluster() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
-    nodes.iter().for_each(Node::await_ready);
+    let (cluster, mut nodes) = TestCluster::serve_three();
     nodes[0].redis("ACL SETUSER keeper on >secret ~* +@all");
     // Without the third node, the first one has every write that is acknowledged.
     nodes.pop().unwrap().process.end_by(Signal::KILL);
@@ -50,41 +57,36 @@ fn the_last_of_three_nodes_becomes_a_new_cluster() {
         let key = format!("\"\\x{:02x}key\"", number * 2);
         assert_eq!(nodes[0].redis(&format!("SET {key} value{number}")), "+OK\r\n");
     }
-    let running = recover(&dir.path().join("node1"), &dir.path().join("new"), &[]);
+    let running = recover(&cluster.dir(1), &cluster.path().join("new"), &[]);
     assert_eq!(running.code, Some(1), "{running:?}");
     assert!(running.stderr.contains("stop that first"), "{running:?}");
     for node in nodes {
         node.process.end_by(Signal::KILL);
     }
 
-    let (data, new) = (dir.path().join("node1"), dir.path().join("new"));
+    let (data, new) = (cluster.dir(1), cluster.path().join("new"));
     let before = files_in(&data);
     // It is killed at any step, and repeated.
     for step in [new.with_extension("copy"), new.join("restoring")] {
-        let words = ["recover", "--data-dir", text(&data), "--into", text(&new)];
-        let interrupted = Process::start(&mut flotilla(&words));
-        let until = Instant::now() + Duration::from_secs(60);
-        while !step.exists() {
-            assert!(Instant::now() < until, "{}", step.display());
-        }
-        interrupted.end_by(Signal::KILL);
+        kill_recovery_at(&step, &data, &new);
     }
-    let tried = recover(&data, &dir.path().join("none"), &["--dry-run"]);
+    let tried = recover(&data, &cluster.path().join("none"), &["--dry-run"]);
     assert_eq!(tried.code, Some(0), "{tried:?}");
     assert!(tried.stdout.ends_with("has about 120 keys\n"), "{tried:?}");
-    assert!(!dir.path().join("none").exists());
+    assert!(!cluster.path().join("none").exists());
     let ended = recover(&data, &new, &[]);
     assert_eq!(ended.code, Some(0), "{ended:?}");
     assert!(ended.stdout.contains("recovered 120 keys"), "{ended:?}");
     assert!(ended.stderr.contains("the newest write is of 20"), "{ended:?}");
-    let backup = dir.path().join("last.backup");
-    let words = ["backup", "create", text(&backup), "--data-dir", text(&data), "--same-disk"];
+    let backup = cluster.path().join("last.backup");
+    let words =
+        ["backup", "create", path_text(&backup), "--data-dir", path_text(&data), "--same-disk"];
     let saved = run_with(&words);
     assert_eq!(saved.code, Some(0), "{saved:?}");
     assert!(saved.stdout.contains(": 120 keys in "), "{saved:?}");
     assert!(before == files_in(&data), "the directory was only read");
     let left = |path: &Path| path.with_extension("copy").exists();
-    assert!(!left(&new) && !dir.path().join("last.backup.copy").exists());
+    assert!(!left(&new) && !cluster.path().join("last.backup.copy").exists());
 
     // Part of its log is damaged: that is named, and accepted or not.
     for (path, content) in &before {
@@ -96,7 +98,7 @@ fn the_last_of_three_nodes_becomes_a_new_cluster() {
             std::fs::write(path, damaged).unwrap();
         }
     }
-    let other = dir.path().join("other");
+    let other = cluster.path().join("other");
     let refused = recover(&data, &other, &[]);
     assert_eq!(refused.code, Some(2), "{refused:?}");
     assert!(refused.stderr.contains("add --partial") && !other.exists(), "{refused:?}");
@@ -104,7 +106,7 @@ fn the_last_of_three_nodes_becomes_a_new_cluster() {
     assert_eq!(accepted.code, Some(3), "{accepted:?}");
     assert!(accepted.stderr.contains("damaged: shard "), "{accepted:?}");
     std::fs::write(data.join("users"), "damaged").unwrap();
-    let closed = dir.path().join("closed");
+    let closed = cluster.path().join("closed");
     let accepted = recover(&data, &closed, &["--partial"]);
     assert!(accepted.stderr.contains("damaged: the list of users"), "{accepted:?}");
     assert!(Node::serve(&closed, &[]).redis("GET a").starts_with("-NOAUTH"));
@@ -121,7 +123,7 @@ fn the_last_of_three_nodes_becomes_a_new_cluster() {
 fn missing_shards_are_named_and_begin_empty_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = || {
-        let builder = Engine::builder(dir.path().join("old")).replicas(5).copies(3).shards(8);
+        let builder = builder_in(dir.path().join("old")).replicas(5).copies(3).shards(8);
         builder.start_blocking().unwrap()
     };
     let db = cluster();
@@ -129,12 +131,11 @@ fn missing_shards_are_named_and_begin_empty_only_on_request() {
         db.put([number, b'k'], [number]).unwrap();
     }
     // Each shard moves to three of the five nodes.
-    let is_placed = || db.status().shards.iter().all(|shard| shard.nodes.len() == 3);
-    let until = Instant::now() + Duration::from_secs(120);
-    while !is_placed() || db.status().shards.len() == 8 {
-        assert!(Instant::now() < until, "{:?}", db.status());
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
+    eventually("node 1 has only some of the shards", || {
+        such_that(db.status().shards, |shards| {
+            shards.len() != 8 && shards.iter().all(|shard| shard.nodes.len() == 3)
+        })
+    });
     db.shutdown().unwrap();
     let data = dir.path().join("old/node-1");
     let new = dir.path().join("new");
@@ -147,7 +148,7 @@ fn missing_shards_are_named_and_begin_empty_only_on_request() {
     let missing = &recovered.info.missing;
     assert!(!missing.is_empty() && missing.len() < 8, "{recovered:?}");
 
-    let db = BlockingEngine::open(&new).unwrap();
+    let db = open_blocking(&new);
     for number in 0..=255u8 {
         let key = [number, b'k'];
         let is_missing = missing.iter().any(|range| range.contains(&key));
@@ -161,29 +162,14 @@ fn missing_shards_are_named_and_begin_empty_only_on_request() {
 /// Two of five nodes die, and with them the majorities of some shards.
 #[test]
 fn what_still_has_a_majority_is_backed_up() {
-    let dir = tempfile::tempdir().unwrap();
-    let addresses: [String; 5] = free_addresses();
-    let peers = (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}"));
-    let peers = peers.collect::<Vec<_>>().join(",");
-    let start = |id: u64| {
-        let id = id.to_string();
-        let arguments =
-            ["--node-id", &id, "--peers", &peers, "--shards", "8", "--copies", "3", "--lanes", "1"];
-        Process::start(&mut serve(&dir.path().join(&id), &arguments))
-    };
-    let mut nodes: Vec<Node> = [1, 2, 3, 4, 5].map(start).map(Node::of).into();
-    nodes.iter().for_each(Node::await_ready);
+    let cluster = TestCluster::new(5).flags(&["--shards", "8", "--copies", "3", "--lanes", "1"]);
+    let mut nodes = cluster.serve_all();
     for number in 0..=255u8 {
         let reply = nodes[0].redis(&format!("SET \"\\x{number:02x}k\" {number}"));
         assert_eq!(reply, "+OK\r\n");
     }
     // Each shard moves to three of the nodes.
-    let replicas = || nodes.iter().map(|node| shards_of(node).len()).sum::<usize>();
-    let until = Instant::now() + Duration::from_secs(120);
-    while replicas() != 3 * 8 {
-        assert!(Instant::now() < until, "{:?}", nodes.iter().map(shards_of).collect::<Vec<_>>());
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
+    await_replicas(&nodes, 3 * 8);
     // The two with the most shards in common.
     let shards: Vec<BTreeSet<u64>> = nodes.iter().map(shards_of).collect();
     let pairs = (0..5).flat_map(|one| (one + 1..5).map(move |other| (one, other)));
@@ -193,15 +179,17 @@ fn what_still_has_a_majority_is_backed_up() {
     assert!(dead > 0);
     nodes.remove(other).process.end_by(Signal::KILL);
     nodes.remove(one).process.end_by(Signal::KILL);
+    let (one_id, other_id) = (one as u64 + 1, other as u64 + 1);
+    nodes.iter().for_each(|node| node.await_disconnected(&[one_id, other_id]));
 
     // The others elect new leaders.
     let has_majority =
         |group: &u64| !(shards[one].contains(group) && shards[other].contains(group));
     for group in (1..=8).filter(has_majority) {
         let key = format!("GET \"\\x{:02x}k\"", (group - 1) * 32);
-        while !nodes[0].redis(&key).starts_with('$') {}
+        await_done(&nodes[0], &key);
     }
-    let lost = format!("{},{}", one + 1, other + 1);
+    let lost = format!("{one_id},{other_id}");
     let recovering = ["recover", "--lost", &lost, "--admin-addr", &nodes[0].admin];
     let plan = run_with(&recovering);
     assert_eq!(plan.code, Some(0), "{plan:?}");
@@ -213,15 +201,15 @@ fn what_still_has_a_majority_is_backed_up() {
     assert_eq!(refused.matches("from \"").count(), dead, "{refused}");
     let refused = nodes[0].redis("SCAN 0 COUNT 1000");
     assert!(refused.contains("Missing are the keys from"), "{refused}");
-    let mut client = TcpStream::connect(&nodes[0].resp).unwrap();
-    client.write_all(b"FLOTILLA.RANGE \"\" \"\" COUNT PARTIAL\r\nQUIT\r\n").unwrap();
-    let mut counted = Vec::new();
-    client.read_to_end(&mut counted).unwrap();
+    let mut client = nodes[0].client();
+    client.send_inline("FLOTILLA.RANGE \"\" \"\" COUNT PARTIAL");
+    let counted = client.reply();
     let expected = format!("*{}\r\n:{}\r\n", 1 + dead, 32 * (8 - dead));
     assert!(counted.starts_with(expected.as_bytes()), "{}", counted.escape_ascii());
 
-    let file = dir.path().join("rest.backup");
-    let words = ["backup", "create", text(&file), "--same-disk", "--admin-addr", &nodes[0].admin];
+    let file = cluster.path().join("rest.backup");
+    let words =
+        ["backup", "create", path_text(&file), "--same-disk", "--admin-addr", &nodes[0].admin];
     let partial = run_with(&[&words[..], &["--partial"]].concat());
     assert_eq!(partial.code, Some(3), "{partial:?}");
     assert_eq!(partial.stderr.matches("missing: the keys from").count(), dead, "{partial:?}");
@@ -229,10 +217,11 @@ fn what_still_has_a_majority_is_backed_up() {
     assert_eq!(exported.code, Some(3), "{exported:?}");
     assert_eq!(exported.stderr.matches("missing: the keys from").count(), dead, "{exported:?}");
     assert_eq!(exported.stdout.lines().count(), 32 * (8 - dead));
-    let new = dir.path().join("new");
-    let restored = run_with(&["backup", "restore", text(&file), "--data-dir", text(&new)]);
+    let new = cluster.path().join("new");
+    let restored =
+        run_with(&["backup", "restore", path_text(&file), "--data-dir", path_text(&new)]);
     assert_eq!(restored.code, Some(3), "{restored:?}");
-    let db = BlockingEngine::open(&new).unwrap();
+    let db = open_blocking(&new);
     let found = (0..=255u8).filter(|number| db.get([*number, b'k']).unwrap().is_some());
     assert_eq!(found.count(), 32 * (8 - dead));
     db.shutdown().unwrap();
@@ -246,17 +235,14 @@ fn what_still_has_a_majority_is_backed_up() {
         assert_eq!(nodes[2].redis(&format!("SET \"\\x{number:02x}k\" new")), "+OK\r\n");
     }
     // They get their copies again.
-    let replicas = || nodes.iter().map(|node| shards_of(node).len()).sum::<usize>();
-    while replicas() != 3 * 8 {
-        assert!(Instant::now() < until, "{:?}", nodes.iter().map(shards_of).collect::<Vec<_>>());
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
+    await_replicas(&nodes, 3 * 8);
     // A lost node returns: it learns that, and keeps its data.
-    let returned = start(one as u64 + 1).wait();
+    let returned = cluster.spawn(one_id).wait();
     assert!(returned.stderr.contains("was lost with others"), "{returned:?}");
-    let old = dir.path().join((one + 1).to_string());
-    let saved = dir.path().join("old.backup");
-    let words = ["backup", "create", text(&saved), "--same-disk", "--data-dir", text(&old)];
+    let old = cluster.dir(one_id);
+    let saved = cluster.path().join("old.backup");
+    let words =
+        ["backup", "create", path_text(&saved), "--same-disk", "--data-dir", path_text(&old)];
     let saved = run_with(&[&words[..], &["--partial"]].concat());
     assert!(saved.stdout.contains(" keys in "), "{saved:?}");
 }
@@ -264,11 +250,7 @@ fn what_still_has_a_majority_is_backed_up() {
 /// Both lost nodes return at once: they are a majority of the old cluster, and must not serve.
 #[test]
 fn one_of_three_goes_on_and_the_others_never_return() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
-    nodes.iter().for_each(Node::await_ready);
+    let (cluster, mut nodes) = TestCluster::serve_three();
     for number in 0..64 {
         let reply = nodes[0].redis(&format!("SET \"\\x{:02x}key\" {number}", number * 4));
         assert_eq!(reply, "+OK\r\n");
@@ -279,6 +261,7 @@ fn one_of_three_goes_on_and_the_others_never_return() {
     assert!(refused.stderr.contains("node 3 responds, so it is not lost"), "{refused:?}");
     third.process.end_by(Signal::KILL);
     nodes.pop().unwrap().process.end_by(Signal::KILL);
+    nodes[0].await_disconnected(&[2, 3]);
     let order =
         |lost| run_with(&["recover", "--lost", lost, "--apply", "--admin-addr", &nodes[0].admin]);
     let refused = order("3");
@@ -297,11 +280,7 @@ fn one_of_three_goes_on_and_the_others_never_return() {
         assert_eq!(nodes[0].redis(&format!("SET {} new", key(number))), "+OK\r\n");
     }
 
-    let start = |id: &str| {
-        let arguments = ["--node-id", id, "--peers", &peers, "--shards", "4"];
-        Process::start(&mut serve(&dir.path().join(format!("node{id}")), &arguments))
-    };
-    let returned = [start("2"), start("3")].map(Process::wait);
+    let returned = [cluster.spawn(2), cluster.spawn(3)].map(Process::wait);
     for ended in returned {
         assert!(ended.stderr.contains("was lost with others"), "{ended:?}");
         assert!(!ended.stdout.contains("ready"), "{ended:?}");
@@ -309,18 +288,13 @@ fn one_of_three_goes_on_and_the_others_never_return() {
     assert!(nodes[0].redis(&format!("GET {}", key(7))).contains("new"));
 
     // New ones join, and each shard gets its copies again.
-    let join = |name: &str| Node::serve(&dir.path().join(name), &["--join", &a]);
-    nodes.extend([join("new2"), join("new3")]);
-    let until = Instant::now() + Duration::from_secs(120);
-    while nodes.iter().map(|node| shards_of(node).len()).sum::<usize>() != 3 * 4 {
-        assert!(Instant::now() < until, "{:?}", nodes.iter().map(shards_of).collect::<Vec<_>>());
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
+    nodes.extend([cluster.serve(4), cluster.serve(5)]);
+    await_replicas(&nodes, 3 * 4);
     assert!(nodes[2].redis(&format!("GET {}", key(8))).contains("new"));
 }
 
 fn shards_of(node: &Node) -> BTreeSet<u64> {
-    let status: Value = serde_json::from_slice(&node.get("/status").body).unwrap();
+    let status = node.get("/status").json();
     let shards = status["shards"].as_array().unwrap().iter();
     shards.filter_map(|shard| shard["group"].as_u64()).collect()
 }
@@ -328,20 +302,19 @@ fn shards_of(node: &Node) -> BTreeSet<u64> {
 /// A node has missed that another one joined: it must not decide without that.
 #[test]
 fn who_lacks_the_newest_list_of_nodes_is_not_asked() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c, d] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
-    nodes.iter().for_each(Node::await_ready);
+    let (cluster, mut nodes) = TestCluster::serve_three();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     nodes.remove(0).process.end_by(Signal::KILL);
-    let fourth = Node::serve(&dir.path().join("fourth"), &["--join", &b, "--peer-addr", &d]);
+    let fourth = Node::serve(
+        &cluster.dir(4),
+        &["--join", cluster.address(2), "--peer-addr", cluster.address(4)],
+    );
     fourth.await_ready();
     for node in nodes {
         node.process.end_by(Signal::KILL);
     }
-    let arguments = ["--node-id", "1", "--peers", &peers, "--shards", "4"];
-    let first = Node::of(Process::start(&mut serve(&dir.path().join("node1"), &arguments)));
+    fourth.await_disconnected(&[2, 3]);
+    let first = cluster.serve(1);
     let order = |node: &Node, lost| {
         run_with(&["recover", "--lost", lost, "--apply", "--admin-addr", &node.admin])
     };
@@ -357,11 +330,7 @@ fn who_lacks_the_newest_list_of_nodes_is_not_asked() {
 /// Machines that stood still are taken for lost, and resume after the others have gone on.
 #[test]
 fn paused_nodes_end_when_they_resume() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
-    nodes.iter().for_each(Node::await_ready);
+    let (_cluster, mut nodes) = TestCluster::serve_three();
     // A new cluster rises to the newest format in its first seconds.
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     let paused = nodes.split_off(1);
@@ -376,34 +345,18 @@ fn paused_nodes_end_when_they_resume() {
     }
 }
 
-/// Three nodes with one copy of each of eight shards.
-struct SingleCopies {
-    dir: tempfile::TempDir,
-    peers: String,
-}
-
-impl SingleCopies {
-    /// With its nodes, of which the third has shards.
-    fn new() -> (SingleCopies, Vec<Node>) {
-        let [a, b, c] = free_addresses();
-        let peers = format!("1={a},2={b},3={c}");
-        let cluster = SingleCopies { dir: tempfile::tempdir().unwrap(), peers };
-        let nodes: Vec<Node> = ["1", "2", "3"].map(|id| cluster.start(id)).map(Node::of).into();
-        nodes.iter().for_each(Node::await_ready);
-        for number in (0..=255).step_by(8) {
-            assert_eq!(nodes[0].redis(&format!("SET {} {number}", key(number))), "+OK\r\n");
-        }
-        await_shards(&nodes, |hosted| {
-            let counts = || hosted.iter().map(BTreeSet::len);
-            counts().sum::<usize>() == 8 && counts().all(|count| (2..=3).contains(&count))
-        });
-        (cluster, nodes)
+/// Three nodes with one copy of each of eight shards. The third node has shards.
+fn single_copies() -> (TestCluster, Vec<Node>) {
+    let cluster = TestCluster::new(3).flags(&["--shards", "8", "--copies", "1"]);
+    let nodes = cluster.serve_all();
+    for number in (0..=255).step_by(8) {
+        assert_eq!(nodes[0].redis(&format!("SET {} {number}", key(number))), "+OK\r\n");
     }
-
-    fn start(&self, id: &str) -> Process {
-        let arguments = ["--node-id", id, "--peers", &self.peers, "--shards", "8", "--copies", "1"];
-        Process::start(&mut serve(&self.dir.path().join(id), &arguments))
-    }
+    await_shards(&nodes, |hosted| {
+        let counts = || hosted.iter().map(BTreeSet::len);
+        counts().sum::<usize>() == 8 && counts().all(|count| (2..=3).contains(&count))
+    });
+    (cluster, nodes)
 }
 
 fn key(first: u8) -> String {
@@ -415,17 +368,26 @@ fn key_in(group: u64) -> String {
     key((group as u8 - 1) * 32)
 }
 
-/// Polls until the shards of the nodes are as wanted.
+/// Waits until the shards of the nodes are as wanted.
+#[track_caller]
 fn await_shards(nodes: &[Node], is_wanted: impl Fn(&[BTreeSet<u64>]) -> bool) {
-    let until = Instant::now() + Duration::from_secs(120);
-    loop {
-        let hosted: Vec<_> = nodes.iter().map(shards_of).collect();
-        if is_wanted(&hosted) {
-            return;
-        }
-        assert!(Instant::now() < until, "{hosted:?}");
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
+    eventually("the shards are placed", || {
+        such_that(Vec::from_iter(nodes.iter().map(shards_of)), |hosted| is_wanted(hosted))
+    });
+}
+
+/// Waits until the nodes have `count` replicas in all.
+#[track_caller]
+fn await_replicas(nodes: &[Node], count: usize) {
+    await_shards(nodes, |hosted| hosted.iter().map(BTreeSet::len).sum::<usize>() == count);
+}
+
+/// Repeats a request until its reply is no error.
+#[track_caller]
+fn await_done(node: &Node, request: &str) {
+    eventually(&format!("{request} succeeds"), || {
+        such_that(node.redis(request), |reply| !reply.starts_with('-'))
+    });
 }
 
 /// Gives the order until the connections to the lost nodes have ended.
@@ -436,27 +398,24 @@ fn apply(node: &Node, lost: &str, more: &[&str]) -> Ended {
 /// Runs `recover` until the node has noticed that the lost ones are gone: before, it refuses.
 fn once_disconnected(node: &Node, lost: &str, more: &[&str]) -> Ended {
     let words = [&["recover", "--lost", lost, "--admin-addr", &node.admin], more];
-    let until = Instant::now() + Duration::from_secs(60);
-    loop {
-        let ended = run_with(&words.concat());
-        if !ended.stderr.contains("responds, so it is not lost") || Instant::now() >= until {
-            return ended;
-        }
-        std::thread::park_timeout(Duration::from_millis(100));
-    }
+    eventually("the lost nodes do not respond", || {
+        such_that(run_with(&words.concat()), |ended| {
+            !ended.stderr.contains("responds, so it is not lost")
+        })
+    })
 }
 
 /// No copy that is left can say how long the shards of that node have had no leader.
 #[test]
 fn a_node_that_restarts_meanwhile_is_not_given_up() {
-    let (cluster, mut nodes) = SingleCopies::new();
+    let (cluster, mut nodes) = single_copies();
     let group = shards_of(&nodes[2]).pop_first().unwrap();
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     once_disconnected(&nodes[0], "3", &[]);
     let words = ["recover", "--lost", "3", "--apply", "--begin-empty", "--admin-addr"];
     let order = Process::start(&mut flotilla(&[&words[..], &[&nodes[0].admin]].concat()));
     nodes[0].process.await_log("going on without lost nodes");
-    nodes.push(Node::of(cluster.start("3")));
+    nodes.push(cluster.serve(3));
     let refused = order.wait();
     assert!(refused.stderr.contains("node 3 responds"), "{refused:?}");
     let reply = nodes[0].redis(&format!("GET {}", key_in(group)));
@@ -466,17 +425,16 @@ fn a_node_that_restarts_meanwhile_is_not_given_up() {
 /// It needs no other node for its shards, and the requests are there before it hears of any.
 #[test]
 fn a_lost_node_that_resumes_serves_nothing() {
-    let (_cluster, mut nodes) = SingleCopies::new();
+    let (_cluster, mut nodes) = single_copies();
     let paused = nodes.pop().unwrap();
     let group = shards_of(&paused).pop_first().unwrap();
     let mut clients = [(); 2].map(|()| {
-        let mut client = TcpStream::connect(&paused.resp).unwrap();
-        client.write_all(b"PING\r\n").unwrap();
-        client.read_exact(&mut [0; b"+PONG\r\n".len()]).unwrap();
+        let mut client = paused.client();
+        client.check("PING", "+PONG\r\n");
         client
     });
     let applied = |node: &Node| {
-        let status: Value = serde_json::from_slice(&node.get("/status").body).unwrap();
+        let status = node.get("/status").json();
         let mut shards = status["shards"].as_array().unwrap().iter();
         shards.find(|shard| shard["group"] == group).unwrap()["applied_index"].as_u64().unwrap()
     };
@@ -484,27 +442,27 @@ fn a_lost_node_that_resumes_serves_nothing() {
     paused.process.signal(Signal::STOP);
     let ended = apply(&nodes[0], "3", &["--begin-empty"]);
     assert_eq!(ended.code, Some(3), "{ended:?}");
-    write!(clients[0], "GET {}\r\n", key_in(group)).unwrap();
-    write!(clients[1], "SET {} late\r\n", key_in(group)).unwrap();
+    clients[0].send_inline(&format!("GET {}", key_in(group)));
+    clients[1].send_inline(&format!("SET {} late", key_in(group)));
     // The others are a little slower than it is.
     nodes.iter().for_each(|node| node.process.signal(Signal::STOP));
     paused.process.signal(Signal::CONT);
-    while applied(&paused) == before {}
+    promptly("the lost node applies the write", || applied(&paused) != before);
     nodes.iter().for_each(|node| node.process.signal(Signal::CONT));
     let ended = paused.process.wait();
     assert!(ended.stderr.contains("was lost with others"), "{ended:?}");
     for mut client in clients {
-        let mut reply = String::new();
         // The connection may have been reset.
-        let _ = client.read_to_string(&mut reply);
-        assert!(reply.lines().all(|line| line.starts_with('-')), "{reply}");
+        while let Some(reply) = client.try_line() {
+            assert!(reply.starts_with('-'), "{reply}");
+        }
     }
 }
 
 /// The only copies of some shards are lost.
 #[test]
 fn shards_without_a_copy_begin_empty_on_request() {
-    let (cluster, mut nodes) = SingleCopies::new();
+    let (cluster, mut nodes) = single_copies();
     let gone = shards_of(&nodes[2]);
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     let admin = nodes[0].admin.clone();
@@ -529,7 +487,7 @@ fn shards_without_a_copy_begin_empty_on_request() {
     assert!(closed.stderr.contains("--lost 3`") && closed.stderr.contains("--begin-empty"));
     // After a restart no node knows where these shards were.
     nodes.pop().unwrap().process.end_by(Signal::KILL);
-    nodes.push(Node::of(cluster.start("2")));
+    nodes.push(cluster.serve(2));
     nodes[1].await_ready();
     let admins = format!("{},{}", nodes[1].admin, nodes[0].admin);
     let closed = run_with(&["status", "--wait", "2s", "--admin-addr", &admins]);
@@ -543,7 +501,7 @@ fn shards_without_a_copy_begin_empty_on_request() {
     nodes[0].process.await_log("a replica begins here");
     nodes.remove(0).process.end_by(Signal::KILL);
     interrupted.wait();
-    nodes.insert(0, Node::of(cluster.start("1")));
+    nodes.insert(0, cluster.serve(1));
     let begun = run_with(&[&words[..], &[&nodes[0].admin]].concat());
     assert!(matches!(begun.code, Some(0 | 3)), "{begun:?}");
     for number in (0..=255).step_by(8) {
@@ -560,24 +518,13 @@ fn shards_without_a_copy_begin_empty_on_request() {
 /// The node whose copies went on dies before the other one has become a voter.
 #[test]
 fn a_second_recovery_goes_on_with_the_other_copy_and_keeps_the_lost_out() {
-    let dir = tempfile::tempdir().unwrap();
-    let addresses: [String; 5] = free_addresses();
-    let peers = (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}"));
-    let peers = peers.collect::<Vec<_>>().join(",");
-    let start = |id: &str| {
-        let arguments = ["--node-id", id, "--peers", &peers, "--shards", "2", "--copies", "5"];
-        Process::start(&mut serve(
-            &dir.path().join(id),
-            &[&arguments[..], &["--lanes", "1"]].concat(),
-        ))
-    };
-    let mut nodes: Vec<Node> = ["1", "2", "3", "4", "5"].map(start).map(Node::of).into();
-    nodes.iter().for_each(Node::await_ready);
+    let cluster = TestCluster::new(5).flags(&["--shards", "2", "--copies", "5", "--lanes", "1"]);
+    let mut nodes = cluster.serve_all();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     // Without these two, all others have every write that is acknowledged.
     nodes.drain(3..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
     for first in [1, 255] {
-        while nodes[0].redis(&format!("SET {} kept", key(first))) != "+OK\r\n" {}
+        nodes[0].await_reply(&format!("SET {} kept", key(first)), "+OK\r\n");
     }
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     let first = apply(&nodes[1], "3,4,5", &[]);
@@ -590,8 +537,8 @@ fn a_second_recovery_goes_on_with_the_other_copy_and_keeps_the_lost_out() {
     for first in [1, 255] {
         assert_eq!(nodes[0].redis(&format!("GETSET {} new", key(first))), "$4\r\nkept\r\n");
     }
-    for id in ["3", &chosen.to_string()] {
-        let ended = start(id).wait();
+    for id in [3, chosen as u64] {
+        let ended = cluster.spawn(id).wait();
         assert!(ended.stderr.contains("was lost with others"), "{ended:?}");
     }
 }
@@ -599,14 +546,10 @@ fn a_second_recovery_goes_on_with_the_other_copy_and_keeps_the_lost_out() {
 /// The folder's newest backup has writes that the copy which goes on never got.
 #[test]
 fn a_backup_into_the_old_folder_has_what_the_recovered_cluster_has() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
-    nodes.iter().for_each(Node::await_ready);
+    let (cluster, mut nodes) = TestCluster::serve_three();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
-    let run = |node: &Node, command: &str| while node.redis(command).starts_with('-') {};
-    let folder = format!("{}/", text(&dir.path().join("backups")));
+
+    let folder = format!("{}/", path_text(&cluster.path().join("backups")));
     let back_up = |node: &Node| {
         let words = ["backup", "create", &folder, "--same-disk", "--admin-addr", &node.admin];
         let saved = run_with(&words);
@@ -614,24 +557,24 @@ fn a_backup_into_the_old_folder_has_what_the_recovered_cluster_has() {
     };
     // Without the third node, the first one has every write that is acknowledged.
     nodes.pop().unwrap().process.end_by(Signal::KILL);
-    run(&nodes[0], "MSET changed old deleted old");
+    await_done(&nodes[0], "MSET changed old deleted old");
     nodes.remove(0).process.end_by(Signal::KILL);
-    nodes.extend(start_nodes(dir.path(), &["3"], &peers));
-    run(&nodes[0], "MSET changed lost added lost");
-    run(&nodes[0], "DEL deleted");
+    nodes.push(cluster.serve(3));
+    await_done(&nodes[0], "MSET changed lost added lost");
+    await_done(&nodes[0], "DEL deleted");
     back_up(&nodes[0]);
     nodes.drain(..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
 
-    let left = start_nodes(dir.path(), &["1"], &peers).remove(0);
+    let left = cluster.serve(1);
     let recovered = apply(&left, "2,3", &[]);
     assert_eq!(recovered.code, Some(0), "{recovered:?}");
     assert!(!recovered.stdout.contains("1970-"), "{recovered:?}");
-    run(&left, "SET after new");
+    await_done(&left, "SET after new");
     back_up(&left);
-    let new = dir.path().join("new");
-    let restored = run_with(&["backup", "restore", &folder, "--data-dir", text(&new)]);
+    let new = cluster.path().join("new");
+    let restored = run_with(&["backup", "restore", &folder, "--data-dir", path_text(&new)]);
     assert_eq!(restored.code, Some(0), "{restored:?}");
-    let db = BlockingEngine::open(&new).unwrap();
+    let db = open_blocking(&new);
     let found = ["added", "after", "changed", "deleted"].map(|key| db.get(key).unwrap());
     assert_eq!(found, [None, Some("new".into()), Some("old".into()), Some("old".into())]);
     db.shutdown().unwrap();
@@ -640,26 +583,22 @@ fn a_backup_into_the_old_folder_has_what_the_recovered_cluster_has() {
 /// The journal of the node that is left is damaged.
 #[test]
 fn a_shard_whose_copy_is_unusable_begins_empty_on_request_and_gets_new_copies() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
-    nodes.iter().for_each(Node::await_ready);
+    let (cluster, mut nodes) = TestCluster::serve_three();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     // Without the third node, the first one has every write that is acknowledged.
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     for number in 0..100 {
-        while nodes[0].redis(&format!("SET key value{number}")) != "+OK\r\n" {}
+        nodes[0].await_reply(&format!("SET key value{number}"), "+OK\r\n");
     }
     nodes.drain(..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
-    for (path, mut content) in files_in(&dir.path().join("node1/journal")) {
+    for (path, mut content) in files_in(&cluster.dir(1).join("journal")) {
         if let Some(place) = content.windows(7).position(|bytes| bytes == b"value60") {
             content[place] ^= 1;
             std::fs::write(path, content).unwrap();
         }
     }
 
-    nodes = start_nodes(dir.path(), &["1"], &peers);
+    nodes.push(cluster.serve(1));
     let shown = run_with(&["recover", "--lost", "2,3", "--admin-addr", &nodes[0].admin]);
     assert!(shown.stdout.contains("(suspect)"), "{shown:?}");
     let begun = apply(&nodes[0], "2,3", &["--begin-empty"]);
@@ -667,8 +606,7 @@ fn a_shard_whose_copy_is_unusable_begins_empty_on_request_and_gets_new_copies() 
     assert!(begun.stdout.contains("begins empty: what is left is damaged"), "{begun:?}");
     assert_eq!(nodes[0].redis("GETSET key new"), "$-1\r\n");
 
-    let join = |name: &str| Node::serve(&dir.path().join(name), &["--join", &a]);
-    nodes.extend([join("new2"), join("new3")]);
+    nodes.extend([cluster.serve(4), cluster.serve(5)]);
     await_shards(&nodes, |hosted| hosted.iter().all(|shards| shards.len() == 4));
     assert_eq!(nodes[2].redis("GET key"), "$3\r\nnew\r\n");
 }
@@ -693,11 +631,7 @@ fn flags_of_the_other_way_are_refused() {
 /// The operator thinks better of it while the command waits, and a node returns after that wait.
 #[test]
 fn an_interrupted_order_gives_up_nobody_and_the_lost_are_heard_again() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
-    nodes.iter().for_each(Node::await_ready);
+    let (cluster, mut nodes) = TestCluster::serve_three();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     nodes.drain(1..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
     once_disconnected(&nodes[0], "2,3", &[]);
@@ -706,9 +640,8 @@ fn an_interrupted_order_gives_up_nobody_and_the_lost_are_heard_again() {
     nodes[0].process.await_log("going on without lost nodes");
     order.end_by(Signal::INT);
     nodes[0].process.await_log("not going on without lost nodes");
-    let until = Instant::now() + Duration::from_secs(20);
-    nodes.extend(start_nodes(dir.path(), &["2"], &peers));
-    while nodes[0].redis("SET key value") != "+OK\r\n" {
-        assert!(Instant::now() < until, "node 2 is not listened to");
-    }
+    nodes.push(cluster.serve(2));
+    within(Duration::from_secs(20), "node 2 is listened to", || {
+        such_that(nodes[0].redis("SET key value"), |reply| reply == "+OK\r\n")
+    });
 }

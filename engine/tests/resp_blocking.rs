@@ -2,33 +2,30 @@
 //! `resp/scripts`.
 #![cfg(feature = "server")]
 
-use crate::resp::cluster::Cluster;
-use crate::resp::script::{Connection, Server};
+use crate::kit::{Client, ServedCluster, array, eventually, such_that};
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
 
 const NULL: &str = "*-1\r\n";
 
 /// Three nodes, with the keys below `m` in one shard and the others in a second one, and a client of each node.
 struct Scene {
-    cluster: Cluster,
-    clients: Vec<Connection>,
+    cluster: ServedCluster,
+    clients: Vec<Client>,
 }
 
 impl Scene {
     fn start() -> Scene {
-        let cluster = Cluster::start(&["m"]);
+        let cluster = ServedCluster::start(&["m"]);
         let mut clients = cluster.clients();
         for key in ["a", "z"] {
-            repeat(&mut clients[0], &format!("RPUSH {key} ready"), |reply| reply.starts_with(':'));
+            eventually("the shard takes a list", || {
+                such_that(clients[0].ask(&format!("RPUSH {key} ready")), |reply| {
+                    reply.starts_with(':')
+                })
+            });
             clients[0].ask(&format!("DEL {key}"));
         }
         Scene { cluster, clients }
-    }
-
-    fn connect(&self, node: usize) -> Connection {
-        let address = self.cluster.servers[node].address();
-        Connection::open(&Server { address, is_flotilla: true }, "2")
     }
 
     fn ask(&mut self, request: &str) -> String {
@@ -36,22 +33,22 @@ impl Scene {
     }
 
     /// A new client of `node` that waits in `request`, and its id.
-    fn block_with_id(&mut self, node: usize, request: &str) -> (Connection, String) {
-        let mut client = self.connect(node);
+    fn block_with_id(&mut self, node: usize, request: &str) -> (Client, String) {
+        let mut client = self.cluster.client(node);
         let id = client.ask("CLIENT ID")[1..].trim().to_owned();
         client.send(request);
         let list = format!("CLIENT LIST ID {id}");
-        repeat(&mut self.clients[node], &list, |reply| reply.contains(" flags=b "));
+        self.clients[node].await_reply(&list, " flags=b ");
         (client, id)
     }
 
-    fn block(&mut self, node: usize, request: &str) -> Connection {
+    fn block(&mut self, node: usize, request: &str) -> Client {
         self.block_with_id(node, request).0
     }
 
     fn await_blocked(&mut self, node: usize, count: usize) {
         let line = format!("blocked_clients:{count}\r\n");
-        repeat(&mut self.clients[node], "INFO clients", |reply| reply.contains(&line));
+        self.clients[node].await_reply("INFO clients", &line);
     }
 
     fn stop(self) {
@@ -60,20 +57,8 @@ impl Scene {
     }
 }
 
-fn repeat(client: &mut Connection, request: &str, is_wanted: impl Fn(&str) -> bool) {
-    let until = Instant::now() + Duration::from_secs(60);
-    loop {
-        let reply = client.ask(request);
-        if is_wanted(&reply) {
-            return;
-        }
-        assert!(Instant::now() < until, "{request} returns {reply}");
-        std::thread::yield_now();
-    }
-}
-
 /// The strings in the next reply, or its only line.
-fn words(client: &mut Connection) -> String {
+fn words(client: &mut Client) -> String {
     let reply = client.text();
     let lines: Vec<&str> = reply.lines().filter(|line| !line.starts_with(['*', '$'])).collect();
     lines.join(" ")
@@ -203,7 +188,7 @@ fn a_wait_ends_without_taking_anything() {
 fn each_element_has_one_receiver_while_timeouts_pass() {
     const ELEMENTS: usize = 100;
     let mut scene = Scene::start();
-    let work = |mut client: Connection| {
+    let work = |mut client: Client| {
         let mut received = Vec::new();
         loop {
             client.send("BLPOP a z 0.002");
@@ -214,12 +199,12 @@ fn each_element_has_one_receiver_while_timeouts_pass() {
             }
         }
     };
-    let clients = (0..6).map(|worker| scene.connect(worker % 3));
+    let clients = (0..6).map(|worker| scene.cluster.client(worker % 3));
     let workers: Vec<_> = clients.map(|client| std::thread::spawn(move || work(client))).collect();
     for element in (0..ELEMENTS).step_by(2) {
         scene.ask(&format!("RPUSH {} {element} {}", ["a", "z"][element / 2 % 2], element + 1));
     }
-    repeat(&mut scene.clients[0], "EXISTS a z", |reply| reply == ":0\r\n");
+    scene.clients[0].await_reply("EXISTS a z", ":0\r\n");
     scene.ask("RPUSH z end end end end end end");
     let received = workers.into_iter().flat_map(|worker| worker.join().expect("a worker"));
     let mut received: Vec<usize> = received.collect();
@@ -252,7 +237,7 @@ fn clients_wait_on_through_a_split_a_merge_and_the_end_of_the_leaders_node() {
     scene.cluster.servers.swap(leader, 2);
     scene.clients.swap(leader, 2);
     let _lost = scene.block(2, "BLPOP a 0");
-    let mut waiters: Vec<_> = (0..WAITERS).map(|at| scene.connect(at % 2)).collect();
+    let mut waiters: Vec<_> = (0..WAITERS).map(|at| scene.cluster.client(at % 2)).collect();
     waiters.iter_mut().for_each(|waiter| waiter.send("BLPOP a 0"));
     (0..2).for_each(|node| scene.await_blocked(node, WAITERS / 2));
     scene.cluster.stop_last();
@@ -283,7 +268,9 @@ fn a_pipeline_on_one_collection_travels_in_few_calls_and_each_request_has_its_ow
         ];
         script.extend(others.into_iter().filter(|_| length % 300 == 0));
     }
-    script.iter().for_each(|(request, _)| scene.clients[0].send(request));
+    // In one write, so that the size of the calls does not depend on when this thread runs.
+    let requests = script.iter().map(|(request, _)| array(&Vec::from_iter(request.split(' '))));
+    scene.clients[0].write(requests.collect::<Vec<_>>().concat());
     for (at, (_, expected)) in script.iter().enumerate() {
         let reply = scene.clients[0].text();
         assert!(reply.starts_with(expected), "request {at}: {reply}");

@@ -1,13 +1,11 @@
 //! Clients that take the addresses of several nodes.
 #![cfg(feature = "server")]
 
-use crate::resp::cluster::Cluster;
-use crate::resp::script::{Connection, Server};
+use crate::kit::{Client, ServedCluster, eventually, such_that};
 use flotilla::server::resp::{ClusterMode, RespServer};
-use std::time::{Duration, Instant};
 
 /// The first slot, the last one and the port of each node.
-fn slots(client: &mut Connection) -> Vec<[u16; 3]> {
+fn slots(client: &mut Client) -> Vec<[u16; 3]> {
     let reply = client.ask("CLUSTER SLOTS");
     let numbers = reply.split("\r\n").filter_map(|line| line.strip_prefix(':'));
     let numbers: Vec<u16> = numbers.map(|number| number.parse().expect("a number")).collect();
@@ -16,16 +14,16 @@ fn slots(client: &mut Connection) -> Vec<[u16; 3]> {
 
 #[test]
 fn slots_are_dealt_to_the_nodes_that_are_up() {
-    let mut cluster = Cluster::start_served(&["k"], |node, listener| {
+    let mut cluster = ServedCluster::start_with(&["k"], |node, listener| {
         RespServer::start_in_cluster_mode(node, listener, 100, ClusterMode::default())
     });
     let ports: Vec<u16> = cluster.servers.iter().map(|server| server.address().port()).collect();
-    let until = Instant::now() + Duration::from_secs(60);
+
     // Nodes connect to each other one by one, and notice soon that one is gone.
-    let expect = |client: &mut Connection, expected: &[[u16; 3]]| {
-        while slots(client) != expected {
-            assert!(Instant::now() < until, "{:?} instead of {expected:?}", slots(client));
-        }
+    let expect = |client: &mut Client, expected: &[[u16; 3]]| {
+        eventually(&format!("the slots are {expected:?}"), || {
+            such_that(slots(client), |slots| slots == expected)
+        });
     };
     let mut clients = cluster.clients();
     for client in &mut clients {
@@ -34,12 +32,9 @@ fn slots_are_dealt_to_the_nodes_that_are_up() {
         assert_eq!(client.ask("CLUSTER KEYSLOT {user}x"), ":5474\r\n");
     }
     let own = format!("2 127.0.0.1:{}@0 myself,master - 0 0 1 connected 5461-10921\n", ports[1]);
-    while !clients[1].ask("CLUSTER NODES").contains(&own) {
-        assert!(Instant::now() < until, "{own:?} is missing");
-    }
+    clients[1].await_reply("CLUSTER NODES", &own);
     // In version 3 of the protocol, slots have maps and text is marked as such.
-    let server = Server { address: cluster.servers[1].address(), is_flotilla: true };
-    let mut newer = Connection::open(&server, "3");
+    let mut newer = Client::connect_resp3(cluster.servers[1].address());
     assert!(newer.ask("CLUSTER SHARDS").starts_with("*3\r\n%2\r\n$5\r\nslots\r\n"));
     assert!(newer.ask("CLUSTER SLOTS").ends_with("%0\r\n"));
     assert!(newer.ask("CLUSTER NODES").contains("\r\ntxt:"));

@@ -1,13 +1,10 @@
 //! Large collections in a cluster: over several shards, while shards split and merge, and after their end.
 #![cfg(feature = "server")]
 
-use crate::resp::cluster::Cluster;
-use crate::resp::script::Connection;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use crate::kit::{Client, ServedCluster, eventually, such_that};
 
 /// Appends the numbers of `numbers`, each as `width` digits.
-fn push(client: &mut Connection, key: &str, numbers: std::ops::Range<usize>, width: usize) {
+fn push(client: &mut Client, key: &str, numbers: std::ops::Range<usize>, width: usize) {
     for first in numbers.clone().step_by(250) {
         let end = numbers.end.min(first + 250);
         let items: Vec<String> = (first..end).map(|number| format!("{number:0width$}")).collect();
@@ -21,13 +18,13 @@ fn numbers(reply: &str) -> Vec<usize> {
 }
 
 /// The length of a list, which must be as it was pushed.
-fn length(client: &mut Connection, key: &str) -> usize {
+fn length(client: &mut Client, key: &str) -> usize {
     let found = numbers(&client.ask(&format!("LRANGE {key} 0 -1")));
     assert!(found.iter().copied().eq(0..found.len()), "{key} has other items");
     found.len()
 }
 
-fn swept_pages(cluster: &Cluster) -> u64 {
+fn swept_pages(cluster: &ServedCluster) -> u64 {
     let families = cluster.nodes.iter().flat_map(|node| node.registry().gather());
     let swept = families.filter(|family| family.name() == "flotilla_shard_swept_pages_total");
     swept.map(|family| family.get_metric()[0].get_counter().get_value() as u64).sum()
@@ -35,15 +32,15 @@ fn swept_pages(cluster: &Cluster) -> u64 {
 
 #[test]
 fn lists_of_all_sizes_move_with_their_keys_while_they_grow() {
-    let cluster = Cluster::start(&[]);
+    let cluster = ServedCluster::start(&[]);
     let [mut writer, mut reader, _] = cluster.clients().try_into().ok().unwrap();
     // One is larger than a piece, and a key lies between its own and the names of its pages.
     let lists = [("a", 3000), ("n", 3), ("p", 3000), ("p\\x00", 40), ("q", 40)];
     lists.iter().for_each(|(key, count)| push(&mut writer, key, 0..*count, 400));
-    let is_over = AtomicBool::new(false);
+
     let mut pushed = 3000;
     std::thread::scope(|scope| {
-        scope.spawn(|| {
+        let moves = scope.spawn(|| {
             cluster.runtime.block_on(async {
                 for key in [&b"m"[..], b"p\0"] {
                     let db = &cluster.nodes[0];
@@ -52,9 +49,8 @@ fn lists_of_all_sizes_move_with_their_keys_while_they_grow() {
                     db.merge(shards[0].id, shards[1].id).await.unwrap();
                 }
             });
-            is_over.store(true, Relaxed);
         });
-        while !is_over.load(Relaxed) {
+        while !moves.is_finished() {
             push(&mut writer, "p", pushed..pushed + 1, 400);
             pushed += 1;
         }
@@ -66,7 +62,7 @@ fn lists_of_all_sizes_move_with_their_keys_while_they_grow() {
 
 #[test]
 fn commands_over_two_shards_get_the_pages_that_they_need() {
-    let cluster = Cluster::start(&["m"]);
+    let cluster = ServedCluster::start(&["m"]);
     let [mut client, mut other, _] = cluster.clients().try_into().ok().unwrap();
     push(&mut client, "a", 0..2000, 100);
     assert_eq!(client.ask("EXPIRE a 1000") + &client.ask("COPY a x"), ":1\r\n:1\r\n");
@@ -88,7 +84,7 @@ fn commands_over_two_shards_get_the_pages_that_they_need() {
 
 #[test]
 fn a_change_in_a_page_fails_a_transaction_that_watches_the_key() {
-    let cluster = Cluster::start(&[]);
+    let cluster = ServedCluster::start(&[]);
     let [mut watcher, mut writer, _] = cluster.clients().try_into().ok().unwrap();
     push(&mut writer, "k", 0..500, 100);
     for (change, expected) in
@@ -104,8 +100,8 @@ fn a_change_in_a_page_fails_a_transaction_that_watches_the_key() {
 
 #[test]
 fn leaders_sweep_the_pages_of_what_was_deleted_overwritten_or_has_expired() {
-    let cluster = Cluster::start(&[]);
-    let mut client = cluster.clients().remove(0);
+    let cluster = ServedCluster::start(&[]);
+    let mut client = cluster.client(0);
     // Each item has a page, beside that with the key, and the root has room for all.
     ["deleted", "overwritten", "expired", "renamed"]
         .iter()
@@ -114,13 +110,12 @@ fn leaders_sweep_the_pages_of_what_was_deleted_overwritten_or_has_expired() {
     {
         client.ask(request);
     }
-    let deadline = Instant::now() + Duration::from_secs(90);
-    while swept_pages(&cluster) < 3 * 21 {
-        assert!(Instant::now() < deadline, "{} pages were swept", swept_pages(&cluster));
+    eventually("the pages of three lists are swept", || {
         // Has the leader log the time, and lets some pass.
         client.ask("BLPOP expired2 0.05");
         client.ask("EXISTS expired");
-    }
+        such_that(swept_pages(&cluster), |pages| *pages >= 3 * 21)
+    });
     assert_eq!(length(&mut client, "kept"), 20);
     cluster.stop();
 }

@@ -2,19 +2,13 @@
 //! `resp/scripts/databases.txt`.
 #![cfg(feature = "server")]
 
-use crate::resp::cluster::Cluster;
-use crate::resp::script::{Connection, Server};
-use crate::resp::served::Served;
-
-fn connect(served: &Served) -> Connection {
-    Connection::open(&Server { address: served.address(), is_flotilla: true }, "2")
-}
+use crate::kit::{Served, ServedCluster};
 
 #[test]
 fn keys_move_between_databases_in_any_shards() {
     // Shards begin at "", c, k and n.
     let served = Served::start(10);
-    let mut client = connect(&served);
+    let mut client = served.client();
     assert_eq!(client.ask("SELECT 7"), "+OK\r\n");
     assert_eq!(client.ask("MSET a 1 z 2"), "+OK\r\n");
     assert_eq!(client.ask("EVAL \"return redis.call('dbsize')\" 0"), ":2\r\n");
@@ -35,7 +29,7 @@ fn keys_move_between_databases_in_any_shards() {
 #[test]
 fn database_0_keeps_its_keys_on_both_sides_of_the_others() {
     let served = Served::start(10);
-    let mut client = connect(&served);
+    let mut client = served.client();
     let keys = ["a", "d", "\\xff\\xfeb", "\\xff\\xffz"];
     for key in keys {
         assert_eq!(client.ask(&format!("SET {key} v")), "+OK\r\n");
@@ -75,7 +69,7 @@ fn database_0_keeps_its_keys_on_both_sides_of_the_others() {
 /// Others must not meet a database that a transaction has not selected after all.
 #[test]
 fn what_follows_a_transaction_waits_for_its_select() {
-    let cluster = Cluster::start(&["k"]);
+    let cluster = ServedCluster::start(&["k"]);
     let mut clients = cluster.clients();
     let [first, second, _] = &mut clients[..] else { unreachable!("there are three nodes") };
     for round in 0..20 {
@@ -111,7 +105,7 @@ fn what_follows_a_transaction_waits_for_its_select() {
 #[test]
 fn scripts_of_several_databases_keep_their_place() {
     let served = Served::start(10);
-    let mut client = connect(&served);
+    let mut client = served.client();
     client.ask("SELECT 2");
     client.ask("SET b v");
     for request in [

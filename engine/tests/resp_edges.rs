@@ -1,11 +1,8 @@
 //! Redis clients that connect, disconnect, repeat requests and interfere with each other.
 #![cfg(feature = "server")]
 
-use crate::resp::client::{Client, TIMEOUT};
-use crate::resp::served::Served;
+use crate::kit::{Client, Served, eventually, such_that};
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::time::Instant;
 
 #[test]
 fn a_write_with_an_id_takes_effect_once_on_any_connection() {
@@ -19,22 +16,22 @@ fn a_write_with_an_id_takes_effect_once_on_any_connection() {
     };
     for _ in 0..3 {
         // A new connection each time, as after a crash of the client.
-        let mut client = Client::connect(served.address());
-        assert_eq!(client.ask(&once(1, 1, "INCR n")), ":1");
-        assert_eq!(client.ask(&once(2, 1, "APPEND n 0")), ":2");
-        assert_eq!(client.ask(&once(3, 1, "SET n 7 GET")), "10");
-        assert_eq!(client.ask(&once(4, 1, "INCRBY m x")), NOT_AN_INTEGER);
+        let mut client = served.client();
+        assert_eq!(client.ask_value(&once(1, 1, "INCR n")), ":1");
+        assert_eq!(client.ask_value(&once(2, 1, "APPEND n 0")), ":2");
+        assert_eq!(client.ask_value(&once(3, 1, "SET n 7 GET")), "10");
+        assert_eq!(client.ask_value(&once(4, 1, "INCRBY m x")), NOT_AN_INTEGER);
     }
-    let mut client = Client::connect(served.address());
-    assert_eq!(client.ask("GET n"), "7");
+    let mut client = served.client();
+    assert_eq!(client.ask_value("GET n"), "7");
     // Without its id the same write takes effect again.
-    assert_eq!(client.ask("INCR n"), ":8");
-    assert_eq!(client.ask("INCR n"), ":9");
+    assert_eq!(client.ask_value("INCR n"), ":8");
+    assert_eq!(client.ask_value("INCR n"), ":9");
     // The results of acknowledged writes may be dropped, but the writes never take effect again.
-    assert_eq!(client.ask(&once(5, 5, "INCR n")), ":10");
-    let reply = client.ask(&once(1, 1, "INCR n"));
+    assert_eq!(client.ask_value(&once(5, 5, "INCR n")), ":10");
+    let reply = client.ask_value(&once(1, 1, "INCR n"));
     assert_eq!(reply, "-INDOUBT the answer to this write is no longer kept");
-    assert_eq!(client.ask("GET n"), "10");
+    assert_eq!(client.ask_value("GET n"), "10");
     served.stop();
 }
 
@@ -44,17 +41,17 @@ const NOT_AN_INTEGER: &str = "-ERR value is not an integer or out of range";
 #[test]
 fn a_transaction_may_have_ten_thousand_values_of_a_kilobyte() {
     let served = Served::start(500);
-    let mut client = Client::connect(served.address());
+    let mut client = served.client();
     let value = "x".repeat(1024);
-    client.send("MULTI");
+    client.send_inline("MULTI");
     let sets: String = (0..10_000).map(|key| format!("SET a{key} {value}\r\n")).collect();
-    client.stream.write_all(sets.as_bytes()).expect("the server reads");
-    client.send("EXEC");
+    client.write(&sets);
+    client.send_inline("EXEC");
     assert_eq!(client.line(), "+OK");
     assert!((0..10_000).all(|_| client.line() == "+QUEUED"));
     assert_eq!(client.line(), "*10000");
     assert!((0..10_000).all(|_| client.line() == "+OK"));
-    assert_eq!(client.ask("GET a9999"), value);
+    assert_eq!(client.ask_value("GET a9999"), value);
     served.stop();
 }
 
@@ -71,12 +68,12 @@ fn transactions_of_many_clients_lose_no_update() {
                 for _ in 0..ROUNDS {
                     // Read, add and write, unless another client interferes.
                     loop {
-                        assert_eq!(client.ask("WATCH a"), "+OK");
-                        let seen = client.ask("GET a").parse::<u64>().unwrap_or(0);
-                        assert_eq!(client.ask("MULTI"), "+OK");
-                        assert_eq!(client.ask(&format!("SET a {}", seen + 1)), "+QUEUED");
-                        assert_eq!(client.ask("INCR ab"), "+QUEUED");
-                        if client.ask("EXEC") == "*2" {
+                        assert_eq!(client.ask_value("WATCH a"), "+OK");
+                        let seen = client.ask_value("GET a").parse::<u64>().unwrap_or(0);
+                        assert_eq!(client.ask_value("MULTI"), "+OK");
+                        assert_eq!(client.ask_value(&format!("SET a {}", seen + 1)), "+QUEUED");
+                        assert_eq!(client.ask_value("INCR ab"), "+QUEUED");
+                        if client.ask_value("EXEC") == "*2" {
                             client.line();
                             client.line();
                             break;
@@ -86,44 +83,42 @@ fn transactions_of_many_clients_lose_no_update() {
             });
         }
     });
-    let mut client = Client::connect(served.address());
+    let mut client = served.client();
     let total = (CLIENTS * ROUNDS).to_string();
-    assert_eq!(client.ask("GET a"), total);
-    assert_eq!(client.ask("GET ab"), total);
+    assert_eq!(client.ask_value("GET a"), total);
+    assert_eq!(client.ask_value("GET ab"), total);
     served.stop();
 }
 
 #[test]
 fn every_key_can_be_the_random_one() {
     let served = Served::start(500);
-    let mut client = Client::connect(served.address());
+    let mut client = served.client();
     let mut missing: BTreeSet<String> = ["a", "ab", "zzz"].into_iter().map(str::to_owned).collect();
     missing.extend((0..40).map(|n| format!("user:{n}")));
     for key in &missing {
-        assert_eq!(client.ask(&format!("SET {key} v")), "+OK");
+        assert_eq!(client.ask_value(&format!("SET {key} v")), "+OK");
     }
-    let begun = Instant::now();
-    while !missing.is_empty() {
+    eventually("every key was returned", || {
         // Many requests at once: on a busy machine each round trip takes long.
-        client.send(&["RANDOMKEY"; 50].join("\r\n"));
+        client.send_inline(&["RANDOMKEY"; 50].join("\r\n"));
         for _ in 0..50 {
             client.line();
             missing.remove(&client.line());
         }
-        assert!(begun.elapsed() < 4 * TIMEOUT, "never found: {missing:?}");
-    }
+        such_that(missing.clone(), BTreeSet::is_empty)
+    });
     served.stop();
 }
 
 #[test]
 fn clients_come_and_go_by_the_thousand() {
     let served = Served::start(500);
-    let mut lasting = Client::connect(served.address());
+    let mut lasting = served.client();
     for round in 0..10 {
-        let mut clients: Vec<Client> =
-            (0..200).map(|_| Client::connect(served.address())).collect();
+        let mut clients: Vec<Client> = (0..200).map(|_| served.client()).collect();
         for client in &mut clients {
-            client.send("SET k v");
+            client.send_inline("SET k v");
         }
         for (index, client) in clients.iter_mut().enumerate() {
             // Half of the clients disconnect without reading their reply.
@@ -132,37 +127,28 @@ fn clients_come_and_go_by_the_thousand() {
             }
         }
     }
-    let begun = Instant::now();
-    loop {
-        let info = lasting.ask("INFO clients");
-        if info.contains("connected_clients:1\r\n") {
-            break;
-        }
-        assert!(begun.elapsed() < TIMEOUT, "{info}");
-    }
-    assert_eq!(lasting.ask("GET k"), "v");
+    lasting.await_reply("INFO clients", "connected_clients:1\r\n");
+    assert_eq!(lasting.ask_value("GET k"), "v");
     served.stop();
 }
 
 #[test]
 fn a_client_that_reads_nothing_does_not_slow_another() {
     let served = Served::start(500);
-    let mut other = Client::connect(served.address());
+    let mut other = served.client();
     let value = "x".repeat(1 << 20);
-    assert_eq!(other.ask(&format!("SET big {}", &value[..60_000])), "+OK");
-    let mut slow = Client::connect(served.address());
+    assert_eq!(other.ask_value(&format!("SET big {}", &value[..60_000])), "+OK");
+    let mut slow = served.client();
     // The replies exceed the buffers of the sockets and of the server for one client.
     let requests = "GET big\r\n".repeat(1000);
-    slow.stream.write_all(requests.as_bytes()).expect("requests are small");
+    slow.write(&requests);
     for _ in 0..200 {
-        assert_eq!(other.ask("INCR n").as_bytes()[0], b':');
+        assert_eq!(other.ask_value("INCR n").as_bytes()[0], b':');
     }
     // The unread replies are still there, complete and in order.
     for _ in 0..1000 {
         assert_eq!(slow.line(), "$60000");
-        let mut rest = vec![0; 60_002];
-        slow.reader.read_exact(&mut rest).expect("the whole value");
-        assert!(rest[..60_000].iter().all(|byte| *byte == b'x'));
+        assert!(slow.bytes(60_000).iter().all(|byte| *byte == b'x'));
     }
     served.stop();
 }
@@ -172,13 +158,13 @@ fn a_client_that_reads_nothing_does_not_slow_another() {
 #[test]
 fn a_client_that_sends_a_huge_pipeline_before_it_reads_is_answered() {
     let served = Served::start(100);
-    let mut client = Client::connect(served.address());
-    client.stream.set_write_timeout(Some(TIMEOUT)).expect("a timeout");
+    let mut client = served.client();
+
     let text = "x".repeat(4000);
     let requests = "INCR n\r\n".to_owned() + &format!("ECHO {text}\r\n").repeat(9);
     const REPEATS: usize = 1500;
     for _ in 0..REPEATS {
-        client.stream.write_all(requests.as_bytes()).expect("the server continues to read");
+        client.write(&requests);
     }
     let mut executed = 0;
     let mut refused = 0;
@@ -198,6 +184,6 @@ fn a_client_that_sends_a_huge_pipeline_before_it_reads_is_answered() {
         }
     }
     assert!(executed > 100 && refused > 100, "{executed} were executed, {refused} refused");
-    assert_eq!(client.ask("GET n"), executed.to_string());
+    assert_eq!(client.ask_value("GET n"), executed.to_string());
     served.stop();
 }

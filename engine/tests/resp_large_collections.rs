@@ -2,23 +2,22 @@
 //! are compared with those of a Redis in `resp/scripts`.
 #![cfg(feature = "server")]
 
-use crate::resp::script::{Connection, Server};
-use crate::resp::served::Served;
+use crate::kit::{Client, Served};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// With [`element`], enough for trees of several levels.
 const ELEMENTS: usize = 3000;
 
-struct Client {
-    connection: Connection,
+/// A client that makes random choices.
+struct Tester {
+    connection: Client,
     /// The same choices each time.
     state: u64,
 }
 
-impl Client {
-    fn connect(served: &Served) -> Client {
-        let server = Server { address: served.address(), is_flotilla: true };
-        Client { connection: Connection::open(&server, "2"), state: 47 }
+impl Tester {
+    fn connect(served: &Served) -> Tester {
+        Tester { connection: served.client(), state: 47 }
     }
 
     fn below(&mut self, limit: usize) -> usize {
@@ -62,7 +61,7 @@ fn pairs(values: &[String]) -> BTreeMap<String, String> {
 #[test]
 fn a_scan_returns_each_lasting_field_once_while_the_hash_changes() {
     let served = Served::start(10);
-    let mut client = Client::connect(&served);
+    let mut client = Tester::connect(&served);
     let mut model: BTreeMap<_, _> = (0..ELEMENTS).map(|n| (element(n), n.to_string())).collect();
     let all = joined(model.iter().flat_map(|(field, value)| [field, value]));
     assert_eq!(client.count(&format!("HSET h {all}")), ELEMENTS);
@@ -102,7 +101,7 @@ fn a_scan_returns_each_lasting_field_once_while_the_hash_changes() {
 #[test]
 fn large_sets_are_combined_within_a_shard_and_over_shards() {
     let served = Served::start(10);
-    let mut client = Client::connect(&served);
+    let mut client = Tester::connect(&served);
     let multiples = |step| (0..ELEMENTS).step_by(step).map(element).collect::<BTreeSet<_>>();
     let (twos, threes) = (multiples(2), multiples(3));
     assert_eq!(client.count(&format!("SADD a {}", joined(&twos))), twos.len());
@@ -124,7 +123,7 @@ fn large_sets_are_combined_within_a_shard_and_over_shards() {
 #[test]
 fn pops_return_each_member_of_a_large_set_once() {
     let served = Served::start(10);
-    let mut client = Client::connect(&served);
+    let mut client = Tester::connect(&served);
     let mut model: BTreeSet<_> = (0..ELEMENTS).map(element).collect();
     assert_eq!(client.count(&format!("SADD p {}", joined(&model))), ELEMENTS);
     let drawn: BTreeSet<_> = client.ask("SRANDMEMBER p -500").into_iter().collect();
@@ -151,7 +150,7 @@ fn pops_return_each_member_of_a_large_set_once() {
 #[test]
 fn small_collections_keep_the_order_of_redis_up_to_its_limits() {
     let served = Served::start(10);
-    let mut client = Client::connect(&served);
+    let mut client = Tester::connect(&served);
     let mut numbers: Vec<_> = (0..512).rev().map(|number| number.to_string()).collect();
     client.ask(&format!("HSET h {}", joined(numbers.iter().flat_map(|number| [number, number]))));
     client.ask(&format!("SADD s {}", joined(&numbers)));
@@ -168,7 +167,7 @@ fn small_collections_keep_the_order_of_redis_up_to_its_limits() {
 }
 
 /// Makes one random change to the list `l` and to its model.
-fn change_list(client: &mut Client, model: &mut VecDeque<String>) {
+fn change_list(client: &mut Tester, model: &mut VecDeque<String>) {
     let (at, count) = (client.below(model.len()), 1 + client.below(60));
     let (known, new) = (model[at].clone(), element(client.below(ELEMENTS)));
     match client.below(8) {
@@ -214,7 +213,7 @@ fn change_list(client: &mut Client, model: &mut VecDeque<String>) {
 #[test]
 fn a_long_list_follows_its_model() {
     let served = Served::start(10);
-    let mut client = Client::connect(&served);
+    let mut client = Tester::connect(&served);
     let mut model: VecDeque<_> = (0..ELEMENTS).map(|number| element(number % 700)).collect();
     assert_eq!(client.count(&format!("RPUSH l {}", joined(&model))), ELEMENTS);
     for _ in 0..80 {
@@ -234,7 +233,7 @@ fn a_long_list_follows_its_model() {
 #[test]
 fn small_requests_for_huge_results_are_refused() {
     let served = Served::start(10);
-    let mut client = Client::connect(&served);
+    let mut client = Tester::connect(&served);
     client.ask(&format!("SADD s {}", "x".repeat(1 << 20)));
     client.ask(&format!("RPUSH l{}", " 1".repeat(100)));
     client.ask("SETBIT l1 67108863 1");

@@ -1,11 +1,10 @@
 //! Redis clients whose requests go to a different node each time, as behind a load balancer.
 #![cfg(feature = "server")]
 
-use crate::resp::cluster::Cluster;
-use crate::resp::script::Connection;
+use crate::kit::{Client, ServedCluster};
 
 /// One call of `SCAN`: the next cursor, and the keys.
-fn scan(client: &mut Connection, cursor: &str, options: &str) -> (String, Vec<String>) {
+fn scan(client: &mut Client, cursor: &str, options: &str) -> (String, Vec<String>) {
     let reply = client.ask(&format!("SCAN {cursor} {options}"));
     assert!(reply.starts_with('*'), "{reply}");
     let mut strings = reply.lines().filter(|line| !line.starts_with(['*', '$'])).map(str::to_owned);
@@ -14,7 +13,7 @@ fn scan(client: &mut Connection, cursor: &str, options: &str) -> (String, Vec<St
 
 #[test]
 fn a_scan_continues_through_any_node() {
-    let mut cluster = Cluster::start(&["k"]);
+    let mut cluster = ServedCluster::start(&["k"]);
     let mut clients = cluster.clients();
     let mut keys: Vec<String> = (0..150).flat_map(|n| [format!("a{n}"), format!("z{n}")]).collect();
     for key in &keys {
@@ -55,7 +54,7 @@ fn a_scan_continues_through_any_node() {
 
 /// Watches a key, runs `meanwhile` on other connections, and tries a transaction: the reply to
 /// `EXEC`.
-fn transaction(clients: &mut [Connection], key: &str, meanwhile: &[String]) -> String {
+fn transaction(clients: &mut [Client], key: &str, meanwhile: &[String]) -> String {
     assert_eq!(clients[0].ask(&format!("WATCH {key}")), "+OK\r\n");
     for (turn, request) in meanwhile.iter().enumerate() {
         let reply = clients[1 + turn % 2].ask(request);
@@ -68,7 +67,7 @@ fn transaction(clients: &mut [Connection], key: &str, meanwhile: &[String]) -> S
 
 #[test]
 fn a_watched_key_that_was_written_and_is_absent_again_has_changed() {
-    let cluster = Cluster::start(&["k"]);
+    let cluster = ServedCluster::start(&["k"]);
     let mut clients = cluster.clients();
     // At least one of these keys is led by another node than the one that the client uses.
     for key in ["a", "z"] {

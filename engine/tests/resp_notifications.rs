@@ -2,37 +2,20 @@
 //! `resp/scripts/notifications.txt`.
 #![cfg(feature = "server")]
 
-use crate::resp::cluster::Cluster;
-use crate::resp::script::{Connection, Server};
-use crate::resp::served::Served;
-use flotilla::server::resp::RespServer;
-use std::net::TcpListener;
-use std::time::{Duration, Instant};
+use crate::kit::{Client, Served, ServedCluster, builder_in, eventually, serve_redis, such_that};
 
 const OK: &str = "+OK\r\n";
 const ALL_INVALID: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
 
-fn connect(server: &RespServer, protocol: &str) -> Connection {
-    Connection::open(&Server { address: server.address(), is_flotilla: true }, protocol)
-}
-
-/// Asks until the reply ends so.
-fn repeat(client: &mut Connection, request: &str, end: &str) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while !client.ask(request).ends_with(end) {
-        assert!(Instant::now() < until, "{request} never returns {end}");
-    }
-}
-
 /// The event and the key of the next message on `__keyevent@0__:*`.
-fn event(subscriber: &mut Connection) -> String {
+fn event(subscriber: &mut Client) -> String {
     let text = subscriber.text();
     let lines: Vec<&str> = text.lines().collect();
     format!("{} {}", lines[6].trim_start_matches("__keyevent@0__:"), lines[8])
 }
 
 /// Reads up to an invalidation of `key`. A busy machine may cause others, also of everything.
-fn await_invalid(client: &mut Connection, key: &str) {
+fn await_invalid(client: &mut Client, key: &str) {
     loop {
         let text = client.text();
         if text.ends_with(&format!("\r\n{key}\r\n")) || text == ALL_INVALID {
@@ -42,28 +25,28 @@ fn await_invalid(client: &mut Connection, key: &str) {
 }
 
 /// The reply to a request, without the invalidations before it.
-fn ask(client: &mut Connection, request: &str) -> String {
+fn ask(client: &mut Client, request: &str) -> String {
     client.send(request);
     std::iter::repeat_with(|| client.text()).find(|text| !text.starts_with('>')).expect("a reply")
 }
 
 #[test]
 fn events_reach_subscribers_at_all_nodes_once() {
-    let cluster = Cluster::start(&["k"]);
+    let cluster = ServedCluster::start(&["k"]);
     let (mut clients, mut subscribers) = (cluster.clients(), cluster.clients());
     for subscriber in &mut subscribers {
         subscriber.ask("SUBSCRIBE ready");
     }
     for client in &mut clients {
-        repeat(client, "PUBSUB NUMSUB ready", ":3\r\n");
+        client.await_reply("PUBSUB NUMSUB ready", ":3\r\n");
     }
     for subscriber in &mut subscribers {
         subscriber.ask("PSUBSCRIBE __keyevent@0__:*");
     }
     clients[0].ask("SET last 1");
-    repeat(&mut clients[0], "CONFIG SET notify-keyspace-events Egx", OK);
+    clients[0].await_reply("CONFIG SET notify-keyspace-events Egx", OK);
     for client in &mut clients {
-        repeat(client, "CONFIG GET notify-keyspace-events", "gxE\r\n");
+        client.await_reply("CONFIG GET notify-keyspace-events", "gxE\r\n");
         // Returns when this node watches the keys.
         assert_eq!(client.ask("CONFIG SET notify-keyspace-events Egx"), OK);
     }
@@ -91,25 +74,25 @@ fn events_reach_subscribers_at_all_nodes_once() {
 fn the_setting_and_the_times_of_keys_outlast_a_restart() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let serve = |work: &dyn Fn(Connection)| {
-        let engine = flotilla::Engine::builder(directory.path()).start();
+    let serve = |work: &dyn Fn(Client)| {
+        let engine = builder_in(directory.path()).start();
         let engine = runtime.block_on(engine).expect("the engine starts");
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let server = RespServer::start(engine.clone(), listener, 9).expect("the server starts");
-        work(connect(&server, "3"));
+        let server = serve_redis(&engine, 9);
+        work(Client::connect_resp3(server.address()));
         drop(server);
         runtime.block_on(engine.shutdown()).expect("the engine stops");
     };
     serve(&|mut client| {
-        repeat(&mut client, "CONFIG SET notify-keyspace-events Ex", OK);
+        client.await_reply("CONFIG SET notify-keyspace-events Ex", OK);
         client.ask("SET session 1 PX 2000");
     });
     serve(&|mut client| {
         client.ask("PSUBSCRIBE __keyevent@0__:*");
-        let until = Instant::now() + Duration::from_secs(60);
-        while !ask(&mut client, "CONFIG GET notify-keyspace-events").ends_with("xE\r\n") {
-            assert!(Instant::now() < until, "the setting is lost");
-        }
+        eventually("the setting is loaded", || {
+            such_that(ask(&mut client, "CONFIG GET notify-keyspace-events"), |reply| {
+                reply.ends_with("xE\r\n")
+            })
+        });
         // On a busy machine the start takes too long, and the key has expired unseen.
         let left = ask(&mut client, "PTTL session");
         if left.trim_matches([':', '\r', '\n']).parse::<i64>().expect("a number") > 1000 {
@@ -120,10 +103,10 @@ fn the_setting_and_the_times_of_keys_outlast_a_restart() {
 
 #[test]
 fn caches_learn_of_every_change_and_of_lost_shards() {
-    let mut cluster = Cluster::start(&["k"]);
-    let mut writer = connect(&cluster.servers[1], "2");
-    let mut reader = connect(&cluster.servers[0], "3");
-    repeat(&mut reader, "CLIENT TRACKING ON", OK);
+    let mut cluster = ServedCluster::start(&["k"]);
+    let mut writer = cluster.client(1);
+    let mut reader = Client::connect_resp3(cluster.servers[0].address());
+    reader.await_reply("CLIENT TRACKING ON", OK);
 
     ask(&mut reader, "MGET a z");
     writer.ask("SET z 1");
@@ -136,14 +119,14 @@ fn caches_learn_of_every_change_and_of_lost_shards() {
         await_invalid(&mut reader, "brief");
     }
     writer.ask("FLUSHALL");
-    while reader.text() != ALL_INVALID {}
+    eventually("all keys are invalidated", || such_that(reader.text(), |text| text == ALL_INVALID));
 
     // A connection to another node cannot be mistaken for one to this node.
     let id = writer.ask("CLIENT ID");
     let refused = ask(&mut reader, &format!("CLIENT TRACKING ON REDIRECT {}", id[1..].trim()));
     assert_eq!(refused, "-ERR The client ID you want redirect to does not exist\r\n");
 
-    let mut reader = connect(&cluster.servers[0], "3");
+    let mut reader = Client::connect_resp3(cluster.servers[0].address());
     assert_eq!(ask(&mut reader, "CLIENT TRACKING ON"), OK);
     ask(&mut reader, "GET a");
     cluster.stop_last();
@@ -157,8 +140,8 @@ fn caches_learn_of_every_change_and_of_lost_shards() {
 fn a_cache_has_the_last_value_of_a_key_that_changes_while_it_is_read() {
     const LAST: &str = "$3\r\n200\r\n";
     let served = Served::start(9);
-    let (mut reader, mut writer) = (connect(&served.server, "3"), connect(&served.server, "2"));
-    repeat(&mut reader, "CLIENT TRACKING ON", OK);
+    let (mut reader, mut writer) = (Client::connect_resp3(served.address()), served.client());
+    reader.await_reply("CLIENT TRACKING ON", OK);
     std::thread::scope(|scope| {
         scope.spawn(|| (0..200).for_each(|_| drop(writer.ask("INCR n"))));
         // It asks again only after an invalidation that follows the reply.
@@ -173,13 +156,13 @@ fn a_cache_has_the_last_value_of_a_key_that_changes_while_it_is_read() {
 #[test]
 fn invalidations_are_redirected_and_show_no_forbidden_keys() {
     let served = Served::start(9);
-    let [mut admin, mut listener] = [(); 2].map(|()| connect(&served.server, "2"));
-    let mut reader = connect(&served.server, "3");
-    repeat(&mut admin, "ACL SETUSER ann on nopass ~a* +@all", OK);
+    let [mut admin, mut listener] = [(); 2].map(|()| served.client());
+    let mut reader = Client::connect_resp3(served.address());
+    admin.await_reply("ACL SETUSER ann on nopass ~a* +@all", OK);
     assert_eq!(reader.ask("AUTH ann any"), OK);
     let id = listener.ask("CLIENT ID");
     listener.ask("SUBSCRIBE __redis__:invalidate");
-    repeat(&mut reader, &format!("CLIENT TRACKING ON BCAST REDIRECT {}", id[1..].trim()), OK);
+    reader.await_reply(&format!("CLIENT TRACKING ON BCAST REDIRECT {}", id[1..].trim()), OK);
     admin.ask("MSET a1 1 b1 1");
     let head = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
     let mut messages = std::iter::repeat_with(|| listener.text());
@@ -187,7 +170,7 @@ fn invalidations_are_redirected_and_show_no_forbidden_keys() {
     assert_eq!(named, Some(format!("{head}*1\r\n$2\r\na1\r\n")));
 
     drop(listener);
-    repeat(&mut admin, &format!("CLIENT LIST ID {}", id[1..].trim()), "$0\r\n\r\n");
+    admin.await_reply(&format!("CLIENT LIST ID {}", id[1..].trim()), "$0\r\n\r\n");
     admin.ask("SET a2 1");
     assert_eq!(reader.text(), format!(">2\r\n$21\r\ntracking-redir-broken\r\n{id}"));
     assert!(ask(&mut reader, "CLIENT TRACKINGINFO").contains("broken_redirect"));

@@ -2,15 +2,8 @@
 //! `resp/scripts/pubsub.txt`.
 #![cfg(feature = "server")]
 
-use crate::resp::cluster::Cluster;
-use crate::resp::script::{Connection, Server};
-use crate::resp::served::Served;
+use crate::kit::{Client, Served, ServedCluster};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
-
-fn connect(served: &Served) -> Connection {
-    Connection::open(&Server { address: served.address(), is_flotilla: true }, "2")
-}
 
 fn message(channel: &str, payload: &str) -> String {
     format!(
@@ -20,21 +13,14 @@ fn message(channel: &str, payload: &str) -> String {
     )
 }
 
-/// Publishes until `count` subscribers are reached: nodes connect one after the other.
-fn reach(publisher: &mut Connection, count: usize) {
-    repeat(publisher, "PUBLISH ready ?", &format!(":{count}\r\n"));
-}
-
-/// Asks until it gets this reply: a node that is busy for a second is not counted.
-fn repeat(client: &mut Connection, request: &str, expected: &str) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while client.ask(request) != expected {
-        assert!(Instant::now() < until, "{request} never returns {expected}");
-    }
+/// Publishes until `count` subscribers are reached: nodes connect one after the other, and a node that is busy for a
+/// second is not counted.
+fn reach(publisher: &mut Client, count: usize) {
+    publisher.await_reply("PUBLISH ready ?", &format!(":{count}\r\n"));
 }
 
 /// Passes over the messages of [`reach`].
-fn next(subscriber: &mut Connection) -> String {
+fn next(subscriber: &mut Client) -> String {
     loop {
         let text = subscriber.text();
         if text != message("ready", "?") {
@@ -44,7 +30,7 @@ fn next(subscriber: &mut Connection) -> String {
 }
 
 /// Counts the messages of each publisher up to the last one, which may come several times.
-fn receive(subscriber: &mut Connection, messages: usize) -> [usize; 3] {
+fn receive(subscriber: &mut Client, messages: usize) -> [usize; 3] {
     let (mut next_ones, mut counts) = ([0; 3], [0; 3]);
     while next_ones.iter().any(|next| *next <= messages) {
         let text = next(subscriber);
@@ -63,7 +49,7 @@ fn receive(subscriber: &mut Connection, messages: usize) -> [usize; 3] {
 #[test]
 fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
     const MESSAGES: usize = 500;
-    let cluster = Cluster::start(&["k"]);
+    let cluster = ServedCluster::start(&["k"]);
     let (mut subscribers, mut publishers) = (cluster.clients(), cluster.clients());
     for subscriber in &mut subscribers {
         subscriber.ask("SUBSCRIBE ready");
@@ -83,7 +69,7 @@ fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
                 for _ in 0..MESSAGES {
                     all_counted.fetch_and(publisher.text() == ":3\r\n", Ordering::Relaxed);
                 }
-                repeat(publisher, &format!("PUBLISH news {number}:{MESSAGES}:"), ":3\r\n");
+                publisher.await_reply(&format!("PUBLISH news {number}:{MESSAGES}:"), ":3\r\n");
             });
         }
         let received: Vec<_> =
@@ -97,15 +83,15 @@ fn subscribers_at_all_nodes_get_each_message_once_and_in_order() {
         }
     });
     let listeners = "*4\r\n$4\r\nnews\r\n:3\r\n$5\r\nother\r\n:0\r\n";
-    repeat(&mut publishers[1], "PUBSUB NUMSUB news other", listeners);
-    repeat(&mut publishers[2], "PUBSUB CHANNELS n*", "*1\r\n$4\r\nnews\r\n");
+    publishers[1].await_reply("PUBSUB NUMSUB news other", listeners);
+    publishers[2].await_reply("PUBSUB CHANNELS n*", "*1\r\n$4\r\nnews\r\n");
     drop((subscribers, publishers));
     cluster.stop();
 }
 
 #[test]
 fn who_gets_a_message_sees_what_was_written_before_it() {
-    let cluster = Cluster::start(&["k"]);
+    let cluster = ServedCluster::start(&["k"]);
     let (mut subscribers, mut readers, mut writers) =
         (cluster.clients(), cluster.clients(), cluster.clients());
     for subscriber in &mut subscribers {
@@ -139,7 +125,7 @@ fn who_gets_a_message_sees_what_was_written_before_it() {
 fn a_transaction_without_effect_sends_nothing() {
     let served = Served::start(10);
     let (mut subscriber, mut client, mut other) =
-        (connect(&served), connect(&served), connect(&served));
+        (served.client(), served.client(), served.client());
     subscriber.ask("PSUBSCRIBE *");
     for with_script in [false, true] {
         client.ask("WATCH k");
@@ -170,8 +156,7 @@ fn a_transaction_without_effect_sends_nothing() {
 #[test]
 fn a_subscriber_that_does_not_read_is_disconnected_and_delays_nobody() {
     let served = Served::start(10);
-    let (mut slow, mut quick, mut publisher) =
-        (connect(&served), connect(&served), connect(&served));
+    let (mut slow, mut quick, mut publisher) = (served.client(), served.client(), served.client());
     slow.ask("SUBSCRIBE c");
     quick.ask("SUBSCRIBE c");
     let payload = "x".repeat(1 << 20);
@@ -192,9 +177,8 @@ fn a_subscriber_that_does_not_read_is_disconnected_and_delays_nobody() {
 #[test]
 fn messages_of_one_connection_keep_their_order() {
     const ROUNDS: usize = 100;
-    let cluster = Cluster::start(&["k"]);
-    let (mut subscriber, mut publisher) =
-        (cluster.clients().remove(0), cluster.clients().remove(1));
+    let cluster = ServedCluster::start(&["k"]);
+    let (mut subscriber, mut publisher) = (cluster.client(0), cluster.client(1));
     subscriber.ask("SUBSCRIBE ready");
     subscriber.ask("SUBSCRIBE c");
     reach(&mut publisher, 1);
@@ -222,7 +206,7 @@ fn messages_of_one_connection_keep_their_order() {
 fn messages_from_before_the_end_of_a_subscription_arrive_before_it() {
     const MESSAGES: usize = 3000;
     let served = Served::start(10);
-    let (mut subscriber, mut publisher) = (connect(&served), connect(&served));
+    let (mut subscriber, mut publisher) = (served.client(), served.client());
     let payload = "x".repeat(2000);
     for end in ["UNSUBSCRIBE c", "RESET"] {
         subscriber.ask("SUBSCRIBE c");

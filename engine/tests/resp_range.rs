@@ -1,20 +1,12 @@
 //! `FLOTILLA.RANGE` against running engines: across shards, and through any node of a cluster.
 #![cfg(feature = "server")]
 
-use crate::resp::array;
-use crate::resp::client::Client;
-use crate::resp::cluster::Cluster;
-use crate::resp::served::Served;
-use std::io::Write;
+use crate::kit::{Client, Served, ServedCluster};
 
 /// The next key, and rows.
 type Rows = (Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Client {
-    fn send_words(&mut self, words: &[&[u8]]) {
-        self.stream.write_all(&array(words)).expect("the server reads");
-    }
-
     fn expect_line(&mut self, words: &[&[u8]], reply: &str) {
         self.send_words(words);
         assert_eq!(self.line(), reply);
@@ -30,7 +22,13 @@ impl Client {
     }
 
     fn range(&mut self, start: &[u8], end: &[u8], limit: usize) -> Rows {
-        self.send_words(&[b"FLOTILLA.RANGE", start, end, b"LIMIT", limit.to_string().as_bytes()]);
+        self.send_words(&[
+            &b"FLOTILLA.RANGE"[..],
+            start,
+            end,
+            b"LIMIT",
+            limit.to_string().as_bytes(),
+        ]);
         assert_eq!(self.line(), "*2");
         let next = self.bulk();
         let header = self.line();
@@ -60,7 +58,7 @@ impl Client {
 fn a_range_goes_over_shards_and_finds_each_row_once() {
     // Shards begin at "", "c", "k" and "n".
     let served = Served::start(100);
-    let mut client = Client::connect(served.address());
+    let mut client = served.client();
     let mut expected = Vec::new();
     for first in ["a", "b", "c", "d", "j", "k", "m", "n", "z"] {
         for n in 0..20 {
@@ -106,7 +104,7 @@ fn a_range_goes_over_shards_and_finds_each_row_once() {
 #[test]
 fn replies_are_bounded_whatever_the_values() {
     let served = Served::start(100);
-    let mut client = Client::connect(served.address());
+    let mut client = served.client();
     let value = vec![b'x'; 300 << 10];
     let keys: Vec<Vec<u8>> = (b'a'..b't').map(|key| vec![key]).collect();
     keys.iter().for_each(|key| client.set(key, &value));
@@ -129,9 +127,8 @@ fn replies_are_bounded_whatever_the_values() {
 
 #[test]
 fn every_node_reads_what_another_acknowledged() {
-    let cluster = Cluster::start(&["k"]);
-    let mut clients: Vec<Client> =
-        cluster.servers.iter().map(|server| Client::connect(server.address())).collect();
+    let cluster = ServedCluster::start(&["k"]);
+    let mut clients = cluster.clients();
     for round in 0..60 {
         let value = round.to_string().into_bytes();
         clients[round % 3].set(b"a", &value);

@@ -10,71 +10,19 @@ mod random;
 mod servers;
 mod value;
 
-use crate::resp::script::{self, Connection, Server};
-use crate::resp::served::Served;
-use flotilla::Engine;
-use flotilla::server::resp::RespServer;
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-
-/// A Redis without persistence, stopped at the end of the test.
-struct Redis {
-    process: Child,
-    address: SocketAddr,
-    _directory: tempfile::TempDir,
-}
-
-impl Redis {
-    fn start(program: &str) -> Redis {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = free.local_addr().expect("an address");
-        drop(free);
-        let process = Command::new(program)
-            .args(["--port", &address.port().to_string(), "--bind", "127.0.0.1"])
-            .args(["--save", "", "--appendonly", "no"])
-            .arg("--dir")
-            .arg(directory.path())
-            // `SORT … ALPHA` compares by the locale.
-            .env("LC_ALL", "C")
-            .stdout(Stdio::null())
-            .spawn()
-            .unwrap_or_else(|error| panic!("cannot start {program}: {error}"));
-        let redis = Redis { process, address, _directory: directory };
-        let begun = Instant::now();
-        while TcpStream::connect(address).is_err() {
-            assert!(begun.elapsed() < Duration::from_secs(20), "{program} does not listen");
-            std::thread::yield_now();
-        }
-        redis
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
+use crate::kit::{Client, RealRedis, Served};
+use crate::resp::script::{self, Server};
 
 #[test]
 #[ignore = "needs a redis-server, named by REDIS_SERVER"]
 fn flotilla_replies_as_redis_does() {
-    let program = std::env::var("REDIS_SERVER").expect("REDIS_SERVER names a redis-server");
-    let redis = Redis::start(&program);
+    let redis = RealRedis::start();
 
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let engine = runtime
-        .block_on(Engine::builder(directory.path()).split_at(["c", "k", "n"]).start())
-        .expect("the engine starts");
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let server = RespServer::start(engine.clone(), listener, 100).expect("the server starts");
+    let served = Served::start(100);
 
     let both = [
-        Server { address: redis.address, is_flotilla: false },
-        Server { address: server.address(), is_flotilla: true },
+        Server { address: redis.address.parse().unwrap(), is_flotilla: false },
+        Server { address: served.address(), is_flotilla: true },
     ];
     let mut problems = Vec::new();
     let mut compared = 0;
@@ -89,10 +37,7 @@ fn flotilla_replies_as_redis_does() {
     assert!(problems.is_empty(), "{}", problems.join("\n"));
     println!("{compared} replies agree");
 
-    runtime.block_on(async {
-        server.shutdown().await;
-        engine.shutdown().await.expect("the engine stops");
-    });
+    served.stop();
 }
 
 /// Random requests of all types get the same replies from Redis and from one and eight shards, and
@@ -100,14 +45,13 @@ fn flotilla_replies_as_redis_does() {
 #[test]
 #[ignore = "needs a redis-server, named by REDIS_SERVER"]
 fn random_requests_have_the_effects_that_they_have_in_redis() {
-    let program = std::env::var("REDIS_SERVER").expect("REDIS_SERVER names a redis-server");
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let seed = number("RANDOM_SEED").unwrap_or(1);
     let count = number("RANDOM_REQUESTS").unwrap_or(3000) as usize;
-    let redis = Redis::start(&program);
+    let redis = RealRedis::start();
     let (one, eight) = (Served::in_memory(&[]), Served::in_memory(&draw::BORDERS));
     let servers = servers::Servers::connect(&[
-        ("Redis", Server { address: redis.address, is_flotilla: false }),
+        ("Redis", Server { address: redis.address.parse().unwrap(), is_flotilla: false }),
         ("one shard", Server { address: one.address(), is_flotilla: true }),
         ("eight shards", Server { address: eight.address(), is_flotilla: true }),
     ]);
@@ -209,16 +153,11 @@ const NAMES: [&str; 6] = ["a:1", "a:2", "b:1", "b:2", "c:1", "a"];
 #[test]
 #[ignore = "needs a redis-server, named by REDIS_SERVER"]
 fn users_may_do_what_redis_permits() {
-    let program = std::env::var("REDIS_SERVER").expect("REDIS_SERVER names a redis-server");
-    let redis = Redis::start(&program);
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let engine = runtime.block_on(Engine::open(directory.path())).expect("the engine starts");
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let server = RespServer::start(engine.clone(), listener, 100).expect("the server starts");
+    let redis = RealRedis::start();
+    let served = Served::in_memory(&[]);
     let both = [
-        Server { address: redis.address, is_flotilla: false },
-        Server { address: server.address(), is_flotilla: true },
+        Server { address: redis.address.parse().unwrap(), is_flotilla: false },
+        Server { address: served.address(), is_flotilla: true },
     ];
     // The same rights and requests each time.
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
@@ -227,7 +166,7 @@ fn users_may_do_what_redis_permits() {
             state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) as usize % limit
     };
-    let mut administrators = both.each_ref().map(|server| Connection::open(server, "2"));
+    let mut administrators = both.each_ref().map(|server| Client::connect(server.address));
     let (mut permitted, mut refused) = (0, 0);
     for _ in 0..80 {
         let mut rules = vec!["reset on nopass", ["+@all", "+@all allkeys", "-@all"][below(3)]];
@@ -238,7 +177,7 @@ fn users_may_do_what_redis_permits() {
                 administrators.each_mut().map(|it| it.ask(&format!("ACL SETUSER ann {rule}")));
             assert_eq!(created[0], created[1], "{rules:?}");
         }
-        let mut users = both.each_ref().map(|server| Connection::open(server, "2"));
+        let mut users = both.each_ref().map(|server| Client::connect(server.address));
         assert_eq!(users.each_mut().map(|user| user.ask("AUTH ann x")), ["+OK\r\n", "+OK\r\n"]);
         for _ in 0..30 {
             let mut request = REQUESTS[below(REQUESTS.len())].to_owned();
@@ -254,8 +193,5 @@ fn users_may_do_what_redis_permits() {
     }
     assert!(permitted > 500 && refused > 500, "{permitted} permitted, {refused} refused");
     println!("{permitted} requests permitted, {refused} refused");
-    runtime.block_on(async {
-        server.shutdown().await;
-        engine.shutdown().await.expect("the engine stops");
-    });
+    served.stop();
 }

@@ -2,24 +2,18 @@
 //! `resp/scripts/lua.txt`.
 #![cfg(feature = "server")]
 
-use crate::resp::cluster::Cluster;
-use crate::resp::script::{Connection, Server};
-use crate::resp::served::Served;
+use crate::kit::{Client, Served, ServedCluster};
 
 /// Reads, adds and writes: loses counts unless nothing comes between.
 const ADD: &str = "EVAL \"local n = tonumber(redis.call('get', KEYS[1]) or 0) + 1 \
                    redis.call('set', KEYS[1], n) return n\" 1";
 
-fn connect(served: &Served) -> Connection {
-    Connection::open(&Server { address: served.address(), is_flotilla: true }, "2")
-}
-
 #[test]
 fn scripts_and_other_writes_on_one_key_lose_nothing() {
     const CLIENTS: usize = 12;
     const ROUNDS: usize = 25;
-    let cluster = Cluster::start(&["k"]);
-    let clients: Vec<Connection> = (0..CLIENTS / 3).flat_map(|_| cluster.clients()).collect();
+    let cluster = ServedCluster::start(&["k"]);
+    let clients: Vec<Client> = (0..CLIENTS / 3).flat_map(|_| cluster.clients()).collect();
     std::thread::scope(|scope| {
         for (number, mut client) in clients.into_iter().enumerate() {
             scope.spawn(move || {
@@ -43,7 +37,7 @@ fn scripts_and_other_writes_on_one_key_lose_nothing() {
 
 #[test]
 fn a_loaded_script_is_known_at_every_node() {
-    let cluster = Cluster::start(&[]);
+    let cluster = ServedCluster::start(&[]);
     let mut clients = cluster.clients();
     let loaded = clients[0].ask("SCRIPT LOAD \"return 42\"");
     let digest = loaded.lines().nth(1).expect("a digest").to_owned();
@@ -64,7 +58,7 @@ fn a_loaded_script_is_known_at_every_node() {
 fn a_script_finds_its_shards() {
     // Shards begin at "", c, k and n.
     let served = Served::start(10);
-    let mut client = connect(&served);
+    let mut client = served.client();
     for request in ["SET a 1", "SET d 2", "SET z 3"] {
         assert_eq!(client.ask(request), "+OK\r\n");
     }
@@ -99,7 +93,7 @@ fn a_script_finds_its_shards() {
 #[test]
 fn an_endless_script_over_shards_is_ended_with_its_error() {
     let served = Served::start(10);
-    let mut client = connect(&served);
+    let mut client = served.client();
     let reply = client.ask("EVAL \"redis.call('mset', 'a', 1, 'z', 1) while true do end\" 2 a z");
     assert!(reply.starts_with("-ERR the script was ended after"), "{reply}");
     assert_eq!(client.ask("EXISTS a z"), ":0\r\n");
@@ -111,7 +105,7 @@ fn an_endless_script_over_shards_is_ended_with_its_error() {
 #[test]
 fn scripts_keep_their_place_in_a_pipeline() {
     let served = Served::start(10);
-    let mut client = connect(&served);
+    let mut client = served.client();
     let read = "return redis.call('get', ARGV[1])";
     let write = "return redis.call('set', ARGV[1], 'new')";
     client.ask(&format!("EVAL \"{read}\" 1 a a"));
@@ -134,7 +128,7 @@ fn scripts_keep_their_place_in_a_pipeline() {
 #[test]
 fn scripts_with_many_values_end_and_leave_nothing() {
     let served = Served::start(10);
-    let mut client = connect(&served);
+    let mut client = served.client();
     let many: String = (0..9000).map(|n| format!(" {n}")).collect();
     assert_eq!(client.ask(&format!("EVAL \"return #ARGV\" 0{many}")), ":9000\r\n");
     assert!(client.ask(&format!("EVAL \"return ARGV\" 0{many}")).starts_with("*9000\r\n"));
@@ -164,7 +158,7 @@ fn scripts_with_many_values_end_and_leave_nothing() {
 #[test]
 fn a_watched_key_stops_a_transaction_with_scripts() {
     let served = Served::start(10);
-    let (mut client, mut other) = (connect(&served), connect(&served));
+    let (mut client, mut other) = (served.client(), served.client());
     for (meanwhile, expected) in [("PING", "*1\r\n+OK\r\n"), ("SET a 2", "*-1\r\n")] {
         client.ask("SET a 1");
         assert_eq!(client.ask("WATCH a"), "+OK\r\n");
@@ -195,11 +189,11 @@ fn a_script_beyond_its_limits_ends_without_effect_and_disturbs_nobody() {
         "local f = ('a'):rep(20000000):find(('a'):rep(9000000) .. 'b', 1, true) while true do end",
         "local s = ('x'):rep(9000000) while true do local t = s .. 'a' end",
     ];
-    let mut client = connect(&served);
+    let mut client = served.client();
     for some in endless.chunks(3) {
         std::thread::scope(|scope| {
             let begin = |code: &'static str| {
-                let mut client = connect(&served);
+                let mut client = served.client();
                 let request = format!("EVAL \"redis.call('set', KEYS[1], 1) {code}\" 1 a");
                 scope.spawn(move || client.ask(&request))
             };

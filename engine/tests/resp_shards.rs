@@ -1,26 +1,24 @@
 //! Redis clients while shards split and merge.
 #![cfg(feature = "server")]
 
-use crate::resp::cluster::Cluster;
-use crate::resp::script::Connection;
+use crate::kit::{Client, ServedCluster};
 use flotilla::GroupId;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 const KEYS: usize = 200;
 
-fn filled() -> (Cluster, Vec<Connection>) {
-    let cluster = Cluster::start(&[]);
+fn filled() -> (ServedCluster, Vec<Client>) {
+    let cluster = ServedCluster::start(&[]);
     let mut clients = cluster.clients();
     let pairs: Vec<String> = (0..KEYS).map(|number| format!("k{number:03} 0")).collect();
     assert_eq!(clients[0].ask(&format!("MSET {}", pairs.join(" "))), "+OK\r\n");
     (cluster, clients)
 }
 
-fn split(cluster: &Cluster, key: &str) -> GroupId {
+fn split(cluster: &ServedCluster, key: &str) -> GroupId {
     cluster.runtime.block_on(cluster.nodes[0].split(key)).unwrap()
 }
 
-fn merge_all(cluster: &Cluster) {
+fn merge_all(cluster: &ServedCluster) {
     cluster.runtime.block_on(async {
         let db = &cluster.nodes[0];
         while let [one, other, ..] = &db.shards().await.unwrap()[..] {
@@ -53,7 +51,7 @@ fn a_cursor_outlasts_splits_and_merges_and_goes_on_through_any_node() {
 fn a_watch_sees_what_happens_to_its_key_in_another_shard() {
     let (cluster, mut clients) = filled();
     let [watcher, writer, other] = &mut clients[..] else { unreachable!() };
-    let exec = |client: &mut Connection| {
+    let exec = |client: &mut Client| {
         assert_eq!(client.ask("MULTI") + &client.ask("INCR k000"), "+OK\r\n+QUEUED\r\n");
         client.ask("EXEC")
     };
@@ -79,26 +77,26 @@ fn a_watch_sees_what_happens_to_its_key_in_another_shard() {
 #[test]
 fn scripts_counts_and_flushes_take_all_keys_while_they_move() {
     let (cluster, mut clients) = filled();
-    let is_over = AtomicBool::new(false);
+
     let [scripts, counts, _] = &mut clients[..] else { unreachable!() };
     std::thread::scope(|scope| {
-        scope.spawn(|| {
+        let moves = scope.spawn(|| {
             for key in ["k100", "k050", "k150"].into_iter().cycle().take(9) {
                 split(&cluster, key);
                 if key == "k150" {
                     merge_all(&cluster);
                 }
             }
-            is_over.store(true, Relaxed);
         });
-        scope.spawn(|| {
-            while !is_over.load(Relaxed) {
+        let counts = &mut *counts;
+        let counting = scope.spawn(move || {
+            while !moves.is_finished() {
                 assert_eq!(counts.ask("DBSIZE"), format!(":{KEYS}\r\n"));
                 assert_eq!(counts.ask("EXISTS k000 k099 k100 k199"), ":4\r\n");
             }
         });
         let both = "return(redis.call('incr',KEYS[1])+redis.call('incr',KEYS[2]))";
-        for round in (1..).take_while(|_| !is_over.load(Relaxed)) {
+        for round in (1..).take_while(|_| !counting.is_finished()) {
             assert_eq!(
                 scripts.ask(&format!("EVAL {both} 2 k010 k190")),
                 format!(":{}\r\n", 2 * round)

@@ -1,8 +1,7 @@
 //! A sorted set of many pages, and places on the earth, compared with simple models.
 #![cfg(feature = "server")]
 
-use crate::resp::script::{Connection, Server};
-use crate::resp::served::Served;
+use crate::kit::{Client, Served};
 use std::collections::BTreeSet;
 
 /// Numbers that look random, and are the same in each run.
@@ -27,7 +26,7 @@ impl Numbers {
 
 /// A client, and the members that the key `large` must have, in their order.
 struct Model {
-    client: Connection,
+    client: Client,
     members: Vec<(i64, String)>,
     numbers: Numbers,
 }
@@ -113,14 +112,10 @@ impl Model {
     }
 }
 
-fn connect(served: &Served) -> Connection {
-    Connection::open(&Server { address: served.address(), is_flotilla: true }, "2")
-}
-
 #[test]
 fn a_sorted_set_of_many_pages_agrees_with_a_model() {
     let served = Served::start(10);
-    let mut model = Model { client: connect(&served), members: Vec::new(), numbers: Numbers(1) };
+    let mut model = Model { client: served.client(), members: Vec::new(), numbers: Numbers(1) };
     model.add(3000);
     for _ in 0..15 {
         model.add(150);
@@ -148,7 +143,7 @@ fn a_sorted_set_of_many_pages_agrees_with_a_model() {
 #[test]
 fn a_search_finds_the_places_within_its_radius() {
     let served = Served::start(10);
-    let (mut client, mut numbers) = (connect(&served), Numbers(2));
+    let (mut client, mut numbers) = (served.client(), Numbers(2));
     // On both sides of the equator and of the date line, where neighbouring cells are far apart in the set.
     let mut request = "GEOADD places".to_owned();
     for name in 0..400 {

@@ -1,6 +1,7 @@
 //! The end of a server while its store is behind: nothing is lost, and the successor waits for the directory.
 #![cfg(feature = "server")]
 
+use crate::kit::REQUEST_TIMEOUT;
 use flotilla::server::process::{Listeners, RunningNode};
 use flotilla::settings::{Settings, Size};
 use std::net::TcpListener;
@@ -30,7 +31,7 @@ async fn a_server_that_ends_while_rows_are_merged_loses_none() {
     let directory = tempfile::tempdir().unwrap();
     for round in 0..=ROUNDS {
         let node = start(directory.path()).await;
-        let db = node.engine().clone();
+        let db = node.engine().with_timeout(REQUEST_TIMEOUT);
         for writer in (0..WRITERS).filter(|_| round > 0) {
             for key in 0..KEYS {
                 let found = db.get(format!("{writer}-{key}")).await.unwrap();

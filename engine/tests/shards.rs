@@ -1,5 +1,6 @@
 //! Shards split and merge, and clients do not notice.
 
+use crate::kit::{builder_in, open_engine};
 use flotilla::backup::{BackupOptions, RestoreOptions, restore};
 use flotilla::{Engine, Error, GroupId, KeyValue, PutOptions, SessionName, Transaction, WriteName};
 use futures_util::future::join_all;
@@ -11,8 +12,8 @@ const ROWS: usize = 600;
 
 async fn open(path: &Path, replicas: u64) -> Engine {
     // With shards of its own choice the planner would change them meanwhile.
-    let builder = Engine::builder(path).replicas(replicas).shards(1);
-    builder.request_timeout(Duration::from_secs(60)).start().await.unwrap()
+    let builder = builder_in(path).replicas(replicas).shards(1);
+    builder.start().await.unwrap()
 }
 
 fn key(number: usize) -> String {
@@ -179,7 +180,7 @@ async fn scans_transfers_and_backups_stay_right_while_borders_move() {
                 &mut |_| {},
             )
             .unwrap();
-            let copy = Engine::open(&restored).await.unwrap();
+            let copy = open_engine(&restored).await;
             let found = rows(&copy, "", false).await;
             check(&found);
             let accounts = found.iter().filter(|row| row.key.ends_with(b"/account"));
@@ -195,9 +196,7 @@ async fn scans_transfers_and_backups_stay_right_while_borders_move() {
 
 #[cfg(feature = "server")]
 mod served {
-    use crate::cli::process::{Node, free_addresses, run_with};
-    use crate::cli::start_nodes;
-    use crate::resp::client::Client;
+    use crate::kit::{Node, TestCluster, run_with};
     use rustix::process::Signal;
 
     fn shard(node: &Node, words: &[&str]) -> String {
@@ -212,18 +211,17 @@ mod served {
         let directory = tempfile::tempdir().unwrap();
         let node = Node::serve(directory.path(), &[]);
         node.await_ready();
-        let connect = || Client::connect(node.resp.parse().unwrap());
-        let (mut watcher, mut other) = (connect(), connect());
-        (0..200).for_each(|_| drop(other.ask("INCR a")));
-        assert_eq!(watcher.ask("WATCH x"), "+OK");
+        let (mut watcher, mut other) = (node.client(), node.client());
+        (0..200).for_each(|_| drop(other.ask_value("INCR a")));
+        assert_eq!(watcher.ask_value("WATCH x"), "+OK");
         assert!(shard(&node, &["split", "--at", "m"]).starts_with("Shard 2 is new."));
         for request in ["SET x 1", "DEL x", "WATCH x"] {
-            other.ask(request);
+            other.ask_value(request);
         }
         for request in ["MULTI", "SET x 2"] {
-            watcher.ask(request);
+            watcher.ask_value(request);
         }
-        assert_eq!(watcher.ask("EXEC"), "*-1");
+        assert_eq!(watcher.ask_value("EXEC"), "*-1");
 
         let wrong = run_with(&["shard", "merge", "1", "7", "--admin-addr", &node.admin]);
         assert!(wrong.code == Some(1) && wrong.stderr.contains("there is no shard 7"), "{wrong:?}");
@@ -233,19 +231,16 @@ mod served {
 
     #[test]
     fn the_last_of_three_nodes_goes_on_with_shards_that_have_split_and_merged() {
-        let directory = tempfile::tempdir().unwrap();
-        let [a, b, c] = free_addresses();
-        let mut nodes =
-            start_nodes(directory.path(), &["1", "2", "3"], &format!("1={a},2={b},3={c}"));
-        nodes.iter().for_each(Node::await_ready);
+        let (_cluster, mut nodes) = TestCluster::serve_three();
         assert_eq!(nodes[0].redis("MSET 1 one b two x three"), "+OK\r\n");
         shard(&nodes[1], &["split", "--at", "m"]);
         shard(&nodes[2], &["merge", "1", "2"]);
         // Without the third node, the first one has every write that is acknowledged.
         nodes.pop().unwrap().process.end_by(Signal::KILL);
-        while nodes[0].redis("MSET 1 one b two x three") != "+OK\r\n" {}
+        nodes[0].await_reply("MSET 1 one b two x three", "+OK\r\n");
         nodes.pop().unwrap().process.end_by(Signal::KILL);
 
+        nodes[0].await_disconnected(&[2, 3]);
         let ended =
             run_with(&["recover", "--lost", "2,3", "--apply", "--admin-addr", &nodes[0].admin]);
         assert_eq!(ended.code, Some(0), "{ended:?}");

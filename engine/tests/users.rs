@@ -1,58 +1,31 @@
 //! Users and rights, as operators and clients of whole nodes meet them.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use flotilla_storage::fs::{FileSystem, LOCK_FILE, RealFs};
 use rustix::process::Signal;
 
-use crate::cli::process::{Node, Process, free_addresses, run, run_with, serve};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn text(path: &Path) -> &str {
-    path.to_str().unwrap()
-}
+use crate::kit::{
+    Client, Node, Process, TestCluster, eventually, flotilla, free_addresses, path_text, run,
+    run_with, serve, such_that,
+};
 
 /// Runs `flotilla acl` on the machine of a node; returns what it prints.
 fn acl(data_dir: &Path, arguments: &[&str]) -> String {
-    let ended = run_with(&[&["acl", "--data-dir", text(data_dir)], arguments].concat());
+    let ended = run_with(&[&["acl", "--data-dir", path_text(data_dir)], arguments].concat());
     assert_eq!(ended.code, Some(0), "{ended:?}");
     ended.stdout
-}
-
-/// Repeats inline commands, each time over a new connection, until their replies contain `words`.
-fn await_reply(node: &Node, commands: &str, words: &str) -> String {
-    let until = Instant::now() + TIMEOUT;
-    loop {
-        let reply = node.redis(commands);
-        if reply.contains(words) {
-            return reply;
-        }
-        assert!(Instant::now() < until, "{commands:?} is never answered by {words:?}: {reply:?}");
-        std::thread::yield_now();
-    }
 }
 
 const ANN: &str = "AUTH ann x\r\n";
 
 #[test]
 fn all_nodes_have_the_same_users() {
-    let dir = tempfile::tempdir().unwrap();
-    let addresses: [String; 3] = free_addresses();
-    let peers = (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}"));
-    let peers = peers.collect::<Vec<_>>().join(",");
-    let data = |id: u64| dir.path().join(id.to_string());
-    let start = |id: u64| {
-        let arguments = ["--node-id", &id.to_string(), "--peers", &peers];
-        Process::start(&mut serve(&data(id), &arguments))
-    };
-    let [one, two, three] = [1, 2, 3].map(start).map(Node::of);
-    await_reply(&one, "ACL SETUSER ann on >x ~a* &news +@all -@dangerous", "+OK");
+    let cluster = TestCluster::new(3);
+    let [one, two, three] = cluster.serve_all().try_into().ok().unwrap();
+    one.await_reply("ACL SETUSER ann on >x ~a* &news +@all -@dangerous", "+OK");
     for node in [&one, &two, &three] {
-        let seen = await_reply(node, &format!("{ANN}SET a v\r\nSET b v"), "NOPERM");
+        let seen = node.await_reply(&format!("{ANN}SET a v\r\nSET b v"), "NOPERM");
         assert!(seen.starts_with("+OK\r\n+OK\r\n-NOPERM"), "{seen}");
         // Wherever the shard is led: the rights travel with the script.
         let script = "EVAL \"return redis.call('get', ARGV[1])\" 0";
@@ -66,15 +39,14 @@ fn all_nodes_have_the_same_users() {
     node_with_keys_of_others(&one);
 
     // One listens, and one is away while the user is removed.
-    let mut listening = TcpStream::connect(&two.resp).unwrap();
-    listening.set_read_timeout(Some(TIMEOUT)).unwrap();
-    write!(listening, "{ANN}SUBSCRIBE news\r\n").unwrap();
-    listening.read_exact(&mut [0; 4]).unwrap();
+    let mut listening = two.client();
+    listening.send_inline(&format!("{ANN}SUBSCRIBE news"));
+    assert_eq!(listening.line(), "+OK");
     assert_eq!(three.process.end_by(Signal::TERM).code, Some(0));
-    await_reply(&one, "ACL DELUSER ann", ":1");
-    let mut rest = String::new();
-    listening.read_to_string(&mut rest).expect("the connection is closed");
-    let three = Node::of(start(3));
+    one.await_reply("ACL DELUSER ann", ":1");
+    // The node closes the connection.
+    listening.rest();
+    let three = cluster.serve(3);
     assert!(three.redis(ANN.trim_end()).starts_with("-WRONGPASS"));
     assert_eq!(three.redis("ACL USERS"), "*1\r\n$7\r\ndefault\r\n");
 }
@@ -107,14 +79,12 @@ fn a_lost_list_lets_no_client_in() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let node = Node::serve(&data, &[]);
-    await_reply(&node, "ACL SETUSER default >secret", "+OK");
-    await_reply(&node, "GET k", "-NOAUTH");
+    node.await_reply("ACL SETUSER default >secret", "+OK");
+    node.await_reply("GET k", "-NOAUTH");
     let file = data.join("users");
-    let until = Instant::now() + TIMEOUT;
-    // The file follows within a moment.
-    while !std::fs::read(&file).unwrap().windows(7).any(|window| window == b"default") {
-        assert!(Instant::now() < until);
-    }
+    eventually("the file has the user", || {
+        std::fs::read(&file).unwrap().windows(7).any(|window| window == b"default")
+    });
     assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
     for damage in [Some("damaged"), None] {
         match damage {
@@ -122,16 +92,11 @@ fn a_lost_list_lets_no_client_in() {
             None => std::fs::remove_file(&file).unwrap(),
         }
         let node = Node::serve(&data, &[]);
-        let until = Instant::now() + TIMEOUT;
-        loop {
-            // The shards have the list too.
-            let seen = node.redis("GET k");
-            if seen.starts_with("-NOAUTH") {
-                break;
-            }
-            assert!(seen.starts_with("-LOADING"), "{seen}");
-            assert!(Instant::now() < until);
-        }
+        // The shards have the list too.
+        let seen = eventually("the node has loaded the users", || {
+            such_that(node.redis("GET k"), |seen| !seen.starts_with("-LOADING"))
+        });
+        assert!(seen.starts_with("-NOAUTH"), "{seen}");
         assert_eq!(node.redis("AUTH secret\r\nGET k"), "+OK\r\n$-1\r\n");
         assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
     }
@@ -141,16 +106,16 @@ fn a_lost_list_lets_no_client_in() {
 fn the_nodes_machine_needs_no_login() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let away = run_with(&["acl", "--data-dir", text(&data), "list"]);
+    let away = run_with(&["acl", "--data-dir", path_text(&data), "list"]);
     assert!(away.code == Some(1) && away.stderr.contains("--data-dir"), "{away:?}");
     let node = Node::serve(&data, &[]);
     assert_eq!(acl(&data, &["whoami"]), "local\n");
     acl(&data, &["setuser", "default", "off"]);
-    await_reply(&node, "PING", "-NOAUTH");
-    let mut command = crate::cli::process::flotilla(&[
+    node.await_reply("PING", "-NOAUTH");
+    let mut command = flotilla(&[
         "acl",
         "--data-dir",
-        text(&data),
+        path_text(&data),
         "--password-stdin",
         "setuser",
         "default",
@@ -160,8 +125,8 @@ fn the_nodes_machine_needs_no_login() {
     std::fs::write(&password, "new one\r\n").unwrap();
     command.stdin(std::fs::File::open(&password).unwrap());
     assert_eq!(run(&mut command).code, Some(0));
-    await_reply(&node, "AUTH \"new one\"\r\nPING", "+PONG");
-    let refused = run_with(&["acl", "--data-dir", text(&data), "setuser", "ann", "+nothing"]);
+    node.await_reply("AUTH \"new one\"\r\nPING", "+PONG");
+    let refused = run_with(&["acl", "--data-dir", path_text(&data), "setuser", "ann", "+nothing"]);
     assert!(refused.code == Some(1) && refused.stderr.contains("Unknown command"), "{refused:?}");
 }
 
@@ -170,7 +135,7 @@ fn operators_have_rights_and_leave_traces() {
     let dir = tempfile::tempdir().unwrap();
     let (data, audit, password) =
         (dir.path().join("data"), dir.path().join("audit"), dir.path().join("password"));
-    let node = Node::serve(&data, &["--audit-log", text(&audit)]);
+    let node = Node::serve(&data, &["--audit-log", path_text(&audit)]);
     acl(&data, &["setuser", "prometheus", "on", ">x", "+flotilla.metrics"]);
     acl(&data, &["setuser", "operator", "on", ">x", "+flotilla.metrics", "+flotilla.operate"]);
     acl(&data, &["setuser", "default", "resetpass", ">other"]);
@@ -179,7 +144,7 @@ fn operators_have_rights_and_leave_traces() {
         .unwrap();
     let as_user = |user: &str, arguments: &[&str]| {
         let login =
-            ["--admin-addr", &node.admin, "--password-file", text(&password), "--user", user];
+            ["--admin-addr", &node.admin, "--password-file", path_text(&password), "--user", user];
         run_with(&[arguments, &login].concat())
     };
     assert_eq!(node.get("/metrics").code, 401);
@@ -217,9 +182,9 @@ fn metrics_tell_who_has_not_logged_in() {
     let node = Node::serve(&data, &[]);
     acl(&data, &["setuser", "ann", "on", ">x", "+@all"]);
     let connect = |greeting: &str| {
-        let mut stream = TcpStream::connect(&node.resp).unwrap();
-        stream.write_all(greeting.as_bytes()).unwrap();
-        stream
+        let mut client = node.client();
+        client.write(greeting);
+        client
     };
     let _both = [connect("PING\r\n"), connect(ANN)];
     node.await_body("/metrics", "flotilla_resp_anonymous_connections 1\n");
@@ -228,19 +193,9 @@ fn metrics_tell_who_has_not_logged_in() {
 
 /// Sends inline commands to a node that may not listen yet; returns its replies.
 fn ask(address: &str, commands: &str) -> String {
-    let until = Instant::now() + TIMEOUT;
-    let mut stream = loop {
-        match TcpStream::connect(address) {
-            Ok(stream) => break stream,
-            Err(error) => assert!(Instant::now() < until, "{error}"),
-        }
-        std::thread::yield_now();
-    };
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    write!(stream, "{commands}\r\nQUIT\r\n").unwrap();
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).unwrap();
-    reply
+    let mut client = Client::await_connection(address);
+    client.send_inline(&format!("{commands}\r\nQUIT"));
+    client.rest()
 }
 
 /// What it knows then may be old: no client is let in by mistake, and none hears that its password is wrong.
@@ -270,19 +225,13 @@ fn a_starting_node_knows_its_users() {
         let reply = ask(&resp, commands);
         assert!(reply.starts_with(expected), "{commands:?}: {reply:?}");
     }
-    let mut early = TcpStream::connect(&resp).unwrap();
-    early.set_read_timeout(Some(TIMEOUT)).unwrap();
-    write!(early, "AUTH ann x\r\n").unwrap();
-    early.read_exact(&mut [0; 5]).unwrap();
+    let mut early = Client::connect(&resp);
+    assert_eq!(early.ask("AUTH ann x"), "+OK\r\n");
     drop(held);
     let node = Node::of(process);
-    let mut replies = BufReader::new(early.try_clone().unwrap());
-    let mut reply = "-LOADING".to_owned();
-    while reply.starts_with("-LOADING") {
-        write!(early, "SET a v\r\n").unwrap();
-        reply.clear();
-        replies.read_line(&mut reply).unwrap();
-    }
+    let reply = eventually("the node has opened its data", || {
+        such_that(early.ask("SET a v"), |reply| !reply.starts_with("-LOADING"))
+    });
     assert_eq!(reply, "+OK\r\n", "its login goes on");
     assert!(node.redis("AUTH ann other").starts_with("-WRONGPASS"));
 }
@@ -295,9 +244,10 @@ fn a_lost_list_of_a_restored_cluster_lets_nobody_in() {
     acl(&old, &["setuser", "default", "off"]);
     assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
     let file = dir.path().join("all.backup");
-    let create = ["backup", "create", text(&file), "--data-dir", text(&old), "--same-disk"];
+    let create =
+        ["backup", "create", path_text(&file), "--data-dir", path_text(&old), "--same-disk"];
     assert_eq!(run_with(&create).code, Some(0));
-    let restore = ["backup", "restore", text(&file), "--data-dir", text(&new)];
+    let restore = ["backup", "restore", path_text(&file), "--data-dir", path_text(&new)];
     assert_eq!(run_with(&restore).code, Some(0));
     let list = std::fs::read(new.join("users")).unwrap();
     // Once the cluster has run with the list, it has another copy.
@@ -306,7 +256,7 @@ fn a_lost_list_of_a_restored_cluster_lets_nobody_in() {
     assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
     std::fs::write(new.join("users"), "damaged").unwrap();
     let node = Node::serve(&new, &[]);
-    await_reply(&node, "GET a", "-NOAUTH");
+    node.await_reply("GET a", "-NOAUTH");
     assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
 
     std::fs::remove_dir_all(&new).unwrap();

@@ -3,7 +3,6 @@
 use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla::backup::{Begun, Cancelled, RestoreTarget};
@@ -12,8 +11,9 @@ use flotilla_shard::Row;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cli::process::{Ended, Node, flotilla, free_addresses, run, run_with};
-use crate::cli::start_nodes;
+use crate::kit::{
+    Ended, Node, REQUEST_TIMEOUT, TestCluster, flotilla, free_addresses, run, run_with,
+};
 
 /// Tests write to the disk of the nodes.
 fn create(admin: &str, target: &str, more: &[&str]) -> Ended {
@@ -32,16 +32,12 @@ fn restored(target: &str, data: &Path, more: &[&str]) -> Node {
 
 #[test]
 fn a_cluster_is_backed_up_into_a_folder_and_restored() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
-    nodes.iter().for_each(Node::await_ready);
+    let (cluster, nodes) = TestCluster::serve_three();
     for number in 0..40 {
         nodes[0].redis(&format!("SET \"\\x{:02x}key\" value{number}", number * 6));
     }
     nodes[0].redis("SET lasting value PX 3600000");
-    let folder = format!("{}/backups/", dir.path().display());
+    let folder = format!("{}/backups/", cluster.path().display());
 
     // The first address does not respond.
     let [silent] = free_addresses();
@@ -50,7 +46,7 @@ fn a_cluster_is_backed_up_into_a_folder_and_restored() {
     assert!(first.stdout.contains(": 41 keys in "), "{first:?}");
     // For an alert when the last one is too old.
     let has_none = |node: &Node| {
-        let text = String::from_utf8(node.get("/metrics").body).unwrap();
+        let text = node.get("/metrics").text();
         text.lines().any(|line| line == "flotilla_backup_timestamp_seconds 0")
     };
     assert!(has_none(&nodes[0]) && !has_none(&nodes[1]));
@@ -66,17 +62,17 @@ fn a_cluster_is_backed_up_into_a_folder_and_restored() {
     assert_eq!((&files[1]["keys"], &files[1]["base"]), (&40.into(), &files[0]["id"]));
 
     let full = files[0]["file"].as_str().unwrap();
-    let node = restored(full, &dir.path().join("first"), &[]);
+    let node = restored(full, &cluster.path().join("first"), &[]);
     assert_eq!(node.redis("DBSIZE"), ":41\r\n");
     assert_eq!(node.redis("PEXPIRETIME lasting").len(), ":1893456000000\r\n".len());
     assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
-    let node = restored(&folder, &dir.path().join("newest"), &["--shards", "2"]);
+    let node = restored(&folder, &cluster.path().join("newest"), &["--shards", "2"]);
     assert_eq!(node.redis("DBSIZE"), ":40\r\n");
 
     // Single keys come back as lines, also into a cluster that has others.
     let lines = run_with(&["backup", "export", full, "--prefix", "lasting"]);
     assert!(lines.stdout.starts_with("{\"key\":\"lasting\",\"value\":\"value\","), "{lines:?}");
-    let file = dir.path().join("lines");
+    let file = cluster.path().join("lines");
     std::fs::write(&file, &lines.stdout).unwrap();
     let file = file.to_str().unwrap();
     let imported = run_with(&["import", file, "--under", "old/", "--addr", &node.resp]);
@@ -94,7 +90,7 @@ fn a_cluster_is_backed_up_into_a_folder_and_restored() {
         verified.stdout.contains("damaged") && verified.stderr.contains("2 of 2"),
         "{verified:?}"
     );
-    let target = dir.path().join("none");
+    let target = cluster.path().join("none");
     let refused = ["backup", "restore", &folder, "--data-dir", target.to_str().unwrap()];
     assert_eq!(run_with(&refused).code, Some(1));
     assert!(!target.exists());
@@ -123,13 +119,10 @@ fn a_backup_goes_through_a_pipe_and_into_a_file() {
     assert!(again.stderr.contains("--force"), "{again:?}");
     assert_eq!(create(&node.admin, file, &["--force"]).code, Some(0));
     if cfg!(target_os = "linux") {
-        let refused = run_with(&["backup", "create", "x", "--admin-addr", &node.admin]);
-        // Tests may run on another disk than that of temporary files.
-        if refused.code != Some(0) {
-            assert_eq!(refused.code, Some(2), "{refused:?}");
-            assert!(refused.stderr.contains("--same-disk"), "{refused:?}");
-        }
-        let _ = std::fs::remove_file("x");
+        let mut command = flotilla(&["backup", "create", "x", "--admin-addr", &node.admin]);
+        let refused = run(command.current_dir(dir.path()));
+        assert_eq!(refused.code, Some(2), "{refused:?}");
+        assert!(refused.stderr.contains("--same-disk"), "{refused:?}");
     }
 
     assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
@@ -209,15 +202,11 @@ fn a_pipe_stands_for_a_backup_by_any_of_its_names() {
 /// The client of a restore was killed, first before all keys were there, then after that.
 #[test]
 fn an_interrupted_restore_is_never_served_in_part() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
-    nodes.iter().for_each(Node::await_ready);
+    let (cluster, nodes) = TestCluster::serve_three();
     for number in 0..40 {
         nodes[0].redis(&format!("SET \"\\x{:02x}key\" value{number}", number * 6));
     }
-    let file = format!("{}/one.backup", dir.path().display());
+    let file = format!("{}/one.backup", cluster.path().display());
     assert_eq!(create(&nodes[0].admin, &file, &[]).code, Some(0));
     let admin = format!("{},{}", nodes[1].admin, nodes[2].admin);
     let restore = |more: &[&str]| {
@@ -228,7 +217,7 @@ fn an_interrupted_restore_is_never_served_in_part() {
     assert!(full.stderr.contains("there are such keys already"), "{full:?}");
     nodes[0].redis("FLUSHALL");
 
-    let mut killed = RemoteTarget::new(vec![nodes[0].admin.clone()], Duration::from_secs(30));
+    let mut killed = RemoteTarget::new(vec![nodes[0].admin.clone()], REQUEST_TIMEOUT);
     let Begun::Closed(number) = killed.begin(1, &Bytes::new()).unwrap() else {
         panic!("it is new")
     };
@@ -241,7 +230,7 @@ fn an_interrupted_restore_is_never_served_in_part() {
     assert!(refused.stderr.contains("are being restored"), "{refused:?}");
     let status = run_with(&["status", "--admin-addr", &admin]);
     assert!(status.stdout.contains("A backup is being restored"), "{status:?}");
-    let mut other = RemoteTarget::new(vec![nodes[1].admin.clone()], Duration::from_secs(30));
+    let mut other = RemoteTarget::new(vec![nodes[1].admin.clone()], REQUEST_TIMEOUT);
     assert!(other.cancel(Some(number + 1)).unwrap() == Cancelled::None, "that is another one");
     let cancelled = restore(&["--cancel"]);
     assert!(cancelled.stdout.contains("is deleted"), "{cancelled:?}");

@@ -1,16 +1,13 @@
 //! A cluster whose nodes come and go, as operators see it.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::io::Write;
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cli::process::{Ended, Node, free_addresses, run, run_with, serve};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::kit::{
+    Client, Ended, Node, TestCluster, eventually, free_addresses, run, run_with, serve, such_that,
+};
 
 /// Runs `flotilla node` with these arguments at `node`.
 fn order(node: &Node, arguments: &[&str]) -> Ended {
@@ -25,56 +22,45 @@ fn succeeds(node: &Node, arguments: &[&str]) -> String {
 
 /// Waits until all of `nodes` say that the voters of every shard are on `ids`.
 fn await_replicas(nodes: &[&Node], ids: &[u64]) {
-    let (until, ids) = (Instant::now() + TIMEOUT, serde_json::json!(ids));
+    let ids = serde_json::json!(ids);
     for node in nodes {
-        loop {
-            let status: Value = serde_json::from_slice(&node.get("/status").body).unwrap();
-            let placement = status["placement"].as_array().unwrap();
-            if placement.len() == 4 && placement.iter().all(|shard| shard["nodes"] == ids) {
-                break;
-            }
-            assert!(Instant::now() < until, "not on {ids:?}: {status}");
-            std::thread::park_timeout(Duration::from_millis(50));
-        }
+        eventually(&format!("all shards are on {ids}"), || {
+            such_that(node.get("/status").json(), |status| {
+                let placement = status["placement"].as_array().unwrap();
+                placement.len() == 4 && placement.iter().all(|shard| shard["nodes"] == ids)
+            })
+        });
     }
 }
 
 /// Waits until the metrics of `node` do not mention the node `id`.
 fn await_no_series(node: &Node, id: u64) {
-    let (until, label) = (Instant::now() + TIMEOUT, format!("node=\"{id}\""));
-    loop {
-        let text = String::from_utf8(node.get("/metrics").body).unwrap();
-        let Some(line) = text.lines().find(|line| line.contains(&label)) else { return };
-        assert!(Instant::now() < until, "still served: {line}");
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
+    let label = format!("node=\"{id}\"");
+    eventually(&format!("no series has {label}"), || {
+        let text = node.get("/metrics").text();
+        such_that(
+            text.lines().find(|line| line.contains(&label)).map(str::to_owned),
+            Option::is_none,
+        )
+    });
 }
 
-/// Writes through `address` over one connection until the node closes it. Returns all replies but `OK`.
-fn write_until_the_end(address: &str) -> Vec<String> {
-    let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let mut replies = BufReader::new(stream.try_clone().unwrap()).lines();
-    let mut next = || {
-        (&stream).write_all(b"SET written again\r\n").ok()?;
-        replies.next()?.ok()
+/// Writes until the node closes the connection. Returns all replies but `OK`.
+fn write_until_the_end(mut client: Client) -> Vec<String> {
+    let next = || {
+        client.stream().write_all(b"SET written again\r\n").ok()?;
+        client.try_line()
     };
-    std::iter::from_fn(&mut next).filter(|reply| reply != "+OK").collect()
-}
-
-fn join(directory: &Path, members: &str) -> Node {
-    Node::serve(directory, &["--join", members])
+    std::iter::from_fn(next).filter(|reply| reply != "+OK").collect()
 }
 
 #[test]
 fn a_cluster_grows_replaces_a_lost_node_and_shrinks() {
-    let dir = tempfile::tempdir().unwrap();
-    let data = |name: &str| dir.path().join(name);
-    let [address] = free_addresses();
-    let first = Node::serve(&data("a"), &["--shards", "4", "--peer-addr", &address]);
+    let cluster = TestCluster::new(1).flags(&["--shards", "4"]);
+    let first = cluster.serve(1);
     assert_eq!(first.redis("SET greeting hello"), "+OK\r\n");
-    let second = join(&data("b"), &address);
-    let third = join(&data("c"), &address);
+    let second = cluster.serve(2);
+    let third = cluster.serve(3);
     await_replicas(&[&first, &second, &third], &[1, 2, 3]);
     assert_eq!(third.redis("GET greeting"), "$5\r\nhello\r\n");
     let admins = [&first.admin[..], &second.admin, &third.admin].join(",");
@@ -86,10 +72,10 @@ fn a_cluster_grows_replaces_a_lost_node_and_shrinks() {
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(refused.stderr.contains("node 3 responds"), "{refused:?}");
     assert_eq!(third.process.end_by(Signal::KILL).code, None);
-    std::fs::remove_dir_all(data("c")).unwrap();
-    first.await_body("/nodes", "\"connected\":false");
+    std::fs::remove_dir_all(cluster.dir(3)).unwrap();
+    [&first, &second].iter().for_each(|node| node.await_disconnected(&[3]));
     succeeds(&first, &["replace", "3", "--no-wait"]);
-    let fourth = join(&data("d"), &address);
+    let fourth = cluster.serve(4);
     let done = succeeds(&second, &["replace", "3"]);
     assert!(done.ends_with("`flotilla node remove 3` ends its membership\n"), "{done}");
     await_replicas(&[&first, &second, &fourth], &[1, 2, 4]);
@@ -101,10 +87,10 @@ fn a_cluster_grows_replaces_a_lost_node_and_shrinks() {
     // The first machine is exchanged.
     let too_few = order(&second, &["drain", "1"]);
     assert!(too_few.stderr.contains("let another node join first"), "{too_few:?}");
-    let fifth = join(&data("e"), &address);
+    let fifth = cluster.serve(5);
     succeeds(&second, &["drain", "1"]);
-    let address_of_first = first.resp.clone();
-    let client = std::thread::spawn(move || write_until_the_end(&address_of_first));
+    let client = first.client();
+    let client = std::thread::spawn(move || write_until_the_end(client));
     succeeds(&second, &["remove", "1"]);
     let refused = client.join().unwrap();
     assert!(refused.iter().all(|reply| reply.starts_with("-LOADING")), "{refused:?}");
@@ -128,11 +114,11 @@ fn a_cluster_grows_replaces_a_lost_node_and_shrinks() {
 
     // A service repeats its command line, whose member may be gone.
     assert_eq!(fifth.process.end_by(Signal::TERM).code, Some(0));
-    let fifth = join(&data("e"), &address);
+    let fifth = cluster.serve(5);
     fifth.await_ready();
     assert_eq!(fifth.redis("GET greeting"), "$5\r\nhello\r\n");
     // Nor does it return, however often it is restarted.
-    let old = run(&mut serve(&data("a"), &["--peer-addr", &address]));
+    let old = run(&mut serve(&cluster.dir(1), &["--peer-addr", cluster.address(1)]));
     assert_eq!(old.code, Some(2), "{old:?}");
     assert!(old.stderr.contains("node 1 was removed from the cluster: start it"), "{old:?}");
 }
@@ -140,25 +126,19 @@ fn a_cluster_grows_replaces_a_lost_node_and_shrinks() {
 /// A service starts the first node again by its old command, which has no `--join`.
 #[test]
 fn a_first_node_that_lost_its_directory_is_not_ready() {
-    let dir = tempfile::tempdir().unwrap();
-    let data = |name: &str| dir.path().join(name);
-    let [address] = free_addresses();
-    let first = Node::serve(&data("a"), &["--peer-addr", &address]);
+    let cluster = TestCluster::new(1);
+    let first = cluster.serve(1);
     first.await_ready();
-    let second = join(&data("b"), &address);
+    let second = cluster.serve(2);
     // What the cluster offers, a node has as soon as it serves.
     assert_eq!(second.redis("SELECT 1"), "+OK\r\n");
     second.await_ready();
     assert_eq!(first.process.end_by(Signal::KILL).code, None);
-    std::fs::remove_dir_all(data("a")).unwrap();
-    let stray = Node::serve(&data("a"), &["--peer-addr", &address]);
-    let answer = loop {
-        // While the node opens its data it asks for patience.
-        let answer = stray.redis("SET key value");
-        if !answer.contains("opens its data") {
-            break answer;
-        }
-    };
+    std::fs::remove_dir_all(cluster.dir(1)).unwrap();
+    let stray = cluster.serve(1);
+    let answer = eventually("the node has opened its data", || {
+        such_that(stray.redis("SET key value"), |answer| !answer.contains("opens its data"))
+    });
     assert!(answer.starts_with("-LOADING node 2 of another cluster takes this node"), "{answer}");
     assert!(answer.contains("start it with --join"), "{answer}");
     stray.await_body("/readyz", "node 2 of another cluster takes this node for its member node 1");
@@ -170,13 +150,12 @@ fn a_first_node_that_lost_its_directory_is_not_ready() {
 /// Scripts that exchange machines wait for it before they go on to the next one.
 #[test]
 fn a_new_node_is_ready_when_it_has_its_share() {
-    let dir = tempfile::tempdir().unwrap();
-    let [address] = free_addresses();
-    let first = Node::serve(&dir.path().join("a"), &["--shards", "4", "--peer-addr", &address]);
+    let cluster = TestCluster::new(1).flags(&["--shards", "4"]);
+    let first = cluster.serve(1);
     first.await_ready();
-    let second = join(&dir.path().join("b"), &address);
+    let second = cluster.serve(2);
     second.await_ready();
-    let status: Value = serde_json::from_slice(&second.get("/status").body).unwrap();
+    let status = second.get("/status").json();
     assert_eq!(status["shards"].as_array().unwrap().len(), 4, "{status}");
     assert_eq!(status["nodes"][1]["state"], Value::Null, "{status}");
 }
@@ -193,7 +172,8 @@ fn a_node_without_a_free_port_for_others_serves_and_says_how_to_get_one() {
     assert_eq!(status.code, Some(0), "{status:?}");
     assert!(status.stdout.contains("Hint: no other node can join"), "{status:?}");
     // A node that joins needs the port.
-    let joining = ["--join", "127.0.0.1:1", "--peer-addr", &address];
+    let [member] = free_addresses();
+    let joining = ["--join", &member, "--peer-addr", &address];
     let refused = run(&mut serve(&dir.path().join("b"), &joining));
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(refused.stderr.contains("choose another port with --peer-addr"), "{refused:?}");

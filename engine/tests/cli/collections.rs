@@ -1,12 +1,7 @@
 //! Hashes, sets, sorted sets, lists and streams through backups, exports and imports.
 
-use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
-
 use crate::cli::port::{call, start};
-use crate::cli::process::{Ended, Node, Process, free_addresses, run_with};
-use crate::resp::client::Client;
+use crate::kit::{Client, Ended, Node, RealRedis, path_text, run_with};
 
 /// The keys that [`fill`] writes. The second sorts between the first and the names of its pages, and the last behind all
 /// stored pages.
@@ -15,7 +10,7 @@ const KEYS: [&str; 10] =
 
 /// Sends an inline command, and returns all lines of its reply.
 fn ask(client: &mut Client, command: &str) -> Vec<String> {
-    client.send(command);
+    client.send_inline(command);
     let (mut lines, mut left) = (Vec::new(), 1);
     while left > 0 {
         let line = client.line();
@@ -31,13 +26,9 @@ fn ask(client: &mut Client, command: &str) -> Vec<String> {
     lines
 }
 
-fn connect(address: &str) -> Client {
-    Client::connect(address.parse().unwrap())
-}
-
 /// Collections of many pages and of several lines in an export, and small ones.
 fn fill(address: &str) {
-    let client = &mut connect(address);
+    let client = &mut Client::connect(address);
     let words = |each: fn(u32) -> String| (0..1100).map(each).collect::<Vec<_>>().join(" ");
     let entries = "for n = 1, 1100 do redis.call('XADD', KEYS[1], n .. '-1', 'n', n, '', 'x') end";
     for command in [
@@ -67,7 +58,7 @@ fn fill(address: &str) {
 
 /// What clients see of the keys of [`fill`] behind `prefix`, apart from idle times.
 fn contents(address: &str, prefix: &str) -> Vec<Vec<String>> {
-    let (client, mut found) = (&mut connect(address), Vec::new());
+    let (client, mut found) = (&mut Client::connect(address), Vec::new());
     for key in KEYS {
         let mut ask =
             |command: &str| ask(client, &command.replace('@', &format!("\"{prefix}{key}\"")));
@@ -114,16 +105,12 @@ fn succeeded(ended: Ended) -> Ended {
     ended
 }
 
-fn text(path: &Path) -> &str {
-    path.to_str().unwrap()
-}
-
 #[test]
 fn collections_return_from_backups() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(&dir.path().join("node"), "2");
     fill(&node.resp);
-    let folder = format!("{}/backups/", text(dir.path()));
+    let folder = format!("{}/backups/", path_text(dir.path()));
     let admin = ["--admin-addr", &node.admin];
     let backup = |words: &[&str]| succeeded(run_with(&[&["backup"], words].concat()));
     let create = || backup(&[&["create", &folder, "--same-disk"], &admin[..]].concat()).stdout;
@@ -131,7 +118,7 @@ fn collections_return_from_backups() {
     // More than an offline restore keeps in memory.
     let large = "for n = 1, 40 do redis.call('RPUSH', KEYS[1], string.rep('x', 30000)) end";
     for command in ["HDEL k f7", "LTRIM list 500 -1", &format!("EVAL \"{large}\" 1 list")] {
-        ask(&mut connect(&node.resp), command);
+        ask(&mut node.client(), command);
     }
     let changes = create();
     assert!(
@@ -142,9 +129,10 @@ fn collections_return_from_backups() {
     let expected = contents(&node.resp, "");
 
     let data = dir.path().join("restored");
-    let made = backup(&["restore", &folder, "--data-dir", text(&data), "--split-at", "k\\x00,t"]);
+    let made =
+        backup(&["restore", &folder, "--data-dir", path_text(&data), "--split-at", "k\\x00,t"]);
     assert!(made.stdout.contains("restored 10 keys"), "{made:?}");
-    let store = succeeded(run_with(&["inspect", "store", text(&data), "-o", "json"]));
+    let store = succeeded(run_with(&["inspect", "store", path_text(&data), "-o", "json"]));
     let store: serde_json::Value = serde_json::from_str(&store.stdout).unwrap();
     let shards = store["shards"].as_array().unwrap();
     assert!(shards.len() >= 3 && shards.iter().all(|it| it["rows"] == it["rows_read"]), "{store}");
@@ -157,7 +145,7 @@ fn collections_return_from_backups() {
     let copied = backup(&[&["restore", &folder, "--prefix", "l/"], &admin[..]].concat());
     assert!(copied.stdout.contains("restored 10 keys"), "{copied:?}");
     for command in ["HSET k f8 other", "LSET list 300 other", "DEL set stream zset"] {
-        ask(&mut connect(&node.resp), command);
+        ask(&mut node.client(), command);
     }
     assert_same(&contents(&node.resp, "l/"), &expected);
 
@@ -165,7 +153,7 @@ fn collections_return_from_backups() {
     let exported = backup(&["export", &folder]);
     assert_eq!(exported.stderr, "exported 10 keys\n");
     std::fs::write(&file, exported.stdout).unwrap();
-    succeeded(call(&restored, &["import", text(&file), "--under", "copy/"]));
+    succeeded(call(&restored, &["import", path_text(&file), "--under", "copy/"]));
     assert_same(&contents(&restored.resp, "copy/"), &expected);
 }
 
@@ -175,11 +163,11 @@ fn collections_are_exported_and_imported_again_and_again() {
     let [from, to] = [("from", "2"), ("to", "3")].map(|(name, n)| start(&dir.path().join(name), n));
     fill(&from.resp);
     let (file, expected) = (dir.path().join("all.jsonl"), contents(&from.resp, ""));
-    assert_eq!(succeeded(call(&from, &["export", text(&file)])).stderr, "exported 10 keys\n");
+    assert_eq!(succeeded(call(&from, &["export", path_text(&file)])).stderr, "exported 10 keys\n");
     let lines = std::fs::read_to_string(&file).unwrap();
     let import = |lines: &str, more: &[&str]| {
         std::fs::write(&file, lines).unwrap();
-        call(&to, &[&["import", text(&file)], more].concat())
+        call(&to, &[&["import", path_text(&file)], more].concat())
     };
 
     let cut = import(
@@ -217,24 +205,15 @@ fn collections_are_exported_and_imported_again_and_again() {
 #[test]
 #[ignore = "needs a redis-server, named by REDIS_SERVER"]
 fn collections_of_a_real_redis_are_copied() {
-    let program = std::env::var("REDIS_SERVER").expect("REDIS_SERVER names a redis-server");
-    let (dir, [redis]) = (tempfile::tempdir().unwrap(), free_addresses());
-    let (host, port) = redis.rsplit_once(':').unwrap();
-    let mut command = Command::new(program);
-    command.args(["--port", port, "--bind", host, "--save", "", "--dir", text(dir.path())]);
-    let _server = Process::start_with_log(&mut command, Stdio::null());
-    let begun = Instant::now();
-    while std::net::TcpStream::connect(&redis).is_err() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "the Redis does not listen");
-        std::thread::yield_now();
-    }
-    fill(&redis);
+    let (dir, server) = (tempfile::tempdir().unwrap(), RealRedis::start());
+    let redis = &server.address;
+    fill(redis);
     let node = start(&dir.path().join("node"), "3");
     for _ in 0..2 {
         assert_eq!(
-            succeeded(call(&node, &["import", "--redis", &redis])).stdout,
+            succeeded(call(&node, &["import", "--redis", redis])).stdout,
             "imported 10 keys\n"
         );
-        assert_same(&contents(&node.resp, ""), &contents(&redis, ""));
+        assert_same(&contents(&node.resp, ""), &contents(redis, ""));
     }
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::cli::process::{Ended, Node, flotilla, free_addresses, run};
+use crate::kit::{Ended, Node, flotilla, free_addresses, run};
 
 /// A command of a user with this home, in that folder.
 fn at_home(home: &Path, line: &str) -> Command {

@@ -1,11 +1,11 @@
 //! `flotilla get|put|delete|scan` against a running node.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::io::Write;
 use std::process::Stdio;
 
-use crate::cli::process::{Node, flotilla, run, run_with};
 use rustix::process::Signal;
+
+use crate::kit::{Node, flotilla, free_addresses, run, run_with};
 
 #[test]
 fn keys_and_values_of_a_running_node() {
@@ -51,13 +51,10 @@ fn a_prefix_is_deleted_over_pages_and_shards_and_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::serve(dir.path(), &["--split-at", "a*/2"]);
     node.await_ready();
-    let mut client = BufReader::new(TcpStream::connect(&node.resp).unwrap());
+    let mut client = node.client();
     for first in (0..KEYS).step_by(500) {
         let pairs: String = (first..first + 500).map(|key| format!(" a*/{key} v")).collect();
-        client.get_mut().write_all(format!("MSET{pairs}\r\n").as_bytes()).unwrap();
-        let mut reply = String::new();
-        client.read_line(&mut reply).unwrap();
-        assert_eq!(reply, "+OK\r\n");
+        assert_eq!(client.ask_value(&format!("MSET{pairs}")), "+OK");
     }
     assert_eq!(node.redis("MSET a* v a*0 v ab/1 v"), "+OK\r\n");
     assert_eq!(node.redis("SELECT 1\r\nSET a*/1 v"), "+OK\r\n+OK\r\n");
@@ -90,7 +87,7 @@ fn a_value_passes_through_as_it_is() {
 
 #[test]
 fn no_server_is_1_and_a_bad_command_line_is_2() {
-    let [address] = crate::cli::process::free_addresses();
+    let [address] = free_addresses();
     let ended = run(&mut flotilla(&["get", "key", "--addr", &address]));
     assert_eq!(ended.code, Some(1), "{ended:?}");
     assert!(ended.stderr.contains(&address), "{}", ended.stderr);

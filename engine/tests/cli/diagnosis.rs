@@ -1,26 +1,16 @@
 //! "Why?", asked of one node of three, for causes that are made on purpose.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::io::Write;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
-use tempfile::TempDir;
 
-use super::process::{Node, Process, flotilla, free_addresses, run_with, serve};
-use super::start_nodes;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn cluster() -> (TempDir, Vec<Node>) {
-    let (dir, [a, b, c]) = (tempfile::tempdir().unwrap(), free_addresses());
-    let nodes = start_nodes(dir.path(), &["1", "2", "3"], &format!("1={a},2={b},3={c}"));
-    nodes.iter().for_each(Node::await_ready);
-    (dir, nodes)
-}
+use crate::kit::{
+    Node, Process, TestCluster, eventually, flotilla, pace, run_with, serve, such_that,
+};
 
 fn ask(node: &Node, command: &str) -> String {
     let words: Vec<&str> = command.split(' ').chain(["--admin-addr", &node.admin]).collect();
@@ -30,14 +20,9 @@ fn ask(node: &Node, command: &str) -> String {
 
 /// Repeats `command` until it says all of `words`.
 fn await_answer(node: &Node, command: &str, words: &[&str]) -> String {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let answer = ask(node, command);
-        if words.iter().all(|word| answer.contains(word)) {
-            return answer;
-        }
-        assert!(Instant::now() < deadline, "`{command}` never says {words:?}:\n{answer}");
-    }
+    eventually(&format!("`{command}` says {words:?}"), || {
+        such_that(ask(node, command), |answer| words.iter().all(|word| answer.contains(word)))
+    })
 }
 
 /// Runs `test` while a client with this name sends `requests` again and again, with `pause` in between.
@@ -52,16 +37,15 @@ fn with_client<T>(
             self.0.store(true, Relaxed);
         }
     }
-    let (mut stream, is_over) = (TcpStream::connect(&node.resp).unwrap(), AtomicBool::new(false));
-    let mut replies = BufReader::new(stream.try_clone().unwrap()).lines();
-    write!(stream, "CLIENT SETNAME {name}\r\n").unwrap();
+    let (mut client, is_over) = (node.client(), AtomicBool::new(false));
+    assert_eq!(client.ask(&format!("CLIENT SETNAME {name}")), "+OK\r\n");
     std::thread::scope(|scope| {
         let _stop = Stop(&is_over);
         scope.spawn(|| {
             while !is_over.load(Relaxed) {
-                stream.write_all(requests.as_bytes()).unwrap();
-                replies.by_ref().take(requests.lines().count()).for_each(|it| drop(it.unwrap()));
-                std::thread::park_timeout(pause);
+                client.write(requests);
+                requests.lines().for_each(|_| drop(client.reply()));
+                pace(pause);
             }
         });
         test()
@@ -70,7 +54,7 @@ fn with_client<T>(
 
 #[test]
 fn a_hot_key_and_its_client_are_named_by_a_node_that_has_neither() {
-    let (_dir, nodes) = cluster();
+    let (_cluster, nodes) = TestCluster::serve_three();
     let flood = format!("{}SET cold 1\r\n", "EXISTS hot\r\n".repeat(99));
     with_client((&nodes[0], "polite"), ("SET other 1\r\n", Duration::from_millis(50)), || {
         with_client((&nodes[1], "flood"), (&flood, Duration::from_millis(20)), || {
@@ -78,14 +62,10 @@ fn a_hot_key_and_its_client_are_named_by_a_node_that_has_neither() {
             await_answer(&nodes[2], "explain", &causes);
             await_answer(&nodes[2], "top", &["Healthy", "polite", "A write takes"]);
             let is_busiest = |node: &Node| {
-                let metrics = String::from_utf8(node.get("/metrics").body).unwrap();
+                let metrics = node.get("/metrics").text();
                 metrics.contains("\nflotilla_busiest_shard_keys_per_second{shard=\"2\"} ")
             };
-            let deadline = Instant::now() + TIMEOUT;
-            while !nodes.iter().any(is_busiest) {
-                assert!(Instant::now() < deadline, "no node has measured the hot shard");
-                std::thread::park_timeout(Duration::from_millis(200));
-            }
+            eventually("a node has measured the hot shard", || nodes.iter().any(is_busiest));
             let place = "holds the keys from @\\x00 to before \\x80\\x00";
             await_answer(&nodes[2], "explain key hot", &[place, "Its hottest key, hot, has"]);
         });
@@ -108,10 +88,12 @@ fn a_hot_key_and_its_client_are_named_by_a_node_that_has_neither() {
 
 #[test]
 fn a_failover_has_its_reason_and_a_stuck_shard_names_the_nodes_that_it_needs() {
-    let (_dir, mut nodes) = cluster();
-    let overview: Value = serde_json::from_str(&ask(&nodes[0], "top -o json")).unwrap();
-    let shard = &overview["shards"][0];
-    let (id, leader) = (&shard["shard"], shard["leader"].as_u64().expect("it is ready") as usize);
+    let (_cluster, mut nodes) = TestCluster::serve_three();
+    let (id, leader) = eventually("the first shard has a leader", || {
+        let overview: Value = serde_json::from_str(&ask(&nodes[0], "top -o json")).unwrap();
+        let shard = &overview["shards"][0];
+        Some((shard["shard"].clone(), shard["leader"].as_u64()? as usize))
+    });
     // Whichever shards it still leads, it says nothing more.
     nodes.remove(leader - 1).process.end_by(Signal::KILL);
     let lost = format!("has lost its connection with node {leader}");
@@ -129,7 +111,7 @@ fn a_failover_has_its_reason_and_a_stuck_shard_names_the_nodes_that_it_needs() {
 
 #[test]
 fn a_slow_write_has_the_steps_of_its_leader_on_whatever_node_and_its_key_is_not_logged() {
-    let (_dir, mut nodes) = cluster();
+    let (_cluster, mut nodes) = TestCluster::serve_three();
     for node in &nodes {
         let thresholds = "CONFIG SET slowlog-log-slower-than 0 latency-monitor-threshold 1";
         assert_eq!(node.redis(thresholds), "+OK\r\n");
@@ -141,19 +123,17 @@ fn a_slow_write_has_the_steps_of_its_leader_on_whatever_node_and_its_key_is_not_
         let words = "*3\r\n$3\r\nSET\r\n$11\r\nprivate-key\r\n$22\r\n... (1 more arguments)\r\n";
         assert!(entry.starts_with("*1\r\n*6\r\n") && entry.contains(words), "{entry}");
     }
-    let deadline = Instant::now() + TIMEOUT;
     let is_divided = |request: &&Value| {
         let steps =
             request["steps"].as_array().unwrap().iter().map(|it| it["step"].as_str().unwrap());
         request["key"] == "private-key" && steps.into_iter().any(|step| step == "reply")
     };
-    loop {
+    eventually("all three writes have the steps of their leader", || {
         let slow: Value = serde_json::from_str(&ask(&nodes[0], "slow -o json")).unwrap();
-        if slow["requests"].as_array().unwrap().iter().filter(is_divided).count() == 3 {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{slow}");
-    }
+        such_that(slow, |slow| {
+            slow["requests"].as_array().unwrap().iter().filter(is_divided).count() == 3
+        })
+    });
     await_answer(&nodes[1], "slow", &["put private-key", "of their time in `"]);
 
     // A script that computes for some milliseconds, whatever the machine.
@@ -188,11 +168,8 @@ fn a_user_who_may_only_watch_reads_no_keys() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::serve(&dir.path().join("data"), &[]);
     node.redis("CONFIG SET slowlog-log-slower-than 0\r\nSET private-key 1");
-    let deadline = Instant::now() + TIMEOUT;
     // A new cluster has users after its first moments.
-    while node.redis("ACL SETUSER watcher on >secret +flotilla.metrics") != "+OK\r\n" {
-        assert!(Instant::now() < deadline, "there are no users");
-    }
+    node.await_reply("ACL SETUSER watcher on >secret +flotilla.metrics", "+OK\r\n");
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(b"secret").unwrap();
     let command = format!("slow --user watcher --password-file {}", file.path().display());

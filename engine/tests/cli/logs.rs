@@ -5,8 +5,9 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::process::Stdio;
 
-use crate::cli::process::{Node, Process, free_addresses, serve};
 use rustix::process::Signal;
+
+use crate::kit::{Node, Process, TestCluster, eventually, free_addresses, serve};
 
 #[test]
 #[cfg(target_os = "linux")]
@@ -22,21 +23,17 @@ fn a_full_disk_for_the_log_is_no_reason_to_end() {
 /// As after `flotilla serve 2>&1 | tee node.log`, when `tee` has ended.
 #[test]
 fn nodes_whose_logs_have_no_reader_find_a_peer_that_comes_back() {
-    let directory = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let start = |id: &str| {
-        let arguments = ["--node-id", id, "--peers", &peers, "--log", "debug"];
+    let cluster = TestCluster::new(3).flags(&["--log", "debug"]);
+    let start = |id| {
         let (reader, log) = std::io::pipe().unwrap();
         drop(reader);
-        let mut command = serve(&directory.path().join(id), &arguments);
-        Process::start_with_log(&mut command, Stdio::from(log))
+        Process::start_with_log(&mut cluster.command(id, &[]), Stdio::from(log))
     };
-    let processes = ["1", "2", "3"].map(start);
+    let processes = [1, 2, 3].map(start);
     let [first, second, third] = processes.map(Node::of);
     [&first, &second, &third].into_iter().for_each(Node::await_ready);
     third.process.end_by(Signal::KILL);
-    let third = Node::of(start("3"));
+    let third = Node::of(start(3));
     third.await_ready();
     for node in [first, second, third] {
         assert_eq!(node.get("/healthz").code, 200);
@@ -71,10 +68,10 @@ fn the_last_lines_wait_for_a_reader_who_is_late() {
     let mut command = serve(directory.path(), &["--resp-addr", &taken]);
     let process = Process::start_with_log(&mut command, Stdio::from(log));
     // The pipe is full until the test reads: the process is blocked in its log, or has ended.
-    let is_alone = || process.system_status().contains("Threads:\t1\n");
-    while is_alone() && !process.system_status().contains("State:\tZ") {
-        std::thread::yield_now();
-    }
+    eventually("the process has started its threads or has ended", || {
+        let status = process.system_status();
+        !status.contains("Threads:\t1\n") || status.contains("State:\tZ")
+    });
     // The command holds the pipe open too.
     drop(command);
     let mut all = Vec::new();

@@ -1,6 +1,6 @@
 //! `flotilla completions` and `flotilla man`.
 
-use crate::cli::process::run_with;
+use crate::kit::run_with;
 
 #[test]
 fn completions_and_pages_have_the_commands_and_their_flags() {

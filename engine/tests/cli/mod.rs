@@ -16,19 +16,21 @@ mod operators;
 mod output;
 mod packages;
 mod port;
-pub mod process;
+
 mod redis;
 mod shards;
 mod typed;
 
 use std::net::TcpListener;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use process::{Node, Process, flotilla, free_addresses, run, run_with, serve};
+use crate::kit::{
+    Node, Process, TestCluster, await_success, eventually, flotilla, free_addresses, port_of, run,
+    run_with, serve, such_that,
+};
 
 #[test]
 fn usage_errors_end_with_2() {
@@ -142,7 +144,7 @@ fn beyond_loopback_only_with_consent_and_never_quietly() {
     assert!(!data.exists(), "nothing is touched before the settings are right");
 
     let node = Node::serve(&data, &["--resp-addr", "0.0.0.0:0", "--insecure"]);
-    let metrics = String::from_utf8(node.get("/metrics").body).unwrap();
+    let metrics = node.get("/metrics").text();
     assert!(metrics.lines().any(|line| line == "flotilla_insecure 1"), "{metrics}");
     let ended = node.process.end_by(Signal::TERM);
     assert_eq!(ended.code, Some(0), "{ended:?}");
@@ -167,8 +169,7 @@ fn a_port_in_use_is_reported_before_anything_is_touched() {
     let ended = run(&mut serve(&data, &["--peers", &peers]));
     assert_eq!(ended.code, Some(1), "{ended:?}");
     assert!(ended.stderr.contains("peer_addr"), "{}", ended.stderr);
-    let port = address.rsplit_once(':').unwrap().1;
-    let ended = run_with(&["demo", "--resp-port", port, "--nodes", "1"]);
+    let ended = run_with(&["demo", "--resp-port", port_of(&address), "--nodes", "1"]);
     assert_eq!(ended.code, Some(1), "{ended:?}");
 }
 
@@ -183,7 +184,7 @@ fn one_node_serves_and_ends_cleanly_by_either_signal() {
             assert_eq!(node.redis("SET greeting hello"), "+OK\r\n");
         }
         assert_eq!(node.redis("GET greeting"), "$5\r\nhello\r\n");
-        let status: Value = serde_json::from_slice(&node.get("/status").body).unwrap();
+        let status = node.get("/status").json();
         assert_eq!(status["node_id"], 1);
         assert_eq!(status["shards"].as_array().unwrap().len(), 4);
         let ended = node.process.end_by(signal);
@@ -262,32 +263,10 @@ fn a_directory_is_refused_to_other_nodes() {
     assert_eq!(again.process.end_by(Signal::TERM).code, Some(0));
 }
 
-fn three_nodes(dir: &Path, peers: &str) -> Vec<Node> {
-    start_nodes(dir, &["1", "2", "3"], peers)
-}
-
-/// Starts the nodes of a cluster in `dir` concurrently, because each waits for the others.
-pub fn start_nodes(dir: &Path, ids: &[&str], peers: &str) -> Vec<Node> {
-    std::thread::scope(|scope| {
-        let start = |id| {
-            scope.spawn(move || {
-                let data = dir.join(format!("node{id}"));
-                Node::serve(&data, &["--node-id", id, "--peers", peers, "--shards", "4"])
-            })
-        };
-        let starting: Vec<_> = ids.iter().copied().map(start).collect();
-        starting.into_iter().map(|node| node.join().unwrap()).collect()
-    })
-}
-
 #[test]
 fn three_nodes_are_one_store_and_status_judges_them() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let nodes = three_nodes(dir.path(), &peers);
-    nodes.iter().for_each(Node::await_ready);
-    metrics::check_alerts(&String::from_utf8(nodes[0].get("/metrics").body).unwrap());
+    let (_cluster, nodes) = TestCluster::serve_three();
+    metrics::check_alerts(&nodes[0].get("/metrics").text());
     for key in ["\"\\x01low\"", "alpha", "\"\\xf0high\""] {
         assert_eq!(nodes[0].redis(&format!("SET {key} {key}")), "+OK\r\n");
         assert_eq!(nodes[1].redis(&format!("EXISTS {key}")), ":1\r\n");
@@ -302,10 +281,11 @@ fn three_nodes_are_one_store_and_status_judges_them() {
     assert_eq!(healthy.code, Some(0), "{healthy:?}");
     let verdict = healthy.stdout.lines().next().unwrap();
     assert_eq!(verdict, "Healthy: survives the loss of 1 node");
-    let check = run_with(&["node", "check", "2", "--admin-addr", &admins.join(",")]);
+    // An election may come between two commands.
+    let check = await_success(&["node", "check", "2", "--admin-addr", &admins.join(",")]);
     assert_eq!((check.code, check.stderr.as_str()), (Some(0), ""), "{check:?}");
     assert_eq!(check.stdout, "node 2 may be stopped: all 4 shards serve without it\n");
-    let through_one = run_with(&["node", "check", "2", "--admin-addr", admins[0]]);
+    let through_one = await_success(&["node", "check", "2", "--admin-addr", admins[0]]);
     assert_eq!(
         (through_one.code, &through_one.stdout),
         (Some(0), &check.stdout),
@@ -321,7 +301,7 @@ fn three_nodes_are_one_store_and_status_judges_them() {
     assert_eq!(report["available"], true);
     assert_eq!(report["nodes"][0]["shards"].as_array().unwrap().len(), 4);
 
-    let text = String::from_utf8(nodes[1].get("/metrics").body).unwrap();
+    let text = nodes[1].get("/metrics").text();
     metrics::check_names(&text);
     metrics::check_list(&text);
 
@@ -333,42 +313,34 @@ fn three_nodes_are_one_store_and_status_judges_them() {
 /// The others have its old address in `peers`, so it tells them the new one.
 #[test]
 fn a_node_that_came_back_on_another_port_is_found_again() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c, elsewhere] = free_addresses();
-    let mut nodes = three_nodes(dir.path(), &format!("1={a},2={b},3={c}"));
-    nodes.iter().for_each(Node::await_ready);
+    let (mut cluster, mut nodes) = TestCluster::serve_three();
     assert_eq!(nodes.pop().unwrap().process.end_by(Signal::TERM).code, Some(0));
-    let peers = format!("1={a},2={b},3={elsewhere}");
-    let data = dir.path().join("node3");
+    nodes.iter().for_each(|node| node.await_disconnected(&[3]));
+    cluster.change_address(3);
     let admins = [&nodes[0].admin[..], &nodes[1].admin].join(",");
-    let check = |node| run_with(&["node", "check", node, "--admin-addr", &admins]);
-    let needed = check("1");
+    let needed = run_with(&["node", "check", "1", "--admin-addr", &admins]);
     assert_eq!(needed.code, Some(1), "{needed:?}");
     assert!(needed.stderr.contains("do not stop node 1: 4 of 4 shards"), "{needed:?}");
-    assert_eq!(check("3").code, Some(0), "the others serve without it");
+    // The others serve without it.
+    await_success(&["node", "check", "3", "--admin-addr", &admins]);
 
-    nodes.push(Node::serve(&data, &["--node-id", "3", "--peers", &peers, "--shards", "4"]));
+    nodes.push(cluster.serve(3));
     nodes[2].await_ready();
     let admins: Vec<&str> = nodes.iter().map(|node| node.admin.as_str()).collect();
     let status = run_with(&["status", "--wait", "1m", "--admin-addr", &admins.join(",")]);
     assert_eq!(status.code, Some(0), "{status:?}");
     assert!(status.stdout.starts_with("Healthy: survives the loss of 1 node"), "{status:?}");
-    nodes[0].await_body("/nodes", &elsewhere);
+    nodes[0].await_body("/nodes", cluster.address(3));
 }
 
 #[test]
 fn a_blank_directory_of_a_known_node_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let mut nodes = three_nodes(dir.path(), &peers);
-    nodes.iter().for_each(Node::await_ready);
+    let (cluster, mut nodes) = TestCluster::serve_three();
     let lost = nodes.pop().unwrap();
     assert_eq!(lost.process.end_by(Signal::TERM).code, Some(0));
-    std::fs::remove_dir_all(dir.path().join("node3")).unwrap();
+    std::fs::remove_dir_all(cluster.dir(3)).unwrap();
 
-    let data = dir.path().join("node3");
-    let blank = run(&mut serve(&data, &["--node-id", "3", "--peers", &peers, "--shards", "4"]));
+    let blank = cluster.spawn(3).wait();
     assert_eq!(blank.code, Some(1), "{blank:?}");
     assert!(blank.stderr.contains("node 3"), "{}", blank.stderr);
     assert_eq!(nodes[0].redis("SET still here"), "+OK\r\n");
@@ -401,11 +373,10 @@ fn placement_is_paused_shows_what_would_follow_and_is_resumed() {
     for key in ["a", "b"] {
         assert_eq!(node.redis(&format!("SET {key} {}", key.repeat(800))), "+OK\r\n");
     }
-    let until = Instant::now() + Duration::from_secs(60);
-    let await_plan = |words| {
-        while !placement("plan").contains(words) {
-            assert!(Instant::now() < until, "the plan does not say {words:?}");
-        }
+    let await_plan = |words: &str| {
+        eventually(&format!("the plan says {words:?}"), || {
+            such_that(placement("plan"), |plan| plan.contains(words))
+        });
     };
     await_plan("more than placement.split_bytes");
     assert!(placement("resume").starts_with("Placement is automatic"));

@@ -1,15 +1,11 @@
 //! Commands that learn the state of all nodes from one of them.
 
+use crate::kit::{Node, TestCluster, http, run_with};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
-use std::time::Duration;
 
-use flotilla::server::admin::get;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use super::three_nodes;
-use crate::cli::process::{Node, free_addresses, run_with};
 
 /// The admin port of a node as a release without `/cluster` has it.
 fn as_earlier_release(node: &Node) -> String {
@@ -22,7 +18,7 @@ fn as_earlier_release(node: &Node) -> String {
             let response = match head[0].split(' ').nth(1).unwrap() {
                 path if path.starts_with("/cluster/") => b"HTTP/1.0 404 Not Found\r\n\r\n".to_vec(),
                 path => {
-                    let body = get(&admin, path, Duration::from_secs(60)).unwrap().body;
+                    let body = http::get(&admin, path).unwrap().body;
                     [b"HTTP/1.0 200 OK\r\n\r\n", &body[..]].concat()
                 }
             };
@@ -45,9 +41,7 @@ fn ids(nodes: &Value) -> Vec<u64> {
 
 #[test]
 fn one_node_speaks_for_all_and_a_silent_one_forbids_a_stop() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let nodes = three_nodes(dir.path(), &format!("1={a},2={b},3={c}"));
+    let (_cluster, nodes) = TestCluster::serve_three();
     let second = &nodes[1].admin;
     let (code, status) = ask("status --wait 50s", second);
     assert_eq!((code, ids(&status["nodes"])), (Some(0), vec![2, 1, 3]), "{status}");

@@ -1,11 +1,10 @@
 //! Nodes under operators' tools: signals of scripts and terminals, and systemd.
 
 use std::path::Path;
-use std::time::Duration;
 
 use crate::cli::metrics;
-use crate::cli::process::{Node, Process, flotilla, free_addresses, run, serve};
-use flotilla::server::admin::get;
+use crate::kit::{Node, Process, TestCluster, eventually, flotilla, free_addresses, http, run};
+
 use rustix::process::Signal;
 
 /// Log rotation, supervisors and closed terminals send these.
@@ -31,10 +30,8 @@ fn a_node_survives_the_signals_of_scripts_and_terminals() {
 
 #[test]
 fn so_does_one_that_waits_for_the_others_to_bootstrap() {
-    let directory = tempfile::tempdir().unwrap();
-    let [own, other] = free_addresses();
-    let peers = format!("1={own},2={other}");
-    let process = Process::start(&mut serve(directory.path(), &["--peers", &peers]));
+    let cluster = TestCluster::new(2);
+    let process = cluster.spawn(1);
     process.await_log("cluster bootstrap waits for other nodes");
     survives(&process);
     let ended = process.end_by(Signal::TERM);
@@ -44,18 +41,11 @@ fn so_does_one_that_waits_for_the_others_to_bootstrap() {
 /// Else no alert could fire for a node that never gets as far as its data.
 #[test]
 fn a_node_that_waits_for_others_serves_the_metrics_of_its_alerts() {
-    let [own, other, admin] = free_addresses();
-    let peers = format!("1={own},2={other}");
-    for (waits_for, others) in [("nodes", ["--peers", &peers]), ("admission", ["--join", &other])] {
-        let directory = tempfile::tempdir().unwrap();
-        let arguments = [&others[..], &["--admin-addr", &admin]].concat();
-        let process = Process::start(&mut serve(directory.path(), &arguments));
-        let text = loop {
-            match get(&admin, "/metrics", Duration::from_secs(20)) {
-                Ok(response) => break String::from_utf8(response.body).unwrap(),
-                Err(_) => std::thread::park_timeout(Duration::from_millis(10)),
-            }
-        };
+    // The first of two founders, and a joiner whose member does not run.
+    for (waits_for, id) in [("nodes", 1), ("admission", 3)] {
+        let (cluster, [admin]) = (TestCluster::new(2), free_addresses());
+        let process = Process::start(&mut cluster.command(id, &["--admin-addr", &admin]));
+        let text = eventually("the admin port responds", || http::get(&admin, "/metrics")).text();
         let waits = format!("flotilla_starting{{waits_for=\"{waits_for}\"}} 1");
         for line in ["flotilla_ready 0", "flotilla_insecure 0", &waits] {
             assert!(text.lines().any(|served| served == line), "no {line:?} in\n{text}");

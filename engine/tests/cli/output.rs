@@ -1,8 +1,7 @@
 //! `-o json`: standard output is one JSON value.
 
+use crate::kit::{Node, flotilla, run, run_with};
 use serde_json::{Value, json};
-
-use crate::cli::process::{Node, flotilla, run, run_with};
 
 #[test]
 fn each_result_is_one_value_of_json() {

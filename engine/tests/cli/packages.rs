@@ -2,17 +2,12 @@
 //!
 //! Arguments, variables and probes come from those files. Only the folders and the addresses are exchanged.
 
+use crate::kit::{Process, eventually, flotilla, free_addresses, http, run, such_that};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
-use flotilla::server::admin::get;
 use rustix::process::Signal;
 use serde_yaml_ng::Value;
-
-use super::process::{Process, flotilla, free_addresses, run};
-
-const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The folder of the image for settings and secrets.
 const SETTINGS: &str = "/etc/flotilla";
@@ -75,12 +70,11 @@ fn succeeds(command: &mut Command) -> String {
 }
 
 fn await_code(admin: &str, path: &str, code: u16) {
-    let deadline = Instant::now() + WAIT_MAX;
-    while !get(admin, path, WAIT_MAX).is_ok_and(|response| response.code == code) {
-        assert!(Instant::now() < deadline, "{path} never returns {code}");
-        // A probe can only be polled.
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
+    eventually(&format!("{path} returns {code}"), || {
+        let seen =
+            http::get(admin, path).map(|response| response.code).map_err(|error| error.kind());
+        such_that(seen, |seen| *seen == Ok(code)).map(drop)
+    });
 }
 
 /// Starts the containers with `root` as their folder of settings, and uses them as one protected cluster.

@@ -1,10 +1,9 @@
 //! `flotilla export` and `import`: between nodes, and from files of other programs.
 
+use crate::kit::{Ended, Node, flotilla, free_addresses, run_with};
 use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
-
-use crate::cli::process::{Ended, Node, flotilla, free_addresses, run_with};
 
 /// Runs `flotilla` on the node's Redis port.
 pub fn call(node: &Node, words: &[&str]) -> Ended {

@@ -1,13 +1,13 @@
 //! `flotilla shard`, and splits that a kill interrupts.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::process::{Ended, Node, Process, flotilla, free_addresses, run_with};
-use super::start_nodes;
+use crate::kit::{
+    Ended, Node, Process, TestCluster, eventually, flotilla, promptly, run_with, such_that,
+};
 
 fn shard(node: &Node, words: &[&str]) -> Ended {
     run_with(&[&["shard"], words, &["--admin-addr", &node.admin]].concat())
@@ -50,52 +50,38 @@ fn an_operator_splits_and_merges_and_is_told_what_cannot_be_done() {
 #[test]
 fn a_split_goes_on_after_all_nodes_were_killed_in_its_middle() {
     const KEYS: usize = 60;
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let start = || {
-        let nodes = start_nodes(dir.path(), &["1", "2", "3"], &peers);
-        nodes.iter().for_each(Node::await_ready);
-        nodes
-    };
-    let nodes = start();
+    let (cluster, nodes) = TestCluster::serve_three();
     for number in 0..KEYS {
         assert_eq!(nodes[0].redis(&format!("SETRANGE k{number:02} 499999 x")), ":500000\r\n");
     }
     let words = ["shard", "split", "--at", "k", "--admin-addr", &nodes[0].admin];
     let ordering = Process::start(&mut flotilla(&words));
-    let until = Instant::now() + Duration::from_secs(120);
-    let has_begun =
-        |node: &Node| String::from_utf8_lossy(&node.get("/shards").body).contains(r#""start":"k"#);
-    while !has_begun(&nodes[1]) {
-        assert!(Instant::now() < until, "{:?}", listed(&nodes[1]));
-    }
+    promptly("the split has begun", || nodes[1].get("/shards").text().contains(r#""start":"k"#));
     nodes.iter().for_each(|node| node.process.signal(Signal::KILL));
     ordering.end_by(Signal::KILL);
     drop(nodes);
 
-    let nodes = start();
+    let nodes = cluster.serve_all();
     for number in 0..KEYS {
         assert_eq!(nodes[number % 3].redis(&format!("STRLEN k{number:02}")), ":500000\r\n");
     }
     let is_done = |shard: &Value| shard["start"] == "k" && shard["takes_from"].is_null();
-    while !listed(&nodes[2]).iter().any(is_done) {
-        assert!(Instant::now() < until, "{:?}", listed(&nodes[2]));
-    }
+    eventually("the split is done", || {
+        such_that(listed(&nodes[2]), |shards| shards.iter().any(is_done))
+    });
     assert_eq!(nodes[2].redis("DBSIZE"), format!(":{KEYS}\r\n"));
 
     let [first, second, third] = <[Node; 3]>::try_from(nodes).ok().unwrap();
     third.process.end_by(Signal::TERM);
-    [&first, &second].iter().for_each(|node| node.await_body("/status", r#""connected":false"#));
+    [&first, &second].iter().for_each(|node| node.await_disconnected(&[3]));
     says(&first, &["split", "--at", "k30"], 1, "only while 3 nodes respond");
 }
 
 /// Node 1 has the keys below `m`, and the only copy of the others is on node 2, which is lost. Node 1 is stopped.
-fn lose_the_new_shard(dir: &Path, peer: &str) {
-    let first =
-        Node::serve(&dir.join("1"), &["--copies", "1", "--shards", "1", "--peer-addr", peer]);
+fn lose_the_new_shard(cluster: &TestCluster) {
+    let first = cluster.serve(1);
     first.await_ready();
-    let second = Node::serve(&dir.join("2"), &["--join", peer]);
+    let second = cluster.serve(2);
     second.await_ready();
     assert_eq!(run_with(&["placement", "pause", "--admin-addr", &first.admin]).code, Some(0));
     assert_eq!(first.redis("MSET a 1 z 2"), "+OK\r\n");
@@ -106,9 +92,10 @@ fn lose_the_new_shard(dir: &Path, peer: &str) {
 
 #[test]
 fn keys_whose_shard_no_node_remembers_are_named_and_given_up_only_on_request() {
-    let (dir, [peer]) = (tempfile::tempdir().unwrap(), free_addresses());
-    lose_the_new_shard(dir.path(), &peer);
-    let [old, new] = ["1", "new"].map(|name| dir.path().join(name).display().to_string());
+    let cluster = TestCluster::new(1).flags(&["--copies", "1", "--shards", "1"]);
+    lose_the_new_shard(&cluster);
+    let [old, new] =
+        [cluster.dir(1), cluster.path().join("new")].map(|it| it.display().to_string());
     let recover = ["recover", "--data-dir", &old, "--into", &new];
     let refused = run_with(&recover);
     assert!(refused.stderr.contains("no copy of the keys from"), "{refused:?}");
@@ -118,7 +105,7 @@ fn keys_whose_shard_no_node_remembers_are_named_and_given_up_only_on_request() {
     alone.await_ready();
     assert_eq!(alone.redis("EXISTS a z"), ":1\r\n");
 
-    let node = Node::serve(Path::new(&old), &["--peer-addr", &peer]);
+    let node = Node::serve(Path::new(&old), &["--peer-addr", cluster.address(1)]);
     node.await_body("/status", "\"unowned\"");
     let ask = |words: &[&str]| run_with(&[words, &["--admin-addr", &node.admin]].concat());
     assert!(ask(&["status"]).stdout.contains("UNAVAILABLE: no shard is known for the keys"));
@@ -148,34 +135,30 @@ fn a_shard_that_was_merged_away_is_no_loss() {
 /// Whether the new shard has got its other copies by then or not.
 #[test]
 fn a_node_that_is_lost_as_it_begins_a_split_leaves_no_shard_without_keys() {
-    let (dir, [a, b, c]) = (tempfile::tempdir().unwrap(), free_addresses());
-    let mut nodes = start_nodes(dir.path(), &["1", "2", "3"], &format!("1={a},2={b},3={c}"));
-    nodes.iter().for_each(Node::await_ready);
+    let (cluster, mut nodes) = TestCluster::serve_three();
     assert_eq!(nodes[0].redis("MSET a 1 z 2"), "+OK\r\n");
     let third = nodes.pop().unwrap();
     let words = ["shard", "split", "--at", "m", "--admin-addr", &third.admin];
     let ordering = Process::start(&mut flotilla(&words));
-    let until = Instant::now() + Duration::from_secs(120);
-    let shards = || serde_json::from_slice::<Value>(&nodes[0].get("/shards").body).unwrap();
-    while shards()["shards"][4].is_null() {
-        assert!(Instant::now() < until, "{:?}", shards());
-    }
+    promptly("the new shard exists", || !nodes[0].get("/shards").json()["shards"][4].is_null());
     third.process.end_by(Signal::KILL);
     ordering.end_by(Signal::KILL);
 
-    nodes[0].await_body("/status", r#""connected":false"#);
+    nodes.iter().for_each(|node| node.await_disconnected(&[3]));
     let ask = |words: &[&str]| run_with(&[words, &["--admin-addr", &nodes[0].admin]].concat());
     let plan = ask(&["recover", "--lost", "3"]);
     assert!(!plan.stdout.contains("keys are lost"), "{plan:?}");
-    let fourth = Node::serve(&dir.path().join("4"), &["--join", &a]);
+    let fourth = cluster.serve(4);
     fourth.await_ready();
     // Refused if the new shard has a majority by now.
     if ask(&["recover", "--lost", "3", "--apply"]).code != Some(0) {
         let replaced = ask(&["node", "replace", "3"]);
         assert_eq!(replaced.code, Some(0), "{replaced:?}");
     }
-    while listed(&nodes[0]).iter().any(|shard| shard["start"] == shard["end"]) {
-        assert!(Instant::now() < until, "{:?}", listed(&nodes[0]));
-    }
+    eventually("every shard has keys", || {
+        such_that(listed(&nodes[0]), |shards| {
+            shards.iter().all(|shard| shard["start"] != shard["end"])
+        })
+    });
     assert_eq!(fourth.redis("EXISTS a z"), ":2\r\n");
 }

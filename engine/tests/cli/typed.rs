@@ -3,8 +3,9 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-use crate::cli::process::{Node, flotilla, run, run_with};
 use rustix::process::Signal;
+
+use crate::kit::{Node, flotilla, run, run_with};
 
 #[test]
 fn addresses_are_taken_as_they_are_copied() {

@@ -1,18 +1,14 @@
 //! A headless Chromium, driven by WebDriver. `chromedriver` must be on the `PATH`, and finds the browser.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::cli::process::{Process, free_addresses};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::kit::{Process, eventually, free_addresses, http, port_of};
 
 /// Without most of these, Chromium contacts its maker's hosts.
 const FLAGS: [&str; 8] = [
@@ -37,7 +33,7 @@ impl Browser {
     /// `profile` is a new folder.
     pub fn start(profile: &Path) -> Browser {
         let [address] = free_addresses();
-        let port = format!("--port={}", address.rsplit_once(':').unwrap().1);
+        let port = format!("--port={}", port_of(&address));
         let mut command = Command::new("chromedriver");
         let found = command.stdin(Stdio::null()).arg("--version").output();
         found.expect("install chromium and chromedriver (Debian: chromium-driver)");
@@ -86,14 +82,13 @@ impl Browser {
 
     /// Polls until a JavaScript expression is true.
     pub fn await_true(&self, expression: &str) {
-        let deadline = Instant::now() + TIMEOUT;
-        while self.evaluate(expression) != true {
-            if Instant::now() > deadline {
-                let page = self.evaluate("document.body.innerText");
-                panic!("never true: {expression}\n{}\n{:?}", page.as_str().unwrap(), self.errors());
+        eventually(expression, || {
+            if self.evaluate(expression) == true {
+                Ok(())
+            } else {
+                Err(self.evaluate("document.body.innerText"))
             }
-            std::thread::park_timeout(Duration::from_millis(100));
-        }
+        });
     }
 
     /// Polls until the visible text of an element contains `words`.
@@ -152,27 +147,16 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            let request = format!("POST /session/{}/se/log", self.session);
+            eprintln!("{:?}", ask(&self.address, &request, &json!({ "type": "browser" })));
+        }
         // The browser would outlive a driver that is only killed.
         let _ = ask(&self.address, &format!("DELETE /session/{}", self.session), &json!({}));
     }
 }
 
-/// The admin client does not fit: the driver speaks only HTTP/1.1, and keeps connections open.
 fn ask(address: &str, request: &str, body: &Value) -> io::Result<Value> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    let body = body.to_string();
-    let head = format!("{request} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {}", body.len());
-    stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())?;
-    let mut response = BufReader::new(stream);
-    let mut length = 0;
-    for line in response.by_ref().lines() {
-        match line?.to_lowercase().split_once(':') {
-            Some(("content-length", value)) => length = value.trim().parse().unwrap(),
-            None if length > 0 => break,
-            _ => {}
-        }
-    }
-    let mut answer: Value = serde_json::from_reader(response.take(length))?;
-    Ok(answer["value"].take())
+    let response = http::request(address, request, &[], &body.to_string())?;
+    Ok(serde_json::from_slice::<Value>(&response.body)?["value"].take())
 }

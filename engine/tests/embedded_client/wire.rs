@@ -1,6 +1,7 @@
 //! Clients and nodes that are written by the bytes of `docs/peer-protocol.md`, and break its rules.
 
-use super::{TIMEOUT, assert_refused, connect, directories, metric, node, shut_down, single, wait};
+use super::{assert_refused, connect, metric};
+use crate::kit::{REQUEST_TIMEOUT, TestCluster, eventually_async, shut_down};
 use bytes::BytesMut;
 use flotilla::{ConnectFailure, Consistency, Engine, Epoch, GroupId};
 use flotilla_router::peer::frame::{Assembly, Cut, Parsed, decode_frame, encode_frame, parse};
@@ -37,7 +38,7 @@ struct RawClient {
 impl RawClient {
     fn connect(address: &str) -> RawClient {
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT)).unwrap();
         stream.write_all(&envelope(11, 17, b"\r\n\r\n")).unwrap();
         assert_eq!(read_kind(&mut stream), 12);
         RawClient { stream, buffer: BytesMut::new() }
@@ -73,7 +74,7 @@ impl RawClient {
 
 fn request(group: GroupId, operation: Operation) -> PeerMessage {
     let (consistency, origin) = (Consistency::Linearizable, Origin::default());
-    let (epoch, timeout) = (Epoch::FIRST, TIMEOUT);
+    let (epoch, timeout) = (Epoch::FIRST, REQUEST_TIMEOUT);
     let body = ForwardedRequest { group, epoch, operation, consistency, origin, timeout };
     PeerMessage::Request { id: 1, body }
 }
@@ -95,11 +96,11 @@ async fn an_earlier_release_is_named_as_such() {
 
 #[tokio::test]
 async fn a_client_can_do_nothing_but_use_keys() {
-    let [directory] = directories();
-    let (node, address) = single(&directory).await;
-    let db = connect(&address).await;
+    let cluster = TestCluster::new(1);
+    let (node, address) = (cluster.start(1).await, cluster.address(1));
+    let db = connect(address).await;
     let shard = db.shards().await.unwrap()[0].id;
-    let mut client = RawClient::connect(&address);
+    let mut client = RawClient::connect(address);
     let get = |key: &'static str| Operation::Get { key: key.into() };
     for (group, operation) in [
         (META_GROUP, get("users")),
@@ -123,13 +124,13 @@ async fn a_client_can_do_nothing_but_use_keys() {
 
 #[tokio::test]
 async fn clients_that_read_no_replies_are_disconnected_and_others_go_on() {
-    let [directory] = directories();
-    let (builder, address) = node(&directory);
-    let node = builder.budget_bytes(32 << 20).start().await.unwrap();
-    let db = connect(&address).await;
+    let cluster = TestCluster::new(1);
+    let address = cluster.address(1);
+    let node = cluster.builder(1).budget_bytes(32 << 20).start().await.unwrap();
+    let db = connect(address).await;
     db.put("large", vec![7; 1 << 20]).await.unwrap();
     let shard = db.shards().await.unwrap()[0].id;
-    let mut slow = [(); 5].map(|()| RawClient::connect(&address));
+    let mut slow = [(); 5].map(|()| RawClient::connect(address));
     for client in &mut slow {
         client.send(vec![request(shard, Operation::Get { key: "large".into() }); 200]);
     }
@@ -141,7 +142,7 @@ async fn clients_that_read_no_replies_are_disconnected_and_others_go_on() {
         outboxes.map(|it| it.get_gauge().get_value() as u64).sum::<u64>()
     };
     let mut most = 0;
-    wait("disconnecting", async || {
+    eventually_async("the slow clients are disconnected", async || {
         db.put("small", "value").await.unwrap();
         most = held().max(most);
         most > 0 && metric(&node, "flotilla_peer_clients") == 1
@@ -149,6 +150,6 @@ async fn clients_that_read_no_replies_are_disconnected_and_others_go_on() {
     .await;
     assert!(most < 12 << 20, "{most}");
     assert_eq!(db.get("large").await.unwrap().unwrap().len(), 1 << 20);
-    wait("freeing", async || held() == 0).await;
+    eventually_async("the outboxes are empty", async || held() == 0).await;
     shut_down([db, node]).await;
 }

@@ -8,6 +8,7 @@ pub mod archive;
 mod history;
 mod write;
 
+use crate::kit::Client;
 use crate::resp::script::{self, Server};
 use flotilla::backup::{RestoreOptions, recover};
 use flotilla::server::resp::RespServer;
@@ -310,7 +311,7 @@ async fn users_wait_for_all_nodes() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let server = RespServer::start(node.clone(), listener, 10).unwrap();
     let target = Server { address: server.address(), is_flotilla: true };
-    let ask = move |request: &'static str| script::Connection::open(&target, "2").ask(request);
+    let ask = move |request: &'static str| Client::connect(target.address).ask(request);
     let refused = ask("ACL SETUSER ann on");
     assert!(refused.contains("flotilla upgrade"), "{refused}");
     assert_eq!(ask("ACL USERS"), "*1\r\n$7\r\ndefault\r\n");

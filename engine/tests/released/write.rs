@@ -5,7 +5,7 @@
 
 use super::history::{self, Write};
 use super::{Kind, archive, check, rows};
-use crate::cli::process::{Node, free_addresses};
+use crate::kit::{Node, free_addresses};
 use crate::resp::script::{self, Server};
 use flotilla::{Builder, Consistency, Engine, Error, PutOptions};
 use std::fs;

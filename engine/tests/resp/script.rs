@@ -9,16 +9,17 @@
 //! * `<set`: an array of the same elements, in any order.
 //! * `<shape`: the same types, with any values.
 //! * `<near N`: an integer that differs by at most N.
+//! * `<left`: the seconds that a key has left. They may be fewer by the time that the last requests took.
 //! * `<until`: the request is repeated until it gets this reply.
 //! * `<differs`: Flotilla's reply where it differs intentionally; other servers do not get the
 //!   request.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use crate::kit::{Client, eventually, such_that, unescape};
+use std::net::SocketAddr;
+use std::time::Instant;
 
-/// Timeout of a reply, and of repeating a request until it gets the expected reply.
-const TIMEOUT: Duration = Duration::from_secs(90);
+/// A script sets the time of a key at most this many requests before it checks the time by `<left`.
+const LEFT_REQUESTS_MAX: usize = 8;
 
 /// All scripts, by name.
 pub const SCRIPTS: [(&str, &str); 24] = [
@@ -56,85 +57,19 @@ pub struct Server {
     pub is_flotilla: bool,
 }
 
-/// A client that can read any reply.
-pub struct Connection {
-    stream: TcpStream,
-    reader: BufReader<TcpStream>,
-}
-
-impl Connection {
-    /// Connects with this version of the protocol.
-    pub fn open(server: &Server, version: &str) -> Connection {
-        let stream = TcpStream::connect(server.address).expect("the server accepts");
-        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
-        stream.set_nodelay(true).expect("requests leave at once");
-        let reader = BufReader::new(stream.try_clone().expect("a second handle"));
-        let mut connection = Connection { stream, reader };
-        if version == "3" {
-            connection.send("HELLO 3");
-            connection.reply();
-        }
-        connection
-    }
-
-    /// Sends a request.
-    pub fn send(&mut self, text: &str) {
-        self.send_words(&words(text));
-    }
-
-    /// Sends a request whose words may have any bytes.
-    pub fn send_words(&mut self, words: &[Vec<u8>]) {
-        let mut out = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            out.extend(format!("${}\r\n", word.len()).bytes());
-            out.extend(word);
-            out.extend(b"\r\n");
-        }
-        self.stream.write_all(&out).expect("the server reads");
-    }
-
-    /// Sends a request; returns its reply as text.
-    pub fn ask(&mut self, words: &str) -> String {
-        self.send(words);
-        self.text()
-    }
-
-    /// The next reply as text.
-    pub fn text(&mut self) -> String {
-        String::from_utf8(self.reply()).expect("text")
-    }
-
-    /// One complete reply, as received.
-    pub fn reply(&mut self) -> Vec<u8> {
-        let mut out = Vec::new();
-        let mut missing = 1;
-        while missing > 0 {
-            let start = out.len();
-            self.reader.read_until(b'\n', &mut out).expect("a line in time");
-            let line = std::str::from_utf8(&out[start..]).expect("text");
-            assert!(line.ends_with("\r\n"), "the connection ended: {line:?}");
-            missing -= 1;
-            let length: i64 = line[1..line.len() - 2].parse().unwrap_or(-1);
-            match line.as_bytes()[0] {
-                b'$' | b'=' if length >= 0 => {
-                    let start = out.len();
-                    out.resize(start + length as usize + 2, 0);
-                    self.reader.read_exact(&mut out[start..]).expect("the whole string in time");
-                }
-                b'*' | b'~' | b'>' if length > 0 => missing += length,
-                b'%' if length > 0 => missing += 2 * length,
-                _ => {}
-            }
-        }
-        out
+fn connect(server: &Server, version: &str) -> Client {
+    if version == "3" {
+        Client::connect_resp3(server.address)
+    } else {
+        Client::connect(server.address)
     }
 }
 
 /// Runs `script` against `server`; returns the number of compared replies, and the differences.
 pub fn run(name: &str, script: &str, server: &Server) -> (usize, Vec<String>) {
-    let mut connections: Vec<(String, Connection)> = Vec::new();
+    let mut connections: Vec<(String, Client)> = Vec::new();
     let mut current = 0;
-    let mut asked = "";
+    let (mut asked, mut sent_at) = ("", Vec::new());
     let (mut count, mut problems) = (0, Vec::new());
     for (number, line) in script.lines().enumerate() {
         if line.is_empty() || line.starts_with('#') {
@@ -144,25 +79,29 @@ pub fn run(name: &str, script: &str, server: &Server) -> (usize, Vec<String>) {
         match mark {
             "connect" => {
                 connections.retain(|(known, _)| known != "main");
-                connections.push(("main".to_owned(), Connection::open(server, text)));
+                connections.push(("main".to_owned(), connect(server, text)));
                 current = connections.len() - 1;
             }
             "on" => {
                 let (wanted, version) = text.split_once(' ').unwrap_or((text, "2"));
                 let known = connections.iter().position(|(known, _)| known == wanted);
                 current = known.unwrap_or_else(|| {
-                    connections.push((wanted.to_owned(), Connection::open(server, version)));
+                    connections.push((wanted.to_owned(), connect(server, version)));
                     connections.len() - 1
                 });
             }
             ">" | ">>" => {
+                sent_at.push(Instant::now());
                 connections[current].1.send(text);
                 asked = text;
             }
             _ => {
                 let connection = &mut connections[current].1;
                 count += 1;
-                if let Err(problem) = check(connection, asked, mark, text, server.is_flotilla) {
+                let since = sent_at[sent_at.len().saturating_sub(LEFT_REQUESTS_MAX + 1)];
+                if let Err(problem) =
+                    check(connection, (asked, since), mark, text, server.is_flotilla)
+                {
                     problems.push(format!("{name}:{} {asked}: {problem}", number + 1));
                 }
             }
@@ -172,8 +111,8 @@ pub fn run(name: &str, script: &str, server: &Server) -> (usize, Vec<String>) {
 }
 
 fn check(
-    connection: &mut Connection,
-    asked: &str,
+    connection: &mut Client,
+    (asked, since): (&str, Instant),
     mark: &str,
     text: &str,
     is_flotilla: bool,
@@ -184,18 +123,24 @@ fn check(
         _ => ("", text),
     };
     let expected = unescape(text);
-    if mark == "<until" {
-        let begun = Instant::now();
-        while got != expected && begun.elapsed() < TIMEOUT {
+    if mark == "<until" && got != expected {
+        eventually(&format!("{asked} returns {text}"), || {
             connection.send(asked);
             got = connection.reply();
-        }
+            such_that(got.escape_ascii().to_string(), |_| got == expected)
+        });
     }
     let holds = match mark {
         "<" | "<until" => got == expected,
         "<differs" => !is_flotilla || got == expected,
         "<set" => sorted(&got) == sorted(&expected),
         "<shape" => shape(&got) == shape(&expected),
+        "<left" => {
+            // `TTL` rounds to whole seconds, so on an idle machine the reply is exact.
+            let passed = (since.elapsed().as_millis() as i64 + 501) / 1000;
+            let most = integer(&expected).expect("a number");
+            integer(&got).is_some_and(|got| (most - passed..=most).contains(&got))
+        }
         "<near" => {
             let limit: i64 = limit.parse().expect("a limit");
             match (integer(&got), integer(&expected)) {
@@ -242,49 +187,4 @@ fn shape(reply: &[u8]) -> Vec<&[u8]> {
         }
     }
     shape
-}
-
-fn words(text: &str) -> Vec<Vec<u8>> {
-    let (mut words, mut rest) = (Vec::new(), Some(text));
-    while let Some(text) = rest {
-        let (word, after) = match text.strip_prefix('"') {
-            Some(quoted) => {
-                let is_end = |at: &usize| {
-                    let escapes = quoted[..*at].bytes().rev().take_while(|byte| *byte == b'\\');
-                    escapes.count() % 2 == 0
-                };
-                let end = quoted.match_indices('"').map(|(at, _)| at).find(is_end);
-                let (word, after) = quoted.split_at(end.expect("a closing quote"));
-                (word, after[1..].strip_prefix(' '))
-            }
-            None => text.split_once(' ').map_or((text, None), |(word, after)| (word, Some(after))),
-        };
-        words.push(unescape(word));
-        rest = after;
-    }
-    words
-}
-
-/// Undoes `escape_ascii`.
-pub fn unescape(text: &str) -> Vec<u8> {
-    let mut out = Vec::new();
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        if byte != b'\\' {
-            out.push(byte);
-            continue;
-        }
-        out.push(match rest.next().expect("an escape is complete") {
-            b'r' => b'\r',
-            b'n' => b'\n',
-            b't' => b'\t',
-            b'x' => {
-                let digits = [rest.next(), rest.next()].map(|digit| digit.expect("two digits"));
-                let digits = std::str::from_utf8(&digits).expect("digits");
-                u8::from_str_radix(digits, 16).expect("hexadecimal")
-            }
-            other => other,
-        });
-    }
-    out
 }

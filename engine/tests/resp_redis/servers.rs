@@ -2,7 +2,8 @@
 //! replies.
 
 use super::value::{Request, Value, request, shown};
-use crate::resp::script::{Connection, Server};
+use crate::kit::Client;
+use crate::resp::script::Server;
 use std::collections::BTreeSet;
 
 /// `Err` describes a difference.
@@ -21,12 +22,12 @@ const SECONDS_APART_MAX: i64 = 60;
 
 /// Connections with their names. The first one leads to Redis.
 pub struct Servers {
-    connections: Vec<(&'static str, Connection)>,
+    connections: Vec<(&'static str, Client)>,
 }
 
 impl Servers {
     pub fn connect(servers: &[(&'static str, Server)]) -> Servers {
-        let open = |(name, server): &(_, Server)| (*name, Connection::open(server, "2"));
+        let open = |(name, server): &(_, Server)| (*name, Client::connect(server.address));
         Servers { connections: servers.iter().map(open).collect() }
     }
 

@@ -4,17 +4,14 @@
 use super::admin::fields;
 use super::lists::{Things, hold, read};
 use crate::cli::metrics::types;
-use crate::cli::process::{Node, free_addresses, run_with};
-use crate::cli::start_nodes;
+use crate::kit::{Node, TestCluster, free_addresses, run_with};
 use rustix::process::Signal;
 use serde_json::Value;
 
 #[test]
 fn commands_metrics_and_reports_stay() {
-    let dir = tempfile::tempdir().unwrap();
-    let [a, b, silent] = free_addresses();
-    let nodes = start_nodes(dir.path(), &["1", "2"], &format!("1={a},2={b}"));
-    nodes.iter().for_each(Node::await_ready);
+    let (cluster, [silent]) = (TestCluster::new(2).flags(&["--shards", "4"]), free_addresses());
+    let nodes = cluster.serve_all();
     let metrics = String::from_utf8(nodes[0].get("/metrics").body).unwrap();
     let commands = commands(&nodes[0]);
     let admins = format!("{},{},{silent}", nodes[0].admin, nodes[1].admin);
@@ -23,7 +20,7 @@ fn commands_metrics_and_reports_stay() {
     for node in nodes {
         assert_eq!(node.process.end_by(Signal::TERM).code, Some(0));
     }
-    let data = dir.path().join("node1");
+    let data = cluster.dir(1);
     report(&["inspect", "journal", "--json"], data.to_str().unwrap(), &mut reports);
     report(&["inspect", "store", "--json"], data.to_str().unwrap(), &mut reports);
 

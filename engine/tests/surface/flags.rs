@@ -3,7 +3,7 @@
 //! the help.
 
 use super::lists::{Things, hold};
-use crate::cli::process::run_with;
+use crate::kit::run_with;
 
 #[test]
 fn flags_stay() {

@@ -1,0 +1,50 @@
+//! What the tests of this program share: clusters, processes, clients, ports and waits.
+//!
+//! * Several nodes are started by [`TestCluster`], as engines in this process or as `flotilla serve`.
+//! * A port is either chosen by the server that listens on it, or reserved by [`free_addresses`].
+//! * Every wait polls with a pause and ends at [`DEADLINE`]. Timeouts are far longer than anything takes on a busy
+//!   machine, unless they are the subject of the test.
+//! * The logs of all nodes go to the captured output of the test, which is shown if the test fails.
+
+mod cluster;
+mod engines;
+mod ports;
+
+#[cfg(feature = "server")]
+pub mod http;
+#[cfg(feature = "server")]
+mod process;
+#[cfg(feature = "server")]
+mod resp;
+#[cfg(feature = "server")]
+mod served;
+
+pub use flotilla_testkit::*;
+pub use {cluster::*, engines::*, ports::*};
+#[cfg(feature = "server")]
+pub use {process::*, resp::*, served::*};
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Sets up what all tests of the process share. Everything in the kit that starts a node calls it.
+fn prepare_process() {
+    static ONCE: std::sync::Once = std::sync::Once::new();
+    ONCE.call_once(|| {
+        // Threads inherit the captured output of the test that starts them. The default level is `info`.
+        tracing_subscriber::fmt().with_test_writer().with_ansi(false).init();
+        // The usual limit of 1,024 open files is too low for several tests at once.
+        let files = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+    });
+}
+
+/// As [`eventually`], with a pause that does not grow: for a test that must act in a short moment.
+#[cfg(feature = "server")]
+#[track_caller]
+pub fn promptly(what: &str, mut condition: impl FnMut() -> bool) {
+    let begun = std::time::Instant::now();
+    while !condition() {
+        assert!(begun.elapsed() < DEADLINE, "waited {DEADLINE:?} until {what}");
+        pace(std::time::Duration::from_micros(100));
+    }
+}

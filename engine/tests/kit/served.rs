@@ -1,0 +1,135 @@
+//! Redis servers for tests: on one engine or on three in this process, and a real Redis to compare them with.
+
+use super::{Client, Process, REQUEST_TIMEOUT, TestCluster, builder_in, free_addresses, port_of};
+use flotilla::Engine;
+use flotilla::server::resp::{RespServer, StartError};
+use std::net::{SocketAddr, TcpListener};
+use std::process::Command;
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+fn listener() -> TcpListener {
+    TcpListener::bind("127.0.0.1:0").expect("a free port")
+}
+
+/// Serves an engine to Redis clients on a free port.
+pub fn serve_redis(engine: &Engine, connections_max: usize) -> RespServer {
+    RespServer::start(engine.clone(), listener(), connections_max).expect("the server starts")
+}
+
+/// One engine with its Redis server.
+pub struct Served {
+    pub runtime: Runtime,
+    pub engine: Engine,
+    pub server: RespServer,
+    _directory: TempDir,
+}
+
+impl Served {
+    /// With four shards, which begin at the lowest key and at `c`, `k` and `n`.
+    pub fn start(connections_max: usize) -> Served {
+        Served::start_in(tempfile::tempdir().unwrap(), &["c", "k", "n"], connections_max)
+    }
+
+    /// For thousands of writes in a row: with these shards, and where syncs take no time, if the
+    /// system has such a place.
+    pub fn in_memory(borders: &[&'static str]) -> Served {
+        const MEMORY: &str = "/dev/shm";
+        let has_room =
+            rustix::fs::statvfs(MEMORY).is_ok_and(|it| it.f_bavail * it.f_frsize > 2 << 30);
+        let directory = if has_room { tempfile::tempdir_in(MEMORY) } else { tempfile::tempdir() };
+        Served::start_in(directory.unwrap(), borders, 100)
+    }
+
+    fn start_in(directory: TempDir, borders: &[&'static str], connections_max: usize) -> Served {
+        let runtime = Runtime::new().unwrap();
+        // Else a busy machine would decide what `SLOWLOG` says.
+        let builder = builder_in(&directory).slow_after(REQUEST_TIMEOUT * 2);
+        let engine = runtime.block_on(builder.split_at(borders.iter().copied()).start()).unwrap();
+        let server = serve_redis(&engine, connections_max);
+        Served { runtime, engine, server, _directory: directory }
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.server.address()
+    }
+
+    pub fn client(&self) -> Client {
+        Client::connect(self.address())
+    }
+
+    /// Ends it without notifying clients that are still connected, which takes seconds.
+    pub fn stop(self) {
+        drop(self.server);
+        self.runtime.block_on(self.engine.shutdown()).expect("the engine stops");
+    }
+}
+
+/// The three founders of a [`TestCluster`] as engines, each with its Redis server.
+pub struct ServedCluster {
+    pub runtime: Runtime,
+    pub nodes: Vec<Engine>,
+    pub servers: Vec<RespServer>,
+    _cluster: TestCluster,
+}
+
+impl ServedCluster {
+    /// Starts shards at the lowest key and at each of these.
+    pub fn start(split_at: &[&'static str]) -> ServedCluster {
+        ServedCluster::start_with(split_at, |node, listener| RespServer::start(node, listener, 100))
+    }
+
+    /// As [`ServedCluster::start`], with these servers.
+    pub fn start_with(
+        split_at: &[&'static str],
+        serve: impl Fn(Engine, TcpListener) -> Result<RespServer, StartError>,
+    ) -> ServedCluster {
+        let (runtime, cluster) = (Runtime::new().unwrap(), TestCluster::new(3));
+        let nodes = runtime.block_on(cluster.start_all(|it| it.split_at(split_at.iter().copied())));
+        let servers = nodes.iter().map(|node| serve(node.clone(), listener()).unwrap()).collect();
+        ServedCluster { runtime, nodes, servers, _cluster: cluster }
+    }
+
+    /// A client of the node at this place in `nodes`.
+    pub fn client(&self, place: usize) -> Client {
+        Client::connect(self.servers[place].address())
+    }
+
+    /// A client of each node.
+    pub fn clients(&self) -> Vec<Client> {
+        (0..self.servers.len()).map(|place| self.client(place)).collect()
+    }
+
+    /// Stops the last node without notifying its clients, which takes seconds.
+    pub fn stop_last(&mut self) {
+        drop(self.servers.pop());
+        self.runtime.block_on(self.nodes.pop().unwrap().shutdown()).expect("the node stops");
+    }
+
+    /// Stops all nodes in the same way.
+    pub fn stop(self) {
+        drop(self.servers);
+        self.runtime.block_on(super::shut_down(self.nodes));
+    }
+}
+
+/// The `redis-server` that `REDIS_SERVER` names, without persistence. Killed when dropped.
+pub struct RealRedis {
+    pub address: String,
+    _process: Process,
+    _directory: TempDir,
+}
+
+impl RealRedis {
+    pub fn start() -> RealRedis {
+        let program = std::env::var("REDIS_SERVER").expect("REDIS_SERVER names a redis-server");
+        let (directory, [address]) = (tempfile::tempdir().unwrap(), free_addresses());
+        let mut command = Command::new(program);
+        command.args(["--port", port_of(&address), "--bind", "127.0.0.1"]);
+        command.args(["--save", "", "--appendonly", "no", "--dir"]).arg(directory.path());
+        // `SORT … ALPHA` compares by the locale.
+        let process = Process::start(command.env("LC_ALL", "C"));
+        Client::await_connection(&address);
+        RealRedis { address, _process: process, _directory: directory }
+    }
+}

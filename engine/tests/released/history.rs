@@ -12,7 +12,7 @@ pub const BOUNDARIES: [&str; 2] = ["k", "t"];
 const GROUPS: [&str; 3] = ["a", "m", "z"];
 
 /// The start of the year 2100, in milliseconds since 1970.
-const YEAR_2100: u64 = 4_102_444_800_000;
+pub const YEAR_2100: u64 = 4_102_444_800_000;
 
 /// Creation time of the session of the writes with ids. Not the time of writing: a node whose clock
 /// is behind it would refuse them.
@@ -26,7 +26,7 @@ pub enum Write {
     Delete(Vec<u8>),
 }
 
-fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Write {
+pub fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Write {
     Write::Put(key.into(), value.into(), None)
 }
 

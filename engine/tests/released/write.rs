@@ -4,16 +4,18 @@
 //! when a release is made. `RELEASE_DATA=NAME` keeps them, in the folder NAME.
 
 use super::history::{self, Write};
-use super::{Kind, archive, check, rows};
-use crate::kit::{Node, free_addresses};
+use super::{Kind, archive, check, folder, rows};
+use crate::kit::{
+    Node, Process, TestCluster, builder_in, eventually, eventually_async, path_text, shut_down,
+    such_that,
+};
 use crate::resp::script::{self, Server};
 use flotilla::{Builder, Consistency, Engine, Error, PutOptions};
 use std::fs;
-use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(10);
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tempfile::TempDir;
 
 /// Server settings that keep files small, and that write a checkpoint only after the bulk.
 const SETTINGS: &str = r#"
@@ -36,20 +38,10 @@ pub fn small(builder: Builder) -> Builder {
         .checkpoint_age(Duration::from_secs(3600))
         .log_retain_bytes(16 << 20)
         .disk_reserve_bytes(16 << 20)
-        .request_timeout(Duration::from_secs(20))
 }
 
-fn now_ms() -> u64 {
+pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64
-}
-
-/// Polls until `holds`, because there is no notification for it.
-fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::park_timeout(POLL);
-    }
 }
 
 fn metric(node: &Node, name: &str) -> f64 {
@@ -92,7 +84,7 @@ fn finish(node: &Node, done: &mut Vec<Write>) -> String {
     let expires_at = now_ms() + 1000;
     send(node, vec![Write::Put("z/gone".into(), "soon".into(), Some(expires_at))], done);
     done.push(Write::Delete("z/gone".into()));
-    await_that("the expiry of a row", || now_ms() > expires_at);
+    eventually("the row has expired", || now_ms() > expires_at);
     // These advance the clock of the row's shard beyond its expiry: the row is expired wherever the
     // directory is opened, although it is not removed yet.
     let named = history::named();
@@ -108,7 +100,9 @@ fn serve_alone(directory: &Path, settings: &str) -> (Vec<Write>, String) {
     let node = Node::serve(directory, &["--config", settings, "--split-at", &boundaries]);
     send(&node, history::early(), &mut done);
     send(&node, history::bulk(4), &mut done);
-    await_that("a checkpoint", || metric(&node, "flotilla_store_checkpoints_total") >= 1.0);
+    eventually("a checkpoint is complete", || {
+        metric(&node, "flotilla_store_checkpoints_total") >= 1.0
+    });
     let named = finish(&node, &mut done);
     drop(node);
     (done, named)
@@ -116,21 +110,14 @@ fn serve_alone(directory: &Path, settings: &str) -> (Vec<Write>, String) {
 
 /// Three servers. The third was away while the others compacted their logs, and got a snapshot;
 /// then the first was killed and restarted; in the end all are killed.
-fn serve_together(directory: &Path, settings: &str) -> (Vec<Write>, String) {
+fn serve_together(cluster: &TestCluster, settings: &str) -> (Vec<Write>, String) {
     let mut done = Vec::new();
     let boundaries = history::BOUNDARIES.join(",");
-    let [a, b, c] = free_addresses();
-    let peers = format!("1={a},2={b},3={c}");
-    let start = |id: &str| {
-        let others = ["--config", settings, "--split-at", &boundaries, "--peers", &peers];
-        let arguments = [&["--node-id", id], &others[..]].concat();
-        Node::serve(&directory.join(format!("node{id}")), &arguments)
-    };
-    let [mut first, second, third] = std::thread::scope(|scope| {
-        // Each node waits for the others to bootstrap the cluster.
-        let starting = ["1", "2", "3"].map(|id| scope.spawn(move || start(id)));
-        starting.map(|node| node.join().unwrap())
-    });
+    let flags = ["--config", settings, "--split-at", &boundaries];
+    let spawn = |id| Process::start(&mut cluster.command(id, &flags));
+    let start = |id| Node::of(spawn(id));
+    // Each node waits for the others to bootstrap the cluster.
+    let [mut first, second, third] = [1, 2, 3].map(spawn).map(Node::of);
     third.await_ready();
     send(&third, history::early(), &mut done);
     drop(third);
@@ -138,23 +125,23 @@ fn serve_together(directory: &Path, settings: &str) -> (Vec<Write>, String) {
     send(&first, history::bulk(20), &mut done);
     for node in [&first, &second] {
         let log_bytes = || metric(node, "flotilla_shard_log_bytes");
-        await_that("a compacted log", || log_bytes() < 18e6);
+        eventually("the log is compacted", || such_that(log_bytes(), |bytes| *bytes < 18e6));
     }
-    let third = start("3");
+    let third = start(3);
     let received = || metric(&third, "flotilla_snapshots_received_total");
-    await_that("a snapshot", || received() >= 1.0);
+    eventually("a snapshot has arrived", || received() >= 1.0);
     third.await_ready();
 
     drop(first);
     send(&second, vec![Write::Put("m/one-away".into(), "written-by-two".into(), None)], &mut done);
-    first = start("1");
+    first = start(1);
     first.await_ready();
     let named = finish(&third, &mut done);
     drop((first, second, third));
     (done, named)
 }
 
-async fn call(db: &Engine, write: &Write) -> Result<(), Error> {
+pub async fn call(db: &Engine, write: &Write) -> Result<(), Error> {
     match write {
         Write::Put(key, value, None) => db.put(key, value).await.map(drop),
         Write::Put(key, value, Some(ms)) => {
@@ -170,11 +157,13 @@ async fn embedded(builder: Builder) -> Vec<Write> {
     let mut done = Vec::new();
     let db = small(builder).split_at(history::BOUNDARIES).start().await.unwrap();
     for write in [history::early(), history::bulk(4), history::late()].into_iter().flatten() {
-        while let Err(error) = call(&db, &write).await {
+        eventually_async("the write is admitted", async || match call(&db, &write).await {
             // The node merges memtables. The write had no effect.
-            let Error::Busy { retry_after } = error else { panic!("{error}") };
-            std::thread::park_timeout(retry_after);
-        }
+            Err(busy @ Error::Busy { .. }) => Err(busy),
+            result => Ok(result),
+        })
+        .await
+        .unwrap();
         done.push(write);
     }
     db.shutdown().await.unwrap();
@@ -186,42 +175,56 @@ async fn write(kind: Kind, release: &Path) {
     let scratch = tempfile::tempdir().unwrap();
     let settings = scratch.path().join("flotilla.toml");
     fs::write(&settings, SETTINGS).unwrap();
-    let settings = settings.to_str().unwrap();
-    let directory = scratch.path().join("data");
-    fs::create_dir(&directory).unwrap();
+    let (settings, cluster) = (path_text(&settings), TestCluster::new(3));
+    let directory = cluster.path();
     let (done, named) = match kind {
-        Kind::OneNode => serve_alone(&directory, settings),
-        Kind::ThreeNodes => serve_together(&directory, settings),
-        Kind::OneReplica => (embedded(Engine::builder(&directory)).await, String::new()),
-        Kind::ThreeReplicas => {
-            (embedded(Engine::builder(&directory).replicas(3)).await, String::new())
-        }
+        Kind::OneNode => serve_alone(directory, settings),
+        Kind::ThreeNodes => serve_together(&cluster, settings),
+        Kind::OneReplica => (embedded(builder_in(directory)).await, String::new()),
+        Kind::ThreeReplicas => (embedded(builder_in(directory).replicas(3)).await, String::new()),
     };
-    archive::pack(&directory, &kind.file(release, "tar.gz"));
+    archive::pack(directory, &kind.file(release, "tar.gz"));
     if !named.is_empty() {
         fs::write(kind.file(release, "named"), named).unwrap();
     }
 
     // Versions are known only from a read. Everything else must be as it was written.
-    let nodes = kind.open(&directory).await;
+    let nodes = kind.open(&cluster).await;
     let found = rows(&nodes[0], Consistency::Linearizable).await.unwrap();
-    for node in nodes {
-        node.shutdown().await.unwrap();
-    }
+    shut_down(nodes).await;
     let without_version = |row: &String| row.rsplit_once(' ').unwrap().0.to_owned();
     let written = history::left(&done);
     assert_eq!(found.iter().map(without_version).collect::<Vec<_>>(), written);
     fs::write(kind.file(release, "rows"), found.join("\n") + "\n").unwrap();
 }
 
+/// The folder that a writer fills: that of the release in `RELEASE_DATA`, else a temporary one.
+pub struct Folder {
+    path: PathBuf,
+    _scratch: TempDir,
+}
+
+impl Folder {
+    pub fn new() -> Folder {
+        let scratch = tempfile::tempdir().unwrap();
+        let path =
+            std::env::var("RELEASE_DATA").map_or(scratch.path().to_owned(), |it| folder(&it));
+        fs::create_dir_all(&path).unwrap();
+        Folder { path, _scratch: scratch }
+    }
+}
+
+impl Deref for Folder {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        &self.path
+    }
+}
+
 /// Writes and opens a directory; keeps it if it is for a release.
 async fn write_and_check(kind: Kind) {
-    let scratch = tempfile::tempdir().unwrap();
-    let release = match std::env::var_os("RELEASE_DATA") {
-        Some(name) => Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(name),
-        None => scratch.path().to_owned(),
-    };
-    fs::create_dir_all(&release).unwrap();
+    let release = Folder::new();
     write(kind, &release).await;
     check(kind, &release, false).await;
 }

@@ -1,0 +1,77 @@
+//! The files of each release. Checks skip a release that lacks their kind, so only this list notices a lost file.
+
+use super::releases;
+use std::fs;
+use std::path::Path;
+
+/// What every release has.
+const FROM_0_1: &[&str] = &[
+    "one-node.named",
+    "one-node.rows",
+    "one-node.tar.gz",
+    "one-replica.rows",
+    "one-replica.tar.gz",
+    "three-nodes.named",
+    "three-nodes.rows",
+    "three-nodes.tar.gz",
+    "three-replicas.rows",
+    "three-replicas.tar.gz",
+];
+
+const FROM_0_2_1: &[&str] = &[
+    "backup-full.rows",
+    "backup-full.script",
+    "backup-incremental.rows",
+    "backup-incremental.script",
+    "backups-encrypted/full.backup",
+    "backups-encrypted/incremental.backup",
+    "backups-plain/full.backup",
+    "backups-plain/incremental.backup",
+    "collections.rows",
+    "collections.script",
+    "collections.tar.gz",
+    "dead-pages.count",
+    "dead-pages.rows",
+    "dead-pages.script",
+    "dead-pages.tar.gz",
+    "handovers.rows",
+    "handovers.script",
+    "handovers.shards",
+    "handovers.tar.gz",
+    "levels.rows",
+    "levels.script",
+    "levels.tar.gz",
+    "meta-group.rows",
+    "meta-group.script",
+    "meta-group.tar.gz",
+    "restored.tar.gz",
+    "transactions.rows",
+    "transactions.script",
+    "transactions.tar.gz",
+];
+
+/// The folder of each release, and its files.
+const RELEASES: &[(&str, &[&[&str]])] =
+    &[("6954a67", &[FROM_0_1]), ("f55d1e1", &[FROM_0_1]), ("631e5e29", &[FROM_0_1, FROM_0_2_1])];
+
+/// The paths of all files in `folder` and below it, each behind `prefix`.
+fn files(folder: &Path, prefix: &str) -> Vec<String> {
+    let entries = fs::read_dir(folder).unwrap().map(Result::unwrap).flat_map(|entry| {
+        let name = format!("{prefix}{}", entry.file_name().display());
+        if entry.path().is_dir() { files(&entry.path(), &format!("{name}/")) } else { vec![name] }
+    });
+    entries.collect()
+}
+
+#[test]
+fn every_release_has_all_its_files() {
+    let in_folder = |release: std::path::PathBuf| {
+        files(&release, &format!("{}/", release.file_name().unwrap().display()))
+    };
+    let found: Vec<String> = releases().into_iter().flat_map(in_folder).collect();
+    let listed = RELEASES.iter().flat_map(|(release, lists)| {
+        lists.concat().into_iter().map(move |file| format!("{release}/{file}"))
+    });
+    let wrong = super::differences(&listed.collect::<Vec<_>>(), &found);
+    assert!(wrong.is_empty(), "the folders differ from the list in {}:\n{wrong}", file!());
+}

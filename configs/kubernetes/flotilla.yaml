@@ -78,7 +78,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: flotilla}
       containers:
         - name: flotilla
-          image: flotilla:0.2.0
+          image: flotilla:0.2.2
           args: [serve]
           env:
             - name: FLOTILLA_NODE_ID

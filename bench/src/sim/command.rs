@@ -48,6 +48,12 @@ pub struct SimArgs {
     /// Only mutations whose names contain this.
     #[arg(long, value_name = "WORDS", requires = "mutations")]
     pub mutation: Option<String>,
+    /// Only every Nth mutation, beginning with number I modulo N. N consecutive values of I cover all.
+    #[arg(long, value_name = "I/N", value_parser = parse_part, requires = "mutations")]
+    pub part: Option<(usize, usize)>,
+    /// Run no lives for a mutation that its scene catches. Faster, but does not show whether lives would catch it.
+    #[arg(long, requires = "mutations")]
+    pub scenes_first: bool,
     /// Write every event into this file, in words.
     #[arg(long, value_name = "FILE", requires = "seed")]
     pub trace: Option<PathBuf>,
@@ -72,6 +78,14 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     if seeds.is_empty() { Err(wrong()) } else { Ok(seeds) }
 }
 
+fn parse_part(text: &str) -> Result<(usize, usize), String> {
+    let wrong = || format!("`{text}` is no part: write 0/4 for the first of four");
+    let (index, count) = text.split_once('/').ok_or_else(wrong)?;
+    let number = |text: &str| text.parse::<usize>().map_err(|_| wrong());
+    let count = number(count)?;
+    Ok((number(index)?.checked_rem(count).ok_or_else(wrong)?, count))
+}
+
 /// Runs `sim`. The exit code is 1 if a rule was violated.
 ///
 /// # Errors
@@ -84,6 +98,8 @@ pub fn run(args: &SimArgs) -> anyhow::Result<ExitCode> {
             seeds_max: args.seeds_max,
             life: args.life.map_or(MUTATED_LIFE, Duration::from_secs),
             only: args.mutation.clone(),
+            part: args.part.unwrap_or((0, 1)),
+            scenes_first: args.scenes_first,
         });
     }
     if let Some(hours) = args.hours {

@@ -36,6 +36,22 @@ pub struct Search {
     pub life: Duration,
     /// Only mutations whose names contain this.
     pub only: Option<String>,
+    /// Of these, only the part with this index, out of this many parts.
+    pub part: (usize, usize),
+    /// A mutation that its scene catches gets no lives.
+    pub scenes_first: bool,
+}
+
+impl Search {
+    fn mutations(&self) -> Vec<Mutation> {
+        // By its description, or by its name in the code.
+        let is_named = |mutation: &Mutation| {
+            let names = [mutation.name().to_owned(), format!("{mutation:?}")];
+            self.only.as_ref().is_none_or(|words| names.iter().any(|name| name.contains(words)))
+        };
+        let (index, count) = self.part;
+        Mutation::ALL.into_iter().filter(is_named).skip(index).step_by(count).collect()
+    }
 }
 
 /// Runs lives for each mutation until it is caught, and prints the table. The exit code is 1 if one
@@ -49,16 +65,10 @@ pub fn run(search: &Search) -> anyhow::Result<ExitCode> {
         flotilla_mutation::ENABLED,
         "no bug can be planted in this build: build with --features mutations"
     );
-    // By its description, or by its name in the code.
-    let is_named = |mutation: &Mutation, words: &str| {
-        mutation.name().contains(words) || format!("{mutation:?}").contains(words)
-    };
-    let is_wanted =
-        |mutation: &Mutation| search.only.as_ref().is_none_or(|words| is_named(mutation, words));
-    let wanted: Vec<Mutation> = Mutation::ALL.into_iter().filter(is_wanted).collect();
+    let wanted = search.mutations();
     anyhow::ensure!(
         !wanted.is_empty(),
-        "no mutation has these words in its name: leave them out for all"
+        "no mutation is selected: leave out --mutation and --part for all"
     );
     let begun = Instant::now();
     let mut table = Table::default();
@@ -77,6 +87,12 @@ pub fn run(search: &Search) -> anyhow::Result<ExitCode> {
 
 fn look_for(mutation: Mutation, search: &Search) -> Outcome {
     let Plan { life, scene } = plan::of(mutation);
+    if search.scenes_first
+        && let Some(scene) = scene
+        && let caught @ Outcome::Caught(_) = look_in_scene(mutation, scene, 0, 0)
+    {
+        return caught;
+    }
     let mut reached = 0;
     if let Some(shape) = life {
         for seed in 1..=search.seeds_max {
@@ -95,7 +111,11 @@ fn look_for(mutation: Mutation, search: &Search) -> Outcome {
         }
     }
     let Some(scene) = scene else { return Outcome::Missed { lives: search.seeds_max, reached } };
-    let lives = life.map_or(0, |_| search.seeds_max);
+    look_in_scene(mutation, scene, life.map_or(0, |_| search.seeds_max), reached)
+}
+
+/// Plays the scene of a mutation that `lives` lives have missed, although they `reached` its place so often.
+fn look_in_scene(mutation: Mutation, scene: Scene, lives: u64, reached: u64) -> Outcome {
     let (found, reached_now) = with(Some(mutation), || play(scene));
     let Some(found) = found else {
         return Outcome::Missed { lives, reached: reached + reached_now };
@@ -157,6 +177,17 @@ mod tests {
                 assert!(found.is_some(), "{}: reached {reached} times", mutation.name());
             }
         }
+    }
+
+    #[test]
+    fn the_parts_have_each_mutation_once() {
+        let part = |index| {
+            let (life, part) = (Duration::ZERO, (index, 7));
+            Search { seeds_max: 1, life, only: None, part, scenes_first: false }.mutations()
+        };
+        let all: Vec<Mutation> = (0..7).flat_map(part).collect();
+        assert_eq!(all.len(), Mutation::ALL.len());
+        assert!(Mutation::ALL.iter().all(|mutation| all.contains(mutation)));
     }
 
     #[test]

@@ -76,7 +76,11 @@ const READ_ATTEMPTS: u32 = 3;
 /// long as checking its bytes.
 pub(super) fn read_whole(file: &dyn File, content: &mut Vec<u8>) -> io::Result<Vec<u64>> {
     let length = usize::try_from(file.len()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
-    content.resize(length, 0);
+    if content.len() < length {
+        // Unlike `resize`, this writes no zeros, which takes a third of a second for a segment without optimization.
+        *content = vec![0; length];
+    }
+    content.truncate(length);
     let mut unread = Vec::new();
     match file.read_at(content, 0) {
         Ok(count) => content.truncate(count),

@@ -158,8 +158,9 @@ impl Disk {
     /// Flips bits of the byte at `at`.
     pub fn flip(&self, at: usize, bits: u8) {
         let mut state = self.state();
-        state.cached[at] ^= bits;
-        state.durable = state.cached.clone();
+        let State { cached, durable, .. } = &mut *state;
+        cached[at] ^= bits;
+        durable.clone_from(cached);
     }
 
     /// The bytes from `at` on.

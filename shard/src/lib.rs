@@ -20,6 +20,7 @@
 //! | `collection` | values with many items, in trees of pages |
 //! | `recovery` | from the data on disk to a replica that can start |
 //! | `diagnosis` | events, slow requests and hot keys, for operators |
+//! | `long_wait` | waits of many seconds that tests shorten |
 //! | `usage` | what the process takes from its machine |
 //!
 //! What is absent: other shards, routing, and the network beyond the [`outbox::Outbox`] trait.
@@ -42,6 +43,7 @@ pub mod inventory;
 pub mod lane;
 pub mod lanes;
 pub mod lifecycle;
+pub mod long_wait;
 pub mod machine;
 pub mod members;
 pub mod metrics;

@@ -1,13 +1,14 @@
 //! Limits of one server.
 
 use super::codec::DecoderLimits;
+use flotilla_shard::long_wait::LongWait;
 use std::time::Duration;
 
 /// Idle time after which the kernel sends keepalive probes to a client.
 pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 
 /// How long a client may take to log in.
-pub(crate) const LOGIN_TIME: Duration = Duration::from_secs(10);
+pub(crate) const LOGIN_TIME: LongWait = LongWait::from_secs(10);
 
 /// Maximum number of clients that have not logged in. More wait.
 pub(crate) const UNAUTHENTICATED_MAX: usize = 1024;

@@ -31,6 +31,7 @@ use crate::nodes::{ListedNode, NodeList};
 use crate::peer::PeerMessage;
 use crate::router::Router;
 use bytes::Bytes;
+use flotilla_shard::long_wait::LongWait;
 use flotilla_shard::survivors::Condition;
 use flotilla_shard::{FORMAT_WITH_SPLITS, GroupId, KeyRange, META_GROUP, NodeId};
 use futures_util::future::join_all;
@@ -50,7 +51,7 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Nodes count as lost when they have been silent, and the shards that need them without a leader, for so long. Until then a lost leader
 /// may serve reads by its lease.
-const SILENCE: Duration = Duration::from_secs(10);
+const SILENCE: LongWait = LongWait::from_secs(10);
 
 /// How often the router looks whether the shards have leaders.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -230,7 +231,7 @@ impl Router {
         loop {
             let remains = self.look_at_remains(lost, prepares, deadline).await?;
             let silence = remains.plan.silence();
-            let early = silence.map_or(Duration::ZERO, |time| SILENCE.saturating_sub(time));
+            let early = silence.map_or(Duration::ZERO, |time| SILENCE.get().saturating_sub(time));
             if early.is_zero() && prepares {
                 return Ok(remains);
             }

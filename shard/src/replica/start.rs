@@ -2,6 +2,7 @@
 
 use crate::command::MembersChange;
 use crate::format::{FORMAT_NEWEST, Format};
+use crate::long_wait::LongWait;
 use crate::machine::ShardMeta;
 use flotilla_raft::{self as raft, Position};
 use flotilla_storage::store::Shard;
@@ -34,6 +35,8 @@ pub struct ReplicaOptions {
     /// writes each changed row once, however often it changed, so rows that are overwritten all the
     /// time are cheaper to merge rarely.
     pub replay_weight: f64,
+    /// The pause after a search for dead pages that has found none.
+    pub sweep_interval: Duration,
     /// The highest format that this release reads. Lower only to simulate an older release.
     pub format_newest: Format,
 }
@@ -47,6 +50,7 @@ impl Default for ReplicaOptions {
             compact_entries_min: 1024,
             retry_after: Duration::from_millis(10),
             replay_weight: 0.25,
+            sweep_interval: LongWait::from_secs(10).get(),
             format_newest: FORMAT_NEWEST,
         }
     }

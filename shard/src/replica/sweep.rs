@@ -26,9 +26,8 @@ use std::time::Duration;
 const COLLECTIONS_MAX: usize = 1024;
 const PAGES_MAX: usize = 8192;
 
-/// The pause after a round that has found dead pages, and after one that has not.
+/// The pause after a round that has found dead pages.
 const PAUSE: Duration = Duration::from_secs(1);
-const IDLE_PAUSE: Duration = Duration::from_secs(10);
 
 impl Replica {
     /// True if the search should continue.
@@ -87,7 +86,7 @@ impl Replica {
         let round = self.sweeping.round.take().filter(|_| self.leads_settled());
         let (Some(mut round), Some(DeadPages { pages, has_met_pages, next })) = (round, found)
         else {
-            self.sweeping.search_at = Some(now.time + IDLE_PAUSE);
+            self.sweeping.search_at = Some(now.time + self.options.sweep_interval);
             return;
         };
         round.has_met_pages |= has_met_pages;
@@ -103,8 +102,9 @@ impl Replica {
             self.sweeping.round = Some(Round { next, ..round });
         } else if round.has_met_pages {
             self.sweeping.searched = (!round.has_met_dead).then_some(round.begun);
-            self.sweeping.search_at =
-                Some(now.time + if round.has_met_dead { PAUSE } else { IDLE_PAUSE });
+            self.sweeping.search_at = Some(
+                now.time + if round.has_met_dead { PAUSE } else { self.options.sweep_interval },
+            );
         } else {
             self.machine.had_no_pages_at(round.begun.0);
         }

@@ -30,7 +30,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let client = self.state.client.clone();
         // The server may have begun to stop before this task ran.
         self.stop = *stop.borrow_and_update();
-        let login_until = tokio::time::Instant::now() + LOGIN_TIME;
+        let login_until = tokio::time::Instant::now() + LOGIN_TIME.get();
         let mut needs_login = self.state.needs_login;
         while self.stop != Stop::Now {
             tokio::select! {

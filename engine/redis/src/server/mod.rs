@@ -326,7 +326,7 @@ async fn open(
     let begun = tokio::select! {
         begun = tls.is_called(&stream) => begun?,
         () = client.killed() => return Err(io::ErrorKind::ConnectionAborted.into()),
-        () = sleep(LOGIN_TIME), if is_limited => return Err(io::ErrorKind::TimedOut.into()),
+        () = sleep(LOGIN_TIME.get()), if is_limited => return Err(io::ErrorKind::TimedOut.into()),
         _ = stopping.wait_for(is_due) => match tls.is_required() {
             true => return Err(stops()),
             false => false,

@@ -1,5 +1,6 @@
 //! A listener with a limit on connections and on their idle time.
 
+use flotilla_shard::long_wait::LongWait;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -31,7 +32,7 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 /// A request of fewer bytes must arrive within [`SHORT_REQUEST_MAX`]. Else a few clients that send a byte now and then
 /// would keep out all probes.
 const SHORT_REQUEST_BYTES: usize = 16 << 10;
-const SHORT_REQUEST_MAX: Duration = Duration::from_secs(10);
+const SHORT_REQUEST_MAX: LongWait = LongWait::from_secs(10);
 
 /// How long a sent response may stay unacknowledged before the system closes the connection.
 #[cfg(target_os = "linux")]
@@ -154,7 +155,7 @@ impl LimitedStream {
     fn note_received(&mut self, bytes: usize) -> io::Result<()> {
         let (begun, received) = self.request.get_or_insert_with(|| (Instant::now(), 0));
         *received += bytes;
-        match *received < SHORT_REQUEST_BYTES && begun.elapsed() > SHORT_REQUEST_MAX {
+        match *received < SHORT_REQUEST_BYTES && begun.elapsed() > SHORT_REQUEST_MAX.get() {
             true => Err(io::ErrorKind::TimedOut.into()),
             false => Ok(()),
         }

@@ -10,6 +10,7 @@
 use super::clock::wall_us;
 use super::peers::PeerSet;
 use arc_swap::ArcSwap;
+use flotilla_shard::long_wait::LongWait;
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -17,10 +18,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How often the process notes that it runs.
-const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL: LongWait = LongWait::from_secs(1);
 
 /// After such a pause the process has stood still. Nodes are given up after ten seconds of silence at the earliest.
-const STANDSTILL_MIN: Duration = Duration::from_secs(8);
+const STANDSTILL_MIN: LongWait = LongWait::from_secs(8);
 
 /// A peer that has not answered by then counts as away. Only the next keepalive may show that it has closed the connection.
 const PEERS_AWAITED: Duration = Duration::from_secs(3);
@@ -53,13 +54,13 @@ impl Standstill {
 
     fn has_stood(&self) -> bool {
         Duration::from_micros(wall_us().saturating_sub(self.ran_at_us.load(Acquire)))
-            >= STANDSTILL_MIN
+            >= STANDSTILL_MIN.get()
     }
 
     /// Notes that the process runs, until the task is cancelled.
     pub(super) async fn watch(&self, peers: &ArcSwap<PeerSet>) {
         loop {
-            sleep(INTERVAL).await;
+            sleep(INTERVAL.get()).await;
             self.note_running(peers);
         }
     }

@@ -53,6 +53,7 @@ use flotilla_router::peer::{
     PeerAddress, PeerMessage, SharedSettings, TcpTransport, Transport, removal_notice,
 };
 use flotilla_router::tls::Tls;
+use flotilla_shard::long_wait::LongWait;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_10, FORMAT_FOUNDED, FORMAT_WITH_USERS, Format, KeyRange, Lanes,
@@ -78,7 +79,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node counts as reachable for the plan until it has been away for this long.
-const AWAY_MIN: Duration = Duration::from_secs(15);
+const AWAY_MIN: LongWait = LongWait::from_secs(15);
 
 /// How often a replica that its group seems to have removed asks about that.
 const QUESTION_INTERVAL: Duration = Duration::from_secs(5);
@@ -427,7 +428,7 @@ impl Worker {
 
     /// The duties of the node that leads the meta group.
     fn lead(&mut self) {
-        let recent = self.connected_at.iter().filter(|(_, at)| at.elapsed() < AWAY_MIN);
+        let recent = self.connected_at.iter().filter(|(_, at)| at.elapsed() < AWAY_MIN.get());
         let reachable = recent.map(|(node, _)| *node).chain([self.parts.changes.me]);
         match self.planning.lead(reachable.collect(), Instant::now() + LOOK_TIMEOUT) {
             Ok(()) => self.look_at_users(),

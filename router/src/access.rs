@@ -6,14 +6,14 @@
 
 use crate::tls::Tls;
 use arc_swap::ArcSwap;
-use flotilla_shard::long_wait::LongWait;
 use ring::digest::{SHA256, digest};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Interval of looking for new passwords.
-const RELOAD_INTERVAL: LongWait = LongWait::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What clients and operators need to be served. The default: nothing.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +58,7 @@ impl Password {
     /// Takes up new passwords soon after they are written, for as long as it is polled.
     pub async fn watch(self) {
         loop {
-            tokio::time::sleep(RELOAD_INTERVAL.get()).await;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
             let read = self.0.read.clone();
             let Ok(read) = tokio::task::spawn_blocking(move || hashes(&*read)).await else {
                 return;

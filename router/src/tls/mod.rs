@@ -28,7 +28,6 @@ pub use stream::{Detached, ReadHalf, Stream, WriteHalf};
 use crate::sockets;
 use arc_swap::ArcSwap;
 use contents::Certificates;
-use flotilla_shard::long_wait::LongWait;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{ClientConfig, ServerConfig};
@@ -43,7 +42,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use users::Guests;
 
 /// Interval of looking for new certificates.
-const RELOAD_INTERVAL: LongWait = LongWait::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// A TLS session begins with this byte, and no other protocol of the node does.
 const HANDSHAKE: u8 = 0x16;
 /// How long a client may take for its handshake.
@@ -136,7 +135,7 @@ impl Tls {
         let Some(certified) = self.0 else { return };
         let mut refused: Option<(Contents, bool)> = None;
         loop {
-            tokio::time::sleep(RELOAD_INTERVAL.get()).await;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
             let read = certified.clone();
             let Ok(renewed) = tokio::task::spawn_blocking(move || read.renewed()).await else {
                 return;

@@ -285,6 +285,9 @@ async fn show(
         "Loaded in {seconds:.1} s: {:.0} acknowledged writes/s, each on the disks of a majority.\n",
         args.keys as f64 / seconds
     );
+    if cfg!(debug_assertions) {
+        say!("This build is not optimized. Serve and measure with `--release`.\n");
+    }
     print_status(nodes);
     print_next_steps(args, nodes);
 

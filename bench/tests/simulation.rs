@@ -14,8 +14,11 @@ fn lived(seed: u64, seconds: u64) -> Report {
 fn lives_of_any_kind_break_no_rule() {
     let mut faults: BTreeMap<&str, u64> = BTreeMap::new();
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    for seed in 1..=16 {
-        let report = lived(seed, 40);
+    let reports = std::thread::scope(|scope| {
+        let lives: Vec<_> = (1..=16).map(|seed| scope.spawn(move || lived(seed, 40))).collect();
+        lives.into_iter().map(|life| life.join().unwrap()).collect::<Vec<Report>>()
+    });
+    for (seed, report) in (1..).zip(reports) {
         assert_eq!(report.violation, None, "flotilla-bench sim --seed {seed} --life 40");
         report.faults.iter().for_each(|(kind, count)| *faults.entry(kind).or_default() += count);
         report.counts.iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);

@@ -1,7 +1,7 @@
 //! The beginning and the end of an embedded engine: temporary directories, and what is left after a shutdown.
 
-use crate::embedded_places::{files, runs_alone};
-use crate::kit::temporary_builder;
+use crate::embedded_places::files;
+use crate::kit::{runs_alone, temporary_builder};
 use flotilla::{BlockingEngine, Engine, Error, KEY_BYTES_MAX, VALUE_BYTES_MAX, WriteBatch};
 use std::fs;
 use std::io::ErrorKind;

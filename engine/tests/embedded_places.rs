@@ -1,7 +1,7 @@
 //! Possible locations of a data directory, and the errors for unsuitable ones. Tests that change
 //! the current directory or the user run in processes of their own.
 
-use crate::kit::{builder_in, eventually, open_blocking};
+use crate::kit::{builder_in, eventually, open_blocking, runs_alone};
 use flotilla::{BlockingEngine, UpgradeOrder};
 use std::error::Error as _;
 use std::fs::{self, Permissions};
@@ -18,22 +18,6 @@ const NOBODY: u32 = 65534;
 /// process.
 fn is_alone(test: &str, prepare: impl FnOnce(&mut Command)) -> bool {
     runs_alone(&format!("embedded_places::{test}"), prepare)
-}
-
-/// The same for a test of any module, by its whole name.
-pub fn runs_alone(test: &str, prepare: impl FnOnce(&mut Command)) -> bool {
-    const ALONE: &str = "FLOTILLA_TEST_ALONE";
-    if std::env::var_os(ALONE).is_some() {
-        return true;
-    }
-    // Not by its path, which the other user may be unable to enter.
-    let mut command = Command::new("/proc/self/exe");
-    command.args(["--exact", test]).env(ALONE, "1");
-    prepare(&mut command);
-    let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && said.contains("1 passed"), "{said}");
-    false
 }
 
 fn mode(path: &Path, mode: u32) {

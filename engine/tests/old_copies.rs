@@ -7,13 +7,13 @@ use flotilla::{Builder, Engine, Error, ReadOptions};
 use std::time::Duration;
 
 /// Starts these nodes, at new addresses. The others have addresses at which no node listens.
-async fn start_some(cluster: &mut TestCluster, ids: &[u64], accepts_old: bool) -> Vec<Engine> {
+async fn start_some(cluster: &mut TestCluster, ids: &[u64]) -> Vec<Engine> {
     (1..=3).for_each(|id| cluster.change_address(id));
-    start_together(ids.iter().map(|id| cluster.builder(*id).accept_old_copies(accepts_old))).await
+    start_together(ids.iter().map(|id| cluster.builder(*id))).await
 }
 
 async fn start(cluster: &mut TestCluster) -> Vec<Engine> {
-    start_some(cluster, &[1, 2, 3], false).await
+    start_some(cluster, &[1, 2, 3]).await
 }
 
 /// Copies of all directories, with addresses of their own.
@@ -69,17 +69,22 @@ async fn an_old_copy_beside_a_lost_node_serves_only_if_its_operator_accepts_it()
 
     copy_directory(&copies.dir(3), &cluster.dir(3));
     for _ in 0..2 {
-        let nodes = start_some(&mut cluster, &[2, 3], false).await;
+        let nodes = start_some(&mut cluster, &[2, 3]).await;
         eventually_async("the old copy is recognized", async || is_suspect(&nodes[1])).await;
         let options = ReadOptions::new().timeout(Duration::from_millis(300));
         assert!(nodes[0].get_with("a", &options).await.is_err(), "without a majority");
         shut_down(nodes).await;
     }
-    let nodes = start_some(&mut cluster, &[2, 3], true).await;
+    // An old copy waits 64 election timeouts for the voter that is lost.
+    (1..=3).for_each(|id| cluster.change_address(id));
+    let accepting = [2, 3].map(|id| cluster.builder(id).accept_old_copies(true));
+    let (heartbeat, election) = (Duration::from_millis(25), Duration::from_millis(100));
+    let accepting = accepting.map(|it| it.heartbeat_interval(heartbeat).election_timeout(election));
+    let nodes = start_together(accepting).await;
     assert_eq!(nodes[0].get("a").await.unwrap().as_deref(), Some(&b"new"[..]));
     assert!(!nodes.iter().any(is_suspect));
     shut_down(nodes).await;
-    let nodes = start_some(&mut cluster, &[2, 3], false).await;
+    let nodes = start_some(&mut cluster, &[2, 3]).await;
     nodes[1].put("a", "newer").await.unwrap();
     shut_down(nodes).await;
 }

@@ -1,6 +1,8 @@
 //! Clusters that place their shards by themselves.
 
-use crate::kit::{TestCluster, builder_in, eventually_async, open_blocking, start_engine};
+use crate::kit::{
+    TestCluster, builder_in, eventually_async, open_blocking, runs_with_short_waits, start_engine,
+};
 use flotilla::{Builder, ClusterNode, ClusterShard, Engine, MemberState, NodeId, WriteBatch};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,6 +20,10 @@ async fn nodes(engine: &Engine) -> Vec<ClusterNode> {
 
 #[tokio::test]
 async fn a_dead_node_is_replaced_and_gets_work_again_when_it_returns() {
+    let name = "placement::a_dead_node_is_replaced_and_gets_work_again_when_it_returns";
+    if !runs_with_short_waits(name) {
+        return;
+    }
     let mut cluster = TestCluster::new(1);
     let mut engines = cluster.start_all(|node| quick(node).shards(8)).await;
     for id in 2..=4 {

@@ -288,7 +288,10 @@ fn a_broken_handshake_leaves_no_trace() {
 fn clients_that_do_not_log_in_keep_no_others_out() {
     let dir = tempfile::tempdir().unwrap();
     let file = password(dir.path());
-    let node = Node::serve(&dir.path().join("data"), &["--password-file", path_text(&file)]);
+    let node = Node::serve_with_short_waits(
+        &dir.path().join("data"),
+        &["--password-file", path_text(&file)],
+    );
 
     // As many as may be connected without a login.
     let silent: Vec<TcpStream> =
@@ -305,7 +308,7 @@ fn clients_that_do_not_log_in_keep_no_others_out() {
 #[test]
 fn slow_requests_keep_no_probe_out() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::serve(&dir.path().join("data"), &[]);
+    let node = Node::serve_with_short_waits(&dir.path().join("data"), &[]);
 
     let mut slow: Vec<TcpStream> = (0..64)
         .map(|_| {

@@ -162,7 +162,9 @@ fn missing_shards_are_named_and_begin_empty_only_on_request() {
 /// Two of five nodes die, and with them the majorities of some shards.
 #[test]
 fn what_still_has_a_majority_is_backed_up() {
-    let cluster = TestCluster::new(5).flags(&["--shards", "8", "--copies", "3", "--lanes", "1"]);
+    let cluster = TestCluster::new(5)
+        .short_waits()
+        .flags(&["--shards", "8", "--copies", "3", "--lanes", "1"]);
     let mut nodes = cluster.serve_all();
     for number in 0..=255u8 {
         let reply = nodes[0].redis(&format!("SET \"\\x{number:02x}k\" {number}"));
@@ -196,27 +198,8 @@ fn what_still_has_a_majority_is_backed_up() {
     assert_eq!(plan.stdout.matches(" goes on, complete until 20").count(), dead, "{plan:?}");
     assert!(plan.stdout.contains(&format!("{dead} of 9 have no majority")), "{plan:?}");
 
-    let refused = nodes[0].redis("DBSIZE");
-    assert!(refused.starts_with("-TRYAGAIN") && refused.contains("PARTIAL"), "{refused}");
-    assert_eq!(refused.matches("from \"").count(), dead, "{refused}");
-    let refused = nodes[0].redis("SCAN 0 COUNT 1000");
-    assert!(refused.contains("Missing are the keys from"), "{refused}");
-    let mut client = nodes[0].client();
-    client.send_inline("FLOTILLA.RANGE \"\" \"\" COUNT PARTIAL");
-    let counted = client.reply();
-    let expected = format!("*{}\r\n:{}\r\n", 1 + dead, 32 * (8 - dead));
-    assert!(counted.starts_with(expected.as_bytes()), "{}", counted.escape_ascii());
-
     let file = cluster.path().join("rest.backup");
-    let words =
-        ["backup", "create", path_text(&file), "--same-disk", "--admin-addr", &nodes[0].admin];
-    let partial = run_with(&[&words[..], &["--partial"]].concat());
-    assert_eq!(partial.code, Some(3), "{partial:?}");
-    assert_eq!(partial.stderr.matches("missing: the keys from").count(), dead, "{partial:?}");
-    let exported = run_with(&["export", "--partial", "--addr", &nodes[0].resp]);
-    assert_eq!(exported.code, Some(3), "{exported:?}");
-    assert_eq!(exported.stderr.matches("missing: the keys from").count(), dead, "{exported:?}");
-    assert_eq!(exported.stdout.lines().count(), 32 * (8 - dead));
+    check_partial_reads(&nodes[0], dead, &file);
     let new = cluster.path().join("new");
     let restored =
         run_with(&["backup", "restore", path_text(&file), "--data-dir", path_text(&new)]);
@@ -247,10 +230,38 @@ fn what_still_has_a_majority_is_backed_up() {
     assert!(saved.stdout.contains(" keys in "), "{saved:?}");
 }
 
+/// Reads all keys in every way while `dead` of eight shards have no majority, and backs up the others into `file`. Each
+/// way waits for the dead shards until its timeout, so all run at the same time.
+fn check_partial_reads(node: &Node, dead: usize, file: &Path) {
+    let start = |words: &[&str]| Process::start(flotilla(words).arg("--partial"));
+    let backup =
+        start(&["backup", "create", path_text(file), "--same-disk", "--admin-addr", &node.admin]);
+    let export = start(&["export", "--addr", &node.resp]);
+    let requests = ["DBSIZE", "SCAN 0 COUNT 1000", "FLOTILLA.RANGE \"\" \"\" COUNT PARTIAL"];
+    let clients = requests.map(|request| {
+        let mut client = node.client();
+        client.send_inline(request);
+        client
+    });
+    let [size, scan, count] =
+        clients.map(|mut it| String::from_utf8_lossy(&it.reply()).into_owned());
+    assert!(size.starts_with("-TRYAGAIN") && size.contains("PARTIAL"), "{size}");
+    assert_eq!(size.matches("from \"").count(), dead, "{size}");
+    assert!(scan.contains("Missing are the keys from"), "{scan}");
+    assert!(count.starts_with(&format!("*{}\r\n:{}\r\n", 1 + dead, 32 * (8 - dead))), "{count}");
+
+    let [backup, export] = [backup, export].map(Process::wait);
+    for partial in [&backup, &export] {
+        assert_eq!(partial.code, Some(3), "{partial:?}");
+        assert_eq!(partial.stderr.matches("missing: the keys from").count(), dead, "{partial:?}");
+    }
+    assert_eq!(export.stdout.lines().count(), 32 * (8 - dead));
+}
+
 /// Both lost nodes return at once: they are a majority of the old cluster, and must not serve.
 #[test]
 fn one_of_three_goes_on_and_the_others_never_return() {
-    let (cluster, mut nodes) = TestCluster::serve_three();
+    let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
     for number in 0..64 {
         let reply = nodes[0].redis(&format!("SET \"\\x{:02x}key\" {number}", number * 4));
         assert_eq!(reply, "+OK\r\n");
@@ -302,10 +313,10 @@ fn shards_of(node: &Node) -> BTreeSet<u64> {
 /// A node has missed that another one joined: it must not decide without that.
 #[test]
 fn who_lacks_the_newest_list_of_nodes_is_not_asked() {
-    let (cluster, mut nodes) = TestCluster::serve_three();
+    let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     nodes.remove(0).process.end_by(Signal::KILL);
-    let fourth = Node::serve(
+    let fourth = Node::serve_with_short_waits(
         &cluster.dir(4),
         &["--join", cluster.address(2), "--peer-addr", cluster.address(4)],
     );
@@ -330,7 +341,7 @@ fn who_lacks_the_newest_list_of_nodes_is_not_asked() {
 /// Machines that stood still are taken for lost, and resume after the others have gone on.
 #[test]
 fn paused_nodes_end_when_they_resume() {
-    let (_cluster, mut nodes) = TestCluster::serve_three();
+    let (_cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
     // A new cluster rises to the newest format in its first seconds.
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     let paused = nodes.split_off(1);
@@ -346,8 +357,8 @@ fn paused_nodes_end_when_they_resume() {
 }
 
 /// Three nodes with one copy of each of eight shards. The third node has shards.
-fn single_copies() -> (TestCluster, Vec<Node>) {
-    let cluster = TestCluster::new(3).flags(&["--shards", "8", "--copies", "1"]);
+fn single_copies(three: TestCluster) -> (TestCluster, Vec<Node>) {
+    let cluster = three.flags(&["--shards", "8", "--copies", "1"]);
     let nodes = cluster.serve_all();
     for number in (0..=255).step_by(8) {
         assert_eq!(nodes[0].redis(&format!("SET {} {number}", key(number))), "+OK\r\n");
@@ -408,7 +419,8 @@ fn once_disconnected(node: &Node, lost: &str, more: &[&str]) -> Ended {
 /// No copy that is left can say how long the shards of that node have had no leader.
 #[test]
 fn a_node_that_restarts_meanwhile_is_not_given_up() {
-    let (cluster, mut nodes) = single_copies();
+    // The node must restart within the wait of the order, so that is not shortened.
+    let (cluster, mut nodes) = single_copies(TestCluster::new(3));
     let group = shards_of(&nodes[2]).pop_first().unwrap();
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     once_disconnected(&nodes[0], "3", &[]);
@@ -425,7 +437,7 @@ fn a_node_that_restarts_meanwhile_is_not_given_up() {
 /// It needs no other node for its shards, and the requests are there before it hears of any.
 #[test]
 fn a_lost_node_that_resumes_serves_nothing() {
-    let (_cluster, mut nodes) = single_copies();
+    let (_cluster, mut nodes) = single_copies(TestCluster::new(3).short_waits());
     let paused = nodes.pop().unwrap();
     let group = shards_of(&paused).pop_first().unwrap();
     let mut clients = [(); 2].map(|()| {
@@ -462,7 +474,7 @@ fn a_lost_node_that_resumes_serves_nothing() {
 /// The only copies of some shards are lost.
 #[test]
 fn shards_without_a_copy_begin_empty_on_request() {
-    let (cluster, mut nodes) = single_copies();
+    let (cluster, mut nodes) = single_copies(TestCluster::new(3).short_waits());
     let gone = shards_of(&nodes[2]);
     nodes.pop().unwrap().process.end_by(Signal::KILL);
     let admin = nodes[0].admin.clone();
@@ -518,7 +530,9 @@ fn shards_without_a_copy_begin_empty_on_request() {
 /// The node whose copies went on dies before the other one has become a voter.
 #[test]
 fn a_second_recovery_goes_on_with_the_other_copy_and_keeps_the_lost_out() {
-    let cluster = TestCluster::new(5).flags(&["--shards", "2", "--copies", "5", "--lanes", "1"]);
+    let cluster = TestCluster::new(5)
+        .short_waits()
+        .flags(&["--shards", "2", "--copies", "5", "--lanes", "1"]);
     let mut nodes = cluster.serve_all();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     // Without these two, all others have every write that is acknowledged.
@@ -546,7 +560,7 @@ fn a_second_recovery_goes_on_with_the_other_copy_and_keeps_the_lost_out() {
 /// The folder's newest backup has writes that the copy which goes on never got.
 #[test]
 fn a_backup_into_the_old_folder_has_what_the_recovered_cluster_has() {
-    let (cluster, mut nodes) = TestCluster::serve_three();
+    let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
 
     let folder = format!("{}/", path_text(&cluster.path().join("backups")));
@@ -583,7 +597,7 @@ fn a_backup_into_the_old_folder_has_what_the_recovered_cluster_has() {
 /// The journal of the node that is left is damaged.
 #[test]
 fn a_shard_whose_copy_is_unusable_begins_empty_on_request_and_gets_new_copies() {
-    let (cluster, mut nodes) = TestCluster::serve_three();
+    let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     // Without the third node, the first one has every write that is acknowledged.
     nodes.pop().unwrap().process.end_by(Signal::KILL);
@@ -631,6 +645,7 @@ fn flags_of_the_other_way_are_refused() {
 /// The operator thinks better of it while the command waits, and a node returns after that wait.
 #[test]
 fn an_interrupted_order_gives_up_nobody_and_the_lost_are_heard_again() {
+    // The signal must arrive within the wait of the order, so that is not shortened.
     let (cluster, mut nodes) = TestCluster::serve_three();
     nodes[0].await_body("/nodes", "\"unchangeable\":null");
     nodes.drain(1..).for_each(|node| drop(node.process.end_by(Signal::KILL)));

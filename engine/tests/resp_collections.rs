@@ -1,7 +1,7 @@
 //! Large collections in a cluster: over several shards, while shards split and merge, and after their end.
 #![cfg(feature = "server")]
 
-use crate::kit::{Client, ServedCluster, eventually, such_that};
+use crate::kit::{Client, ServedCluster, eventually, runs_with_short_waits, such_that};
 
 /// Appends the numbers of `numbers`, each as `width` digits.
 fn push(client: &mut Client, key: &str, numbers: std::ops::Range<usize>, width: usize) {
@@ -100,6 +100,11 @@ fn a_change_in_a_page_fails_a_transaction_that_watches_the_key() {
 
 #[test]
 fn leaders_sweep_the_pages_of_what_was_deleted_overwritten_or_has_expired() {
+    let name =
+        "resp_collections::leaders_sweep_the_pages_of_what_was_deleted_overwritten_or_has_expired";
+    if !runs_with_short_waits(name) {
+        return;
+    }
     let cluster = ServedCluster::start(&[]);
     let mut client = cluster.client(0);
     // Each item has a page, beside that with the key, and the root has room for all.

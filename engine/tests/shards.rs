@@ -231,7 +231,7 @@ mod served {
 
     #[test]
     fn the_last_of_three_nodes_goes_on_with_shards_that_have_split_and_merged() {
-        let (_cluster, mut nodes) = TestCluster::serve_three();
+        let (_cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
         assert_eq!(nodes[0].redis("MSET 1 one b two x three"), "+OK\r\n");
         shard(&nodes[1], &["split", "--at", "m"]);
         shard(&nodes[2], &["merge", "1", "2"]);

@@ -78,7 +78,7 @@ struct Node {
 
 impl Node {
     fn start(me: u64, wire: Wire) -> Node {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = flotilla_testkit::directory_in_memory();
         let (store, _) =
             Store::open(dir.path(), StoreOptions::default(), StoreMetrics::new()).expect("a store");
         let (sender, checkpoints) = channel();

@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use crate::tidy::tree::Tree;
+use crate::tidy::walls::TESTKIT;
 
 /// True if a build with these arguments can plant bugs, according to cargo.
 fn can_plant(arguments: &[&str]) -> bool {
@@ -27,7 +28,7 @@ fn can_plant(arguments: &[&str]) -> bool {
 #[test]
 fn no_default_build_can_plant_bugs() {
     assert!(!can_plant(&["--workspace"]), "a build of the workspace can plant bugs");
-    for package in Tree::load().packages {
+    for package in Tree::load().packages.iter().filter(|package| package.name != TESTKIT) {
         let name = &package.name;
         assert!(!can_plant(&["--package", name]), "a build of {name} can plant bugs");
     }

@@ -118,22 +118,16 @@ fn check_ignored(source: &Source, slow_checks: &str, report: &mut Report) {
     }
 }
 
+/// Tests wait through the test kit. Whether a `yield_now` waits cannot be seen from its line, so it is allowed.
 fn check_tests(source: &Source, report: &mut Report) {
-    let sleeps: Vec<usize> = source
-        .tests()
-        .filter(|(_, line)| line.contains("sleep("))
-        .map(|(number, _)| number)
-        .collect();
-    if !sleeps.is_empty() {
-        report.count(
-            &source.path,
-            "sleep in tests",
-            sleeps.len(),
-            format!(
-                "on lines {sleeps:?}: wait for what you wait for: a channel, a notification, a \
-             condition with a deadline"
-            ),
+    let pauses = |line: &str| line.contains("sleep(") || line.contains("park_timeout(");
+    let lines: Vec<usize> =
+        source.tests().filter(|(_, line)| pauses(line)).map(|(number, _)| number).collect();
+    if !lines.is_empty() {
+        let text = format!(
+            "on lines {lines:?}: wait for a channel, or with `flotilla_testkit::eventually`; pace a load with `pace`"
         );
+        report.count(&source.path, "sleep in tests", lines.len(), text);
     }
 }
 

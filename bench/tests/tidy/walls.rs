@@ -42,6 +42,9 @@ const ARROWS: [(&str, &[&str]); 13] = [
     ),
 ];
 
+/// The tests of all packages may use it, and no product code.
+pub const TESTKIT: &str = "flotilla-testkit";
+
 /// Crates from outside that only these packages may depend on, and why.
 const CONFINED: [(&str, &[&str], &str); 8] = [
     ("actix", &["flotilla-shard", "flotilla"], "actors are a detail of the lanes"),
@@ -164,7 +167,7 @@ fn check_arrows(package: &Package, report: &mut Report) {
     for table in ["dependencies", "dev-dependencies", "build-dependencies"] {
         for dependency in package.dependencies(table) {
             let fine = match table {
-                "dev-dependencies" => below.contains(dependency.as_str()),
+                "dev-dependencies" => dependency == TESTKIT || below.contains(dependency.as_str()),
                 _ => allowed.contains(&dependency.as_str()),
             };
             if dependency.starts_with("flotilla") && !fine {

@@ -105,7 +105,7 @@ fn keys_whose_shard_no_node_remembers_are_named_and_given_up_only_on_request() {
     alone.await_ready();
     assert_eq!(alone.redis("EXISTS a z"), ":1\r\n");
 
-    let node = Node::serve(Path::new(&old), &["--peer-addr", cluster.address(1)]);
+    let node = Node::serve_with_short_waits(Path::new(&old), &["--peer-addr", cluster.address(1)]);
     node.await_body("/status", "\"unowned\"");
     let ask = |words: &[&str]| run_with(&[words, &["--admin-addr", &node.admin]].concat());
     assert!(ask(&["status"]).stdout.contains("UNAVAILABLE: no shard is known for the keys"));
@@ -135,7 +135,7 @@ fn a_shard_that_was_merged_away_is_no_loss() {
 /// Whether the new shard has got its other copies by then or not.
 #[test]
 fn a_node_that_is_lost_as_it_begins_a_split_leaves_no_shard_without_keys() {
-    let (cluster, mut nodes) = TestCluster::serve_three();
+    let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
     assert_eq!(nodes[0].redis("MSET a 1 z 2"), "+OK\r\n");
     let third = nodes.pop().unwrap();
     let words = ["shard", "split", "--at", "m", "--admin-addr", &third.admin];

@@ -1,7 +1,7 @@
 //! The directories and peer addresses of a cluster, and the ways to start its nodes.
 
 #[cfg(feature = "server")]
-use super::{Node, Process, serve};
+use super::{Node, Process, SHORT_WAITS, serve};
 use super::{builder_in, free_addresses, start_engine, start_together};
 use flotilla::{Builder, Engine};
 use std::path::{Path, PathBuf};
@@ -20,6 +20,8 @@ pub struct TestCluster {
     /// Further arguments of the founders' `flotilla serve`.
     #[cfg(feature = "server")]
     flags: Vec<String>,
+    #[cfg(feature = "server")]
+    has_short_waits: bool,
 }
 
 impl TestCluster {
@@ -31,6 +33,8 @@ impl TestCluster {
             founders,
             #[cfg(feature = "server")]
             flags: Vec::new(),
+            #[cfg(feature = "server")]
+            has_short_waits: false,
         }
     }
 
@@ -93,9 +97,19 @@ impl TestCluster {
 impl TestCluster {
     /// The usual cluster: three processes with four shards, all ready.
     pub fn serve_three() -> (TestCluster, Vec<Node>) {
-        let cluster = TestCluster::new(3).flags(&["--shards", "4"]);
+        TestCluster::new(3).serve_four_shards()
+    }
+
+    /// Starts all founders with four shards, and waits until they are ready.
+    pub fn serve_four_shards(self) -> (TestCluster, Vec<Node>) {
+        let cluster = self.flags(&["--shards", "4"]);
         let nodes = cluster.serve_all();
         (cluster, nodes)
+    }
+
+    /// All nodes get [`SHORT_WAITS`].
+    pub fn short_waits(self) -> TestCluster {
+        TestCluster { has_short_waits: true, ..self }
     }
 
     /// Sets further arguments of the founders.
@@ -115,7 +129,9 @@ impl TestCluster {
         if id <= self.founders {
             arguments.extend(self.flags.iter().map(String::as_str));
         }
-        serve(&self.dir(id), &[&arguments, more].concat())
+        let mut command = serve(&self.dir(id), &[&arguments, more].concat());
+        command.envs(self.has_short_waits.then_some((SHORT_WAITS, "1")));
+        command
     }
 
     /// Starts one node, and does not wait for it.

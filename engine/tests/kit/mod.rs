@@ -6,9 +6,11 @@
 //!   machine, unless they are the subject of the test.
 //! * The logs of all nodes go to the captured output of the test, which is shown if the test fails.
 
+mod alone;
 mod cluster;
 mod engines;
 mod ports;
+mod signals;
 
 #[cfg(feature = "server")]
 pub mod http;
@@ -20,7 +22,7 @@ mod resp;
 mod served;
 
 pub use flotilla_testkit::*;
-pub use {cluster::*, engines::*, ports::*};
+pub use {alone::*, cluster::*, engines::*, ports::*};
 #[cfg(feature = "server")]
 pub use {process::*, resp::*, served::*};
 
@@ -32,6 +34,7 @@ fn prepare_process() {
     ONCE.call_once(|| {
         // Threads inherit the captured output of the test that starts them. The default level is `info`.
         tracing_subscriber::fmt().with_test_writer().with_ansi(false).init();
+        signals::stop_passing_on_ignored_signals();
         // The usual limit of 1,024 open files is too low for several tests at once.
         let files = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();

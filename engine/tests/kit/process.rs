@@ -9,7 +9,7 @@ use std::time::Instant;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::http::{self, Response};
-use super::{Client, DEADLINE, eventually, prepare_process, such_that};
+use super::{Client, DEADLINE, SHORT_WAITS, eventually, prepare_process, such_that};
 
 /// A command with arguments, without this process's `FLOTILLA_` environment variables and the user's contexts.
 pub fn flotilla(arguments: &[&str]) -> Command {
@@ -209,6 +209,11 @@ impl Node {
     /// serves.
     pub fn serve(data_dir: &Path, arguments: &[&str]) -> Node {
         Node::of(Process::start(&mut serve(data_dir, arguments)))
+    }
+
+    /// The same, with [`SHORT_WAITS`].
+    pub fn serve_with_short_waits(data_dir: &Path, arguments: &[&str]) -> Node {
+        Node::of(Process::start(serve(data_dir, arguments).env(SHORT_WAITS, "1")))
     }
 
     /// Waits until a started process serves.

@@ -34,11 +34,7 @@ impl Served {
     /// For thousands of writes in a row: with these shards, and where syncs take no time, if the
     /// system has such a place.
     pub fn in_memory(borders: &[&'static str]) -> Served {
-        const MEMORY: &str = "/dev/shm";
-        let has_room =
-            rustix::fs::statvfs(MEMORY).is_ok_and(|it| it.f_bavail * it.f_frsize > 2 << 30);
-        let directory = if has_room { tempfile::tempdir_in(MEMORY) } else { tempfile::tempdir() };
-        Served::start_in(directory.unwrap(), borders, 100)
+        Served::start_in(super::directory_in_memory(), borders, 100)
     }
 
     fn start_in(directory: TempDir, borders: &[&'static str], connections_max: usize) -> Served {

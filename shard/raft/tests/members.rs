@@ -7,7 +7,9 @@ const PREFIX: &str = "voters:";
 
 /// The configuration that a payload contains.
 pub fn configuration_in(payload: &[u8]) -> Option<Configuration> {
-    let text = std::str::from_utf8(payload.strip_prefix(PREFIX.as_bytes())?).ok()?;
+    // The simulation asks this about every entry of a log at every commit.
+    let [b'v', ..] = payload else { return None };
+    let text = std::str::from_utf8(payload).ok()?.strip_prefix(PREFIX)?;
     let (voters, learners) = text.split_once('+').unwrap_or((text, ""));
     let (voters, outgoing) = voters.split_once('/').unwrap_or((voters, ""));
     let ids = |text: &str| -> Option<Vec<ReplicaId>> {

@@ -6,7 +6,10 @@
 //! What is absent: clusters and clients. They need the whole product, and are in `engine/tests/kit`.
 #![forbid(unsafe_code)]
 
+mod directory;
 pub mod golden;
+
+pub use directory::directory_in_memory;
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};

@@ -123,7 +123,7 @@ impl Group {
     }
 
     fn new_learner(&self, id: ReplicaId, meta: ShardMeta) -> Member {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = flotilla_testkit::directory_in_memory();
         let (store, _) = Store::open(dir.path(), cold(), StoreMetrics::new()).expect("a new store");
         let shard = store.create_shard(GROUP, meta.descriptor.range.clone(), meta.encode());
         let start = start(id, meta, shard, Position::default(), Recovered::default());

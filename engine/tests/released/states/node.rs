@@ -1,4 +1,4 @@
-//! A single embedded node with a Redis port, which writes a checkpoint only when it is told to.
+//! A single embedded node with a Redis port, which writes a checkpoint only on request.
 
 use super::expected::Script;
 use crate::kit::{DEADLINE, builder_in, eventually_async, serve_redis, start_engine};

@@ -1,0 +1,28 @@
+//! Tests that change their whole process run in a process of their own.
+
+use std::process::Command;
+
+/// With this variable a node divides its waits of many seconds by four: see `flotilla_shard::long_wait`. Only tests
+/// that would sit through such a wait set it, because others rely on being faster than one.
+pub const SHORT_WAITS: &str = "SHORTEN_FLOTILLA_WAITS";
+
+/// Runs the test with this whole name again, in a process that `prepare` has changed. Returns true in that process.
+pub fn runs_alone(test: &str, prepare: impl FnOnce(&mut Command)) -> bool {
+    const ALONE: &str = "FLOTILLA_TEST_ALONE";
+    if std::env::var_os(ALONE).is_some() {
+        return true;
+    }
+    // Not by its path, which another user may be unable to enter.
+    let mut command = Command::new("/proc/self/exe");
+    command.args(["--exact", test]).env(ALONE, "1");
+    prepare(&mut command);
+    let output = command.output().unwrap();
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && said.contains("1 passed"), "{said}");
+    false
+}
+
+/// As [`runs_alone`], with [`SHORT_WAITS`] for the engines of that process.
+pub fn runs_with_short_waits(test: &str) -> bool {
+    runs_alone(test, |command| _ = command.env(SHORT_WAITS, "1"))
+}

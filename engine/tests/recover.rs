@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flotilla::backup::{BackupError, RestoreOptions, recover as recover_into};
 use rustix::process::Signal;
@@ -39,8 +39,13 @@ fn kill_recovery_at(step: &Path, data: &Path, new: &Path) {
         let mut recovery = Process::start(&mut flotilla(&words));
         promptly("the recovery reaches the step", || step.exists() || recovery.has_ended());
         drop(recovery);
-        // Without this mark the directory is complete or not begun, and a recovery would refuse it.
-        if new.exists() && !new.join("restoring").exists() {
+        // Data without the mark must be complete: the next recovery would refuse the directory.
+        let has_data = new.exists() && files_in(new).keys().any(|file| !file.ends_with("LOCK"));
+        if has_data && !new.join("restoring").exists() {
+            let node = Node::serve(new, &[]);
+            node.await_ready();
+            assert_eq!(node.redis("DBSIZE"), ":120\r\n");
+            drop(node);
             std::fs::remove_dir_all(new).unwrap();
         }
         step.exists()
@@ -66,7 +71,9 @@ fn the_last_of_three_nodes_becomes_a_new_cluster() {
 
     let (data, new) = (cluster.dir(1), cluster.path().join("new"));
     let before = files_in(&data);
-    // It is killed at any step, and repeated.
+    // It is killed at any step, and repeated. The first step leaves only the lock file.
+    std::fs::create_dir(&new).unwrap();
+    std::fs::write(new.join("LOCK"), "").unwrap();
     for step in [new.with_extension("copy"), new.join("restoring")] {
         kill_recovery_at(&step, &data, &new);
     }
@@ -655,8 +662,12 @@ fn an_interrupted_order_gives_up_nobody_and_the_lost_are_heard_again() {
     nodes[0].process.await_log("going on without lost nodes");
     order.end_by(Signal::INT);
     nodes[0].process.await_log("not going on without lost nodes");
+    // An order that was not withdrawn would keep node 2 out for 30 seconds.
+    let withdrawn = Instant::now();
     nodes.push(cluster.serve(2));
-    within(Duration::from_secs(20), "node 2 is listened to", || {
-        such_that(nodes[0].redis("SET key value"), |reply| reply == "+OK\r\n")
-    });
+    within(
+        Duration::from_secs(25).saturating_sub(withdrawn.elapsed()),
+        "node 2 is listened to",
+        || such_that(nodes[0].redis("SET key value"), |reply| reply == "+OK\r\n"),
+    );
 }

@@ -106,7 +106,9 @@ pub(super) fn check_new(directory: &Path) -> Result<(), BackupError> {
     let names = names(directory)?;
     let is_interrupted = names.iter().any(|name| name.as_os_str() == RESTORING_FILE)
         && names.iter().all(|name| WRITTEN.iter().any(|written| name == written));
-    match names.is_empty() || is_interrupted {
+    // A restore takes the lock before it writes its mark.
+    let is_empty = names.iter().all(|name| name == LOCK_FILE);
+    match is_empty || is_interrupted {
         true => Ok(()),
         false => Err(BackupError::NotEmpty.at(directory)),
     }

@@ -98,13 +98,22 @@ reads() {
     awk -v keys="$keys" -v letters="$letters" 'BEGIN {
         for (n = 0; n < keys; n++) printf "GET %s%07d\n", substr(letters, n % 52 + 1, 1), n }'
 }
-fill() { spread "$2" | redis-cli -p "$(resp_port "$1")" | grep -cv '^OK$' || true; }
+
+# pipeline NODE: sends the lines of its input as requests, without waiting for replies. Prints one line for each reply.
+pipeline() (
+    exec 3<>"/dev/tcp/127.0.0.1/$(resp_port "$1")"
+    { cat; echo QUIT; } <&0 >&3 &
+    tr -d '\r' <&3 | grep -av '^\$[0-9]' | head -n -1
+)
+
+# fill NODE VERSION: prints the number of writes that were not acknowledged.
+fill() { echo $((keys - $(spread "$2" | pipeline "$1" | grep -c '^+OK$' || true))); }
 
 # check_all NODE VERSION: checks the values of all keys, read through NODE.
 check_all() {
     local wrong
-    wrong=$(reads | redis-cli -p "$(resp_port "$1")" | awk -v version="$2" -v padding="$padding" '
-        $0 != sprintf("%s:%07d:%s", version, NR - 1, padding) { wrong++ } END { print wrong + 0 }')
+    wrong=$({ reads | pipeline "$1" || true; } | awk -v keys="$keys" -v version="$2" -v padding="$padding" '
+        $0 == sprintf("%s:%07d:%s", version, NR - 1, padding) { right++ } END { print keys - right }')
     if [ "$wrong" = 0 ]; then
         say "all $keys keys are correct through node $1"
     else
@@ -269,7 +278,8 @@ scene_slow() {
     say "node 1 leads $led shards"
     strace -qq -f -p "$server" -e trace=fdatasync -e inject=fdatasync:delay_enter=3000000 -o /dev/null &
     local tracer=$!
-    (fill 2 two >/dev/null) &
+    # One write after the other, so that they last.
+    (spread two | cli 2 >/dev/null) &
     local writer=$!
     moved() { [ "$(leads 1)" = 0 ]; }
     until_true 40 "leaderships move away from a disk that takes 3 s for a sync" moved

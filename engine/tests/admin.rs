@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla::server::admin::view::{NodeView, Readiness};
@@ -228,7 +229,9 @@ fn it_answers_while_many_connections_idle() {
     let server = TestServer::open(Vec::new());
     let _idle: Vec<TcpStream> =
         (0..50).map(|_| TcpStream::connect(&server.address).unwrap()).collect();
+    let begun = Instant::now();
     assert_eq!(server.get("/healthz").code, 200);
+    assert!(begun.elapsed() < Duration::from_secs(25), "idle connections are closed after 30 s");
 }
 
 #[test]

@@ -416,6 +416,7 @@ async fn a_program_may_keep_more_than_the_nodes_budget() {
             .budget_bytes(BUDGET_BYTES as u64)
             .memtable_bytes(1 << 20)
             .merged_memtable_bytes(0)
+            .checkpoint_age(Duration::from_secs(3600))
             .start()
     };
     let db = start().await.unwrap();

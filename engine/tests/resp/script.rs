@@ -10,6 +10,7 @@
 //! * `<shape`: the same types, with any values.
 //! * `<near N`: an integer that differs by at most N.
 //! * `<left`: the seconds that a key has left. They may be fewer by the time that the last requests took.
+//! * `<left-ms`: the same in milliseconds.
 //! * `<until`: the request is repeated until it gets this reply.
 //! * `<differs`: Flotilla's reply where it differs intentionally; other servers do not get the
 //!   request.
@@ -140,6 +141,12 @@ fn check(
             let passed = (since.elapsed().as_millis() as i64 + 501) / 1000;
             let most = integer(&expected).expect("a number");
             integer(&got).is_some_and(|got| (most - passed..=most).contains(&got))
+        }
+        "<left-ms" => {
+            // A shard's clock may differ a little from that of the test.
+            let passed = since.elapsed().as_millis() as i64 + 1000;
+            let most = integer(&expected).expect("a number");
+            integer(&got).is_some_and(|got| (most - passed..=most + 1000).contains(&got))
         }
         "<near" => {
             let limit: i64 = limit.parse().expect("a limit");

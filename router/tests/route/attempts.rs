@@ -8,7 +8,7 @@ use flotilla_shard::{
     Answer, BatchChange, CutStep, Epoch, GroupId, KeyRange, NodeId, Operation, Refusal, Reply,
     Write, WriteOutcome,
 };
-use flotilla_testkit::{DEADLINE, eventually_async};
+use flotilla_testkit::eventually_async;
 use std::time::{Duration, Instant};
 
 const IN_DOUBT: RouteError = RouteError::Timeout { maybe_committed: true };
@@ -172,7 +172,7 @@ async fn an_overdue_forward_is_swept() {
     world.fault(1, Fault::Hold);
     let started = Instant::now();
     assert_eq!(world.router(2).start(put("a", "1"), soon()).await, Err(IN_DOUBT));
-    assert!(started.elapsed() < DEADLINE);
+    assert!(started.elapsed() < Duration::from_secs(10));
     world.fault(1, Fault::Hold);
     let error = world.router(2).start(get("a"), soon()).await.unwrap_err();
     assert_eq!(error, RouteError::Timeout { maybe_committed: false });

@@ -1,5 +1,6 @@
 """Prints the table of redis-tests.sh, which explains the columns. Arguments: FOLDER "CLUSTER ..." UNIT..."""
 
+import os
 import pathlib
 import sys
 
@@ -38,4 +39,4 @@ for unit in units:
 print_row("all", map(sum, zip(*table)))
 for line in notes + failures:
     print(line)
-sys.exit(bool(failures))
+sys.exit(len(failures) > int(os.environ.get("FAILURES_MAX", "0")))

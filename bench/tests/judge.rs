@@ -1,6 +1,6 @@
 //! Tests writers and verification against small servers, correct and faulty ones.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,8 +17,9 @@ const WRITERS: u32 = 8;
 const SHARDS: u32 = 4;
 
 /// The fault that a server applies to every hundredth write.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Manners {
+    #[default]
     Honest,
     /// Acknowledges the write and drops it.
     Forgets,
@@ -32,11 +33,22 @@ enum Manners {
     Late,
 }
 
+#[derive(Default)]
 struct Store {
     manners: Manners,
     values: HashMap<Vec<u8>, Vec<u8>>,
     writes: u64,
     late: Option<(Vec<u8>, Vec<u8>)>,
+    /// The keys whose last write was forgotten, or applied although refused.
+    wrong_keys: HashSet<Vec<u8>>,
+    /// A client has read such a key. Before that no judge can know, since the next write of the key hides the fault.
+    has_shown_fault: bool,
+}
+
+impl Manners {
+    fn is_faulty(self) -> bool {
+        matches!(self, Manners::Forgets | Manners::LiesAboutRefusal)
+    }
 }
 
 impl Store {
@@ -46,6 +58,11 @@ impl Store {
         let manners = if self.writes.is_multiple_of(100) { self.manners } else { Manners::Honest };
         if !matches!(manners, Manners::Forgets | Manners::ClosesBefore | Manners::Late) {
             self.values.insert(key.clone(), value.clone());
+        }
+        if manners.is_faulty() {
+            self.wrong_keys.insert(key.clone());
+        } else {
+            self.wrong_keys.remove(&key);
         }
         match manners {
             Manners::Honest | Manners::Forgets => Some(b"+OK\r\n"),
@@ -58,6 +75,11 @@ impl Store {
                 Some(b"-INDOUBT timed out\r\n")
             }
         }
+    }
+
+    fn get(&mut self, key: &[u8]) -> Option<&Vec<u8>> {
+        self.has_shown_fault |= self.wrong_keys.contains(key);
+        self.values.get(key)
     }
 }
 
@@ -88,7 +110,7 @@ async fn serve_client(stream: TcpStream, store: &Mutex<Store>) -> std::io::Resul
                 let Some(reply) = reply else { return Ok(()) };
                 reply.to_vec()
             }
-            [_, key] => match store.lock().unwrap().values.get(key) {
+            [_, key] => match store.lock().unwrap().get(key) {
                 None => b"$-1\r\n".to_vec(),
                 Some(value) => {
                     [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
@@ -109,17 +131,19 @@ async fn number(stream: &mut BufReader<TcpStream>) -> std::io::Result<usize> {
     Ok(line[1..].trim_end().parse().unwrap())
 }
 
-/// Writes until a thousand writes are acknowledged, reads all keys, and counts violations.
+/// Writes until a thousand writes are acknowledged and a faulty server has returned a wrong value. Then reads all keys,
+/// and counts violations.
 async fn judge(manners: Manners) -> (usize, WriterCounts) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address: SocketAddr = listener.local_addr().unwrap();
-    let store = Store { manners, values: HashMap::new(), writes: 0, late: None };
-    let server = tokio::spawn(serve(listener, Arc::new(Mutex::new(store))));
+    let store = Arc::new(Mutex::new(Store { manners, ..Store::default() }));
+    let server = tokio::spawn(serve(listener, Arc::clone(&store)));
 
     let writers = Writer::spread(WRITERS, SHARDS, 128);
     let writing = RunningWriters::start(writers, &Servers::new(&[address]), SHARDS);
-    eventually_async("a thousand writes are acknowledged", async || {
+    eventually_async("a thousand writes are acknowledged, and a fault has been read", async || {
         writing.acknowledged().iter().sum::<u64>() >= 1_000
+            && store.lock().unwrap().has_shown_fault == manners.is_faulty()
     })
     .await;
     let (mut writers, _) = writing.stop().await.unwrap();

@@ -20,6 +20,7 @@
 //! | 17 | batches with counters; watched ranges and their latest changes in logs and shard records; clients without data |
 //! | 18 | frames only: questions of admin servers to each other |
 //! | 19 | collections: their heads and pages in logs, stores and frames; clients that wait for keys |
+//! | 20 | a commit needs the lock of its anchor; mended ranges keep no locks outside, and set rows aside |
 //!
 //! No release reads 2 to 9 as its newest format, and shards rise from 1 to 10 in one step.
 //! [`FORMAT_FOUNDED`] is the only one of them in data.
@@ -78,11 +79,14 @@ pub const FORMAT_WITH_ADMIN_QUESTIONS: Format = 18;
 /// From this format on values may be collections.
 pub const FORMAT_WITH_COLLECTIONS: Format = 19;
 
+/// The fourth format of a release. It has all new bytes and rules since 19.
+pub const FORMAT_20: Format = 20;
+
 /// The highest format of logs and stores that this release reads and writes.
-pub const FORMAT_NEWEST: Format = FORMAT_WITH_COLLECTIONS;
+pub const FORMAT_NEWEST: Format = FORMAT_20;
 
 /// The highest format whose frames this release reads.
-pub const FRAMES_NEWEST: Format = FORMAT_WITH_COLLECTIONS;
+pub const FRAMES_NEWEST: Format = FORMAT_20;
 
 /// The formats that changed only frames. A node that reads one stores the latest format before it.
 const FRAMES_ONLY: [Format; 2] = [FORMAT_WITH_INQUIRIES, FORMAT_WITH_ADMIN_QUESTIONS];

@@ -515,3 +515,17 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="FlotillaShardsSuspect", alertstate="firing", instance="damaged", severity="page"}'
             value: 1
+
+  # A lock on node `a` stays. Those on node `b` end at their lifetime.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_shards_oldest_lock_age_seconds{job="flotilla", cluster="c", instance="a"}'
+        values: '0+60x10'
+      - series: 'flotilla_shards_oldest_lock_age_seconds{job="flotilla", cluster="c", instance="b"}'
+        values: '8x10'
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 4m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaKeysLocked", alertstate="firing", instance="a", severity="page"}'
+            value: 1

@@ -318,6 +318,15 @@ groups:
           summary: "keys on {{ $labels.instance }} are closed for a restore"
           description: "Requests for them are refused, and backups. If no restore is running, repeat it, or end it with `flotilla backup restore --cancel`."
 
+      - alert: FlotillaKeysLocked
+        expr: max by (instance) (flotilla_shards_oldest_lock_age_seconds) > 60
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "keys on {{ $labels.instance }} have been locked for {{ $value | humanizeDuration }}"
+          description: "Requests for them fail, and backups. Their transaction needs a shard that cannot serve: `flotilla status` names it."
+
       - alert: FlotillaVersionsDiffer
         expr: count by (cluster) (count by (cluster, version) (flotilla_build_info)) > 1
         for: 4h

@@ -1,14 +1,17 @@
 //! What one node has left when its cluster has lost the others.
 
+mod handovers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use flotilla::backup::{BackupError, RestoreOptions, recover as recover_into};
+use flotilla::server::admin::restore::RestoreOrder;
 use rustix::process::Signal;
 
 use crate::kit::{
-    Ended, Node, Process, TestCluster, builder_in, eventually, flotilla, free_addresses,
+    Ended, Node, Process, TestCluster, builder_in, eventually, flotilla, free_addresses, http,
     open_blocking, path_text, promptly, run_with, such_that, within,
 };
 
@@ -612,12 +615,7 @@ fn a_shard_whose_copy_is_unusable_begins_empty_on_request_and_gets_new_copies() 
         nodes[0].await_reply(&format!("SET key value{number}"), "+OK\r\n");
     }
     nodes.drain(..).for_each(|node| drop(node.process.end_by(Signal::KILL)));
-    for (path, mut content) in files_in(&cluster.dir(1).join("journal")) {
-        if let Some(place) = content.windows(7).position(|bytes| bytes == b"value60") {
-            content[place] ^= 1;
-            std::fs::write(path, content).unwrap();
-        }
-    }
+    damage_journal(&cluster.dir(1));
 
     nodes.push(cluster.serve(1));
     let shown = run_with(&["recover", "--lost", "2,3", "--admin-addr", &nodes[0].admin]);
@@ -670,4 +668,46 @@ fn an_interrupted_order_gives_up_nobody_and_the_lost_are_heard_again() {
         "node 2 is listened to",
         || such_that(nodes[0].redis("SET key value"), |reply| reply == "+OK\r\n"),
     );
+}
+
+/// The keys of the restore were never served, so nothing is missing without them.
+#[test]
+fn a_directory_that_stopped_during_a_restore_is_recovered() {
+    let dir = tempfile::tempdir().unwrap();
+    let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+    let node = Node::serve(&old, &["--shards", "4"]);
+    node.await_reply("SET key value", "+OK\r\n");
+    let begin = RestoreOrder::Begin { backup: "1".to_owned(), prefix: "old/".to_owned() };
+    let begun = http::post_json(&node.admin, "/restore", &serde_json::to_string(&begin).unwrap());
+    assert_eq!(begun.unwrap().code, 200);
+    node.process.end_by(Signal::KILL);
+    let ended = recover(&old, &new, &[]);
+    assert!(ended.code == Some(0) && ended.stdout.contains("recovered 1 key"), "{ended:?}");
+}
+
+/// Two of three nodes respond, but the replica on the second one cannot vote.
+#[test]
+fn a_node_is_not_replaced_while_it_may_have_the_only_good_copy() {
+    let (cluster, mut nodes) = TestCluster::new(3).short_waits().serve_four_shards();
+    nodes[0].await_body("/nodes", "\"unchangeable\":null");
+    nodes.pop().unwrap().process.end_by(Signal::KILL);
+    for number in 0..100 {
+        nodes[0].await_reply(&format!("SET key value{number}"), "+OK\r\n");
+    }
+    nodes.pop().unwrap().process.end_by(Signal::KILL);
+    damage_journal(&cluster.dir(2));
+    nodes.push(cluster.serve(2));
+    nodes[0].await_body("/status", r#"{"node_id":2,"connected":true}"#);
+    let refused = run_with(&["node", "replace", "3", "--admin-addr", &nodes[0].admin]);
+    assert!(refused.code == Some(1) && refused.stderr.contains("majority"), "{refused:?}");
+}
+
+/// Damages the entry with `value60`.
+fn damage_journal(directory: &Path) {
+    for (path, mut content) in files_in(&directory.join("journal")) {
+        if let Some(place) = content.windows(7).position(|bytes| bytes == b"value60") {
+            content[place] ^= 1;
+            std::fs::write(path, content).unwrap();
+        }
+    }
 }

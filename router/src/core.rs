@@ -62,6 +62,8 @@ pub(crate) struct RouterCore {
     pub(crate) transactions: Transactions,
     /// The takers whose handovers go on here.
     pub(crate) handovers: Mutex<BTreeSet<GroupId>>,
+    /// The ended groups of which the node is finding out whether their replicas are still needed.
+    pub(crate) ending: Mutex<BTreeSet<GroupId>>,
     /// When the node last looked for groups that have ended.
     pub(crate) looked_for_ended: Mutex<Option<Instant>>,
     pub(crate) map_changed_at: Mutex<Instant>,
@@ -125,6 +127,7 @@ impl RouterCore {
             sessions: Sessions::new(&*environment),
             transactions: Transactions::new(&*environment),
             handovers: Mutex::default(),
+            ending: Mutex::default(),
             looked_for_ended: Mutex::default(),
             map_changed_at: Mutex::new(environment.now()),
             refresh_at: Mutex::new(environment.now()),

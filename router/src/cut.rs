@@ -159,6 +159,15 @@ impl Router {
         Ok(answered.map(|(descriptor, _)| descriptor.group).collect())
     }
 
+    /// The number of shards with a voter on `node` that answer no read until `deadline`.
+    pub async fn silent_shards_on(&self, node: NodeId, deadline: Instant) -> usize {
+        let mut shards: Vec<Descriptor> =
+            self.known_shards().into_iter().map(|report| report.descriptor).collect();
+        shards.retain(|shard| !shard.range.is_empty() && shard.replica_on(node).is_some());
+        let answers = join_all(self.read_each(&shards, deadline)).await;
+        answers.iter().filter(|answer| answer.is_err()).count()
+    }
+
     /// Reads a key of each shard. All requests must be polled together, here and below: one that is not polled loses
     /// its turn, and is not repeated.
     fn read_each(&self, shards: &[Descriptor], deadline: Instant) -> Vec<Pending> {

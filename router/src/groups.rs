@@ -3,15 +3,20 @@
 //! Invariants:
 //!
 //! * A number is given out once.
-//! * A group is listed as ended only when no key can be in it any more. A node that learns that deletes its replica, without
-//!   asking a member: there may be none left.
+//! * A group is listed as ended only when no key can be in it any more. A node that learns that deletes its replica once
+//!   others serve the keys, without asking a member: there may be none left.
+//! * Only a forced recovery takes a group off the list. It begins a new era, whose lists replace those of earlier ones.
 
 use bytes::Bytes;
 use flotilla_shard::{DecodeError, GroupId, Reader, Writer};
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// The row of the meta group that has the list.
 pub(crate) const ROW: Bytes = Bytes::from_static(b"groups");
+
+/// An era has so many numbers. A recovery skips as many: lost nodes may have used the next ones.
+const ERA: u64 = 1 << 16;
 
 /// See the module's documentation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,8 +35,29 @@ impl GroupList {
         self.end_run(group.0, group.0);
     }
 
-    /// Adds all that `other` knows.
+    /// Adds all that `other` knows, unless that is of an earlier era.
     pub(crate) fn absorb(&mut self, other: &GroupList) {
+        match (other.next / ERA).cmp(&(self.next / ERA)) {
+            Ordering::Less => {}
+            Ordering::Equal => self.add(other),
+            Ordering::Greater => self.clone_from(other),
+        }
+    }
+
+    /// Begins an era after those of this list, of `known` and of the number `next`. The `living` groups have not ended in it.
+    pub(crate) fn begin_era(&mut self, known: &GroupList, next: u64, living: &[GroupId]) {
+        self.add(known);
+        self.next = self.next.max(next) + ERA;
+        for group in living.iter().map(|group| group.0) {
+            let run = self.ended.range(..=group).next_back().filter(|(_, last)| group <= **last);
+            let Some((&first, &last)) = run else { continue };
+            self.ended.remove(&first);
+            self.ended.extend((first < group).then(|| (first, group - 1)));
+            self.ended.extend((group < last).then(|| (group + 1, last)));
+        }
+    }
+
+    fn add(&mut self, other: &GroupList) {
         self.next = self.next.max(other.next);
         other.ended.iter().for_each(|(first, last)| self.end_run(*first, *last));
     }
@@ -81,5 +107,17 @@ mod tests {
         let mut bytes = bytes::BytesMut::new();
         list.encode(&mut Writer::new(&mut bytes));
         assert_eq!(GroupList::decode(&mut Reader::new(bytes.freeze())), Ok(list));
+    }
+
+    #[test]
+    fn a_revived_group_stays_so_when_an_earlier_list_arrives_late() {
+        let mut earlier = GroupList { next: 9, ..GroupList::default() };
+        (3..=6).for_each(|group| earlier.end(GroupId(group)));
+        let (mut revived, mut known) = (GroupList::default(), earlier.clone());
+        revived.begin_era(&earlier, 0, &[1, 3, 5].map(GroupId));
+        assert_eq!(revived, GroupList { next: 9 + ERA, ended: BTreeMap::from([(4, 4), (6, 6)]) });
+        known.absorb(&revived);
+        known.absorb(&earlier);
+        assert_eq!(known, revived);
     }
 }

@@ -19,6 +19,9 @@ pub struct RouterOptions {
     pub busy_retry_after: Duration,
     /// About how many bytes of rows move at a time when shards split or merge. No shard serves their keys meanwhile.
     pub piece_bytes: u32,
+    /// No split or merge begins or goes on, and no replica of an ended group is deleted: the node only reads a copy of a
+    /// data directory.
+    pub holds_handovers: bool,
     /// Writes carry no names, so that a repetition is applied again. Lets tests show that they notice.
     #[cfg(feature = "test-switches")]
     pub without_sessions: bool,
@@ -34,6 +37,7 @@ impl RouterOptions {
             sweep_interval: Duration::from_millis(20),
             busy_retry_after: Duration::from_millis(10),
             piece_bytes: 1 << 20,
+            holds_handovers: false,
             #[cfg(feature = "test-switches")]
             without_sessions: false,
         }

@@ -352,6 +352,39 @@ impl Router {
         Ok(found)
     }
 
+    /// Ends a restore in the shards with these `ranges` as [`Router::cancel_restore`] does, without asking the others: they are
+    /// not on this node, which only reads a copy of its directory.
+    ///
+    /// # Errors
+    ///
+    /// [`RestoreError`] if a shard does not answer.
+    pub async fn end_restore_alone(
+        &self,
+        ranges: &[KeyRange],
+        deadline: Instant,
+    ) -> Result<(), RestoreError> {
+        let mut shards = Vec::new();
+        for range in ranges {
+            match self.restores_in(range, deadline).await {
+                Err(RestoreError::OlderFormat) => {}
+                found => shards.extend(found?.into_iter().map(|restores| (range, restores))),
+            }
+        }
+        for (range, Restores { current, .. }) in &shards {
+            let Some(Restoring { restore, .. }) = *current else { continue };
+            let is_complete = shards.iter().any(|(_, it)| {
+                let own = it.current.as_ref().filter(|current| current.restore == restore);
+                it.opened == restore || own.is_some_and(|own| own.complete.is_some())
+            });
+            let step = match is_complete {
+                true => RestoreStep::Open { refuse_until_ms: 0 },
+                false => RestoreStep::Cancel,
+            };
+            self.restore_step(restore, vec![KeyRange::clone(range)], &step, deadline).await?;
+        }
+        Ok(())
+    }
+
     /// Completes a restore that was interrupted when all rows were there.
     async fn open_restored(&self, it: &Restoring, deadline: Instant) -> Result<(), RestoreError> {
         self.open(it.restore, &it.range, it.complete.unwrap_or(0), deadline).await

@@ -125,6 +125,8 @@ pub struct PublishedStatus {
     /// 0: a leader is known.
     leaderless_since: AtomicU64,
     had_leader: AtomicBool,
+    /// When the leader first saw the oldest lock; 0: there is none, or the replica does not lead.
+    locked_since: AtomicU64,
 }
 
 impl PublishedStatus {
@@ -184,6 +186,12 @@ impl PublishedStatus {
     /// True while the shard gives or takes keys, and afterwards until its store knows its new size.
     pub fn is_handing_over(&self) -> bool {
         self.handing_over.load(Relaxed)
+    }
+
+    /// How long this leader has seen the oldest lock of a transaction at `now`; `None` without one.
+    pub fn oldest_lock(&self, now: Time) -> Option<Duration> {
+        let since = self.locked_since.load(Relaxed);
+        (since > 0).then(|| now.since(Time(since)))
     }
 
     /// About how many bytes the shard's keys and values have.
@@ -251,6 +259,7 @@ impl PublishedStatus {
         self.suspect.store(true, Relaxed);
         self.leased.store(false, Relaxed);
         self.stalled.store(false, Relaxed);
+        self.locked_since.store(0, Relaxed);
         self.role.store(0, Relaxed);
         self.leader.store(0, Relaxed);
     }
@@ -263,6 +272,10 @@ impl PublishedStatus {
 
     pub(crate) fn publish_handover(&self, is_handing_over: bool) {
         self.handing_over.store(is_handing_over, Relaxed);
+    }
+
+    pub(crate) fn publish_lock(&self, since: Option<Time>) {
+        self.locked_since.store(since.map_or(0, |since| since.0.max(1)), Relaxed);
     }
 
     pub(crate) fn publish_format(&self, format: Format) {

@@ -11,6 +11,7 @@ use crate::members::Members;
 use bytes::Bytes;
 use flotilla_raft::{Index, Position, ReplicaId, Term};
 use flotilla_storage::KeyRange;
+use flotilla_storage::store::PinnedRows;
 
 /// The lost voters may have used as many terms, ids and versions. None of them is used again.
 pub const SKIPPED: u64 = 1 << 32;
@@ -34,6 +35,9 @@ pub struct Survivor {
     pub replica: ReplicaId,
     /// The shard as of the last applied entry.
     pub descriptor: Descriptor,
+    /// If it gives keys: the shard as it was before, whose rows it still has. [`Survivor::encode`] leaves it out, as earlier
+    /// releases expect.
+    pub before_giving: Option<Descriptor>,
     /// The format of the shard.
     pub format: Format,
     /// The latest members in its log, committed or not.
@@ -62,6 +66,22 @@ pub struct Survivor {
     pub complete_until_ms: u64,
 }
 
+/// Rows of a replica as of one moment.
+pub struct PinnedCopy {
+    /// Its shard.
+    pub descriptor: Descriptor,
+    /// Its id.
+    pub replica: ReplicaId,
+    /// The format of the shard.
+    pub format: Format,
+    /// The version of its last write.
+    pub version: u64,
+    /// No row expires after this; 0: none expires.
+    pub expiring_until_ms: u64,
+    /// The rows, by their keys.
+    pub parts: Vec<(KeyRange, PinnedRows)>,
+}
+
 /// Whether a replica can go on with what it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
@@ -79,6 +99,11 @@ impl Survivor {
     /// True if it was just born, and has neither entries nor rows: it is no copy of the shard.
     pub fn is_newborn(&self) -> bool {
         self.condition == Condition::Whole && self.last.index == Index(0)
+    }
+
+    /// The keys whose rows it has, with the version at which it served them all.
+    pub fn stored(&self) -> &Descriptor {
+        self.before_giving.as_ref().unwrap_or(&self.descriptor)
     }
 
     /// True if the log has this entry, which is committed.
@@ -137,6 +162,7 @@ impl Survivor {
             node: NodeId(input.u64()?),
             replica: ReplicaId(input.u64()?),
             descriptor: Descriptor::decode(input)?,
+            before_giving: None,
             format: input.u8()?,
             members: Members::decode(input)?,
             conf_version: input.u64()?,
@@ -250,6 +276,7 @@ mod tests {
             node: NodeId(3),
             replica: ReplicaId(7),
             descriptor: Descriptor { group, range, epoch: Epoch::FIRST, replicas: voters.clone() },
+            before_giving: None,
             format: 10,
             members: Members::of_voters(voters),
             conf_version: 5,

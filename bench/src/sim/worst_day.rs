@@ -15,7 +15,7 @@ use flotilla_router::Router;
 use flotilla_router::recovering::RecoveringError;
 use flotilla_shard::effects::Event;
 use flotilla_shard::survivors::SKIPPED;
-use flotilla_shard::{GroupId, NodeId};
+use flotilla_shard::{GroupId, META_GROUP, NodeId};
 
 use super::clock::nanos;
 use super::errand::{Progress, RECOVERIES, WorstDay};
@@ -238,11 +238,12 @@ impl World {
 async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<(), RecoveringError> {
     let deadline = router.environment().now() + PATIENCE;
     let remains = router.prepare_recovery(&lost, deadline).await?;
-    router.go_on(&remains, |_| true, deadline).await?;
+    router.go_on(&remains, |group| group == META_GROUP, deadline).await?;
     // Simulated nodes have no list of nodes, so a router asks only those of the shards that it knows. A copy is always left:
     // the operator tries again, through any node.
     if remains.plan.dead().any(|(_, shard)| shard.copies.is_empty()) {
         return Err(RecoveringError::Changed);
     }
-    router.mend_ranges(&lost, false, deadline).await.map(drop)
+    let remains = router.prepare_recovery(&lost, deadline).await?;
+    router.recover_shards(&remains, false, deadline).await.map(drop)
 }

@@ -19,8 +19,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 /// Advice for a node without others that is a member elsewhere.
-pub(crate) const LOST_DIRECTORY: &str = "if its data directory was lost, stop it, delete the directory, and start it with \
+pub(crate) const LOST_DIRECTORY: &str = "if its data directory was lost, stop it, move this directory away, and start it with \
                               --join; if not, correct the peer addresses of the other cluster";
+
+/// No transaction keeps a lock for so long unless a shard that it needs cannot serve.
+const LOCK_STUCK_AFTER: Duration = Duration::from_secs(20);
 
 /// Problems of a node. Empty and `false` everywhere if it is healthy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +45,9 @@ pub struct Health {
     /// Shards whose writes wait now until the store has merged earlier ones: more is written than the disk
     /// or the processor can follow.
     pub stalled: Vec<GroupId>,
+    /// The shard with the oldest lock of a transaction among those that this node leads, and the time for which it has led
+    /// with that lock. Locks of less than a second are left out.
+    pub oldest_lock: Option<(GroupId, Duration)>,
     /// True if the node refuses new data because its disk is full.
     pub is_disk_full: bool,
     /// True if the disk is so slow that writes which need this node wait for it. Unknown, and false, while
@@ -91,6 +97,11 @@ pub struct Link {
 }
 
 impl Health {
+    /// True if the oldest lock should have ended long ago: its keys cannot be used, and no backup can be made.
+    pub fn has_stuck_lock(&self) -> bool {
+        self.oldest_lock.is_some_and(|(_, age)| age >= LOCK_STUCK_AFTER)
+    }
+
     /// True if the two reports differ at most in numbers.
     pub(crate) fn is_alike(&self, other: &Health) -> bool {
         let behind =
@@ -100,6 +111,7 @@ impl Health {
             && self.links == other.links
             && self.restoring == other.restoring
             && self.stalled.is_empty() == other.stalled.is_empty()
+            && self.has_stuck_lock() == other.has_stuck_lock()
             && self.is_disk_full == other.is_disk_full
             && self.is_disk_slow == other.is_disk_slow
             && self.leads_nothing == other.leads_nothing
@@ -124,6 +136,7 @@ impl Health {
             links: broken.map(Link::of).collect(),
             restoring: lanes.restoring(),
             stalled: lanes.stalled(),
+            oldest_lock: lanes.oldest_lock().filter(|(_, age)| age.as_secs() > 0),
             is_disk_full: lanes.is_disk_full(),
             is_disk_slow: speed.is_slow(),
             leads_nothing: lanes.forbidden(),
@@ -187,6 +200,7 @@ struct Gauges {
     behind: IntGauge,
     restoring: IntGauge,
     links: IntGauge,
+    oldest_lock: IntGauge,
 }
 
 impl Gauges {
@@ -201,6 +215,10 @@ impl Gauges {
                 "flotilla_shards_restoring",
                 "Replicas on this node with keys that are closed because a backup is being restored.",
             )?,
+            oldest_lock: IntGauge::new(
+                "flotilla_shards_oldest_lock_age_seconds",
+                "Age of the oldest lock of a transaction in the shards that this node leads; 0 without one.",
+            )?,
             links: IntGauge::new(
                 "flotilla_peers_unlinked",
                 "Other nodes that are not connected in both directions.",
@@ -211,7 +229,10 @@ impl Gauges {
 
 impl Collector for Gauges {
     fn desc(&self) -> Vec<&Desc> {
-        [&self.behind, &self.restoring, &self.links].into_iter().flat_map(Collector::desc).collect()
+        [&self.behind, &self.restoring, &self.links, &self.oldest_lock]
+            .into_iter()
+            .flat_map(Collector::desc)
+            .collect()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
@@ -219,8 +240,9 @@ impl Collector for Gauges {
         let gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         self.behind.set(gauge(health.behind.len()));
         self.restoring.set(gauge(health.restoring.len()));
+        self.oldest_lock.set(health.oldest_lock.map_or(0, |(_, age)| age.as_secs().cast_signed()));
         self.links.set(gauge(health.links.len()));
-        [&self.behind, &self.restoring, &self.links]
+        [&self.behind, &self.restoring, &self.links, &self.oldest_lock]
             .into_iter()
             .flat_map(Collector::collect)
             .collect()

@@ -132,6 +132,12 @@ impl ClusterNodes {
         deadline: Instant,
     ) -> Result<ClusterNodes, Error> {
         changes.await_rise(deadline).await?;
+        let known = changes.known();
+        if let NodeOrder::Replace { node, accept_data_loss: false } = order
+            && matches!(order.change(&known, &changes.facts(&known)), Ok(Some(_)))
+        {
+            changes.check_majorities(node, deadline).await?;
+        }
         let list = changes.change(deadline, |list, facts| order.change(list, facts)).await?;
         Ok(ClusterNodes::of(changes, &list, leaders))
     }

@@ -7,7 +7,7 @@
 
 use crate::engine::Engine;
 use crate::error::Error;
-use flotilla_router::recovering::{Fate, Plan, RecoveringError, Remains};
+use flotilla_router::recovering::{Fate, Plan, RecoveringError, Remains, SetAside};
 use flotilla_shard::{GroupId, META_GROUP, NodeId};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -51,7 +51,7 @@ impl Recovering<'_> {
     }
 
     /// Gives up the `lost` nodes for good, and has the shards without a majority go on. Those without a usable copy begin
-    /// empty if `begins_empty`. Returns the plan that was carried out. `is_wanted` is asked once, after the wait for
+    /// empty if `begins_empty`. Returns the plan that was carried out, and the rows that were set aside. `is_wanted` is asked once, after the wait for
     /// their silence and before the first change.
     ///
     /// # Errors
@@ -62,13 +62,11 @@ impl Recovering<'_> {
         lost: &BTreeSet<NodeId>,
         begins_empty: bool,
         is_wanted: impl FnOnce() -> bool,
-    ) -> Result<Plan, Error> {
+    ) -> Result<(Plan, Vec<SetAside>), Error> {
         let (router, deadline) = (self.0.router(), Instant::now() + TIMEOUT);
         // Nodes do not listen to the lost ones after the preparation, which would harm a healthy cluster.
         let plan = self.plan(lost).await?;
-        let is_whole =
-            plan.dead().next().is_none() && plan.unowned.is_empty() && plan.stillborn.is_empty();
-        if is_whole && !self.0.has_given_up(lost) {
+        if plan.is_whole() && !self.0.has_given_up(lost) {
             return Err(Error::Cluster(
                 "all shards have a majority: run `flotilla node replace` for each of the lost nodes"
                     .to_owned(),
@@ -98,17 +96,11 @@ impl Recovering<'_> {
         let version = self.0.give_up(lost, deadline).await?;
         let remains = self.await_list(lost, version, deadline).await?;
         check(&remains.plan)?;
-        router.go_on(&remains, |_| true, deadline).await.map_err(refused)?;
-        if begins_empty {
-            router.begin_anew(&remains.plan, |_| true, deadline).await.map_err(refused)?;
-        }
-        let unowned = router.mend_ranges(lost, begins_empty, deadline).await.map_err(refused)?;
-        let mut done = remains.plan;
-        if !begins_empty {
-            done.unowned = unowned;
-        }
+        let mended =
+            router.recover_shards(&remains, begins_empty, deadline).await.map_err(refused)?;
+        let mut done = mended.plan;
         done.shards.extend(first.plan.shards.remove_entry(&META_GROUP));
-        Ok(done)
+        Ok((done, mended.set_aside))
     }
 
     /// Waits until all nodes that are left exclude the lost ones.
@@ -137,6 +129,7 @@ fn check(plan: &Plan, shown: &Plan, begins_empty: bool) -> Result<(), Error> {
     if let Some(group) = plan.worse_than(shown) {
         return Err(refused(RecoveringError::Worse(group)));
     }
+    plan.check_gaps(shown).map_err(refused)?;
     let meta = plan.shards.get(&META_GROUP);
     if meta.is_some_and(|meta| meta.fate == Fate::Unusable) && !begins_empty {
         return Err(Error::Cluster(

@@ -67,8 +67,8 @@ pub enum BootstrapError {
         "{who} knows node {me} with another data directory (incarnation {known:016x}, this one is \
          {mine:016x}): having forgotten its votes it would vote twice. Restore the original \
          directory of node {me}; if it is lost, start a new node with --join, and give this one up \
-         with `flotilla node replace {me}`. Only if the cluster never came up: empty the data \
-         directories of all nodes and start again"
+         with `flotilla node replace {me}`. Only if the cluster never came up: start all nodes \
+         again with new data directories"
     )]
     OtherIncarnation {
         /// This node.

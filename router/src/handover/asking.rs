@@ -16,7 +16,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl RouterCore {
     /// The deadline of a request that begins now.
-    pub(super) fn soon(&self) -> Instant {
+    pub(crate) fn soon(&self) -> Instant {
         self.environment.now() + STEP_TIMEOUT
     }
 
@@ -40,6 +40,15 @@ impl RouterCore {
         known.filter(|_| group != META_GROUP && !self.cluster.has_ended(group))
     }
 
+    /// True if a newer shard is known to have keys of `shard`, which an interrupted recovery has not taken from it yet. Steps
+    /// of a handover would raise its version above that of the newer one.
+    pub(super) fn is_outranked(&self, shard: &Descriptor) -> bool {
+        let map = self.map.load();
+        let mut owners =
+            map.split(&shard.range).into_iter().filter_map(|part| map.lookup(&part.start));
+        owners.any(|piece| piece.descriptor.group != shard.group)
+    }
+
     pub(super) async fn query(
         self: &Arc<Self>,
         shard: &Descriptor,
@@ -53,7 +62,7 @@ impl RouterCore {
     }
 
     /// Asks the shard's leader, and learns from the answer.
-    pub(super) async fn state_of(
+    pub(crate) async fn state_of(
         self: &Arc<Self>,
         shard: &Descriptor,
         deadline: Instant,
@@ -68,7 +77,7 @@ impl RouterCore {
         Ok(*state)
     }
 
-    pub(super) async fn step(
+    pub(crate) async fn step(
         self: &Arc<Self>,
         shard: &Descriptor,
         step: HandoverStep,

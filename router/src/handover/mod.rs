@@ -8,12 +8,12 @@
 //! | `asking` | requests to a group, whatever keys it has |
 //! | `taking` | the steps, on the node that leads the taker |
 //! | `numbers` | new groups, and those that have ended |
-//! | `mending` | ranges that do not fit together after a lost majority |
+//! | `ended` | when the replicas of those are deleted |
 //!
 //! What is absent: when shards should split or merge (the planner's, or an operator's).
 
 mod asking;
-mod mending;
+mod ended;
 mod numbers;
 mod taking;
 
@@ -254,6 +254,11 @@ impl Router {
         match state.role {
             HandoverRole::Giving(_) | HandoverRole::Taking(_) => Err(HandoverError::Busy(group)),
             _ if state.report.descriptor.range.is_empty() => Err(HandoverError::NoShard(group)),
+            _ if self.core.holds_handovers()
+                || self.core.is_outranked(&state.report.descriptor) =>
+            {
+                Err(HandoverError::Busy(group))
+            }
             _ if state.is_restoring => Err(RouteError::Restoring.into()),
             _ => Ok(state.report.descriptor),
         }
@@ -299,7 +304,7 @@ impl Router {
         }
         // So that the caller finds its node knowing the result.
         match handover.is_merge() {
-            true => core.learn_end(giver),
+            true => drop(core.read_groups(core.soon()).await),
             false => drop(core.state_of(&handover.giver, core.soon()).await),
         }
         Ok(())

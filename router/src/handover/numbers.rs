@@ -7,7 +7,6 @@ use crate::error::RouteError;
 use crate::groups::{GroupList, ROW};
 use crate::route::pending::Pending;
 use bytes::BytesMut;
-use flotilla_shard::effects::Event;
 use flotilla_shard::{
     Answer, Expect, Expiry, FORMAT_WITH_SPLITS, GroupId, META_GROUP, Operation, Origin, Reader,
     Write, WriteOutcome, Writer,
@@ -43,15 +42,21 @@ impl RouterCore {
     }
 
     /// Lists a group as ended, in which no key can be any more.
-    pub(super) async fn end_group(self: &Arc<Self>, group: GroupId) -> Result<(), RouteError> {
+    pub(crate) async fn end_group(self: &Arc<Self>, group: GroupId) -> Result<(), RouteError> {
         self.change_groups(|list| list.end(group), self.soon()).await.map(drop)
     }
 
-    /// Another node has listed the group as ended.
-    pub(super) fn learn_end(&self, group: GroupId) {
-        let mut list = GroupList::default();
-        list.end(group);
-        self.learn_groups(&list);
+    /// After a lost majority: skips the numbers from `next` on that lost nodes may have used, and takes the `living` groups
+    /// off the list of ended ones.
+    pub(crate) async fn renew_groups(
+        self: &Arc<Self>,
+        next: u64,
+        living: &[GroupId],
+        deadline: Instant,
+    ) -> Result<GroupList, RouteError> {
+        // The meta group may have gone on with a copy that knows less.
+        let known = self.cluster.group_list();
+        self.change_groups(|list| list.begin_era(&known, next, living), deadline).await
     }
 
     async fn change_groups(
@@ -101,11 +106,9 @@ impl RouterCore {
     }
 
     /// Forgets the groups that have ended, and ends their replicas here.
-    fn learn_groups(&self, list: &GroupList) {
+    fn learn_groups(self: &Arc<Self>, list: &GroupList) {
         self.cluster.receive_groups(list);
-        let present = self.lanes.descriptors().into_iter().map(|shard| shard.group);
-        let ended = present.filter(|group| list.has_ended(*group));
-        self.lanes.tell(ended.map(|group| (group, Event::GroupEnded)).collect());
+        self.end_replicas();
     }
 
     /// Reads the list if it is time, and a group may have ended.

@@ -61,7 +61,12 @@ struct Taking {
 impl RouterCore {
     /// Goes on with the handovers that leaders on this node have reported.
     pub(crate) fn sweep_handovers(self: &Arc<Self>, now: Instant) {
-        for shard in self.lanes.take_handovers() {
+        let reported = self.lanes.take_handovers();
+        // Leaders report them again.
+        if self.holds_handovers() {
+            return;
+        }
+        for shard in reported {
             if !self.handovers.lock().insert(shard.group) {
                 continue;
             }
@@ -120,7 +125,9 @@ impl RouterCore {
 impl Taking {
     /// Takes rounds for as long as this node leads the taker, also after errors: else it would never withdraw.
     async fn run(&mut self) -> Result<(), RouteError> {
-        while self.core.lanes.leader(self.taker.group) == Some(self.core.options.node) {
+        while self.core.lanes.leader(self.taker.group) == Some(self.core.options.node)
+            && !self.core.holds_handovers()
+        {
             let pause = match self.round().await {
                 Ok(Continue(pause)) => pause,
                 Ok(Break(())) => break,
@@ -149,6 +156,9 @@ impl Taking {
         }
         if !has_begun && self.giver.epoch.version != self.handover.giver.epoch.version {
             return self.finish().await;
+        }
+        if core.is_outranked(&self.giver) || core.is_outranked(&self.taker) {
+            return Ok(Continue(BLOCKED_PAUSE));
         }
         let mut given = rest.without(&self.giver.range).unwrap_or_else(KeyRange::empty);
         if given.is_empty() {

@@ -39,7 +39,7 @@ pub struct Facts {
     pub reachable: BTreeSet<NodeId>,
     /// The most voters that a shard has; group 0, which adapts to the number of nodes, does not count.
     pub voters_max: usize,
-    /// For each node the number of shards that could never elect a leader again if it did not return.
+    /// For each node the number of its shards whose other voters are no majority, as far as they respond.
     pub majorities_with: BTreeMap<NodeId, usize>,
     /// True if the reports that the other facts come from are those of all shards.
     pub is_complete: bool,
@@ -72,8 +72,8 @@ impl Facts {
             if *group != META_GROUP {
                 facts.voters_max = facts.voters_max.max(members.voters.len());
             }
-            let mut needed = needed_for_majority(nodes, &members.voters);
-            needed.extend(needed_for_majority(nodes, &members.outgoing));
+            let mut needed = facts.needed_for_majority(nodes, &members.voters);
+            needed.extend(facts.needed_for_majority(nodes, &members.outgoing));
             for node in needed {
                 *facts.majorities_with.entry(node).or_default() += 1;
             }
@@ -85,14 +85,20 @@ impl Facts {
     pub fn replicas(&self, node: NodeId) -> usize {
         self.replicas_on.get(&node).copied().unwrap_or(0)
     }
-}
 
-/// The nodes among those of `voters` without any one of which the others are no majority.
-fn needed_for_majority(nodes: &NodeList, voters: &[ReplicaDescriptor]) -> BTreeSet<NodeId> {
-    let is_admitted = |node: &NodeId| nodes.nodes.get(node).is_none_or(|n| !n.state.has_left());
-    let left: BTreeSet<NodeId> =
-        voters.iter().map(|voter| voter.node).filter(is_admitted).collect();
-    if left.len() > voters.len() / 2 + 1 { BTreeSet::new() } else { left }
+    /// The nodes among those of `voters` without which the others are no majority. One that does not respond may never
+    /// return either.
+    fn needed_for_majority(
+        &self,
+        nodes: &NodeList,
+        voters: &[ReplicaDescriptor],
+    ) -> BTreeSet<NodeId> {
+        let is_admitted = |node: &NodeId| nodes.nodes.get(node).is_none_or(|n| !n.state.has_left());
+        let left = || voters.iter().map(|voter| voter.node).filter(is_admitted);
+        let responding =
+            |but| left().filter(|it| *it != but && self.reachable.contains(it)).count();
+        left().filter(|node| responding(*node) <= voters.len() / 2).collect()
+    }
 }
 
 /// True if `shards` contains group 0 and shards for all keys.

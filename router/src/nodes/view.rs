@@ -167,6 +167,11 @@ impl ClusterView {
         self.groups.lock().has_ended(group)
     }
 
+    /// What is known of the numbers of groups.
+    pub(crate) fn group_list(&self) -> GroupList {
+        self.groups.lock().clone()
+    }
+
     /// Forgets the groups that have ended according to `list`.
     pub(crate) fn receive_groups(&self, list: &GroupList) {
         let mut groups = self.groups.lock();

@@ -10,6 +10,7 @@ use flotilla_shard::effects::Event;
 use flotilla_shard::survivors::Survivor;
 use flotilla_shard::{Descriptor, Members, NodeId, ReplicaNote, ShardReport};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Collects what the replicas of the node have. The last one that has described itself, or is gone, completes the
@@ -44,6 +45,11 @@ impl RouterCore {
         !self.prepared.ignores(node, || self.environment.now())
     }
 
+    /// True while no split or merge may begin or go on here, and no replica of an ended group is deleted.
+    pub(crate) fn holds_handovers(&self) -> bool {
+        self.options.holds_handovers || self.prepared.holds_handovers(|| self.environment.now())
+    }
+
     /// True if the question is one about lost nodes.
     pub(crate) fn is_for_survivors(question: &[u8]) -> bool {
         is_question(question)
@@ -66,45 +72,10 @@ impl RouterCore {
         question: Bytes,
         respond: impl FnOnce(Bytes) + Send + 'static,
     ) {
-        let (me, now) = (self.options.node, self.environment.now());
+        let me = self.options.node;
         match Question::decode(question) {
-            Ok(Question::Look { lost, prepares }) => {
-                let connected: Vec<NodeId> =
-                    lost.iter().copied().filter(|it| self.transport.is_connected(*it)).collect();
-                // The order will be refused: nodes that respond are not lost.
-                let prepares = prepares && connected.is_empty();
-                let token = if prepares { self.environment.random() | 1 } else { 0 };
-                // Only leaders report shards. Of others the bootstrap is known.
-                let mut reports = self.cluster.shards();
-                for piece in self.map.load().pieces() {
-                    let descriptor = Descriptor::clone(&piece.descriptor);
-                    let members = Members::of_voters(descriptor.replicas.clone());
-                    let report = ShardReport { members, descriptor };
-                    reports.entry(report.descriptor.group).or_insert(report);
-                }
-                let look = Look {
-                    token,
-                    nodes: self.cluster.nodes().map(|list| (*list).clone()),
-                    stored: self.cluster.stored_version(),
-                    risen: self.cluster.risen(),
-                    connected,
-                    silent_ms: self.prepared.silence(&lost, now).as_millis() as u64,
-                    reports: reports.into_values().collect(),
-                    survivors: Vec::new(),
-                };
-                if prepares {
-                    self.prepared.prepare(token, lost, now);
-                }
-                let gathering =
-                    Gathering { look: Mutex::new(look), respond: Mutex::new(Some(respond)) };
-                let gathering = Arc::new(gathering);
-                let groups = self.lanes.descriptors().into_iter().map(|shard| shard.group);
-                let describe = |group| {
-                    let gathering = gathering.clone();
-                    let tell = Box::new(move |survivor| gathering.add(survivor));
-                    (group, Event::Describe(me, tell))
-                };
-                self.lanes.tell(groups.map(describe).collect());
+            Ok(Question::Look { lost, prepares, with_handovers }) => {
+                self.answer_look(lost, prepares, with_handovers, respond)
             }
             Ok(Question::GoOn { token, orders }) => {
                 let order = |(group, order)| (group, Event::GoOnAlone(Box::new(order)));
@@ -117,8 +88,64 @@ impl RouterCore {
                 respond(done(self.prepared.if_latest(token, || self.lanes.tell(events))));
             }
             Ok(Question::Withdraw { token }) => respond(done(self.prepared.withdraw(token))),
+            Ok(Question::Learn { groups, shards }) => {
+                self.cluster.receive_groups(&groups);
+                self.learn(shards);
+                respond(done(true));
+            }
+            Ok(Question::SetAside { group, keys }) => self.answer_set_aside(group, keys, respond),
+            Ok(Question::ResumeHandovers) => {
+                self.prepared.resume_handovers();
+                respond(done(true));
+            }
             Err(_) => respond(Bytes::new()),
         }
+    }
+
+    fn answer_look(
+        &self,
+        lost: BTreeSet<NodeId>,
+        prepares: bool,
+        with_handovers: bool,
+        respond: impl FnOnce(Bytes) + Send + 'static,
+    ) {
+        let (me, now) = (self.options.node, self.environment.now());
+        let connected: Vec<NodeId> =
+            lost.iter().copied().filter(|it| self.transport.is_connected(*it)).collect();
+        // The order will be refused: nodes that respond are not lost.
+        let prepares = prepares && connected.is_empty();
+        let token = if prepares { self.environment.random() | 1 } else { 0 };
+        // Only leaders report shards. Of others the bootstrap is known.
+        let mut reports = self.cluster.shards();
+        for piece in self.map.load().pieces() {
+            let descriptor = Descriptor::clone(&piece.descriptor);
+            let members = Members::of_voters(descriptor.replicas.clone());
+            let report = ShardReport { members, descriptor };
+            reports.entry(report.descriptor.group).or_insert(report);
+        }
+        let look = Look {
+            token,
+            nodes: self.cluster.nodes().map(|list| (*list).clone()),
+            stored: self.cluster.stored_version(),
+            risen: self.cluster.risen(),
+            connected,
+            silent_ms: self.prepared.silence(&lost, now).as_millis() as u64,
+            reports: reports.into_values().collect(),
+            survivors: Vec::new(),
+            next_group: with_handovers.then(|| self.cluster.group_list().next),
+        };
+        if prepares {
+            self.prepared.prepare(token, lost, with_handovers, now);
+        }
+        let gathering = Gathering { look: Mutex::new(look), respond: Mutex::new(Some(respond)) };
+        let gathering = Arc::new(gathering);
+        let groups = self.lanes.descriptors().into_iter().map(|shard| shard.group);
+        let describe = |group| {
+            let gathering = gathering.clone();
+            let tell = Box::new(move |survivor| gathering.add(survivor));
+            (group, Event::Describe(me, tell))
+        };
+        self.lanes.tell(groups.map(describe).collect());
     }
 }
 

@@ -1,6 +1,8 @@
 //! The golden bytes of the questions and answers of a forced recovery.
 
+use super::AsideOutcome;
 use super::wire::{Look, Question, is_question};
+use crate::groups::GroupList;
 use crate::peer::golden::{NUMBER, node_list, replica, shard_report};
 use flotilla_shard::raft::{Index, Position, Term};
 use flotilla_shard::survivors::{Condition, GoOnAlone, Survivor};
@@ -9,7 +11,14 @@ use flotilla_testkit::every_variant;
 use flotilla_testkit::golden::{self, Samples};
 
 fn questions() -> Samples<Question> {
-    let look = |prepares| Question::Look { lost: [NodeId(1), NodeId(2)].into(), prepares };
+    let look = |prepares, with_handovers| Question::Look {
+        lost: [NodeId(1), NodeId(2)].into(),
+        prepares,
+        with_handovers,
+    };
+    let (mut groups, shard) = (GroupList::default(), shard_report().descriptor);
+    groups.end(GroupId(3));
+    groups.next = 12;
     let order = GoOnAlone {
         voter: replica(3),
         last: Position::new(5, 2),
@@ -23,18 +32,27 @@ fn questions() -> Samples<Question> {
     let news = ReplicaNews::Birth { meta: "meta".into() };
     let birth = ReplicaNote { group: GroupId(1), replica: ReplicaId(7), news };
     let samples = Samples::of([
-        ("look", look(false)),
-        ("look.preparing", look(true)),
+        ("look", look(false, false)),
+        ("look.preparing", look(true, false)),
+        ("look.with_handovers", look(true, true)),
+        ("learn", Question::Learn { groups, shards: vec![shard.clone()] }),
+        ("set_aside", Question::SetAside { group: GroupId(11), keys: vec![shard.range] }),
+        ("resume_handovers", Question::ResumeHandovers),
         ("go_on", Question::GoOn { token: NUMBER, orders: vec![(GroupId(11), order)] }),
         ("begin", Question::Begin { token: NUMBER, notes: vec![birth] }),
         ("withdraw", Question::Withdraw { token: NUMBER }),
     ]);
-    every_variant!(samples, Question, [Look, GoOn, Begin, Withdraw])
+    every_variant!(
+        samples,
+        Question,
+        [Look, GoOn, Begin, Withdraw, Learn, SetAside, ResumeHandovers]
+    )
 }
 
 fn looks() -> Samples<Look> {
     let survivor = Survivor {
         node: NodeId(1),
+        before_giving: None,
         replica: ReplicaId(2),
         descriptor: shard_report().descriptor,
         format: 17,
@@ -51,7 +69,7 @@ fn looks() -> Samples<Look> {
         leaderless_ms: 16,
         complete_until_ms: 18,
     };
-    Samples::of([("with_nodes", Some(node_list())), ("without_nodes", None)]).map(|nodes| Look {
+    let look = |nodes| Look {
         token: NUMBER,
         nodes,
         stored: 20,
@@ -60,7 +78,25 @@ fn looks() -> Samples<Look> {
         silent_ms: 23,
         reports: vec![shard_report()],
         survivors: vec![survivor.clone()],
-    })
+        next_group: None,
+    };
+    let giver = Survivor { before_giving: Some(shard_report().descriptor), ..survivor.clone() };
+    let survivors = vec![survivor.clone(), giver];
+    Samples::of([
+        ("with_nodes", look(Some(node_list()))),
+        ("without_nodes", look(None)),
+        ("with_handovers", Look { survivors, next_group: Some(24), ..look(None) }),
+    ])
+}
+
+fn aside_outcomes() -> Samples<AsideOutcome> {
+    let samples = Samples::of([
+        ("empty", AsideOutcome::Empty),
+        ("written", AsideOutcome::Written("file".to_owned())),
+        ("damaged", AsideOutcome::Damaged),
+        ("failed", AsideOutcome::Failed("reason".to_owned())),
+    ]);
+    every_variant!(samples, AsideOutcome, [Empty, Written, Damaged, Failed])
 }
 
 #[test]
@@ -69,5 +105,6 @@ fn questions_and_answers_keep_their_bytes() {
     golden::check(env!("CARGO_MANIFEST_DIR"), "src/recovering/golden.txt", |file| {
         file.codec("question", questions(), Question::encode, Question::decode).tag_at(0);
         file.codec("look", looks(), Look::encode, Look::decode);
+        file.codec("aside", aside_outcomes(), AsideOutcome::encode, AsideOutcome::decode).tag_at(0);
     });
 }

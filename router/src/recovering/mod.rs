@@ -4,23 +4,32 @@
 //! the one that goes on for each shard without a majority ([`plan`]), and orders that. Each shard is decided by a single
 //! durable step of one replica: whatever dies meanwhile, the same command can be repeated.
 //!
+//! Copies may have missed splits and merges: [`division`] says which shard has which keys then, [`mending`] makes it so, and
+//! [`aside`] keeps the rows that this deletes.
+//!
 //! Invariants:
 //!
 //! * A node that was asked listens to none of the named ones for a while ([`prepared`]), so that these cannot form
 //!   a majority with it before the list of nodes excludes them. A question that leads to no order is withdrawn.
 //! * An order counts only if no later question was asked to the same node. So two operators do not have two replicas of
 //!   one shard go on.
-//! * Shards with a majority are not touched.
+//! * No handover goes on from that question until the ranges fit together again.
+//! * Shards with a majority keep their members.
 //!
 //! What is absent: excluding the lost nodes for good, which is a change of the list of nodes.
 
 mod answer;
+mod aside;
+mod division;
 #[cfg(test)]
 mod golden;
+mod mending;
 pub mod plan;
 mod prepared;
 mod wire;
 
+pub use aside::{AsideOutcome, AsideWriter, SetAside};
+pub use mending::Mended;
 pub use plan::{Fate, LeftShard, Plan};
 pub(crate) use prepared::Prepared;
 
@@ -33,7 +42,7 @@ use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::long_wait::LongWait;
 use flotilla_shard::survivors::Condition;
-use flotilla_shard::{FORMAT_WITH_SPLITS, GroupId, KeyRange, META_GROUP, NodeId};
+use flotilla_shard::{FORMAT_20, GroupId, NodeId};
 use futures_util::future::join_all;
 use plan::Orders;
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,6 +113,35 @@ pub enum RecoveringError {
         "less is left of shard {} than was shown before: run the command without --apply, and decide again", .0.0
     )]
     Worse(GroupId),
+    /// More keys would be given up than the operator was shown.
+    #[error(
+        "more keys are missing than was shown before: run the command without --apply, and decide again"
+    )]
+    MoreMissing,
+    /// Rows that a copy has to give up are not safe yet.
+    #[error(
+        "node {node} has not set aside the rows that shard {} gives up: {reason}. No row was deleted: repeat the command, \
+         after making room if the disk is full", .group.0
+    )]
+    NotSetAside {
+        /// The node of the copy.
+        node: NodeId,
+        /// Its shard.
+        group: GroupId,
+        /// What the node has answered.
+        reason: String,
+    },
+    /// Rows that a copy has to give up cannot be read.
+    #[error(
+        "rows that shard {} has to give up are damaged on node {node}, and cannot be set aside: copy the data directory of \
+         that node, then add --begin-empty", .group.0
+    )]
+    Damaged {
+        /// The node of the copy.
+        node: NodeId,
+        /// Its shard.
+        group: GroupId,
+    },
     /// A shard cannot be reached.
     #[error(transparent)]
     Route(#[from] RouteError),
@@ -146,9 +184,12 @@ impl Router {
             return Err(RecoveringError::UnknownNode { node: *node, known });
         }
         asked.retain(|node| !lost.contains(node));
-        let question = Question::Look { lost: lost.clone(), prepares };
+        let question = |node| {
+            let is_older = core.transport.reads(node).is_some_and(|reads| reads < FORMAT_20);
+            Question::Look { lost: lost.clone(), prepares, with_handovers: !is_older }
+        };
         let (mut looks, mut failure) = (BTreeMap::new(), None);
-        for (node, answer) in self.ask_each(&asked, |_| question.clone(), deadline).await {
+        for (node, answer) in self.ask_each(&asked, question, deadline).await {
             match answer.map(Look::decode) {
                 Some(Ok(look)) => drop(looks.insert(node, look)),
                 Some(Err(_)) => failure = failure.or(Some(RecoveringError::OlderRelease(node))),
@@ -161,12 +202,12 @@ impl Router {
             return Err(error);
         }
         let list_version = looks.values().map(|look| look.stored).min().unwrap_or(0);
-        let mut plan = Plan::of(lost, looks);
-        plan.shards.retain(|group, _| !core.cluster.has_ended(*group));
-        plan.stillborn.retain(|group| !core.cluster.has_ended(*group));
-        if core.cluster.risen() >= FORMAT_WITH_SPLITS {
-            let shards = plan.shards.iter().filter(|(group, _)| **group != META_GROUP);
-            plan.unowned = KeyRange::gaps_between(shards.map(|(_, shard)| &shard.range));
+        let older = looks.iter().find(|(_, it)| it.next_group.is_none()).map(|(node, _)| *node);
+        let plan = Plan::of(lost, looks, |group| core.cluster.has_ended(group));
+        // It neither says which rows its givers have, nor holds handovers, nor sets rows aside.
+        if let Some(node) = older.filter(|_| plan.has_handovers()) {
+            self.withdraw_tokens(&tokens).await;
+            return Err(RecoveringError::OlderRelease(node));
         }
         Ok(Remains { list_version, plan, tokens })
     }

@@ -10,15 +10,18 @@
 //!
 //! What is absent: asking the nodes, and carrying it out.
 
+use super::RecoveringError;
+use super::division::{Holding, beside, divide};
 use super::wire::Look;
 use crate::nodes::META_GROUP;
+use crate::route::map::RangeMap;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::raft::Term;
 use flotilla_shard::survivors::{Condition, GoOnAlone, SKIPPED, Survivor};
 use flotilla_shard::{
-    Descriptor, Epoch, FORMAT_OLDEST, Format, GroupId, KeyRange, Members, NodeId,
-    ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote,
+    Descriptor, Epoch, FORMAT_OLDEST, FORMAT_WITH_SPLITS, Format, GroupId, KeyRange, Members,
+    NodeId, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote, ShardReport,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,13 +41,20 @@ pub struct Plan {
     pub lost: BTreeSet<NodeId>,
     /// The nodes that are left.
     pub left: BTreeSet<NodeId>,
-    /// The shards, and the meta group.
+    /// The shards, and the meta group. A shard that has ended is among them if it has the newest rows of some keys.
     pub shards: BTreeMap<GroupId, LeftShard>,
-    /// Keys of which no shard is known: it was only on lost nodes, or they are on their way to it.
+    /// Keys of which no copy has rows, and no shard is known.
     pub unowned: Vec<KeyRange>,
     /// Groups that were founded for a split on a lost node, and have taken no key that the others know of. They are not
     /// among the shards: nothing is lost with them, or else `unowned` has it.
     pub stillborn: Vec<GroupId>,
+    /// Shards without a usable copy, all of whose keys others have as they were earlier. They are not among the shards. They
+    /// end, those with unusable copies only if shards are to begin empty.
+    pub superseded: BTreeMap<GroupId, LeftShard>,
+    /// No node that is left knows a group with this number, or a higher one.
+    pub(super) next_group: u64,
+    /// The highest version of a range that a node knows.
+    pub(super) highest_version: u64,
     /// The format to which the cluster has risen. A shard without a leader may not have applied that yet.
     risen: Format,
     /// No node that is left has had a connection to a lost one for so long.
@@ -54,7 +64,7 @@ pub struct Plan {
 /// What is left of a shard.
 #[derive(Clone, Debug)]
 pub struct LeftShard {
-    /// Its keys.
+    /// Its keys from now on.
     pub range: KeyRange,
     /// Its newest known members.
     pub members: Members,
@@ -62,6 +72,10 @@ pub struct LeftShard {
     pub copies: Vec<Survivor>,
     /// What becomes of it.
     pub fate: Fate,
+    /// Keys that had left it, and that it serves again as it last had them: no newer copy of them is left.
+    pub returning: Vec<KeyRange>,
+    /// Keys whose rows it has and gives up.
+    pub set_aside: Vec<KeyRange>,
     pub(crate) epoch: Epoch,
 }
 
@@ -91,50 +105,112 @@ impl Fate {
 }
 
 impl Plan {
-    pub(super) fn of(lost: &BTreeSet<NodeId>, looks: BTreeMap<NodeId, Look>) -> Plan {
-        let mut newest: BTreeMap<GroupId, (Epoch, KeyRange, Members)> = BTreeMap::new();
-        let mut copies: BTreeMap<GroupId, Vec<Survivor>> = BTreeMap::new();
-        let (left, mut risen) = (looks.keys().copied().collect(), FORMAT_OLDEST);
+    pub(super) fn of(
+        lost: &BTreeSet<NodeId>,
+        looks: BTreeMap<NodeId, Look>,
+        has_ended: impl Fn(GroupId) -> bool,
+    ) -> Plan {
+        let formats = looks.values().flat_map(|look| &look.survivors).map(|copy| copy.format);
+        let risen = looks.values().map(|look| look.risen).chain(formats).max();
         let silent_ms = looks.values().map(|look| look.silent_ms).min().unwrap_or(0);
-        // Some know only the voters of an epoch.
-        let rank = |epoch: Epoch, it: &Members| (epoch, it.is_joint(), it.next_replica);
-        let mut learn = |descriptor: &Descriptor, conf_version: u64, members: &Members| {
-            let epoch = Epoch { conf_version, ..descriptor.epoch };
-            let known = newest.get(&descriptor.group);
-            if known.is_none_or(|known| rank(known.0, &known.2) < rank(epoch, members)) {
-                let known = (epoch, descriptor.range.clone(), members.clone());
-                newest.insert(descriptor.group, known);
-            }
-        };
-        for look in looks.into_values() {
-            risen = risen.max(look.risen);
-            for report in &look.reports {
-                learn(&report.descriptor, report.descriptor.epoch.conf_version, &report.members);
-            }
-            for survivor in look.survivors {
-                learn(&survivor.descriptor, survivor.conf_version, &survivor.members);
-                risen = risen.max(survivor.format);
-                copies.entry(survivor.descriptor.group).or_default().push(survivor);
-            }
-        }
-        let shards = newest.into_iter().map(|(group, (epoch, range, members))| {
-            let copies = copies.remove(&group).unwrap_or_default();
-            let fate = fate(&members, &copies);
-            (group, LeftShard { range, members, copies, fate, epoch })
-        });
-        let (stillborn, shards): (BTreeMap<_, _>, _) = shards.partition(|(group, shard)| {
-            *group != META_GROUP && shard.range.is_empty() && shard.fate.has_no_copy()
-        });
-        let silence = Duration::from_millis(silent_ms);
-        Plan {
+        let mut plan = Plan {
             lost: lost.clone(),
-            shards,
-            stillborn: stillborn.into_keys().collect(),
+            left: looks.keys().copied().collect(),
+            shards: BTreeMap::new(),
             unowned: Vec::new(),
-            left,
-            risen,
-            silence,
+            stillborn: Vec::new(),
+            superseded: BTreeMap::new(),
+            risen: risen.unwrap_or(0).max(FORMAT_OLDEST),
+            silence: Duration::from_millis(silent_ms),
+            next_group: looks.values().filter_map(|look| look.next_group).max().unwrap_or(0),
+            highest_version: 0,
+        };
+        let mut shards = left_shards(looks);
+        plan.shards.extend(shards.remove_entry(&META_GROUP));
+        plan.divide_keys(shards, has_ended);
+        plan
+    }
+
+    /// Adds the `shards`, whose ranges are the newest that are known, with those that follow from the copies.
+    fn divide_keys(
+        &mut self,
+        shards: BTreeMap<GroupId, LeftShard>,
+        has_ended: impl Fn(GroupId) -> bool,
+    ) {
+        self.highest_version = shards.values().map(|it| it.epoch.version).max().unwrap_or(0);
+        self.next_group = shards.keys().map(|group| group.0 + 1).fold(self.next_group, u64::max);
+        let living = || shards.iter().filter(|(group, _)| !has_ended(**group));
+        let known = RangeMap::new().learn(living().map(|(group, it)| it.descriptor(*group)));
+        let without_copy = living().filter(|(_, shard)| shard.fate.has_no_copy());
+        let holdings: Vec<Holding<'_>> = shards.values().filter_map(LeftShard::holding).collect();
+        let mut ranges =
+            divide(&holdings, without_copy.map(|(group, it)| it.descriptor(*group)).collect());
+        if self.risen >= FORMAT_WITH_SPLITS {
+            self.unowned = KeyRange::gaps_between(ranges.values());
         }
+        let known = known.unwrap_or_default();
+        for (group, mut shard) in shards {
+            match ranges.remove(&group) {
+                // Its unusable copies may be all that is left of their keys.
+                None if has_ended(group) && shard.fate != Fate::Unusable => {}
+                None if shard.fate.has_no_copy() && shard.range.is_empty() && !has_ended(group) => {
+                    self.stillborn.push(group);
+                }
+                None if shard.fate.has_no_copy() => drop(self.superseded.insert(group, shard)),
+                range => {
+                    shard.assign(group, range.unwrap_or_else(KeyRange::empty), &known);
+                    self.shards.insert(group, shard);
+                }
+            }
+        }
+    }
+
+    /// The keys of which no usable copy has rows.
+    pub fn missing(&self) -> Vec<KeyRange> {
+        let closed =
+            self.dead().filter(|(group, it)| *group != META_GROUP && it.fate.has_no_copy());
+        closed.map(|(_, shard)| &shard.range).chain(&self.unowned).cloned().collect()
+    }
+
+    /// Checks that no key is missing that was not by the `earlier` plan.
+    ///
+    /// # Errors
+    ///
+    /// [`RecoveringError::MoreMissing`].
+    pub fn check_gaps(&self, earlier: &Plan) -> Result<(), RecoveringError> {
+        let kept = KeyRange::gaps_between(earlier.missing().iter());
+        match self.missing().iter().any(|gap| kept.iter().any(|it| it.clip(gap).is_some())) {
+            true => Err(RecoveringError::MoreMissing),
+            false => Ok(()),
+        }
+    }
+
+    /// This plan as it was carried out: logs may have had steps of handovers that no copy had applied when it was made. `mended`
+    /// is what was left once the ranges fitted together.
+    pub(super) fn corrected_by(mut self, mended: Plan) -> Plan {
+        self.shards.retain(|group, shard| *group == META_GROUP || !shard.fate.has_no_copy());
+        for (group, now) in mended.shards {
+            match self.shards.get_mut(&group) {
+                Some(shard) => {
+                    shard.returning =
+                        shard.returning.iter().filter_map(|it| it.clip(&now.range)).collect();
+                    shard.range = now.range;
+                }
+                None => drop(self.shards.insert(group, now)),
+            }
+        }
+        Plan { unowned: mended.unowned, superseded: mended.superseded, ..self }
+    }
+
+    /// True if the ranges of the shards may not fit together.
+    pub(super) fn has_handovers(&self) -> bool {
+        self.highest_version > Epoch::FIRST.version || !self.stillborn.is_empty()
+    }
+
+    /// For each shard that has a usable copy, the keys whose rows that has.
+    pub(super) fn stored(&self) -> impl Iterator<Item = &Descriptor> {
+        let shards = self.shards.iter().filter(|(group, _)| **group != META_GROUP);
+        shards.filter_map(|(_, shard)| Some(shard.holding()?.stored))
     }
 
     /// A shard that would lose more than by the `earlier` plan.
@@ -145,6 +221,19 @@ impl Plan {
             None => *group != META_GROUP,
         };
         self.dead().find(is_worse).map(|(group, _)| group)
+    }
+
+    /// True if all shards have a majority, and each key is in one of them.
+    pub fn is_whole(&self) -> bool {
+        let keeps_range = |shard: &LeftShard| {
+            shard.returning.is_empty()
+                && shard.holding().is_none_or(|it| shard.range.covers(it.served))
+        };
+        self.dead().next().is_none()
+            && self.shards.values().all(keeps_range)
+            && self.unowned.is_empty()
+            && self.stillborn.is_empty()
+            && self.superseded.is_empty()
     }
 
     /// The shards that cannot go on by themselves.
@@ -164,9 +253,8 @@ impl Plan {
             Some(copy) => self.silence.min(Duration::from_millis(copy.leaderless_ms)),
             None => self.silence,
         };
-        let has_others = !self.unowned.is_empty() || !self.stillborn.is_empty();
-        let of_unowned = has_others.then_some(self.silence);
-        self.dead().map(|(_, shard)| of(shard)).chain(of_unowned).min()
+        let of_nodes = (!self.is_whole()).then_some(self.silence);
+        self.dead().map(|(_, shard)| of(shard)).chain(of_nodes).min()
     }
 
     /// The orders for those of `groups` that can go on.
@@ -233,7 +321,69 @@ impl Plan {
     }
 }
 
+/// All groups that a node knows of, with the newest range and members that any knows.
+fn left_shards(looks: BTreeMap<NodeId, Look>) -> BTreeMap<GroupId, LeftShard> {
+    let mut shards: BTreeMap<GroupId, LeftShard> = BTreeMap::new();
+    let mut learn = |descriptor: &Descriptor, conf_version, members: &Members, copy| {
+        let shard = shards.entry(descriptor.group).or_insert_with(|| LeftShard {
+            range: descriptor.range.clone(),
+            members: members.clone(),
+            copies: Vec::new(),
+            fate: Fate::Lost,
+            returning: Vec::new(),
+            set_aside: Vec::new(),
+            epoch: Epoch { conf_version, ..descriptor.epoch },
+        });
+        if shard.epoch.version < descriptor.epoch.version {
+            (shard.range, shard.epoch.version) =
+                (descriptor.range.clone(), descriptor.epoch.version);
+        }
+        // Some know only the voters of an epoch.
+        let rank = |conf_version: u64, it: &Members| (conf_version, it.is_joint(), it.next_replica);
+        if rank(shard.epoch.conf_version, &shard.members) < rank(conf_version, members) {
+            (shard.members, shard.epoch.conf_version) = (members.clone(), conf_version);
+        }
+        shard.copies.extend::<Option<Survivor>>(copy);
+    };
+    for look in looks.values() {
+        for ShardReport { descriptor, members } in &look.reports {
+            learn(descriptor, descriptor.epoch.conf_version, members, None);
+        }
+        for copy in &look.survivors {
+            learn(&copy.descriptor, copy.conf_version, &copy.members, Some(copy.clone()));
+        }
+    }
+    shards.values_mut().for_each(|shard| shard.fate = fate(&shard.members, &shard.copies));
+    shards
+}
+
 impl LeftShard {
+    /// The keys of the copy that has applied the most handovers; `None` if no copy can go on.
+    fn holding(&self) -> Option<Holding<'_>> {
+        let copies = self.copies.iter().filter(|_| !self.fate.has_no_copy());
+        let newest = copies.max_by_key(|it| (is_whole(it), it.descriptor.epoch.version))?;
+        Some(Holding { stored: newest.stored(), served: &newest.descriptor.range })
+    }
+
+    /// Gives it `range`. Of the shards that have not ended, `known` has the newest ranges that any node knows.
+    fn assign(&mut self, group: GroupId, range: KeyRange, known: &RangeMap) {
+        if let Some(Holding { stored, .. }) = self.holding() {
+            self.set_aside = beside(&stored.range, &range);
+            let has_left = |part: &KeyRange| {
+                known.lookup(&part.start).is_none_or(|piece| piece.descriptor.group != group)
+            };
+            let parts: Vec<KeyRange> = known.split(&range).into_iter().filter(has_left).collect();
+            self.returning = KeyRange::joined(&parts);
+        }
+        self.range = range;
+    }
+
+    fn descriptor(&self, group: GroupId) -> Descriptor {
+        let mut replicas = self.members.voters.clone();
+        replicas.sort_by_key(|replica| replica.node);
+        Descriptor { group, range: self.range.clone(), epoch: self.epoch, replicas }
+    }
+
     /// The copy that goes on.
     pub fn chosen(&self) -> Option<&Survivor> {
         let Fate::GoesOn { node, .. } = self.fate else { return None };
@@ -285,11 +435,7 @@ impl LeftShard {
 
     /// The birth of a replica that is no member, so that it serves nothing until it is ordered to go on.
     fn birth(&self, group: GroupId) -> ReplicaNews {
-        let mut replicas = self.members.voters.clone();
-        replicas.sort_by_key(|replica| replica.node);
-        let descriptor =
-            Descriptor { group, range: self.range.clone(), epoch: self.epoch, replicas };
-        ReplicaNews::Birth { meta: ShardMeta::new(descriptor).encode() }
+        ReplicaNews::Birth { meta: ShardMeta::new(self.descriptor(group)).encode() }
     }
 }
 
@@ -360,6 +506,7 @@ fn best(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recovering::division::tests::{range, shard};
     use flotilla_shard::raft::{Index, Position};
 
     /// A replica of shard 1 on the node with its number. `runs`: where each term begins; the log ends at `last`.
@@ -368,6 +515,7 @@ mod tests {
         let term = runs.last().map_or(0, |run| run.1);
         Survivor {
             node: NodeId(node),
+            before_giving: None,
             replica: ReplicaId(node),
             descriptor: descriptor(&members),
             format: 10,
@@ -398,19 +546,32 @@ mod tests {
     }
 
     fn plan(lost: &[u64], copies: Vec<Survivor>) -> Plan {
+        plan_knowing(lost, copies, &[], &[])
+    }
+
+    /// All nodes have these `reports`, and know that these groups have `ended`.
+    fn plan_knowing(
+        lost: &[u64],
+        copies: Vec<Survivor>,
+        reports: &[ShardReport],
+        ended: &[u64],
+    ) -> Plan {
         let lost: BTreeSet<NodeId> = lost.iter().copied().map(NodeId).collect();
         let look = |node: NodeId| Look {
             token: 1,
             nodes: None,
             stored: 0,
-            risen: 10,
+            risen: 19,
             connected: Vec::new(),
             silent_ms: 3000,
-            reports: Vec::new(),
+            reports: reports.to_vec(),
+            next_group: Some(0),
             survivors: copies.iter().filter(|copy| copy.node == node).cloned().collect(),
         };
         let left = (1..=5).map(NodeId).filter(|node| !lost.contains(node));
-        Plan::of(&lost, left.map(|node| (node, look(node))).collect())
+        Plan::of(&lost, left.map(|node| (node, look(node))).collect(), |group| {
+            ended.contains(&group.0)
+        })
     }
 
     fn fate_of(lost: &[u64], copies: Vec<Survivor>) -> Fate {
@@ -521,6 +682,54 @@ mod tests {
         newborn.descriptor.range = KeyRange::empty();
         let plan = plan(&[3], vec![newborn]);
         assert_eq!((plan.dead().count(), plan.stillborn), (0, vec![GroupId(1)]));
+    }
+
+    /// The last copy of a shard, on node 1.
+    fn last_copy(descriptor: Descriptor) -> Survivor {
+        Survivor { descriptor, ..copy(1, &[(1, 1)], 9, 9, &[1, 4, 5]) }
+    }
+
+    fn report(descriptor: Descriptor, voters: &[u64]) -> ShardReport {
+        ShardReport { descriptor, members: members(voters, &[]) }
+    }
+
+    #[test]
+    fn an_ended_shard_goes_on_only_with_keys_that_no_newer_copy_has() {
+        let merged = [report(shard(1, 9, range("", "")), &[1, 4, 5])];
+        let with_taker = |taker| {
+            let copies = vec![last_copy(taker), last_copy(shard(2, 1, range("m", "")))];
+            plan_knowing(&[4, 5], copies, &merged, &[2])
+        };
+        let plan = with_taker(shard(1, 5, range("", "t")));
+        let [taker, giver] = [1, 2].map(|group| &plan.shards[&GroupId(group)]);
+        assert_eq!([&taker.range, &giver.range], [&range("", "t"), &range("t", "")]);
+        assert_eq!([&giver.returning, &giver.set_aside], [&[range("t", "")], &[range("m", "t")]]);
+        assert_eq!((taker.returning.len(), plan.missing().len()), (0, 0));
+        assert_eq!(with_taker(shard(1, 9, range("", ""))).shards.len(), 1);
+    }
+
+    #[test]
+    fn keys_that_the_taker_has_got_only_in_a_report_are_shown_as_missing() {
+        let merged = [report(shard(1, 9, range("", "")), &[1, 4, 5])];
+        let with_taker =
+            |range| plan_knowing(&[4, 5], vec![last_copy(shard(1, 1, range))], &merged, &[2]);
+        let (before, after) = (with_taker(range("", "m")), with_taker(range("", "")));
+        assert_eq!(before.missing(), [range("m", "")]);
+        assert_eq!(
+            (before.check_gaps(&after), after.check_gaps(&before)),
+            (Err(RecoveringError::MoreMissing), Ok(()))
+        );
+    }
+
+    #[test]
+    fn a_giver_serves_the_keys_of_a_lost_taker_again_while_it_has_their_rows() {
+        let before_giving = Some(shard(1, 1, range("", "")));
+        let giver = Survivor { before_giving, ..last_copy(shard(1, 3, range("", "m"))) };
+        let taker = [report(shard(2, 4, range("t", "")), &[3, 4, 5])];
+        let plan = plan_knowing(&[3, 4, 5], vec![giver], &taker, &[]);
+        let giver = &plan.shards[&GroupId(1)];
+        assert_eq!((&giver.range, &giver.returning[..]), (&range("", ""), &[range("m", "")][..]));
+        assert!(plan.superseded.contains_key(&GroupId(2)) && plan.missing().is_empty());
     }
 
     #[test]

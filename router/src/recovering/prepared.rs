@@ -1,9 +1,11 @@
 //! What a node has promised to those who have shards go on without lost nodes, and what it remembers for them.
 
-use super::Plan;
+use super::{AsideWriter, Plan};
+use arc_swap::ArcSwapOption;
 use flotilla_shard::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -12,7 +14,6 @@ use std::time::{Duration, Instant};
 const DEAF_FOR: Duration = Duration::from_secs(30);
 
 /// What a node has promised to those who recover shards.
-#[derive(Debug)]
 pub(crate) struct Prepared {
     /// False: it listens to all nodes.
     is_deaf: AtomicBool,
@@ -22,16 +23,31 @@ pub(crate) struct Prepared {
     disconnected: Mutex<BTreeMap<NodeId, Instant>>,
     /// The last plan that an operator was shown.
     pub(super) shown: Mutex<Option<Plan>>,
+    pub(super) aside_writer: ArcSwapOption<Arc<dyn AsideWriter>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// Of the latest question that prepares a recovery; 0: there was none.
     token: u64,
+    promise: Promise,
+    /// That before this question: orders may have been given by an earlier one.
+    before: Promise,
+}
+
+#[derive(Debug, Default)]
+struct Promise {
     deaf_to: BTreeSet<NodeId>,
+    /// A copy that has missed steps of a handover must not go on with it, nor begin another: its version would rise above
+    /// that of a newer copy of the same keys.
+    holds_handovers: bool,
     until: Option<Instant>,
-    /// These two before that question: orders may have been given by an earlier one.
-    before: (BTreeSet<NodeId>, Option<Instant>),
+}
+
+impl Promise {
+    fn is_over(&self, now: Instant) -> bool {
+        self.until.is_none_or(|until| until <= now)
+    }
 }
 
 impl Prepared {
@@ -42,6 +58,7 @@ impl Prepared {
             started,
             disconnected: Mutex::default(),
             shown: Mutex::default(),
+            aside_writer: ArcSwapOption::empty(),
         }
     }
 
@@ -63,18 +80,36 @@ impl Prepared {
             return false;
         }
         let state = self.state.lock();
-        let is_over = state.until.is_none_or(|until| until <= now());
+        let is_over = state.promise.is_over(now());
         if is_over {
             self.is_deaf.store(false, Relaxed);
         }
-        !is_over && state.deaf_to.contains(&node)
+        !is_over && state.promise.deaf_to.contains(&node)
     }
 
-    pub(super) fn prepare(&self, token: u64, lost: BTreeSet<NodeId>, now: Instant) {
-        let until = Some(now + DEAF_FOR);
+    /// True while no handover may begin or go on here.
+    pub(super) fn holds_handovers(&self, now: impl Fn() -> Instant) -> bool {
+        self.is_deaf.load(Relaxed) && {
+            let promise = &self.state.lock().promise;
+            promise.holds_handovers && !promise.is_over(now())
+        }
+    }
+
+    /// The ranges fit together again.
+    pub(super) fn resume_handovers(&self) {
+        self.state.lock().promise.holds_handovers = false;
+    }
+
+    pub(super) fn prepare(
+        &self,
+        token: u64,
+        lost: BTreeSet<NodeId>,
+        holds_handovers: bool,
+        now: Instant,
+    ) {
+        let promise = Promise { deaf_to: lost, holds_handovers, until: Some(now + DEAF_FOR) };
         let mut state = self.state.lock();
-        let before = (std::mem::take(&mut state.deaf_to), state.until);
-        *state = State { token, deaf_to: lost, until, before };
+        *state = State { token, promise, before: std::mem::take(&mut state.promise) };
         self.is_deaf.store(true, Relaxed);
     }
 
@@ -83,8 +118,7 @@ impl Prepared {
         let mut state = self.state.lock();
         let is_latest = token != 0 && state.token == token;
         if is_latest {
-            let (deaf_to, until) = std::mem::take(&mut state.before);
-            *state = State { deaf_to, until, ..State::default() };
+            *state = State { promise: std::mem::take(&mut state.before), ..State::default() };
         }
         is_latest
     }
@@ -109,15 +143,27 @@ mod tests {
     fn a_withdrawn_question_leaves_what_an_earlier_one_has_promised() {
         let (now, lost) = (Instant::now(), NodeId(2));
         let prepared = Prepared::new(now);
-        prepared.prepare(1, [lost].into(), now);
+        prepared.prepare(1, [lost].into(), true, now);
         assert!(!prepared.withdraw(3) && prepared.ignores(lost, || now));
         assert!(prepared.withdraw(1) && !prepared.ignores(lost, || now));
         assert!(!prepared.if_latest(1, || ()));
 
-        prepared.prepare(3, [lost].into(), now);
-        prepared.prepare(5, [lost].into(), now + DEAF_FOR / 2);
+        prepared.prepare(3, [lost].into(), true, now);
+        prepared.prepare(5, [lost].into(), true, now + DEAF_FOR / 2);
         assert!(!prepared.withdraw(3) && prepared.withdraw(5));
         assert!(prepared.ignores(lost, || now + DEAF_FOR / 2));
         assert!(!prepared.ignores(lost, || now + DEAF_FOR));
+    }
+
+    #[test]
+    fn handovers_are_held_until_the_recovery_ends_or_is_given_up() {
+        let now = Instant::now();
+        let prepared = Prepared::new(now);
+        prepared.prepare(1, [NodeId(2)].into(), true, now);
+        assert!(prepared.holds_handovers(|| now) && !prepared.holds_handovers(|| now + DEAF_FOR));
+        assert!(prepared.withdraw(1) && !prepared.holds_handovers(|| now));
+        prepared.prepare(3, [NodeId(2)].into(), true, now);
+        prepared.resume_handovers();
+        assert!(!prepared.holds_handovers(|| now) && prepared.ignores(NodeId(2), || now));
     }
 }

@@ -3,11 +3,13 @@
 //! They travel as questions of servers do ([`questions`](crate::questions)). A release that does not know them answers
 //! with nothing.
 
+use crate::groups::GroupList;
 use crate::nodes::NodeList;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::survivors::{GoOnAlone, Survivor};
 use flotilla_shard::{
-    DecodeError, Format, GroupId, NodeId, Reader, ReplicaNote, ShardReport, Writer,
+    DecodeError, Descriptor, Format, GroupId, KeyRange, NodeId, Reader, ReplicaNote, ShardReport,
+    Writer,
 };
 use std::collections::BTreeSet;
 
@@ -15,6 +17,14 @@ const LOOK: u8 = 64;
 const GO_ON: u8 = 65;
 const BEGIN: u8 = 66;
 const WITHDRAW: u8 = 67;
+// From format 20 on.
+const LOOK_WITH_HANDOVERS: u8 = 68;
+const LEARN: u8 = 69;
+const SET_ASIDE: u8 = 70;
+const RESUME_HANDOVERS: u8 = 71;
+
+/// Its group and its epoch.
+const DESCRIPTOR_BYTES_MIN: usize = 3 * 8;
 
 /// What a node is asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +35,8 @@ pub(super) enum Question {
         lost: BTreeSet<NodeId>,
         /// Do not listen to them for a while.
         prepares: bool,
+        /// Say which rows givers still have. With `prepares`, also hold all handovers for that while.
+        with_handovers: bool,
     },
     /// These replicas go on alone. The answer is empty if the token is an old one.
     GoOn {
@@ -45,6 +57,22 @@ pub(super) enum Question {
         /// As for [`Question::GoOn`].
         token: u64,
     },
+    /// Shards are about to go on: this is known of them.
+    Learn {
+        /// The list that the meta group has now.
+        groups: GroupList,
+        /// The keys whose rows the copies have.
+        shards: Vec<Descriptor>,
+    },
+    /// The replica is about to give up rows. The answer is an [`AsideOutcome`](super::AsideOutcome).
+    SetAside {
+        /// Its group.
+        group: GroupId,
+        /// The keys of the rows.
+        keys: Vec<KeyRange>,
+    },
+    /// The ranges fit together again.
+    ResumeHandovers,
 }
 
 /// What a node has and knows.
@@ -66,11 +94,14 @@ pub struct Look {
     pub(super) reports: Vec<ShardReport>,
     /// Its replicas.
     pub(super) survivors: Vec<Survivor>,
+    /// The next number of a group, as far as it knows. `None` unless it was asked with handovers: then its replicas do not
+    /// say either what they were [before giving](Survivor::before_giving).
+    pub(super) next_group: Option<u64>,
 }
 
 /// True for the bytes of a [`Question`].
 pub(super) fn is_question(bytes: &[u8]) -> bool {
-    matches!(bytes.first(), Some(&(LOOK | GO_ON | BEGIN | WITHDRAW)))
+    matches!(bytes.first(), Some(LOOK..=RESUME_HANDOVERS))
 }
 
 impl Question {
@@ -78,8 +109,8 @@ impl Question {
         let mut buffer = BytesMut::new();
         let mut out = Writer::new(&mut buffer);
         match self {
-            Question::Look { lost, prepares } => {
-                out.u8(LOOK);
+            Question::Look { lost, prepares, with_handovers } => {
+                out.u8(if *with_handovers { LOOK_WITH_HANDOVERS } else { LOOK });
                 out.bool(*prepares);
                 out.u32(lost.len() as u32);
                 lost.iter().for_each(|node| out.u64(node.0));
@@ -103,6 +134,17 @@ impl Question {
                 out.u8(WITHDRAW);
                 out.u64(*token);
             }
+            Question::Learn { groups, shards } => {
+                out.u8(LEARN);
+                groups.encode(&mut out);
+                out.list(shards, Descriptor::encode);
+            }
+            Question::SetAside { group, keys } => {
+                out.u8(SET_ASIDE);
+                out.u64(group.0);
+                out.ranges(keys);
+            }
+            Question::ResumeHandovers => out.u8(RESUME_HANDOVERS),
         }
         buffer.freeze()
     }
@@ -110,11 +152,11 @@ impl Question {
     pub(super) fn decode(bytes: Bytes) -> Result<Question, DecodeError> {
         let mut input = Reader::new(bytes);
         let question = match input.u8()? {
-            LOOK => {
-                let prepares = input.bool()?;
+            kind @ (LOOK | LOOK_WITH_HANDOVERS) => {
+                let (prepares, with_handovers) = (input.bool()?, kind != LOOK);
                 let count = input.count(8)?;
                 let lost = (0..count).map(|_| Ok(NodeId(input.u64()?)));
-                Question::Look { lost: lost.collect::<Result<_, _>>()?, prepares }
+                Question::Look { lost: lost.collect::<Result<_, _>>()?, prepares, with_handovers }
             }
             GO_ON => {
                 let (token, count) = (input.u64()?, input.count(8 + 16 + 16 + 4 + 24)?);
@@ -129,6 +171,12 @@ impl Question {
                 Question::Begin { token, notes: notes.collect::<Result<_, _>>()? }
             }
             WITHDRAW => Question::Withdraw { token: input.u64()? },
+            LEARN => Question::Learn {
+                groups: GroupList::decode(&mut input)?,
+                shards: input.list(DESCRIPTOR_BYTES_MIN, Descriptor::decode)?,
+            },
+            SET_ASIDE => Question::SetAside { group: GroupId(input.u64()?), keys: input.ranges()? },
+            RESUME_HANDOVERS => Question::ResumeHandovers,
             _ => return Err(DecodeError("unknown question")),
         };
         input.finish()?;
@@ -152,6 +200,12 @@ impl Look {
         self.reports.iter().for_each(|report| report.encode(&mut out));
         out.u32(self.survivors.len() as u32);
         self.survivors.iter().for_each(|survivor| survivor.encode(&mut out));
+        if let Some(next_group) = self.next_group {
+            out.u64(next_group);
+            for survivor in &self.survivors {
+                out.list(survivor.before_giving.as_slice(), Descriptor::encode);
+            }
+        }
         buffer.freeze()
     }
 
@@ -167,9 +221,23 @@ impl Look {
         let reports = reports.collect::<Result<_, _>>()?;
         let count = input.count(ShardReport::ENCODED_BYTES_MIN)?;
         let survivors = (0..count).map(|_| Survivor::decode(&mut input));
-        let survivors = survivors.collect::<Result<_, _>>()?;
+        let mut survivors: Vec<Survivor> = survivors.collect::<Result<_, _>>()?;
+        let next_group = if input.remaining() > 0 { Some(input.u64()?) } else { None };
+        for survivor in survivors.iter_mut().filter(|_| next_group.is_some()) {
+            survivor.before_giving = input.list(DESCRIPTOR_BYTES_MIN, Descriptor::decode)?.pop();
+        }
         input.finish()?;
-        Ok(Look { token, nodes, stored, risen, connected, silent_ms, reports, survivors })
+        Ok(Look {
+            token,
+            nodes,
+            stored,
+            risen,
+            connected,
+            silent_ms,
+            reports,
+            survivors,
+            next_group,
+        })
     }
 }
 
@@ -195,7 +263,13 @@ mod tests {
         let news = ReplicaNews::Birth { meta: "meta".into() };
         let birth = ReplicaNote { group: GroupId(1), replica: ReplicaId(7), news };
         for question in [
-            Question::Look { lost: [NodeId(1), NodeId(2)].into(), prepares: true },
+            Question::Look {
+                lost: [NodeId(1), NodeId(2)].into(),
+                prepares: true,
+                with_handovers: true,
+            },
+            Question::Learn { groups: GroupList::default(), shards: Vec::new() },
+            Question::SetAside { group: GroupId(4), keys: vec![KeyRange::whole()] },
             Question::GoOn { token: 7, orders: vec![(GroupId(4), order)] },
             Question::Begin { token: 7, notes: vec![birth] },
             Question::Withdraw { token: 7 },

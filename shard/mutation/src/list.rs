@@ -184,6 +184,12 @@ mutations! {
     ReleaseMovedRows "release rows that have moved here",
     /// A shard aborts a transaction whose anchor it has given away.
     DecideWithoutAnchor "resolve a transaction without its anchor",
+    /// Any lock in the anchor's shard is taken for that of the anchor key.
+    CommitWithoutAnchor "commit without the lock of the anchor",
+    /// An aborted transaction locks its anchor key in the shard to which that has moved.
+    LockAnchorAgain "lock an anchor again after it has moved",
+    /// A shard keeps the locks of keys that a recovery takes from it.
+    KeepLocksOutside "keep locks outside of a mended range",
     /// The taker does not learn of the writes that the giver has answered.
     TakeWithoutSessions "hand keys over without their sessions",
     /// The taker's versions continue above the rows that it gets, not above those that were deleted.

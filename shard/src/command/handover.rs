@@ -74,7 +74,7 @@ pub enum HandoverStep {
         version: u64,
         /// Its new version.
         next_version: u64,
-        /// Its keys from now on. Other rows are deleted.
+        /// Its keys from now on. Other rows are deleted, and from format 20 on their locks.
         range: KeyRange,
         /// New rows get higher versions.
         rows_version: u64,
@@ -262,6 +262,11 @@ impl HandoverRole {
     /// True if the shard gives keys in `handover`.
     pub fn gives(&self, handover: &Handover) -> bool {
         matches!(self, HandoverRole::Giving(own) if **own == *handover)
+    }
+
+    /// If the shard gives keys: as it was before. It has the rows of that range until the end.
+    pub fn before_giving(&self) -> Option<&Descriptor> {
+        if let HandoverRole::Giving(handover) = self { Some(&handover.giver) } else { None }
     }
 
     /// True if the shard takes keys in `handover`.

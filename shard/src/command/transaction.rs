@@ -64,7 +64,7 @@ pub struct Lock {
 pub enum TransactionStep {
     /// Locks keys, unless the transaction has ended here.
     Lock(Lock),
-    /// Decides, if the transaction still has its locks in the anchor and the command's origin is new. The locks end in
+    /// Decides, if the transaction still has the lock of its anchor key and the command's origin is new. The locks end in
     /// any case.
     Commit {
         /// The transaction.
@@ -130,6 +130,12 @@ impl Lock {
     /// The keys whose rows are looked at.
     pub fn read_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.reads.iter().chain(self.guards.iter().map(|guard| &guard.key))
+    }
+
+    /// True if it locks the anchor key.
+    pub(crate) fn has_anchor(&self) -> bool {
+        let anchor = &self.transaction.anchor;
+        self.all_keys().any(|key| key == anchor) || self.ranges.iter().any(|it| it.contains(anchor))
     }
 
     /// All single keys.
@@ -215,6 +221,7 @@ impl TransactionStep {
             }
             (TransactionStep::Lock(_), WriteOutcome::Transaction(outcome)) => *outcome == Conflict,
             (TransactionStep::Resolve { .. }, WriteOutcome::Transaction(Owed(_)))
+            | (TransactionStep::Release { .. }, WriteOutcome::Transaction(Conflict))
             | (_, WriteOutcome::Transaction(Done)) => true,
             _ => false,
         }

@@ -319,6 +319,13 @@ impl Lanes {
         restoring.map(|entry| entry.descriptor.group).collect()
     }
 
+    /// The shard with the oldest lock among those that are led here, and the age of that lock.
+    pub fn oldest_lock(&self) -> Option<(GroupId, std::time::Duration)> {
+        let (now, statuses) = (clock::now(), self.inner.shared.statuses.load());
+        let ages = statuses.values().map(|it| (it.descriptor.group, it.status.oldest_lock(now)));
+        ages.filter_map(|(group, age)| Some((group, age?))).max_by_key(|(_, age)| *age)
+    }
+
     /// The shards whose writes wait here until the store has merged earlier ones.
     pub fn stalled(&self) -> Vec<GroupId> {
         let statuses = self.inner.shared.statuses.load();

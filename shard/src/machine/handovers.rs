@@ -15,7 +15,7 @@ use super::{History, Machine};
 use crate::codec::{DecodeError, Reader};
 use crate::command::{Claim, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
 use crate::descriptor::{Descriptor, Epoch};
-use crate::format::FORMAT_WITH_WATCHES;
+use crate::format::{FORMAT_20, FORMAT_WITH_WATCHES};
 use HandoverOutcome::{Done, Later, Refused};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::store::RowChange;
@@ -45,7 +45,7 @@ impl Machine {
     }
 
     /// True once the shard has taken part in a handover.
-    pub(super) fn has_changed_range(&self) -> bool {
+    pub(crate) fn has_changed_range(&self) -> bool {
         self.descriptor.epoch.version > Epoch::FIRST.version
     }
 
@@ -75,6 +75,9 @@ impl Machine {
                 self.history.keep(&[]);
                 self.change_range(range.clone(), *next_version);
                 self.delete_given();
+                if self.format >= FORMAT_20 && !planted(Mutation::KeepLocksOutside) {
+                    self.transactions.keep_within(range);
+                }
                 self.handovers.role = HandoverRole::Idle;
                 Done
             }

@@ -48,8 +48,33 @@ impl Locks {
         self.held.values().map(|held| &held.transaction)
     }
 
+    /// The transaction `id`, if it has locks here.
+    pub(crate) fn transaction(&self, id: TransactionId) -> Option<&Transaction> {
+        self.held.get(&id).map(|held| &held.transaction)
+    }
+
+    /// True if the transaction has the lock of its anchor key here.
+    pub(crate) fn has_anchor(&self, id: TransactionId) -> bool {
+        let holder = |it: &Transaction| self.holder(Claim::Key(&it.anchor), |other| other == id);
+        self.transaction(id).and_then(holder).is_some()
+    }
+
+    /// The locks in `range`.
+    pub(super) fn within(&self, range: &KeyRange) -> Locks {
+        let mut within = Locks::default();
+        for (id, held) in &self.held {
+            let mut keys = held.keys.iter().filter(|key| range.contains(key)).peekable();
+            let ranges = self.ranges.get(id).into_iter().flatten();
+            let ranges: Vec<KeyRange> = ranges.filter_map(|it| it.clip(range)).collect();
+            if keys.peek().is_some() || !ranges.is_empty() {
+                within.add(&held.transaction, keys, &ranges);
+            }
+        }
+        within
+    }
+
     /// True if the transaction has no lock here outside of `range`.
-    pub(super) fn lie_in(&self, id: TransactionId, range: &KeyRange) -> bool {
+    pub(crate) fn lie_in(&self, id: TransactionId, range: &KeyRange) -> bool {
         self.held.get(&id).is_none_or(|held| held.keys.iter().all(|key| range.contains(key)))
             && self.ranges.get(&id).is_none_or(|own| own.iter().all(|it| range.covers(it)))
     }

@@ -5,6 +5,8 @@
 //! * No other write changes a locked key.
 //! * A transaction writes rows only with the step that ends its locks, and never has locks again afterwards. So
 //!   repeated and late steps change nothing.
+//! * A transaction commits only with the lock of its anchor key, and never gets that lock again once it has lost it. Before
+//!   format 20 the leader sees to it (`replica::stray_locks`).
 //! * Once the anchor has decided, nothing refuses the rows: they need neither room nor the rows before them.
 //! * The anchor keeps the rows of the other shards until all have them.
 //!
@@ -17,6 +19,7 @@ use crate::command::{
     Claim, Command, CommandFailure, Decision, Lock, Locked, NewRow, Origin, TransactionId,
     TransactionOutcome, TransactionStep, Write, WriteOutcome,
 };
+use crate::format::FORMAT_20;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::pages;
@@ -138,7 +141,23 @@ impl Machine {
             && !self.transactions.locks().lie_in(TransactionId::of(name), range)
     }
 
+    /// True if the transaction has locks here, but not that of its anchor. If the anchor has come here, it was aborted where
+    /// the anchor was.
+    fn lacks_anchor(&self, id: TransactionId) -> bool {
+        let locks = self.transactions.locks();
+        self.format >= FORMAT_20
+            && self.has_changed_range()
+            && locks.has(id)
+            && !locks.has_anchor(id)
+    }
+
     fn lock_refusal(&self, write: &Write, lock: &Lock) -> Option<WriteOutcome> {
+        if self.lacks_anchor(lock.transaction.id())
+            && lock.has_anchor()
+            && !planted(Mutation::LockAnchorAgain)
+        {
+            return Some(CONFLICT);
+        }
         if !self.transactions.locks().has(lock.transaction.id()) {
             match self.sessions.look_up(&lock.transaction.name) {
                 SessionLookup::Never if self.transactions.is_full() => return Some(CONFLICT),
@@ -169,7 +188,8 @@ impl Machine {
         (rows, owed, reply): (&[NewRow], &Decision, &WriteOutcome),
         stamp_ms: u64,
     ) -> WriteOutcome {
-        let transaction = self.transactions.unlock(id);
+        let is_aborted = self.lacks_anchor(id) && !planted(Mutation::CommitWithoutAnchor);
+        let transaction = self.transactions.unlock(id).filter(|_| !is_aborted);
         if let Some(outcome) = self.repetition(origin, stamp_ms) {
             return outcome;
         }

@@ -6,6 +6,7 @@ use super::locks::{Locks, hash};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{Decision, Expiry, Lock, NewRow, Transaction, TransactionId, rows_bytes};
 use bytes::Bytes;
+use flotilla_storage::KeyRange;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -115,6 +116,18 @@ impl Transactions {
 
     pub(super) fn forget(&mut self, id: TransactionId) {
         self.owed_bytes -= self.owed.remove(&id).map_or(0, |owed| owed.bytes());
+    }
+
+    /// The transactions whose rows are owed, and whose anchors lie outside of `range`.
+    pub(crate) fn owed_outside(&self, range: &KeyRange) -> Vec<TransactionId> {
+        let outside = self.owed.iter().filter(|(_, it)| !range.contains(&it.transaction.anchor));
+        outside.map(|(id, _)| *id).collect()
+    }
+
+    /// Drops all that concerns keys outside of `range`: no router would end it here.
+    pub(super) fn keep_within(&mut self, range: &KeyRange) {
+        self.locks = Arc::new(self.locks.within(range));
+        self.owed_outside(range).into_iter().for_each(|id| self.forget(id));
     }
 
     pub(super) fn encode(&self, out: &mut Writer<'_>) {

@@ -20,7 +20,7 @@ use crate::replica::reads::serve::ColdRead;
 use crate::replica::state::locking::Overdue;
 use crate::request::{Answer, Refusal, Reply, Request};
 use crate::snapshot::{SnapshotEvent, TransferId};
-use crate::survivors::{GoOnAlone, Survivor};
+use crate::survivors::{GoOnAlone, PinnedCopy, Survivor};
 use bytes::Bytes;
 use flotilla_raft::{self as raft, Index, Position, ReplicaId, Term, Time};
 use flotilla_storage::journal::{ReadError, Write as JournalWrite};
@@ -195,6 +195,8 @@ pub enum Event {
     Describe(NodeId, Describe),
     /// The other voters are lost for good.
     GoOnAlone(Box<GoOnAlone>),
+    /// Keep the rows of these keys as they are, whether the shard serves them or not: a recovery is about to delete them.
+    PinRows(Vec<KeyRange>, Box<dyn FnOnce(PinnedCopy) + Send>),
 }
 
 /// Takes what a replica has. Dropped if there is no such replica.

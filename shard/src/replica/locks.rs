@@ -78,7 +78,11 @@ impl Replica {
             blocker = blocker.or_else(|| is_first.then(|| self.earlier_waiter(&request, lock))?);
             // None waits for an overdue transaction: it would keep its other keys for long.
             let gives_up = blocker.is_some_and(|id| !lock.waits || self.is_overdue(id));
-            if gives_up || is_first && self.is_draining(now) || self.locks_leaving_keys(now, lock) {
+            if gives_up
+                || is_first && self.is_draining(now)
+                || self.locks_leaving_keys(now, lock)
+                || self.locks_anchor_again(lock)
+            {
                 let conflict = WriteOutcome::Transaction(TransactionOutcome::Conflict);
                 answer(request.reply, Ok(Answer::Written(conflict)), effects);
                 return None;
@@ -187,8 +191,14 @@ impl Replica {
     pub(super) fn propose_ends(&mut self, now: &Now, effects: &mut Effects) -> bool {
         let mut proposed = false;
         while self.is_settled()
-            && let Some(request) = self.locking.ends.pop_front()
+            && let Some(mut request) = self.locking.ends.pop_front()
         {
+            if let Operation::Write(write) = &mut request.operation
+                && let Err(error) = self.prepare_end(now, write)
+            {
+                refuse(request.reply, request.permit, self.write_refusal(error), effects);
+                continue;
+            }
             proposed |= self.propose(now, request, effects);
         }
         proposed
@@ -281,6 +291,7 @@ impl Replica {
             self.locking.checked_at = now.time;
             self.report_overdue(now, effects);
             self.resume_forgotten();
+            self.forget_strays(now);
         }
     }
 
@@ -288,15 +299,24 @@ impl Replica {
         let mut known = std::mem::take(&mut self.locking.overdue_at);
         for transaction in self.machine.transactions().unfinished() {
             let at = now.time + Duration::from_millis(transaction.lifetime_ms.into());
-            let mut due =
-                known.remove(&transaction.id()).unwrap_or(Due { at, was_reported: false });
+            let first = Due { at, seen_at: now.time, was_reported: false };
+            let mut due = known.remove(&transaction.id()).unwrap_or(first);
             if due.at <= now.time {
-                due = Due { at: now.time + REPORT_INTERVAL, was_reported: true };
+                due = Due { at: now.time + REPORT_INTERVAL, was_reported: true, ..due };
                 let shard = self.machine.descriptor().range.clone();
                 effects.overdue.push(Overdue { shard, transaction: transaction.clone() });
             }
             self.locking.overdue_at.insert(transaction.id(), due);
         }
+        let locks = self.machine.transactions().locks();
+        let seen = self.locking.overdue_at.iter().filter(|(id, _)| locks.has(**id));
+        self.locking.oldest = seen.map(|(id, due)| (due.seen_at, *id)).min();
+    }
+
+    /// When this leader first saw the oldest lock.
+    pub(super) fn oldest_lock(&self) -> Option<Time> {
+        let (seen_at, id) = self.locking.oldest?;
+        self.machine.transactions().locks().has(id).then_some(seen_at)
     }
 
     /// Resumes requests whose lock has ended by an entry of an earlier leader, and locks behind calls that do not run.

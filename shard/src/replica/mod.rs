@@ -12,7 +12,7 @@
 //! | `writes`, `reads`, `calls` | from a request to its reply |
 //! | `granting` | reads on other threads |
 //! | `watchers`, `waiters` | waiting for changes, and for elements |
-//! | `locks` | waiting for transactions over several shards |
+//! | `locks`, `stray_locks` | waiting for transactions over several shards; those whose keys have changed shards |
 //! | `handovers` | keys that move to or from a neighbour |
 //! | `expiry` | the shard's clock, and rows that expire |
 //! | `leadership`, `messages`, `quiescence` | the replica in its group |
@@ -59,6 +59,7 @@ pub mod reads;
 mod snapshots;
 mod start;
 mod state;
+mod stray_locks;
 mod sweep;
 mod waiters;
 mod watchers;
@@ -420,6 +421,7 @@ impl Replica {
             }
             Event::RaiseFormat(format) => self.raise_format(now, format),
             Event::Describe(node, tell) => tell(self.describe(now, node)),
+            Event::PinRows(keys, tell) => tell(self.pin_copy(keys)),
             Event::GoOnAlone(order) => self.go_on_alone(now, *order),
             Event::CallsRan { serial, ran } => {
                 self.calls_ran(now, serial, ran.map(|ran| *ran), effects);
@@ -588,6 +590,7 @@ impl Replica {
     fn handle_suspect(&mut self, now: &Now, event: Event, effects: &mut Effects) {
         match event {
             Event::Describe(node, tell) => tell(self.describe(now, node)),
+            Event::PinRows(keys, tell) => tell(self.pin_copy(keys)),
             Event::ReadDamaged { reply, .. } => answer(reply, Err(Refusal::Suspect), effects),
             Event::ReadUnresolved(read) => {
                 refuse(read.reply, read.permit, Refusal::Suspect, effects)
@@ -619,6 +622,7 @@ impl Replica {
             (self.raft.installing().is_some(), self.machine.restoring().is_some());
         self.status.publish_rows(self.rows_lost, is_installing, is_restoring);
         self.status.publish_handover(self.is_handing_over());
+        self.status.publish_lock(self.oldest_lock());
         self.status.publish_format(self.machine.format());
         self.status.publish_pending(
             !self.proposals.is_empty()

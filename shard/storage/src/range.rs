@@ -137,7 +137,7 @@ impl KeyRange {
     }
 
     /// The keys of all `ranges`, as few ranges without overlap, in key order.
-    pub(crate) fn joined(ranges: &[KeyRange]) -> Vec<KeyRange> {
+    pub fn joined(ranges: &[KeyRange]) -> Vec<KeyRange> {
         let mut ranges: Vec<_> = ranges.iter().filter(|range| !range.is_empty()).cloned().collect();
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
         let mut joined: Vec<KeyRange> = Vec::new();

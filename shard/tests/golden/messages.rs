@@ -105,6 +105,7 @@ fn notes() -> Samples<ReplicaNote> {
 fn survivors() -> Samples<Survivor> {
     let survivor = |condition, leads| Survivor {
         node: NodeId(1),
+        before_giving: None,
         replica: ReplicaId(2),
         descriptor: descriptor(),
         format: 19,

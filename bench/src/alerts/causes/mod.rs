@@ -28,7 +28,11 @@ pub(super) static SCENES: [&Scene; 12] = [
 ];
 
 /// Alerts whose causes are not made, and why.
-pub(super) const NOT_MADE: [(&str, &str); 2] = [
+pub(super) const NOT_MADE: [(&str, &str); 3] = [
+    (
+        "FlotillaKeysLocked",
+        "its cause is the loss of a majority within the milliseconds of a transaction",
+    ),
     ("FlotillaInsecure", "its cause opens a port without protection to the machine's network"),
     ("FlotillaVersionsDiffer", "its cause needs the binary of a release with another number"),
 ];

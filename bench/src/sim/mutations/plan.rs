@@ -120,6 +120,11 @@ fn of_requests(mutation: Mutation) -> Plan {
         Mutation::TakeWithoutVersions => scene(handed::versions_go_on_above_a_deleted_row),
         Mutation::ReleaseMovedRows => scene(handed::a_release_comes_again_after_its_key_has_moved),
         Mutation::DecideWithoutAnchor => scene(handed::a_former_owner_is_asked_about_a_transaction),
+        Mutation::CommitWithoutAnchor => {
+            scene(handed::an_aborted_transaction_commits_beside_its_anchor)
+        }
+        Mutation::LockAnchorAgain => scene(handed::an_aborted_transaction_locks_its_anchor_again),
+        Mutation::KeepLocksOutside => scene(handed::a_recovery_takes_a_locked_key),
         Mutation::TakePagesLate => scene(handed::pages_come_again_behind_their_head),
         Mutation::TakeWithOldNumbers => {
             scene(handed::a_sweep_ends_after_its_collection_has_returned)

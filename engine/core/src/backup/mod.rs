@@ -34,6 +34,7 @@
 //! [`Engine::backup_to`]: crate::Engine::backup_to
 //! [`Engine::restore_backup`]: crate::Engine::restore_backup
 
+pub(crate) mod aside;
 mod create;
 mod encryption;
 mod error;

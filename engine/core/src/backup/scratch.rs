@@ -1,6 +1,6 @@
 //! A copy of a data directory that is deleted after use, so that the original is only read.
 
-use super::BackupError;
+use super::{BackupError, aside};
 use crate::data::directory::{JOURNAL, STORE};
 use flotilla_storage::fs::{DirectoryLock, FileSystem, LOCK_FILE, LockError, RealFs, free_bytes};
 use std::ffi::OsString;
@@ -130,7 +130,10 @@ fn content(directory: &Path) -> io::Result<Vec<(OsString, fs::Metadata)>> {
     let mut found = Vec::new();
     for entry in directory.read_dir()? {
         let name = entry?.file_name();
-        if name == LOCK_FILE || name.to_string_lossy().starts_with(MOVED_ASIDE) {
+        if name == LOCK_FILE
+            || name == aside::FOLDER
+            || name.to_string_lossy().starts_with(MOVED_ASIDE)
+        {
             continue;
         }
         // Folders may be links to other disks.

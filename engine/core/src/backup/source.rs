@@ -14,7 +14,7 @@ use std::time::Duration;
 use std::time::{Instant, SystemTime};
 
 /// Bytes of rows in one chunk, unless a row is larger.
-const CHUNK_BYTES: u32 = 1 << 20;
+pub(super) const CHUNK_BYTES: u32 = 1 << 20;
 
 /// A shard at the moment of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -96,7 +96,7 @@ impl Survivor {
             let text = "the list of users: `default` is off, and others may be missing. Use `flotilla acl`";
             survivor.remaining.lock().damage.push(text.to_owned());
         }
-        let (missing, has_any) = survivor.missing()?;
+        let (missing, has_any) = survivor.settle()?;
         if !has_any {
             let text = "it has no usable copy of any shard";
             return Err(BackupError::Refused(text.to_owned()).at(directory));
@@ -109,8 +109,8 @@ impl Survivor {
         Ok(survivor)
     }
 
-    /// The keys of which it has no copy, and whether it has a copy of any.
-    fn missing(&self) -> Result<(Vec<KeyRange>, bool), BackupError> {
+    /// Ends what was under way when the node stopped. Returns the keys of which it has no copy, and whether it has a copy of any.
+    fn settle(&self) -> Result<(Vec<KeyRange>, bool), BackupError> {
         let (router, remaining) =
             (Host::router(self.engine.engine()), self.remaining.lock().shards.clone());
         // Their logs may have handovers.
@@ -118,13 +118,15 @@ impl Survivor {
         wait(router.mend_ranges_alone(&remaining, deadline))
             .map_err(|error| refused(Error::from(error)))?;
         let (unowned, map) = (router.unowned_keys(), router.map());
-        let missing = map
-            .pieces()
-            .iter()
-            .filter(|it| !remaining.contains(&it.descriptor.group) || unowned.contains(&it.range));
-        let missing: Vec<KeyRange> = missing.map(|piece| piece.range.clone()).collect();
-        let has_any = missing.len() < map.pieces().len();
-        Ok((missing, has_any))
+        let (mut missing, mut present) = (Vec::new(), Vec::new());
+        for piece in map.pieces() {
+            let has =
+                remaining.contains(&piece.descriptor.group) && !unowned.contains(&piece.range);
+            (if has { &mut present } else { &mut missing }).push(piece.range.clone());
+        }
+        // A shard that is closed for a restore cannot be backed up.
+        wait(router.end_restore_alone(&present, deadline))?;
+        Ok((missing, !present.is_empty()))
     }
 
     /// When the newest write was accepted that it has, by the clock of the cluster. What other nodes have acknowledged

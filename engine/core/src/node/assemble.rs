@@ -17,6 +17,7 @@ use super::port::PortOpener;
 use super::stop::{Running, stop_lanes};
 use super::upgrade::{Parts, Upgrades};
 use super::{Node, NodeHandles};
+use crate::backup::aside::AsideFolder;
 use crate::data::directory::Directory;
 use crate::data::directory::JOURNAL;
 use crate::data::disk::{self, DiskMetrics, DiskMonitor, DiskOptions, StoreRoom};
@@ -109,6 +110,8 @@ pub(super) async fn assemble(
     let slot = TransportSlot::new();
     let budget = Budget::paced(options.budget_bytes, Pace::of_budget(options.budget_bytes));
     let router = new_router(&options, &lanes, &slot, &budget, &registry)?;
+    let aside = AsideFolder::new(directory.path(), &bootstrap);
+    router.set_aside_with(Arc::new(aside));
     let outbox = Arc::new(slot.clone());
     let to_pack = (store.clone(), checkpointer.handle());
     let (snapshot_handle, snapshots) =
@@ -529,8 +532,8 @@ fn journal_failed(error: JournalError) -> Error {
 }
 
 fn router_options(options: &NodeOptions) -> RouterOptions {
-    #[cfg_attr(not(feature = "test-switches"), expect(unused_mut, reason = "switches change it"))]
     let mut router = RouterOptions::new(options.node_id);
+    router.holds_handovers = options.alone.is_some();
     #[cfg(feature = "test-switches")]
     {
         let switch = std::env::var_os("FLOTILLA_TEST_WITHOUT_SESSIONS");

@@ -116,6 +116,9 @@ pub struct HealthView {
     pub stopping: bool,
     /// Shards led by this node whose writes wait now until the store has merged earlier ones.
     pub stalled: Vec<u64>,
+    /// The oldest lock of a transaction in the shards that this node leads, if it is a second old or more.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oldest_lock: Option<LockView>,
     /// The node refuses new data because its disk has no room.
     pub disk_full: bool,
     /// The node's disk is so slow that writes which need this node wait for it.
@@ -151,6 +154,19 @@ pub struct FollowersView {
     pub group: u64,
     /// Their nodes.
     pub nodes: Vec<u64>,
+}
+
+/// A lock of a transaction.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LockView {
+    /// Its shard.
+    pub group: u64,
+    /// How long the leader has seen it, in milliseconds.
+    pub age_ms: u64,
+    /// It should have ended long ago.
+    pub stuck: bool,
 }
 
 /// A shard without a leader.
@@ -214,6 +230,11 @@ impl From<&Health> for HealthView {
             open: false,
             stopping: false,
             stalled: health.stalled.iter().map(|group| group.0).collect(),
+            oldest_lock: health.oldest_lock.map(|(group, age)| LockView {
+                group: group.0,
+                age_ms: ms(&age),
+                stuck: health.has_stuck_lock(),
+            }),
             disk_full: health.is_disk_full,
             disk_slow: health.is_disk_slow,
             leads_nothing: health.leads_nothing.clone(),

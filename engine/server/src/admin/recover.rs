@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use flotilla_engine::splits::escape_range;
-use flotilla_router::recovering::{Fate, LeftShard, Plan};
+use flotilla_router::recovering::{Fate, LeftShard, Plan, SetAside};
 use flotilla_shard::survivors::{Condition, Survivor};
 use serde::{Deserialize, Serialize};
 
@@ -39,12 +39,36 @@ pub struct RecoverOrder {
 pub struct RecoverView {
     /// All shards. Group 0 has the cluster's own data.
     pub shards: Vec<LeftView>,
-    /// Keys of which no shard is known, in words: it was only on lost nodes, or they are on their way to it.
+    /// Keys of which no copy has rows and no shard is known, in words.
     #[serde(default)]
     pub unowned: Vec<String>,
     /// Shards that a split has begun on a lost node, and that have no keys. They end.
     #[serde(default)]
     pub without_keys: Vec<u64>,
+    /// Shards without a usable copy, all of whose keys others have as they were earlier. They end, those with unusable
+    /// copies only with `begin_empty`.
+    #[serde(default)]
+    pub superseded: Vec<LeftView>,
+    /// Some shard has no majority, or some key no shard or several.
+    #[serde(default)]
+    pub needs_recovery: bool,
+    /// The rows that were set aside. Empty unless the plan was carried out.
+    #[serde(default)]
+    pub set_aside: Vec<AsideView>,
+}
+
+/// Rows that a copy has given up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AsideView {
+    /// The node of the copy.
+    pub node: u64,
+    /// Its shard.
+    pub group: u64,
+    /// The keys of the rows, in words.
+    pub keys: Vec<String>,
+    /// The backup on that node which has them; `null` if they were damaged.
+    pub file: Option<String>,
 }
 
 /// What is left of a shard.
@@ -65,6 +89,12 @@ pub struct LeftView {
     pub logs: Vec<LogView>,
     /// What becomes of it.
     pub fate: FateView,
+    /// Keys that had left it, and that it serves again as it last had them, in words.
+    #[serde(default)]
+    pub returning: Vec<String>,
+    /// Keys whose rows it has and gives up, in words.
+    #[serde(default)]
+    pub set_aside: Vec<String>,
 }
 
 /// How far the log of a replica reaches.
@@ -105,8 +135,19 @@ pub enum FateView {
 }
 
 impl RecoverView {
-    fn of(plan: &Plan) -> RecoverView {
+    fn of(plan: &Plan, set_aside: Vec<SetAside>) -> RecoverView {
+        let view = |SetAside { node, group, keys, file }| {
+            let keys = keys.iter().map(escape_range).collect();
+            AsideView { node: node.0, group: group.0, keys, file }
+        };
         RecoverView {
+            superseded: plan
+                .superseded
+                .iter()
+                .map(|(group, it)| LeftView::of(*group, it))
+                .collect(),
+            needs_recovery: !plan.is_whole(),
+            set_aside: set_aside.into_iter().map(view).collect(),
             shards: plan.shards.iter().map(|(group, it)| LeftView::of(*group, it)).collect(),
             unowned: plan.unowned.iter().map(escape_range).collect(),
             without_keys: plan.stillborn.iter().map(|group| group.0).collect(),
@@ -128,6 +169,8 @@ impl LeftView {
             voters: voters.into_iter().collect(),
             copies,
             logs,
+            returning: shard.returning.iter().map(escape_range).collect(),
+            set_aside: shard.set_aside.iter().map(escape_range).collect(),
             fate: match shard.fate {
                 Fate::GoesOn { node, is_complete } => FateView::GoesOn {
                     node: node.0,
@@ -174,11 +217,11 @@ pub(super) async fn order(
     let work = tokio::spawn(async move {
         match order.apply {
             true => Recovering(&engine).apply(&lost, order.begin_empty, is_wanted).await,
-            false => Recovering(&engine).look(&lost).await,
+            false => Recovering(&engine).look(&lost).await.map(|plan| (plan, Vec::new())),
         }
     });
     match work.await {
-        Ok(Ok(plan)) => Json(RecoverView::of(&plan)).into_response(),
+        Ok(Ok((plan, set_aside))) => Json(RecoverView::of(&plan, set_aside)).into_response(),
         Ok(Err(Error::Cluster(reason))) => refuse(StatusCode::CONFLICT, &reason),
         Ok(Err(error)) => refuse(StatusCode::CONFLICT, &error.to_string()),
         Err(error) => refuse(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),

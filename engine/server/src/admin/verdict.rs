@@ -18,7 +18,7 @@ use std::fmt;
 use serde::Serialize;
 
 use self::reports::{ClusterReport, present};
-use super::health::NodeReport;
+use super::health::{LockView, NodeReport};
 
 /// The state of a cluster as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -66,6 +66,8 @@ pub struct Verdict {
     /// Nodes that are alone, and that another cluster takes for its members: their data directories were
     /// probably lost.
     pub claimed_nodes: Vec<u64>,
+    /// The oldest lock of a transaction, if it is a second old or more.
+    pub oldest_lock: Option<LockView>,
     /// A node waits until a member of its cluster admits it.
     pub is_asking: bool,
     /// Number of known shards.
@@ -78,7 +80,9 @@ impl Verdict {
     pub fn of(reports: &[NodeReport]) -> Verdict {
         let reports = present(reports);
         let answered: BTreeSet<u64> = reports.iter().map(|report| report.view.node_id).collect();
-        let verdict = ClusterReport::of(&reports, &answered).judge(&answered);
+        let mut verdict = ClusterReport::of(&reports, &answered).judge(&answered);
+        let locks = reports.iter().filter_map(|report| report.health.as_ref()?.oldest_lock);
+        verdict.oldest_lock = locks.max_by_key(|lock| lock.age_ms);
         let serving = || reports.iter().map(|it| &it.view).filter(|it| !it.shards.is_empty());
         match serving().map(|view| &view.unowned).min_by_key(|unowned| unowned.len()) {
             Some(unowned) if !unowned.is_empty() => {
@@ -119,6 +123,7 @@ impl Verdict {
         ];
         self.is_available()
             && self.degraded.is_empty()
+            && self.oldest_lock.is_none_or(|lock| !lock.stuck)
             && troubled.iter().all(|nodes| nodes.is_empty())
     }
 }
@@ -186,6 +191,9 @@ impl Verdict {
             if !nodes.is_empty() {
                 write!(f, "; {words}: node {}", listed(nodes))?;
             }
+        }
+        if let Some(LockView { group, age_ms, .. }) = self.oldest_lock {
+            write!(f, "; the oldest lock, in shard {group}, is {} s old", age_ms / 1000)?;
         }
         if !self.growing.is_empty() {
             write!(f, "; {} of {} shards still get replicas", self.growing.len(), self.shards)?;

@@ -184,7 +184,7 @@ pub fn remove(args: &OrderArgs, format: Format) -> Result<(), Failure> {
     let node = args.node;
     format.print(&args.give(NodeOrderView::Remove { node })?, || {
         say!(
-            "node {node} is removed: if it still runs, it stops itself. Its data are of no use any more"
+            "node {node} is removed: if it still runs, it stops itself. Keep its directory until no keys are missing"
         );
     })
 }

@@ -21,7 +21,7 @@ pub enum ChangeRefused {
     /// The node was given up, and cannot be used again.
     #[error(
         "node {node} is {}, and its data directory can never return to the cluster: to use its \
-         machine again, start it with an empty directory and --join",
+         machine again, start it with an empty directory and --join. Keep the old one while `flotilla status` is not Healthy",
         state.as_str()
     )]
     NeverReturns {
@@ -64,9 +64,9 @@ pub enum ChangeRefused {
     },
     /// Some shards have no majority without the node.
     #[error(
-        "{shards} {} no majority without node {node}, and could not serve without help: start the \
-         node again if its disk can be read. If not, `flotilla recover --lost {node}` has them go on with the copies that \
-         are left",
+        "{shards} {} no majority without node {node}, and could not serve without help: start this \
+         node or the others that are away, if a disk can be read. If not, `flotilla recover --lost {node}` has them go on with \
+         the copies that are left",
         if *shards == 1 { "shard has" } else { "shards have" }
     )]
     MajorityLost {

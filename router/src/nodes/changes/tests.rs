@@ -174,12 +174,12 @@ fn only_a_silent_node_is_given_up_and_only_if_the_shards_survive_it() {
         report(1, "", Some("m"), &[1, 3, 4]),
         report(2, "m", None, &[3]),
     ];
-    let mut facts_few = facts(&list, &few, &[1, 2, 3]);
+    let without = |node| list.replace(NodeId(node), &facts(&list, &few, &[node]));
     let majority = |node, shards| Err(ChangeRefused::MajorityLost { node: NodeId(node), shards });
-    assert_eq!(list.replace(NodeId(3), &facts_few), majority(3, 2));
-    assert_eq!(list.replace(NodeId(1), &facts_few), majority(1, 1));
-    assert_eq!(state_of(list.replace(NodeId(2), &facts_few).expect("allowed"), 2), Lost);
-    facts_few.accepts_loss = true;
+    assert_eq!(without(3), majority(3, 2));
+    assert_eq!(without(1), majority(1, 1));
+    assert_eq!(state_of(without(2).expect("allowed"), 2), Lost);
+    let facts_few = Facts { accepts_loss: true, ..facts(&list, &few, &[3]) };
     assert_eq!(state_of(list.replace(NodeId(3), &facts_few).expect("accepted"), 3), Lost);
 }
 
@@ -264,4 +264,14 @@ fn a_bootstrapped_cluster_has_its_founders() {
     assert_eq!((list.version, list.copies_wanted(), list.nodes.len()), (1, 4, 4));
     assert!(list.nodes.values().all(|node| node.is_founder && node.state == Member));
     assert_eq!(list.nodes[&NodeId(2)].address, "host2:7");
+}
+
+/// Node 4 is away too, so shard 1 has no majority now. Node 3 may have its only good copy.
+#[test]
+fn a_node_is_not_replaced_while_its_shards_have_no_majority_among_those_that_respond() {
+    let list = list(5, &[MemberState::Member; 5]);
+    let shards = [report(0, "", None, &[1, 2, 5]), report(1, "", None, &[2, 3, 4])];
+    let refused = Err(ChangeRefused::MajorityLost { node: NodeId(3), shards: 1 });
+    assert_eq!(list.replace(NodeId(3), &facts(&list, &shards, &[3, 4])), refused);
+    assert!(list.replace(NodeId(3), &facts(&list, &shards, &[3, 5])).is_ok());
 }

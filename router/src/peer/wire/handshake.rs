@@ -533,9 +533,9 @@ pub(crate) enum Standing {
     Unknown,
 }
 
-/// What to do with a machine whose node is refused for good.
-const JOIN_AGAIN: &str =
-    "start it with an empty data directory and --join to add this machine again";
+/// What to do with a machine whose node is refused for good. No node can tell whether its data are still needed.
+const JOIN_AGAIN: &str = "start it with an empty data directory and --join to add this machine again. Keep the old directory until `flotilla \
+     status` says Healthy and no keys are missing: it may have their last copy, which `flotilla backup create --data-dir` reads";
 
 /// What a node says that was removed from its cluster.
 pub fn removal_notice(node: NodeId) -> String {

@@ -16,7 +16,7 @@ use crate::format::{FORMAT_10, Format};
 use crate::members::Members;
 use crate::replica::Replica;
 use crate::replica::effects::Now;
-use crate::survivors::{Condition, GoOnAlone, Survivor, skipping_key};
+use crate::survivors::{Condition, GoOnAlone, PinnedCopy, Survivor, skipping_key};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Index;
@@ -53,6 +53,7 @@ impl Replica {
             members: self.members_in_use().unwrap_or_else(|| self.members()),
             conf_version: self.membership.version.max(descriptor.epoch.conf_version),
             descriptor,
+            before_giving: self.handover_role().before_giving().cloned(),
             term: self.raft.term(),
             base: self.raft.base(),
             runs: self.raft.term_starts().collect(),
@@ -63,6 +64,20 @@ impl Replica {
             leads: self.leads(),
             leaderless_ms: if self.leads() { 0 } else { apart_ms },
             complete_until_ms: contact_ms.max(self.machine.stamp_ms()),
+        }
+    }
+
+    /// The rows of `keys`, as far as this replica has applied its log.
+    pub(in crate::replica) fn pin_copy(&self, keys: Vec<KeyRange>) -> PinnedCopy {
+        let view = self.machine.shard().view().at(self.machine.stamp_ms());
+        let pin = |range: KeyRange| (range.clone(), view.pin_rows().within(range));
+        PinnedCopy {
+            descriptor: self.descriptor().clone(),
+            replica: self.id,
+            format: self.machine.format(),
+            version: self.version(),
+            expiring_until_ms: self.machine.meta().expiring_until_ms,
+            parts: keys.into_iter().map(pin).collect(),
         }
     }
 

@@ -25,6 +25,8 @@ pub struct Locking {
     /// When each unfinished transaction is reported, or was first.
     pub overdue_at: BTreeMap<TransactionId, Due>,
     pub checked_at: Time,
+    /// The transaction that had locks for the longest time then, and since when.
+    pub oldest: Option<(Time, TransactionId)>,
     /// Calls have waited for a lock that ends: no new one is taken until a batch with a higher number has run.
     pub calls_first: Option<u64>,
 }
@@ -39,6 +41,8 @@ pub struct InLog {
 
 pub struct Due {
     pub at: Time,
+    /// When this leader first saw the transaction.
+    pub seen_at: Time,
     pub was_reported: bool,
 }
 

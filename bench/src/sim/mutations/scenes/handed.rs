@@ -7,7 +7,7 @@ use flotilla_shard::machine::{Applied, Fetched, Machine, ShardMeta};
 use flotilla_shard::{
     Command, CommandFailure, Decision, Descriptor, Epoch, Expiry, FORMAT_NEWEST, GroupId,
     HandedPiece, Handover, HandoverStep, KeyRange, Lock, NewRow, Origin, Transaction,
-    TransactionStep, Write, WriteOutcome, Writer,
+    TransactionId, TransactionOutcome, TransactionStep, Write, WriteOutcome, Writer,
 };
 use flotilla_storage::pages;
 use flotilla_storage::store::{Row, Store, StoreMetrics, StoreOptions};
@@ -76,6 +76,13 @@ impl Taker {
     fn step(&mut self, start: &'static str, step: TransactionStep) -> Applied {
         self.apply(Write::Transaction { range: KeyRange::new(start, None), step: Box::new(step) })
     }
+
+    fn lock(&mut self, anchor: &'static str, key: &'static str) -> Applied {
+        let transaction = Transaction { name: NAME, anchor: anchor.into(), lifetime_ms: 1000 };
+        let (keys, reads, guards, ranges) = (vec![key.into()], Vec::new(), Vec::new(), Vec::new());
+        let lock = Lock { transaction, keys, reads, guards, ranges, waits: false, stores: true };
+        self.step("m", TransactionStep::Lock(lock))
+    }
 }
 
 /// Clients know versions of a row that the giver has deleted, so the taker must not give them again.
@@ -102,11 +109,7 @@ pub fn versions_go_on_above_a_deleted_row() -> Result<(), Violation> {
 /// If `n` comes back.
 pub fn a_release_comes_again_after_its_key_has_moved() -> Result<(), Violation> {
     let mut taker = Taker::new();
-    let transaction = Transaction { name: NAME, anchor: Bytes::from("a"), lifetime_ms: 1000 };
-    let (keys, reads, guards, ranges) =
-        (vec![Bytes::from("x")], Vec::new(), Vec::new(), Vec::new());
-    let lock = Lock { transaction, keys, reads, guards, ranges, waits: false, stores: true };
-    taker.step("m", TransactionStep::Lock(lock));
+    taker.lock("a", "x");
     let row = |key| NewRow {
         key: Bytes::from(key),
         value: Some(Bytes::from("1")),
@@ -137,6 +140,62 @@ pub fn a_former_owner_is_asked_about_a_transaction() -> Result<(), Violation> {
             Rule::Serializability,
             format!("a shard without the anchor decides: {other:?}"),
         )),
+    }
+}
+
+/// The giver has aborted a transaction before its anchor `n` came here, where it has a lock on `x`.
+///
+/// # Errors
+///
+/// If it commits.
+pub fn an_aborted_transaction_commits_beside_its_anchor() -> Result<(), Violation> {
+    let mut taker = Taker::new();
+    taker.lock("n", "x");
+    let (id, reply) = (TransactionId::of(&NAME), WriteOutcome::Restored);
+    let commit = TransactionStep::Commit { id, rows: Vec::new(), owed: Decision::default(), reply };
+    match taker.step("m", commit) {
+        Applied::Outcome(WriteOutcome::Transaction(TransactionOutcome::Aborted)) => Ok(()),
+        other => {
+            let text = format!("a commit without the anchor's lock ends in {other:?}");
+            Err(Violation::new(Rule::Serializability, text))
+        }
+    }
+}
+
+/// The same transaction asks for the row of its anchor.
+///
+/// # Errors
+///
+/// If it gets the lock, with which it could commit.
+pub fn an_aborted_transaction_locks_its_anchor_again() -> Result<(), Violation> {
+    let mut taker = Taker::new();
+    taker.lock("n", "x");
+    match taker.lock("n", "n") {
+        Applied::Outcome(WriteOutcome::Transaction(TransactionOutcome::Conflict)) => Ok(()),
+        other => {
+            let text = format!("an aborted transaction locks its anchor: {other:?}");
+            Err(Violation::new(Rule::Serializability, text))
+        }
+    }
+}
+
+/// A recovery gives `x` to a newer shard while a transaction has it locked.
+///
+/// # Errors
+///
+/// If the lock stays.
+pub fn a_recovery_takes_a_locked_key() -> Result<(), Violation> {
+    let mut taker = Taker::new();
+    taker.lock("a", "x");
+    let version = taker.machine.descriptor().epoch.version;
+    let (next_version, range) = (version + 1, KeyRange::new("m", Some("t".into())));
+    let assign = HandoverStep::Assign { version, next_version, range, rows_version: 0 };
+    taker.apply(Write::Handover(Box::new(assign)));
+    match taker.machine.transactions().is_empty() {
+        true => Ok(()),
+        false => {
+            Err(Violation::new(Rule::Liveness, "x stays locked outside of the range".to_owned()))
+        }
     }
 }
 

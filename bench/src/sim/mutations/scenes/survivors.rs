@@ -27,6 +27,7 @@ pub fn the_newest_log_lacks_what_is_committed() -> Result<(), Violation> {
     };
     let survivor = |node: u64, term: u64, commit: u64| Survivor {
         node: NodeId(node),
+        before_giving: None,
         replica: ReplicaId(node),
         descriptor: descriptor.clone(),
         format: FORMAT_10,

@@ -76,6 +76,21 @@ impl NodeChanges {
         }
     }
 
+    /// Fails unless the shards of `node` serve without it. Voters on nodes that respond may be unable to vote, so only a read
+    /// shows that.
+    pub(crate) async fn check_majorities(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let now = Instant::now();
+        let until = now + deadline.saturating_duration_since(now) / 2;
+        match self.router.silent_shards_on(node, until).await {
+            0 => Ok(()),
+            shards => Err(Error::Cluster(ChangeRefused::MajorityLost { node, shards }.to_string())),
+        }
+    }
+
     /// The list in the meta group with its version; `None` before the first change.
     pub(crate) async fn read(
         &self,

@@ -340,6 +340,7 @@ impl ClusterReport {
             growing: self.growing(),
             lost: self.lost(),
             unowned: Vec::new(),
+            oldest_lock: None,
             replaced_nodes,
             survives_losses: survives.filter(|_| unavailable.is_empty()),
             unavailable,

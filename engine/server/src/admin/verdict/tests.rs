@@ -398,3 +398,15 @@ fn a_node_without_replicas_does_not_judge_the_others() {
     health(&mut idle).open = false;
     assert!(words(&[idle]).starts_with("Not bootstrapped yet"));
 }
+
+#[test]
+fn a_lock_that_stays_is_named_and_the_cluster_is_not_healthy() {
+    let with_lock = |age_ms, stuck| {
+        let oldest_lock = Some(LockView { group: 1, age_ms, stuck });
+        let health = Some(HealthView { oldest_lock, ..HealthView::default() });
+        words(&[NodeReport { health, ..view(1, 1, &[], &[(1, Some(1))]) }])
+    };
+    let (young, stuck) = (with_lock(3_000, false), with_lock(45_000, true));
+    assert!(young.starts_with("Healthy") && young.ends_with("in shard 1, is 3 s old"), "{young}");
+    assert!(stuck.starts_with("Degraded") && stuck.ends_with("is 45 s old"), "{stuck}");
+}

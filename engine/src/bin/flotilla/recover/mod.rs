@@ -45,7 +45,7 @@ pub struct RecoverArgs {
     #[arg(long, requires = "lost")]
     apply: bool,
 
-    /// With --apply: shards without a usable copy begin empty, and damaged copies of them are deleted. Without it their
+    /// With --apply: shards without a usable copy begin empty, and what can be read of damaged copies is set aside. Without it their
     /// keys stay unavailable.
     #[arg(long, requires = "apply")]
     begin_empty: bool,

@@ -27,7 +27,8 @@ pub fn run(order: &RecoverOrder, destination: &Destination, format: Format) -> R
     let view = ask(order, &destination.addresses)?;
     let is_lost = |shard: &&LeftView| matches!(shard.fate, FateView::Lost | FateView::Unusable);
     let gone = view.shards.iter().filter(|shard| shard.group > 0).filter(is_lost).count();
-    say_lost(gone + view.unowned.len());
+    let damaged = view.superseded.iter().filter(|shard| shard.fate == FateView::Unusable).count();
+    say_lost(gone + damaged + view.unowned.len());
     format.print(&view, || show(&view, order, gone))
 }
 
@@ -37,6 +38,7 @@ fn show(view: &RecoverView, order: &RecoverOrder, gone: usize) {
     for shard in &view.shards {
         let first = match shard.group {
             0 => "(nodes and users)".to_owned(),
+            _ if shard.end.as_ref() == Some(&shard.start) => "(no keys)".to_owned(),
             _ => tables::key_text(&shard.start),
         };
         let fate = fate(shard, order);
@@ -60,16 +62,59 @@ fn show(view: &RecoverView, order: &RecoverOrder, gone: usize) {
         say!("Shard {shard} was begun for a split, and has no keys. --apply ends it.");
     }
     for keys in &view.unowned {
-        let fate = match (order.apply, order.begin_empty) {
-            (false, _) => "Unless the shard that they were leaving still has them, they are lost.",
-            (true, false) => {
-                "They stay closed: with --begin-empty a neighbour serves them, without their values."
+        let fate = match order.begin_empty {
+            false => {
+                "They stay closed: with --apply --begin-empty a neighbour serves them, without their values."
             }
-            (true, true) => {
-                "A neighbour serves them now, without their values unless it still had these."
-            }
+            true => "A neighbour serves them now, without their values.",
         };
         say!("No shard is left for the keys from {keys}. {fate}");
+    }
+    show_moved_keys(view, order);
+}
+
+/// What follows from copies that have missed splits and merges.
+fn show_moved_keys(view: &RecoverView, order: &RecoverOrder) {
+    for shard in &view.shards {
+        let group = shard.group;
+        for keys in &shard.returning {
+            say!(
+                "The keys from {keys} return to shard {group}, as it last had them: later writes to them are missing."
+            );
+        }
+        for keys in shard.set_aside.iter().filter(|_| view.needs_recovery && !order.apply) {
+            say!(
+                "Shard {group} gives up the keys from {keys}. Its rows of them are set aside in a file."
+            );
+        }
+    }
+    for shard in &view.superseded {
+        let fate = match shard.fate == FateView::Unusable && !order.begin_empty {
+            true => {
+                "Its damaged replicas may have later writes: copy their directories, then --apply --begin-empty ends it."
+            }
+            false => "It ends.",
+        };
+        say!(
+            "Shard {} has no usable copy, and others have its keys as they were earlier. {fate}",
+            shard.group
+        );
+    }
+    for aside in &view.set_aside {
+        let (node, group, keys) = (aside.node, aside.group, aside.keys.join(", and from "));
+        match &aside.file {
+            Some(file) => {
+                say!("Node {node} has set aside the rows of shard {group} from {keys}: {file}")
+            }
+            None => say!(
+                "The rows of shard {group} from {keys} were damaged on node {node}, and are not set aside."
+            ),
+        }
+    }
+    if view.set_aside.iter().any(|aside| aside.file.is_some()) {
+        say!(
+            "`flotilla backup export FILE` reads such a file. Delete it when you are sure that nothing is missing."
+        );
     }
 }
 
@@ -136,8 +181,11 @@ fn summary(view: &RecoverView, order: &RecoverOrder) -> String {
     let nodes = listed(&order.lost);
     let is_dead = |shard: &&LeftView| shard.fate != FateView::Serves;
     let dead = view.shards.iter().filter(is_dead).count();
+    // Earlier releases do not say whether a recovery is needed.
+    let has_moved_keys =
+        view.needs_recovery || !view.unowned.is_empty() || !view.without_keys.is_empty();
     match (dead, order.apply) {
-        (0, false) if !view.unowned.is_empty() || !view.without_keys.is_empty() => format!(
+        (0, false) if has_moved_keys => format!(
             "Nothing was changed. --apply gives up the nodes {nodes} for good: switch them off first."
         ),
         (0, false) => {

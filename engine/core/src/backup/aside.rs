@@ -1,0 +1,169 @@
+//! Rows that a replica gives up in a recovery, as a partial backup in the folder [`FOLDER`] of its data directory.
+//!
+//! Invariant: nothing here ever deletes such a file. The operator does.
+
+use super::create::{BackupOptions, create, sync_folder};
+use super::source::{CHUNK_BYTES, Source, SourceShard};
+use super::{BackupError, PinnedChunk};
+use crate::background::on_own_thread;
+use bytes::Bytes;
+use flotilla_router::bootstrap::BootstrapRecord;
+use flotilla_router::recovering::{AsideOutcome, AsideWriter};
+use flotilla_shard::machine::ShardMeta;
+use flotilla_shard::survivors::PinnedCopy;
+use flotilla_shard::{Descriptor, KeyRange};
+use flotilla_storage::pages::draw;
+use flotilla_storage::store::{RowsCheck, StoreError};
+use parking_lot::Mutex;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+use tokio::sync::oneshot;
+
+/// The folder's name.
+pub(crate) const FOLDER: &str = "set-aside";
+
+/// The folder of one node.
+#[derive(Clone)]
+pub(crate) struct AsideFolder {
+    path: PathBuf,
+    cluster: (u64, String),
+    /// A recovery that has timed out is repeated while the first file is still being written.
+    writing: Arc<Mutex<()>>,
+}
+
+impl AsideFolder {
+    pub(crate) fn new(directory: &Path, record: &BootstrapRecord) -> AsideFolder {
+        let path = directory.join(FOLDER);
+        let path = std::path::absolute(&path).unwrap_or(path);
+        AsideFolder {
+            path,
+            cluster: (record.cluster_id as u64, record.cluster_name.clone()),
+            writing: Arc::default(),
+        }
+    }
+
+    fn write_file(&self, copy: PinnedCopy) -> AsideOutcome {
+        let _writing = self.writing.lock();
+        let file = self.path.join(file_name(&copy));
+        let written = AsideOutcome::Written(file.display().to_string());
+        if file.exists() {
+            return written;
+        }
+        let mut source = CopySource::new(copy, &self.cluster);
+        let mut write = || {
+            if !source.has_rows()? {
+                return Ok(AsideOutcome::Empty);
+            }
+            std::fs::create_dir_all(&self.path)?;
+            sync_folder(&self.path)?;
+            create(&mut source, &file, BackupOptions::default(), &mut |_| {})?;
+            tracing::warn!(file = %file.display(), "rows that this replica gives up are set aside");
+            Ok::<_, BackupError>(written.clone())
+        };
+        match write() {
+            Ok(outcome) => outcome,
+            Err(error) if matches!(error.cause(), BackupError::Damaged(_)) => AsideOutcome::Damaged,
+            Err(error) => AsideOutcome::Failed(error.to_string()),
+        }
+    }
+}
+
+impl AsideWriter for AsideFolder {
+    fn write(&self, rows: PinnedCopy) -> oneshot::Receiver<AsideOutcome> {
+        let (folder, (sender, outcome)) = (self.clone(), oneshot::channel());
+        // The thread goes on by itself. If it cannot be started, the sender is dropped.
+        drop(on_own_thread("set-aside", move || async move {
+            drop(sender.send(folder.write_file(rows)));
+        }));
+        outcome
+    }
+}
+
+/// The same for a repetition, and another one once the replica has got other keys.
+fn file_name(copy: &PinnedCopy) -> String {
+    let Descriptor { group, epoch, .. } = &copy.descriptor;
+    let numbers = [copy.replica.0, epoch.version].map(u64::to_be_bytes);
+    let mut parts: Vec<&[u8]> = numbers.iter().map(|number| &number[..]).collect();
+    for (KeyRange { start, end }, _) in &copy.parts {
+        parts.extend([&start[..], end.as_deref().unwrap_or_default()]);
+    }
+    format!("shard-{}-{:016x}.backup", group.0, draw(&parts) as u64)
+}
+
+/// The parts of a copy as the shards of a backup. The keys between them are missing.
+struct CopySource<'a> {
+    copy: PinnedCopy,
+    cluster: &'a (u64, String),
+    created: SystemTime,
+    shards: Vec<SourceShard>,
+    missing: Vec<KeyRange>,
+}
+
+impl<'a> CopySource<'a> {
+    fn new(copy: PinnedCopy, cluster: &'a (u64, String)) -> CopySource<'a> {
+        let present = || copy.parts.iter().map(|(range, _)| range);
+        let missing = KeyRange::gaps_between(present());
+        let mut ranges: Vec<KeyRange> = present().chain(&missing).cloned().collect();
+        ranges.sort_by(|one, other| one.start.cmp(&other.start));
+        let shard = |range| SourceShard { range, version: copy.version, keys_estimate: 0 };
+        let shards = ranges.into_iter().map(shard).collect();
+        CopySource { copy, cluster, created: SystemTime::now(), shards, missing }
+    }
+
+    fn has_rows(&mut self) -> Result<bool, BackupError> {
+        for at in 0..self.shards.len() {
+            let chunk = self.chunk(at, None, 0)?;
+            if !chunk.rows.is_empty() || chunk.last.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Source for CopySource<'_> {
+    fn cluster_name(&self) -> &str {
+        &self.cluster.1
+    }
+
+    fn cluster_id(&self) -> u64 {
+        self.cluster.0
+    }
+
+    fn created(&self) -> SystemTime {
+        self.created
+    }
+
+    fn shards(&self) -> &[SourceShard] {
+        &self.shards
+    }
+
+    fn missing(&self) -> &[KeyRange] {
+        &self.missing
+    }
+
+    fn record(&mut self, at: usize) -> Result<Bytes, BackupError> {
+        let range = self.shards[at].range.clone();
+        let meta = ShardMeta::new(Descriptor { range, ..self.copy.descriptor.clone() });
+        let PinnedCopy { format, expiring_until_ms, .. } = self.copy;
+        Ok(ShardMeta { format, expiring_until_ms, ..meta }.encode())
+    }
+
+    fn chunk(
+        &mut self,
+        at: usize,
+        after: Option<Bytes>,
+        since: u64,
+    ) -> Result<PinnedChunk, BackupError> {
+        let part = self.copy.parts.iter().find(|(range, _)| *range == self.shards[at].range);
+        let Some((_, rows)) = part else {
+            let digest = RowsCheck::default().digest();
+            return Ok(PinnedChunk { rows: Bytes::new(), older: 0, digest, last: None });
+        };
+        rows.chunk(after.as_deref(), since, CHUNK_BYTES as usize).map_err(|error| match error {
+            StoreError::Corrupt { .. } => BackupError::Damaged(error.to_string()),
+            error => BackupError::Refused(error.to_string()),
+        })
+    }
+}

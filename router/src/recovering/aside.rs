@@ -1,0 +1,133 @@
+//! Rows that a copy gives up in a recovery are set aside first, on the node that has them.
+//!
+//! A newer copy usually has the same keys, and then the rows are of no use. But a recovery decides from what is left of
+//! the logs, so it deletes nothing that an operator could not get back.
+//!
+//! What is absent: the file, which the engine writes.
+
+use super::RecoveringError;
+use super::wire::Question;
+use crate::core::RouterCore;
+use crate::router::Router;
+use bytes::{Bytes, BytesMut};
+use flotilla_shard::effects::Event;
+use flotilla_shard::survivors::PinnedCopy;
+use flotilla_shard::{DecodeError, GroupId, KeyRange, NodeId, Reader, Writer};
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::oneshot;
+
+/// Stores rows durably outside of the shards.
+pub trait AsideWriter: Send + Sync {
+    /// Begins to write `rows`, without blocking. The same rows may be passed again.
+    fn write(&self, rows: PinnedCopy) -> oneshot::Receiver<AsideOutcome>;
+}
+
+/// What has become of rows that were to be set aside.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AsideOutcome {
+    /// There were none.
+    Empty,
+    /// They are in the file with this path.
+    Written(String),
+    /// They are damaged, and cannot be read.
+    Damaged,
+    /// They could not be written, for this reason.
+    Failed(String),
+}
+
+/// Rows that a copy has given up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SetAside {
+    /// The node of the copy.
+    pub node: NodeId,
+    /// Its shard.
+    pub group: GroupId,
+    /// The keys of the rows.
+    pub keys: Vec<KeyRange>,
+    /// The backup on that node which has them; `None` if they were damaged.
+    pub file: Option<String>,
+}
+
+impl Router {
+    /// From now on `writer` gets the rows that replicas on this node give up in a recovery. Without one they are dropped.
+    pub fn set_aside_with(&self, writer: Arc<dyn AsideWriter>) {
+        self.core.prepared.aside_writer.store(Some(Arc::new(writer)));
+    }
+
+    /// Has the replica of `group` on `node` set the rows of `keys` aside. `None`: it has no such rows.
+    pub(super) async fn set_aside(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        keys: Vec<KeyRange>,
+        deadline: Instant,
+    ) -> Result<Option<SetAside>, RecoveringError> {
+        let question = Question::SetAside { group, keys: keys.clone() }.encode();
+        let answer = match self.core.ask_survivor(node, question, deadline) {
+            Some(answer) => answer.await.ok().flatten(),
+            None => None,
+        };
+        let failed = |reason| Err(RecoveringError::NotSetAside { node, group, reason });
+        let file = match answer.map(AsideOutcome::decode) {
+            Some(Ok(AsideOutcome::Empty)) => return Ok(None),
+            Some(Ok(AsideOutcome::Written(file))) => Some(file),
+            Some(Ok(AsideOutcome::Damaged)) => None,
+            Some(Ok(AsideOutcome::Failed(reason))) => return failed(reason),
+            Some(Err(_)) => return Err(RecoveringError::OlderRelease(node)),
+            None => return failed("it has not finished in time, and goes on".to_owned()),
+        };
+        Ok(Some(SetAside { node, group, keys, file }))
+    }
+}
+
+impl RouterCore {
+    /// Answers [`Question::SetAside`] when the rows are durable.
+    pub(super) fn answer_set_aside(
+        &self,
+        group: GroupId,
+        keys: Vec<KeyRange>,
+        respond: impl FnOnce(Bytes) + Send + 'static,
+    ) {
+        let Some(writer) = self.prepared.aside_writer.load_full() else {
+            return respond(AsideOutcome::Empty.encode());
+        };
+        let (sender, pinned) = oneshot::channel();
+        let tell = Box::new(move |rows| drop(sender.send(rows)));
+        self.lanes.tell(vec![(group, Event::PinRows(keys, tell))]);
+        self.spawn(async move {
+            let outcome = async { writer.write(pinned.await?).await }.await;
+            let ended = |_| AsideOutcome::Failed("its replica has ended".to_owned());
+            respond(outcome.unwrap_or_else(ended).encode());
+        });
+    }
+}
+
+impl AsideOutcome {
+    pub(super) fn encode(&self) -> Bytes {
+        let (kind, text) = match self {
+            AsideOutcome::Empty => (1, ""),
+            AsideOutcome::Written(file) => (2, &file[..]),
+            AsideOutcome::Damaged => (3, ""),
+            AsideOutcome::Failed(reason) => (4, &reason[..]),
+        };
+        let mut buffer = BytesMut::new();
+        let mut out = Writer::new(&mut buffer);
+        out.u8(kind);
+        out.bytes(text.as_bytes());
+        buffer.freeze()
+    }
+
+    pub(super) fn decode(bytes: Bytes) -> Result<AsideOutcome, DecodeError> {
+        let mut input = Reader::new(bytes);
+        let (kind, text) = (input.u8()?, String::from_utf8_lossy(&input.bytes()?).into_owned());
+        input.finish()?;
+        Ok(match kind {
+            1 => AsideOutcome::Empty,
+            2 => AsideOutcome::Written(text),
+            3 => AsideOutcome::Damaged,
+            4 => AsideOutcome::Failed(text),
+            _ => return Err(DecodeError("unknown outcome of setting rows aside")),
+        })
+    }
+}

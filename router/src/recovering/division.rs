@@ -1,0 +1,101 @@
+//! Which shard has which keys after a lost majority: a pure function of the copies that are left.
+//!
+//! A copy may have missed splits and merges, so the ranges of the copies overlap, or leave gaps. Of two copies with rows of
+//! a key, the one with the higher version has got them later, and keeps them. What nodes have only heard of a shard never
+//! takes a key from a copy: there are no rows behind it.
+//!
+//! What is absent: the steps that make it so (`mending`).
+
+use crate::route::map::RangeMap;
+use flotilla_shard::{Descriptor, GroupId, KeyRange};
+use std::collections::BTreeMap;
+
+/// The keys of a shard that has a usable copy.
+#[derive(Clone, Copy)]
+pub(super) struct Holding<'a> {
+    /// The keys whose rows it has, with the version at which it served them all.
+    pub(super) stored: &'a Descriptor,
+    /// Those that it serves: a giver has the rows of more.
+    pub(super) served: &'a KeyRange,
+}
+
+/// The range of each shard that gets keys. Those `without_copy` get only what no copy has rows of.
+///
+/// A shard has one range. If newer copies take the middle of it, it keeps the part that it serves, or the first.
+pub(super) fn divide(
+    holdings: &[Holding<'_>],
+    without_copy: Vec<Descriptor>,
+) -> BTreeMap<GroupId, KeyRange> {
+    let served: BTreeMap<_, _> = holdings.iter().map(|it| (it.stored.group, it.served)).collect();
+    let newest = RangeMap::new().learn(holdings.iter().map(|it| it.stored.clone()));
+    let mut ranges: BTreeMap<GroupId, KeyRange> = BTreeMap::new();
+    for piece in newest.unwrap_or_default().pieces() {
+        let group = piece.descriptor.group;
+        let is_served = |range: &KeyRange| range.clip(served[&group]).is_some();
+        if ranges.get(&group).is_none_or(|first| !is_served(first) && is_served(&piece.range)) {
+            ranges.insert(group, piece.range.clone());
+        }
+    }
+    let reported = RangeMap::new().learn(without_copy).unwrap_or_default();
+    for part in KeyRange::gaps_between(ranges.values()).iter().flat_map(|it| reported.split(it)) {
+        if let Some(piece) = reported.lookup(&part.start) {
+            ranges.entry(piece.descriptor.group).or_insert(part);
+        }
+    }
+    ranges
+}
+
+/// The parts of `range` that `kept` lacks.
+pub(super) fn beside(range: &KeyRange, kept: &KeyRange) -> Vec<KeyRange> {
+    let others = KeyRange::gaps_between([kept].into_iter().filter(|it| !it.is_empty()));
+    others.iter().filter_map(|other| other.clip(range)).collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use flotilla_shard::Epoch;
+
+    pub(in crate::recovering) fn range(start: &'static str, end: &'static str) -> KeyRange {
+        KeyRange::new(start, (!end.is_empty()).then(|| Bytes::from(end)))
+    }
+
+    pub(in crate::recovering) fn shard(group: u64, version: u64, range: KeyRange) -> Descriptor {
+        let epoch = Epoch { version, ..Epoch::FIRST };
+        Descriptor { group: GroupId(group), range, epoch, replicas: Vec::new() }
+    }
+
+    fn divided(copies: &[Descriptor], without_copy: &[Descriptor]) -> Vec<(u64, KeyRange)> {
+        let holding = |stored| Holding { stored, served: &stored.range };
+        let holdings: Vec<_> = copies.iter().map(holding).collect();
+        let ranges = divide(&holdings, without_copy.to_vec());
+        ranges.into_iter().map(|(group, range)| (group.0, range)).collect()
+    }
+
+    #[test]
+    fn a_shard_without_a_copy_takes_no_keys_from_an_older_copy() {
+        let (old, split_off) = (shard(1, 1, range("", "t")), shard(2, 9, range("m", "")));
+        assert_eq!(divided(&[old], &[split_off]), [(1, range("", "t")), (2, range("t", ""))]);
+    }
+
+    #[test]
+    fn a_shard_whose_middle_is_taken_keeps_the_part_that_it_serves() {
+        let (giver, middle) = (shard(1, 1, range("", "")), shard(2, 9, range("f", "m")));
+        let served = range("t", "");
+        let holdings = [
+            Holding { stored: &giver, served: &served },
+            Holding { stored: &middle, served: &middle.range },
+        ];
+        assert_eq!(divide(&holdings, Vec::new())[&GroupId(1)], range("m", ""));
+        assert_eq!(divided(&[giver, middle], &[]), [(1, range("", "f")), (2, range("f", "m"))]);
+    }
+
+    #[test]
+    fn what_is_not_kept_may_lie_on_both_sides() {
+        let all = range("a", "z");
+        assert_eq!(beside(&all, &range("f", "m")), [range("a", "f"), range("m", "z")]);
+        assert_eq!(beside(&all, &KeyRange::empty()), [range("a", "z")]);
+        assert_eq!(beside(&all, &range("", "")), []);
+    }
+}

@@ -1,0 +1,424 @@
+//! After a lost majority a shard may have forgotten steps of handovers on which its neighbours have relied. Then some keys
+//! are in two ranges, or in none, and other nodes know versions of its range that it has never had.
+//!
+//! Mending ends all handovers where they are, and gives each shard the keys that [`divide`] finds for it, at a version that
+//! no node knows yet.
+//!
+//! Invariants:
+//!
+//! * Ranges are compared only if they were all true at one moment, at which no shard took keys.
+//! * Each step names the version that it was decided for, so nothing is decided twice.
+//! * A shard gets keys only after all others have lost them.
+//! * Rows are set aside before a step deletes them.
+
+use super::division::{Holding, beside, divide};
+use super::wire::Question;
+use super::{Fate, LeftShard, Plan, RecoveringError, Remains, SetAside};
+use crate::error::RouteError;
+use crate::router::Router;
+use flotilla_shard::survivors::{Condition, SKIPPED};
+use flotilla_shard::{
+    Descriptor, GroupId, HandoverRole, HandoverState, HandoverStep, KeyRange, META_GROUP, NodeId,
+    ReplicaDescriptor,
+};
+use futures_util::future::try_join_all;
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+/// How a recovery has ended.
+#[derive(Clone, Debug)]
+pub struct Mended {
+    /// What has become of each shard. If shards were to begin empty, the keys that it has as missing are served now.
+    pub plan: Plan,
+    /// The rows that copies have given up.
+    pub set_aside: Vec<SetAside>,
+}
+
+impl Router {
+    /// Has all shards go on as `remains` say, and makes their ranges fit together again. The meta group must have gone on
+    /// before. With `begins_empty`, keys of which no copy has rows are served again.
+    ///
+    /// # Errors
+    ///
+    /// [`RecoveringError`]; some shards may have gone on. The call may be repeated after another preparation.
+    pub async fn recover_shards(
+        &self,
+        remains: &Remains,
+        begins_empty: bool,
+        deadline: Instant,
+    ) -> Result<Mended, RecoveringError> {
+        let (lost, skipped_to, set_aside) = (&remains.plan.lost, None, Vec::new());
+        let mut mending =
+            Mending { router: self, lost, begins_empty, deadline, skipped_to, set_aside };
+        mending.set_aside_given(&remains.plan).await?;
+        mending.begin(&remains.plan).await?;
+        self.go_on(remains, |_| true, deadline).await?;
+        // Logs may have had steps of handovers that no copy had applied when it was described.
+        let plan = mending.mend(false).await?;
+        if begins_empty {
+            plan.check_gaps(&remains.plan)?;
+            for (group, shard) in plan.dead().filter(|(_, shard)| shard.fate.has_no_copy()) {
+                mending.set_aside_unusable(group, shard).await?;
+            }
+            self.begin_anew(&plan, |_| true, deadline).await?;
+            mending.mend(true).await?;
+        }
+        // A node that misses it resumes a little later.
+        self.ask_each(&plan.left, |_| Question::ResumeHandovers, deadline).await;
+        Ok(Mended { plan: remains.plan.clone().corrected_by(plan), set_aside: mending.set_aside })
+    }
+
+    /// Makes the ranges of `groups` fit together on a node without others and without clients, whose router
+    /// [holds handovers](crate::RouterOptions::holds_handovers). Its replicas lead, and may lag behind each other.
+    ///
+    /// # Errors
+    ///
+    /// [`RouteError`] if one does not answer.
+    pub async fn mend_ranges_alone(
+        &self,
+        groups: &BTreeSet<GroupId>,
+        deadline: Instant,
+    ) -> Result<(), RouteError> {
+        let core = &self.core;
+        loop {
+            let mut present = core.lanes.descriptors();
+            present.retain(|it| it.group != META_GROUP && groups.contains(&it.group));
+            let states = try_join_all(present.iter().map(|it| core.state_of(it, deadline))).await?;
+            let steps = next_steps(&states, 0, false);
+            if steps.is_empty() {
+                return Ok(());
+            }
+            let take = |(state, step)| core.step(descriptor(state), step, deadline);
+            try_join_all(steps.into_iter().map(take)).await?;
+        }
+    }
+}
+
+struct Mending<'a> {
+    router: &'a Router,
+    lost: &'a BTreeSet<NodeId>,
+    /// The operator accepts the loss of what is damaged.
+    begins_empty: bool,
+    deadline: Instant,
+    /// The least version of ranges afterwards; `None` until a handover is known.
+    skipped_to: Option<u64>,
+    set_aside: Vec<SetAside>,
+}
+
+impl Mending<'_> {
+    /// Revives the ended groups that go on, and has all nodes learn which copies are the newest: else they would send
+    /// requests to an older one, which goes on with keys that it is about to lose. Returns the least version of ranges
+    /// afterwards; `None` if no range has ever changed.
+    async fn begin(&mut self, plan: &Plan) -> Result<Option<u64>, RecoveringError> {
+        if self.skipped_to.is_some() || !plan.has_handovers() {
+            return Ok(self.skipped_to);
+        }
+        let shards: Vec<Descriptor> = plan.stored().cloned().collect();
+        let living: Vec<GroupId> = shards.iter().map(|shard| shard.group).collect();
+        let core = &self.router.core;
+        let groups = core.renew_groups(plan.next_group, &living, self.deadline).await?;
+        let question = Question::Learn { groups, shards };
+        let answers = self.router.ask_each(&plan.left, |_| question.clone(), self.deadline).await;
+        if let Some((node, _)) = answers.iter().find(|(_, answer)| answer.is_none()) {
+            return Err(RecoveringError::Silent(*node));
+        }
+        self.skipped_to = Some(plan.highest_version + SKIPPED);
+        Ok(self.skipped_to)
+    }
+
+    /// Takes steps until the ranges fit, and returns what is left then.
+    async fn mend(&mut self, fills_gaps: bool) -> Result<Plan, RecoveringError> {
+        let (router, deadline, mut before) = (self.router, self.deadline, None);
+        loop {
+            let plan = router.look_at_remains(self.lost, false, deadline).await?.plan;
+            let Some(skipped_to) = self.begin(&plan).await? else { return Ok(plan) };
+            // An ended group has become the only one with some rows, and has to be revived.
+            if plan.stored().any(|shard| router.cluster().has_ended(shard.group)) {
+                return Err(RecoveringError::Changed);
+            }
+            let states = self.states(&plan).await;
+            let versions = states.as_ref().map(|states| {
+                Vec::from_iter(states.iter().map(descriptor).map(|it| (it.group, it.epoch.version)))
+            });
+            let is_still = std::mem::replace(&mut before, versions) == before;
+            let Some(states) = states.filter(|_| is_still) else {
+                router.pause(deadline).await?;
+                continue;
+            };
+            let fills_gaps = fills_gaps && plan.dead().all(|(_, it)| !it.fate.has_no_copy());
+            let steps = next_steps(&states, skipped_to, fills_gaps);
+            if steps.is_empty() {
+                self.end_groups_without_keys(&plan, &states).await?;
+                return Ok(plan);
+            }
+            for (state, step) in &steps {
+                self.set_aside_before(&plan, state, step).await?;
+            }
+            let take = |(state, step)| router.core.step(descriptor(state), step, deadline);
+            try_join_all(steps.into_iter().map(take)).await?;
+        }
+    }
+
+    /// What the leaders of the shards with a copy say; `None` unless all answer in time.
+    async fn states(&self, plan: &Plan) -> Option<Vec<HandoverState>> {
+        let core = &self.router.core;
+        let deadline = core.soon().min(self.deadline);
+        let asked = plan.stored().map(async |stored| {
+            let copies = plan.shards[&stored.group].copies.iter();
+            let replicas =
+                copies.map(|it| ReplicaDescriptor { node: it.node, replica: it.replica });
+            let epoch = plan.shards[&stored.group].epoch;
+            let shard = Descriptor { replicas: replicas.collect(), epoch, ..stored.clone() };
+            core.state_of(&shard, deadline).await
+        });
+        try_join_all(asked.collect::<Vec<_>>()).await.ok()
+    }
+
+    /// Has the leader of a shard set the rows aside that `step` deletes.
+    async fn set_aside_before(
+        &mut self,
+        plan: &Plan,
+        state: &HandoverState,
+        step: &HandoverStep,
+    ) -> Result<(), RecoveringError> {
+        let HandoverStep::Assign { range, .. } = step else { return Ok(()) };
+        let (group, keys) = (descriptor(state).group, beside(&stored(state).range, range));
+        let copies = plan.shards[&group].copies.iter();
+        let newest = copies.max_by_key(|copy| (copy.descriptor.epoch.version, copy.leads));
+        match newest {
+            Some(copy) => self.set_aside(copy.node, group, keys).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The end of a copy's log is committed when it goes on, and may have the step by which a giver deletes its rows. No
+    /// copy of the taker has those of the keys that are to return.
+    async fn set_aside_given(&mut self, plan: &Plan) -> Result<(), RecoveringError> {
+        // The giver of a merge never takes that step.
+        let router = self.router;
+        for (group, shard) in plan.dead().filter(|(group, _)| !router.cluster().has_ended(*group)) {
+            if let Some(copy) = shard.chosen().filter(|copy| copy.commit < copy.last.index) {
+                self.set_aside(copy.node, group, shard.returning.clone()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets aside what the copies of a shard have, none of which can go on.
+    async fn set_aside_unusable(
+        &mut self,
+        group: GroupId,
+        shard: &LeftShard,
+    ) -> Result<(), RecoveringError> {
+        for copy in shard.copies.iter().filter(|_| group != META_GROUP) {
+            if !copy.is_newborn() && copy.condition != Condition::Installing {
+                self.set_aside(copy.node, group, vec![copy.stored().range.clone()]).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn set_aside(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        mut keys: Vec<KeyRange>,
+    ) -> Result<(), RecoveringError> {
+        keys.retain(|range| !range.is_empty());
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let done = self.router.set_aside(node, group, keys, self.deadline).await?;
+        if done.as_ref().is_some_and(|done| done.file.is_none()) && !self.begins_empty {
+            return Err(RecoveringError::Damaged { node, group });
+        }
+        let done = done.filter(|done| !self.set_aside.contains(done));
+        self.set_aside.extend(done);
+        Ok(())
+    }
+
+    async fn end_groups_without_keys(
+        &mut self,
+        plan: &Plan,
+        states: &[HandoverState],
+    ) -> Result<(), RecoveringError> {
+        let emptied = states.iter().filter(|state| state.role == HandoverRole::Ended);
+        let mut groups: Vec<GroupId> = emptied.map(|state| descriptor(state).group).collect();
+        groups.extend(&plan.stillborn);
+        for (group, shard) in &plan.superseded {
+            // The logs of unusable copies may have writes that no other copy has.
+            let has_ended = self.router.cluster().has_ended(*group);
+            if shard.fate == Fate::Lost || has_ended || self.begins_empty {
+                self.set_aside_unusable(*group, shard).await?;
+                groups.push(*group);
+            }
+        }
+        for group in groups {
+            self.router.core.end_group(group).await?;
+        }
+        Ok(())
+    }
+}
+
+fn descriptor(state: &HandoverState) -> &Descriptor {
+    &state.report.descriptor
+}
+
+/// The keys whose rows the shard has.
+fn stored(state: &HandoverState) -> &Descriptor {
+    state.role.before_giving().unwrap_or(descriptor(state))
+}
+
+type Steps<'a> = Vec<(&'a HandoverState, HandoverStep)>;
+
+/// First the takers finish where they are. Then shards lose the keys of others. Then all get their ranges, at the version
+/// `skipped_to` at least, and those without keys end.
+fn next_steps(states: &[HandoverState], skipped_to: u64, fills_gaps: bool) -> Steps<'_> {
+    let finish = |role: &HandoverRole| match role {
+        HandoverRole::Taking(handover) => Some(HandoverStep::Finish((**handover).clone())),
+        _ => None,
+    };
+    let takers: Steps<'_> = states.iter().filter_map(|it| Some((it, finish(&it.role)?))).collect();
+    if !takers.is_empty() {
+        return takers;
+    }
+    let mut shards = with_ranges(states);
+    let own = |state| &descriptor(state).range;
+    if shards.iter().any(|(state, range)| !range.covers(own(state))) {
+        shards.retain(|(state, range)| !range.covers(own(state)));
+        // A giver may get keys back in the same step. Those that have them lose them first: their versions are lower.
+        let oldest = shards.iter().map(|(state, _)| stored(state).epoch.version).min();
+        shards.retain(|(it, range)| {
+            own(it).covers(range) || Some(stored(it).epoch.version) == oldest
+        });
+    } else if fills_gaps {
+        fill_gaps(&mut shards);
+    }
+    let versions = states.iter().map(|state| descriptor(state).epoch.version + 1);
+    let next_version = versions.fold(skipped_to, u64::max);
+    let rows_version = states.iter().map(|it| it.rows_version).max().unwrap_or(0) + SKIPPED;
+    let step = |state: &HandoverState, range: KeyRange| {
+        let (shard, is_idle) = (descriptor(state), state.role == HandoverRole::Idle);
+        let version = shard.epoch.version;
+        let assign = |range| HandoverStep::Assign { version, next_version, range, rows_version };
+        match (stored(state).range.is_empty(), is_idle) {
+            (true, true) => Some(HandoverStep::Retire),
+            (true, false) => None,
+            _ => (!is_idle || range != shard.range || version < skipped_to).then(|| assign(range)),
+        }
+    };
+    shards.into_iter().filter_map(|(state, range)| Some((state, step(state, range)?))).collect()
+}
+
+/// Each shard with the range that it is to have.
+fn with_ranges(states: &[HandoverState]) -> Vec<(&HandoverState, KeyRange)> {
+    let holding = |state| Holding { stored: stored(state), served: &descriptor(state).range };
+    let mut ranges = divide(&Vec::from_iter(states.iter().map(holding)), Vec::new());
+    let mut range_of = |state| ranges.remove(&descriptor(state).group);
+    states.iter().map(|it| (it, range_of(it).unwrap_or_else(KeyRange::empty))).collect()
+}
+
+/// Gives the keys of which no shard has rows to a neighbour.
+fn fill_gaps(shards: &mut [(&HandoverState, KeyRange)]) {
+    for gap in KeyRange::gaps_between(shards.iter().map(|(_, range)| range)) {
+        let ranges = shards.iter_mut().map(|(_, range)| range).filter(|range| !range.is_empty());
+        if let Some((grown, range)) = ranges.filter_map(|it| Some((it.adjoin(&gap)?, it))).last() {
+            *range = grown;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recovering::division::tests::{range, shard};
+    use flotilla_shard::{Handover, Members, ShardReport};
+
+    const SKIPPED_TO: u64 = 1000;
+
+    fn left(group: u64, version: u64, range: KeyRange, role: HandoverRole) -> HandoverState {
+        let (descriptor, members) = (shard(group, version, range), Members::of_voters(Vec::new()));
+        HandoverState {
+            report: ShardReport { descriptor, members },
+            role,
+            keys_estimate: 0,
+            rows_version: group,
+            has_room: true,
+            is_pinned: false,
+            is_restoring: false,
+        }
+    }
+
+    /// The handover of the upper part of `giver`, from `start` on.
+    fn split(giver: Descriptor, start: &'static str, taker: u64) -> Box<Handover> {
+        let range = KeyRange::new(start, giver.range.end.clone());
+        Box::new(Handover { giver, range, taker: GroupId(taker), is_downward: true })
+    }
+
+    /// The ranges after all steps. No step may give a shard keys that another one has.
+    fn mended(mut states: Vec<HandoverState>, fills_gaps: bool) -> Vec<KeyRange> {
+        for _ in 0..5 {
+            let before = states.clone();
+            for (state, step) in next_steps(&before, SKIPPED_TO, fills_gaps) {
+                let Descriptor { group, range, epoch, .. } = descriptor(state).clone();
+                let (version, next, role) = match step {
+                    HandoverStep::Assign { next_version, range, .. } => {
+                        (next_version, range, HandoverRole::Idle)
+                    }
+                    _ if range.is_empty() => {
+                        (epoch.version + 1, range.clone(), HandoverRole::Ended)
+                    }
+                    _ => (epoch.version + 1, range.clone(), HandoverRole::Idle),
+                };
+                for gained in beside(&next, &range) {
+                    assert!(before.iter().all(|it| descriptor(it).range.clip(&gained).is_none()));
+                }
+                let at = before.iter().position(|it| it == state).unwrap();
+                states[at] = left(group.0, version, next, role);
+            }
+        }
+        assert!(next_steps(&states, SKIPPED_TO, fills_gaps).is_empty());
+        states.retain(|state| state.role != HandoverRole::Ended);
+        assert!(states.iter().all(|state| descriptor(state).epoch.version >= SKIPPED_TO));
+        states.iter().map(|state| descriptor(state).range.clone()).collect()
+    }
+
+    #[test]
+    fn a_giver_that_has_forgotten_its_steps_loses_the_keys_again() {
+        let giver = left(1, 1, range("", ""), HandoverRole::Idle);
+        let taker = left(2, 3, range("m", ""), HandoverRole::Idle);
+        assert_eq!(mended(vec![giver, taker], false), [range("", "m"), range("m", "")]);
+    }
+
+    #[test]
+    fn a_handover_ends_at_the_border_of_the_taker_and_the_rest_returns() {
+        let handover = split(shard(1, 1, range("", "")), "f", 2);
+        let giver = left(1, 3, range("", "m"), HandoverRole::Giving(handover.clone()));
+        let taker = |range| left(2, 3, range, HandoverRole::Taking(handover.clone()));
+        let both = vec![giver.clone(), taker(range("t", ""))];
+        assert_eq!(mended(both, false), [range("", "t"), range("t", "")]);
+        assert_eq!(mended(vec![giver, taker(KeyRange::empty())], false), [range("", "")]);
+    }
+
+    /// Shard 1 has missed that it gave keys to shard 2, which has since begun to give them to a lost shard. Shard 3 has got
+    /// the lowest keys of shard 2 later.
+    #[test]
+    fn keys_return_to_a_giver_only_after_an_older_copy_has_lost_them() {
+        let oldest = left(1, 1, range("", ""), HandoverRole::Idle);
+        let role = HandoverRole::Giving(split(shard(2, 5, range("f", "")), "m", 9));
+        let giver = left(2, 6, range("f", "t"), role);
+        let newest = left(3, 20, range("f", "h"), HandoverRole::Idle);
+        let ranges = mended(vec![oldest, giver, newest], false);
+        assert_eq!(ranges, [range("", "f"), range("h", ""), range("f", "h")]);
+    }
+
+    #[test]
+    fn keys_without_any_rows_go_to_a_neighbour_if_the_operator_says_so() {
+        let shards = || {
+            let giver = left(1, 2, range("", "m"), HandoverRole::Idle);
+            vec![giver, left(2, 1, KeyRange::empty(), HandoverRole::Idle)]
+        };
+        assert_eq!(mended(shards(), false), [range("", "m")]);
+        assert_eq!(mended(shards(), true), [range("", "")]);
+    }
+}

@@ -37,7 +37,7 @@ fn lives_of_any_kind_break_no_rule() {
 #[test]
 fn torn_tails_are_cut() {
     let is_torn = |seed| {
-        let mut options = Options::of(seed, Some(Duration::from_secs(10)));
+        let mut options = Options::plain(seed, Some(Duration::from_secs(10)));
         options.faults = Default::default();
         options.faults.power_loss_in_io = 1000;
         options.fault_interval_max = Duration::from_millis(200);
@@ -60,7 +60,7 @@ fn a_seed_lives_the_same_life_each_time() {
 #[test]
 fn nobody_stands_still_after_the_faults() {
     for seed in 1..=6 {
-        let mut options = Options::of(seed, Some(Duration::from_secs(20)));
+        let mut options = Options::plain(seed, Some(Duration::from_secs(20)));
         options.faults = Default::default();
         (options.faults.pause, options.faults.stall) = (1000, 1000);
         options.fault_interval_max = Duration::from_millis(400);

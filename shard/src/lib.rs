@@ -101,7 +101,8 @@ pub use postponed::Postponed;
 pub use replica::effects;
 pub use replica::reads::{ColdRead, ColdReadOutcome};
 pub use replica::{
-    ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, Overdue, Replica, ReplicaOptions, ReplicaStart,
+    ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, Inspector, Overdue, Replica, ReplicaOptions,
+    ReplicaStart,
 };
 pub use request::{
     Answer, Consistency, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, HandoverState, Marks,

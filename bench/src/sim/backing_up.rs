@@ -76,7 +76,8 @@ impl World {
     }
 }
 
-async fn read(router: Router, deadline: std::time::Instant) -> Result<Rows, CutError> {
+/// Reads a backup.
+pub(super) async fn read(router: Router, deadline: std::time::Instant) -> Result<Rows, CutError> {
     let cut = router.take_cut(deadline).await?;
     let mut rows = Vec::new();
     for at in 0..cut.shards().len() {

@@ -76,6 +76,17 @@ impl Bank {
         (operation, Business { accounts, is_transfer })
     }
 
+    /// A transfer between three accounts by a program, which mostly locks the third one only after it has run once.
+    pub fn choose_program(&self, random: &mut Random) -> (Operation, Business) {
+        // Accounts with consecutive numbers begin in different shards.
+        let first = random.below(ACCOUNTS as u64 - 2) as usize;
+        let order = random.pick(&[[0, 2, 1], [0, 2, 1], [1, 2, 0], [0, 1, 2]]);
+        let accounts: Vec<usize> = order.iter().map(|more| first + more).collect();
+        let keys: Vec<Bytes> = accounts.iter().map(|account| self.keys[*account].clone()).collect();
+        let changes = [-2, 1, 1].into_iter().map(ledger::change);
+        (program(&keys, changes), Business { accounts, is_transfer: true })
+    }
+
     /// A scan of the accounts in the shard of `key`.
     fn page(&self, key: &Bytes) -> (Operation, Business) {
         let range = KeyRange::prefix(key.slice(..key.len() - 1));

@@ -191,7 +191,11 @@ impl Client {
     /// Chooses the next operation.
     pub fn choose(&mut self, keys: &Keys, options: &Options, request: u64, wall_ms: u64) -> Call {
         if keys.keep_time && self.random.permille(options.transactions) {
-            let (operation, business) = keys.bank.choose(&mut self.random);
+            let (operation, business) =
+                match options.combined.is_some() && self.random.permille(400) {
+                    true => keys.bank.choose_program(&mut self.random),
+                    false => keys.bank.choose(&mut self.random),
+                };
             let origin = if business.is_transfer { self.name(wall_ms) } else { None };
             return Call {
                 origin,
@@ -454,6 +458,12 @@ impl Call {
         let transfer = self.business.iter().filter(|business| business.is_transfer);
         let accounts = transfer.flat_map(|it| &it.accounts).map(|it| &keys.bank.keys()[*it]);
         accounts.chain(&self.counter).cloned().collect()
+    }
+
+    /// The lines for a history that ends while this call is in flight.
+    pub fn unfinished_lines(&self, returned: u64) -> impl Iterator<Item = Line> {
+        let lines = self.lines.iter().filter(|_| self.operation.is_write()).cloned();
+        lines.map(move |line| Line { call: self.called, ret: returned, unk: 1, ..line })
     }
 
     /// The lines of the history for this call; none if it proves nothing.

@@ -38,6 +38,9 @@ pub struct SimArgs {
     /// Shards split and merge in every life, as often as possible.
     #[arg(long, conflicts_with = "mutations")]
     pub handovers: bool,
+    /// Every life is a combined one: it uses all features at once.
+    #[arg(long, conflicts_with_all = ["mutations", "handovers"])]
+    pub combined: bool,
     /// Plant one bug after the other in the product, and run lives until a rule catches it. Needs a
     /// build with the feature `mutations`.
     #[arg(long, conflicts_with_all = ["seed", "seeds", "hours"])]
@@ -61,11 +64,16 @@ pub struct SimArgs {
 
 impl SimArgs {
     fn options(&self, seed: u64) -> Options {
-        let mut options = Options::of(seed, self.life.map(Duration::from_secs));
-        if self.handovers {
-            options.handover_interval_max = Duration::from_millis(300);
-            options.changes.starts_newest = true;
+        let life = self.life.map(Duration::from_secs);
+        let mut options = Options::plain(seed, life);
+        if self.combined {
+            return options.combine(life);
         }
+        if !self.handovers {
+            return Options::of(seed, life);
+        }
+        options.handover_interval_max = Duration::from_millis(300);
+        options.changes.starts_newest = true;
         options
     }
 }

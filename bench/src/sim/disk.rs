@@ -4,15 +4,15 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{Inventory, Reader, Writer};
 use flotilla_storage::fs::{File, FileSystem, read_exact_at};
 use flotilla_storage::sim::SimFs;
-use flotilla_storage::store::StoreFile;
+use flotilla_storage::store::{Space, StoreFile};
 use redb::StorageBackend;
 
 /// The folder of the journal.
@@ -70,12 +70,24 @@ pub struct Place {
     /// The file was renamed, and a power loss may still undo that.
     is_name_in_doubt: Arc<AtomicBool>,
     replacements: Arc<AtomicU64>,
+    /// The last reading of a disk with a limit.
+    space: Arc<Mutex<Option<Space>>>,
 }
 
 impl Place {
     /// The store's file on `fs`; all lives of a node share it.
     pub fn new(fs: &SimFs) -> Place {
-        Place { fs: fs.clone(), is_name_in_doubt: Arc::default(), replacements: Arc::default() }
+        Place {
+            fs: fs.clone(),
+            is_name_in_doubt: Arc::default(),
+            replacements: Arc::default(),
+            space: Arc::default(),
+        }
+    }
+
+    /// Sets what the store learns about the room on its disk.
+    pub fn set_space(&self, space: Space) {
+        *self.space.lock().expect("no thread panics while holding it") = Some(space);
     }
 
     /// Number of times that the file was replaced.
@@ -123,6 +135,10 @@ impl StoreFile for Place {
             self.sync_name()?;
         }
         Ok(Box::new(Backend { file }))
+    }
+
+    fn space(&self) -> Option<Space> {
+        *self.space.lock().expect("no thread panics while holding it")
     }
 
     fn create_sibling(&self) -> io::Result<Box<dyn StorageBackend>> {

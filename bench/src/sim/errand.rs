@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 
 use bytes::Bytes;
+use flotilla_router::RouteError;
 use flotilla_router::cut::CutError;
 use flotilla_router::handover::HandoverError;
 use flotilla_router::recovering::RecoveringError;
@@ -33,6 +34,58 @@ pub const HANDOVERS: [usize; 2] = [usize::MAX - 6, usize::MAX - 7];
 
 /// The number of the watcher.
 pub const WATCHER: usize = usize::MAX - 8;
+
+/// The number of the client that fills the disks.
+pub const FILLER: usize = usize::MAX - 9;
+
+/// The number of the client that writes lasting keys.
+pub const LASTING: usize = usize::MAX - 10;
+
+/// The number of the audit.
+pub const AUDITOR: usize = usize::MAX - 11;
+
+/// The client that fills the disks.
+#[derive(Default)]
+pub struct Filling {
+    /// What it does next.
+    pub stage: FillStage,
+    /// It begins nothing until then.
+    pub pause_until: Nanos,
+    /// The writes that it has begun since it last deleted.
+    pub written: u64,
+    /// Its request.
+    pub errand: Option<Errand<Result<(), RouteError>>>,
+}
+
+/// What that client does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FillStage {
+    /// It writes until a full disk refuses that.
+    #[default]
+    Fills,
+    /// It deletes until that is acknowledged.
+    Deletes,
+}
+
+/// The client that writes lasting keys.
+#[derive(Default)]
+pub struct LastingKeys {
+    /// All that it has tried to write.
+    pub keys: Vec<Bytes>,
+    /// Its request, which returns the key if it is acknowledged.
+    pub errand: Option<Errand<Option<Bytes>>>,
+}
+
+/// The audit at the end of a combined life.
+#[derive(Default)]
+pub struct Audit {
+    /// An attempt, which returns all keys by a scan and by a backup.
+    pub errand: Option<Errand<Result<[BTreeSet<Bytes>; 2], String>>>,
+    /// Why the last attempt has failed.
+    pub failure: Option<String>,
+    /// An attempt has succeeded.
+    pub has_passed: bool,
+}
 
 /// The watcher of counters.
 #[derive(Default)]
@@ -104,8 +157,19 @@ pub struct WorstDay {
     pub began: Nanos,
     /// How often others still die.
     pub crashes_left: u64,
-    /// What each of two operators does.
-    pub operators: [Option<Errand<Result<(), RecoveringError>>>; 2],
+    /// What each of two operators does; false if keys without a copy are left.
+    pub operators: [Option<Errand<Result<bool, RecoveringError>>>; 2],
     /// Groups that have lost their majority, with the versions of their rows.
     pub versions: BTreeMap<GroupId, u64>,
+    /// The lost nodes had more than the others.
+    pub harsh: Option<Harsh>,
+}
+
+/// What the harsh form of that day has in addition.
+#[derive(Clone, Copy)]
+pub struct Harsh {
+    /// The lengths of the history and of the ledger at the loss. Later operations are not judged.
+    pub judged: (usize, usize),
+    /// The operators have shards without a copy begin empty.
+    pub begins_empty: bool,
 }

@@ -197,6 +197,7 @@ impl World {
     pub(super) fn heal_all(&mut self) {
         self.network.heal_all();
         self.scene.bring_forward();
+        self.end_absences();
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
             node.fs.set_capacity_bytes(None);

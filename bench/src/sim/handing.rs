@@ -7,11 +7,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flotilla_router::handover::{HandoverError, SplitAt};
 use flotilla_shard::{Descriptor, GroupId, HandoverRole, KeyRange, META_GROUP};
 
+use super::clock::nanos;
 use super::errand::{HANDOVERS, Progress};
 use super::judges::Group;
+use super::node::Node;
 use super::plans::Places;
 use super::scene::{Happening, Phase, name};
 use super::world::World;
@@ -19,8 +22,14 @@ use super::world::World;
 /// How long an operator waits for the end.
 const PATIENCE: Duration = Duration::from_secs(8);
 
+/// The longest pause of a coordinator whose anchor is about to move.
+const PAUSE_MAX: Duration = Duration::from_millis(1500);
+
 /// With so many shards they only merge.
 const SHARDS_MAX: usize = 9;
+
+/// With more shards none splits in a life that saves its merges.
+const SHARDS_SAVING: usize = 4;
 
 impl World {
     /// The groups that live, and have had a leader.
@@ -58,7 +67,11 @@ impl World {
             return;
         }
         let (counters, values) = self.keys.all();
-        let keys = [&counters, &values, self.keys.bank.keys()].concat();
+        let saves_merges = self.scene.options.combined.is_some_and(|it| it.saves_merges);
+        let keys = match saves_merges {
+            true => self.keys.bank.keys().to_vec(),
+            false => [&counters, &values, self.keys.bank.keys()].concat(),
+        };
         let random = &mut self.scene.random;
         let (at, key) = (
             random.below(shards.len() as u64) as usize,
@@ -71,6 +84,12 @@ impl World {
             .filter(|_| shards.len() >= SHARDS_MAX || random.permille(450));
         let holder =
             shards.iter().find(|shard| shard.range.contains(&key)).map_or(group, |it| it.group);
+        let (group, taker) = match self.merge_under_transaction(&shards) {
+            Some((giver, taker)) => (giver, Some(taker)),
+            None if saves_merges && (operator > 0 || shards.len() > SHARDS_SAVING) => return,
+            None if saves_merges => (group, None),
+            None => (group, taker),
+        };
         let errand = self.send(move |router, now| {
             let deadline = now.instant + PATIENCE;
             async move {
@@ -88,6 +107,35 @@ impl World {
         // The only replica of a new group would not survive damage.
         self.handovers[operator] = errand.filter(|errand| self.is_reliable(errand.at));
         self.go_on_handing_over(operator);
+    }
+
+    /// In combined lives, now and then: a giver with the anchor of a transaction, and a neighbour in which that has locks,
+    /// too. Coordinators that run slow programs may stand still meanwhile.
+    fn merge_under_transaction(&mut self, shards: &[Descriptor]) -> Option<(GroupId, GroupId)> {
+        self.scene.options.combined?;
+        let is_busy = |node: &Node| node.life.as_ref().is_some_and(|it| it.interpreter.is_busy());
+        if !self.nodes.iter().any(is_busy) {
+            return None;
+        }
+        // Mostly once the anchor's own lock has run out.
+        let (inspections, is_early) = (&self.scene.inspections, self.scene.random.permille(30));
+        let has_anchor = |(giver, taker): &(&Descriptor, &Descriptor)| {
+            let locked = inspections.anchors_in(giver.group);
+            let is_due =
+                |it: &Bytes| giver.range.contains(it) && (is_early || !locked.contains(it));
+            inspections.anchors_in(taker.group).iter().any(is_due)
+        };
+        let mut pairs = shards.windows(2).flat_map(|it| [(&it[0], &it[1]), (&it[1], &it[0])]);
+        let (giver, taker) = pairs.find(has_anchor)?;
+        self.scene.count("merges ordered under a transaction");
+        for node in &mut self.nodes {
+            if is_busy(node) && self.scene.random.permille(150) {
+                let pause = self.scene.random.duration(Duration::ZERO, PAUSE_MAX);
+                node.paused_until = node.paused_until.max(self.scene.now + nanos(pause));
+                self.scene.count("coordinators paused");
+            }
+        }
+        Some((giver.group, taker.group))
     }
 
     /// Polls one of the operators.
@@ -127,8 +175,9 @@ impl World {
             let voters_of =
                 |plans: &Vec<Places>| plans.last().map_or(0, |places| places.voters.len());
             let wanted = self.planner.plans.values().map(voters_of).max().unwrap_or(1);
-            let present = (0..self.nodes.len()).filter(|at| !self.nodes[*at].is_lost).map(name);
-            let mut others: Vec<_> = present.filter(|node| *node != founder).collect();
+            let present = self.nodes.iter().filter(|node| !node.is_lost && !node.is_away);
+            let mut others: Vec<_> =
+                present.map(|node| name(node.at)).filter(|node| *node != founder).collect();
             let turn = self.planner.random.below(others.len().max(1) as u64) as usize;
             others.rotate_left(turn);
             let voters = [founder].into_iter().chain(others).take(wanted).collect();

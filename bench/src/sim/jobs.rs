@@ -3,9 +3,11 @@
 //!
 //! What is absent: how long they take (`perform`).
 
-use std::sync::LazyLock;
-use std::time::Instant;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
+use flotilla_router::{Environment, LocalShards};
 use flotilla_shard::calls::{CallBatch, CallEnd, RunCalls};
 use flotilla_shard::effects::{Effects, ExpiredScan, LogRead, PageScan, RowRead};
 use flotilla_shard::machine::{Trial, TrialError};
@@ -16,9 +18,17 @@ use flotilla_storage::journal::JournalReader;
 use super::bank::number;
 use super::lists;
 use super::mailbox::Mailbox;
+use super::options::Options;
+use super::random::Random;
 
 /// The most rows that one search for expired rows reads.
 const SCANNED_ROWS_MAX: usize = 64;
+
+/// The shortest and the longest run of a slow program. The first locks of a transaction last for a second.
+const SLOW: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1200)];
+
+/// The run after a slow one is mostly that of the same program with further keys. It is slow, too, in so many thousandths.
+const SLOW_AGAIN: u64 = 600;
 
 /// A job under way.
 pub enum Job {
@@ -74,7 +84,7 @@ impl Job {
 
 /// The program of the clients. Its body is a list of `key=summand`, its reply that of the sums. 0 only reads. Or it is one of
 /// [`lists`].
-pub struct Additions;
+struct Additions;
 
 impl RunCalls for Additions {
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
@@ -98,6 +108,57 @@ impl RunCalls for Additions {
             Err(TrialError::Restoring) => CallEnd::Restoring,
             Err(TrialError::TooLarge | TrialError::TooLong) => unreachable!("a counter is short"),
         }
+    }
+}
+
+/// Runs the programs of a router, some of them slowly: their transactions outlast their locks.
+pub struct Interpreter {
+    mailbox: Mailbox,
+    /// In thousandths.
+    slow_programs: u64,
+    /// True if the last run to end was a slow one. Each slow program has a clone while it runs.
+    was_slow: Arc<AtomicBool>,
+}
+
+impl Interpreter {
+    /// The interpreter of the node with this mailbox.
+    pub fn new(mailbox: Mailbox, options: &Options) -> Interpreter {
+        let slow_programs = options.combined.map_or(0, |combined| combined.slow_programs);
+        Interpreter { mailbox, slow_programs, was_slow: Arc::default() }
+    }
+
+    /// True while a slow program runs.
+    pub fn is_busy(&self) -> bool {
+        Arc::strong_count(&self.was_slow) > 1
+    }
+}
+
+impl RunCalls for Interpreter {
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        if self.slow_programs == 0 {
+            return work();
+        }
+        let mut random = Random::new(self.mailbox.random());
+        let is_repeated = self.was_slow.swap(false, Relaxed);
+        if !random.permille(if is_repeated { SLOW_AGAIN } else { self.slow_programs }) {
+            return work();
+        }
+        let (ran, was_slow) =
+            (self.mailbox.after(random.duration(SLOW[0], SLOW[1])), self.was_slow.clone());
+        self.mailbox.spawn(Box::pin(async move {
+            if ran.await.is_ok() {
+                was_slow.store(true, Relaxed);
+                work();
+            }
+        }));
+    }
+
+    fn now(&self) -> Instant {
+        Additions.now()
+    }
+
+    fn run(&self, call: &Call, trial: &mut Trial, until: Option<Instant>) -> CallEnd {
+        Additions.run(call, trial, until)
     }
 }
 

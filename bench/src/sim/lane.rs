@@ -93,8 +93,8 @@ impl Life {
         let most = options.segment_bytes * 6;
         let keep = if log > most || stats.oversized > 0 { most / 2 / groups } else { u64::MAX };
         Conditions {
-            is_disk_full: is_full || stats.full,
-            is_disk_scarce: false,
+            is_disk_full: is_full || stats.full || self.room.is_full,
+            is_disk_scarce: self.room.is_scarce,
             is_memory_full: memory > options.memtable_bytes * MEMTABLES_MAX,
             log_share_bytes: options.log_share_bytes,
             log_keep_bytes: keep,
@@ -110,6 +110,7 @@ impl Life {
         let book = Book::reopened(&mut scene.judges, node, &start, &self.reader, self.is_rotten);
         let mut replica = Replica::new(start, *now);
         replica.attach_liveness(self.liveness.clone());
+        replica.attach_inspector(scene.inspections.inspector());
         let eager_at = if replica.is_preferred() { now.time.0 } else { Nanos::MAX };
         let (status, descriptor) = (replica.status(), replica.descriptor().clone());
         self.mailbox.publish(descriptor.clone(), status.clone());
@@ -265,6 +266,7 @@ impl Life {
         if installed.is_some() {
             book.has_members_of(replica);
         }
+        scene.inspections.report(&mut scene.judges, name(self.at).0);
         if book.has_new_epoch(replica) {
             scene.trace.describe(
                 scene.now,

@@ -46,7 +46,7 @@ impl World {
     /// Tries to start a node.
     pub(super) fn open(&mut self, at: usize) {
         let node = &mut self.nodes[at];
-        if node.life.is_some() || node.is_lost {
+        if node.life.is_some() || node.is_lost || node.is_away {
             return;
         }
         if self.phase == Phase::Faults
@@ -79,6 +79,7 @@ impl World {
         for other in (0..self.nodes.len()).filter(|other| *other != at) {
             self.network.review(&mut self.scene, at, other);
         }
+        self.brief_survivor(at);
         self.settle(at);
     }
 

@@ -3,14 +3,21 @@
 //! The list lies at one of two keys, in one shard or two. A call may first rename it to the other key, or copy it there.
 //! Then it reads all items, adds the next number, and drops the oldest. The judges of counters do the rest: a list with a
 //! page that is missing or outdated gives [`BROKEN`], which no counter may have.
+//!
+//! Another program only pushes items, for lists that are large or never change.
 
 use bytes::Bytes;
-use flotilla_shard::collection::{Collection, Source, Tree};
+use flotilla_shard::collection::{Collection, Saved, Source, Tree};
 use flotilla_shard::machine::{Trial, TrialError};
 use flotilla_shard::{Call, Kind, Step, Write};
 
+use super::bank::number;
+
 /// The reply for a list that is not as it was written.
 const BROKEN: i64 = -1;
+
+/// How the body of a call begins that only pushes.
+const PUSH: &str = "push ";
 
 const ITEMS: Tree = Tree(0);
 const ITEMS_MAX: u64 = 12;
@@ -28,9 +35,15 @@ pub fn call(keys: [Bytes; 2], moves: Moves) -> Call {
     Call { keys: keys.into(), guards: Vec::new(), body: vec![moves as u8].into() }
 }
 
-/// True for what [`call`] returns.
+/// A call that pushes `count` items of `bytes` each to the list at `key`.
+pub fn push(key: Bytes, count: u64, bytes: usize) -> Write {
+    let body = format!("{PUSH}{count} {bytes}").into();
+    Write::Call(Box::new(Call { keys: vec![key], guards: Vec::new(), body }))
+}
+
+/// True for the calls of this module.
 pub fn is_call(call: &Call) -> bool {
-    call.body.len() == 1
+    call.body.len() == 1 || call.body.starts_with(PUSH.as_bytes())
 }
 
 /// Runs such a call, and returns the new count.
@@ -41,6 +54,10 @@ pub fn is_call(call: &Call) -> bool {
 pub fn run(call: &Call, trial: &mut Trial) -> Result<i64, TrialError> {
     if !trial.has_collections() {
         return Err(TrialError::Unread("the shard has not risen".to_owned()));
+    }
+    if let Some(arguments) = call.body.strip_prefix(PUSH.as_bytes()) {
+        let pushed = pushed(trial, call.keys[0].clone(), arguments);
+        return save(pushed.map(|(count, list)| (count, list.save())), trial);
     }
     let (mut key, mut other) = (call.keys[0].clone(), call.keys[1].clone());
     match (trial.value(&key)?, trial.value(&other)?) {
@@ -61,21 +78,46 @@ pub fn run(call: &Call, trial: &mut Trial) -> Result<i64, TrialError> {
         trial.execute(Step::Write(Write::Delete { keys: vec![key] }))?;
         key = other;
     }
-    match append(trial, key) {
-        Ok((count, list)) => {
-            let saved = list.save().expect("an item was added");
-            trial.save(saved, true).map(|()| count as i64)
+    save(append(trial, key).map(|(count, list)| (count, list.save())), trial)
+}
+
+/// Stores a list that has got an item, and returns its count.
+fn save(
+    changed: Result<(u64, Option<Saved>), Option<TrialError>>,
+    trial: &mut Trial,
+) -> Result<i64, TrialError> {
+    match changed {
+        Ok((count, saved)) => {
+            trial.save(saved.expect("an item was added"), true).map(|()| count as i64)
         }
         Err(None) => Ok(BROKEN),
         Err(Some(error)) => Err(error),
     }
 }
 
+fn open(trial: &Trial, key: Bytes) -> Result<Collection<Pages<'_>>, Option<TrialError>> {
+    match trial.value(&key)? {
+        Some((kind, head)) => Collection::open(Pages(trial), key, kind, &head),
+        None => Ok(Collection::new(Pages(trial), key, Kind::List)),
+    }
+}
+
+fn pushed<'a>(
+    trial: &'a Trial,
+    key: Bytes,
+    arguments: &[u8],
+) -> Result<(u64, Collection<Pages<'a>>), Option<TrialError>> {
+    let mut numbers = arguments.split(|byte| *byte == b' ').map(number);
+    let (count, bytes) = numbers.next().zip(numbers.next()).expect("clients write it so");
+    let mut list = open(trial, key)?;
+    for _ in 0..count {
+        list.insert_at(ITEMS, u64::MAX, &vec![b'.'; bytes as usize])?;
+    }
+    Ok((list.len(ITEMS), list))
+}
+
 fn append(trial: &Trial, key: Bytes) -> Result<(u64, Collection<Pages<'_>>), Option<TrialError>> {
-    let mut list = match trial.value(&key)? {
-        Some((kind, head)) => Collection::open(Pages(trial), key, kind, &head)?,
-        None => Collection::new(Pages(trial), key, Kind::List),
-    };
+    let mut list = open(trial, key)?;
     let count = list.meta().first_chunk().copied().map_or(0, u64::from_le_bytes);
     let items: Vec<_> = list.items(ITEMS, 0..u64::MAX, false).collect::<Result<_, _>>()?;
     let expected = (count.saturating_sub(ITEMS_MAX) + 1..=count).map(item);

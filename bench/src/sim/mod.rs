@@ -13,9 +13,11 @@
 //! * `planner` moves replicas to the places in `plans`, between nodes that come and go;
 //!   `lifecycle_steps` starts and ends them.
 //! * `operator` has nodes do the errands in `errand`: `backing_up`, `restoring` and `watching`.
-//! * `worst_day` loses most nodes at the end.
-//! * `client` and `asking` are the clients, and `bank` their transactions; `watch` and `overheard` report observations to the
-//!   [`judges`].
+//! * `worst_day` loses most nodes at the end, `harsh_day` in the middle of the faults.
+//! * `combined` has the options of lives that use all features at once. In these `filling` fills the disks that `room`
+//!   monitors, and `lasting` writes keys that must outlive everything.
+//! * `client` and `asking` are the clients, and `bank` their transactions; `watch`, `inspecting` and `overheard` report
+//!   observations to the [`judges`].
 //! * `upgrading` mixes two releases; `mutations` plants bugs to test the judges.
 //! * `trace` makes two runs comparable; `report` is the output, `command` the command.
 //!
@@ -27,15 +29,20 @@ mod bank;
 mod checkpointing;
 mod client;
 mod clock;
+mod combined;
 mod command;
 mod disk;
 mod errand;
 mod faults;
+mod filling;
 mod handing;
+mod harsh_day;
+mod inspecting;
 mod jobs;
 mod journaling;
 pub mod judges;
 mod lane;
+mod lasting;
 mod lifecycle;
 mod lifecycle_steps;
 mod lists;
@@ -53,6 +60,7 @@ mod plans;
 mod random;
 mod report;
 mod restoring;
+mod room;
 mod scene;
 mod tasks;
 mod trace;

@@ -20,10 +20,10 @@ use flotilla_shard::raft::{Leases, Limits, Position};
 use flotilla_shard::recovery::{self, Remains, StartOptions};
 use flotilla_shard::status::PublishedStatus;
 use flotilla_shard::{
-    Budget, Descriptor, FORMAT_NEWEST, FORMAT_OLDEST, Format, GroupId, Inventory, Lifecycle,
-    Liveness, LivenessOptions, NodeId, Outbox, Postponed, Replica, ReplicaId, ReplicaOptions,
-    ReplicaStart, SnapshotHandle, SnapshotMetrics, SnapshotOptions, SnapshotSink, Snapshots,
-    snapshot::SnapshotWork,
+    Budget, Descriptor, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_COLLECTIONS, Format, GroupId,
+    Inventory, Lifecycle, Liveness, LivenessOptions, NodeId, Outbox, Postponed, Replica, ReplicaId,
+    ReplicaOptions, ReplicaStart, SnapshotHandle, SnapshotMetrics, SnapshotOptions, SnapshotSink,
+    Snapshots, snapshot::SnapshotWork,
 };
 use flotilla_storage::journal::{Journal, JournalOptions, JournalReader, Recovery};
 use flotilla_storage::sim::SimFs;
@@ -34,14 +34,15 @@ use flotilla_storage::store::{
 use prometheus::Registry;
 use tokio::runtime::Handle;
 
-use super::clock::{Nanos, NodeClock, Reading};
+use super::clock::{Nanos, NodeClock, Reading, nanos};
 use super::disk::{self, JOURNAL};
-use super::jobs::Additions;
+use super::jobs::Interpreter;
 use super::journaling::Journaling;
 use super::judges::Group;
 use super::lifecycle_steps::ResidentsWork;
 use super::mailbox::Mailbox;
 use super::options::Options;
+use super::room::Room;
 use super::scene::{Scene, name};
 use super::tasks::Tasks;
 use super::watch::Book;
@@ -79,6 +80,8 @@ pub struct Node {
     pub is_armed: bool,
     /// Its disk is lost: it never starts again.
     pub is_lost: bool,
+    /// It does not start until the faults have ended.
+    pub is_away: bool,
 }
 
 /// A replica on this node.
@@ -126,6 +129,10 @@ pub struct Life {
     pub checkpoints: CheckpointWork,
     /// Queue for snapshot orders.
     pub snapshot_handle: SnapshotHandle,
+    /// The monitor of its disk.
+    pub room: Room,
+    /// Runs the programs of its router.
+    pub interpreter: Arc<Interpreter>,
     /// The snapshot service.
     pub snapshots: SnapshotWork,
     /// Heartbeats on behalf of all groups.
@@ -194,13 +201,14 @@ impl Node {
             life: None,
             lives: 0,
             is_born: false,
-            marks: if scene.options.changes.starts_newest { NEWEST } else { Marks::default() },
+            marks: first_marks(&scene.options),
             paused_until: 0,
             stalled_until: 0,
             is_rotten: false,
             is_full: false,
             is_armed: false,
             is_lost: false,
+            is_away: false,
         }
     }
 
@@ -236,7 +244,8 @@ impl Node {
         let lifecycle =
             ResidentsWork::new(self.at, lifecycle, self.fs.clone(), store.clone(), start);
         let release = start.replica.format_newest;
-        let parts = Parts { mailbox, reading, journal, store, lifecycle };
+        let parts =
+            Parts { mailbox, reading, journal, store, place: self.place.clone(), lifecycle };
         let mut life = assemble(self.at, self.lives, &options, parts)?;
         let now = life.now(&self.clock, scene.now, life.conditions(self.is_full, &options));
         life.is_rotten = self.is_rotten;
@@ -314,9 +323,15 @@ impl Node {
 
     /// An older release refuses a directory with newer marks.
     fn choose_release(&self, scene: &mut Scene) -> Format {
-        let earlier = EARLIER_RELEASES.into_iter().filter(|reads| *reads >= self.marks.marked);
-        let earlier: Vec<Format> = earlier.collect();
-        match !earlier.is_empty() && scene.random.permille(400) {
+        let mut earlier = EARLIER_RELEASES.to_vec();
+        if let Some(combined) = scene.options.combined {
+            earlier.push(FORMAT_WITH_COLLECTIONS);
+            earlier.retain(|_| scene.now < nanos(combined.upgrade_at));
+        }
+        earlier.retain(|reads| *reads >= self.marks.marked);
+        // One node keeps a combined life at its first format until the operator comes.
+        let stays = scene.options.combined.is_some() && self.at == 0;
+        match !earlier.is_empty() && (stays || scene.random.permille(400)) {
             true => scene.random.pick(&earlier),
             false => FORMAT_NEWEST,
         }
@@ -382,6 +397,7 @@ struct Parts {
     reading: Reading,
     journal: Journal,
     store: Store,
+    place: disk::Place,
     lifecycle: ResidentsWork,
 }
 
@@ -401,7 +417,16 @@ fn journal_options(options: &Options, boot_nonce: u64) -> JournalOptions {
 /// The marks of a directory in a cluster that began with the newest format.
 pub const NEWEST: Marks = Marks { marked: FORMAT_NEWEST, risen: FORMAT_NEWEST, is_held: false };
 
-/// The newest formats that earlier releases read.
+/// The marks of the directories with which a cluster begins.
+fn first_marks(options: &Options) -> Marks {
+    match options.combined.map(|combined| combined.first_format) {
+        Some(format) => Marks { marked: format, risen: format, is_held: false },
+        None if options.changes.starts_newest => NEWEST,
+        None => Marks::default(),
+    }
+}
+
+/// The newest formats that earlier releases read. Combined lives also have the release that brought collections.
 const EARLIER_RELEASES: [Format; 2] = [FORMAT_OLDEST, 10];
 
 /// How long all nodes must have read a newer format before it is used.
@@ -439,7 +464,12 @@ fn start_options(node: NodeId, options: &Options) -> StartOptions {
     }
 }
 
-fn router_of(at: usize, piece_bytes: u32, mailbox: &Mailbox) -> Result<Router, NotOpened> {
+fn router_of(
+    at: usize,
+    piece_bytes: u32,
+    mailbox: &Mailbox,
+    interpreter: Arc<Interpreter>,
+) -> Result<Router, NotOpened> {
     let router = Router::with_environment(
         RouterOptions { piece_bytes, ..RouterOptions::new(name(at)) },
         mailbox.clone(),
@@ -448,12 +478,14 @@ fn router_of(at: usize, piece_bytes: u32, mailbox: &Mailbox) -> Result<Router, N
         RouterMetrics::register(&Registry::new()).map_err(not_opened)?,
         Arc::new(mailbox.clone()),
     );
-    router.run_calls_with(Arc::new(Additions));
+    router.run_calls_with(interpreter);
     Ok(router)
 }
 
 fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<Life, NotOpened> {
-    let Parts { mailbox, reading, journal, store, lifecycle } = parts;
+    let Parts { mailbox, reading, journal, store, place, lifecycle } = parts;
+    let ballast = options.combined.and_then(|combined| combined.ballast);
+    let room = Room::new(store.clone(), place, ballast.map(|ballast| ballast.disk_bytes));
     let reader = journal.reader();
     let completion: Arc<dyn CheckpointCompletion> = Arc::new(mailbox.clone());
     let (checkpoint_handle, checkpoints) =
@@ -480,7 +512,8 @@ fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<L
     let liveness = Rc::new(Liveness::new(lane, seed));
     // As if the node had so many: in most runs a group that is not woken sleeps until the end.
     liveness.set_replicas([1, 200, 100_000, 100_000][(seed % 4) as usize]);
-    let router = router_of(at, options.piece_bytes, &mailbox)?;
+    let interpreter = Arc::new(Interpreter::new(mailbox.clone(), options));
+    let router = router_of(at, options.piece_bytes, &mailbox, interpreter.clone())?;
     Ok(Life {
         tasks: Tasks::new(mailbox.clone()),
         sink: router.sink(),
@@ -494,6 +527,8 @@ fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<L
         checkpoint_handle,
         checkpoints,
         snapshot_handle,
+        room,
+        interpreter,
         snapshots,
         liveness,
         middle_ms: None,
@@ -523,7 +558,7 @@ mod tests {
     /// operations. False: the start needed fewer.
     fn starts_again(operations: u64, end: fn(&SimFs)) -> bool {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let options = Options { nodes: 3, replicas: 3, ..Options::of(operations, None) };
+        let options = Options { nodes: 3, replicas: 3, ..Options::plain(operations, None) };
         let mut scene = Scene::new(options, Trace::new(None));
         let descriptors = descriptors(&scene.options, 0);
         watch::members(&mut scene.judges, &descriptors);

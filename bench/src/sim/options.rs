@@ -5,6 +5,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::combined::Combined;
 use super::random::Random;
 
 /// Probability of each kind of fault, in thousandths, at each chance.
@@ -154,11 +155,19 @@ pub struct Options {
     pub piece_bytes: u32,
     /// At the end most nodes are lost for good.
     pub has_worst_day: bool,
+    /// All features are in use at once.
+    pub combined: Option<Combined>,
 }
 
 impl Options {
     /// The options of `seed`, with `life` as the duration of the faults if given.
     pub fn of(seed: u64, life: Option<Duration>) -> Options {
+        let options = Options::plain(seed, life);
+        if Combined::is_drawn(seed) { options.combine(life) } else { options }
+    }
+
+    /// As [`Options::of`], but never those of a combined life.
+    pub fn plain(seed: u64, life: Option<Duration>) -> Options {
         let mut random = Random::new(seed);
         let ms = Duration::from_millis;
         let nodes = random.pick(&[3, 3, 3, 4, 5, 5, 6, 7]);
@@ -210,6 +219,7 @@ impl Options {
             handover_interval_max: ms(handing.pick(&[0, 0, 0, 500, 3000, 10_000])),
             piece_bytes: handing.pick(&[1, 200, 100_000]),
             has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
+            combined: None,
         }
         .bearable(&mut random)
     }
@@ -373,6 +383,9 @@ impl fmt::Display for Options {
         }
         if self.has_worst_day {
             writeln!(f, "at the end most nodes are lost for good, if their formats allow it")?;
+        }
+        if let Some(combined) = &self.combined {
+            writeln!(f, "{combined}")?;
         }
         write!(f, "fault rates:")?;
         for (name, rate) in self.faults.named().into_iter().filter(|(_, rate)| *rate > 0) {

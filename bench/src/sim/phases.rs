@@ -9,6 +9,7 @@ use flotilla_shard::{GroupId, Role, ShardStatus};
 
 use super::bank::ACCOUNTS;
 use super::clock::nanos;
+use super::errand::Audit;
 use super::judges::{Group, Replica, Rule, Violation};
 use super::node::Hosted;
 use super::options::Options;
@@ -32,7 +33,7 @@ pub fn live(options: Options, trace: Trace) -> Report {
     let mut world = None;
     let lived = std::panic::catch_unwind(AssertUnwindSafe(|| {
         let world = world.insert(World::new(options.clone(), trace, handle));
-        world.run()
+        world.run().inspect_err(|_| world.describe_replicas())
     }));
     let found = match lived {
         Ok(Ok(())) => None,
@@ -67,10 +68,25 @@ impl World {
         self.judge_history()
     }
 
+    /// Writes the state of all replicas into the trace.
+    fn describe_replicas(&mut self) {
+        for life in self.nodes.iter().filter_map(|node| node.life.as_ref()) {
+            for (group, Hosted { replica, status, .. }) in &life.replicas {
+                let (node, status) = (life.at + 1, status.snapshot(replica.descriptor()));
+                let (members, role) = (replica.members(), replica.handover_role());
+                let words =
+                    format_args!("END node {node} {group}: {status:?} {members:?} {role:?}");
+                self.scene.trace.describe(self.scene.now, words);
+            }
+        }
+    }
+
     /// Ends the faults, or checks for recovery.
     pub(super) fn review(&mut self) {
         let phase = self.phase;
+        let is_audited = phase == Phase::Reading && self.is_audited();
         match phase {
+            Phase::Faults if self.begin_harsh_day() => {}
             Phase::Faults => {
                 self.scene.trace.describe(self.scene.now, format_args!("HEALED"));
                 self.phase = Phase::Healed;
@@ -93,7 +109,10 @@ impl World {
                     self.end_interrupted_restore();
                     let most = nanos(self.scene.options.liveness_max());
                     if self.scene.now - self.healed_at > most {
-                        self.scene.judges.must_have_ended();
+                        // Requests that never end are only the consequence of a full disk.
+                        if self.lack_of_room().is_none() {
+                            self.scene.judges.must_have_ended();
+                        }
                         let text = format!("{most} ns after the faults had healed, {what}");
                         self.scene.judges.found(Violation::new(Rule::Liveness, text));
                     }
@@ -104,7 +123,7 @@ impl World {
                     self.phase = Phase::Done;
                 }
             }
-            Phase::Reading if self.is_all_read() && !self.has_errands() => {
+            Phase::Reading if self.is_all_read() && is_audited && !self.has_errands() => {
                 self.scene.judges.must_have_ended();
                 if !self.begin_eve() {
                     self.phase = Phase::Done;
@@ -121,7 +140,8 @@ impl World {
                 let most = nanos(self.scene.options.liveness_max()) * 2;
                 if self.scene.now - self.healed_at > most {
                     self.scene.judges.must_have_ended();
-                    let text = "the keys could not be read at the end".to_owned();
+                    let unread = "the keys could not be read at the end".to_owned();
+                    let text = self.audit.failure.take().unwrap_or(unread);
                     self.scene.judges.found(Violation::new(Rule::Liveness, text));
                 }
             }
@@ -131,6 +151,9 @@ impl World {
 
     /// What has not recovered yet, in words; `None` if everything has.
     pub(super) fn unwell(&self) -> Option<String> {
+        if let Some(lack) = self.lack_of_room() {
+            return Some(lack);
+        }
         if let Some(client) = self.clients.iter().find(|client| client.call.is_some()) {
             return Some(format!("client {} has no answer", client.number));
         }
@@ -147,7 +170,10 @@ impl World {
             return Some(format!("node {} is not up", node.at + 1));
         }
         let unwell = self.groups().into_iter().find_map(|group| self.group_unwell(group));
-        unwell.or_else(|| self.unfinished_handover())
+        let is_restoring = self.scene.options.combined.is_some()
+            && (self.has_closed_range() || self.restores.restores.iter().any(Option::is_some));
+        let restoring = is_restoring.then(|| "a restore has not ended".to_owned());
+        unwell.or_else(|| self.unfinished_handover()).or(restoring)
     }
 
     fn group_unwell(&self, group: GroupId) -> Option<String> {
@@ -188,6 +214,7 @@ impl World {
         self.compare();
         self.compare_versions();
         self.phase = Phase::Reading;
+        self.audit = Audit::default();
         let (counters, values) = self.keys.all();
         self.unread =
             counters.into_iter().chain(values).chain([self.keys.bank.keys()[0].clone()]).collect();
@@ -206,6 +233,10 @@ impl World {
     }
 
     fn judge_history(&mut self) -> Result<(), Violation> {
+        if let Some(harsh) = self.worst_day.as_ref().and_then(|day| day.harsh) {
+            self.history.truncate(harsh.judged.0);
+            self.ledger.truncate(harsh.judged.1);
+        }
         let judged = ledger::judge(&self.ledger, ACCOUNTS);
         judged.map_err(|text| Violation::new(Rule::Serializability, text))?;
         let limits = Limits { memory_bytes: 256 << 20, ..Limits::default() };

@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use flotilla_router::peer::{PeerMessage, Transport};
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
-    Epoch, FORMAT_NEWEST, GroupId, NodeId, Placement, ReplicaDescriptor, Role, ShardReport,
+    Epoch, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format, GroupId, NodeId, Placement,
+    ReplicaDescriptor, Role, ShardReport,
 };
 
 use super::judges::{Group, Replica};
@@ -28,9 +29,13 @@ use super::world::{Death, World};
 const LOST: u64 = 300;
 
 impl World {
-    /// True if members may change: every node has risen to the newest format.
+    /// True if members may change, and shards split and merge.
     pub(super) fn may_reconfigure(&self) -> bool {
-        self.nodes.iter().all(|node| node.is_lost || node.marks.risen == FORMAT_NEWEST)
+        self.have_all_risen_to(FORMAT_WITH_COLLECTIONS)
+    }
+
+    fn have_all_risen_to(&self, format: Format) -> bool {
+        self.nodes.iter().all(|node| node.is_lost || node.marks.risen >= format)
     }
 
     /// A random change of members or nodes.
@@ -40,6 +45,8 @@ impl World {
         }
         if self.may_reconfigure() {
             match self.planner.random.below(6) {
+                // Only the first nodes take part in the agreement on a format here.
+                _ if !self.have_all_risen_to(FORMAT_NEWEST) => self.choose_places(),
                 0 if self.planner.joins_left > 0 => {
                     self.planner.joins_left -= 1;
                     self.join();
@@ -176,6 +183,7 @@ impl World {
 
     /// Repeats the plans that are not reached, and the reports about shards.
     pub(super) fn plan(&mut self) {
+        self.forget_vanished_groups();
         self.follow_groups();
         self.groups().into_iter().for_each(|group| self.send_plan(group));
         self.report_shards();
@@ -285,7 +293,7 @@ impl Hosted {
     }
 
     /// True if it has its log and its rows.
-    fn is_whole(&self) -> bool {
+    pub fn is_whole(&self) -> bool {
         let status = self.status.snapshot(self.replica.descriptor());
         !status.suspect && !status.needs_snapshot && !status.installing
     }

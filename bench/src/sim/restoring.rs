@@ -17,6 +17,7 @@ use flotilla_shard::{KeyRange, Row};
 use flotilla_storage::store::row_of;
 
 use super::errand::{LOOK, Progress, RESTORES, Rows};
+use super::filling::BALLAST;
 use super::judges::Seen;
 use super::scene::Phase;
 use super::world::World;
@@ -31,7 +32,7 @@ const PIECE_ROWS: usize = 3;
 const LOOKS: usize = 20;
 
 /// The keys of the restores: the end of one shard, and the next one.
-fn range() -> KeyRange {
+pub(super) fn range() -> KeyRange {
     KeyRange::prefix("x")
 }
 
@@ -44,17 +45,22 @@ impl World {
         }
     }
 
-    /// Handovers wait for a restore that was interrupted. As the manual says, the operator makes another one.
-    pub(super) fn end_interrupted_restore(&mut self) {
-        // Nothing wakes one whose node has died.
-        (0..RESTORES.len()).for_each(|at| self.go_on_with_restore(at));
+    /// True while a shard refuses requests because of a restore.
+    pub(super) fn has_closed_range(&self) -> bool {
         let is_closed = |group| {
             let hosted = self.hosted(group);
             hosted.iter().any(|(_, it)| it.is_leader() && it.status.is_restoring())
         };
+        self.groups().into_iter().any(is_closed)
+    }
+
+    /// Handovers and the audit wait for a restore that was interrupted. As the manual says, the operator makes another one.
+    pub(super) fn end_interrupted_restore(&mut self) {
+        // Nothing wakes one whose node has died.
+        (0..RESTORES.len()).for_each(|at| self.go_on_with_restore(at));
         if self.restores.restores.iter().all(Option::is_none)
-            && self.unfinished_handover().is_some()
-            && self.groups().into_iter().any(is_closed)
+            && (self.unfinished_handover().is_some() || self.scene.options.combined.is_some())
+            && self.has_closed_range()
         {
             self.scene.count("restores that ended an interrupted one");
             self.begin_restore(0, &Rows::default());
@@ -67,7 +73,9 @@ impl World {
             let row = row_of(key, stored).expect("the rows are whole");
             // Scans, by which the rows are judged, show no pages.
             let is_string = row.flags == 0 && !flotilla_shard::pages::is_name(key);
-            if row.expires_at_ms.is_none() && is_string {
+            // No client would delete the copy of the ballast that an interrupted restore leaves.
+            let is_ballast = key.starts_with(BALLAST.as_bytes());
+            if row.expires_at_ms.is_none() && is_string && !is_ballast {
                 let key = [format!("x{}", at % 10).as_bytes(), key].concat();
                 lasting.push((Bytes::from(key), row));
             }

@@ -15,6 +15,7 @@ use flotilla_storage::journal::JournalStats;
 use tokio::sync::oneshot;
 
 use super::clock::{Nanos, nanos};
+use super::inspecting::Inspections;
 use super::jobs::Job;
 use super::judges::Judges;
 use super::options::Options;
@@ -98,6 +99,12 @@ pub enum Happening {
     Change,
     /// A shard splits, or two merge.
     HandOver,
+    /// The clients that only combined lives have go on.
+    CombinedClients,
+    /// A node goes away until the faults end.
+    Absence,
+    /// An operator replaces the earlier release of a node.
+    Rollout,
     /// The watcher goes on.
     Watch,
     /// The planner looks whether replicas are where they should be.
@@ -153,6 +160,8 @@ pub struct Scene {
     pub random: Random,
     /// The judges.
     pub judges: Judges,
+    /// What replicas were like after each entry, until the judges have it.
+    pub inspections: Inspections,
     /// The trace.
     pub trace: Trace,
     /// Number of events of each kind.
@@ -171,6 +180,7 @@ impl Scene {
             options,
             now: 0,
             judges: Judges::new(),
+            inspections: Inspections::default(),
             trace,
             counts: BTreeMap::new(),
             queue: BinaryHeap::new(),

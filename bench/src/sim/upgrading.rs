@@ -1,4 +1,4 @@
-//! Nodes of two releases, exchanged in both directions, and the agreement on the next format: the
+//! Nodes of several releases, exchanged in both directions, and the agreement on the next format: the
 //! product's code, with crashes at each step and contradicting operators.
 //!
 //! A node runs either release as long as its directory is not marked (`node`). The older release
@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use flotilla_router::peer::{PeerMessage, Transport};
 use flotilla_router::upgrade::Marks;
-use flotilla_shard::FORMAT_OLDEST;
 use flotilla_shard::effects::Event;
+use flotilla_shard::{FORMAT_NEWEST, FORMAT_OLDEST};
 
 use super::node::Life;
 use super::scene::{Happening, Phase, name};
@@ -28,6 +28,37 @@ const ORDERS: u64 = 30;
 const DEATHS: u64 = 150;
 
 impl World {
+    /// An operator restarts the next node that runs an earlier release, and finishes the upgrade after the last one.
+    pub(super) fn roll_out(&mut self) {
+        if self.phase != Phase::Faults {
+            return;
+        }
+        self.scene.after(INTERVAL, Happening::Rollout);
+        if let Some(at) = self.earlier_release() {
+            self.die(at, Death::Kill);
+            return self.scene.after(Duration::ZERO, Happening::Reopen(at));
+        }
+        for node in self.nodes.iter_mut().filter(|node| node.marks.risen < FORMAT_NEWEST) {
+            if let Some(life) = &mut node.life {
+                node.marks = life.upgrade.finish();
+            }
+        }
+    }
+
+    /// Recovery needs the newest release on all nodes that are left. The format stays, since the lost ones cannot agree.
+    pub(super) fn replace_earlier_releases(&mut self) {
+        let Some(combined) = &mut self.scene.options.combined else { return };
+        combined.upgrade_at = Duration::ZERO;
+        while let Some(at) = self.earlier_release() {
+            self.die(at, Death::Kill);
+        }
+    }
+
+    fn earlier_release(&self) -> Option<usize> {
+        let mut lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
+        lives.find(|life| life.release < FORMAT_NEWEST).map(|life| life.at)
+    }
+
     /// Performs a node's next step, if there is one.
     pub(super) fn upgrade(&mut self, at: usize, number: u64) {
         let others: Vec<usize> = (0..self.nodes.len()).filter(|other| *other != at).collect();

@@ -9,8 +9,8 @@ use flotilla_shard::command::MembersChange;
 use flotilla_shard::pages::{self, PageId};
 use flotilla_shard::raft::{HardState, Position};
 use flotilla_shard::{
-    Descriptor, Epoch, GroupId, META_GROUP, Members, Replica, ReplicaDescriptor, ReplicaStart,
-    Role, ShardStatus,
+    Descriptor, Epoch, GroupId, KeyRange, META_GROUP, Members, Replica, ReplicaDescriptor,
+    ReplicaStart, Role, ShardStatus,
 };
 use flotilla_storage::journal::{Change, JournalReader, Write};
 use flotilla_storage::store::PageOptions;
@@ -228,11 +228,14 @@ impl Book {
     }
 }
 
+/// Converts a range to the judges' type.
+pub fn keys_of(range: &KeyRange) -> Keys {
+    Keys { start: range.start.to_vec(), end: range.end.as_ref().map(|end| end.to_vec()) }
+}
+
 /// Reports the range that a replica on `node` has. The meta group has keys of its own.
 pub fn owns(judges: &mut Judges, node: u64, descriptor: &Descriptor) {
-    let range = &descriptor.range;
-    let keys =
-        Keys { start: range.start.to_vec(), end: range.end.as_ref().map(|end| end.to_vec()) };
+    let keys = keys_of(&descriptor.range);
     if descriptor.group != META_GROUP {
         judges.owns(node, Group(descriptor.group.0), descriptor.epoch.version, &keys);
     }

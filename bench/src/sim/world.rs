@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flotilla_shard::effects::Now;
 use flotilla_shard::{
-    Descriptor, Epoch, FORMAT_NEWEST, GroupId, KeyRange, META_GROUP, NodeId, ReplicaDescriptor,
-    ReplicaId,
+    Descriptor, Epoch, FORMAT_WITH_COLLECTIONS, GroupId, KeyRange, META_GROUP, NodeId,
+    ReplicaDescriptor, ReplicaId,
 };
 use flotilla_storage::store::NextTurn;
 use tokio::runtime::Handle;
@@ -21,8 +21,8 @@ use tokio::runtime::Handle;
 use super::client::{Client, HistoryClock, Keys, Woken};
 use super::clock::{Nanos, nanos};
 use super::errand::{
-    BACKUP, BackingUp, HANDOVERS, HandingOver, LOOK, RECOVERIES, RESTORES, Restores, WATCHER,
-    Watching, WorstDay,
+    AUDITOR, Audit, BACKUP, BackingUp, FILLER, Filling, HANDOVERS, HandingOver, LASTING, LOOK,
+    LastingKeys, RECOVERIES, RESTORES, Restores, WATCHER, Watching, WorstDay,
 };
 use super::journaling::GoOn;
 use super::judges::{Group, Replica};
@@ -65,6 +65,9 @@ pub struct World {
     pub(super) backup: Option<BackingUp>,
     pub(super) restores: Restores,
     pub(super) watching: Watching,
+    pub(super) filling: Filling,
+    pub(super) lasting: LastingKeys,
+    pub(super) audit: Audit,
     pub(super) handovers: [Option<HandingOver>; 2],
     /// By group the last entry that clients may know of, when most nodes are about to be lost.
     pub(super) eve: Option<BTreeMap<GroupId, u64>>,
@@ -115,6 +118,9 @@ impl World {
             backup: None,
             restores: Restores::default(),
             watching: Watching::default(),
+            filling: Filling::default(),
+            lasting: LastingKeys::default(),
+            audit: Audit::default(),
             handovers: [None, None],
             eve: None,
             worst_day: None,
@@ -156,6 +162,11 @@ impl World {
         if scene.options.has_handovers() {
             scene.after(Duration::from_secs(1), Happening::HandOver);
         }
+        if let Some(combined) = scene.options.combined {
+            scene.after(Duration::from_secs(1), Happening::CombinedClients);
+            scene.after(combined.upgrade_at, Happening::Rollout);
+        }
+        self.schedule_absences();
     }
 
     /// Handles an event.
@@ -173,6 +184,9 @@ impl World {
                     BACKUP => self.go_on_with_backup(),
                     WATCHER => self.go_on_watching(),
                     LOOK => self.go_on_looking(),
+                    FILLER => self.go_on_filling(),
+                    LASTING => self.go_on_with_lasting_key(),
+                    AUDITOR => self.go_on_auditing(),
                     tasks if (TASKS..TASKS + self.nodes.len()).contains(&tasks) => {
                         self.run_tasks(tasks - TASKS, true);
                         self.settle(tasks - TASKS);
@@ -275,6 +289,9 @@ impl World {
             Happening::Change => self.change(),
             Happening::Watch => self.watch_counters(),
             Happening::HandOver => self.hand_over(),
+            Happening::CombinedClients => self.run_combined_clients(),
+            Happening::Absence => self.begin_absence(),
+            Happening::Rollout => self.roll_out(),
             Happening::Plan => self.plan(),
             Happening::Cure(cure) => self.cure(cure),
             Happening::Reopen(at) => self.open(at),
@@ -326,6 +343,7 @@ impl World {
         let node = &mut self.nodes[at];
         if let Some(life) = &mut node.life {
             life.compare_clocks(&node.clock, now, &walls_ms);
+            life.room.measure();
         }
         let is_there = self.with_life(at, Some(number), |life, scene, now| {
             let is_reluctant = is_slow || now.conditions.is_disk_full;
@@ -518,7 +536,8 @@ impl World {
         let mut lives = present.map(|node| node.life.as_ref());
         let has_risen = |life: Option<&Life>| {
             let replicas = life.map(|life| life.replicas.values());
-            replicas.is_some_and(|mut all| all.all(|it| it.replica.format() == FORMAT_NEWEST))
+            replicas
+                .is_some_and(|mut all| all.all(|it| it.replica.format() >= FORMAT_WITH_COLLECTIONS))
         };
         self.keys.keep_time |= lives.all(has_risen);
         for node in &self.nodes {

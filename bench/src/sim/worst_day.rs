@@ -6,7 +6,7 @@
 //!
 //! The rules about logs and quorums end with this day, because the members of groups change without a majority.
 //!
-//! What is absent: lost nodes that return. Others refuse them, which the transport's tests show.
+//! What is absent: losses that leave stale copies (`harsh_day`), and lost nodes that return. Others refuse them, which the transport's tests show.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +18,8 @@ use flotilla_shard::survivors::SKIPPED;
 use flotilla_shard::{GroupId, META_GROUP, NodeId};
 
 use super::clock::nanos;
-use super::errand::{Progress, RECOVERIES, WorstDay};
+use super::errand::{Harsh, Progress, RECOVERIES, WorstDay};
+use super::harsh_day;
 use super::judges::{Rule, Violation};
 use super::plans::Places;
 use super::scene::{Phase, name};
@@ -108,6 +109,20 @@ impl World {
         lost.extend(self.nodes.iter().filter(|node| node.is_lost).map(|node| name(node.at)));
         self.scene.count("worst days");
         self.scene.add("groups without a majority", versions.len() as u64);
+        self.lose(lost, versions, None);
+        for client in 0..self.clients.len() {
+            self.scene.after(Duration::ZERO, super::scene::Happening::Client(client));
+        }
+        true
+    }
+
+    /// The day begins. `versions`: see [`WorstDay::versions`].
+    pub(super) fn lose(
+        &mut self,
+        lost: BTreeSet<NodeId>,
+        versions: BTreeMap<GroupId, u64>,
+        harsh: Option<Harsh>,
+    ) {
         self.scene.judges.most_are_lost();
         for node in &lost {
             let at = node.0 as usize - 1;
@@ -118,16 +133,13 @@ impl World {
         versions.keys().for_each(|group| self.damage_one_of(*group));
         let (began, crashes_left) = (self.scene.now, self.scene.random.below(CRASHES_MAX + 1));
         let operators = [None, None];
-        self.worst_day = Some(WorstDay { lost, began, crashes_left, operators, versions });
+        self.worst_day = Some(WorstDay { lost, began, crashes_left, operators, versions, harsh });
         self.phase = Phase::WorstDay;
-        for client in 0..self.clients.len() {
-            self.scene.after(Duration::ZERO, super::scene::Happening::Client(client));
-        }
-        true
+        self.replace_earlier_releases();
     }
 
     /// One of several copies that are left turns out to have damaged rows, now and then.
-    fn damage_one_of(&mut self, group: GroupId) {
+    pub(super) fn damage_one_of(&mut self, group: GroupId) {
         let hosted = self.hosted(group).into_iter();
         let left: Vec<_> =
             hosted.map(|(node, it)| (node, it.replica.view().generation())).collect();
@@ -150,8 +162,11 @@ impl World {
 
     /// Gives the order again where it was interrupted, and has nodes crash.
     pub(super) fn endure_worst_day(&mut self) {
+        if self.examine_copies() {
+            return;
+        }
         let Some(day) = &mut self.worst_day else { return };
-        let (lost, began) = (day.lost.clone(), day.began);
+        let (lost, began, harsh) = (day.lost.clone(), day.began, day.harsh);
         if day.crashes_left > 0 && self.scene.random.permille(20) {
             day.crashes_left -= 1;
             let at = self.scene.random.below(self.nodes.len() as u64) as usize;
@@ -173,7 +188,12 @@ impl World {
                 self.worst_day.as_ref().is_some_and(|day| day.operators[operator].is_none());
             if is_idle && (operator == 0 || self.scene.random.permille(30)) {
                 let lost = lost.clone();
-                let errand = self.send(move |router, _| recover(router, lost));
+                let errand = match harsh {
+                    Some(it) => {
+                        self.send(|router, _| harsh_day::recover(router, lost, it.begins_empty))
+                    }
+                    None => self.send(|router, _| recover(router, lost)),
+                };
                 if let Some(day) = &mut self.worst_day {
                     day.operators[operator] = errand;
                 }
@@ -197,7 +217,13 @@ impl World {
                 self.scene.count("recoveries that were refused");
                 self.scene.trace.describe(self.scene.now, format_args!("not recovered: {error}"));
             }
-            Progress::Done(Ok(())) => {
+            Progress::Done(Ok(false)) => {
+                self.scene.count("recoveries that left keys without a copy");
+                if let Some(harsh) = self.worst_day.as_mut().and_then(|day| day.harsh.as_mut()) {
+                    harsh.begins_empty = true;
+                }
+            }
+            Progress::Done(Ok(true)) => {
                 self.scene.count("recoveries");
                 self.end_worst_day();
             }
@@ -214,6 +240,7 @@ impl World {
         let voters = left.iter().copied().take(if left.len() < 3 { 1 } else { 3 });
         let places = Places { voters: voters.collect(), learners: BTreeSet::new() };
         self.planner.plans.values_mut().for_each(|plans| *plans = vec![places.clone()]);
+        self.end_harsh_day();
         self.phase = Phase::Healed;
         self.healed_at = self.scene.now;
     }
@@ -235,7 +262,7 @@ impl World {
     }
 }
 
-async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<(), RecoveringError> {
+async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<bool, RecoveringError> {
     let deadline = router.environment().now() + PATIENCE;
     let remains = router.prepare_recovery(&lost, deadline).await?;
     router.go_on(&remains, |group| group == META_GROUP, deadline).await?;
@@ -245,5 +272,5 @@ async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<(), Recoverin
         return Err(RecoveringError::Changed);
     }
     let remains = router.prepare_recovery(&lost, deadline).await?;
-    router.recover_shards(&remains, false, deadline).await.map(drop)
+    router.recover_shards(&remains, false, deadline).await.map(|_| true)
 }

@@ -33,6 +33,12 @@ struct Held {
 }
 
 impl Locks {
+    /// The keys and the ranges that each transaction has locked.
+    pub fn held(&self) -> impl Iterator<Item = (TransactionId, &[Bytes], &[KeyRange])> {
+        let ranges = |id| self.ranges.get(id).map_or(&[][..], Vec::as_slice);
+        self.held.iter().map(move |(id, held)| (*id, &held.keys[..], ranges(id)))
+    }
+
     /// True if nothing is locked.
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()

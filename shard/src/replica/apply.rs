@@ -111,9 +111,11 @@ impl Replica {
         }
         loop {
             self.check_grant_before_entry();
+            self.inspect_next_write();
             match self.apply_queue.step(&mut self.machine) {
                 ApplyStep::Applied { position, part, outcome } => {
                     self.recount = true;
+                    self.inspect_applied(position, outcome.as_ref());
                     self.handover_applied(position.index, outcome.as_ref());
                     self.calls_applied(now, position, outcome.as_ref(), effects);
                     let place = Place { index: position.index.0, term: position.term.0, part };

@@ -19,6 +19,7 @@
 //! | `compact`, `log_size`, `snapshots` | freezing memtables, compacting the log, replacing rows |
 //! | `membership` | changing the members of the group |
 //! | `happenings` | events for operators |
+//! | `inspection` | the state after each entry, for the simulator |
 //! | `lag`, `raise_format` | replicas that lag behind; newer formats |
 //!
 //! Invariants:
@@ -46,6 +47,7 @@ mod expiry;
 mod granting;
 mod handovers;
 mod happenings;
+mod inspection;
 mod jobs;
 mod lag;
 mod leadership;
@@ -86,6 +88,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 pub use expiry::shift_ms;
+pub use inspection::Inspector;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
 pub use state::locking::Overdue;
 use state::sweeping::Sweeping;
@@ -158,6 +161,7 @@ pub struct Replica {
     handing: Handing,
     watchers: Watchers,
     waiters: Waiters,
+    inspector: Option<Box<dyn Inspector>>,
     /// Other threads may read the rows until then.
     granted_until: Option<Time>,
     /// The node may lead, as last reported: a sole voter leads in any case.
@@ -221,6 +225,7 @@ impl Replica {
             handing: Handing::default(),
             watchers: Watchers::default(),
             waiters: Waiters::default(),
+            inspector: None,
             granted_until: None,
             may_lead: true,
             suspect,

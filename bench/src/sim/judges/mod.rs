@@ -19,7 +19,8 @@
 //!   entries.
 //! * `configuration` has the members of a group, `homes` the places of its replicas.
 //! * `quorums` judges who must agree; `lifetimes` judges births and deaths of replicas.
-//! * `commits` judges leaders, commitment and application; `disks` durability; `ownership`,
+//! * `ownership`, `locks` and `collections` judge the state after each entry.
+//! * `commits` judges leaders, commitment and application; `disks` durability; `lasting`,
 //!   `contents`, `counters`, `moments`, `restores` and `endings` the other rules.
 //!
 //! What is absent: linearizability, which [`crate::judge::linearizable`] checks, and the time by
@@ -28,6 +29,7 @@
 mod book;
 mod case;
 mod chain;
+mod collections;
 mod commits;
 mod configuration;
 mod contents;
@@ -36,7 +38,9 @@ mod disks;
 mod endings;
 mod homes;
 mod ids;
+mod lasting;
 mod lifetimes;
+mod locks;
 mod moments;
 mod ownership;
 mod quorums;
@@ -48,9 +52,13 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
+pub use collections::Collection;
 pub use configuration::Configuration;
 pub use disks::Reopened;
 pub use ids::{Group, Position, Replica};
+pub use lasting::Surviving;
 pub use ownership::Keys;
 pub use restores::Seen;
 pub use violation::{Rule, Violation};
@@ -59,6 +67,7 @@ use case::Case;
 use contents::Contents;
 use counters::Counters;
 use endings::Endings;
+use lasting::Lasting;
 use moments::Moments;
 use ownership::Ownership;
 use restores::Restores;
@@ -73,10 +82,15 @@ pub struct Judges {
     endings: Endings,
     moments: Moments,
     restores: Restores,
+    lasting: Lasting,
     violation: Option<Violation>,
     observations: u64,
     /// See [`Judges::most_are_lost`].
     is_worst_day: bool,
+    /// See [`Judges::history_is_lost`].
+    has_lost_history: bool,
+    /// The same, until [`Judges::ranges_are_mended`].
+    has_stale_ranges: bool,
     ended: BTreeSet<Group>,
 }
 
@@ -271,8 +285,40 @@ impl Judges {
 
     /// On `node`, `group` owns `keys` at `version`.
     pub fn owns(&mut self, node: u64, group: Group, version: u64, keys: &Keys) {
-        let outcome = self.ownership.owns(node, group, version, keys);
-        self.keep(outcome);
+        if !self.has_stale_ranges {
+            let outcome = self.ownership.owns(node, group, version, keys);
+            self.keep(outcome);
+        }
+    }
+
+    /// After entry `index` a replica of `group` has this `range`, and these `locks`.
+    pub fn locks(&mut self, group: Group, index: u64, range: &Keys, locks: &[Keys]) {
+        self.keep(locks::must_lie_in((group, index), range, locks));
+    }
+
+    /// Entry `index` of `group` has committed a transaction with this `anchor`, which had these `locks` there.
+    pub fn commit_took_effect(&mut self, group: Group, index: u64, anchor: &[u8], locks: &[Keys]) {
+        self.keep(locks::must_include_anchor((group, index), anchor, locks));
+    }
+
+    /// After entry `index` a replica of `group` has this living collection.
+    pub fn collection(&mut self, group: Group, index: u64, collection: &Collection) {
+        self.keep(collections::must_be_whole((group, index), collection));
+    }
+
+    /// The write of a key that no client deletes was acknowledged.
+    pub fn lasting_key_written(&mut self, key: Bytes) {
+        self.lasting.acknowledged(key);
+    }
+
+    /// A copy of `group` is left after [`Judges::history_is_lost`].
+    pub fn copy_survives(&mut self, group: Group, copy: Surviving) {
+        self.lasting.survives(group, copy);
+    }
+
+    /// At the end these are all keys of the cluster.
+    pub fn all_keys_read(&mut self, keys: &BTreeSet<Bytes>) {
+        self.keep(self.lasting.must_be_among(keys));
     }
 
     /// A node has learned that `group` has ended, and deletes its replica. No rule about logs holds for it any more.
@@ -289,8 +335,10 @@ impl Judges {
 
     /// The checksum of the rows of `replica` after it has applied entries up to `applied`.
     pub fn contents(&mut self, group: Group, replica: Replica, applied: u64, checksum: u64) {
-        let outcome = self.contents.contents(group, replica, applied, checksum);
-        self.keep(outcome);
+        if !self.has_stale_ranges {
+            let outcome = self.contents.contents(group, replica, applied, checksum);
+            self.keep(outcome);
+        }
     }
 
     /// A client requests an increment of the counter `key`.
@@ -302,19 +350,19 @@ impl Judges {
     /// The increment certainly had no effect.
     pub fn increment_refused(&mut self, key: &[u8]) {
         let outcome = self.counters.refused(key);
-        self.keep(outcome);
+        self.keep_of_history(outcome);
     }
 
     /// The increment returned the counter's new value.
     pub fn increment_answered(&mut self, key: &[u8], value: u64) {
         let outcome = self.counters.answered(key, value);
-        self.keep(outcome);
+        self.keep_of_history(outcome);
     }
 
     /// The watcher got this value of a counter.
     pub fn counter_watched(&mut self, key: &[u8], value: u64) {
         let outcome = self.counters.watched(key, value);
-        self.keep(outcome);
+        self.keep_of_history(outcome);
     }
 
     /// The watcher has learned that it has missed changes.
@@ -330,7 +378,7 @@ impl Judges {
     /// A backup that began and ended at these times of the history shows these values of counters.
     pub fn backed_up(&mut self, times: (u64, u64), shown: &BTreeMap<Vec<u8>, u64>) {
         let outcome = self.moments.backed_up(times, shown);
-        self.keep(outcome);
+        self.keep_of_history(outcome);
     }
 
     /// A restore of these rows begins.
@@ -341,19 +389,19 @@ impl Judges {
     /// The restore has ended, and these rows were seen after it.
     pub fn restore_ended(&mut self, seen: &[Seen]) {
         let outcome = self.restores.ended(seen);
-        self.keep(outcome);
+        self.keep_of_history(outcome);
     }
 
     /// A reader saw these rows where backups are restored.
     pub fn looked(&mut self, seen: &[Seen]) {
         let outcome = self.restores.looked(seen);
-        self.keep(outcome);
+        self.keep_of_history(outcome);
     }
 
     /// The value of the counter when no operation is in flight any more.
     pub fn counter_ended_at(&mut self, key: &[u8], value: u64) {
         let outcome = self.counters.ended_at(key, value);
-        self.keep(outcome);
+        self.keep_of_history(outcome);
     }
 
     /// A client starts a request, with a number of its own.
@@ -390,6 +438,29 @@ impl Judges {
     pub fn most_are_lost(&mut self) {
         self.is_worst_day = true;
         self.contents = Contents::default();
+    }
+
+    /// The nodes that are lost had more than the others. From now on clients may see what contradicts their history, and
+    /// a group that has ended may be needed again.
+    pub fn history_is_lost(&mut self) {
+        (self.has_lost_history, self.has_stale_ranges) = (true, true);
+        self.ownership = Ownership::default();
+        self.ended.clear();
+        self.lasting.lose_history();
+    }
+
+    /// The recovery from that loss is complete, and has left the groups with these versions and ranges.
+    pub fn ranges_are_mended(&mut self, owners: BTreeMap<Group, (u64, Keys)>) {
+        self.has_stale_ranges = false;
+        let outcome = self.ownership.mended(owners);
+        self.keep(outcome);
+    }
+
+    /// Keeps the outcome of a rule about the history of the clients.
+    fn keep_of_history(&mut self, outcome: Result<(), Violation>) {
+        if !self.has_lost_history {
+            self.keep(outcome);
+        }
     }
 
     fn note(&mut self, group: Group, tell: impl FnOnce(&mut Case) -> Result<(), Violation>) {

@@ -3,8 +3,12 @@
 //! An epoch's version changes with the range. A group has one range for each version, on every
 //! node, and two groups whose ranges overlap never have the same version: the higher one owns the
 //! keys. The latest ranges of two groups never overlap: a key leaves one before it comes to the other.
+//!
+//! Stale copies that go on after a loss repeat versions. So nothing is judged until the ranges are mended, and then only
+//! later versions.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use super::{Group, Rule, Violation};
 
@@ -18,9 +22,26 @@ pub struct Keys {
 }
 
 impl Keys {
+    /// The range of one key.
+    pub fn only(key: &[u8]) -> Keys {
+        Keys { start: key.to_vec(), end: Some([key, &[0]].concat()) }
+    }
+
+    pub(super) fn covers(&self, other: &Keys) -> bool {
+        let ends_within = |end| other.end.as_ref().is_some_and(|other| other <= end);
+        self.start <= other.start && self.end.as_ref().is_none_or(ends_within)
+    }
+
     fn overlaps(&self, other: &Keys) -> bool {
         let before = |a: &Keys, b: &Keys| a.end.as_ref().is_some_and(|end| *end <= b.start);
         !before(self, other) && !before(other, self)
+    }
+}
+
+impl fmt::Display for Keys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let end = self.end.as_deref().unwrap_or_default();
+        write!(f, "{}..{}", self.start.escape_ascii(), end.escape_ascii())
     }
 }
 
@@ -31,9 +52,25 @@ pub(super) struct Ownership {
     claims: BTreeMap<u64, BTreeMap<Group, (Keys, u64)>>,
     /// By group: its highest version, with its keys.
     latest: BTreeMap<Group, (u64, Keys)>,
+    /// By group: its version when the ranges were mended; `None`: they never were.
+    mended_at: Option<BTreeMap<Group, u64>>,
 }
 
 impl Ownership {
+    /// Begins anew with these versions and ranges. Other groups are not judged: they are about to end.
+    pub(super) fn mended(&mut self, owners: BTreeMap<Group, (u64, Keys)>) -> Result<(), Violation> {
+        let versions = owners.iter().map(|(group, (version, _))| (*group, *version));
+        *self = Ownership { mended_at: Some(versions.collect()), ..Ownership::default() };
+        for (group, (version, keys)) in owners {
+            if let Some((other, _)) = self.latest.iter().find(|(_, (_, it))| it.overlaps(&keys)) {
+                let text = format!("after the recovery {group} and {other} own the same keys");
+                return Err(Violation::new(Rule::OneOwner, text));
+            }
+            self.latest.insert(group, (version, keys));
+        }
+        Ok(())
+    }
+
     pub(super) fn owns(
         &mut self,
         node: u64,
@@ -41,6 +78,10 @@ impl Ownership {
         version: u64,
         keys: &Keys,
     ) -> Result<(), Violation> {
+        let is_earlier = |it: &BTreeMap<_, _>| it.get(&group).is_none_or(|at| version <= *at);
+        if self.mended_at.as_ref().is_some_and(is_earlier) {
+            return Ok(());
+        }
         let claims = self.claims.entry(version).or_default();
         if let Some((claimed, first)) = claims.get(&group) {
             if claimed == keys {

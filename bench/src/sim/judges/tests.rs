@@ -667,3 +667,107 @@ fn the_first_violation_stays() {
     observer.breaks(Rule::Linearizability, "key x");
     assert!(observer.judges.observations() > 20);
 }
+
+fn keys(start: &str, end: &str) -> Keys {
+    Keys { start: start.into(), end: (!end.is_empty()).then(|| end.into()) }
+}
+
+#[test]
+fn a_key_has_one_owner_also_between_two_entries_of_one_turn() {
+    let mut observer = Observer::new();
+    observer.judges.owns(1, GROUP, 1, &keys("", "m"));
+    observer.judges.owns(1, Group(8), 1, &keys("m", ""));
+    let mut observer = observer.well();
+    observer.judges.owns(1, Group(8), 2, &keys("k", ""));
+    observer.judges.owns(1, Group(8), 3, &keys("m", ""));
+    observer.breaks(Rule::OneOwner, "has not given");
+}
+
+#[test]
+fn stale_ranges_may_overlap_only_until_they_are_mended() {
+    let mended = |border| {
+        let mut observer = Observer::new();
+        observer.judges.history_is_lost();
+        observer.judges.owns(1, GROUP, 1, &keys("", ""));
+        observer.judges.owns(2, Group(8), 3, &keys("m", ""));
+        let owners = [(GROUP, (9, keys("", border))), (Group(8), (9, keys("m", "")))];
+        observer.judges.ranges_are_mended(owners.into());
+        // A new replica applies the whole log.
+        observer.judges.owns(3, GROUP, 1, &keys("", ""));
+        observer
+    };
+    mended("n").breaks(Rule::OneOwner, "after the recovery");
+    let mut observer = mended("m").well();
+    observer.judges.owns(1, GROUP, 10, &keys("", "n"));
+    observer.breaks(Rule::OneOwner, "has not given");
+}
+
+#[test]
+fn no_lock_lies_outside_the_range_of_its_shard() {
+    for outside in [Keys::only(b"a"), Keys::only(b"t"), keys("s", "u"), keys("s", "")] {
+        let (mut observer, range) = (Observer::new(), keys("m", "t"));
+        observer.judges.locks(GROUP, 4, &range, &[Keys::only(b"m"), keys("n", "t")]);
+        let mut observer = observer.well();
+        observer.judges.locks(GROUP, 5, &range, &[Keys::only(b"m"), outside]);
+        observer.breaks(Rule::LocksInRange, "after entry 5");
+    }
+}
+
+#[test]
+fn a_commit_needs_the_lock_of_its_anchor() {
+    let mut observer = Observer::new();
+    observer.judges.commit_took_effect(GROUP, 4, b"a", &[Keys::only(b"n"), Keys::only(b"a")]);
+    observer.judges.commit_took_effect(GROUP, 5, b"a", &[keys("a", "c")]);
+    let mut observer = observer.well();
+    observer.judges.commit_took_effect(GROUP, 6, b"a", &[Keys::only(b"n"), Keys::only(b"aa")]);
+    observer.breaks(Rule::AnchorLock, "entry 6");
+}
+
+#[test]
+fn a_living_head_has_all_its_pages() {
+    // The root refers to page 1, and that to the leaves 2 and 300.
+    let root: &[u8] = &[2, 0, 3, 1, 0, 0];
+    let head = [&[0x80; 17], &[0xac, 2, 0, 6][..], root].concat().into();
+    let inner: &[u8] = &[1, 0, 3, 2, 0, 0, 1, b'm', 4, 0xac, 2, 0, 0];
+    let pages = [(0, &b"list"[..]), (1, inner), (2, &[0, 0, 1, 9]), (300, &[0])];
+    let pages = pages.into_iter().map(|(page, bytes)| (page, Bytes::from(bytes))).collect();
+    let whole = Collection { key: "list".into(), head, pages };
+    let judged = |collection: &Collection| {
+        let mut observer = Observer::new();
+        observer.judges.collection(GROUP, 4, collection);
+        observer
+    };
+    judged(&whole).well();
+    for page in [0, 1, 300] {
+        let mut broken = whole.clone();
+        broken.pages.remove(&page);
+        judged(&broken).breaks(Rule::WholeCollections, &format!("page {page}"));
+    }
+    judged(&Collection { key: "renamed".into(), ..whole }).breaks(Rule::WholeCollections, "page 0");
+}
+
+#[test]
+fn a_lasting_key_is_owed_if_it_was_acknowledged() {
+    let mut observer = Observer::new();
+    observer.judges.lasting_key_written("a".into());
+    observer.judges.all_keys_read(&["a".into(), "b".into()].into());
+    let mut observer = observer.well();
+    observer.judges.all_keys_read(&["b".into()].into());
+    observer.breaks(Rule::KeysLast, "key a");
+}
+
+#[test]
+fn after_a_loss_the_keys_of_the_newest_surviving_copies_are_owed() {
+    let copy =
+        |node, applied, key: &'static str| Surviving { node, applied, keys: vec![key.into()] };
+    let mut observer = Observer::new();
+    observer.judges.lasting_key_written("lost".into());
+    observer.judges.history_is_lost();
+    observer.judges.copy_survives(GROUP, copy(1, 9, "kept"));
+    observer.judges.copy_survives(GROUP, copy(2, 5, "given"));
+    observer.judges.copy_survives(Group(8), copy(2, 3, "merged"));
+    observer.judges.all_keys_read(&["kept".into(), "merged".into()].into());
+    let mut observer = observer.well();
+    observer.judges.all_keys_read(&["kept".into()].into());
+    observer.breaks(Rule::KeysLast, "key merged");
+}

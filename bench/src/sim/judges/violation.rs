@@ -39,6 +39,14 @@ pub enum Rule {
     DurableLog,
     /// At most one group owns a key at an epoch.
     OneOwner,
+    /// No lock lies outside its shard's range.
+    LocksInRange,
+    /// A commit that takes effect has the lock of its anchor key.
+    AnchorLock,
+    /// Every living head has its pages.
+    WholeCollections,
+    /// A key that no client deletes stays for as long as a copy has its row.
+    KeysLast,
     /// Replicas that applied the same entries have the same rows.
     SameContents,
     /// An increment counts once if it was acknowledged, at most once if its outcome is unknown, and
@@ -73,6 +81,10 @@ impl Rule {
             Rule::Promises => "promises",
             Rule::DurableLog => "durable log",
             Rule::OneOwner => "one owner",
+            Rule::LocksInRange => "locks in range",
+            Rule::AnchorLock => "anchor lock",
+            Rule::WholeCollections => "whole collections",
+            Rule::KeysLast => "keys last",
             Rule::SameContents => "same contents",
             Rule::ExactlyOnce => "exactly once",
             Rule::OneMoment => "one moment",

@@ -97,7 +97,7 @@ fn look_for(mutation: Mutation, search: &Search) -> Outcome {
     if let Some(shape) = life {
         for seed in 1..=search.seeds_max {
             let lived = || {
-                let mut options = Options::of(seed, Some(search.life));
+                let mut options = Options::plain(seed, Some(search.life));
                 shape(&mut options);
                 live(options, Trace::new(None)).violation
             };

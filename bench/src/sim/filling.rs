@@ -1,0 +1,129 @@
+//! A client that fills the small disks of a combined life, deletes its data a while later, and begins again.
+//!
+//! No disk grows when the faults end. The client deletes once more, and then all disks must get room without further
+//! help, whatever was under way when they filled.
+//!
+//! What is absent: when a disk counts as full (`room`).
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use flotilla_router::{RouteError, Router};
+use flotilla_shard::{BatchChange, KeyRange, Operation, Write};
+
+use super::clock::{Nanos, nanos};
+use super::combined::Ballast;
+use super::errand::{FILLER, FillStage, Progress};
+use super::lists;
+use super::scene::Phase;
+use super::world::World;
+
+/// The first key of the ballast, which lies among those of the other clients.
+pub const BALLAST: &str = "01/q";
+
+/// The size of a string or an element, and their number in one write.
+const ITEM_BYTES: usize = 7000;
+const ITEMS: u64 = 3;
+
+/// How long the client waits for a reply.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// The longest time for which it leaves the disks full, or empty.
+const PAUSE_MAX: Duration = Duration::from_secs(8);
+
+impl World {
+    /// Begins the client's next write, unless it waits.
+    pub(super) fn fill(&mut self) {
+        let Some(ballast) = self.scene.options.combined.and_then(|it| it.ballast) else { return };
+        self.go_on_filling();
+        let (filling, is_over) = (&mut self.filling, self.phase != Phase::Faults);
+        if filling.errand.is_some() || !self.keys.keep_time {
+            return;
+        }
+        if is_over && filling.stage == FillStage::Fills && filling.written > 0 {
+            filling.stage = FillStage::Deletes;
+        }
+        if self.scene.now < filling.pause_until && !is_over {
+            return;
+        }
+        self.filling.errand = match filling.stage {
+            FillStage::Fills if is_over => None,
+            FillStage::Fills => {
+                let (write, first) = (filling.written, filling.written * ITEMS);
+                filling.written = write + 1;
+                let write = Operation::Write(more(ballast, first));
+                self.send(|router, now| {
+                    let written = router.start(write, now.instant + PATIENCE);
+                    async move { written.await.map(drop) }
+                })
+            }
+            FillStage::Deletes => {
+                self.send(|router, now| delete(router, ballast, now.instant + PATIENCE))
+            }
+        };
+        self.go_on_filling();
+    }
+
+    /// Polls the client.
+    pub(super) fn go_on_filling(&mut self) {
+        let Some(errand) = self.filling.errand.take() else { return };
+        match (self.go_on_with(FILLER, errand), self.filling.stage) {
+            (Progress::Waits(errand), _) => self.filling.errand = Some(errand),
+            (Progress::Done(Err(RouteError::DiskFull)), FillStage::Fills) if self.is_filled() => {
+                self.scene.count("disks filled");
+                (self.filling.stage, self.filling.pause_until) =
+                    (FillStage::Deletes, self.end_of_pause());
+            }
+            (Progress::Done(Ok(())), FillStage::Deletes) => {
+                self.scene.trace.describe(self.scene.now, format_args!("the ballast is deleted"));
+                (self.filling.stage, self.filling.pause_until) =
+                    (FillStage::Fills, self.end_of_pause());
+                self.filling.written = 0;
+            }
+            _ => {}
+        }
+    }
+
+    fn end_of_pause(&mut self) -> Nanos {
+        self.scene.now + nanos(self.scene.random.duration(Duration::ZERO, PAUSE_MAX))
+    }
+
+    fn is_filled(&self) -> bool {
+        self.nodes.iter().filter_map(|node| node.life.as_ref()).any(|life| life.room.is_full)
+    }
+
+    /// Describes a disk that still lacks room; `None` if there is none.
+    pub(super) fn lack_of_room(&self) -> Option<String> {
+        if self.filling.written > 0 || self.filling.stage == FillStage::Deletes {
+            return Some("the data that fill the disks cannot be deleted".to_owned());
+        }
+        let mut lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
+        let life = lives.find(|life| life.room.is_scarce)?;
+        let state = if life.room.is_full { "full" } else { "nearly full" };
+        let (node, bytes) = (life.at + 1, life.room.taken_bytes());
+        let handover = self.unfinished_handover().unwrap_or("no handover is left".to_owned());
+        Some(format!(
+            "the disk of node {node} is {state} with {bytes} B although the data that filled it are deleted; {handover}"
+        ))
+    }
+}
+
+/// A write of further items, from the one with the number `first` on.
+fn more(ballast: Ballast, first: u64) -> Write {
+    if ballast.is_list {
+        return lists::push(BALLAST.into(), ITEMS, ITEM_BYTES);
+    }
+    let put = |number| BatchChange::Put {
+        key: format!("{BALLAST}{number:06}").into(),
+        value: vec![b'.'; ITEM_BYTES].into(),
+    };
+    Write::Batch { changes: (first..first + ITEMS).map(put).collect(), if_all_absent: false }
+}
+
+async fn delete(router: Router, ballast: Ballast, deadline: Instant) -> Result<(), RouteError> {
+    if !ballast.is_list {
+        return router.delete_range(KeyRange::prefix(BALLAST), deadline).await;
+    }
+    let delete = Write::Delete { keys: vec![Bytes::from(BALLAST)] };
+    router.start(Operation::Write(delete), deadline).await.map(drop)
+}

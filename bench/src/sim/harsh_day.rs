@@ -1,0 +1,205 @@
+//! The harsh form of the worst day: nodes are lost in the middle of the faults, while keys move and locks are held, and
+//! others return that were away for some seconds. Shards may be left with a stale copy, or with none.
+//!
+//! The history of the clients is judged up to the loss. Afterwards the surviving copies say which lasting keys are owed,
+//! and the end of the life is as strict as any other: all keys are served, no lock is left, and a backup works.
+//!
+//! What is absent: the operators' retries and the crashes meanwhile, which are those of `worst_day`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_router::Router;
+use flotilla_router::nodes::{ListedNode, MemberState, NodeList};
+use flotilla_router::recovering::RecoveringError;
+use flotilla_shard::{META_GROUP, NodeId};
+
+use super::clock::nanos;
+use super::errand::{FillStage, Harsh, WorstDay};
+use super::judges::{Group, Surviving};
+use super::node::Hosted;
+use super::scene::{Happening, Phase, name};
+use super::watch::keys_of;
+use super::world::{Death, World};
+
+/// The longest time for which a node is away before the loss, and after it.
+const AWAY_BEFORE_MAX: Duration = Duration::from_secs(8);
+const AWAY_AFTER_MAX: Duration = Duration::from_secs(3);
+
+/// By then all nodes that are left run. Until then their copies are examined, and no operator acts.
+const EXAMINED_FOR: Duration = Duration::from_secs(9);
+
+/// How long an operator waits for one attempt.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+impl World {
+    fn has_harsh_day(&self) -> bool {
+        self.scene.options.combined.is_some_and(|combined| combined.has_harsh_day)
+    }
+
+    /// Schedules the nodes that go away shortly before the loss.
+    pub(super) fn schedule_absences(&mut self) {
+        if !self.has_harsh_day() {
+            return;
+        }
+        for _ in 0..self.scene.random.pick(&[0, 1, 1, 1, 1, 1, 2]) {
+            let before = self.scene.random.duration(Duration::ZERO, AWAY_BEFORE_MAX);
+            self.scene.after(self.scene.options.life.saturating_sub(before), Happening::Absence);
+        }
+    }
+
+    /// A node dies, and stays down until the faults have ended.
+    pub(super) fn begin_absence(&mut self) {
+        let at = self.scene.random.below(self.nodes.len() as u64) as usize;
+        if self.phase == Phase::Faults && !self.nodes[at].is_lost {
+            self.die(at, Death::Kill);
+            self.nodes[at].is_away = true;
+        }
+    }
+
+    /// The nodes that were away start again.
+    pub(super) fn end_absences(&mut self) {
+        for at in 0..self.nodes.len() {
+            if std::mem::take(&mut self.nodes[at].is_away) {
+                let delay = self.scene.delay(AWAY_AFTER_MAX);
+                self.scene.after(delay, Happening::Reopen(at));
+            }
+        }
+    }
+
+    /// Loses nodes, if this life has such a day and the formats allow a recovery.
+    pub(super) fn begin_harsh_day(&mut self) -> bool {
+        if !self.has_harsh_day() || !self.may_reconfigure() || !self.keys.keep_time {
+            return false;
+        }
+        let lost = self.choose_lost();
+        self.scene.trace.describe(self.scene.now, format_args!("LOST {lost:?}"));
+        self.scene.count("harsh days");
+        let returned = self.history_clock.stamp(self.scene.now);
+        let calls = self.clients.iter().filter_map(|client| client.call.as_ref());
+        for line in calls.flat_map(|call| call.unfinished_lines(returned)) {
+            self.history.push((self.history.len() + 1, line));
+        }
+        self.scene.judges.history_is_lost();
+        let begins_empty = self.scene.random.permille(300);
+        let judged = (self.history.len(), self.ledger.len());
+        self.lose(lost, BTreeMap::new(), Some(Harsh { judged, begins_empty }));
+        self.heal_all();
+        (0..self.nodes.len()).for_each(|at| self.brief_survivor(at));
+        for group in self.groups() {
+            if self.scene.random.permille(200) {
+                self.damage_one_of(group);
+            }
+        }
+        true
+    }
+
+    /// Two or more of the nodes that are not away, and those that were lost before.
+    fn choose_lost(&mut self) -> BTreeSet<NodeId> {
+        let nodes = || self.nodes.iter();
+        let mut lost: BTreeSet<_> = nodes().filter(|it| it.is_lost).map(|it| name(it.at)).collect();
+        let mut present: Vec<usize> =
+            nodes().filter(|it| !it.is_lost && !it.is_away).map(|it| it.at).collect();
+        let most = (self.nodes.len() - lost.len() - 1).min(present.len()) as u64;
+        let random = &mut self.scene.random;
+        let count = random.between(2.min(most), most).min(random.between(2.min(most), most));
+        for _ in 0..count {
+            lost.insert(name(present.swap_remove(random.below(present.len() as u64) as usize)));
+        }
+        lost
+    }
+
+    /// The day, if it has come in its harsh form.
+    pub(super) fn harsh_day(&self) -> Option<&WorstDay> {
+        self.worst_day.as_ref().filter(|day| day.harsh.is_some())
+    }
+
+    /// Gives a node that runs after the loss the list of nodes, so that it also asks those of which it knows no replica.
+    pub(super) fn brief_survivor(&mut self, at: usize) {
+        let (Some(_), Some(life)) = (self.harsh_day(), &self.nodes[at].life) else { return };
+        let listed = |is_lost| ListedNode {
+            incarnation: 1,
+            address: String::new(),
+            state: if is_lost { MemberState::Lost } else { MemberState::Member },
+            is_founder: true,
+        };
+        let nodes = self.nodes.iter().map(|node| (name(node.at), listed(node.is_lost))).collect();
+        life.router.cluster().receive_nodes(NodeList { version: 1, nodes, copies: None });
+        self.examine_copies();
+    }
+
+    /// Reports the copies that are left to the judges. False once the time for that is over.
+    pub(super) fn examine_copies(&mut self) -> bool {
+        if self.harsh_day().is_none_or(|day| self.scene.now > day.began + nanos(EXAMINED_FOR)) {
+            return false;
+        }
+        for life in self.nodes.iter().filter_map(|node| node.life.as_ref()) {
+            for (group, hosted) in &life.replicas {
+                let copy = examine(name(life.at), hosted, &self.lasting.keys);
+                self.scene.judges.copy_survives(Group(group.0), copy);
+            }
+        }
+        true
+    }
+
+    /// The recovery is complete: from now on each key has one owner again.
+    pub(super) fn end_harsh_day(&mut self) {
+        if self.harsh_day().is_none() {
+            return;
+        }
+        let mut owners = BTreeMap::new();
+        let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
+        for (group, hosted) in lives.flat_map(|life| &life.replicas) {
+            let shard = hosted.replica.descriptor();
+            if *group != META_GROUP && hosted.is_leader() {
+                owners.insert(Group(group.0), (shard.epoch.version, keys_of(&shard.range)));
+            }
+        }
+        self.scene.judges.ranges_are_mended(owners);
+        // A stale copy may have brought the ballast back.
+        if self.scene.options.combined.is_some_and(|combined| combined.ballast.is_some()) {
+            (self.filling.stage, self.filling.errand) = (FillStage::Deletes, None);
+        }
+    }
+
+    /// Forgets the plans for groups of which nothing is left after the recovery.
+    pub(super) fn forget_vanished_groups(&mut self) {
+        let are_up = self.nodes.iter().all(|node| node.is_lost || node.life.is_some());
+        if self.harsh_day().is_none() || self.phase == Phase::WorstDay || !are_up {
+            return;
+        }
+        for group in self.groups() {
+            if self.hosted(group).is_empty() {
+                self.planner.plans.remove(&group);
+            }
+        }
+    }
+}
+
+fn examine(node: NodeId, hosted: &Hosted, lasting: &[Bytes]) -> Surviving {
+    let (view, is_usable) = (hosted.replica.view(), hosted.is_whole());
+    let has_row = |key: &&Bytes| is_usable && view.get(key).is_ok_and(|row| row.is_some());
+    let applied = hosted.status.snapshot(hosted.replica.descriptor()).applied_index;
+    Surviving { node: node.0, applied, keys: lasting.iter().filter(has_row).cloned().collect() }
+}
+
+/// The steps of `flotilla recover --apply`. False: keys without a copy are left, which need `--begin-empty`.
+pub(super) async fn recover(
+    router: Router,
+    lost: BTreeSet<NodeId>,
+    begins_empty: bool,
+) -> Result<bool, RecoveringError> {
+    let (deadline, is_meta) = (router.environment().now() + PATIENCE, |it| it == META_GROUP);
+    let first = router.prepare_recovery(&lost, deadline).await?;
+    router.go_on(&first, is_meta, deadline).await?;
+    router.begin_anew(&first.plan, is_meta, deadline).await?;
+    let remains = router.prepare_recovery(&lost, deadline).await?;
+    router.go_on(&remains, |_| true, deadline).await?;
+    if begins_empty {
+        router.begin_anew(&remains.plan, |_| true, deadline).await?;
+    }
+    let unowned = router.mend_ranges(&lost, begins_empty, deadline).await?;
+    let left = router.look_at_remains(&lost, false, deadline).await?.plan;
+    Ok(unowned.is_empty() && left.dead().next().is_none())
+}

@@ -1,0 +1,212 @@
+//! Reports the state of a replica to the judges after each write that it applies: its range, its locks, what a commit
+//! had locked, and the collections that the write may have touched.
+//!
+//! Collections are read only on the first replica that applies an entry. The others must have the same rows.
+//!
+//! What is absent: the rules (`judges`).
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use flotilla_shard::machine::Machine;
+use flotilla_shard::pages::{self, PageId};
+use flotilla_shard::raft::Position;
+use flotilla_shard::{
+    Descriptor, GroupId, Inspector, KeyRange, TransactionId, TransactionOutcome, TransactionStep,
+    Write, WriteOutcome,
+};
+use flotilla_storage::store::{Lookup, PageOptions};
+
+use super::judges::{Collection, Group, Judges, Keys};
+use super::watch::{self, keys_of};
+
+const COMMITTED: WriteOutcome = WriteOutcome::Transaction(TransactionOutcome::Committed);
+
+/// What the inspectors of all replicas have seen; clones share it.
+#[derive(Clone, Default)]
+pub struct Inspections(Rc<RefCell<Shared>>);
+
+#[derive(Default)]
+struct Shared {
+    /// With the group and the index of the entry.
+    observations: Vec<(GroupId, u64, Observation)>,
+    /// The keys that have ever had a collection.
+    collections: BTreeSet<Bytes>,
+    /// By group: term and index of the last entry whose collections were read.
+    read_through: BTreeMap<GroupId, (u64, u64)>,
+    /// By group: the anchors of the transactions that had locks after that entry.
+    anchors: BTreeMap<GroupId, Vec<Bytes>>,
+}
+
+enum Observation {
+    Range(Descriptor),
+    Locks { range: Keys, locks: Vec<Keys> },
+    Commit { anchor: Bytes, locks: Vec<Keys> },
+    Collection(Collection),
+}
+
+impl Inspections {
+    /// An inspector for one replica.
+    pub fn inspector(&self) -> Box<dyn Inspector> {
+        Box::new(ReplicaInspector { shared: self.clone(), before: None })
+    }
+
+    /// Passes on the observations of a replica on `node`, which has just taken its turn.
+    pub fn report(&self, judges: &mut Judges, node: u64) {
+        for (group, index, observation) in self.0.borrow_mut().observations.drain(..) {
+            let group = Group(group.0);
+            match observation {
+                Observation::Range(descriptor) => watch::owns(judges, node, &descriptor),
+                Observation::Locks { range, locks } => judges.locks(group, index, &range, &locks),
+                Observation::Commit { anchor, locks } => {
+                    judges.commit_took_effect(group, index, &anchor, &locks);
+                }
+                Observation::Collection(found) => judges.collection(group, index, &found),
+            }
+        }
+    }
+
+    /// The anchors of the transactions that have locks in `group`.
+    pub fn anchors_in(&self, group: GroupId) -> Vec<Bytes> {
+        self.0.borrow().anchors.get(&group).cloned().unwrap_or_default()
+    }
+}
+
+struct ReplicaInspector {
+    shared: Inspections,
+    before: Option<Before>,
+}
+
+/// A write, and the state to which it is applied.
+struct Before {
+    range: KeyRange,
+    range_version: u64,
+    rows_version: u64,
+    /// The keys that the write names. Without any it may touch all.
+    keys: Vec<Bytes>,
+    commit: Option<Commit>,
+}
+
+struct Commit {
+    id: TransactionId,
+    anchor: Bytes,
+    locks: Vec<Keys>,
+    owed: usize,
+    /// A repetition without effect is answered like the commit itself.
+    is_reply_ambiguous: bool,
+}
+
+impl Inspector for ReplicaInspector {
+    fn before(&mut self, machine: &Machine, write: &Write) {
+        let (descriptor, mut keys) = (machine.descriptor(), Vec::new());
+        write.for_each_key(|key| keys.push(key.slice_ref(pages::key_of(key))));
+        keys.sort_unstable();
+        keys.dedup();
+        self.before = Some(Before {
+            range: descriptor.range.clone(),
+            range_version: descriptor.epoch.version,
+            rows_version: machine.shard().version(),
+            keys,
+            commit: commit_of(machine, write),
+        });
+    }
+
+    fn after(&mut self, machine: &Machine, position: Position, outcome: &WriteOutcome) {
+        let before = self.before.take().expect("each write is shown before it is applied");
+        let (descriptor, mut found) = (machine.descriptor(), Vec::new());
+        let has_written = machine.shard().version() != before.rows_version;
+        let has_moved = descriptor.range != before.range;
+        if has_moved || descriptor.epoch.version != before.range_version {
+            found.push(Observation::Range(descriptor.clone()));
+        }
+        let locks = locks_of(machine, |_| true);
+        if !locks.is_empty() {
+            found.push(Observation::Locks { range: keys_of(&descriptor.range), locks });
+        }
+        if let Some(Commit { id, anchor, locks, owed, is_reply_ambiguous }) = before.commit {
+            let is_confirmed = *outcome == COMMITTED && !is_reply_ambiguous;
+            if is_confirmed || has_written || owed_by(machine, id) > owed {
+                found.push(Observation::Commit { anchor, locks });
+            }
+        }
+        let shared = &mut *self.shared.0.borrow_mut();
+        if shared.is_first_at(machine, position) && (has_written || has_moved) {
+            let touched = shared.touched_collections(machine, before.keys);
+            let touched = touched.iter().filter_map(|key| read_collection(machine, key));
+            found.extend(touched.map(Observation::Collection));
+        }
+        let (group, index) = (descriptor.group, position.index.0);
+        shared.observations.extend(found.into_iter().map(|it| (group, index, it)));
+    }
+}
+
+impl Shared {
+    /// True if no other replica has applied this entry yet.
+    fn is_first_at(&mut self, machine: &Machine, position: Position) -> bool {
+        let (group, at) = (machine.descriptor().group, (position.term.0, position.index.0));
+        let read_through = self.read_through.entry(group).or_default();
+        if at <= *read_through {
+            return false;
+        }
+        *read_through = at;
+        let transactions = machine.transactions().locks().transactions();
+        self.anchors.insert(group, transactions.map(|it| it.anchor.clone()).collect());
+        true
+    }
+
+    /// The keys of the shard that may have a collection, among those `named` by a write.
+    fn touched_collections(&mut self, machine: &Machine, mut named: Vec<Bytes>) -> Vec<Bytes> {
+        let is_head = |key: &&Bytes| matches!(machine.shard().lookup(key), Lookup::Row(row) if row.flags != 0);
+        self.collections.extend(named.iter().filter(is_head).cloned());
+        if named.is_empty() {
+            named.extend(self.collections.iter().cloned());
+        }
+        let range = &machine.descriptor().range;
+        named.retain(|key| range.contains(key) && self.collections.contains(key));
+        named
+    }
+}
+
+fn commit_of(machine: &Machine, write: &Write) -> Option<Commit> {
+    let Write::Transaction { range, step } = write else { return None };
+    let TransactionStep::Commit { id, reply, .. } = &**step else { return None };
+    Some(Commit {
+        id: *id,
+        anchor: range.start.clone(),
+        locks: locks_of(machine, |holder| holder == *id),
+        owed: owed_by(machine, *id),
+        is_reply_ambiguous: *reply == COMMITTED,
+    })
+}
+
+/// 1 if the shard keeps rows of the transaction for others, else 0.
+fn owed_by(machine: &Machine, id: TransactionId) -> usize {
+    let transactions = machine.transactions();
+    let unfinished = transactions.unfinished().filter(|it| it.id() == id).count();
+    unfinished - usize::from(transactions.locks().has(id))
+}
+
+/// The locks of the transactions that are `wanted`. That of a page counts as one of its key.
+fn locks_of(machine: &Machine, wanted: impl Fn(TransactionId) -> bool) -> Vec<Keys> {
+    let mut locks = Vec::new();
+    for (id, keys, ranges) in machine.transactions().locks().held() {
+        if wanted(id) {
+            locks.extend(keys.iter().map(|key| Keys::only(pages::key_of(key))));
+            locks.extend(ranges.iter().map(keys_of));
+        }
+    }
+    locks
+}
+
+/// `None` if `key` has no living head with pages, or the rows cannot be read now.
+fn read_collection(machine: &Machine, key: &Bytes) -> Option<Collection> {
+    let view = machine.shard().view().at(machine.stamp_ms());
+    let head = view.get(key).ok()??;
+    let first = PageId { collection: pages::number_in(&head)?, page: pages::OWNER };
+    let options = PageOptions { rows_max: 1 << 20, bytes_max: 1 << 30, ..PageOptions::default() };
+    let pages = view.collection_pages((first, false), options).ok()?;
+    let pages = pages.into_iter().map(|(id, row)| (id.page, row.value)).collect();
+    Some(Collection { key: key.clone(), head: head.value, pages })
+}

@@ -1,0 +1,155 @@
+//! Lasting keys, and the audit at the end of a combined life.
+//!
+//! A client writes strings and lists all over the key space, each once, and never deletes them. So their presence can be
+//! judged also where a part of the history is lost. The audit scans all keys, writes to each shard, and reads a backup.
+//!
+//! What is absent: which keys are owed (`judges`).
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use flotilla_router::{PageOptions, RouteError, Router};
+use flotilla_shard::{Answer, BatchChange, KeyRange, Operation, Write, WriteOutcome};
+
+use super::errand::{AUDITOR, LASTING, Progress};
+use super::scene::{Happening, Phase};
+use super::world::World;
+use super::{backing_up, lists, restoring};
+
+/// The interval at which this client and the one that fills the disks look for work.
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// A lasting key is written at so many of a thousand such looks.
+const WRITES: u64 = 120;
+
+/// At so many an operator ends a restore that was interrupted: it holds up all handovers of its shards.
+const RESTORES_ENDED: u64 = 30;
+
+/// They lie between the kinds of keys that the other clients have, at which shards are split.
+const INFIXES: [&str; 4] = ["b", "j", "mz", "o"];
+
+/// How long the client waits for a reply.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// How long one attempt at the audit may take.
+const AUDIT_MAX: Duration = Duration::from_secs(20);
+
+impl World {
+    /// The next steps of the clients that only combined lives have.
+    pub(super) fn run_combined_clients(&mut self) {
+        self.scene.after(INTERVAL, Happening::CombinedClients);
+        self.fill();
+        if self.phase == Phase::Faults && self.scene.random.permille(RESTORES_ENDED) {
+            self.end_interrupted_restore();
+        }
+        self.go_on_with_lasting_key();
+        let may_write = self.phase == Phase::Faults && self.keys.keep_time;
+        if may_write && self.lasting.errand.is_none() && self.scene.random.permille(WRITES) {
+            self.write_lasting_key();
+        }
+    }
+
+    fn write_lasting_key(&mut self) {
+        let random = &mut self.scene.random;
+        let (group, infix) = (random.below(self.scene.options.groups), random.pick(&INFIXES));
+        let key = Bytes::from(format!("{group:02}/{infix}{}", self.lasting.keys.len()));
+        let write = match random.permille(200) {
+            true => lists::push(key.clone(), 3, 500),
+            false => put(key.clone()),
+        };
+        self.lasting.keys.push(key.clone());
+        self.lasting.errand = self.send(|router, now| {
+            let written = router.start(Operation::Write(write), now.instant + PATIENCE);
+            async move { written.await.is_ok_and(|answer| is_written(&answer)).then_some(key) }
+        });
+        self.go_on_with_lasting_key();
+    }
+
+    /// Polls the write of a lasting key.
+    pub(super) fn go_on_with_lasting_key(&mut self) {
+        let Some(errand) = self.lasting.errand.take() else { return };
+        match self.go_on_with(LASTING, errand) {
+            Progress::Waits(errand) => self.lasting.errand = Some(errand),
+            Progress::Done(Some(key)) => {
+                self.scene.count("lasting keys");
+                self.scene.judges.lasting_key_written(key);
+            }
+            Progress::Done(None) | Progress::Lost => {}
+        }
+    }
+
+    /// Begins the audit, or repeats one that has failed. True once it has passed, and in lives without one.
+    pub(super) fn is_audited(&mut self) -> bool {
+        if self.scene.options.combined.is_none() || !self.keys.keep_time {
+            return true;
+        }
+        if self.audit.errand.is_none() && !self.audit.has_passed {
+            self.audit.errand = self.send(|router, now| audit(router, now.instant + AUDIT_MAX));
+        }
+        self.go_on_auditing();
+        self.audit.has_passed
+    }
+
+    /// Polls the audit.
+    pub(super) fn go_on_auditing(&mut self) {
+        let Some(errand) = self.audit.errand.take() else { return };
+        match self.go_on_with(AUDITOR, errand) {
+            Progress::Waits(errand) => self.audit.errand = Some(errand),
+            Progress::Lost => {}
+            Progress::Done(Err(failure)) => {
+                self.scene.trace.describe(self.scene.now, format_args!("no audit: {failure}"));
+                self.audit.failure = Some(failure);
+            }
+            Progress::Done(Ok(found)) => {
+                self.scene.count("audits");
+                found.iter().for_each(|keys| self.scene.judges.all_keys_read(keys));
+                self.audit.has_passed = true;
+            }
+        }
+    }
+}
+
+fn put(key: Bytes) -> Write {
+    let changes = vec![BatchChange::Put { key, value: "lasting".into() }];
+    Write::Batch { changes, if_all_absent: false }
+}
+
+fn is_written(answer: &Answer) -> bool {
+    matches!(
+        answer,
+        Answer::Written(WriteOutcome::Batch { written: true, .. } | WriteOutcome::Called { .. })
+    )
+}
+
+/// All keys according to a scan, and according to a backup; else what has failed.
+async fn audit(router: Router, deadline: Instant) -> Result<[BTreeSet<Bytes>; 2], String> {
+    let scanned = scan(&router, deadline).await.map_err(|it| format!("a scan fails: {it}"))?;
+    write_to_all(&router, deadline).await.map_err(|it| format!("a write fails: {it}"))?;
+    let backup = backing_up::read(router, deadline).await;
+    let backup = backup.map_err(|it| format!("a backup fails: {it}"))?;
+    Ok([scanned, backup.into_iter().map(|(key, _)| key).collect()])
+}
+
+async fn scan(router: &Router, deadline: Instant) -> Result<BTreeSet<Bytes>, RouteError> {
+    let options =
+        PageOptions { rows_max: 1000, bytes_max: 1 << 20, reverse: false, keys_only: true };
+    let (mut keys, mut left) = (BTreeSet::new(), Some(KeyRange::whole()));
+    while let Some(range) = left {
+        let page = router.page(range, options, deadline).await?;
+        keys.extend(page.rows.into_iter().map(|(key, _)| key));
+        left = page.rest;
+    }
+    Ok(keys)
+}
+
+/// Writes a key in each shard, and deletes it. The range of the restores has judges of its own.
+async fn write_to_all(router: &Router, deadline: Instant) -> Result<(), RouteError> {
+    let map = router.map();
+    let keys = map.pieces().iter().map(|piece| KeyRange::successor(&piece.range.start));
+    for key in keys.filter(|key| !restoring::range().contains(key)) {
+        router.start(Operation::Write(put(key.clone())), deadline).await?;
+        router.start(Operation::Write(Write::Delete { keys: vec![key] }), deadline).await?;
+    }
+    Ok(())
+}

@@ -72,6 +72,14 @@ impl Journal {
         }
     }
 
+    /// Sets whether so little is written that the journal should give space back: it deletes its spare files, and
+    /// [`Journal::maintain`] frees sparse segments however few they are.
+    pub(super) fn set_quiet(&mut self, is_quiet: bool) -> Result<(), JournalError> {
+        self.check_running()?;
+        let result = self.segments.set_quiet(is_quiet);
+        self.stop_on_error(result)
+    }
+
     /// Frees the oldest segments without live records. Call only when everything written is synced,
     /// so that the records that superseded theirs are durable.
     pub(super) fn free_dead_segments(&mut self) {
@@ -95,8 +103,9 @@ impl Journal {
         let usage = shared.space.usage(oldest.number);
         let log_bytes = self.segments.log_bytes();
         // On a full disk, new segments can only come from freed ones.
-        let is_many =
-            self.segments.count() > self.options.rewrite_segments_min || self.segments.is_starved();
+        let is_many = self.segments.count() > self.options.rewrite_segments_min
+            || self.segments.is_starved()
+            || self.segments.should_shrink();
         // A truncated segment counts as a whole one: it blocks freeing the ones behind it.
         let bytes = oldest.bytes.max(self.options.segment_bytes);
         let sparse = is_many && usage.live_bytes * 4 <= bytes;

@@ -33,6 +33,11 @@ const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval of checks of the reserve.
 const RESERVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The journal is quiet if it writes less than one part in [`QUIET_SHARE`] of a segment in this time. A node that
+/// refuses writes for a full disk soon is.
+const QUIET_INTERVAL: Duration = Duration::from_secs(3);
+const QUIET_SHARE: u64 = 32;
+
 /// Receives the reports for a lane. Called on the journal thread: must not block.
 pub trait Completion: Send + Sync {
     /// Reports writes of this lane as durable, those of one group in the order of submission.
@@ -116,6 +121,7 @@ impl JournalThread {
             is_stopping: Arc::clone(&is_stopping),
             reserve_tended: None,
             reread: None,
+            measured: (Instant::now(), 0),
             stats,
             queue: WriteQueue::default(),
             round: Round::default(),
@@ -180,6 +186,8 @@ struct Worker {
     is_stopping: Arc<AtomicBool>,
     reserve_tended: Option<Instant>,
     reread: Option<Instant>,
+    /// When the present [`QUIET_INTERVAL`] began, and the bytes written until then.
+    measured: (Instant, u64),
     /// Values at the last update of the metrics.
     stats: JournalStats,
     queue: WriteQueue,
@@ -216,6 +224,7 @@ impl Worker {
         let mut has_more_to_maintain = true;
         loop {
             self.tend_reserve()?;
+            has_more_to_maintain |= self.look_whether_quiet()?;
             match self.next(has_more_to_maintain) {
                 NextStep::Round(first) => {
                     let is_last = self.gather(first);
@@ -370,6 +379,20 @@ impl Worker {
             self.update_metrics();
         }
         Ok(())
+    }
+
+    /// Periodically tells the journal whether it is quiet. True if it was told so now.
+    fn look_whether_quiet(&mut self) -> Result<bool, JournalError> {
+        let (since, before) = self.measured;
+        if since.elapsed() < QUIET_INTERVAL {
+            return Ok(false);
+        }
+        let JournalStats { bytes_written, rewritten_bytes, .. } = self.journal.stats;
+        let written = bytes_written.saturating_sub(rewritten_bytes);
+        self.measured = (Instant::now(), written);
+        let is_quiet =
+            written.saturating_sub(before) < self.journal.options.segment_bytes / QUIET_SHARE;
+        self.journal.set_quiet(is_quiet).map(|()| is_quiet)
     }
 
     fn maintain(&mut self) -> Result<bool, JournalError> {

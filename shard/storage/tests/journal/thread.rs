@@ -8,7 +8,7 @@ use flotilla_storage::journal::{
     Change, Completion, JournalError, JournalHandle, JournalMetrics, JournalThread, Write,
 };
 use flotilla_storage::sim::SimFs;
-use flotilla_testkit::eventually;
+use flotilla_testkit::{eventually, such_that};
 use parking_lot::Mutex;
 use prometheus::{Encoder, Registry, TextEncoder};
 
@@ -201,4 +201,28 @@ fn metrics_count_what_happens() {
     ] {
         assert!(text.contains(line), "{line} in\n{text}");
     }
+}
+
+#[test]
+fn a_journal_that_is_no_longer_written_gives_its_files_back() {
+    let fs = SimFs::new(1);
+    let (handle, thread, lanes) = start(&fs, 1);
+    handle.submit(0, vec![birth(1)]);
+    for index in 1..=15 {
+        // A record that stays live in each segment.
+        let entries = vec![entry(index, 1, &[1; 20_000])];
+        handle.submit(
+            0,
+            vec![birth(index + 1), write(1, 0, Change::Append { state: None, entries })],
+        );
+        lanes[0].recv().unwrap();
+    }
+    handle.submit(0, vec![compact(1, 15, 1)]);
+    eventually("only the present segment and the next one are left", || {
+        such_that(segment_paths(&fs), |paths| paths.len() <= 2)
+    });
+    thread.shutdown().unwrap();
+    fs.crash();
+    let (_, recovery) = open(&fs);
+    assert_eq!((recovery.groups.len(), recovery.groups[&GroupId(1)].last_index), (16, 15));
 }

@@ -64,6 +64,8 @@ pub(in crate::journal) struct Segments {
     starved: bool,
     /// The last write found no space.
     refused: bool,
+    /// So little is written that spare files and sparse segments are not worth their space.
+    is_quiet: bool,
 }
 
 impl Segments {
@@ -96,6 +98,7 @@ impl Segments {
             reserve,
             starved: first.starved,
             refused: false,
+            is_quiet: false,
         }
     }
 
@@ -313,11 +316,23 @@ impl Segments {
                 segment.first_batch = 0;
             }
         }
-        let spares_max = if self.reserve.is_wanted() { self.spare_segments_max } else { 0 };
+        let keeps_spares = self.reserve.is_wanted() && !self.is_quiet;
+        let spares_max = if keeps_spares { self.spare_segments_max } else { 0 };
         // There is always a next segment, whether from a file or new.
         let beside = self.log_bytes() + self.reserve.bytes() + self.segment_bytes;
         let room = self.total_bytes_target.saturating_sub(beside) / self.segment_bytes;
         self.delete_spares(spares_max.min(usize::try_from(room).unwrap_or(usize::MAX)))
+    }
+
+    /// Sets whether little is written. Then there are no spares.
+    pub(in crate::journal) fn set_quiet(&mut self, is_quiet: bool) -> Result<(), JournalError> {
+        self.is_quiet = is_quiet;
+        if is_quiet { self.delete_spares(0) } else { Ok(()) }
+    }
+
+    /// True if little is written, and sealed segments take the space of a whole one.
+    pub(in crate::journal) fn should_shrink(&self) -> bool {
+        self.is_quiet && self.log_bytes() >= self.active.bytes + self.segment_bytes
     }
 
     /// Deletes retired files until `spares_max` reusable ones are left.

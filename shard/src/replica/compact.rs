@@ -16,7 +16,7 @@
 //! What is absent: when to freeze (the lanes decide that together), and the checkpoint itself.
 
 use super::Replica;
-use crate::format::FORMAT_WITH_LEVELS;
+use crate::format::{FORMAT_20, FORMAT_WITH_LEVELS};
 use crate::replica::effects::{Effects, Now};
 use flotilla_raft::{self as raft, FollowerState, Index, Position};
 use flotilla_storage::journal::{Change, Write as JournalWrite};
@@ -41,6 +41,9 @@ impl Replica {
         // No earlier release opens this store any more.
         if self.machine.format() >= FORMAT_WITH_LEVELS {
             self.machine.shard().use_levels();
+        }
+        if self.machine.format() >= FORMAT_20 {
+            self.machine.shard().record_peak();
         }
         let frozen = self.machine.shard_mut().freeze(applied_at, meta, stamp_ms);
         self.frozen_through = applied.index;

@@ -255,12 +255,19 @@ impl Store {
     }
 
     /// Bytes of new rows that fit into the file without taking more of the disk, because its
-    /// content was larger before. For the time before it was opened that is estimated: checkpoints
-    /// make a file take up to twice the size of its rows.
+    /// content was larger before. Unless the file records it ([`Shard::record_peak`]), that is estimated for
+    /// the time before it was opened: checkpoints make a file take up to twice the size of its rows.
     pub fn reusable_bytes(&self) -> u64 {
         let redb = self.redb();
-        let taken = redb.file.space().map_or(0, |space| space.taken);
-        redb.file_io.live_bytes_max().max(taken / 2).saturating_sub(self.live_bytes())
+        let peak = redb.file_io.live_bytes_max();
+        // What the file has given back from its end is free space of the disk.
+        let within = |Space { taken, .. }| peak.clamp(taken / 2, taken);
+        redb.file.space().map_or(peak, within).saturating_sub(self.live_bytes())
+    }
+
+    /// Memory of the memtables that are not in redb yet.
+    pub fn unwritten_bytes(&self) -> u64 {
+        u64::try_from(self.metrics().memtables.unmerged_bytes.get()).unwrap_or(0)
     }
 
     /// Length of the redb file.

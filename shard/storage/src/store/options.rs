@@ -10,7 +10,7 @@ pub struct StoreOptions {
     pub merged_bytes_max: u64,
     /// Files that take no more of the disk are not compacted, however little they contain.
     pub compact_file_bytes_min: u64,
-    /// A compaction leaves this much of the disk free.
+    /// The reserve of the disk. A compaction leaves it free, and near it all levels are merged.
     pub free_bytes_min: u64,
     /// A checkpoint of more rows than this is split into several commits: during a commit the rows
     /// that it writes take their space twice.

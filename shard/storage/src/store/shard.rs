@@ -195,6 +195,12 @@ impl Shard {
         self.shared.store.redb().use_levels();
     }
 
+    /// Lets the store record the most bytes that its file has held, so that it knows the room inside of it after a
+    /// restart. Earlier releases would not keep that up to date: call this once there is no way back to them.
+    pub fn record_peak(&self) {
+        self.shared.store.redb().record_peak();
+    }
+
     /// True if the rows in redb are known to be damaged: memtables of this shard are never merged, until an
     /// import replaces its rows. Costs one atomic load without damage.
     pub fn is_damaged(&self) -> bool {

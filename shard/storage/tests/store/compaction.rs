@@ -460,7 +460,7 @@ fn rows_that_an_import_brings_during_a_copy_are_in_it() {
 }
 
 #[test]
-fn it_never_takes_the_reserve_of_the_disk() {
+fn a_large_copy_never_takes_the_reserve_of_the_disk() {
     let mut scene = Scene::new();
     Scene::leave_free(&scene.watch, RESERVE_BYTES + 1000);
     assert_eq!(scene.run(), (0, 0));

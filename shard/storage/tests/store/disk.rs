@@ -1,6 +1,7 @@
 //! A disk in memory behind redb's `StorageBackend`: it loses unsynced data, tears writes, fails
 //! syncs as kernels do, and can lose power at any operation.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
@@ -11,6 +12,9 @@ use redb::StorageBackend;
 
 /// The largest unit that a power loss does not tear.
 const SECTOR_BYTES: usize = 512;
+
+/// The unit in which a sparse file takes space.
+const BLOCK_BYTES: usize = 4096;
 
 #[derive(Debug)]
 enum Unsynced {
@@ -28,6 +32,8 @@ struct State {
     failing_syncs: u32,
     skipped_syncs: u32,
     full: bool,
+    /// If space is counted: the blocks that were written, and how many the disk has.
+    blocks: Option<(BTreeSet<usize>, usize)>,
     /// Full, and needs free space for overwriting too.
     has_no_block: bool,
     /// Number of operations until the power is lost; every later one fails.
@@ -90,6 +96,13 @@ impl Disk {
 
     pub fn set_full(&self, full: bool) {
         self.state().full = full;
+    }
+
+    /// Counts space from now on, of which this much is left. A file beside this one takes none.
+    pub fn leave_free(&self, bytes: u64) {
+        let mut state = self.state();
+        let (taken, all) = state.blocks.get_or_insert_default();
+        *all = taken.len() + bytes as usize / BLOCK_BYTES;
     }
 
     /// A full disk that never overwrites in place: it refuses all writes.
@@ -217,6 +230,10 @@ impl StoreFile for Disk {
 
     fn space(&self) -> Option<Space> {
         let state = self.state();
+        if let Some((taken, all)) = &state.blocks {
+            let bytes = |blocks: usize| (blocks * BLOCK_BYTES) as u64;
+            return Some(Space { taken: bytes(taken.len()), free: bytes(all - taken.len()) });
+        }
         let free = if state.full { 0 } else { u64::MAX };
         Some(Space { taken: state.cached.len() as u64, free })
     }
@@ -326,6 +343,9 @@ impl StorageBackend for Backend {
         if state.full && len as usize > state.cached.len() {
             return Err(io::ErrorKind::StorageFull.into());
         }
+        if let Some((taken, _)) = &mut state.blocks {
+            taken.retain(|block| block * BLOCK_BYTES < len as usize);
+        }
         set_len(&mut state.cached, len as usize);
         state.unsynced.push(Unsynced::Length(len as usize));
         Ok(())
@@ -365,6 +385,14 @@ impl StorageBackend for Backend {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let offset = offset as usize;
+        if let Some((taken, all)) = &mut state.blocks {
+            for block in offset / BLOCK_BYTES..(offset + data.len()).div_ceil(BLOCK_BYTES) {
+                if taken.len() == *all && !taken.contains(&block) {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+                taken.insert(block);
+            }
+        }
         state.unreadable.retain(|at| !(offset..offset + data.len()).contains(at));
         write(&mut state.cached, offset, data);
         state.unsynced.push(Unsynced::Write { offset, data: data.to_vec() });

@@ -16,6 +16,7 @@ mod import_faults;
 mod levels;
 mod model;
 mod removal;
+mod room;
 mod size;
 mod support;
 mod unwritable;

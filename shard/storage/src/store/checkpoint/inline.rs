@@ -137,10 +137,15 @@ mod tests {
         assert_eq!(store.metrics().levels.merges_total.get(), 0, "not even an urgent one begins");
 
         let snapshot = store.redb().snapshot();
-        let conditions =
-            MergeConditions { generation: &|_| 0, is_damaged: &|_| false, scarce: None };
+        let conditions = MergeConditions {
+            generation: &|_| 0,
+            is_damaged: &|_| false,
+            scarce: None,
+            hidden: &|_| None,
+            piece_bytes: 1,
+        };
         let (merge, _) = MergePlan::new(1).next(snapshot.states(), &conditions).unwrap();
-        let table = store.merge_levels(&merge).unwrap().table.unwrap();
+        let table = store.merge_levels(&merge, None).unwrap().table.unwrap();
         let extents = store.state(GroupId(1)).unwrap().extents;
         let written = extents.iter().find(|extent| extent.table == table).unwrap();
         assert_eq!(written.totals.unwrap().rows, 1);

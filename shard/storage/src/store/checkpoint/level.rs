@@ -24,6 +24,7 @@ use crate::range::KeyRange;
 use crate::store::error::StoreError;
 use crate::store::file::RedbFile;
 use crate::store::file::filters::{self, Filter};
+use crate::store::file::hidden::{HiddenBytes, SAMPLES};
 use crate::store::file::merged_rows::MergedRows;
 use crate::store::file::read_snapshot::ReadSnapshot;
 use crate::store::file::record::{Extent, ShardState, TableId};
@@ -33,9 +34,6 @@ use crate::store::file::totals::Totals;
 use crate::store::memtable::Cell;
 use crate::store::row;
 use crate::store::stack::MergeTally;
-
-/// About this many changes of each checkpoint are looked up below, to estimate the number of rows.
-const SAMPLES: usize = 200;
 
 /// The newest level of a shard, and what is left of the older ones.
 #[derive(Clone, Debug, Default)]
@@ -59,13 +57,13 @@ struct Samples {
 }
 
 /// The rows of one new table.
-#[derive(Default)]
 struct Piece {
     totals: Totals,
     first: Option<Bytes>,
     last: Vec<u8>,
     /// For the filter.
     hashes: Vec<u64>,
+    hidden: HiddenBytes,
 }
 
 /// Writes a level, table by table.
@@ -77,8 +75,9 @@ pub(super) struct LevelBuilder<'a> {
     ranges: std::vec::IntoIter<KeyRange>,
     /// Visible rows in the deleted range that is looked at.
     deleted: Option<MergedRows>,
-    /// The next key of them.
+    /// The next key of them, and the bytes of its row.
     deleted_key: Option<Bytes>,
+    deleted_bytes: u64,
     /// The version of deletions of ranges.
     version: u64,
     now_ms: u64,
@@ -116,10 +115,11 @@ impl<'a> LevelBuilder<'a> {
             ranges: ranges.into_iter(),
             deleted: None,
             deleted_key: None,
+            deleted_bytes: 0,
             version,
             now_ms: changes.now_ms,
             progress: changes.progress,
-            sample_every: changes.changes.len().div_ceil(SAMPLES).max(1),
+            sample_every: changes.changes.len().div_ceil(SAMPLES as usize).max(1),
             seen: 0,
             samples: Samples::default(),
             built: BuiltLevel { older, ..BuiltLevel::default() },
@@ -139,7 +139,8 @@ impl<'a> LevelBuilder<'a> {
         table: TableId,
         bytes_max: u64,
     ) -> Result<bool, StoreError> {
-        let mut piece = Piece::default();
+        let (totals, first, last, hashes) = Default::default();
+        let mut piece = Piece { totals, first, last, hashes, hidden: HiddenBytes::new(bytes_max) };
         let has_more = row_tables::append(transaction, table, |rows| {
             let mut has_more = self.step(rows, &mut piece)?;
             while has_more && piece.totals.bytes < bytes_max {
@@ -148,7 +149,7 @@ impl<'a> LevelBuilder<'a> {
             Ok(has_more)
         })?;
         if let Some(start) = piece.first {
-            redb.known().add_filter(table, Filter::new(&piece.hashes));
+            redb.known().add_filter(table, Filter::new(&piece.hashes), piece.hidden);
             let clip = KeyRange { start, end: Some(KeyRange::successor(&piece.last)) };
             self.built.extents.push(Extent { table, clip, totals: Some(piece.totals) });
         } else {
@@ -182,6 +183,7 @@ impl<'a> LevelBuilder<'a> {
             return Ok(true);
         }
         let Some(key) = self.deleted_key.take() else { return Ok(false) };
+        piece.hidden.add(&key, self.deleted_bytes);
         self.delete(rows, piece, &key, self.version)?;
         Ok(true)
     }
@@ -205,6 +207,7 @@ impl<'a> LevelBuilder<'a> {
                 .map_err(|what| below.corrupt(entry.position, what))?;
             if found.is_some() {
                 self.built.range_deleted += 1;
+                self.deleted_bytes = (key.len() + entry.stored.value().len()) as u64;
                 self.deleted_key = Some(Bytes::copy_from_slice(key));
             }
         }
@@ -226,6 +229,10 @@ impl<'a> LevelBuilder<'a> {
             // Damage below is no reason to keep newer rows from the disk.
             let below = self.below.as_ref().and_then(|below| below.get(key).ok().flatten());
             let is_hit = below.is_some();
+            if let Some(below) = below {
+                let own_bytes = row.as_ref().map(|row| row.value.len());
+                piece.hidden.sample(key, own_bytes, &below, self.sample_every as u64);
+            }
             let samples = &mut self.samples;
             match row {
                 Some(_) => {

@@ -31,6 +31,7 @@ use crate::store::Store;
 use crate::store::error::StoreError;
 use crate::store::file::record::ShardState;
 use crate::store::levels::plan::{LevelMerge, MergeConditions, MergePlan};
+use crate::store::levels::room::StepRoom;
 use crate::store::levels::step::MergedStep;
 use crate::store::levels::verify::LongChecks;
 use crate::store::maintenance::compact::Compacted;
@@ -56,8 +57,8 @@ const SLICES_MAX: u64 = 8;
 /// more.
 const FREE_SHARE: u64 = 8;
 
-/// With less free space on the disk, levels are merged once they have a part of it.
-const SCARCE_BYTES: u64 = 256 << 20;
+/// How often an idle worker with levels looks at the free space.
+const ROOM_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Steps of merging levels that run before a checkpoint while there are far too many: at least this many,
 /// and as many more for each table that the previous checkpoint wrote. So levels become fewer, and the
@@ -84,6 +85,7 @@ pub(super) struct Worker {
     imports_from: BTreeMap<GroupId, u64>,
     /// Which levels are merged next.
     merge_plan: MergePlan,
+    step_room: StepRoom,
     long_checks: LongChecks,
     /// There may be levels to merge.
     merges_levels: bool,
@@ -124,6 +126,7 @@ impl Worker {
             removals: BTreeSet::new(),
             imports_from: BTreeMap::new(),
             merge_plan: MergePlan::new(levels_max),
+            step_room: StepRoom::default(),
             long_checks: LongChecks::new(),
             // The last process may have left some of both.
             merges_levels: true,
@@ -206,11 +209,24 @@ impl Worker {
         deadline
     }
 
+    /// When to look whether the free space calls for a merge, if the thread has to wait and there are levels.
+    fn looks_at(&self) -> Option<Instant> {
+        let has_levels = self.store.metrics().levels.above_max.get() > 0;
+        let waits = has_levels && self.outage.is_none() && self.is_idle();
+        waits.then(|| Instant::now() + ROOM_INTERVAL)
+    }
+
     /// Accepts requests; blocks while there is no work. False if no request can arrive any more.
     fn receive(&mut self, receiver: &Receiver<WorkerMessage>) -> bool {
-        let first = if let Some(deadline) = self.deadline() {
+        let deadline = self.deadline();
+        let looks_at = self.looks_at().filter(|at| deadline.is_none_or(|deadline| *at < deadline));
+        let first = if let Some(deadline) = looks_at.or(deadline) {
             match receiver.recv_deadline(deadline) {
                 Ok(message) => Some(message),
+                Err(RecvTimeoutError::Timeout) if looks_at.is_some() => {
+                    self.merges_levels = self.step_room.calls_for_a_look(&self.store);
+                    None
+                }
                 Err(RecvTimeoutError::Timeout) => {
                     self.compacts = self.outage.is_none();
                     None
@@ -314,6 +330,11 @@ impl Worker {
         if sweeps_first && !self.stop && !(0..slices).all(|_| self.sweep()) {
             return;
         }
+        // A checkpoint that has found no space gains it from any merge.
+        self.merges_levels |= is_full && self.step_room.calls_for_a_look(&self.store);
+        if is_full && !self.stop && !(0..URGENT_MERGES).all(|_| self.merge_levels(false)) {
+            return;
+        }
         if !self.stop && !self.merge_levels(true) {
             return;
         }
@@ -354,18 +375,23 @@ impl Worker {
 
     /// Makes the next filter that is missing since the file was opened. Reads do without them, so a failure
     /// costs nothing else.
-    fn make_filter(&self) {
+    fn make_filter(&mut self) {
+        let piece_bytes = self.store.redb().options().piece_bytes;
         let snapshot = self.store.redb().snapshot();
         let levelled = snapshot.states().filter(|state| state.has_levels());
         for group in levelled.map(|state| state.group) {
             let rows = snapshot.shard(group, self.store.metrics());
-            match rows.and_then(|rows| rows.map_or(Ok(false), |rows| rows.make_filter())) {
+            match rows.and_then(|rows| rows.map_or(Ok(false), |rows| rows.make_filter(piece_bytes)))
+            {
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => tracing::warn!(group = group.0, %error, "a filter cannot be made"),
             }
         }
         self.store.redb().known().set_complete();
+        // Only now is it known what the levels hide.
+        self.merges_levels |=
+            self.store.metrics().levels.above_max.get() > 0 && !self.step_room.is_starved();
     }
 
     /// Makes the next step of merging levels, or some `urgent` ones while they are far too many; false if
@@ -378,8 +404,6 @@ impl Worker {
                 break;
             }
             let snapshot = self.store.redb().snapshot();
-            let free = self.store.redb().file.space().map(|space| space.free);
-            let scarce = free.filter(|free| *free < SCARCE_BYTES);
             let health = self.store.redb().health();
             let is_sound = |state: &&Arc<ShardState>| {
                 health.damage(state.group, snapshot.generation(state.group)).is_none()
@@ -388,7 +412,9 @@ impl Worker {
             let conditions = MergeConditions {
                 generation: &|group| snapshot.generation(group),
                 is_damaged: &|table| self.store.redb().known().is_damaged(table),
-                scarce,
+                scarce: self.store.scarce_bytes(),
+                hidden: &|table| self.store.redb().known().hidden(table),
+                piece_bytes: self.store.redb().options().piece_bytes,
             };
             let next = self.merge_plan.next(states, &conditions);
             self.merges_levels = next.is_some();
@@ -405,14 +431,16 @@ impl Worker {
 
     /// Makes one step of merging levels; false if the disk fails.
     fn merge_step(&mut self, merge: &LevelMerge) -> bool {
+        let step_bytes = self.step_room.step_bytes(&self.store);
         let made = match self.store.verify_long_table(merge, &mut self.long_checks) {
             Ok(true) => return true,
-            Ok(false) => self.store.merge_levels(merge),
+            Ok(false) => self.store.merge_levels(merge, step_bytes),
             Err(error) => Err(error),
         };
         let error = match made {
             Ok(MergedStep { end, table, leaves_tables }) => {
                 self.merge_plan.merged(merge, end, table);
+                self.step_room.fitted(&self.store);
                 if leaves_tables {
                     self.sweep.get_or_insert_default();
                 }
@@ -430,8 +458,9 @@ impl Worker {
             self.merge_plan.refuse(merge, self.store.generation(merge.group));
             self.report_damaged([merge.group]);
         }
-        // Checkpoints need less space, and one of them is the next occasion.
-        self.merges_levels = !error.is_disk_full();
+        // After the smallest step, the next occasion is a checkpoint, or more free space.
+        self.merges_levels =
+            !error.is_disk_full() || self.step_room.failed(&self.store, step_bytes);
         // Once damaged pages were found, the file is reopened, and the next attempt knows of them.
         let is_of_disk = !error.is_structural() && !error.is_disk_full() && !error.is_consequence();
         if let Err(error) = if is_of_disk { reopened.and(Err(error)) } else { reopened } {

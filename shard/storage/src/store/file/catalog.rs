@@ -28,6 +28,7 @@ const FORMAT_KEY: &str = "format";
 pub(crate) const TABLE_NEXT_KEY: &str = "table_next";
 const REOPENS_KEY: &str = "reopens";
 const RECORDS_KEY: &str = "records";
+const PEAK_KEY: &str = "peak";
 /// Prefix of facts that name a table whose pages are abandoned.
 const ABANDONED_PREFIX: &str = "abandoned.";
 
@@ -259,6 +260,20 @@ pub(crate) fn write_records(
         Some(records) => store.insert(RECORDS_KEY, &records[..]).map(drop).map_err(writing),
         None => store.remove(RECORDS_KEY).map(drop).map_err(writing),
     }
+}
+
+/// The most live bytes that the file has held, if it records them. Only an estimate depends on it, so a failure counts as none.
+pub(crate) fn read_peak(transaction: &ReadTransaction) -> Option<u64> {
+    let fact = guarded("read the store's facts", || read_fact(transaction, PEAK_KEY)).ok()??;
+    Some(u64::from_le_bytes(fact.try_into().ok()?))
+}
+
+/// See [`read_peak`].
+pub(crate) fn write_peak(transaction: &WriteTransaction, bytes: u64) -> Result<(), StoreError> {
+    open_store_table(transaction)?
+        .insert(PEAK_KEY, &bytes.to_le_bytes()[..])
+        .map(drop)
+        .map_err(|error| StoreError::database("record the most live bytes", error))
 }
 
 /// Records the format of the file. It never goes back.

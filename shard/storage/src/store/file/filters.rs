@@ -1,4 +1,4 @@
-//! What is known about tables beyond redb, in memory only: which keys a table certainly lacks, and
+//! What is known about tables beyond redb, in memory only: which keys a table certainly lacks, what it hides, and
 //! whether its rows are sound.
 //!
 //! A lookup asks every level from the newest to the one with the key. With a filter it passes the
@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use foldhash::fast::FixedState;
 use parking_lot::RwLock;
 
+use super::hidden::HiddenBytes;
 use super::record::TableId;
 use crate::range::KeyRange;
 
@@ -81,10 +82,13 @@ fn bits(hash: u64) -> impl Iterator<Item = (usize, u64)> {
     })
 }
 
+/// The filter of a table above a base, and what the table hides.
+type Summary = (Arc<Filter>, Arc<HiddenBytes>);
+
 /// Filters by table, and the tables whose rows were verified.
 #[derive(Debug, Default)]
 pub(crate) struct KnownTables {
-    filters: RwLock<HashMap<TableId, Arc<Filter>>>,
+    filters: RwLock<HashMap<TableId, Summary>>,
     /// Parts of tables whose rows match their totals, with the number of damaged pages then.
     verified: RwLock<HashMap<TableId, Vec<(u64, KeyRange)>>>,
     /// Tables above a base with damaged rows.
@@ -97,12 +101,17 @@ pub(crate) struct KnownTables {
 impl KnownTables {
     /// The filter of `table`, if there is one.
     pub(crate) fn filter(&self, table: TableId) -> Option<Arc<Filter>> {
-        self.filters.read().get(&table).cloned()
+        self.filters.read().get(&table).map(|(filter, _)| filter.clone())
     }
 
-    /// Keeps the filter of a table. Call this before a record refers to it.
-    pub(crate) fn add_filter(&self, table: TableId, filter: Filter) {
-        self.filters.write().insert(table, Arc::new(filter));
+    /// What `table` hides, if it has a filter.
+    pub(crate) fn hidden(&self, table: TableId) -> Option<Arc<HiddenBytes>> {
+        self.filters.read().get(&table).map(|(_, hidden)| hidden.clone())
+    }
+
+    /// Keeps the filter of a table, and what it hides. Call this before a record refers to it.
+    pub(crate) fn add_filter(&self, table: TableId, filter: Filter, hidden: HiddenBytes) {
+        self.filters.write().insert(table, (Arc::new(filter), Arc::new(hidden)));
     }
 
     /// False until [`KnownTables::set_complete`] was called for this opening of the file.

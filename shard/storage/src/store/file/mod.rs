@@ -24,7 +24,7 @@
 //! * `levels`: newer rows of a shard above older ones.
 //! * `row_tables`, `shard_rows`, `merged_rows`, `read_snapshot`: rows, by table, by shard, in order,
 //!   and of all shards.
-//! * `filters`: keys that a table certainly lacks.
+//! * `filters`, `hidden`: keys that a table certainly lacks, and bytes that it hides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -56,6 +56,7 @@ pub(super) mod catalog;
 pub(super) mod create;
 pub(super) mod database;
 pub(super) mod filters;
+pub(super) mod hidden;
 pub(super) mod levels;
 pub(super) mod location;
 pub(super) mod merged_rows;
@@ -88,6 +89,8 @@ pub(crate) struct RedbFile {
     pub(super) known: Arc<KnownTables>,
     /// Large shards get levels: see [`levels`].
     uses_levels: AtomicBool,
+    /// Commits record the most live bytes that the file has held.
+    records_peak: AtomicBool,
     pub(super) file_io: Arc<FileIo>,
     pub(super) metrics: StoreMetrics,
 }
@@ -149,6 +152,7 @@ impl RedbFile {
         let Catalog { transaction, states, damaged, table_next } = loaded;
         let (generations, known) = (Arc::default(), Arc::<KnownTables>::default());
         let has_levels = states.iter().any(|state| state.has_levels());
+        let peak = catalog::read_peak(&transaction).inspect(|peak| file_io.note_live_bytes(*peak));
         let snapshot = ReadSnapshot::new(
             transaction,
             states,
@@ -176,6 +180,7 @@ impl RedbFile {
             health,
             known,
             uses_levels: AtomicBool::new(has_levels),
+            records_peak: AtomicBool::new(peak.is_some()),
             file_io,
             metrics,
         };
@@ -262,6 +267,11 @@ impl RedbFile {
 
     pub(crate) fn uses_levels(&self) -> bool {
         self.uses_levels.load(Ordering::Relaxed)
+    }
+
+    /// Has commits record the most live bytes that the file has held.
+    pub(crate) fn record_peak(&self) {
+        self.records_peak.store(true, Ordering::Relaxed);
     }
 
     /// To be held by a reader that keeps its snapshot for long: the file is not compacted meanwhile.
@@ -407,6 +417,10 @@ impl RedbFile {
         }
         if committed.states.iter().any(|state| state.has_levels()) {
             catalog::write_format(transaction, FORMAT_VERSION)?;
+        }
+        // As of the last commit: one that makes the content smaller follows the peak.
+        if self.records_peak.load(Ordering::Relaxed) {
+            catalog::write_peak(transaction, self.file_io.live_bytes_max())?;
         }
         if self.health.any_record_damaged() {
             return catalog::write_records(transaction, None);

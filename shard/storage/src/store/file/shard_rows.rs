@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use redb::ReadTransaction;
 
 use super::filters::{self, Filter, KnownTables};
+use super::hidden::{HiddenBytes, SAMPLES};
 use super::levels::position_of;
 use super::record::{Extent, ShardState, TableId};
 use super::row_tables::{self, RowTable};
@@ -86,8 +87,27 @@ impl ShardRows {
 
     /// The row under `key`.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
+        self.get_in(&self.levels, key)
+    }
+
+    /// Looks up the entry `stored` of the level at `place` in the older ones, as a sample for `weight` entries. Damage is
+    /// left to those that need the rows.
+    pub(crate) fn sample_below(
+        &self,
+        place: usize,
+        (key, stored): (&[u8], &[u8]),
+        weight: u64,
+        hidden: &mut HiddenBytes,
+    ) {
+        let below = self.get_in(&self.levels[place + 1..], key);
+        if let (Ok(Some(below)), Ok(own)) = (below, row::decode_entry(key, stored)) {
+            hidden.sample(key, own.map(|own| own.value.len()), &below, weight);
+        }
+    }
+
+    fn get_in(&self, levels: &[Range<usize>], key: &[u8]) -> Result<Option<Row>, StoreError> {
         let hash = if self.filters.is_empty() { 0 } else { filters::hash(key) };
-        for level in &self.levels {
+        for level in levels {
             let Some(position) = position_of(&self.state.extents, level, key) else { continue };
             if !self.may_have_at(position, hash) {
                 continue;
@@ -122,13 +142,15 @@ impl ShardRows {
     }
 
     /// Makes a filter for the first extent above the base that has none; false if all have one. Rows are
-    /// verified first: with a damaged key, the filter would deny the true one.
-    pub(crate) fn make_filter(&self) -> Result<bool, StoreError> {
+    /// verified first: with a damaged key, the filter would deny the true one. `piece_bytes`: the size of
+    /// tables.
+    pub(crate) fn make_filter(&self, piece_bytes: u64) -> Result<bool, StoreError> {
         let above = &self.state.extents[..self.filters.len()];
-        let lacks_it = |extent: &&Extent| {
+        let lacks_it = |extent: &Extent| {
             !self.known.is_damaged(extent.table) && self.known.filter(extent.table).is_none()
         };
-        let Some(extent) = above.iter().find(lacks_it) else { return Ok(false) };
+        let Some(first) = above.iter().position(lacks_it) else { return Ok(false) };
+        let extent = &above[first];
         for position in (0..above.len()).filter(|at| above[*at].table == extent.table) {
             match self.verify_extent(position) {
                 Err(_) if self.known.is_damaged(extent.table) => return Ok(true),
@@ -136,16 +158,24 @@ impl ShardRows {
             }
         }
         let walking = |error| StoreError::database("walk over rows", error);
+        let place = self.levels.partition_point(|level| level.end <= first);
+        let mut hidden = HiddenBytes::new(piece_bytes);
         let hashes = guarded("walk over rows", || {
+            let every =
+                row_tables::count(&self.transaction, extent.table)?.div_ceil(SAMPLES).max(1);
             // The whole table: another extent may have a part of it.
             let table = row_tables::open(&self.transaction, extent.table)?;
             let mut hashes = Vec::new();
             for entry in redb::ReadableTable::iter(&table).map_err(walking)? {
-                hashes.push(filters::hash(entry.map_err(walking)?.0.value()));
+                let (key, stored) = entry.map_err(walking)?;
+                hashes.push(filters::hash(key.value()));
+                if (hashes.len() as u64).is_multiple_of(every) {
+                    self.sample_below(place, (key.value(), stored.value()), every, &mut hidden);
+                }
             }
             Ok(hashes)
         });
-        self.known.add_filter(extent.table, Filter::new(&self.report(None, hashes)?));
+        self.known.add_filter(extent.table, Filter::new(&self.report(None, hashes)?), hidden);
         Ok(true)
     }
 

@@ -12,9 +12,11 @@
 //! * A deletion disappears only where nothing lies below it: in the base.
 //!
 //! * `plan`: which levels are merged next, and from which key on.
+//! * `room`: how much a step may write on a disk that is nearly full.
 //! * `verify`: comparing long tables with their totals before, in slices.
 //! * `step`: one step.
 
 pub(super) mod plan;
+pub(super) mod room;
 pub(super) mod step;
 pub(super) mod verify;

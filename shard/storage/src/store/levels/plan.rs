@@ -1,12 +1,14 @@
 //! Which levels are merged next.
 //!
-//! Two rules:
+//! Three rules:
 //!
 //! * All levels are merged into the base once they have half as many rows or bytes as it. Steps go
 //!   through the key space from its begin to its end, and again. So the rows that a step finds are
 //!   those of a whole round, and each row of the base is written once for about one new row.
 //! * Levels above the base are joined once there are too many. Joined are the newest ones that have
 //!   together at least as many bytes as the next older one: so a row takes part in few joins.
+//! * An extent of the base is merged once the levels above hide a quarter as many bytes there as it has. That comes first
+//!   on a disk that is nearly full, and last on others.
 //!
 //! Damaged rows are not merged: then only the newer levels are joined, so that their number stays limited.
 //!
@@ -20,10 +22,15 @@ use bytes::Bytes;
 
 use crate::GroupId;
 use crate::range::KeyRange;
+use crate::store::file::hidden::HiddenBytes;
+use crate::store::file::levels::position_of;
 use crate::store::file::record::{Extent, ShardState, TableId};
 
 /// Levels are merged into the base once they have one part in this many of its rows or bytes.
 const BASE_SHARE: u64 = 2;
+
+/// A part of the base is merged once that frees one byte for this many that it has.
+const HIDDEN_SHARE: u64 = 4;
 
 /// Checkpoints wait for a merge once there are this many times more rows or levels.
 const URGENT: u64 = 2;
@@ -38,6 +45,8 @@ pub(crate) struct LevelMerge {
     pub(crate) into_base: bool,
     /// The first key that may be merged.
     pub(crate) from: Bytes,
+    /// The step is one of the round through the key space.
+    in_round: bool,
 }
 
 /// Levels above the base that are being joined, named by tables: their places change when a
@@ -87,6 +96,10 @@ pub(crate) struct MergeConditions<'a> {
     pub(crate) is_damaged: &'a dyn Fn(TableId) -> bool,
     /// Free bytes, if the disk is nearly full.
     pub(crate) scarce: Option<u64>,
+    /// What a table above the base hides, if that is known.
+    pub(crate) hidden: &'a dyn Fn(TableId) -> Option<Arc<HiddenBytes>>,
+    /// The size of a usual table.
+    pub(crate) piece_bytes: u64,
 }
 
 /// How much of their limits the levels of a shard take, in percent.
@@ -98,6 +111,8 @@ struct Pressure {
     count: u64,
     /// Levels are merged although they are few, because the disk is nearly full.
     is_eager: bool,
+    /// No damage keeps the levels from being merged into the base.
+    reaches_base: bool,
     /// Number of the newest levels that can be joined.
     joined_max: usize,
 }
@@ -117,14 +132,19 @@ impl Pressure {
         let count = (100 * joined_max / (above_max + 1)) as u64;
         let above_bytes = sum(bytes, above_base);
         let is_eager = conditions.scarce.is_some_and(|free| above_bytes * FREE_SHARE > free);
-        let pressure =
-            Pressure { share: share(rows).max(share(bytes)), count, is_eager, joined_max };
+        let pressure = Pressure {
+            share: share(rows).max(share(bytes)),
+            count,
+            is_eager,
+            reaches_base: true,
+            joined_max,
+        };
         if joined_max == above.len() { pressure } else { pressure.without_base() }
     }
 
     /// The same for levels that cannot be merged into the base.
     fn without_base(self) -> Pressure {
-        Pressure { share: 0, is_eager: false, ..self }
+        Pressure { share: 0, is_eager: false, reaches_base: false, ..self }
     }
 
     fn highest(self) -> u64 {
@@ -156,6 +176,21 @@ impl MergePlan {
             .filter(|state| state.has_levels())
             .filter_map(|state| Some((self.pressure(state, conditions)?, state)))
             .collect();
+        let due = self.due_by_size(&levelled);
+        if due.as_ref().is_some_and(|(_, is_urgent)| *is_urgent || conditions.scarce.is_none()) {
+            return due;
+        }
+        let sound = levelled.iter().filter(|(pressure, _)| pressure.reaches_base);
+        let hiding = sound.filter_map(|(_, state)| most_hidden(state, conditions));
+        let best = hiding.max_by_key(|(percent, merge)| (*percent, merge.group));
+        best.map(|(_, merge)| (merge, false)).or(due)
+    }
+
+    /// The next step as far as the sizes and the number of levels decide.
+    fn due_by_size(
+        &mut self,
+        levelled: &[(Pressure, &Arc<ShardState>)],
+    ) -> Option<(LevelMerge, bool)> {
         let highest = |(pressure, state): &&(Pressure, &Arc<ShardState>)| {
             (pressure.is_eager, pressure.highest(), state.group)
         };
@@ -187,7 +222,7 @@ impl MergePlan {
     fn all_levels(&self, state: &ShardState) -> LevelMerge {
         let (group, levels) = (state.group, 0..state.levels().len());
         let from = self.from.get(&group).cloned().unwrap_or_else(|| densest(state));
-        LevelMerge { group, levels, into_base: true, from }
+        LevelMerge { group, levels, into_base: true, from, in_round: true }
     }
 
     /// The next step of joining the newest levels, at most `joined_max`.
@@ -223,7 +258,7 @@ impl MergePlan {
             return None;
         };
         let (group, levels) = (state.group, newest..target + 1);
-        Some(LevelMerge { group, levels, into_base: false, from: Bytes::new() })
+        Some(LevelMerge { group, levels, into_base: false, from: Bytes::new(), in_round: false })
     }
 
     /// A step was made: it ended before the key `end`, or with the last one, and wrote `table`.
@@ -233,9 +268,9 @@ impl MergePlan {
         end: Option<Bytes>,
         table: Option<TableId>,
     ) {
-        if merge.into_base {
+        if merge.in_round {
             self.from.insert(merge.group, end.unwrap_or_default());
-        } else if let (Some(join), Some(table)) = (&mut self.join, table) {
+        } else if let (false, Some(join), Some(table)) = (merge.into_base, &mut self.join, table) {
             join.target = table;
         }
     }
@@ -257,6 +292,33 @@ impl MergePlan {
         self.from.remove(&group);
         self.refused.remove(&group);
     }
+}
+
+/// The step that frees most for each byte that it writes, with that ratio in percent; `None` if none is worth it.
+fn most_hidden(state: &ShardState, conditions: &MergeConditions<'_>) -> Option<(u64, LevelMerge)> {
+    let levels = state.levels();
+    let base = levels.last()?;
+    // For each extent of the base, and for the keys outside of all: the first key that hides something, and the sum.
+    let mut parts: BTreeMap<Option<usize>, (Bytes, u64)> = BTreeMap::new();
+    for extent in &state.extents[..base.start] {
+        let Some(hidden) = (conditions.hidden)(extent.table) else { continue };
+        for (key, bytes) in hidden.within(&extent.clip) {
+            let part = parts.entry(position_of(&state.extents, base, key));
+            let (first, sum) = part.or_insert_with(|| (key.clone(), 0));
+            if *key < *first {
+                first.clone_from(key);
+            }
+            *sum += bytes;
+        }
+    }
+    let percent = |(position, (first, sum)): (Option<usize>, (Bytes, u64))| {
+        let own = |at: usize| state.extents[at].totals.map_or(state.bytes, |totals| totals.bytes);
+        (100 * sum / position.map_or(0, own).max(conditions.piece_bytes).max(1), first)
+    };
+    let (percent, from) = parts.into_iter().map(percent).max()?;
+    let (group, levels) = (state.group, 0..levels.len());
+    let merge = LevelMerge { group, levels, into_base: true, from, in_round: false };
+    (percent * HIDDEN_SHARE >= 100).then_some((percent, merge))
 }
 
 /// The first key of that extent of the base which has the most rows above it for each of its own: there the
@@ -322,7 +384,13 @@ mod tests {
         is_damaged: &dyn Fn(TableId) -> bool,
         scarce: Option<u64>,
     ) -> MergeConditions<'_> {
-        MergeConditions { generation: &|_| 0, is_damaged, scarce }
+        MergeConditions {
+            generation: &|_| 0,
+            is_damaged,
+            scarce,
+            hidden: &|_| None,
+            piece_bytes: 1,
+        }
     }
 
     fn next(plan: &mut MergePlan, state: &Arc<ShardState>) -> Option<(Range<usize>, bool)> {

@@ -21,6 +21,7 @@ use crate::store::error::{StoreError, guarded};
 use crate::store::file::RedbFile;
 use crate::store::file::catalog;
 use crate::store::file::filters::{self, Filter};
+use crate::store::file::hidden::{HiddenBytes, SAMPLES};
 use crate::store::file::levels::around;
 use crate::store::file::merged_rows::{MergedRows, StoredEntry};
 use crate::store::file::read_snapshot::{Committed, ReadSnapshot};
@@ -69,16 +70,25 @@ struct Copier<'a> {
     first: Option<Bytes>,
     last: Vec<u8>,
     hashes: Vec<u64>,
+    /// The most bytes that are written, if the disk is nearly full.
+    scarce_bytes: Option<u64>,
+    /// The place of the oldest level. Above the base, one entry in so many is looked up below it.
+    sampling: (usize, u64),
+    hidden: HiddenBytes,
 }
 
 impl Store {
-    /// Makes one step. Blocks for the disk.
+    /// Makes one step, which writes at most `scarce_bytes` if the disk is nearly full. Blocks for the disk.
     ///
     /// # Errors
     ///
     /// [`StoreError::Corrupt`] if rows of the shard are damaged, which leaves everything as it was. After
     /// any other error the outcome is unknown: reopen the file.
-    pub(crate) fn merge_levels(&self, merge: &LevelMerge) -> Result<MergedStep, StoreError> {
+    pub(crate) fn merge_levels(
+        &self,
+        merge: &LevelMerge,
+        scarce_bytes: Option<u64>,
+    ) -> Result<MergedStep, StoreError> {
         let (redb, metrics) = (self.redb(), self.metrics());
         let snapshot = redb.snapshot();
         let Some(rows) = snapshot.shard(merge.group, metrics)? else {
@@ -89,7 +99,8 @@ impl Store {
         let Some(start) = first_key(&levels[merge.levels.clone()], &merge.from) else {
             return Ok(MergedStep::default());
         };
-        let mut copier = Copier::new(&rows, merge, &levels, &start, redb);
+        let mut copier =
+            Copier { scarce_bytes, ..Copier::new(&rows, merge, &levels, &start, redb) };
         let from = KeyRange { start: start.clone(), end: None };
         let mut merged = MergedRows::verified(&rows, merge.levels.clone(), from);
         let mut step = MergedStep::default();
@@ -104,9 +115,7 @@ impl Store {
             let new = copier.extent(table, &region);
             step.table = new.as_ref().map(|extent| extent.table);
             match new {
-                Some(_) if !merge.into_base => {
-                    redb.known().add_filter(table, Filter::new(&copier.hashes));
-                }
+                Some(_) if !merge.into_base => copier.add_filter(table),
                 Some(_) => {}
                 None => row_tables::delete(transaction, table)?,
             }
@@ -114,9 +123,7 @@ impl Store {
             let mut state = ShardState::clone(&rows.state);
             state.set_levels(copier.replaced(levels, merge, &region, new)?);
             step.leaves_tables = drop_unused(transaction, current, &rows.state, &state)?;
-            if merge.into_base {
-                copier.trim(transaction, &state, &region)?;
-            }
+            copier.trim(transaction, current, merge, &state, &region)?;
             catalog::write_record(transaction, &state)?;
             catalog::write_table_next(transaction, table.0 + 1)?;
             let states = vec![Arc::new(state)];
@@ -166,6 +173,8 @@ impl<'a> Copier<'a> {
             Some(Border { end: extent.clip.end.clone()?, must_stop })
         };
         let borders: Vec<Border> = behind.iter().enumerate().filter_map(border).collect();
+        let totals = levels[merge.levels.clone()].iter().flatten().filter_map(|it| it.totals);
+        let every = totals.map(|totals| totals.rows).sum::<u64>().div_ceil(SAMPLES).max(1);
         Copier {
             rows,
             base: merge.into_base.then(|| rows.levels()[oldest].start),
@@ -177,6 +186,9 @@ impl<'a> Copier<'a> {
             first: None,
             last: Vec::new(),
             hashes: Vec::new(),
+            scarce_bytes: None,
+            sampling: (oldest, every),
+            hidden: HiddenBytes::new(piece_bytes),
         }
     }
 
@@ -206,12 +218,13 @@ impl<'a> Copier<'a> {
     /// The end of the region, if it ends before `key`.
     fn end_before(&mut self, key: &[u8]) -> Option<Bytes> {
         let piece_bytes = self.piece_bytes();
+        let bytes_max = self.scarce_bytes.unwrap_or(piece_bytes);
         while let Some(border) = self.borders.next_if(|border| &border.end[..] <= key) {
-            if border.must_stop || self.written.bytes >= piece_bytes / 2 {
+            if border.must_stop || self.written.bytes >= bytes_max / 2 {
                 return Some(border.end);
             }
         }
-        let is_full = self.written.bytes >= piece_bytes;
+        let is_full = self.written.bytes >= bytes_max;
         let is_long = self.taken_bytes >= piece_bytes * READ_TABLES_MAX;
         // A region may end at any key but its first.
         let is_cut_short = self.taken_bytes > 0 && self.redb.is_stopping();
@@ -251,8 +264,18 @@ impl<'a> Copier<'a> {
         self.last.extend_from_slice(key);
         if self.base.is_none() {
             self.hashes.push(filters::hash(key));
+            let (oldest, every) = self.sampling;
+            if self.written.rows.is_multiple_of(every) {
+                self.rows.sample_below(oldest, (key, stored), every, &mut self.hidden);
+            }
         }
         out.push(key, stored)
+    }
+
+    /// Makes known what the new table above the base has, and what it hides.
+    fn add_filter(&mut self, table: TableId) {
+        let hidden = std::mem::replace(&mut self.hidden, HiddenBytes::new(0));
+        self.redb.known().add_filter(table, Filter::new(&self.hashes), hidden);
     }
 
     /// The new extent; `None` if it has no rows. In the base it has the whole region, so that later
@@ -291,22 +314,30 @@ impl<'a> Copier<'a> {
         Ok(levels)
     }
 
-    /// Removes the rows of the region from a table that is much longer than a step, as an import leaves it:
-    /// otherwise its space would come back with its last row only.
+    /// Removes the rows of the region from tables that stay in use: otherwise their space would come back with their last
+    /// row only. That pays for a table of the base that is much longer than a step, as an import leaves it, and for all on a
+    /// disk that is nearly full, where the next step needs the space.
     fn trim(
         &self,
         transaction: &WriteTransaction,
+        current: &ReadSnapshot,
+        merge: &LevelMerge,
         new: &ShardState,
         region: &KeyRange,
     ) -> Result<(), StoreError> {
-        let old = &self.rows.state.extents[self.base.unwrap_or(0)..];
-        let is_long = |extent: &&Extent| {
-            let bytes = extent.totals.map_or(self.rows.state.bytes, |totals| totals.bytes);
-            bytes > LONG_TABLES * self.piece_bytes()
-                && new.extents.iter().any(|rest| rest.table == extent.table)
-        };
-        for extent in old.iter().filter(is_long) {
-            let Some(clip) = extent.clip.clip(region) else { continue };
+        let (state, levels) = (&self.rows.state, self.rows.levels());
+        let trims_all = self.scarce_bytes.is_some() && !current.has_damaged_pages();
+        for position in levels[merge.levels.clone()].iter().cloned().flatten() {
+            let extent = &state.extents[position];
+            let bytes = extent.totals.map_or(state.bytes, |totals| totals.bytes);
+            let is_long = !self.rows.is_above(position) && bytes > LONG_TABLES * self.piece_bytes();
+            // Where shards share a table, their clips do not overlap.
+            let Some(clip) = extent.clip.clip(region).filter(|_| is_long || trims_all) else {
+                continue;
+            };
+            if new.extents.iter().all(|rest| rest.table != extent.table) {
+                continue;
+            }
             row_tables::open_mut(transaction, extent.table)?
                 .retain_in::<&[u8], _>(clip.bounds(), |_, _| false)
                 .map_err(|error| StoreError::database("remove merged rows", error))?;

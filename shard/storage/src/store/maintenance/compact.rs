@@ -63,9 +63,12 @@ impl RedbFile {
         FileSize { taken_bytes, live_bytes }
     }
 
-    /// True if the disk can take a copy of this many bytes of rows, besides its reserve.
+    /// True if the disk can take a copy of this many bytes of rows, besides its reserve. A small copy may use the reserve:
+    /// room inside the file serves neither the journal nor snapshots, and nothing else gives it back.
     pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
-        let needed = self.options.free_bytes_min.saturating_add(bytes * PAGES_PER_BYTE);
+        let reserve = self.options.free_bytes_min;
+        let is_small = self.size().live_bytes * PAGES_PER_BYTE < reserve / 2;
+        let needed = (bytes * PAGES_PER_BYTE).saturating_add(if is_small { 1 } else { reserve });
         self.file.space().is_none_or(|space| space.free >= needed)
     }
 

@@ -11,6 +11,8 @@
 //!   state does not flap.
 //! * Space in the store's file that deletions have left counts as free, since new rows can use it. It does
 //!   not replace the last quarter of the reserve, which the journal and checkpoints may need.
+//! * Rows in memtables must fit, even if they are more than the reserve. Deletions reach the file only behind them, so a
+//!   checkpoint that finds no space could not be helped by deleting.
 //! * While a checkpoint finds no space, the journal gives up its reserve.
 //!
 //! What is absent: the requests that a node with a full or slow disk refuses (see the lanes), and how
@@ -67,6 +69,8 @@ pub(crate) struct Reading {
     pub(crate) size_bytes: Option<u64>,
     /// Bytes of new rows for which the store's file need not grow.
     pub(crate) reusable_bytes: u64,
+    /// Memory of the rows that no checkpoint has written yet.
+    pub(crate) unwritten_bytes: u64,
     /// The journal has no space, or uses its reserve.
     pub(crate) journal_is_full: bool,
     /// The last checkpoint found no space.
@@ -152,6 +156,8 @@ impl DiskJudge {
     fn judge_room(&mut self, reading: &Reading, events: &mut Vec<DiskEvent>) {
         let reserve = self.options.reserve_bytes;
         let enough = if self.is_full { reserve.saturating_add(reserve / 2) } else { reserve };
+        // Pages are not quite full.
+        let enough = enough.max(reading.unwritten_bytes + reading.unwritten_bytes / 4);
         // Unknown free space counts as enough while nothing fails. The journal takes its reserve out of the
         // free space as soon as it may.
         let least = if self.is_reserve_given_up { reserve / 2 } else { reserve / 4 };
@@ -378,6 +384,7 @@ pub(crate) fn probe(
             free_bytes: free.ok(),
             size_bytes: size_bytes(&directory),
             reusable_bytes: store.reusable_bytes(),
+            unwritten_bytes: store.unwritten_bytes(),
             journal_is_full: journal.is_full(),
             store_is_full: room.is_full(),
             oldest_wait_ms: journal.oldest_wait_ms(),
@@ -439,6 +446,15 @@ mod tests {
         assert_eq!(judge.observe(&free(150)), [DiskEvent::Free]);
         assert_eq!(judge.observe(&free(101)), []);
         assert_eq!(judge.observe(&Reading::default()), [], "an unknown state is not an alarm");
+    }
+
+    #[test]
+    fn rows_in_memory_must_fit_although_they_are_more_than_the_reserve() {
+        let mut judge = judge();
+        let with = |unwritten_bytes| Reading { unwritten_bytes, ..free(300) };
+        assert_eq!(judge.observe(&with(240)), []);
+        assert_eq!(judge.observe(&with(250)), [DiskEvent::Full]);
+        assert_eq!(judge.observe(&with(0)), [DiskEvent::Free]);
     }
 
     #[test]

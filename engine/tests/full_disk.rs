@@ -1,8 +1,15 @@
 //! Nodes with full disks: leadership, and which requests are served.
 
+use crate::kit::{DEADLINE, builder_in, start_engine};
 use crate::kit::{TestCluster, eventually_async, shut_down, start_together, such_that};
 use bytes::Bytes;
-use flotilla::{Engine, Error};
+use flotilla::{Engine, Error, GroupId, KeyRange};
+use flotilla_engine::host::Host;
+use flotilla_shard::{
+    Answer, Consistency, Handover, HandoverOutcome, HandoverRole, HandoverStep, Operation, Origin,
+    Reply, Request, Write, WriteOutcome,
+};
+use std::time::Instant;
 
 const SHARDS: u8 = 8;
 
@@ -79,4 +86,58 @@ async fn nodes_whose_disks_are_all_full_lead_and_refuse_only_what_needs_room() {
         assert_eq!(nodes[0].get(key).await, Ok(None));
     }
     shut_down(nodes).await;
+}
+
+/// Has the giver give `keys`, as the taker's leader does while it has room.
+async fn give(db: &Engine, handover: Handover, keys: KeyRange) {
+    let ((sender, answer), now) = (tokio::sync::oneshot::channel(), Instant::now());
+    db.lanes().unwrap().submit(Request {
+        group: handover.giver.group,
+        epoch: handover.giver.epoch,
+        operation: Operation::Write(Write::Handover(Box::new(HandoverStep::Give(handover, keys)))),
+        consistency: Consistency::Linearizable,
+        origin: Origin::default(),
+        deadline: now + DEADLINE,
+        entered: now,
+        sent: now,
+        permit: db.router().budget().carry_on(None, 0),
+        reply: Reply::Oneshot(sender),
+    });
+    let done = Answer::Written(WriteOutcome::Handover(HandoverOutcome::Done));
+    assert_eq!(answer.await.unwrap(), Ok(done));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_merge_that_runs_out_of_room_ends_and_leaves_each_key_in_a_shard() {
+    let directory = tempfile::tempdir().unwrap();
+    let db = start_engine(builder_in(&directory).split_at(["m"])).await;
+    let (taker, giver, keys) = (GroupId(1), GroupId(2), ["a", "n", "x"]);
+    for key in keys {
+        db.put(key, key).await.unwrap();
+    }
+    db.lanes().unwrap().set_disk_scarce(true);
+    let deadline = || Instant::now() + DEADLINE;
+    let begin = async {
+        let handover = eventually_async("the taker expects the keys", async || {
+            match db.router().shard_state(taker, deadline()).await.ok()?.role {
+                HandoverRole::Taking(handover) => Some(*handover),
+                _ => None,
+            }
+        });
+        give(&db, handover.await, KeyRange::new("m", Some("p".into()))).await;
+    };
+    let (merged, ()) = tokio::join!(db.router().merge(giver, taker, deadline()), begin);
+    let refusal = merged.unwrap_err().to_string();
+    assert!(refusal.contains("room"), "{refusal}");
+    for key in keys {
+        assert_eq!(db.get(key).await, Ok(Some(Bytes::from(key))));
+        db.put(key, "later").await.unwrap();
+    }
+
+    db.lanes().unwrap().set_disk_scarce(false);
+    db.router().merge(giver, taker, deadline()).await.unwrap();
+    for key in keys {
+        assert_eq!(db.get(key).await, Ok(Some(Bytes::from("later"))));
+    }
+    db.shutdown().await.unwrap();
 }

@@ -62,6 +62,10 @@ pub trait LocalShards: Send + Sync + 'static {
     fn take_handovers(&self) -> Vec<Descriptor> {
         Vec::new()
     }
+    /// True while this node's disk is full, or will soon be.
+    fn lacks_space(&self) -> bool {
+        false
+    }
     /// Starts the only replica of a new group, unless one has ever lived here. May be called again.
     fn found(&self, descriptor: Descriptor) {
         let _ = descriptor;
@@ -119,6 +123,10 @@ impl LocalShards for Lanes {
 
     fn leader(&self, group: GroupId) -> Option<NodeId> {
         Lanes::leader(self, group)
+    }
+
+    fn lacks_space(&self) -> bool {
+        Lanes::lacks_space(self)
     }
 
     fn descriptors(&self) -> Vec<Descriptor> {

@@ -50,7 +50,8 @@ pub enum SplitAt {
     Middle,
 }
 
-/// Why shards did not split or merge. Unless it is [`HandoverError::Unfinished`], they are as before.
+/// Why shards did not split or merge. Unless it is [`HandoverError::Unfinished`] or [`HandoverError::Stopped`], they are
+/// as before.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandoverError {
@@ -89,6 +90,12 @@ pub enum HandoverError {
          lacks copies or room. See `flotilla status`, and try again", .0.0
     )]
     Withdrawn(GroupId),
+    /// It has ended before all keys had moved.
+    #[error(
+        "not all keys have left shard {}: the disk had no room for their copy. All keys are served, and `flotilla shard list` \
+         shows where. Free some space, and try again", .0.0
+    )]
+    Stopped(GroupId),
     /// The deadline has passed, and the handover may go on.
     #[error("keys of shard {} may still be on their way: `flotilla shard list` shows when they have arrived", .0.0)]
     Unfinished(GroupId),
@@ -282,13 +289,18 @@ impl Router {
         deadline: Instant,
     ) -> Result<(), HandoverError> {
         let (core, giver) = (&self.core, handover.giver.group);
-        let mut has_begun = false;
+        let (mut has_begun, mut is_whole) = (false, false);
         // A new shard that gets no keys ends.
         while !core.cluster.has_ended(taker.group) {
             if let Ok(state) = core.state_of(&taker, core.soon().min(deadline)).await {
                 taker = state.report.descriptor;
                 has_begun |= taker.range.clip(&handover.range).is_some();
-                if !state.role.takes(handover) {
+                is_whole |= taker.range.covers(&handover.range);
+                // A taker that has withdrawn has a part of the handover, until the giver knows.
+                let is_stopping = matches!(&state.role, HandoverRole::Taking(part)
+                    if part.giver == handover.giver && part.range != handover.range);
+                has_begun |= is_stopping;
+                if !state.role.takes(handover) && !is_stopping {
                     break;
                 }
             }
@@ -296,6 +308,9 @@ impl Router {
         }
         if !has_begun {
             return Err(HandoverError::Withdrawn(giver));
+        }
+        if !is_whole {
+            return Err(HandoverError::Stopped(giver));
         }
         // So that the caller finds its node knowing the result.
         match handover.is_merge() {

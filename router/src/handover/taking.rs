@@ -8,6 +8,8 @@
 //! * No piece is given unless the taker has just answered and has room; the first one only if it has as many voters as
 //!   the giver.
 //! * A handover that has not begun is given up only once the giver has refused it.
+//! * One that has begun ends at the taker's present border when this node's disk runs short. Waiting would keep the rows
+//!   that were taken twice on the disk, and a large collection that is being copied would use up the reserve.
 //! * A handover takes half of the time at most: clients have the other half to themselves.
 
 use crate::core::RouterCore;
@@ -18,8 +20,8 @@ use crate::route::pending::Pending;
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::pages::{self, PageId};
 use flotilla_shard::{
-    Answer, Consistency, Descriptor, HandedPiece, Handover, HandoverAnswer, HandoverOutcome,
-    HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, Operation,
+    Answer, Consistency, Descriptor, FORMAT_20, HandedPiece, Handover, HandoverAnswer,
+    HandoverOutcome, HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, Operation,
 };
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -142,6 +144,9 @@ impl Taking {
             return Ok(Break(()));
         }
         let Some(giver) = self.look_at_giver().await? else { return self.finish().await };
+        if giver.role.gives_more_than(&self.handover) {
+            return self.finish_at_border().await;
+        }
         let rest = self.handover.rest(&self.taker.range);
         let has_begun = giver.role.gives(&self.handover);
         if rest.is_empty() && has_begun {
@@ -149,6 +154,12 @@ impl Taking {
         }
         if !has_begun && self.giver.epoch.version != self.handover.giver.epoch.version {
             return self.finish().await;
+        }
+        if has_begun && self.must_stop() {
+            // The taker has another handover then, with which its leader goes on.
+            let step = HandoverStep::Withdraw(self.handover.clone());
+            core.step(&self.taker, step, core.soon()).await?;
+            return Ok(Continue(WAITING_PAUSE));
         }
         let mut given = rest.without(&self.giver.range).unwrap_or_else(KeyRange::empty);
         if given.is_empty() {
@@ -159,6 +170,11 @@ impl Taking {
         }
         self.take(given).await?;
         Ok(Continue((core.environment.now() - begun).min(PAUSE_MAX)))
+    }
+
+    /// True if no more rows should come to this node, and the shards know how to end a handover early.
+    fn must_stop(&self) -> bool {
+        self.core.lanes.lacks_space() && self.core.cluster.risen() >= FORMAT_20
     }
 
     async fn look_at_taker(&mut self) -> Result<HandoverState, RouteError> {
@@ -265,12 +281,12 @@ impl Taking {
     }
 
     /// Brings the taker all pages of a large collection, from the first one unless an earlier round has begun. False if a shard
-    /// refuses, because another round has got further.
+    /// refuses, because another round has got further, or if there is no room for the rest.
     async fn take_pages(&mut self, key: &[u8], number: u128) -> Result<bool, RouteError> {
         let (core, begun) =
             (self.core.clone(), self.next_page.filter(|it| it.collection == number));
         let mut next = begun.map_or(pages::OWNER, |it| it.page);
-        loop {
+        while !self.must_stop() {
             let (handover, first) =
                 (Box::new(self.handover.clone()), pages::name(key, number, next));
             let query =
@@ -291,6 +307,7 @@ impl Taking {
             next = last.page + 1;
             self.next_page = Some(PageId { page: next, ..last });
         }
+        Ok(false)
     }
 
     /// All keys are taken: the giver deletes their rows, or ends.
@@ -310,10 +327,28 @@ impl Taking {
         self.finish().await
     }
 
+    /// The taker has withdrawn: the giver deletes the rows that were taken, and serves all others.
+    async fn finish_at_border(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
+        let (core, step) = (self.core.clone(), HandoverStep::Finish(self.handover.clone()));
+        if core.step(&self.giver, step, core.soon()).await? != HandoverOutcome::Done {
+            // Its format is about to rise, or another round was faster.
+            return Ok(Continue(BLOCKED_PAUSE));
+        }
+        let (giver, taker) = (self.giver.group.0, self.taker.group.0);
+        tracing::warn!(giver, taker, "a split or merge ends early, because the disk has no room");
+        // Requests for the keys that have returned wait for this.
+        self.look_at_giver().await?;
+        self.finish_as(false).await
+    }
+
     async fn finish(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
+        let Handover { range, .. } = &self.handover;
+        self.finish_as(!range.is_empty() && self.taker.range.covers(range)).await
+    }
+
+    async fn finish_as(&mut self, is_whole: bool) -> Result<ControlFlow<(), Duration>, RouteError> {
         let core = &self.core;
         core.step(&self.taker, HandoverStep::Finish(self.handover.clone()), core.soon()).await?;
-        let is_whole = self.handover.rest(&self.taker.range).is_empty();
         let (end, words) = match (is_whole, self.handover.is_merge()) {
             (true, true) => (HandoverEnd::Merged, "two shards have merged"),
             (true, false) => (HandoverEnd::Split, "a shard has split"),

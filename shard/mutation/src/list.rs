@@ -178,6 +178,8 @@ mutations! {
     TakeWithOldNumbers "take collections with their old numbers",
     /// A taker sweeps pages whose heads are still on their way.
     SweepInHandover "sweep pages during a handover",
+    /// A taker that has withdrawn from a merge begins it again, although the giver has its keys back.
+    ExpectAfterWithdrawal "expect keys again after a withdrawal",
     /// Renaming a collection leaves its old key in the page that the sweep goes by.
     RenameWithoutOwner "rename a collection but not its pages' owner",
     /// A repeated release also stores rows that were released elsewhere, and have moved here since.

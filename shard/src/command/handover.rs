@@ -6,8 +6,9 @@
 //! ```
 //!
 //! The giver stops serving a piece at its border, whose rows then stay as they are. The taker logs them, and serves
-//! them from that entry on. Nothing is taken back: from the first [`HandoverStep::Give`] on, any leader of the taker goes on
-//! to the end. Every step may be repeated, and arrive late.
+//! them from that entry on. What the taker has is never taken back: from the first [`HandoverStep::Give`] on, any leader of
+//! the taker goes on to the end, or without room moves the end to its present border. Every step may be repeated, and
+//! arrive late.
 //!
 //! What is absent: the effects of the steps (`machine::handovers`), and who sends them (the router's `handover`).
 
@@ -63,8 +64,12 @@ pub enum HandoverStep {
     /// For the taker: stores the next piece, and serves it.
     Take(Handover, HandedPiece),
     /// For the giver: unless the handover has begun, it never will. Answered like [`HandoverStep::Give`].
+    ///
+    /// From format 20 on also for the taker: it takes no more keys, and its handover has only those that it has taken.
     Withdraw(Handover),
     /// For the giver when all was taken: it deletes the rows. Then for the taker, also if the giver has refused.
+    ///
+    /// With the handover of a taker that has withdrawn, the giver serves all other keys again.
     Finish(Handover),
     /// For a shard without keys, and without a handover: it ends.
     Retire,
@@ -267,6 +272,15 @@ impl HandoverRole {
     /// True if the shard takes keys in `handover`.
     pub fn takes(&self, handover: &Handover) -> bool {
         matches!(self, HandoverRole::Taking(own) if **own == *handover)
+    }
+
+    /// True if the shard gives keys in a handover of which the taker has left only `part`.
+    pub fn gives_more_than(&self, part: &Handover) -> bool {
+        let HandoverRole::Giving(own) = self else { return false };
+        let is_part = part.range.is_empty() || own.begins(&own.range, &part.range);
+        is_part
+            && part.range != own.range
+            && *part == Handover { range: part.range.clone(), ..Handover::clone(own) }
     }
 
     pub(crate) fn encode(&self, out: &mut Writer<'_>) {

@@ -6,9 +6,10 @@
 use super::Machine;
 use super::run::{Expires, Missing, Run};
 use crate::collection::{Head, Kind, Node};
-use crate::command::{Entry, WriteOutcome};
+use crate::command::{Entry, HandoverRole, WriteOutcome};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
+use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, OWNER, PageId};
 use flotilla_storage::store::RowChange;
 
@@ -91,6 +92,19 @@ impl Run<'_> {
 }
 
 impl Machine {
+    /// The keys whose pages may be needed although this shard has no head for them. A taker and a restore may get pages
+    /// before their head. A head that was given may expire here after it was read, while its pages are still being copied.
+    pub fn keys_in_transit(&self) -> Vec<KeyRange> {
+        let handed = match self.handover_role() {
+            _ if planted(Mutation::SweepInHandover) => None,
+            HandoverRole::Giving(handover) | HandoverRole::Taking(handover) => {
+                Some(handover.rest(&self.descriptor.range))
+            }
+            HandoverRole::Idle | HandoverRole::Ended => None,
+        };
+        handed.into_iter().chain(self.restoring().map(|it| it.range.clone())).collect()
+    }
+
     /// Removes pages that the leader has found dead. Their numbers are never used again, so nothing is checked.
     pub(super) fn sweep(&mut self, keys: &[Bytes]) -> WriteOutcome {
         let stored = keys.iter().filter_map(|key| PageId::of(key));

@@ -92,7 +92,8 @@ fn record(format: Format) -> ShardMeta {
         let (giver, taker) = (descriptor(), GroupId(31));
         let handover = Handover { giver, taker, range: range("m", "z"), is_downward: true };
         let role = HandoverRole::Giving(Box::new(handover));
-        meta.handovers = Handovers { role, first: Some((KeyRange::whole(), 32)) };
+        meta.handovers =
+            Handovers { role, first: Some((KeyRange::whole(), 32)), withdrawn: Vec::new() };
     }
     if format >= 17 {
         meta.history = history();
@@ -115,6 +116,14 @@ fn pin_sessions_of_pieces(file: &mut Golden) {
     }
 }
 
+fn pin_withdrawn_handover(file: &mut Golden) {
+    let mut meta = ShardMeta { format: 20, ..ShardMeta::new(descriptor()) };
+    meta.handovers.first = Some((KeyRange::whole(), 32));
+    meta.handovers.withdrawn = vec![(range("m", "z"), 34)];
+    let bytes = file.bytes("record_with_withdrawn_handover", meta.encode());
+    assert_eq!(ShardMeta::decode(bytes.into()), Ok(meta));
+}
+
 #[test]
 fn records_of_all_formats_keep_their_bytes() {
     let mut records = Samples::of([]);
@@ -129,6 +138,7 @@ fn records_of_all_formats_keep_their_bytes() {
         file.codec("record", records, ShardMeta::encode, ShardMeta::decode).tag_at(0);
         file.codec("birth", births, Birth::encode, Birth::decode);
         pin_sessions_of_pieces(file);
+        pin_withdrawn_handover(file);
         // A forced recovery writes this key to advance the version counter.
         file.bytes("recovery_key", crate::survivors::skipping_key(&descriptor().range).unwrap());
     });

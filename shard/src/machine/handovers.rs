@@ -6,6 +6,7 @@
 //! * The rows of given keys stay as they are until the taker has them all.
 //! * Of two shards that have had a key, the later one has the higher version.
 //! * A giver that has refused a handover never begins it: its version is another one by then.
+//! * Given keys return to the giver only after the taker has withdrawn, and then it never takes them.
 //! * A key stays while it is locked, and while it is the anchor of a transaction that others may ask about.
 //!
 //! What is absent: the order of the steps (the router's), and clocks (`replica::handovers`).
@@ -15,7 +16,7 @@ use super::{History, Machine};
 use crate::codec::{DecodeError, Reader};
 use crate::command::{Claim, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
 use crate::descriptor::{Descriptor, Epoch};
-use crate::format::FORMAT_WITH_WATCHES;
+use crate::format::{FORMAT_20, FORMAT_WITH_WATCHES};
 use HandoverOutcome::{Done, Later, Refused};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_storage::store::RowChange;
@@ -55,7 +56,8 @@ impl Machine {
             HandoverStep::Expect(handover) if self.handovers.role.takes(handover) => Done,
             HandoverStep::Expect(handover) => {
                 let is_for_this = handover.taker == self.descriptor.group;
-                if !is_idle || !is_for_this || !handover.fits(&self.descriptor.range) {
+                let fits = handover.fits(&self.descriptor.range) && !self.has_withdrawn(handover);
+                if !is_idle || !is_for_this || !fits {
                     return Refused;
                 }
                 self.change_role(HandoverRole::Taking(Box::new(handover.clone())))
@@ -63,6 +65,11 @@ impl Machine {
             HandoverStep::Give(handover, keys) => self.give(handover, keys),
             HandoverStep::Take(handover, piece) => self.take(handover, piece, stamp_ms),
             HandoverStep::Withdraw(handover) if self.handovers.role.gives(handover) => Done,
+            HandoverStep::Withdraw(handover)
+                if self.format >= FORMAT_20 && self.handovers.role.takes(handover) =>
+            {
+                self.stop_taking(handover)
+            }
             HandoverStep::Withdraw(handover) => self.refuse(handover),
             HandoverStep::Finish(handover) => self.finish(handover),
             HandoverStep::Retire if is_idle && self.descriptor.range.is_empty() => {
@@ -177,9 +184,33 @@ impl Machine {
         self.recent_writes.note_all(&mut self.transactions, version);
     }
 
+    /// Leaves of the handover what was taken so far. The shard stays its taker, so that any leader tells the giver.
+    fn stop_taking(&mut self, handover: &Handover) -> HandoverOutcome {
+        let withdrawn = &mut self.handovers.withdrawn;
+        withdrawn.retain(|(keys, _)| !handover.range.covers(keys));
+        withdrawn.push((handover.range.clone(), handover.giver.epoch.version));
+        let range = handover.range.clip(&self.descriptor.range).unwrap_or_else(KeyRange::empty);
+        self.change_role(HandoverRole::Taking(Box::new(Handover { range, ..handover.clone() })))
+    }
+
+    /// True for a handover that is no later than one which has stopped. If the border has not moved, it would fit again,
+    /// and a late piece would bring keys that the giver serves.
+    fn has_withdrawn(&self, handover: &Handover) -> bool {
+        let is_no_later = |(keys, version): &(KeyRange, u64)| {
+            keys.clip(&handover.range).is_some() && handover.giver.epoch.version <= *version
+        };
+        self.handovers.withdrawn.iter().any(is_no_later)
+            && !planted(Mutation::ExpectAfterWithdrawal)
+    }
+
     fn finish(&mut self, handover: &Handover) -> HandoverOutcome {
         let role = &self.handovers.role;
-        if role.gives(handover) && self.descriptor.range.clip(&handover.range).is_none() {
+        let is_given = self.descriptor.range.clip(&handover.range).is_none();
+        if role.gives(handover) && is_given {
+            self.delete_given();
+        } else if self.format >= FORMAT_20 && role.gives_more_than(handover) && is_given {
+            let Some(kept) = handover.giver.range.without(&handover.range) else { return Refused };
+            self.change_range(kept, self.descriptor.epoch.version + 1);
             self.delete_given();
         } else if !role.takes(handover) {
             return Refused;

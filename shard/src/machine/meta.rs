@@ -60,12 +60,16 @@ pub struct Handovers {
     pub role: HandoverRole,
     /// The range and its version with which the log begins; `None` if they are the present ones.
     pub(super) first: Option<(KeyRange, u64)>,
+    /// The keys of handovers from which it has withdrawn as the taker, with the giver's version. From format 20 on.
+    pub(super) withdrawn: Vec<(KeyRange, u64)>,
 }
 
 impl Handovers {
     fn encode(&self, out: &mut Writer<'_>) {
         self.role.encode(out);
-        out.list(self.first.as_slice(), |(range, version), out| {
+        // A shard that has withdrawn has a first range, which stays the last item.
+        let ranges: Vec<_> = self.withdrawn.iter().chain(&self.first).collect();
+        out.list(&ranges, |(range, version), out| {
             out.range(range);
             out.u64(*version);
         });
@@ -73,8 +77,8 @@ impl Handovers {
 
     fn decode(input: &mut Reader) -> Result<Handovers, DecodeError> {
         let role = HandoverRole::decode(input)?;
-        let first = input.list(5 + 8, |input| Ok((input.range()?, input.u64()?)))?.pop();
-        Ok(Handovers { role, first })
+        let mut ranges = input.list(5 + 8, |input| Ok((input.range()?, input.u64()?)))?;
+        Ok(Handovers { role, first: ranges.pop(), withdrawn: ranges })
     }
 }
 

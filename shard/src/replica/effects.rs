@@ -300,6 +300,8 @@ pub struct PageScan {
     pub view: View,
     /// The locks at that version.
     pub locks: std::sync::Arc<crate::machine::Locks>,
+    /// The keys that were in transit at that version: their pages stay.
+    pub in_transit: Vec<KeyRange>,
     /// The lowest number of a collection to look at.
     pub first: u128,
 }

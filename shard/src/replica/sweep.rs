@@ -6,20 +6,19 @@
 //! Invariants:
 //!
 //! * What is dead at one version stays so, whatever is applied later: numbers are never used twice. So no removal is late.
-//! * Pages count as living while their key is locked, since its transaction may write a head that has expired meanwhile;
-//!   and while a handover or a restore is under way, whose pages may come before their heads.
+//! * Pages count as living while their key is locked, since its transaction may write a head that has expired meanwhile.
+//! * So do those of keys in transit ([`Machine::keys_in_transit`](crate::machine::Machine::keys_in_transit)). All others
+//!   are swept during handovers and restores too, which may be waiting for that space.
 //!
 //! What is absent: when a lane lets a replica search (as for expired rows).
 
 use super::Replica;
-use crate::command::{Claim, HandoverRole, Origin, Write};
-use crate::machine::Locks;
+use crate::command::{Claim, Origin, Write};
 use crate::replica::effects::{DeadPages, Effects, Event, Now, PageScan};
 use crate::replica::state::sweeping::Round;
-use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Time;
 use flotilla_storage::pages::{self, OWNER, PageId};
-use flotilla_storage::store::{PageOptions, StoreError, View};
+use flotilla_storage::store::{PageOptions, StoreError};
 use std::time::Duration;
 
 /// The most collections that one search looks at, and the most pages that it finds.
@@ -38,8 +37,6 @@ impl Replica {
             && sweeping.search_at.is_none_or(|at| now.time >= at)
             && (sweeping.round.is_some() || sweeping.searched != Some(self.version_and_time()))
             && self.apply_queue.applied().index >= sweeping.removed_at
-            && (*self.handover_role() == HandoverRole::Idle || planted(Mutation::SweepInHandover))
-            && self.machine.restoring().is_none()
             && self.leads_settled()
             && !self.is_replacing_rows()
     }
@@ -63,7 +60,8 @@ impl Replica {
         self.sweeping.is_searching = true;
         let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
         let locks = self.machine.transactions().locks().clone();
-        effects.page_scans.push(PageScan { group: self.group, view, locks, first });
+        let in_transit = self.machine.keys_in_transit();
+        effects.page_scans.push(PageScan { group: self.group, view, locks, in_transit, first });
     }
 
     /// Handles the result of a search.
@@ -114,7 +112,7 @@ impl Replica {
 impl PageScan {
     /// Searches. May read from the disk.
     pub fn perform(self) -> Event {
-        let found = find_dead(&self.view, &self.locks, self.first).inspect_err(|error| {
+        let found = find_dead(&self).inspect_err(|error| {
             tracing::warn!(group = self.group.0, %error, "cannot search for pages of deleted collections");
         });
         let damaged =
@@ -123,8 +121,9 @@ impl PageScan {
     }
 }
 
-fn find_dead(view: &View, locks: &Locks, first: u128) -> Result<DeadPages, StoreError> {
-    let mut found = DeadPages { pages: Vec::new(), has_met_pages: false, next: Some(first) };
+fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
+    let PageScan { view, locks, in_transit, first, .. } = scan;
+    let mut found = DeadPages { pages: Vec::new(), has_met_pages: false, next: Some(*first) };
     let options = |rows_max, keys_only| PageOptions {
         rows_max,
         bytes_max: usize::MAX,
@@ -139,6 +138,7 @@ fn find_dead(view: &View, locks: &Locks, first: u128) -> Result<DeadPages, Store
         (found.has_met_pages, found.next) = (true, id.collection.checked_add(1));
         // Without its first page nothing can be proved.
         if id.page != OWNER
+            || in_transit.iter().any(|keys| keys.contains(&owner.value))
             || locks.holder(Claim::Key(&owner.value), |_| true).is_some()
             || view.get(&owner.value)?.and_then(|head| pages::number_in(&head))
                 == Some(id.collection)

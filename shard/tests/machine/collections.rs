@@ -81,7 +81,8 @@ impl Fixture {
     fn scan(&self) -> PageScan {
         let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
         let locks = self.machine.transactions().locks().clone();
-        PageScan { group: GroupId(1), view, locks, first: 0 }
+        let in_transit = self.machine.keys_in_transit();
+        PageScan { group: GroupId(1), view, locks, in_transit, first: 0 }
     }
 
     fn dead(&self) -> Write {

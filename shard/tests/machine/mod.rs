@@ -9,6 +9,7 @@ mod keys;
 mod once;
 mod restoring;
 mod sessions;
+mod stopped_handovers;
 mod strings;
 pub mod support;
 mod transactions;

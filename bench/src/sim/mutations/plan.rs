@@ -120,6 +120,7 @@ fn of_requests(mutation: Mutation) -> Plan {
         Mutation::TakeWithoutVersions => scene(handed::versions_go_on_above_a_deleted_row),
         Mutation::ReleaseMovedRows => scene(handed::a_release_comes_again_after_its_key_has_moved),
         Mutation::DecideWithoutAnchor => scene(handed::a_former_owner_is_asked_about_a_transaction),
+        Mutation::ExpectAfterWithdrawal => scene(handed::a_merge_comes_again_after_it_has_stopped),
         Mutation::TakePagesLate => scene(handed::pages_come_again_behind_their_head),
         Mutation::TakeWithOldNumbers => {
             scene(handed::a_sweep_ends_after_its_collection_has_returned)

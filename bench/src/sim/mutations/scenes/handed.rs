@@ -193,3 +193,32 @@ pub fn a_sweep_ends_after_its_collection_has_returned() -> Result<(), Violation>
     taker.apply(Write::Sweep { pages: vec![pages::name(b"", 7, 1)] });
     taker.check_page()
 }
+
+/// The shard withdraws from a merge before it has taken anything. Then its steps arrive again.
+///
+/// # Errors
+///
+/// If it takes keys that have returned to the giver.
+pub fn a_merge_comes_again_after_it_has_stopped() -> Result<(), Violation> {
+    let mut taker = Taker::new();
+    let Some(HandoverStep::Take(split, piece)) = taker.taken.take() else {
+        unreachable!("that was its last step")
+    };
+    let range = KeyRange::new("", Some("m".into()));
+    let giver = Descriptor { range: range.clone(), ..split.giver.clone() };
+    let merge = Handover { giver, range: range.clone(), ..split.clone() };
+    for step in [
+        HandoverStep::Finish(split),
+        HandoverStep::Expect(merge.clone()),
+        HandoverStep::Withdraw(merge.clone()),
+        HandoverStep::Finish(Handover { range: KeyRange::empty(), ..merge.clone() }),
+        HandoverStep::Expect(merge.clone()),
+        HandoverStep::Take(merge, HandedPiece { range, ..piece }),
+    ] {
+        taker.apply(Write::Handover(Box::new(step)));
+    }
+    match taker.machine.descriptor().range.contains(b"a") {
+        true => Err(Violation::new(Rule::Linearizability, "two shards serve the key a".to_owned())),
+        false => Ok(()),
+    }
+}

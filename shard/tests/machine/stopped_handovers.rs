@@ -1,0 +1,94 @@
+//! A handover that ends at the taker's present border: no key is lost or has two owners, whatever comes late.
+
+use crate::machine::handovers::{Pair, apply, range, shard};
+use crate::machine::support::*;
+use HandoverOutcome::{Done, Refused};
+use flotilla_shard::command::Change;
+use flotilla_shard::machine::ShardMeta;
+use flotilla_shard::*;
+
+impl Pair {
+    /// Has the taker stop, and returns the handover that is left.
+    fn stop(&mut self) -> Handover {
+        assert_eq!(apply(&mut self.taker, HandoverStep::Withdraw(self.handover.clone())), Done);
+        let HandoverRole::Taking(left) = self.taker.machine.handover_role() else {
+            panic!("the taker has to see it through")
+        };
+        Handover::clone(left)
+    }
+
+    fn ranges(&self) -> [KeyRange; 2] {
+        [&self.giver, &self.taker].map(|shard| shard.machine.descriptor().range.clone())
+    }
+}
+
+#[test]
+fn keys_that_were_given_and_not_taken_return_with_their_rows() {
+    let mut pair = Pair::new();
+    ["a", "n", "r", "x"].iter().for_each(|key| pair.giver.set(key, key, Expiry::Never));
+    let before = pair.giver.rows();
+    assert_eq!((pair.give("t"), pair.take(range("t", "")), pair.give("p")), (Done, Done, Done));
+    let (late, whole) = (pair.piece(range("p", "t")), pair.handover.clone());
+    let left = pair.stop();
+    assert_eq!(apply(&mut pair.taker, late.clone()), Refused);
+    assert_eq!(apply(&mut pair.taker, HandoverStep::Finish(whole.clone())), Refused);
+    assert_eq!(pair.give("m"), Done, "the giver does not know yet");
+    pair.handover = left;
+    pair.finish();
+    pair.handover = whole;
+    assert_eq!((pair.give("m"), apply(&mut pair.taker, late)), (Refused, Refused));
+    assert_eq!(pair.ranges(), [range("", "t"), range("t", "")]);
+    assert_eq!([pair.giver.rows(), pair.taker.rows()], [&before[..3], &before[3..]]);
+}
+
+#[test]
+fn a_new_shard_that_has_taken_nothing_ends() {
+    let mut pair = Pair::new();
+    pair.giver.set("x", "x", Expiry::Never);
+    assert_eq!(pair.give("m"), Done);
+    pair.handover = pair.stop();
+    pair.finish();
+    assert_eq!(*pair.taker.machine.handover_role(), HandoverRole::Ended);
+    assert_eq!((pair.giver.text("x").as_deref(), &pair.ranges()[0]), (Some("x"), &range("", "")));
+}
+
+/// The border is where it was, so the late steps would fit.
+#[test]
+fn a_merge_that_has_stopped_does_not_begin_again() {
+    let (giver, taker) = (shard(1, range("", "m")), shard(2, range("m", "")));
+    let from = giver.machine.descriptor().clone();
+    let whole =
+        Handover { giver: from, taker: GroupId(2), range: range("", "m"), is_downward: true };
+    let mut pair = Pair { giver, taker, handover: whole.clone() };
+    assert_eq!(apply(&mut pair.taker, HandoverStep::Expect(whole.clone())), Done);
+    assert_eq!(apply(&mut pair.giver, HandoverStep::Give(whole.clone(), range("", "m"))), Done);
+    let late = pair.piece(range("", "m"));
+    pair.handover = pair.stop();
+    pair.finish();
+    let meta = pair.taker.machine.meta();
+    assert_eq!(ShardMeta::decode(meta.encode()), Ok(meta));
+    assert_eq!(apply(&mut pair.taker, HandoverStep::Expect(whole.clone())), Refused);
+    assert_eq!(apply(&mut pair.taker, late), Refused);
+    assert_eq!(pair.ranges(), [range("", "m"), range("m", "")]);
+
+    let next = Handover { giver: pair.giver.machine.descriptor().clone(), ..whole };
+    assert_eq!(apply(&mut pair.taker, HandoverStep::Expect(next)), Done);
+}
+
+#[test]
+fn in_format_19_no_handover_stops() {
+    let [giver, mut taker] = [(1, KeyRange::whole()), (2, KeyRange::empty())].map(|(id, keys)| {
+        let mut shard = Fixture::of_group(GroupId(id), keys);
+        shard.log(Change::RaiseFormat { format: 19 });
+        shard
+    });
+    let from = giver.machine.descriptor().clone();
+    let whole =
+        Handover { giver: from, taker: GroupId(2), range: range("m", ""), is_downward: true };
+    assert_eq!(apply(&mut taker, HandoverStep::Expect(whole.clone())), Done);
+    let mut pair = Pair { giver, taker, handover: whole.clone() };
+    assert_eq!((pair.give("t"), pair.take(range("t", ""))), (Done, Done));
+    assert_eq!(apply(&mut pair.taker, HandoverStep::Withdraw(whole.clone())), Refused);
+    let left = Handover { range: range("t", ""), ..whole };
+    assert_eq!(apply(&mut pair.giver, HandoverStep::Finish(left)), Refused);
+}

@@ -1,0 +1,113 @@
+//! The sweep goes on during handovers and restores, and spares the pages that they need.
+
+use super::key;
+use crate::common::{Group, rows_on_disk};
+use bytes::Bytes;
+use flotilla_shard::effects::Event;
+use flotilla_shard::*;
+use std::time::Duration;
+
+/// The only replica of a shard that has one page of a deleted collection.
+fn with_dead_page() -> Group {
+    let mut group = Group::new(1);
+    group.elect();
+    group.event(1, Event::RaiseFormat(FORMAT_NEWEST));
+    group.settle();
+    store_first_page(&mut group, "a", 1);
+    group
+}
+
+/// The same with only the keys below `m`.
+fn after_split() -> Group {
+    let mut group = with_dead_page();
+    let (giver, range) = (group.member(1).replica.descriptor().clone(), KeyRange::new("m", None));
+    let split = Handover { giver, taker: GroupId(98), range: range.clone(), is_downward: true };
+    step(&mut group, HandoverStep::Give(split.clone(), range));
+    step(&mut group, HandoverStep::Finish(split));
+    group
+}
+
+fn write(group: &mut Group, write: Write) -> WriteOutcome {
+    match group.answer(1, Operation::Write(write)) {
+        Ok(Answer::Written(outcome)) => outcome,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn step(group: &mut Group, step: HandoverStep) {
+    let outcome = write(group, Write::Handover(Box::new(step)));
+    assert_eq!(outcome, WriteOutcome::Handover(HandoverOutcome::Done));
+}
+
+/// The first page of a collection, without its head.
+fn first_page(owner: &str, number: u128) -> (Bytes, Row) {
+    let row = Row { version: 1, flags: 0, expires_at_ms: None, value: key(owner) };
+    (pages::name(owner.as_bytes(), number, pages::OWNER), row)
+}
+
+fn store_first_page(group: &mut Group, owner: &str, number: u128) {
+    let (name, Row { value, .. }) = first_page(owner, number);
+    let rows = vec![(name, CalledRow::Put { value, expires_at_ms: None, kind: Kind::String })];
+    write(group, Write::Called(Box::new(Called { rows, ..Called::default() })));
+}
+
+/// Returns the number of rows that are left after a round.
+fn sweep(group: &mut Group) -> u64 {
+    group.pass(Duration::from_secs(11));
+    group.event(1, Event::Reap);
+    group.settle();
+    group.checkpoint(1);
+    rows_on_disk(&group.member(1).store)
+}
+
+#[test]
+fn a_giver_sweeps_all_but_the_keys_that_it_has_given() {
+    let mut group = after_split();
+    // Heads that have expired here may be on their way to the taker.
+    store_first_page(&mut group, "k", 2);
+    store_first_page(&mut group, "e", 3);
+    let giver = group.member(1).replica.descriptor().clone();
+    let range = KeyRange::new("d", Some(key("m")));
+    let handover = Handover { giver, taker: GroupId(99), range: range.clone(), is_downward: true };
+    step(&mut group, HandoverStep::Give(handover.clone(), KeyRange::new("j", Some(key("m")))));
+    assert_eq!(sweep(&mut group), 1);
+    step(&mut group, HandoverStep::Give(handover.clone(), range));
+    step(&mut group, HandoverStep::Finish(handover));
+    assert_eq!(sweep(&mut group), 0);
+}
+
+#[test]
+fn a_taker_sweeps_all_but_the_pages_that_have_come_ahead() {
+    let mut group = after_split();
+    let own = group.member(1).replica.descriptor().clone();
+    let range = KeyRange::new("m", None);
+    let giver = Descriptor { group: GroupId(99), range: range.clone(), ..own };
+    let handover = Handover { giver, taker: own.group, range, is_downward: false };
+    step(&mut group, HandoverStep::Expect(handover.clone()));
+    let piece = HandedPiece {
+        range: KeyRange::empty(),
+        rows: vec![first_page("x", 2)],
+        sessions: Bytes::new(),
+        rows_version: 1,
+        range_version: 2,
+        latest_restore: 0,
+        clock_ms: 0,
+        ahead_ms: 0,
+    };
+    step(&mut group, HandoverStep::Take(handover.clone(), piece));
+    assert_eq!(sweep(&mut group), 1);
+    step(&mut group, HandoverStep::Withdraw(handover));
+    assert_eq!(sweep(&mut group), 0, "their head will never come");
+}
+
+#[test]
+fn a_restore_keeps_only_its_own_keys_from_the_sweep() {
+    let mut group = with_dead_page();
+    let range = KeyRange::new("h", Some(key("m")));
+    let begin = RestoreStep::Begin { backup: 1, range: range.clone() };
+    for step in [begin, RestoreStep::Rows(vec![first_page("k", 2)])] {
+        let restore = Write::Restore { restore: 1, range: range.clone(), step: Box::new(step) };
+        assert_eq!(write(&mut group, restore), WriteOutcome::Restored);
+    }
+    assert_eq!(sweep(&mut group), 1);
+}

@@ -125,6 +125,7 @@ fn of_requests(mutation: Mutation) -> Plan {
         }
         Mutation::LockAnchorAgain => scene(handed::an_aborted_transaction_locks_its_anchor_again),
         Mutation::KeepLocksOutside => scene(handed::a_recovery_takes_a_locked_key),
+        Mutation::ExpectAfterWithdrawal => scene(handed::a_merge_comes_again_after_it_has_stopped),
         Mutation::TakePagesLate => scene(handed::pages_come_again_behind_their_head),
         Mutation::TakeWithOldNumbers => {
             scene(handed::a_sweep_ends_after_its_collection_has_returned)

@@ -381,7 +381,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Periodically tells the journal whether it is quiet. True if it was told so now.
+    /// Periodically decides whether the journal is quiet. True if it has just been found so.
     fn look_whether_quiet(&mut self) -> Result<bool, JournalError> {
         let (since, before) = self.measured;
         if since.elapsed() < QUIET_INTERVAL {

@@ -342,18 +342,15 @@ impl Upgrade {
         Ok(self.marks)
     }
 
-    /// Holds the node, and removes its mark once all members have acknowledged that. Then the previous
-    /// release can open its directory again.
+    /// Holds the node, and removes its mark once all members have acknowledged that. Then every release that reads the
+    /// format to which the cluster has risen can open its directory again.
     ///
     /// # Errors
     ///
-    /// [`TooLate`] if the directory contains formats that the previous release does not read.
+    /// [`TooLate`] if the cluster has risen to the newest format, which no earlier release reads.
     pub fn back(&mut self) -> Result<Marks, TooLate> {
-        if self.marks.risen > FORMAT_OLDEST {
-            return Err(TooLate(self.marks.risen));
-        }
         let marks = self.hold()?;
-        if marks.marked > FORMAT_OLDEST {
+        if marks.marked > marks.risen {
             self.withdrawn.get_or_insert(self.serial);
         }
         Ok(marks)

@@ -410,3 +410,21 @@ fn a_node_whose_only_peer_left_without_a_report_rises_with_its_replicas() {
     alone.hosts(NEW);
     assert_eq!(alone.next(Duration::ZERO), Some(Marks { marked: NEW, risen: NEW, is_held: false }));
 }
+
+/// Each release has created clusters in its own newest format.
+#[test]
+fn a_node_goes_back_to_the_format_of_its_cluster_whichever_that_is() {
+    for risen in [FORMAT_OLDEST, 10, 19] {
+        let before = Marks { marked: risen, risen, is_held: false };
+        let mut node = Upgrade::new(20, Duration::ZERO, before, 7, false, [NodeId(2)]);
+        let other = Report { speaks: 20, marked: risen, risen, ..marked() };
+        node.observe(NodeId(2), Some(20), true);
+        node.receive(NodeId(2), other);
+        assert_eq!(node.next(Duration::ZERO), Some(Marks { marked: 20, ..before }));
+        assert!(node.back().is_ok(), "from {risen}");
+        assert_eq!(node.next(Duration::ZERO), None, "the other member may rely on the mark");
+        let acknowledged = node.report_for(NodeId(2)).serial;
+        node.receive(NodeId(2), Report { serial: 2, acknowledged, ..other });
+        assert_eq!(node.next(Duration::ZERO), Some(Marks { is_held: true, ..before }));
+    }
+}

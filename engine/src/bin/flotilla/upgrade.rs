@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use flotilla::server::admin::cluster::Gathered;
 use flotilla::server::admin::upgrade::{OrderName, OrderView, UpgradeView};
 use flotilla::server::admin::{Response, get, post};
-use flotilla::server::process::Failure;
+use flotilla::server::process::{Failure, complain};
 use flotilla::settings::typed;
 use serde_json::json;
 
@@ -90,6 +90,12 @@ pub fn run(args: &UpgradeArgs) -> Result<(), Failure> {
     }
     answers.nodes.sort_by_key(|view| view.node_id);
     answers.print(args.format)?;
+    for view in answers.nodes.iter().filter(|_| args.action == Action::Back) {
+        let (node, format) = (view.node_id, view.marked);
+        complain(format_args!(
+            "node {node} can go back to a release that reads format {format}: see `flotilla --version` of that release"
+        ));
+    }
     // `status` succeeds if any node responded.
     if answers.failed.is_empty() || (order.is_none() && !answered.is_empty()) {
         return Ok(());
@@ -207,12 +213,18 @@ fn wait_until_back(
     mut view: UpgradeView,
     timeout: Duration,
 ) -> Result<UpgradeView, String> {
-    let begun = Instant::now();
-    while view.marked > 1 {
+    let (begun, format) = (Instant::now(), view.risen);
+    while view.marked > format {
+        if view.risen > format {
+            return Err(format!(
+                "too late for releases that read only format {format}: the cluster has just risen to format {}",
+                view.risen
+            ));
+        }
         if begun.elapsed() >= timeout {
             let waiting = view.waiting_for.unwrap_or_default();
             return Err(format!(
-                "not back yet, do not install the older release before `flotilla upgrade status` says marked 1: \
+                "not back yet, do not install the older release before `flotilla upgrade status` says marked {format}: \
                  {waiting}"
             ));
         }

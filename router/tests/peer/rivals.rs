@@ -125,6 +125,31 @@ async fn others_know_that_the_original_is_alive() {
     assert!(reason.contains(&second_address), "where the original is: {reason}");
 }
 
+/// Node 3 looks at its connections for longer than node 1 waits for a node that is away.
+#[tokio::test]
+async fn a_late_answer_of_a_living_node_counts() {
+    let ((second, second_address), (third, third_address)) = (listen(), listen());
+    let (first, first_address) = listen();
+    let two = start(quick(2, 1, &[(3, &third_address)]), second);
+    let slow = quick(3, 1, &[(1, &first_address), (2, &second_address)]);
+    let three = start(patient(Duration::from_secs(2), slow), third);
+    let mut returned = quick(1, 2, &[(2, ""), (3, &third_address)]);
+    let met = BTreeMap::from([(TWO, Start { number: 1, nonce: 1001 })]);
+    returned.starts = Arc::new(Starts::new(met, Box::new(|_| Ok(()))));
+    let one = start(patient(Duration::from_secs(1), returned), first);
+    all_stand(&two.transport).await;
+    all_stand(&three.transport).await;
+    let copy = Hello { from: (2, incarnation(2), 9 << 32 | 5), ..Hello::good(2, 1) }.bytes();
+    let greeted = tokio::spawn(async move { greet(first_address.parse().unwrap(), &copy).await.1 });
+    eventually_async("node 1 has decided", async || {
+        three.transport.send(ONE, vec![append(8, Bytes::new())]);
+        greeted.is_finished()
+    })
+    .await;
+    assert_eq!(refusal(greeted.await.unwrap()).0, 13);
+    assert!(!one.transport.is_connected(TWO));
+}
+
 /// After a power failure the connections of the former start are open, and nothing arrives.
 #[tokio::test]
 async fn a_silent_connection_is_no_sign_of_life() {

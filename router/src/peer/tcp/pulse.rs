@@ -48,6 +48,13 @@ impl Rivals {
         pulse
     }
 
+    /// The starts that are connected, each with a number that grows with everything that it sends.
+    pub(super) fn beats(&self) -> Vec<(Start, u64)> {
+        let pulses = self.pulses.lock();
+        let connected = pulses.iter().filter_map(Weak::upgrade);
+        connected.map(|pulse| (pulse.start, pulse.beats.load(Relaxed))).collect()
+    }
+
     /// True if another start than `start` is alive: it is still connected after `time`, and something has arrived
     /// from it meanwhile. What arrives at once may be older than its end, which closes the connection.
     pub(super) async fn is_other_alive(&self, start: Start, time: Duration) -> bool {

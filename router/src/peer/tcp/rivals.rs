@@ -16,7 +16,8 @@
 //! * A node announces which start it is about to admit before it asks the others. So of two starts that appear
 //!   at the same time, at different nodes, at most one is admitted.
 //! * Once another start is admitted, nothing that the former one sends is accepted any more.
-//! * A decision takes little more than a second, and only one per peer is under way.
+//! * No start is admitted while a node that was asked, and that gives signs of life, has not answered.
+//! * Otherwise a decision takes little more than a second. Only one per peer is under way.
 //!
 //! What is absent: a node that is cut off from the others, and reaches only the copy, takes it for the real one.
 //!
@@ -156,16 +157,13 @@ impl TransportCore {
         let asked = peers.listed.values().filter(|other| self.may_know(other, node)).map(|other| {
             let address = other.address();
             async move {
-                // Others look at their connections for as long.
-                let answered =
-                    timeout(time + time / 4, ask(&self.options.tls, &address, inquiry)).await;
-                match answered {
-                    Ok(Ok(Finding::Rival { address: place })) => {
+                match self.ask_while_alive(other, &address, inquiry).await {
+                    Some(Finding::Rival { address: place }) => {
                         Err(rival(if place.is_empty() { address } else { place }))
                     }
-                    Ok(Ok(Finding::Good { met })) => Ok(met),
+                    Some(Finding::Good { met }) => Ok(met),
                     // It is away, or of an earlier release.
-                    Ok(Ok(Finding::Later) | Err(_)) | Err(_) => Ok(None),
+                    Some(Finding::Later) | None => Ok(None),
                 }
             }
             .boxed()
@@ -173,6 +171,28 @@ impl TransportCore {
         let all: Vec<BoxFuture<'_, Result<Option<Start>, HandshakeError>>> =
             asked.chain([heard.boxed()]).collect();
         try_join_all(all).await
+    }
+
+    /// Asks `other`, and waits for as long as it gives signs of life: it may be the only node that knows the original. The
+    /// timeout of the handshake ends the wait, and with it this attempt.
+    async fn ask_while_alive(
+        &self,
+        other: &Peer,
+        address: &str,
+        inquiry: &Inquiry,
+    ) -> Option<Finding> {
+        // Others look at their connections for as long.
+        let time = self.sign_of_life();
+        let mut asking = std::pin::pin!(ask(&self.options.tls, address, inquiry));
+        loop {
+            let before = other.rivals.beats();
+            if let Ok(answered) = timeout(time + time / 4, &mut asking).await {
+                return answered.ok();
+            }
+            if other.rivals.beats().iter().all(|beats| before.contains(beats)) {
+                return None;
+            }
+        }
     }
 
     /// True if `other` may know something about the starts of `node`: it is that node, or can probably be reached.

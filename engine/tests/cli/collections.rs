@@ -203,6 +203,61 @@ fn collections_are_exported_and_imported_again_and_again() {
 }
 
 #[test]
+fn a_merge_adds_absent_elements_once_and_names_what_it_leaves_out() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, file) = (start(&dir.path().join("node"), "2"), dir.path().join("all.jsonl"));
+    fill(&node.resp);
+    succeeded(call(&node, &["export", path_text(&file)]));
+    let client = &mut node.client();
+    for command in [
+        "HDEL k f1 f1099",
+        "HSET k f2 newer",
+        "PERSIST k",
+        "HDEL small z",
+        "HSET small m newer",
+        "ZREM zset m1",
+        "ZADD zset 7 m2",
+        "SET set string",
+        "RPOP list",
+    ] {
+        ask(client, command);
+    }
+    let merge = || succeeded(call(&node, &["import", path_text(&file), "--merge"]));
+    let first = merge();
+    let left_out = "existing, 6 not merged (named above)\n";
+    let merged = "imported 0 keys\nmerged 4 elements into 3 keys";
+    assert_eq!(first.stdout, format!("{merged}\nleft out: 1 {left_out}"));
+    for words in
+        ["`list`: the key exists", "`unread`: the key exists", "`set`: the key has another"]
+    {
+        assert!(first.stderr.contains(words), "{first:?}");
+    }
+    assert_eq!(merge().stdout, format!("imported 0 keys\nleft out: 4 {left_out}"));
+    for (command, reply) in [
+        ("HMGET k f1 f2 f1099", "*3 v1 newer v1099"),
+        ("PTTL k", ":-1"),
+        ("HMGET small z m", "*2 1 newer"),
+        ("ZMSCORE zset m1 m2", "*2 1.1000000000000001 7"),
+        ("GET set", "string"),
+        ("LLEN list", ":1099"),
+    ] {
+        assert_eq!(ask(client, command).join(" "), reply);
+    }
+
+    // An absent collection gets its expiry, also if the import was interrupted and a client has added to it.
+    ask(client, "FLUSHALL");
+    let lines = std::fs::read_to_string(&file).unwrap();
+    std::fs::write(&file, lines.lines().next().unwrap()).unwrap();
+    assert_eq!(call(&node, &["import", path_text(&file), "--merge"]).code, Some(1));
+    ask(client, "HSET k own 1");
+    std::fs::write(&file, lines).unwrap();
+    assert_eq!(merge().stdout, "imported 10 keys\n");
+    let replies =
+        ["HLEN k", "PEXPIRETIME k", "DBSIZE"].map(|command| ask(client, command).join(" "));
+    assert_eq!(replies, [":1101", ":9000000000000", ":10"]);
+}
+
+#[test]
 #[ignore = "needs a redis-server, named by REDIS_SERVER"]
 fn collections_of_a_real_redis_are_copied() {
     let (dir, server) = (tempfile::tempdir().unwrap(), RealRedis::start());

@@ -63,6 +63,11 @@ pub struct ImportArgs {
     #[arg(long)]
     if_absent: bool,
 
+    /// As --if-absent, and add the absent fields and members to hashes, sets and sorted sets that exist. Lists and
+    /// streams that exist are kept, and named.
+    #[arg(long)]
+    merge: bool,
+
     /// Read and check everything, but store nothing.
     #[arg(long)]
     dry_run: bool,
@@ -86,7 +91,8 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
     let options = WriteOptions {
         under: parse_key(&args.under).map_err(Failure::usage)?.to_vec(),
         db: args.db,
-        if_absent: args.if_absent,
+        if_absent: args.if_absent || args.merge,
+        merges: args.merge,
         is_dry_run: args.dry_run,
     };
     let target = args.target.find()?;

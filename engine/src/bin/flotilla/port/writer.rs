@@ -3,8 +3,10 @@
 //! A collection of one part is a row like others. The parts of a larger one are stored one after the other, and meanwhile
 //! a key beside it marks it as incomplete: so `--if-absent` does not keep what an interrupted import has left.
 
+mod merge;
+
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 
 use flotilla::server::process::{Failure, complain};
@@ -13,6 +15,7 @@ use indicatif::ProgressBar;
 
 use super::clock::now_ms;
 use super::collections::filling::{Filled, Filling, beside};
+use super::collections::merging::is_mergeable;
 use super::collections::part::Part;
 use super::line::Row;
 use super::pipeline::{COMMANDS_MAX, Pipeline, Request};
@@ -24,6 +27,9 @@ use crate::data::Target;
 const BATCH_BYTES: usize = 1 << 20;
 /// Beginnings of longer keys are named.
 const NAME_BYTES: usize = 200;
+
+/// The value of the key that marks a collection as incomplete.
+const INCOMPLETE: &[u8] = b"the key before this one is incomplete: repeat the import";
 
 /// A write that can never succeed, because the key or value is too large or the key is empty.
 pub struct Refused {
@@ -42,6 +48,8 @@ pub struct WriteOptions {
     pub db: Option<u8>,
     /// Keys that exist keep their values.
     pub if_absent: bool,
+    /// With `if_absent`: hashes, sets and sorted sets that exist get the elements that they lack.
+    pub merges: bool,
     /// Nothing is stored.
     pub is_dry_run: bool,
 }
@@ -57,6 +65,8 @@ pub struct Writer<'a> {
     bytes: usize,
     /// The [length](Filling::length) of the collection whose next part follows; `None` if it is left out.
     length: Option<u64>,
+    /// The collection whose next part follows, if it is merged.
+    merging: Option<merge::Merging>,
     progress: ProgressBar,
     totals: Totals,
 }
@@ -68,6 +78,8 @@ struct Batch<'a> {
     commands: Vec<Request>,
     names: Vec<Name>,
     keys: HashSet<Vec<u8>>,
+    /// By their keys: the collections that are merged if they exist.
+    parts: HashMap<Vec<u8>, Part>,
 }
 
 /// The number and key of a row, and the checks if it is a collection.
@@ -78,6 +90,8 @@ type Name = (u64, Vec<u8>, Option<Filling>);
 struct Stored {
     written: u64,
     existing: u64,
+    /// Collections that exist and are to be merged, with their numbers.
+    to_merge: Vec<(u64, Part)>,
     /// Pending entries of streams.
     unclaimed: u64,
     refused: Vec<Refused>,
@@ -88,6 +102,7 @@ impl Batch<'_> {
         let (commands, names) =
             (std::mem::take(&mut self.commands), std::mem::take(&mut self.names));
         self.keys.clear();
+        let mut parts = std::mem::take(&mut self.parts);
         let mut stored = Stored::default();
         let Some(pipeline) = &mut self.pipeline else {
             return Ok(Stored { written: commands.len() as u64, ..stored });
@@ -109,7 +124,10 @@ impl Batch<'_> {
                     stored.written += 1;
                     stored.unclaimed += unclaimed;
                 }
-                Filled::Existing => stored.existing += 1,
+                Filled::Existing => match parts.remove(&key) {
+                    Some(part) => stored.to_merge.push((number, part)),
+                    None => stored.existing += 1,
+                },
                 Filled::Refused(reason) => stored.refused.push(Refused { number, key, reason }),
                 Filled::Incomplete(reason) => {
                     pipeline.call(&[encode(&[b"DEL", &key])])?;
@@ -138,8 +156,9 @@ impl<'a> Writer<'a> {
     pub fn connect(target: &'a Target, options: WriteOptions) -> Result<Writer<'a>, Failure> {
         let totals = Totals { is_dry_run: options.is_dry_run, ..Totals::default() };
         let (batches, progress) = (BTreeMap::new(), progress(true));
-        let (rows, bytes, length) = (0, 0, None);
-        let mut writer = Writer { target, options, batches, rows, bytes, length, progress, totals };
+        let (rows, bytes, length, merging) = (0, 0, None, None);
+        let mut writer =
+            Writer { target, options, batches, rows, bytes, length, merging, progress, totals };
         writer.batch(writer.options.db.unwrap_or(0))?;
         Ok(writer)
     }
@@ -159,7 +178,7 @@ impl<'a> Writer<'a> {
                     false => Some(Pipeline::connect(self.target, db)?),
                 };
                 let (commands, names, keys) = (Vec::new(), Vec::new(), HashSet::new());
-                missing.insert(Batch { pipeline, commands, names, keys })
+                missing.insert(Batch { pipeline, commands, names, keys, parts: HashMap::new() })
             }
         })
     }
@@ -189,13 +208,20 @@ impl<'a> Writer<'a> {
         part.key.splice(..0, self.options.under.iter().copied());
         part.db = self.options.db.unwrap_or(part.db);
         if part.number == 0 && part.expires_at_ms.is_some_and(|time| time <= now_ms()) {
-            self.length = None;
+            (self.length, self.merging) = (None, None);
             self.leave_out("expired", 1);
             return Ok(Vec::new());
         }
         if part.number == 0 && !part.has_more {
             let (request, filling) = Filling::of(&part, 0, self.options.if_absent);
-            return self.add(part.db, request, (number, part.key, Some(filling)));
+            let refused = self.add(part.db, request, (number, part.key.clone(), Some(filling)))?;
+            if self.options.merges {
+                self.batch(part.db)?.parts.insert(part.key.clone(), part);
+            }
+            return Ok(refused);
+        }
+        if self.options.merges && !self.options.is_dry_run && is_mergeable(part.kind) {
+            return self.merge_part(number, part);
         }
         let mut refused = self.flush()?;
         let mark = beside(&part.key, "importing");
@@ -226,10 +252,10 @@ impl<'a> Writer<'a> {
     fn begin_parts(&mut self, part: &Part, mark: &[u8]) -> Result<bool, Failure> {
         let (if_absent, batch) = (self.options.if_absent, self.batch(part.db)?);
         if if_absent && batch.ask(&[b"EXISTS", &part.key])? && !batch.ask(&[b"EXISTS", mark])? {
-            self.leave_out("existing", 1);
+            self.keep_existing(part);
             return Ok(false);
         }
-        batch.ask(&[b"SET", mark, b"the key before this one is incomplete: repeat the import"])?;
+        batch.ask(&[b"SET", mark, INCOMPLETE])?;
         Ok(true)
     }
 
@@ -256,7 +282,8 @@ impl<'a> Writer<'a> {
         let mut refused = Vec::new();
         for db in self.batches.keys().copied().collect::<Vec<_>>() {
             let batch = self.batch(db)?;
-            let (count, stored) = (batch.commands.len() as u64, batch.store()?);
+            let (count, mut stored) = (batch.commands.len() as u64, batch.store()?);
+            refused.extend(self.merge_whole(db, std::mem::take(&mut stored.to_merge))?);
             self.progress.inc(count);
             refused.extend(self.count(db, stored));
         }
@@ -289,14 +316,14 @@ impl<'a> Writer<'a> {
     /// Names and counts rows that were refused.
     pub fn name_refused(&mut self, refused: &[Refused]) {
         for Refused { key, reason, .. } in refused {
-            let (start, more) = match key.get(..NAME_BYTES) {
-                Some(start) => (start, "…"),
-                None => (&key[..], ""),
-            };
-            let name = escape_key(start);
-            self.complain(format_args!("left out `{name}`{more}: {reason}"));
+            self.name_left_out(key, reason);
         }
         self.leave_out("refused (named above)", refused.len() as u64);
+    }
+
+    fn name_left_out(&self, key: &[u8], reason: &str) {
+        let (start, more) = key.get(..NAME_BYTES).map_or((key, ""), |start| (start, "…"));
+        self.complain(format_args!("left out `{}`{more}: {reason}", escape_key(start)));
     }
 
     /// The totals, after the last [`flush`](Writer::flush).
@@ -322,16 +349,22 @@ pub struct Totals {
     is_dry_run: bool,
     /// By the number of the database.
     written: BTreeMap<u8, u64>,
+    /// The collections that existed and got elements, and those elements.
+    merged: (u64, u64),
     /// By reason or type.
     left_out: BTreeMap<String, u64>,
 }
 
 impl Totals {
     pub fn json(&self) -> serde_json::Value {
-        serde_json::json!({
+        let mut json = serde_json::json!({
             "keys": self.written.values().sum::<u64>(), "databases": self.written,
             "left_out": self.left_out, "dry_run": self.is_dry_run,
-        })
+        });
+        if let (keys @ 1.., elements) = self.merged {
+            json["merged"] = serde_json::json!({ "keys": keys, "elements": elements });
+        }
+        json
     }
 }
 
@@ -342,6 +375,10 @@ impl fmt::Display for Totals {
         match self.is_dry_run {
             true => write!(f, "{written} can be imported{databases}; nothing was stored")?,
             false => write!(f, "imported {written}{databases}")?,
+        }
+        if let (merged @ 1.., elements) = self.merged {
+            let plural = if elements == 1 { "" } else { "s" };
+            write!(f, "\nmerged {elements} element{plural} into {}", keys(merged))?;
         }
         for (at, (what, count)) in self.left_out.iter().enumerate() {
             write!(f, "{}{count} {what}", if at == 0 { "\nleft out: " } else { ", " })?;

@@ -3,8 +3,10 @@
 //! * [`part`]: some items of a collection, and their line in an export.
 //! * [`reading`], [`stored`]: parts from a node or a Redis, and from a backup.
 //! * [`filling`]: the transaction that stores a part.
+//! * [`merging`]: the transaction that adds its absent elements.
 
 pub mod filling;
+pub mod merging;
 pub mod part;
 pub mod reading;
 pub mod stored;

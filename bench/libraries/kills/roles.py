@@ -42,6 +42,15 @@ def run_rq(role, url):
     # With one queue RQ takes a job by BLMOVE, so that it stays in the server. With several it uses BLPOP.
     queue = rq.Queue(connection=connection, default_timeout=20)
 
+    # RQ itself may put an id into the queue again before the job has run: both runs then have the same attempt number.
+    push_job_id = rq.Queue.push_job_id
+
+    def push_and_record(self, job_id, *arguments, **options):
+        record("pushed", job_id)
+        push_job_id(self, job_id, *arguments, **options)
+
+    rq.Queue.push_job_id = push_and_record
+
     def enqueue(name, delay):
         options = {"retry": rq.Retry(max=10), "result_ttl": 60}
         if delay:

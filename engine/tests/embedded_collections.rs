@@ -102,8 +102,8 @@ fn writes_that_need_a_value_fail_and_the_others_work() {
         );
         assert_eq!(db.delete("old/k").await, Ok(true));
 
-        for key in [flotilla_shard::pages::name(b"k", 1, 2), Bytes::from(&b"\xff\xffredis\xff"[..])]
-        {
+        let alias = flotilla_shard::pages::alias(flotilla_shard::pages::name(b"k", 1, 2));
+        for key in [alias, Bytes::from(&b"\xff\xffredis\xff"[..])] {
             assert!(matches!(db.put(&key, "").await, Err(Error::InvalidArgument(_))));
             assert!(matches!(db.get(&key).await, Err(Error::InvalidArgument(_))));
         }

@@ -218,7 +218,7 @@ impl Router {
     ) -> Result<Chosen, CutError> {
         let (shards, map) = (self.all_shards()?, self.map());
         let is_whole = |it: &Descriptor| {
-            map.lookup(&it.range.start).is_some_and(|piece| *piece.descriptor == *it)
+            map.lookup_bound(&it.range.start).is_some_and(|piece| *piece.descriptor == *it)
         };
         Ok(shards.into_iter().partition(|it| is_wanted(it) && (!moving || is_whole(it))))
     }

@@ -214,7 +214,7 @@ impl Router {
         let (Some((first, _)), Some((last, _))) = (rows.first(), rows.last()) else {
             return Ok(());
         };
-        let (first, last) = (first.slice_ref(pages::key_of(first)), pages::key_of(last));
+        let (first, last) = (first.slice_ref(pages::position(first)), pages::position(last));
         let range = KeyRange::new(first, Some(KeyRange::successor(last)));
         let parts = self.map().split(&range).into_iter().map(|part| {
             let rows = rows.iter().filter(|(key, _)| part.contains(key)).cloned().collect();

@@ -6,7 +6,7 @@
 //! What is absent: when a batch is run, and what becomes of it (`replica::calls`).
 
 use crate::command::{Call, Called, TransactionId};
-use crate::format::{FORMAT_WITH_COLLECTIONS, Format};
+use crate::format::Format;
 use crate::machine::{Locks, Trial, TrialClock};
 use bytes::Bytes;
 use flotilla_storage::store::PinnedRows;
@@ -115,9 +115,7 @@ impl CallBatch {
         let CallBatch { rows, locks, range, closed, version, clock, calls, is_long, .. } = self;
         let shard = (range, closed, version);
         let limits = (self.value_bytes_max, self.entry_bytes_max);
-        let has_collections = self.format >= FORMAT_WITH_COLLECTIONS;
-        let mut trial =
-            Trial::new((rows, locks), shard, clock, limits, (self.serial, has_collections));
+        let mut trial = Trial::new((rows, locks), shard, clock, limits, (self.serial, self.format));
         let (begun, mut ends) = (runner.now(), Vec::with_capacity(calls.len()));
         let (mut reply_bytes, mut rewritten) = (0, Vec::new());
         for call in &calls {

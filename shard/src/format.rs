@@ -91,6 +91,11 @@ pub const FRAMES_NEWEST: Format = FORMAT_20;
 /// The formats that changed only frames. A node that reads one stores the latest format before it.
 const FRAMES_ONLY: [Format; 2] = [FORMAT_WITH_INQUIRIES, FORMAT_WITH_ADMIN_QUESTIONS];
 
+/// Why a write with an [alias](flotilla_storage::pages::alias) is refused below [`FORMAT_20`]: earlier releases would store
+/// it under another key.
+pub const ALIAS_TOO_EARLY: &str = "keys with \\xff\\xffredis\\xff before their last 24 bytes can only be read until the \
+    upgrade is complete: `flotilla upgrade finish`, or `Engine::upgrade`";
+
 /// True if data of this format may exist and this release reads it.
 pub fn is_readable(format: Format) -> bool {
     matches!(format, FORMAT_OLDEST | FORMAT_FOUNDED..=FORMAT_NEWEST)

@@ -6,6 +6,7 @@ use crate::keys::{Keys, with_prefix};
 use crate::names::{SessionName, WriteName};
 use crate::options::{PutCondition, PutExpiry, PutOptions};
 use bytes::Bytes;
+use flotilla_shard::pages::{alias, into_unaliased};
 use flotilla_shard::{
     BatchChange, CommandFailure, Condition, ExpireCondition, Expiry, KeyRange, Kind, NewRow,
     Requirement, StepOutcome, Write, WriteOutcome,
@@ -188,7 +189,11 @@ impl WriteBatch {
     /// The write of the oldest format that can express it; that of deletions reads no rows. `with_results`: a write that has a
     /// result for each step.
     pub(crate) fn into_write(self, with_results: bool) -> Write {
-        let WriteBatch { steps, requirements, .. } = self;
+        let WriteBatch { mut steps, mut requirements, .. } = self;
+        let required = requirements.iter_mut().map(|requirement| &mut requirement.key);
+        for key in steps.iter_mut().filter_map(Step::key_mut).chain(required) {
+            *key = alias(std::mem::take(key));
+        }
         if with_results || !steps.iter().all(|step| matches!(step, Step::Row(_))) {
             let steps = steps.into_iter().map(|step| step.into_write(with_results)).collect();
             return Write::Steps { requirements, steps };
@@ -217,6 +222,13 @@ fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
 impl Step {
     /// Its key; a range has none.
     pub(crate) fn key(&self) -> Option<&Bytes> {
+        match self {
+            Step::Row(NewRow { key, .. }) | Step::Add(key, _) | Step::Expire(key, _) => Some(key),
+            Step::DeleteRange(_) => None,
+        }
+    }
+
+    fn key_mut(&mut self) -> Option<&mut Bytes> {
         match self {
             Step::Row(NewRow { key, .. }) | Step::Add(key, _) | Step::Expire(key, _) => Some(key),
             Step::DeleteRange(_) => None,
@@ -260,7 +272,7 @@ impl Counters {
         let (version, outcomes) = match outcome {
             WriteOutcome::Batch { version, .. } => (version, Vec::new()),
             WriteOutcome::Atomic { version, outcomes: Some(outcomes) } => (version, outcomes),
-            WriteOutcome::Unmet { key } => return Err(Error::Unmet { key }),
+            WriteOutcome::Unmet { key } => return Err(Error::Unmet { key: into_unaliased(key) }),
             other => unexpected(&other),
         };
         let steps = outcomes.into_iter().enumerate().map(|(at, outcome)| self.result(at, outcome));
@@ -287,6 +299,7 @@ impl Counters {
 
 /// The error of a sum that has failed.
 pub(crate) fn of_sum(failure: &CommandFailure, key: &Bytes) -> Error {
+    let key = &into_unaliased(key.clone());
     match failure {
         CommandFailure::NotAnInteger => Error::NotANumber { key: key.clone() },
         CommandFailure::Overflow => Error::Overflow { key: key.clone() },

@@ -42,7 +42,7 @@ impl RestoreSteps<'_> {
         for (key, row) in &rows {
             // The limit on values is for the items of a collection, of which a row may have several.
             let is_string = row.flags == 0 && !pages::is_name(key);
-            let (key, value) = (pages::key_of(key), if is_string { &row.value[..] } else { &[] });
+            let (key, value) = (pages::position(key), if is_string { &row.value[..] } else { &[] });
             let checked = self.0.check_key(key).and_then(|()| self.0.check_value(value));
             checked.map_err(|error| {
                 let name = escape_key(&key[..key.len().min(40)]);

@@ -107,11 +107,8 @@ impl Snapshot {
     /// [`Error::OutsideSnapshot`], [`Error::SnapshotOver`], [`Error::WrongType`] for a collection, or another [`Error`] if its node cannot be reached.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         let key = Bytes::copy_from_slice(key.as_ref());
-        if !self.kept.range.contains(&key) {
+        if !self.kept.range.encloses(&key) {
             return Err(Error::OutsideSnapshot);
-        }
-        if pages::is_reserved(&key) {
-            return Ok(None);
         }
         let end = Some(KeyRange::successor(&key));
         let mut rest = Some(KeyRange { start: key, end });
@@ -170,25 +167,26 @@ impl Kept {
     /// The first rows of `range`, which is not empty. There may be none although more follow.
     async fn read(&self, range: KeyRange, bytes_max: u32) -> Result<Page, Error> {
         let mut shards = self.cut.shards().iter().enumerate();
-        let Some((at, (shard, _))) = shards.find(|(_, it)| it.0.range.contains(&range.start))
+        let Some((at, (shard, _))) = shards.find(|(_, it)| it.0.range.encloses(&range.start))
         else {
             return Err(Error::OutsideSnapshot);
         };
         let is_first = shard.range.start == range.start;
-        let mut after = (!is_first).then(|| key_before(&range.start, self.key_bytes_max));
+        let mut after =
+            (!is_first).then(|| pages::alias(key_before(&range.start, self.key_bytes_max)));
         let chunk = loop {
             let mut chunk = self.cut.chunk(at, after, 0, bytes_max).await?;
             // The other pages of a collection are of no use here.
-            chunk.last = chunk.last.map(|last| last.slice_ref(pages::key_of(&last)));
+            chunk.last = chunk.last.map(|last| last.slice_ref(pages::position(&last)));
             match chunk.last {
-                Some(last) if last < range.start => after = Some(last),
+                Some(last) if last < range.start => after = Some(pages::alias(last)),
                 _ => break chunk,
             }
         };
         let mut rows = Vec::new();
         for (key, stored) in rows_of(&chunk.rows).map_err(Error::Corrupt)? {
             if range.contains(&key) && !pages::is_name(&key) {
-                rows.extend(self.row(at, &key, &stored).await?);
+                rows.extend(self.row(at, &pages::into_unaliased(key), &stored).await?);
             }
         }
         let next = match chunk.last {

@@ -167,12 +167,13 @@ impl Watch {
 
     fn change_of(&self, happened: Happened) -> Result<Change, Error> {
         let cut = |key: Bytes| key.slice(self.prefix.len()..);
+        let cut_key = |key| cut(flotilla_shard::pages::into_unaliased(key));
         Ok(match happened {
             Happened::Put(key, entry) => {
                 check_string(&key, Some(&entry))?;
-                Change::Put(KeyValue::of(cut(key), Entry::from(entry)))
+                Change::Put(KeyValue::of(cut_key(key), Entry::from(entry)))
             }
-            Happened::Deleted(key) => Change::Delete(cut(key)),
+            Happened::Deleted(key) => Change::Delete(cut_key(key)),
             Happened::Cleared(KeyRange { start, end }) => {
                 let end = end.filter(|end| end.starts_with(&self.prefix));
                 Change::DeleteRange(KeyRange::new(cut(start), end.map(cut)))

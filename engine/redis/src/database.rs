@@ -6,14 +6,14 @@
 //! Invariants:
 //!
 //! * No database shows, changes or removes keys of another one. `FLUSHALL` removes all.
-//! * A key of database 0 never begins with [`RESERVED`].
+//! * A key of database 0 never begins as those of another one do.
 
 use crate::acl::User;
 use crate::codec::{Arguments, parse_integer};
 use crate::error::CommandError;
 use crate::options::RespOptions;
 use bytes::{Buf as _, Bytes, BytesMut};
-use flotilla_shard::KeyRange;
+use flotilla_shard::{KeyRange, pages};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -85,8 +85,14 @@ impl Database {
         stored.freeze()
     }
 
+    /// A key as requests to shards have it: its stored form, or the [alias](pages::alias) of that.
+    pub fn addressed(self, key: Bytes) -> Bytes {
+        pages::alias(self.stored(key))
+    }
+
     /// The client's form of a stored key.
-    pub fn shown(self, mut stored: Bytes) -> Bytes {
+    pub fn shown(self, stored: Bytes) -> Bytes {
+        let mut stored = pages::into_unaliased(stored);
         stored.advance(self.prefix_bytes());
         stored
     }
@@ -112,12 +118,12 @@ impl Database {
 
     /// The parts of a range of stored keys without those of other databases.
     pub fn parts(self, range: KeyRange) -> Parts {
-        let others = KeyRange::prefix(RESERVED);
         let own = match self.0 {
-            0 => vec![
-                KeyRange::new(Bytes::new(), Some(others.start)),
-                KeyRange::new(others.end.unwrap_or_default(), None),
-            ],
+            0 => {
+                let others =
+                    KeyRange::new(Database(1).prefix(), Some(Database(DATABASES).prefix().into()));
+                KeyRange::gaps_between([others, pages::range()].iter())
+            }
             _ => vec![KeyRange::prefix(self.prefix())],
         };
         Parts(own.iter().filter_map(|own| range.clip(own)).collect())
@@ -202,7 +208,7 @@ pub struct Scope<'a> {
 }
 
 impl Scope<'_> {
-    /// Checks a key, and returns its stored form.
+    /// Checks a key, and returns it [as requests have it](Database::addressed).
     ///
     /// # Errors
     ///
@@ -218,18 +224,19 @@ impl Scope<'_> {
                 key.len(),
             )));
         }
-        if self.database.0 == 0 && key.starts_with(RESERVED) {
+        if self.database.0 == 0 && Database::of(&key).0 != 0 {
             return Err(CommandError::fixed(
                 "ERR keys that begin with \\xff\\xffredis are those of databases 1 to 15: use SELECT",
             ));
         }
         let stored = self.database.stored(key);
-        if flotilla_shard::pages::is_reserved(&stored) {
+        if pages::is_reserved(&stored) {
             return Err(CommandError::fixed(
-                "ERR keys with \\xff\\xffredis\\xff before their last 24 bytes are reserved: choose another one",
+                "ERR keys that begin with \\xff\\xffredis\\xff or end like an alias are reserved: choose another one. Those of \
+                 earlier releases begin with \\xff\\xffredit\\x00 once the upgrade is complete",
             ));
         }
-        Ok(stored)
+        Ok(pages::alias(stored))
     }
 }
 
@@ -265,15 +272,13 @@ mod tests {
     #[test]
     fn the_keys_of_database_0_lie_on_both_sides_of_the_others() {
         let (zero, one) = (Database::default(), Database(1));
-        let (start, end) = (Bytes::from_static(RESERVED), Bytes::from_static(b"\xff\xffredit"));
-        let both = vec![(Bytes::new(), Some(start.clone())), (end.clone(), None)];
-        assert_eq!(found(zero.keys()), both);
+        let [start, behind, pages] = [1, 16, 255].map(|byte| Bytes::from(stored_key(byte, b"")));
+        let rest = [(behind, Some(pages)), (Bytes::from_static(b"\xff\xffredit"), None)];
+        assert_eq!(found(zero.keys())[0], (Bytes::new(), Some(start.clone())));
+        assert_eq!(found(zero.keys())[1..], rest);
         assert_eq!(found(zero.keys_with(b"a")), [("a".into(), Some("b".into()))]);
-        assert_eq!(found(zero.keys_with(RESERVED)), []);
-        assert_eq!(
-            found(zero.keys_between("z".into(), None)),
-            [("z".into(), Some(start)), (end, None)]
-        );
+        assert_eq!(found(zero.keys_with(&start)), []);
+        assert_eq!(found(zero.keys_between("z".into(), None))[0], ("z".into(), Some(start)));
         let stored = |key: &'static str| one.stored(key.into());
         assert_eq!(found(one.keys_with(b"a")), [(stored("a"), Some(stored("b")))]);
         assert_eq!(

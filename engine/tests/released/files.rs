@@ -18,6 +18,9 @@ const FROM_0_1: &[&str] = &[
     "three-replicas.tar.gz",
 ];
 
+/// Only releases without collections can write these.
+const MARKED_KEYS: &[&str] = &["marked-keys.backup", "marked-keys.tar.gz"];
+
 const FROM_0_2_1: &[&str] = &[
     "backup-full.rows",
     "backup-full.script",
@@ -51,8 +54,11 @@ const FROM_0_2_1: &[&str] = &[
 ];
 
 /// The folder of each release, and its files.
-const RELEASES: &[(&str, &[&[&str]])] =
-    &[("6954a67", &[FROM_0_1]), ("f55d1e1", &[FROM_0_1]), ("631e5e29", &[FROM_0_1, FROM_0_2_1])];
+const RELEASES: &[(&str, &[&[&str]])] = &[
+    ("6954a67", &[FROM_0_1]),
+    ("f55d1e1", &[FROM_0_1, MARKED_KEYS]),
+    ("631e5e29", &[FROM_0_1, FROM_0_2_1]),
+];
 
 /// The paths of all files in `folder` and below it, each behind `prefix`.
 fn files(folder: &Path, prefix: &str) -> Vec<String> {

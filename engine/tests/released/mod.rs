@@ -8,6 +8,7 @@
 pub mod archive;
 mod files;
 mod history;
+mod marked_keys;
 mod states;
 mod write;
 
@@ -295,6 +296,20 @@ async fn shards_split_and_merge_once_they_have_risen() {
         let db = Kind::ThreeReplicas.open(&copy).await.remove(0);
         check_rows(&db, &expected, &release.display().to_string()).await;
         db.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_node_can_go_back_to_each_release_until_it_has_risen() {
+    for (release, format) in [("6954a67", 1), ("f55d1e1", 10), ("631e5e29", 19)] {
+        let copy = Kind::OneNode.unpack(&folder(release));
+        let node = Kind::OneNode.open(&copy).await.remove(0);
+        let status = node.upgrade(UpgradeOrder::Back).unwrap().remove(0);
+        assert_eq!((status.marked, status.is_held), (format, true));
+        finish_upgrade(&node).await;
+        let late = node.upgrade(UpgradeOrder::Back).unwrap_err();
+        assert!(late.to_string().contains("too late"), "{late}");
+        node.shutdown().await.unwrap();
     }
 }
 

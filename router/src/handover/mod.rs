@@ -118,7 +118,7 @@ impl Router {
                 _ => return Err(HandoverError::TooSmall(group)),
             },
         };
-        if key == giver.range.start || !giver.range.contains(&key) {
+        if key == giver.range.start || !giver.range.encloses(&key) {
             return Err(HandoverError::Outside(group));
         }
         self.await_nodes(&giver, deadline).await?;
@@ -240,7 +240,7 @@ impl Router {
     pub async fn shard_of(&self, key: &Bytes, deadline: Instant) -> Result<Descriptor, RouteError> {
         // It is answered only if the map has the shard's present range.
         self.start(Operation::Restoring { range: KeyRange::only(key) }, deadline).await?;
-        let shard = self.map().lookup(key).map(|piece| Descriptor::clone(&piece.descriptor));
+        let shard = self.map().lookup_bound(key).map(|piece| Descriptor::clone(&piece.descriptor));
         Ok(shard.expect("a key that was routed stays in the map"))
     }
 

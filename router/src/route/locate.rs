@@ -4,6 +4,7 @@
 
 use crate::route::map::{Piece, RangeMap};
 use flotilla_shard::Operation;
+use flotilla_shard::pages::is_alias;
 use flotilla_shard::request::Target;
 
 /// Result of [`locate`]: one piece with all keys, keys in several pieces, or keys that the map does not
@@ -19,13 +20,16 @@ pub(crate) fn locate<'a>(map: &'a RangeMap, operation: &Operation) -> Located<'a
     let mut spot = Spot { map, found: None };
     match operation.target() {
         Target::Keys(keys) => keys.iter().for_each(|key| spot.key(key)),
-        Target::Range(range) => {
+        // The anchor of a transaction. A border may lie between a key and its alias.
+        Target::Range(range) if operation.is_write() && is_alias(&range.start) => {
             spot.key(&range.start);
-            if let Some(Located::In(piece)) = spot.found
-                && !piece.range.covers(range)
-            {
-                spot.found = Some(Located::Across);
-            }
+        }
+        Target::Range(range) => {
+            return match map.lookup_bound(&range.start) {
+                Some(piece) if piece.range.covers(range) => Located::In(piece),
+                Some(_) => Located::Across,
+                None => Located::Unknown,
+            };
         }
         Target::Write(write) => write.for_each_key(|key| spot.key(key)),
     }

@@ -45,14 +45,18 @@ impl RangeMap {
 
     /// The piece that holds `key`; `None` if the map does not cover it.
     pub fn lookup(&self, key: &[u8]) -> Option<&Piece> {
-        self.index_of(key).map(|index| &self.pieces[index])
+        self.lookup_bound(flotilla_shard::pages::position(key))
+    }
+
+    /// The piece in which a range begins that has this `start`. A bound is never the name of a page.
+    pub fn lookup_bound(&self, start: &[u8]) -> Option<&Piece> {
+        self.index_of(start).map(|index| &self.pieces[index])
     }
 
     fn index_of(&self, key: &[u8]) -> Option<usize> {
-        let key = flotilla_shard::pages::key_of(key);
         let after = self.pieces.partition_point(|piece| &piece.range.start[..] <= key);
         let index = after.checked_sub(1)?;
-        self.pieces[index].range.contains(key).then_some(index)
+        self.pieces[index].range.encloses(key).then_some(index)
     }
 
     /// All pieces in key order. There may be gaps between them.
@@ -100,7 +104,7 @@ impl RangeMap {
         let mut part = (!range.is_empty()).then(|| range.clone())?;
         let piece = self.pieces.get(self.first_touching(&range.start));
         let border = piece.and_then(|piece| {
-            let inside = piece.range.contains(&range.start);
+            let inside = piece.range.encloses(&range.start);
             if inside { piece.range.end.as_ref() } else { Some(&piece.range.start) }
         });
         if let Some(border) = border
@@ -153,7 +157,8 @@ impl RangeMap {
         let has_all = |piece: &Piece| {
             piece.range.covers(&descriptor.range) && newer(descriptor, &piece.descriptor).is_le()
         };
-        descriptor.range.is_empty() || self.lookup(&descriptor.range.start).is_some_and(has_all)
+        descriptor.range.is_empty()
+            || self.lookup_bound(&descriptor.range.start).is_some_and(has_all)
     }
 
     /// This map with `descriptors` added; `None` if they change nothing.
@@ -182,7 +187,7 @@ impl RangeMap {
     fn first_touching(&self, start: &[u8]) -> usize {
         let after = self.pieces.partition_point(|piece| &piece.range.start[..] <= start);
         match after.checked_sub(1) {
-            Some(before) if self.pieces[before].range.contains(start) => before,
+            Some(before) if self.pieces[before].range.encloses(start) => before,
             _ => after,
         }
     }

@@ -61,8 +61,9 @@ use crate::route::target::{Target, Tries};
 use crate::route::timing::{Ended, first_key};
 use flotilla_shard::request::OperationKind;
 use flotilla_shard::{
-    Admission, Answer, Consistency, Descriptor, FORMAT_WITH_COLLECTIONS, FORMAT_WITH_TRANSACTIONS,
-    GroupId, META_GROUP, NodeId, Operation, Origin, Permit, Waiting, Write,
+    Admission, Answer, Consistency, Descriptor, FORMAT_20, FORMAT_WITH_COLLECTIONS,
+    FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP, NodeId, Operation, Origin, Permit, Waiting,
+    Write,
 };
 use std::future::Future;
 use std::pin::Pin;
@@ -236,6 +237,10 @@ impl Pending {
         }
         if format_to_await(&self.operation).is_some_and(|it| self.core.cluster.risen() < it) {
             self.await_format(RouteError::older_format());
+            return None;
+        }
+        if self.core.cluster.risen() < FORMAT_20 && writes_alias(&self.operation) {
+            self.await_format(RouteError::Unfit(flotilla_shard::ALIAS_TOO_EARLY.to_owned()));
             return None;
         }
         let has_ranges =
@@ -552,6 +557,14 @@ impl std::fmt::Debug for Pending {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Pending").field("tries", &self.tries).finish_non_exhaustive()
     }
+}
+
+/// True for a write with the [alias](flotilla_shard::pages::alias) of a key.
+fn writes_alias(operation: &Operation) -> bool {
+    let Operation::Write(write) = operation else { return false };
+    let mut has_alias = false;
+    write.for_each_key(|key| has_alias |= flotilla_shard::pages::is_alias(key));
+    has_alias
 }
 
 /// The format to which the cluster must have risen before `operation` is sent, if it may be sent in one that has not.

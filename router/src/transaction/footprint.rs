@@ -2,6 +2,7 @@
 
 use crate::route::map::RangeMap;
 use bytes::Bytes;
+use flotilla_shard::pages::alias;
 use flotilla_shard::{Guard, KeyRange, Lock, Transaction, Write};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,8 +53,8 @@ impl Footprint {
 
     /// The smallest key, so that a write which is repeated with its keys in another order has the same anchor.
     pub(super) fn anchor(&self) -> Bytes {
-        let starts = self.ranges.iter().map(|range| &range.start);
-        self.single_keys().chain(starts).min().cloned().unwrap_or_default()
+        let starts = self.ranges.iter().map(|range| alias(range.start.clone()));
+        self.single_keys().min().cloned().into_iter().chain(starts).min().unwrap_or_default()
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -91,7 +92,7 @@ impl Footprint {
             parts.of(&guard.key)?.guards.push(guard.clone());
         }
         for range in self.ranges.iter().flat_map(|range| map.split(range)) {
-            parts.of(&range.start)?.ranges.push(range);
+            parts.of(&alias(range.start.clone()))?.ranges.push(range);
         }
         Some(parts.locks.into_values().collect())
     }

@@ -112,7 +112,7 @@ impl Seen {
         let parts = input.list(4 + 8, |input| Ok((input.bytes()?, input.u64()?)))?;
         let is_sound = parts.first().is_some_and(|(start, _)| *start == range.start)
             && parts.is_sorted_by(|(one, _), (next, _)| one < next)
-            && parts[1..].iter().all(|(start, _)| range.contains(start));
+            && parts[1..].iter().all(|(start, _)| range.encloses(start));
         if is_sound { Ok(Seen { range, parts }) } else { Err(DecodeError("parts of no range")) }
     }
 }

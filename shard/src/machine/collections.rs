@@ -91,6 +91,14 @@ impl Run<'_> {
 }
 
 impl Machine {
+    /// The shard rises to a format with collections. Keys that lie where pages belong are hidden from now on, until the
+    /// leader's next search renames them.
+    pub(super) fn allow_pages(&mut self) {
+        let version = self.shard.version();
+        self.shard.set_pages_since(Some(version));
+        self.may_have_pages |= version > 0 && self.clip(&pages::range()).is_some();
+    }
+
     /// Removes pages that the leader has found dead. Their numbers are never used again, so nothing is checked.
     pub(super) fn sweep(&mut self, keys: &[Bytes]) -> WriteOutcome {
         let stored = keys.iter().filter_map(|key| PageId::of(key));

@@ -9,6 +9,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{Claim, Lock, Transaction, TransactionId, range_bytes};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
+use flotilla_storage::pages::{into_unaliased, unaliased};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 
@@ -19,6 +20,7 @@ const OVERHEAD_BYTES: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Locks {
     held: BTreeMap<TransactionId, Held>,
+    /// Without aliases, which do not sort as their keys do.
     keys: BTreeMap<Bytes, TransactionId>,
     /// Of the transactions that have any; there are few.
     ranges: BTreeMap<TransactionId, Vec<KeyRange>>,
@@ -66,7 +68,7 @@ impl Locks {
         counts: impl Fn(TransactionId) -> bool,
     ) -> Option<TransactionId> {
         let of_key = match claim {
-            Claim::Key(key) => self.keys.get(key).copied().filter(|id| counts(*id)),
+            Claim::Key(key) => self.keys.get(unaliased(key)).copied().filter(|id| counts(*id)),
             Claim::Range(range) => self.keys_in(range).map(|(_, id)| *id).find(|id| counts(*id)),
         };
         let overlaps = |ranges: &[KeyRange]| ranges.iter().any(|it| claim.touches(it));
@@ -112,7 +114,7 @@ impl Locks {
             Held { transaction: transaction.clone(), keys: Vec::new(), bytes: 0 }
         });
         for key in keys {
-            if self.keys.insert(key.clone(), id) != Some(id) {
+            if self.keys.insert(into_unaliased(key.clone()), id) != Some(id) {
                 held.keys.push(key.clone());
                 bytes += key.len() + OVERHEAD_BYTES;
             }
@@ -131,7 +133,7 @@ impl Locks {
     /// Ends all locks of a transaction; `None` if it had none.
     pub(crate) fn remove(&mut self, id: TransactionId) -> Option<Transaction> {
         let held = self.held.remove(&id)?;
-        for key in &held.keys {
+        for key in held.keys.iter().map(|key| unaliased(key)) {
             if self.keys.get(key) == Some(&id) {
                 self.keys.remove(key);
             }

@@ -130,7 +130,8 @@ pub struct Machine {
 
 impl Machine {
     /// A state machine over rows that were opened or created with `meta`.
-    pub fn new(meta: ShardMeta, shard: Shard) -> Machine {
+    pub fn new(meta: ShardMeta, mut shard: Shard) -> Machine {
+        shard.set_pages_since((meta.format >= FORMAT_WITH_COLLECTIONS).then_some(0));
         Machine {
             descriptor: meta.descriptor,
             format: meta.format,
@@ -309,6 +310,9 @@ impl Machine {
             }
             Change::RaiseFormat { format } => {
                 self.expect_format(*format);
+                if self.format < FORMAT_WITH_COLLECTIONS && *format >= FORMAT_WITH_COLLECTIONS {
+                    self.allow_pages();
+                }
                 self.format = self.format.max(*format);
                 Applied::Raised(self.format)
             }
@@ -395,7 +399,7 @@ impl Machine {
                 write.as_lock().is_some_and(|lock| !lock.ranges.iter().all(|it| self.has_range(it)))
             }
         };
-        write.for_each_key(|key| outside |= !self.descriptor.range.contains(key));
+        write.for_each_key(|key| outside |= !self.shard.is_within(key, &self.descriptor.range));
         if outside {
             Some(CommandFailure::OutOfRange)
         } else if self.is_closed_for(write) {
@@ -483,7 +487,7 @@ impl Machine {
 
     /// These keys are about to be written.
     fn note_pages<'a>(&mut self, mut keys: impl Iterator<Item = &'a Bytes>) {
-        if keys.any(|key| pages::is_name(key)) {
+        if self.format >= FORMAT_WITH_COLLECTIONS && keys.any(|key| pages::is_name(key)) {
             (self.may_have_pages, self.pages_written_at) = (true, self.shard.version() + 1);
         }
     }

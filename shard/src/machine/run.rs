@@ -68,6 +68,16 @@ pub(super) enum Rows<'a> {
     Tried(&'a Trial),
 }
 
+impl Rows<'_> {
+    /// What the row of `key` is kept under.
+    fn stored<'k>(&self, key: &'k [u8]) -> &'k [u8] {
+        match self {
+            Rows::Shard(shard, _) => shard.stored_key(key),
+            Rows::Tried(_) => pages::stored(key),
+        }
+    }
+}
+
 /// A write in progress.
 pub(super) struct Run<'a> {
     rows: Rows<'a>,
@@ -426,7 +436,8 @@ impl<'a> Run<'a> {
 
     /// The value of `key` for a reader at the time of the stamp, after the changes gathered so far.
     pub(super) fn present(&self, key: &Bytes) -> Result<Option<Entry>, Missing> {
-        if let Some(at) = self.latest.as_ref().and_then(|latest| latest.get(pages::stored(key))) {
+        if let Some(at) = self.latest.as_ref().and_then(|latest| latest.get(self.rows.stored(key)))
+        {
             return Ok(match &self.changes[*at] {
                 RowChange::Put { value, expires_at_ms, flags, .. } => Some(Entry {
                     kind: Kind::of(*flags),
@@ -526,7 +537,7 @@ impl<'a> Run<'a> {
     fn gather(&mut self, key: &Bytes, change: RowChange) {
         if let Some(latest) = &mut self.latest {
             // The name of a page changes with the key of its head.
-            let key = key.slice_ref(pages::stored(key));
+            let key = key.slice_ref(self.rows.stored(key));
             if let Some(at) = latest.get(&key) {
                 // The result of the earlier step is never visible.
                 self.changes[*at] = change;

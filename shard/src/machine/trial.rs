@@ -21,6 +21,7 @@ use crate::collection::Kind;
 use crate::command::{
     Called, CalledRow, Claim, Entry, Expiry, Guard, NewRow, Step, StepOutcome, TransactionId,
 };
+use crate::format::{FORMAT_20, FORMAT_NEWEST, Format};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, PageId};
@@ -187,7 +188,7 @@ pub struct Trial {
     serial: u64,
     draws: Cell<u64>,
     /// The shard's format has collections.
-    has_collections: bool,
+    format: Format,
     /// The versions of rows that were read, 0 for absent ones.
     read: RefCell<BTreeMap<Bytes, u64>>,
     read_bytes: Cell<usize>,
@@ -206,13 +207,9 @@ impl Trial {
         shard: (KeyRange, Option<KeyRange>, u64),
         clock: TrialClock,
         limits: (u64, usize),
-        (serial, has_collections): (u64, bool),
+        (serial, format): (u64, Format),
     ) -> Trial {
-        Trial {
-            serial,
-            has_collections,
-            ..Trial::over(Source::Pinned(rows, locks), shard, clock, limits)
-        }
+        Trial { serial, format, ..Trial::over(Source::Pinned(rows, locks), shard, clock, limits) }
     }
 
     /// A trial over the rows of a transaction, which may write `bytes_max` bytes.
@@ -252,7 +249,7 @@ impl Trial {
             stores: false,
             serial: 0,
             draws: Cell::new(0),
-            has_collections: true,
+            format: FORMAT_NEWEST,
             read: RefCell::default(),
             read_bytes: Cell::new(0),
             meets_unlogged: Cell::new(false),
@@ -346,7 +343,7 @@ impl Trial {
     ) -> Result<(), TrialError> {
         if !self.range.covers(range) {
             return Err(TrialError::Elsewhere(match &self.range.end {
-                Some(end) if self.range.contains(&range.start) => end.clone(),
+                Some(end) if self.range.encloses(&range.start) => end.clone(),
                 _ => range.start.clone(),
             }));
         }
@@ -369,15 +366,16 @@ impl Trial {
                 stored.last().filter(|_| stored.len() == KEYS_MAX).map(|(key, _)| key.clone());
             let end = last.as_ref().map(|last| KeyRange::successor(last)).or(left.end.clone());
             let piece = KeyRange { start: left.start.clone(), end: end.clone() };
-            let mut found: BTreeMap<&Bytes, bool> =
-                stored.iter().map(|(key, row)| (key, !row.is_expired(now_ms))).collect();
+            let mut found: BTreeMap<Bytes, bool> =
+                stored.into_iter().map(|(key, row)| (key, !row.is_expired(now_ms))).collect();
             for written in [&self.kept, &self.own] {
                 for (key, row) in written.range::<[u8], _>(piece.bounds()) {
-                    found.insert(key, row.as_ref().is_some_and(|row| !row.is_expired(now_ms)));
+                    let is_there = row.as_ref().is_some_and(|row| !row.is_expired(now_ms));
+                    found.insert(pages::into_unaliased(key.clone()), is_there);
                 }
             }
             for (key, is_there) in found {
-                if is_there && !visit(key) {
+                if is_there && !visit(&key) {
                     return Ok(());
                 }
             }
@@ -471,7 +469,7 @@ impl Trial {
     }
 
     /// True if the log must say first what has expired.
-    pub(crate) fn meets_unlogged(&self) -> bool {
+    pub fn meets_unlogged(&self) -> bool {
         self.meets_unlogged.get()
     }
 
@@ -491,6 +489,9 @@ impl Trial {
     }
 
     fn check_range(&self, key: &Bytes) -> Result<(), TrialError> {
+        if self.format < FORMAT_20 && pages::is_alias(key) {
+            return Err(TrialError::Unread(crate::format::ALIAS_TOO_EARLY.to_owned()));
+        }
         if !self.range.contains(key) {
             return Err(TrialError::Elsewhere(key.clone()));
         }

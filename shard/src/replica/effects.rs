@@ -309,6 +309,8 @@ pub struct PageScan {
 pub struct DeadPages {
     /// Their stored keys.
     pub pages: Vec<Bytes>,
+    /// Keys of earlier releases that lie among the pages.
+    pub keys: Vec<Bytes>,
     /// There were pages, dead or not.
     pub has_met_pages: bool,
     /// Where the next search begins; `None` at the end.

@@ -139,7 +139,7 @@ impl Replica {
             HandoverQuery::Pages { handover, first, .. }
                 if self.has_given(
                     handover,
-                    &KeyRange::only(&first.slice_ref(pages::key_of(first))),
+                    &KeyRange::only(&first.slice_ref(pages::position(first))),
                 ) =>
             {
                 let piece = self.piece_without_rows(now, &KeyRange::empty());

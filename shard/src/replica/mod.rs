@@ -15,6 +15,7 @@
 //! | `locks` | waiting for transactions over several shards |
 //! | `handovers` | keys that move to or from a neighbour |
 //! | `expiry` | the shard's clock, and rows that expire |
+//! | `sweep`, `earlier_keys` | dead pages, and keys of earlier releases that lie among pages |
 //! | `leadership`, `messages`, `quiescence` | the replica in its group |
 //! | `compact`, `log_size`, `snapshots` | freezing memtables, compacting the log, replacing rows |
 //! | `membership` | changing the members of the group |
@@ -41,6 +42,7 @@ mod apply;
 mod calls;
 mod compact;
 mod cuts;
+mod earlier_keys;
 pub mod effects;
 mod expiry;
 mod granting;

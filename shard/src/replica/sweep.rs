@@ -12,6 +12,7 @@
 //! What is absent: when a lane lets a replica search (as for expired rows).
 
 use super::Replica;
+use super::earlier_keys::KEYS_MAX;
 use crate::command::{Claim, HandoverRole, Origin, Write};
 use crate::machine::Locks;
 use crate::replica::effects::{DeadPages, Effects, Event, Now, PageScan};
@@ -84,13 +85,15 @@ impl Replica {
         let found = found.ok().map(|found| *found);
         self.sweeping.is_searching = false;
         let round = self.sweeping.round.take().filter(|_| self.leads_settled());
-        let (Some(mut round), Some(DeadPages { pages, has_met_pages, next })) = (round, found)
+        let (Some(mut round), Some(DeadPages { pages, keys, has_met_pages, next })) =
+            (round, found)
         else {
             self.sweeping.search_at = Some(now.time + self.options.sweep_interval);
             return;
         };
         round.has_met_pages |= has_met_pages;
         round.has_met_dead |= !pages.is_empty();
+        self.rename_earlier_keys(now, keys, &mut round);
         // If the proposal fails, a later search finds them again.
         if !pages.is_empty()
             && let Ok(position) =
@@ -124,7 +127,8 @@ impl PageScan {
 }
 
 fn find_dead(view: &View, locks: &Locks, first: u128) -> Result<DeadPages, StoreError> {
-    let mut found = DeadPages { pages: Vec::new(), has_met_pages: false, next: Some(first) };
+    let mut found =
+        DeadPages { pages: Vec::new(), keys: Vec::new(), has_met_pages: false, next: Some(first) };
     let options = |rows_max, keys_only| PageOptions {
         rows_max,
         bytes_max: usize::MAX,
@@ -133,9 +137,8 @@ fn find_dead(view: &View, locks: &Locks, first: u128) -> Result<DeadPages, Store
     };
     for _ in 0..COLLECTIONS_MAX {
         let Some(collection) = found.next.take() else { break };
-        let next =
-            view.collection_pages((PageId { collection, page: OWNER }, true), options(1, false))?;
-        let Some((id, owner)) = next.into_iter().next() else { break };
+        let next = view.next_collection(collection, &mut found.keys, KEYS_MAX)?;
+        let Some((id, owner)) = next else { break };
         (found.has_met_pages, found.next) = (true, id.collection.checked_add(1));
         // Without its first page nothing can be proved.
         if id.page != OWNER

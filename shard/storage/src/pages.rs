@@ -9,10 +9,14 @@
 //! the key, in a part of the key space that scans, counts and range deletions leave out. So removing or renaming a
 //! collection touches only its head.
 //!
+//! Releases without collections accepted every key. One that looks like a name is stored and scanned as it is, and has an
+//! [`alias`] wherever names may occur too. One that begins with the marker is [`renamed`] once its shard may have pages.
+//!
 //! Invariants:
 //!
 //! * No two collections in the rows of a shard ever have the same number, whether their heads exist or not.
 //! * Page [`OWNER`] has the key of the head. It is written first and removed last: by it dead pages are found.
+//! * A shard that [cannot have pages](crate::store::Shard::set_pages_since) takes no key for a name, and hides none.
 //!
 //! What is absent: what heads and pages contain, and the removal of dead pages (both the shard's).
 
@@ -22,13 +26,21 @@ use crate::store::Row;
 use bytes::Bytes;
 use std::cmp::Ordering;
 
-pub use crate::page_names::{SUFFIX_BYTES, is_name, key_of, name, stored};
+pub use crate::page_names::{
+    SUFFIX_BYTES, alias, has_marker, is_alias, is_name, key_of, name, position, stored, unaliased,
+};
 
 /// The first key behind all stored pages.
 const BEHIND_MARKER: &[u8] = b"\xff\xffredit";
 
+/// Takes the place of the marker in a key that is [`renamed`].
+const RENAMED: &[u8] = b"\xff\xffredit\0";
+
 /// The page that has the key of its collection's head.
 pub const OWNER: u64 = 0;
+
+/// Pages are numbered one after the other, so no collection gets this far.
+pub(crate) const PAGES_MAX: u64 = 1 << 56;
 
 /// In the first byte of a head: the number of its collection follows.
 pub const HAS_PAGES: u8 = 0x80;
@@ -58,12 +70,27 @@ impl PageId {
 
 /// True for keys that no client may use.
 pub fn is_reserved(key: &[u8]) -> bool {
-    is_name(key) || key.starts_with(MARKER)
+    is_alias(key) || key.starts_with(MARKER)
+}
+
+/// The new key for one of an earlier release that lies among the stored pages; `None` for all others.
+pub fn renamed(key: &[u8]) -> Option<Bytes> {
+    Some([RENAMED, key.strip_prefix(MARKER)?].concat().into())
+}
+
+/// The part of the key space in which pages are stored.
+pub fn range() -> KeyRange {
+    KeyRange::new(&MARKER[..], Some(Bytes::from_static(BEHIND_MARKER)))
+}
+
+/// As [`unaliased`], without copying.
+pub fn into_unaliased(key: Bytes) -> Bytes {
+    if is_alias(&key) { key.slice(..key.len() - SUFFIX_BYTES) } else { key }
 }
 
 /// The order of rows in transfer: by their keys, and each head before its pages.
 pub fn order(one: &[u8], other: &[u8]) -> Ordering {
-    key_of(one).cmp(key_of(other)).then_with(|| one.cmp(other))
+    position(one).cmp(position(other)).then_with(|| one.cmp(other))
 }
 
 /// The number of the collection if `row` is a head that has pages.
@@ -114,6 +141,14 @@ pub(crate) fn from(first: PageId, goes_on: bool) -> KeyRange {
     KeyRange::new(first.stored(), Some(end))
 }
 
+/// The stored keys behind all pages of the collections below `collection`.
+pub(crate) fn behind_those_below(collection: u128) -> KeyRange {
+    // A key that lacks these zeros lies before the first page.
+    let zeros = collection.trailing_zeros() as usize / 8;
+    let start = [MARKER, &collection.to_be_bytes()[..16 - zeros]].concat();
+    KeyRange { start: start.into(), ..range() }
+}
+
 /// The parts of `range` below and above the stored pages; `None` if it has none of them.
 pub(crate) fn around(range: &KeyRange) -> Option<[Option<KeyRange>; 2]> {
     let ends_below = range.end.as_ref().is_some_and(|end| end[..] <= MARKER[..]);
@@ -134,10 +169,23 @@ mod tests {
         let id = PageId { collection: 7, page: 9 };
         assert_eq!((key_of(&page), stored(&page)), (&b"k"[..], &id.stored()[..]));
         assert_eq!([PageId::of(&page), PageId::of(&id.stored())], [Some(id); 2]);
-        assert!(is_reserved(&page) && is_reserved(&id.stored()) && !is_name(&id.stored()));
+        assert!(is_name(&page) && is_reserved(&id.stored()) && !is_name(&id.stored()));
         assert!(KeyRange::only(&"k".into()).contains(&page));
         assert!(!KeyRange::new("k\0", None).contains(&page));
         assert!(order(b"k", &page).is_lt() && order(&page, b"k\0").is_lt());
+    }
+
+    /// Logs and backups have these bytes.
+    #[test]
+    fn a_key_that_looks_like_a_name_keeps_its_place_under_its_alias() {
+        let key = name(b"k", 7, 9);
+        let (alias, only) = (alias(key.clone()), KeyRange::only(&key));
+        assert_eq!(alias, [&key[..], b"\xff\xffredis\xffflotilla:key:7c41e9d20b5"].concat());
+        assert_eq!((stored(&alias), key_of(&alias)), (&key[..], &alias[..]));
+        let page = name(&alias, 1, 2);
+        assert!(only.contains(&alias) && only.contains(&page) && only.encloses(&key));
+        assert!(order(b"k\0", &alias).is_lt() && order(&alias, &page).is_lt());
+        assert!(order(&page, &KeyRange::successor(&key)).is_lt());
     }
 
     #[test]

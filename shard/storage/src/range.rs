@@ -60,9 +60,13 @@ impl KeyRange {
         next.freeze()
     }
 
-    /// True if `key` lies in the range. The name of a [page](crate::pages) counts as its key.
+    /// True if `key` lies in the range. The name of a [page](crate::pages) counts as its key, and so does an alias.
     pub fn contains(&self, key: &[u8]) -> bool {
-        let key = crate::page_names::key_of(key);
+        self.encloses(crate::page_names::position(key))
+    }
+
+    /// True if these very bytes lie in the range. For stored keys and the bounds of ranges, which are never names.
+    pub fn encloses(&self, key: &[u8]) -> bool {
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
     }
 

@@ -1,6 +1,6 @@
 //! Collections with pages: the writes that treat all values alike, the sweep, and handovers.
 
-use crate::common::steps::{keys, lock, lock_reading};
+use crate::common::steps::{DONE, granted, keys, lock, lock_reading, release, row};
 use crate::machine::handovers::{Pair, apply, range, shard};
 use crate::machine::support::*;
 use bytes::Bytes;
@@ -306,4 +306,50 @@ fn a_collection_that_arrives_escapes_the_sweep_of_its_old_pages() {
     pair.take(range("m", ""));
     pair.taker.write(Write::Sweep { pages: old });
     assert_eq!(pair.taker.length("n"), 100);
+}
+
+/// A transaction locks pages in later rounds than their head. The replica that goes on after a lost majority may lack those.
+#[test]
+fn pages_are_released_with_their_head_although_their_own_locks_are_lost() {
+    let mut pair = Pair::new();
+    pair.give("m");
+    pair.take(range("m", ""));
+    granted(pair.taker.write(lock(1, &["n"])));
+    let page = NewRow { key: pages::name(b"n", 7, 1), ..row("", "page") };
+    assert_eq!(pair.taker.write(release(1, &[row("n", "head"), page])), DONE);
+    assert_eq!((pair.taker.text("n").as_deref(), pair.taker.page_count()), (Some("head"), 1));
+}
+
+/// Their versions are those of another shard, and may be lower than that of this one when it rose.
+#[test]
+fn pages_that_arrive_are_not_taken_for_keys_of_an_earlier_release() {
+    let mut pair = Pair::new();
+    pair.giver.push("n", 100);
+    pair.taker = Fixture::of_group(GroupId(2), KeyRange::empty());
+    pair.taker.machine.shard_mut().apply_above(1000, Vec::new());
+    pair.taker.log(command::Change::RaiseFormat { format: FORMAT_NEWEST });
+    apply(&mut pair.taker, HandoverStep::Expect(pair.handover.clone()));
+    pair.give("m");
+    let pages = pair.pages_of("n");
+    apply(&mut pair.taker, pages);
+    pair.take(range("m", ""));
+    let Event::Swept(Ok(found)) = pair.taker.scan().perform() else { panic!("it is healthy") };
+    assert_eq!((found.keys, found.pages, found.has_met_pages), (vec![], vec![], true));
+}
+
+/// As after 0.2.1 has raised the shard, or after a restart: only their bytes tell them from pages.
+#[test]
+fn keys_of_an_earlier_release_among_the_pages_are_found_and_not_swept() {
+    let mut shard = Fixture::new();
+    let stored = PageId { collection: 1 << 120, page: pages::OWNER }.stored();
+    let no_page = PageId { collection: 1 << 120, page: u64::MAX }.stored();
+    let twice = [&stored[..], &stored].concat().into();
+    let keys = [stored.slice(..8), stored.slice(..9), twice, no_page];
+    let changes = keys.iter().map(|key| BatchChange::Put { key: key.clone(), value: bytes("v") });
+    shard.write(Write::Batch { changes: changes.collect(), if_all_absent: false });
+    shard.log(command::Change::RaiseFormat { format: FORMAT_NEWEST });
+    shard.machine.shard_mut().set_pages_since(Some(0));
+    shard.push("k", 100);
+    let Event::Swept(Ok(found)) = shard.scan().perform() else { panic!("it is healthy") };
+    assert_eq!((found.keys, found.pages), (keys.to_vec(), vec![]));
 }

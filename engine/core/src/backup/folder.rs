@@ -4,6 +4,7 @@
 //!
 //! A pipe or device can stand for a file with a full backup. It is opened and read once.
 
+use super::earlier_keys::Renaming;
 use super::encryption::decrypted;
 use super::format::{Decoder, unread};
 use super::kind::FileKind;
@@ -13,6 +14,7 @@ use crate::entry::Entry;
 use crate::splits::escape_key;
 use bytes::Bytes;
 use flotilla_shard::Kind;
+use flotilla_storage::pages::into_unaliased;
 use flotilla_storage::store::{Row, row_of};
 use std::collections::HashSet;
 use std::fs::File;
@@ -181,7 +183,7 @@ fn read_values(
     on_row: &mut dyn FnMut(Bytes, Entry) -> std::io::Result<()>,
 ) -> Result<BackupInfo, BackupError> {
     read_each(layers, |key, row| match Kind::of(row.flags) {
-        Kind::String => Ok(on_row(key, flotilla_shard::Entry::from(row).into())?),
+        Kind::String => Ok(on_row(into_unaliased(key), flotilla_shard::Entry::from(row).into())?),
         kind => Err(BackupError::Refused(format!(
             "the key {} has the type {}, and no value: use `flotilla backup export`, or `read_rows`",
             escape_key(&key),
@@ -195,7 +197,8 @@ fn read_each(
     mut on_row: impl FnMut(Bytes, Row) -> Result<(), BackupError>,
 ) -> Result<BackupInfo, BackupError> {
     while layers.next_shard()?.is_some() {
-        while let Some((key, stored)) = layers.next_row()? {
+        let mut renaming = Renaming::default();
+        while let Some((key, stored)) = renaming.next_row(|| layers.next_row())? {
             let row = row_of(&key, &stored).map_err(BackupError::Damaged)?;
             on_row(key, row)?;
         }

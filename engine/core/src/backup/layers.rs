@@ -4,6 +4,7 @@
 //! the newest layer wins. At the end of each shard the digest over the merged rows is compared with the one in
 //! the newest layer: a wrong or altered base is found.
 
+use super::earlier_keys::{allows_pages, in_memory};
 use super::encryption::decrypted;
 use super::format::{Begin, Decoder, Part, unread};
 use super::{BackupError, BackupInfo};
@@ -201,6 +202,8 @@ struct Layer {
     decoder: Decoder<Box<dyn Read>>,
     begin: Begin,
     range: KeyRange,
+    /// Of the present shard.
+    allows_pages: bool,
     last_key: Option<Bytes>,
     /// Rows that were read ahead; with an empty stored form if they were deleted.
     next: VecDeque<(Bytes, Bytes)>,
@@ -220,7 +223,16 @@ impl Layer {
             None => error,
         })?;
         let (range, next) = (KeyRange::whole(), VecDeque::new());
-        Ok(Layer { path, decoder, begin, range, last_key: None, next, end: None })
+        Ok(Layer {
+            path,
+            decoder,
+            begin,
+            range,
+            allows_pages: true,
+            last_key: None,
+            next,
+            end: None,
+        })
     }
 
     /// Adds the file to an error.
@@ -236,6 +248,7 @@ impl Layer {
             return Err(self.decoder.damaged("a shard is missing"));
         };
         (self.range, self.last_key, self.end) = (range.clone(), None, None);
+        self.allows_pages = allows_pages(&record);
         Ok(LayerShard { range: range.clone(), version, record })
     }
 
@@ -260,6 +273,7 @@ impl Layer {
                 _ => return Err(self.decoder.damaged("rows are missing")),
             };
             for (key, stored) in rows.map_err(|what| self.decoder.damaged(what))? {
+                let key = in_memory(key, self.allows_pages);
                 if !self.range.contains(&key) {
                     return Err(self.decoder.damaged("a key is outside of its shard"));
                 }

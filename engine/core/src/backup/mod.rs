@@ -20,6 +20,7 @@
 //! | `stopped` | a stopped node, to back it up |
 //! | `survivor`, `scratch` | the last node of a cluster that has lost the others |
 //! | `restore`, `target`, `placed_pages` | a data directory from a backup |
+//! | `earlier_keys` | keys of earlier releases that have the marker of pages |
 //! | `running` | a running cluster with the keys of a backup |
 //!
 //! Invariants:
@@ -35,6 +36,7 @@
 //! [`Engine::restore_backup`]: crate::Engine::restore_backup
 
 mod create;
+mod earlier_keys;
 mod encryption;
 mod error;
 mod folder;

@@ -55,6 +55,7 @@ impl PlacedPages {
             held_pages.push(&key, &stored_form(&key, &row()?))?;
             return Ok(None);
         }
+        let key = &pages::into_unaliased(key.clone());
         if pages::is_reserved(key) {
             let text = format!("the key {} is reserved for collections", escape_key(key));
             return Err(BackupError::Refused(text));

@@ -4,6 +4,7 @@
 //! be a mount point.
 
 use super::create::sync_folder;
+use super::earlier_keys::Renaming;
 use super::folder::open_whole;
 use super::layers::Layers;
 use super::placed_pages::SPOOLS;
@@ -184,7 +185,8 @@ fn fill(
     let mut progress = Progress::default();
     while let Some(shard) = layers.next_shard()? {
         target.begin_source(&shard)?;
-        while let Some((key, stored)) = layers.next_row()? {
+        let mut renaming = Renaming::default();
+        while let Some((key, stored)) = renaming.next_row(|| layers.next_row())? {
             progress.keys += u64::from(!pages::is_name(&key));
             progress.bytes_read += (key.len() + stored.len()) as u64;
             if target.add(&key, &stored)? {

@@ -3,6 +3,7 @@
 //! The keys are closed until all are there; `router/src/restore.rs` explains the steps. After an error
 //! everything is removed again.
 
+use super::earlier_keys::Renaming;
 use super::folder::{open_whole, read_all};
 use super::layers::Layers;
 use super::write::Progress;
@@ -129,7 +130,8 @@ fn fill(
         if prefix.is_empty() {
             sessions_ms = sessions_ms.max(meta.sessions.latest_ms());
         }
-        while let Some((key, stored)) = layers.next_row()? {
+        let mut renaming = Renaming::default();
+        while let Some((key, stored)) = renaming.next_row(|| layers.next_row())? {
             let row = row_of(&key, &stored).map_err(BackupError::Damaged)?;
             let is_page = pages::is_name(&key);
             rows += 1;

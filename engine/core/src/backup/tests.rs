@@ -9,7 +9,7 @@ use super::{
 use crate::data::directory::{Directory, RESTORING_FILE};
 use bytes::Bytes;
 use flotilla_shard::machine::ShardMeta;
-use flotilla_shard::{Descriptor, Epoch, GroupId, KeyRange, NodeId};
+use flotilla_shard::{Descriptor, Epoch, FORMAT_NEWEST, GroupId, KeyRange, NodeId};
 use flotilla_storage::pages::{self, HAS_PAGES};
 use flotilla_storage::store::{
     PinnedRows, RowChange, Shard, Store, StoreMetrics, StoreOptions, rows_of,
@@ -144,7 +144,7 @@ impl Source for Kept {
         let range = self.shards[at].range.clone();
         let group = GroupId(at as u64 + 1);
         let descriptor = Descriptor { group, range, epoch: Epoch::FIRST, replicas: Vec::new() };
-        Ok(ShardMeta::new(descriptor).encode())
+        Ok(ShardMeta { format: FORMAT_NEWEST, ..ShardMeta::new(descriptor) }.encode())
     }
 
     fn chunk(

@@ -4,14 +4,14 @@
 //! others. If these are not the same as in the older backup, something was deleted, and all rows of the chunk
 //! are read. So the result never depends on versions, only the amount of data that is read.
 
+use super::earlier_keys::{allows_pages, in_memory};
 use super::format::{Begin, Encoder, Part, milliseconds};
 use super::layers::Layers;
 use super::source::Source;
 use super::{BackupError, BackupInfo};
 use bytes::Bytes;
-use flotilla_shard::machine::ShardMeta;
-use flotilla_shard::{FORMAT_WITH_COLLECTIONS, KeyRange};
-use flotilla_storage::pages::order;
+use flotilla_shard::KeyRange;
+use flotilla_storage::pages::{order, unaliased};
 use flotilla_storage::store::{PinnedChunk, RowsCheck, push_row, rows_of};
 use std::collections::VecDeque;
 use std::io::Write;
@@ -84,33 +84,35 @@ pub(super) fn write(
     let keys_estimate = shards.iter().map(|shard| shard.keys_estimate).sum();
     let mut progress = Progress { keys: 0, keys_estimate, bytes_read: 0 };
     let (is_base, mut rows) = (base.is_some(), 0);
-    let mut blocks = Blocks { out, encoder: Encoder::default(), is_base, rows: Vec::new() };
+    let mut blocks =
+        Blocks { out, encoder: Encoder::default(), is_base, allows_pages: true, rows: Vec::new() };
     blocks.put(&Part::Begin(begin))?;
     more.iter().try_for_each(|part| blocks.put(part))?;
     for (at, shard) in shards.iter().enumerate() {
         let mut older = OlderRows::begin(older.as_mut())?;
-        blocks.put(&Part::Shard { version: shard.version, record: source.record(at)? })?;
+        let record = source.record(at)?;
+        blocks.allows_pages = allows_pages(&record);
+        blocks.put(&Part::Shard { version: shard.version, record })?;
         let (mut check, mut after) = (RowsCheck::default(), None);
         loop {
             let mut read = |since: u64| -> Result<_, BackupError> {
                 let chunk = source.chunk(at, after.clone(), since)?;
                 progress.bytes_read += chunk.rows.len() as u64;
-                let rows = rows_of(&chunk.rows).map_err(BackupError::Damaged)?;
-                Ok((chunk, rows))
+                Received::of(chunk, blocks.allows_pages)
             };
             let since = older.since();
-            let (mut chunk, mut newer) = read(since)?;
+            let mut received = read(since)?;
             let mut is_complete = since == 0;
-            if !is_complete && !older.has_others(&newer, &chunk)? {
-                (chunk, newer) = read(0)?;
+            if !is_complete && !older.has_others(&received.rows, &received.chunk)? {
+                received = read(0)?;
                 is_complete = true;
             }
             let (range, blocks) = (&shard.range, &mut blocks);
             let mut merge = Merge { blocks, check: &mut check, range, is_complete };
-            merge.add_all(newer, &mut older, chunk.last.as_ref())?;
+            merge.add_all(received.rows, &mut older, received.chunk.last.as_ref())?;
             progress.keys = info.keys + check.keys();
             on_progress(&progress);
-            let Some(last) = chunk.last else { break };
+            let Some(last) = received.after else { break };
             after = Some(last);
         }
         blocks.put(&Part::ShardEnd { rows: check.rows(), digest: check.digest() })?;
@@ -147,12 +149,29 @@ impl Begin {
 /// could not restore the records of such shards either.
 fn may_have_collections(source: &mut dyn Source) -> Result<bool, BackupError> {
     for at in 0..source.shards().len() {
-        let meta = ShardMeta::decode(source.record(at)?);
-        if !meta.is_ok_and(|meta| meta.format < FORMAT_WITH_COLLECTIONS) {
+        if allows_pages(&source.record(at)?) {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// A chunk of the source, with keys as they are [in memory](in_memory).
+struct Received {
+    chunk: PinnedChunk,
+    rows: Vec<(Bytes, Bytes)>,
+    /// Its last key as the source has named it.
+    after: Option<Bytes>,
+}
+
+impl Received {
+    fn of(mut chunk: PinnedChunk, allows_pages: bool) -> Result<Received, BackupError> {
+        let rows = rows_of(&chunk.rows).map_err(BackupError::Damaged)?.into_iter();
+        let rows = rows.map(|(key, stored)| (in_memory(key, allows_pages), stored)).collect();
+        let after = chunk.last.take();
+        chunk.last = after.clone().map(|key| in_memory(key, allows_pages));
+        Ok(Received { chunk, rows, after })
+    }
 }
 
 /// Rows of the source and of an older backup, in key order.
@@ -206,6 +225,8 @@ struct Blocks<'a> {
     encoder: Encoder,
     /// Only differences from the older backup are written.
     is_base: bool,
+    /// Of the present shard.
+    allows_pages: bool,
     /// Those of the next block.
     rows: Vec<u8>,
 }
@@ -238,7 +259,7 @@ impl Blocks<'_> {
             let rows = Part::Rows(std::mem::take(&mut self.rows).into());
             self.out.write_all(&self.encoder.encode(&rows))?;
         }
-        push_row(&mut self.rows, key, stored);
+        push_row(&mut self.rows, if self.allows_pages { key } else { unaliased(key) }, stored);
         Ok(())
     }
 }

@@ -44,15 +44,17 @@ use crate::options::{Limits, deadline_after};
 use bytes::Bytes;
 pub use collector::EngineCollector;
 use flotilla_router::Router;
-use flotilla_shard::{Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome};
+use flotilla_shard::{
+    Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome, pages,
+};
 pub(crate) use nodes::Member;
 use nodes::Nodes;
 pub use shards::ClusterShard;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const RESERVED: &str = "keys with \\xff\\xffredis\\xff at their beginning, or before their last 24 bytes, are reserved for \
-    collections: choose another one";
+const RESERVED: &str = "keys with \\xff\\xffredis\\xff at their beginning are reserved for collections, as are those that \
+    end like an alias: choose another one. Those of earlier releases begin with \\xff\\xffredit\\x00 now";
 pub use transaction::Transaction;
 pub(crate) use writes::{put_of, version_of_put};
 
@@ -215,9 +217,10 @@ impl Engine {
         outcome_of(self.shared.router.start(Operation::Write(write), deadline).await?)
     }
 
+    /// Checks a key, and returns it as requests have it.
     pub(crate) fn copy_key(&self, key: &[u8]) -> Result<Bytes, Error> {
         self.check_key(key)?;
-        Ok(Bytes::copy_from_slice(key))
+        Ok(pages::alias(Bytes::copy_from_slice(key)))
     }
 
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), Error> {
@@ -225,10 +228,16 @@ impl Engine {
         if bytes == 0 || bytes > bytes_max {
             return Err(Error::InvalidKey { bytes, bytes_max });
         }
-        if flotilla_shard::pages::is_reserved(key) {
+        if pages::is_reserved(key) && (pages::is_alias(key) || self.may_have_pages()) {
             return Err(Error::InvalidArgument(RESERVED.to_owned()));
         }
         Ok(())
+    }
+
+    /// False while the cluster stays at a format without collections.
+    fn may_have_pages(&self) -> bool {
+        let cluster = self.shared.router.cluster();
+        cluster.is_rising() || cluster.risen() >= flotilla_shard::FORMAT_WITH_COLLECTIONS
     }
 
     /// The write for a batch, if it is valid.

@@ -91,6 +91,10 @@ impl Engine {
     pub async fn split(&self, key: impl AsRef<[u8]>) -> Result<GroupId, Error> {
         self.node("shard split")?;
         self.check_key(key.as_ref())?;
+        if flotilla_shard::pages::has_marker(key.as_ref()) {
+            let words = "a border must not look like the name of a page: split at a shorter key";
+            return Err(Error::InvalidArgument(words.to_owned()));
+        }
         let (router, key) = (self.router(), Bytes::copy_from_slice(key.as_ref()));
         let shard = router.shard_of(&key, self.deadline(None)).await?;
         if shard.range.start == key {

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use flotilla_router::transaction::{Coordinator, Footprint};
 use flotilla_router::{Page, PageOptions, RouteError};
 use flotilla_shard::machine::parse_integer;
+use flotilla_shard::pages::alias;
 use flotilla_shard::{
     Condition, Entry, Expect, Expiry, FORMAT_WITH_TRANSACTIONS, Guard, KeyRange, Kind, NewRow,
     Requirement, Step, Write, WriteOutcome, detach_value,
@@ -221,13 +222,14 @@ impl Run {
             return Ok(());
         }
         let (router, conflict) = (self.engine.router(), Error::Conflict { attempts: self.number });
+        let aliases: Vec<Bytes> = new.iter().cloned().map(alias).collect();
         let found = match &mut self.locks {
-            None => router.get_many(new.clone(), self.deadline).await?,
+            None => router.get_many(aliases, self.deadline).await?,
             Some(locks) => {
-                let reads = new.iter().cloned().collect();
+                let reads = aliases.iter().cloned().collect();
                 locks.extend(Footprint { reads, ..Footprint::default() }).await?;
                 let locked = locks.rows().ok_or(conflict)?;
-                new.iter().map(|key| locked.rows[key].clone()).collect()
+                aliases.iter().map(|key| locked.rows[key].clone()).collect()
             }
         };
         let keep =
@@ -361,7 +363,7 @@ impl Run {
         }
         let (value, expiry, kind) =
             if is_gone { (None, Expiry::Never, Kind::String) } else { (value, expiry, kind) };
-        self.written.insert(key.clone(), NewRow { key, value, expiry, kind });
+        self.written.insert(key.clone(), NewRow { key: alias(key), value, expiry, kind });
     }
 
     fn meets(&self, Requirement { key, expect }: &Requirement) -> bool {
@@ -383,8 +385,8 @@ impl Run {
 
     /// All that it has used.
     fn footprint(&self) -> Footprint {
-        let (keys, reads) =
-            (self.written.keys().cloned().collect(), self.read.keys().cloned().collect());
+        let keys = self.written.values().map(|row| row.key.clone()).collect();
+        let reads = self.read.keys().cloned().map(alias).collect();
         Footprint { keys, reads, ranges: self.ranges.clone(), guards: Vec::new() }
     }
 
@@ -407,15 +409,15 @@ impl Run {
             return Ok(true);
         }
         // A key with the same version at a second look was there all the time. An absent one may have come and gone.
+        let keys: Vec<Bytes> = self.read.keys().cloned().map(alias).collect();
         if rows.is_empty()
-            && (router.is_in_one_shard(self.read.keys()) || self.read.values().all(Option::is_some))
+            && (router.is_in_one_shard(keys.iter()) || self.read.values().all(Option::is_some))
         {
-            let keys = self.read.keys().cloned().collect();
             let found = router.get_within(keys, u64::MAX, true, self.deadline).await?;
             return Ok(found.iter().map(version).eq(self.read.values().map(version)));
         }
         let guard = |(key, entry): (&Bytes, _)| Guard {
-            key: key.clone(),
+            key: alias(key.clone()),
             version: version(entry).unwrap_or(0),
         };
         let (lasting, expiring): (Vec<_>, Vec<_>) =

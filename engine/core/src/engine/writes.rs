@@ -7,6 +7,7 @@ use crate::error::{Error, unexpected};
 use crate::keys::Keys;
 use crate::options::{PutCondition, PutExpiry, PutOptions};
 use bytes::Bytes;
+use flotilla_shard::pages::alias;
 use flotilla_shard::{
     Condition, ExpireCondition, Expiry, Guard, Operation, Step, StepOutcome, Write, WriteOutcome,
 };
@@ -41,7 +42,7 @@ impl Engine {
     pub async fn put_bytes(&self, key: Bytes, value: Bytes) -> Result<Version, Error> {
         self.check_key(&key)?;
         self.check_value(&value)?;
-        let written = self.put_checked(key, value, &PutOptions::default()).await?;
+        let written = self.put_checked(alias(key), value, &PutOptions::default()).await?;
         Ok(written.expect("an unconditional put writes"))
     }
 

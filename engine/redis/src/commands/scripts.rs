@@ -141,7 +141,7 @@ fn eval(request: &Request<'_>, source: Source, are_read_only: bool) -> Result<Pl
     let scripts = Scripts { database, request, missing, use_only_declared_keys, are_read_only };
     Ok(Plan::Compound(Compound::Atomic(Box::new(Atomic {
         guards: Vec::new(),
-        keys: keys.into_iter().map(|key| database.stored(key)).collect(),
+        keys: keys.into_iter().map(|key| database.addressed(key)).collect(),
         work: AtomicWork::Scripts(scripts),
     }))))
 }

@@ -55,7 +55,7 @@ impl Classes {
         event: &'a str,
         key: &'a [u8],
     ) -> impl Iterator<Item = Message> {
-        let (database, key) = split_stored_key(key);
+        let (database, key) = split_stored_key(flotilla_shard::pages::unaliased(key));
         let forms =
             [(b'K', "space", key, event.as_bytes()), (b'E', "event", event.as_bytes(), key)];
         let wanted = forms.into_iter().filter(move |form| self.has(class) && self.has(form.0));

@@ -210,10 +210,10 @@ fn requests_on_all_keys_wait_for_all_and_are_waited_for() {
     block_on(async {
         let mut client = Client::new(Fake::holding());
         client.send("SET a 1\r\nDBSIZE\r\nSET b 1\r\nPING\r\nFLUSHALL\r\nGET a\r\n").await;
-        // Keys are counted in two ranges, before and after those of other databases.
+        // Keys are counted in three ranges, around those of other databases and the pages.
         let replies = [
             (1, "+OK\r\n"),
-            (2, ":1\r\n"),
+            (3, ":1\r\n"),
             (1, "+OK\r\n+PONG\r\n"),
             (1, "+OK\r\n"),
             (1, "$-1\r\n"),

@@ -106,7 +106,7 @@ impl Table {
     /// These stored keys have changed.
     pub fn invalidate(&self, stored: &[Bytes]) {
         for stored in stored {
-            let (_, name) = split_stored_key(stored);
+            let (_, name) = split_stored_key(flotilla_shard::pages::unaliased(stored));
             // Locked for each key, so that no reader waits for long.
             let state = &mut *self.state.lock();
             if let Some((key, readers)) = state.readers.remove_entry(name) {

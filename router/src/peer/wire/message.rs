@@ -352,6 +352,9 @@ impl PeerMessage {
 
 /// Replaces an operation by one that a release which reads formats up to `reads` knows. False: there is none.
 fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
+    if reads < flotilla_shard::FORMAT_20 {
+        remove_aliases(operation);
+    }
     match operation {
         Operation::Watch { keys } if reads < FORMAT_10 => {
             *operation = Operation::GetMany { keys: std::mem::take(keys) };
@@ -380,6 +383,21 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
         | Operation::Restoring { .. }
         | Operation::Write(Write::Restore { .. } | Write::Call(_)) => reads >= FORMAT_10,
         _ => true,
+    }
+}
+
+/// Lets a read name its keys as they are stored.
+fn remove_aliases(operation: &mut Operation) {
+    let keys = match operation {
+        Operation::Get { key } => std::slice::from_mut(key),
+        Operation::GetMany { keys }
+        | Operation::GetWithin { keys, .. }
+        | Operation::GetMarked { keys, .. }
+        | Operation::Watch { keys } => keys,
+        _ => return,
+    };
+    for key in keys {
+        *key = flotilla_shard::pages::into_unaliased(std::mem::take(key));
     }
 }
 

@@ -4,6 +4,7 @@
 
 use super::{Source, Trial, TrialError};
 use crate::collection::{Head, Kind, Node, Saved};
+use crate::format::FORMAT_WITH_COLLECTIONS;
 use crate::machine::run::Missing;
 use bytes::Bytes;
 use flotilla_storage::pages::{self, PageId};
@@ -17,7 +18,7 @@ const GROWTH: usize = 8;
 impl Trial {
     /// False while the shard has a format without collections.
     pub fn has_collections(&self) -> bool {
-        self.has_collections
+        self.format >= FORMAT_WITH_COLLECTIONS
     }
 
     /// The kind and the bytes of the value of `key`.

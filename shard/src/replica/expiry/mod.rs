@@ -25,14 +25,14 @@ pub use read_clock::{ReadClock, shift_ms};
 
 use super::Replica;
 use crate::command::{Change, Command, Origin, Write};
-use crate::format::FORMAT_OLDEST;
+use crate::format::{FORMAT_20, FORMAT_OLDEST};
 use crate::replica::effects::{Effects, ExpiredScan, Now, refuse};
 use crate::replica::reads::queue::ReadRequest;
 use crate::request::Operation;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Time;
-use flotilla_storage::KeyRange;
+use flotilla_storage::{KeyRange, pages};
 use std::time::Duration;
 
 /// A leader that does not know the shard's clock waits at most this long for the wall clocks to be
@@ -257,6 +257,10 @@ impl Replica {
         if !self.leads_settled() {
             return;
         }
+        // Without an alias such a row stays until a checkpoint drops it.
+        let is_addressable =
+            |key: &Bytes| self.machine.format() >= FORMAT_20 || !pages::is_name(key);
+        let keys: Vec<Bytes> = keys.into_iter().filter(is_addressable).map(pages::alias).collect();
         self.expiring.found += keys.len();
         if rest.is_none() {
             let found = std::mem::take(&mut self.expiring.found);

@@ -28,10 +28,10 @@ pub(super) fn read_piece(
     let Page { rows: found, mut more } = view.page(&piece.range, options)?;
     let (mut rows, mut bytes, mut is_full) = (Vec::with_capacity(found.len()), 0, false);
     for (key, row) in found {
-        let room = bytes_max.saturating_sub(bytes);
+        let (room, key) = (bytes_max.saturating_sub(bytes), pages::alias(key));
         let own = if is_full { None } else { all_pages(view, (&key, &row), room)? };
         if own.is_none() && !rows.is_empty() {
-            let KeyRange { start, end } = piece.range.clone();
+            let (KeyRange { start, end }, key) = (piece.range.clone(), pages::into_unaliased(key));
             more = Some(match reverse {
                 true => KeyRange::new(start, Some(KeyRange::successor(&key))),
                 false => KeyRange::new(key, end),
@@ -99,7 +99,9 @@ pub(super) fn find_middle(
     while let Some(left) = rest {
         let page = view.page(&left, PageOptions::default())?;
         for (key, row) in &page.rows {
-            if total >= samples.last().map_or(1, |(before, _)| before + gap) {
+            // A border must not look like the name of a page.
+            let is_due = total >= samples.last().map_or(1, |(before, _)| before + gap);
+            if is_due && !pages::has_marker(key) {
                 samples.push((total, Bytes::copy_from_slice(key)));
             }
             total += (key.len() + row.value.len()) as u64 + ROW_BYTES + paged_bytes(row);

@@ -96,13 +96,13 @@ impl Replica {
     /// The refusal for an operation with keys that the shard does not have, or no longer.
     pub(super) fn out_of_range(&self, operation: &Operation) -> Option<Refusal> {
         let descriptor = self.machine.descriptor();
-        let range = &descriptor.range;
+        let has = |key: &[u8]| self.machine.shard().is_within(key, &descriptor.range);
         let is_inside = match operation.target() {
             Target::Range(range) => is_past_pin(operation) || self.machine.has_range(range),
-            Target::Keys(keys) => keys.iter().all(|key| range.contains(key)),
+            Target::Keys(keys) => keys.iter().all(|key| has(key)),
             Target::Write(write) => {
                 let mut is_inside = true;
-                write.for_each_key(|key| is_inside &= range.contains(key));
+                write.for_each_key(|key| is_inside &= has(key));
                 is_inside
             }
         };

@@ -20,16 +20,16 @@ pub(crate) struct KeysCursor {
 }
 
 impl KeysCursor {
-    /// See [`Cursor::new`].
+    /// See [`Cursor::new`]. Unless the shard `allows_pages`, it passes over nothing.
     pub(crate) fn new(
         pinned: Vec<PinnedMemtable>,
         redb: Option<&Arc<ShardRows>>,
-        range: KeyRange,
+        (range, allows_pages): (KeyRange, bool),
         reverse: bool,
         keys_only: bool,
         rows_max: usize,
     ) -> KeysCursor {
-        let [first, second] = match pages::around(&range) {
+        let [first, second] = match pages::around(&range).filter(|_| allows_pages) {
             None => [Some(range), None],
             Some([below, above]) if reverse => [above, below],
             Some(parts) => parts,

@@ -53,6 +53,8 @@ pub struct PinnedRows {
     snapshot: Option<Arc<ReadSnapshot>>,
     /// The time of the view.
     now_ms: u64,
+    /// As the shard did at that moment.
+    allows_pages: bool,
     _pin: Arc<()>,
 }
 
@@ -64,7 +66,8 @@ impl PinnedRows {
         now_ms: u64,
     ) -> PinnedRows {
         let (range, _pin) = (shard.range.clone(), shard.store.redb().pin());
-        PinnedRows { range, shard, memtables, snapshot, now_ms, _pin }
+        let allows_pages = shard.allows_pages();
+        PinnedRows { range, shard, memtables, snapshot, now_ms, allows_pages, _pin }
     }
 
     /// The same, with chunks that have only keys of `range`.
@@ -127,8 +130,9 @@ impl PinnedRows {
 
     fn cursor_behind(&self, after: Option<&[u8]>) -> Result<TransferCursor, StoreError> {
         let key = after.map(pages::key_of);
-        let start = key.map_or_else(Bytes::new, KeyRange::successor).max(self.range.start.clone());
-        let range = KeyRange { start, end: self.range.end.clone() };
+        let start = after.map(pages::position).map_or_else(Bytes::new, KeyRange::successor);
+        let range = KeyRange::new(start.max(self.range.start.clone()), self.range.end.clone());
+        let range = (range, self.allows_pages);
         let redb = match &self.snapshot {
             Some(snapshot) => snapshot.shard(self.shard.group, self.shard.store.metrics())?,
             None => None,
@@ -150,7 +154,7 @@ impl PinnedRows {
     ///
     /// As [`PinnedRows::chunk`].
     pub fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
-        let key = pages::stored(key);
+        let key = self.shard.stored(key);
         for memtable in &self.memtables {
             match memtable.get(key) {
                 Lookup::Row(row) => return Ok(Some(row)),
@@ -181,7 +185,7 @@ impl PinnedRows {
             Some(snapshot) => snapshot.shard(self.shard.group, metrics)?,
             None => None,
         };
-        let memtables = self.memtables.clone();
+        let (memtables, range) = (self.memtables.clone(), (range, self.allows_pages));
         let mut cursor = KeysCursor::new(memtables, redb.as_ref(), range, false, true, rows_max);
         let mut found = Vec::new();
         while found.len() < rows_max

@@ -180,6 +180,8 @@ pub(crate) fn flagged_value(stored: &[u8]) -> Option<&[u8]> {
 /// The length of the key comes first: otherwise bytes could move between key and row without
 /// changing the checksum.
 fn checksum(key: &[u8], body: &[u8]) -> u32 {
+    // The stored form of a row is the same under its key and under its alias.
+    let key = crate::page_names::unaliased(key);
     let crc = crc32c::crc32c(&(key.len() as u32).to_le_bytes());
     crc32c::crc32c_append(crc32c::crc32c_append(crc, key), body)
 }

@@ -76,9 +76,29 @@ impl Shard {
         self.shared.generation
     }
 
+    /// Says that no row up to this version is a [page](crate::pages). With `None` none at all is, as in releases without
+    /// collections: every key is then stored, scanned and deleted as it is. A new handle begins with `Some(0)`.
+    pub fn set_pages_since(&mut self, version: Option<u64>) {
+        let version = version.unwrap_or(u64::MAX);
+        self.shared.pages_since.store(version, std::sync::atomic::Ordering::SeqCst);
+    }
+
+    /// What the row of a key, an alias or the name of a page is kept under.
+    pub fn stored_key<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+        self.shared.stored(key)
+    }
+
+    /// As [`KeyRange::contains`], but a shard without pages takes no key for a name.
+    pub fn is_within(&self, key: &[u8], range: &KeyRange) -> bool {
+        match pages::is_name(key) && !self.shared.allows_pages() {
+            true => range.encloses(key),
+            false => range.contains(key),
+        }
+    }
+
     /// Looks up `key` in memory. Never reads the disk.
     pub fn lookup(&self, key: &[u8]) -> Lookup {
-        let key = pages::stored(key);
+        let key = self.shared.stored(key);
         let active = self.active.get(key);
         if active != Lookup::Below {
             return active;
@@ -119,7 +139,7 @@ impl Shard {
             | RowChange::Delete { key } = change
             {
                 assert!(
-                    self.shared.range.contains(key),
+                    self.is_within(key, &self.shared.range),
                     "a key outside of {:?} reached shard {}",
                     self.shared.range,
                     self.shared.group
@@ -127,7 +147,7 @@ impl Shard {
             }
         }
         version += 1;
-        place_pages(&mut changes);
+        place_pages(&self.shared, &mut changes);
         self.active.apply(version, &changes);
         version
     }
@@ -256,7 +276,7 @@ impl ShardReader {
 
     /// See [`Shard::lookup`].
     pub fn lookup(&self, key: &[u8]) -> Lookup {
-        let stack = self.shared.stack();
+        let (key, stack) = (self.shared.stored(key), self.shared.stack());
         let all = std::iter::once(&stack.active).chain(&stack.frozen).chain(&stack.merged);
         all.map(|it| it.get(key)).find(|found| *found != Lookup::Below).unwrap_or(Lookup::Below)
     }
@@ -296,21 +316,31 @@ impl Frozen {
     }
 }
 
-/// Gives pages their stored keys, and takes those out of ranges.
-fn place_pages(changes: &mut Vec<RowChange>) {
+/// Replaces names and aliases by stored keys, and takes the pages out of ranges.
+fn place_pages(shard: &ShardShared, changes: &mut Vec<RowChange>) {
     let mut at = 0;
     while let Some(change) = changes.get_mut(at) {
         at += 1;
+        if let RowChange::Restore { key, row } = change
+            && pages::is_name(key)
+            && shard.allows_pages()
+        {
+            // It has the version that another shard gave it.
+            let below = row.version.saturating_sub(1);
+            shard.pages_since.fetch_min(below, std::sync::atomic::Ordering::SeqCst);
+        }
         match change {
             RowChange::Put { key, .. }
             | RowChange::Restore { key, .. }
             | RowChange::Delete { key } => {
-                if pages::is_name(key) {
-                    *key = key.slice(key.len() - pages::SUFFIX_BYTES..);
+                if pages::has_marker(key) {
+                    *key = key.slice_ref(shard.stored(key));
                 }
             }
             RowChange::DeleteRange(range) => {
-                let Some(parts) = pages::around(range) else { continue };
+                let Some(parts) = pages::around(range).filter(|_| shard.allows_pages()) else {
+                    continue;
+                };
                 at -= 1;
                 changes.splice(at..=at, parts.into_iter().flatten().map(RowChange::DeleteRange));
             }

@@ -15,6 +15,7 @@ use super::file::record::ShardState;
 use super::memtable::Memtable;
 use super::memtable::merged::MergedOwner;
 use crate::GroupId;
+use crate::pages;
 use crate::range::KeyRange;
 
 /// The memtables of a shard at one moment.
@@ -49,6 +50,8 @@ pub(crate) struct ShardShared {
     pub(crate) generation: u64,
     /// How often rows were deleted that live on elsewhere.
     pub(crate) evictions: AtomicU64,
+    /// See [`Shard::set_pages_since`](super::Shard::set_pages_since); `u64::MAX` stands for `None`.
+    pub(crate) pages_since: AtomicU64,
     stack: RwLock<Arc<Stack>>,
     /// After the rows were replaced or removed as a whole: the last snapshot that these memtables belong to.
     last_snapshot: RwLock<Option<Arc<ReadSnapshot>>>,
@@ -75,12 +78,28 @@ impl ShardShared {
             range,
             generation,
             evictions: AtomicU64::new(0),
+            pages_since: AtomicU64::new(0),
             stack: RwLock::new(Arc::new(stack)),
             last_snapshot: RwLock::default(),
             redb_rows: AtomicU64::new(state.rows),
             // Until the first checkpoint: all puts are new, all deletions match a row.
             new_puts_permille: AtomicU32::new(1000),
             hit_deletes_permille: AtomicU32::new(1000),
+        }
+    }
+
+    /// False if no row is a page. A reader must pin its rows before it asks.
+    pub(crate) fn allows_pages(&self) -> bool {
+        self.pages_since.load(Ordering::SeqCst) != u64::MAX
+    }
+
+    /// What the row of a key, an alias or a name is kept under.
+    #[inline]
+    pub(crate) fn stored<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+        match pages::has_marker(key) {
+            false => key,
+            true if self.allows_pages() => pages::stored(key),
+            true => pages::unaliased(key),
         }
     }
 

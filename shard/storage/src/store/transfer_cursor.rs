@@ -1,4 +1,5 @@
 //! A scan of a shard for another store: each head is followed by its [pages](crate::pages), under their names.
+//! Keys that look like names come as their aliases.
 //!
 //! Pages are reached only through their head, so those of removed collections never appear.
 
@@ -26,12 +27,12 @@ pub(crate) struct TransferCursor {
 }
 
 impl TransferCursor {
-    /// See [`Cursor::new`]. Collections with pages that have expired at `now_ms` are left out: some of their pages may be
+    /// See [`KeysCursor::new`]. Collections with pages that have expired at `now_ms` are left out: some of their pages may be
     /// removed already.
     pub(crate) fn new(
         pinned: Vec<PinnedMemtable>,
         redb: Option<Arc<ShardRows>>,
-        range: KeyRange,
+        range: (KeyRange, bool),
         now_ms: u64,
     ) -> TransferCursor {
         let keys = KeysCursor::new(pinned.clone(), redb.as_ref(), range, false, false, usize::MAX);
@@ -54,6 +55,7 @@ impl TransferCursor {
         }
         self.pages = None;
         while let Some((key, row)) = self.keys.next()? {
+            let key = pages::alias(key);
             match pages::number_in(&row) {
                 Some(_) if row.is_expired(self.now_ms) => continue,
                 Some(collection) => self.enter(key.clone(), PageId { collection, page: OWNER }),

@@ -218,7 +218,7 @@ impl View {
         let mut rows = Vec::with_capacity(keys.len());
         let mut bytes = 0;
         for key in keys {
-            let key = pages::stored(key);
+            let key = self.shard.stored(key);
             let found = pinned.iter().map(|memtable| memtable.get(key));
             let row = self.first_found(found, redb_visible, key)?;
             let mut row = row.filter(|row| !row.is_expired(self.now_ms));
@@ -236,10 +236,10 @@ impl View {
 
     fn stored(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
         if self.fixed.is_some() {
-            let (key, (pinned, redb_visible)) = (pages::stored(key), self.pinned());
+            let (key, (pinned, redb_visible)) = (self.shard.stored(key), self.pinned());
             return self.first_found(pinned.iter().map(|it| it.get(key)), redb_visible, key);
         }
-        let (key, (memtables, redb_visible)) = (pages::stored(key), self.stack.visible());
+        let (key, (memtables, redb_visible)) = (self.shard.stored(key), self.stack.visible());
         self.first_found(memtables.map(|memtable| memtable.get(key)), redb_visible, key)
     }
 
@@ -378,6 +378,7 @@ impl View {
         rows_max: usize,
     ) -> Result<KeysCursor, StoreError> {
         let (pinned, redb) = self.sources()?;
+        let range = (range, self.shard.allows_pages());
         Ok(KeysCursor::new(pinned, redb.as_ref(), range, reverse, keys_only, rows_max))
     }
 
@@ -389,6 +390,39 @@ impl View {
             false => None,
         };
         Ok((pinned, redb))
+    }
+
+    /// The lowest page of the collections from `collection` on. Adds the keys of earlier releases that lie before it to
+    /// `keys`, and gives up when there are `keys_max`.
+    ///
+    /// # Errors
+    ///
+    /// As [`View::page`].
+    pub fn next_collection(
+        &self,
+        collection: u128,
+        keys: &mut Vec<Bytes>,
+        keys_max: usize,
+    ) -> Result<Option<(PageId, Row)>, StoreError> {
+        let walk = |view: &View| {
+            let ((pinned, redb), range) = (view.sources()?, pages::behind_those_below(collection));
+            let since = view.shard.pages_since.load(std::sync::atomic::Ordering::SeqCst);
+            let mut cursor = Cursor::new(pinned, redb.as_ref(), range, false, false, 1);
+            let mut passed = Vec::new();
+            while keys.len() + passed.len() < keys_max
+                && let Some((key, row)) = cursor.next()?
+            {
+                let may_be_page = key.len() == pages::SUFFIX_BYTES && row.version > since;
+                match PageId::of(&key).filter(|id| may_be_page && id.page < pages::PAGES_MAX) {
+                    Some(id) => return Ok((passed, Some((id, row)))),
+                    None => passed.push(key),
+                }
+            }
+            Ok((passed, None))
+        };
+        let (passed, page) = self.retry_reopened(|view| view.verified(|| walk(view)))?;
+        keys.extend(passed);
+        Ok(page)
     }
 
     /// The [pages](crate::pages) of a collection from `first` on, and with `goes_on` those of the following ones: as many
@@ -413,7 +447,8 @@ impl View {
                 if bytes > bytes_max && !found.is_empty() {
                     break;
                 }
-                found.extend(PageId::of(&key).map(|id| (id, row)));
+                let id = PageId::of(&key).filter(|_| key.len() == pages::SUFFIX_BYTES);
+                found.extend(id.map(|id| (id, row)));
                 if found.len() >= rows_max {
                     break;
                 }

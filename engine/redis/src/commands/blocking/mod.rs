@@ -145,7 +145,7 @@ impl<B: Backend> Waiter<B> {
     }
 
     fn key(&self, at: usize) -> Bytes {
-        self.scripts.database.stored(self.arguments[at].clone())
+        self.scripts.database.addressed(self.arguments[at].clone())
     }
 
     /// Tries until the command has its reply, or has found all keys empty.

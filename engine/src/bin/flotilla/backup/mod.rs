@@ -170,8 +170,9 @@ impl ExportArgs {
                 return collection.as_mut().map_or(Ok(()), |it| it.add(page, &row.value));
             }
             collection.take().map_or(Ok(()), |complete| complete.write(&mut out))?;
+            let stored = pages::into_unaliased(stored);
             let (db, key) = split_stored_key(&stored);
-            if !selection.has(db, key) || !range.contains(&stored) {
+            if !selection.has(db, key) || !range.encloses(&stored) {
                 return Ok(());
             }
             count += 1;

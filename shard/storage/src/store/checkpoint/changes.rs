@@ -88,7 +88,7 @@ impl<'a> ShardChanges<'a> {
         for extent in self.extents() {
             let (below, after) = split_at_end(rest, &extent.clip);
             let lies_outside =
-                |(key, cell): &Change<'_>| cell.content.is_some() && !extent.clip.contains(key);
+                |(key, cell): &Change<'_>| cell.content.is_some() && !extent.clip.encloses(key);
             if below.iter().any(lies_outside) {
                 return true;
             }

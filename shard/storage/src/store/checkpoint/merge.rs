@@ -319,7 +319,7 @@ impl Merger<'_> {
                         }
                     }
                     // The key lies outside of every clip, so that the shard has no such row.
-                    None if !extent.clip.contains(key) => {}
+                    None if !extent.clip.encloses(key) => {}
                     None => {
                         tally.deletes += 1;
                         if let Some(old) = table.remove(*key).map_err(updating)? {

@@ -83,7 +83,7 @@ impl ShardState {
 pub(crate) fn position_of(extents: &[Extent], level: &Range<usize>, key: &[u8]) -> Option<usize> {
     let after = extents[level.clone()].partition_point(|extent| &extent.clip.start[..] <= key);
     let position = level.start + after.checked_sub(1)?;
-    extents[position].clip.contains(key).then_some(position)
+    extents[position].clip.encloses(key).then_some(position)
 }
 
 /// What `region` leaves of a clip: the keys before it, and those behind it.

@@ -140,7 +140,7 @@ fn first_key(levels: &[Vec<Extent>], from: &Bytes) -> Option<Bytes> {
         starts.min()
     };
     let first = first_from(from).or_else(|| first_from(&Bytes::new()))?;
-    let around = oldest.iter().find(|extent| extent.clip.contains(&first));
+    let around = oldest.iter().find(|extent| extent.clip.encloses(&first));
     Some(around.map_or(first, |extent| extent.clip.start.clone()))
 }
 

@@ -330,7 +330,7 @@ impl Step<'_> {
             .map_err(CopyError::reading)?;
         let mut order = KeyOrder::default();
         for (key, stored) in &rows {
-            if !order.accepts(key) || !range.contains(key) {
+            if !order.accepts(key) || !range.encloses(key) {
                 return Err(CopyError::Lost("keys are out of order".to_owned()));
             }
             table.totals.add(key, stored);

@@ -450,7 +450,7 @@ fn overruled_by_range_deletes(changes: &[RowChange]) -> BTreeSet<usize> {
             RowChange::Put { key, .. }
             | RowChange::Restore { key, .. }
             | RowChange::Delete { key } => {
-                if ranges.iter().any(|range| range.contains(key)) {
+                if ranges.iter().any(|range| range.encloses(key)) {
                     overruled.insert(position);
                 }
             }

@@ -28,6 +28,7 @@ impl Digest {
     pub(crate) fn add(&mut self, key: &[u8], stored: &[u8]) {
         // The first four bytes of a stored row are its checksum, over its key too.
         let crc = stored.first_chunk::<4>().map_or(0, |crc| u32::from_le_bytes(*crc));
+        let key = crate::page_names::unaliased(key);
         let lengths = ((key.len() as u64) << 32) ^ stored.len() as u64;
         for word in [u64::from(crc), lengths] {
             let mixed = (self.value ^ word).wrapping_mul(MULTIPLIER);

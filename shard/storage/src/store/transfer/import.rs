@@ -237,7 +237,7 @@ impl ImportTask {
         let rows = chunk::decode(chunk)?;
         let mut last = self.last_key.as_ref();
         for (key, _) in &rows {
-            if !self.range.contains(key) {
+            if !self.range.encloses(key) {
                 return Err("a key is outside of the shard's range".to_owned());
             }
             if last.is_some_and(|last| last >= key) {

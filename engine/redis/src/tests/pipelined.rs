@@ -1,0 +1,46 @@
+//! A pipeline at the leader, which may end before its last request.
+
+use crate::codec::Protocol;
+use crate::options::RespOptions;
+use crate::scripts::Scripts;
+use crate::scripts::parts::Pipelined;
+use crate::scripts::request::{ScriptPart, ScriptRequest};
+use bytes::Bytes;
+use flotilla_shard::calls::{CallEnd, RunCalls};
+use flotilla_shard::machine::{LockedRows, Trial};
+use flotilla_shard::{Call, Entry, Kind, Operation, Write};
+use std::sync::Arc;
+
+/// The client's node sends the write again. A late copy of this call, for which the value has become small, must find the
+/// first result in the log: else it would write too.
+#[test]
+fn a_pipeline_that_ends_before_its_write_is_logged() {
+    let (key, value) = (Bytes::from("k"), Bytes::from(vec![b'1'; 20_000]));
+    let entry = Entry { value, version: 1, expires_at_ms: None, left_ms: None, kind: Kind::String };
+    let get = Operation::Get { key: key.clone() };
+    let add = Operation::Write(Write::Add { key: key.clone(), delta: 1 });
+    for (second, is_logged) in [(add, true), (get.clone(), false)] {
+        let rows = [(key.clone(), Some(entry.clone()))].into();
+        let locked = LockedRows {
+            rows,
+            ranges: Vec::new(),
+            version: 7,
+            now_ms: 1,
+            value_bytes_max: 1 << 20,
+        };
+        let requests = [get.clone(), second].map(Pipelined::Operation).into();
+        let request = ScriptRequest {
+            protocol: Protocol::Resp2,
+            transaction: None,
+            rights: None,
+            events: Default::default(),
+            parts: vec![ScriptPart::Pipeline(requests)],
+        };
+        let call = Call { keys: vec![key.clone()], guards: Vec::new(), body: request.encode() };
+        let mut trial = Trial::over_locked(Arc::new(locked), 1 << 20);
+        let end = Scripts::new(RespOptions::default()).run(&call, &mut trial, None);
+        assert_eq!([matches!(end, CallEnd::Done(_)), trial.meets_unlogged()], [is_logged; 2]);
+        trial.keep();
+        assert_eq!(trial.into_rows().0, []);
+    }
+}

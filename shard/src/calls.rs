@@ -23,6 +23,9 @@ const BATCH_MAX: Duration = Duration::from_millis(20);
 /// The most bytes of an entry for several calls: what they write, their replies and guards.
 const BYTES_MAX: usize = 4 << 20;
 
+/// Why a leader without an interpreter refuses calls. Routers of other nodes know it by these words.
+pub const NO_INTERPRETER: &str = "the leader of the shard runs no scripts";
+
 /// The interpreter of calls.
 pub trait RunCalls: Send + Sync {
     /// Does `work` on another thread, where it may take long.

@@ -56,6 +56,8 @@ pub(crate) struct Sent {
     /// The group's leader when it was sent, as known to the local replica.
     pub(crate) leader: Option<NodeId>,
     pub(crate) is_write: bool,
+    /// Its sender has to know if there was no reply at all: then it gets none.
+    pub(crate) is_call: bool,
     pub(crate) at: Instant,
     pub(crate) deadline: Instant,
 }
@@ -71,6 +73,9 @@ impl Entry {
     /// Ends the entry without a reply. Only a write may have had an effect.
     fn lose(mut self) {
         self.permit.iter_mut().for_each(Permit::note_unserved);
+        if self.sent.is_call {
+            return;
+        }
         let maybe_committed = self.sent.is_write && !planted(Mutation::LostForwardIsRefused);
         let _ = self.reply.send(Err(Refusal::Timeout { maybe_committed }));
     }
@@ -216,7 +221,15 @@ mod tests {
 
     fn sent(node: u64, is_write: bool, deadline: Instant) -> Sent {
         let at = Instant::now();
-        Sent { node: NodeId(node), group: GroupId(1), leader: None, is_write, at, deadline }
+        Sent {
+            node: NodeId(node),
+            group: GroupId(1),
+            leader: None,
+            is_write,
+            is_call: false,
+            at,
+            deadline,
+        }
     }
 
     #[test]

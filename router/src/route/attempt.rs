@@ -145,7 +145,8 @@ impl RouterCore {
         }
         let (is_write, leader) = (operation.is_write(), self.lanes.leader(group));
         let at = self.environment.now();
-        let sent = Sent { node, group, leader, is_write, at, deadline };
+        let is_call = matches!(operation, Operation::Write(flotilla_shard::Write::Call(_)));
+        let sent = Sent { node, group, leader, is_write, is_call, at, deadline };
         let permit = (!terms.is_waiting()).then_some(permit);
         let (id, receiver) = self.forwards.enter(sent, permit);
         let timeout = deadline.saturating_duration_since(at);

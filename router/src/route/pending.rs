@@ -18,6 +18,8 @@
 //! | the last two, if the caller chose the name    | the result            | maybe committed     |
 //! | an outcome of another type, likewise          | name taken            | name taken          |
 //! | reply lost, connection lost, leader deposed   | retry, now in doubt   | retry               |
+//! | the second leader is lost without a reply     | a call: maybe committed | the same          |
+//! | the leader has no interpreter for a call      | retry as a transaction | the same           |
 //! | not leader, other epoch, no group, suspect, … | retry                 | retry               |
 //! | damaged or suspect, the only replica          | that error            | maybe committed     |
 //! | not sent; refused by a stopping node          | retry                 | retry               |
@@ -28,6 +30,10 @@
 //! | the deadline                                  | timeout, or no leader | maybe committed     |
 //!
 //! If the keys of a write lie in several shards, its attempt is a [transaction](crate::transaction).
+//!
+//! A call runs a client's code in the leader's process, and may be what has ended it. So it goes to no third leader after
+//! two were lost while they had it. A leader that hands over or stops replies, and does not count. Other requests run no such
+//! code, and are repeated until the deadline.
 //!
 //! A read is never in doubt: a lost read is repeated.
 //!
@@ -94,8 +100,10 @@ pub struct Pending {
     was_coordinated: bool,
     /// It is a part of a transaction that was admitted.
     is_admitted: bool,
-    /// A program has met locks in its shard again and again.
+    /// A program has met locks in its shard again and again, or its leader cannot run it.
     needs_locks: bool,
+    /// The first leader that was lost while it had this call, and when.
+    lost_leader: Option<Box<(NodeId, Instant)>>,
     state: State,
 }
 
@@ -182,6 +190,7 @@ impl Pending {
             was_coordinated: false,
             is_admitted: false,
             needs_locks: false,
+            lost_leader: None,
             state: State::Due,
         }
     }
@@ -512,7 +521,7 @@ impl Future for Pending {
                                 return this.end(Ok(answer));
                             }
                         }
-                        Poll::Ready(Err(_)) => this.lost(node, group),
+                        Poll::Ready(Err(_)) => this.unanswered(node, group),
                     }
                 }
                 State::Coordinated(result) => {

@@ -58,7 +58,8 @@ pub struct Coordinator {
     /// All that the write has needed so far.
     footprint: Footprint,
     anchor: Bytes,
-    stores: bool,
+    /// Shards whose disks are full refuse its locks.
+    pub(super) stores: bool,
     patience: Duration,
     conflicts: u32,
     current: Option<Current>,

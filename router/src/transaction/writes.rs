@@ -4,6 +4,8 @@
 //!
 //! * A result counts only if all that was read for it was locked, and the anchor has confirmed that the locks held.
 //! * A write that may be repeated is decided by the anchor also if it fails or changes nothing: its first reply counts.
+//! * What a program stores is known only when it has run. If a full disk refuses its locks, it runs with locks that need no
+//!   room, and is refused only if it has stored something.
 //!
 //! What is absent: when a write becomes a transaction ([`Pending`](crate::Pending)).
 
@@ -16,8 +18,8 @@ use bytes::Bytes;
 use flotilla_shard::calls::{CallEnd, RunCalls};
 use flotilla_shard::machine::{LockedRows, Trial, Unlocked};
 use flotilla_shard::{
-    Answer, BatchChange, Call, CommandFailure, Guard, NewRow, Origin, Permit, Step, StepOutcome,
-    TransactionOutcome, Write, WriteOutcome,
+    Answer, BatchChange, Call, CommandFailure, FORMAT_WITH_TRANSACTIONS, Guard, NewRow, Origin,
+    Permit, Step, StepOutcome, TransactionOutcome, Write, WriteOutcome,
 };
 use std::sync::Arc;
 use std::time::Instant;
@@ -33,6 +35,8 @@ struct Ran {
     unlocked: Unlocked,
     /// A program was ended at one of its limits.
     is_cut_off: bool,
+    /// The rows of a program may need more room than they free.
+    stores: bool,
 }
 
 impl Router {
@@ -43,6 +47,12 @@ impl Router {
 }
 
 impl RouterCore {
+    /// True if this node can run a program as a transaction.
+    pub(crate) fn can_run_calls(&self) -> bool {
+        self.cluster.risen() >= FORMAT_WITH_TRANSACTIONS
+            && self.transactions.interpreter.load().is_some()
+    }
+
     /// Does `write` under its `name`, as a task of its own: it has locks, so it must not depend on being polled. Unless it
     /// `may_repeat`, the name was not used before and will not be again.
     pub(crate) fn transact(
@@ -57,8 +67,13 @@ impl RouterCore {
         self.spawn(async move {
             let stores = !write.is_delete_only();
             let footprint = Footprint::of(&mut write);
-            let coordinator = Coordinator::new(core.clone(), footprint, stores, deadline);
-            let done = core.write_locked(coordinator, &write, (name, may_repeat)).await;
+            let mut coordinator = Coordinator::new(core.clone(), footprint, stores, deadline);
+            let mut done = core.write_locked(&mut coordinator, &write, (name, may_repeat)).await;
+            if matches!((&done, &write), (Err(RouteError::DiskFull), Write::Call(_))) {
+                coordinator.stores = false;
+                done = core.write_locked(&mut coordinator, &write, (name, may_repeat)).await;
+            }
+            drop(coordinator);
             if done.is_err() {
                 permit.note_unserved();
             }
@@ -71,18 +86,21 @@ impl RouterCore {
 
     async fn write_locked(
         &self,
-        mut coordinator: Coordinator,
+        coordinator: &mut Coordinator,
         write: &Write,
         (name, may_repeat): (Origin, bool),
     ) -> Result<WriteOutcome, RouteError> {
         check_size(write.payload_bytes() as usize, TRANSACTION_BYTES_MAX)?;
         loop {
             coordinator.lock().await?;
-            let Some(Ran { outcome, rows, is_cut_off, .. }) =
-                self.run_locked(&mut coordinator, write).await?
+            let Some(Ran { outcome, rows, is_cut_off, stores, .. }) =
+                self.run_locked(coordinator, write).await?
             else {
                 continue;
             };
+            if stores && !coordinator.stores {
+                return Err(RouteError::DiskFull);
+            }
             // It may have outlived its locks, and would do so again.
             if is_cut_off && !may_repeat {
                 return Ok(outcome);
@@ -150,20 +168,26 @@ impl RouterCore {
             if let CallEnd::Done(_) = end {
                 trial.keep();
             }
-            let _ = sender.send((end, trial.into_rows()));
+            let _ = sender.send((end, trial.stores(), trial.into_rows()));
         }));
-        let (end, (rows, unlocked)) = ran.await.map_err(|_| no_result())?;
+        let (end, stores, (rows, unlocked)) = ran.await.map_err(|_| no_result())?;
+        let stores = stores && rows.iter().any(|row| row.value.is_some());
         let is_cut_off = matches!(end, CallEnd::Failed(_));
         match end {
-            CallEnd::Done(reply) | CallEnd::Read(reply) | CallEnd::Failed(reply) => {
-                Ok(Ran { outcome: WriteOutcome::Called { reply }, rows, unlocked, is_cut_off })
-            }
+            CallEnd::Done(reply) | CallEnd::Read(reply) | CallEnd::Failed(reply) => Ok(Ran {
+                outcome: WriteOutcome::Called { reply },
+                rows,
+                unlocked,
+                is_cut_off,
+                stores,
+            }),
             // It lacks a page of a collection, and is run again with it.
             CallEnd::Unread(_) if unlocked != Unlocked::default() => Ok(Ran {
                 outcome: WriteOutcome::Called { reply: Bytes::new() },
                 rows,
                 unlocked,
                 is_cut_off,
+                stores,
             }),
             CallEnd::Unread(error) => Err(RouteError::Storage(error)),
             // A trial over locked rows has all keys, and its own limit on time.
@@ -173,19 +197,41 @@ impl RouterCore {
 }
 
 fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> Ran {
+    let ran = |outcome, (rows, unlocked)| Ran {
+        outcome,
+        rows,
+        unlocked,
+        is_cut_off: false,
+        stores: false,
+    };
     if !guards_hold {
         let outcome = WriteOutcome::Atomic { version: rows.version - 1, outcomes: None };
-        return Ran { outcome, rows: Vec::new(), unlocked: Unlocked::default(), is_cut_off: false };
+        return ran(outcome, Default::default());
     }
     // The size is checked at the commit, which knows it.
     let mut trial = Trial::over_locked(rows, usize::MAX);
+    let goes_on_after_failures = matches!(write, Write::Atomic { .. });
     let write = without_ranges(write.clone(), &trial);
     let Ok(StepOutcome::Written(outcome)) = trial.execute(Step::Write(write)) else {
         unreachable!("locked rows are all there, and can be read")
     };
+    if let Some(failure) = limit_of_steps(&outcome).filter(|_| goes_on_after_failures) {
+        return ran(WriteOutcome::Failed(failure), trial.into_rows());
+    }
     trial.keep();
-    let (rows, unlocked) = trial.into_rows();
-    Ran { outcome, rows, unlocked, is_cut_off: false }
+    ran(outcome, trial.into_rows())
+}
+
+/// The failure of a step that says nothing about its request, as when a collection cannot be moved to another shard. The
+/// later steps count on that one, so none may take effect.
+fn limit_of_steps(outcome: &WriteOutcome) -> Option<CommandFailure> {
+    let WriteOutcome::Atomic { outcomes: Some(outcomes), .. } = outcome else { return None };
+    outcomes.iter().find_map(|outcome| match outcome {
+        StepOutcome::Written(WriteOutcome::Failed(
+            failure @ (CommandFailure::TooLarge | CommandFailure::RowDamaged),
+        )) => Some(*failure),
+        _ => None,
+    })
 }
 
 /// `write` with steps that delete keys in place of those that delete their ranges.

@@ -2,12 +2,17 @@
 
 use crate::route::world::{BUDGET_BYTES, Fault, World, late, put, soon};
 use flotilla_router::RouteError;
+use flotilla_shard::calls::{CallEnd, NO_INTERPRETER, RunCalls};
+use flotilla_shard::machine::Trial;
 use flotilla_shard::{
-    Answer, CommandFailure, GroupId, NodeId, Operation, Origin, Refusal, Write, WriteOutcome,
+    Answer, Call, CommandFailure, FORMAT_WITH_TRANSACTIONS, GroupId, NodeId, Operation, Origin,
+    Refusal, Write, WriteOutcome,
 };
+use flotilla_testkit::{eventually_async, such_that};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 const IN_DOUBT: RouteError = RouteError::Timeout { maybe_committed: true };
 
@@ -55,6 +60,80 @@ async fn a_lost_forward_that_took_effect_after_all_is_not_doubled() {
     assert_eq!(world.effects_of("1"), 1);
     world.commit_held();
     assert_eq!(world.effects_of("1"), 1, "the first attempt was in the log too");
+}
+
+/// Starts `operation` at node 3, and ends nodes 1 and 2 while each has it as the leader. Then node 3 leads.
+async fn outlive_two_leaders(world: &World, operation: Operation) -> Result<Answer, RouteError> {
+    world.fault(1, Fault::Hold);
+    world.fault(2, Fault::Hold);
+    let pending = tokio::spawn(world.router(3).start(operation, late()));
+    for node in [1, 2] {
+        let has_it = async || such_that(world.shared.lock().held.len(), |it| *it as u64 == node);
+        eventually_async("the leader has the request", has_it).await;
+        world.shared.lock().leaders.insert(GroupId(1), NodeId(node + 1));
+        world.network.leave(NodeId(node));
+    }
+    pending.await.unwrap()
+}
+
+fn call() -> Operation {
+    let call = Call { keys: vec!["a".into()], guards: Vec::new(), body: "".into() };
+    Operation::Write(Write::Call(Box::new(call)))
+}
+
+#[tokio::test]
+async fn a_call_that_two_leaders_have_not_survived_goes_to_no_third() {
+    let world = World::new(&[]);
+    world.fault(3, Fault::Fail(CommandFailure::WrongType));
+    assert_eq!(outlive_two_leaders(&world, call()).await, Err(IN_DOUBT));
+    assert_eq!(world.targets(), [1, 2]);
+    assert_eq!(world.nodes[2].budget.used_bytes(), 0);
+
+    let world = World::new(&[]);
+    assert_eq!(outlive_two_leaders(&world, put("a", "1")).await, Ok(written()), "it runs no code");
+}
+
+#[tokio::test]
+async fn a_call_is_repeated_as_long_as_its_leaders_reply() {
+    let world = World::new(&[]);
+    for node in [1, 2] {
+        world.fault(node, Fault::Refuse(Refusal::Timeout { maybe_committed: true }));
+        world.fault(node, Fault::Refuse(Refusal::NotLeader { leader: Some(NodeId(node + 1)) }));
+    }
+    for node in [1, 2, 3] {
+        world.fault(node, Fault::Fail(CommandFailure::WrongType));
+    }
+    let outcome = WriteOutcome::Failed(CommandFailure::WrongType);
+    assert_eq!(world.router(3).start(call(), late()).await, Ok(Answer::Written(outcome)));
+}
+
+struct Interpreter;
+
+impl RunCalls for Interpreter {
+    fn spawn(&self, _: Box<dyn FnOnce() + Send>) {}
+
+    fn run(&self, _: &Call, _: &mut Trial, _: Option<Instant>) -> CallEnd {
+        CallEnd::TooLong
+    }
+}
+
+#[tokio::test]
+async fn a_call_becomes_a_transaction_if_only_its_own_node_can_run_it() {
+    let world = World::new(&[]);
+    let refuse = |why: &str| world.fault(1, Fault::Refuse(Refusal::Storage(why.to_owned())));
+    world.router(2).cluster().note_risen(FORMAT_WITH_TRANSACTIONS);
+    refuse(NO_INTERPRETER);
+    let refused = world.router(2).start(call(), late()).await;
+    assert_eq!(refused, Err(RouteError::Storage(NO_INTERPRETER.to_owned())));
+
+    world.router(2).run_calls_with(Arc::new(Interpreter));
+    [NO_INTERPRETER, "no locks"].into_iter().for_each(refuse);
+    // For the release.
+    world.fault(1, Fault::Hold);
+    let refused = world.router(2).start(call(), late()).await;
+    assert_eq!(refused, Err(RouteError::Storage("no locks".to_owned())));
+    let step = world.shared.lock().seen[2].operation.clone();
+    assert!(matches!(step, Operation::Write(write) if write.as_lock().is_some()));
 }
 
 #[tokio::test]

@@ -461,7 +461,7 @@ impl Trial {
     }
 
     /// True if what was written may need more room than it frees.
-    pub(crate) fn stores(&self) -> bool {
+    pub fn stores(&self) -> bool {
         self.stores
     }
 

@@ -25,7 +25,7 @@
 mod repeats;
 
 use super::Replica;
-use crate::calls::{CallBatch, CallEnd, CallsRan};
+use crate::calls::{CallBatch, CallEnd, CallsRan, NO_INTERPRETER};
 use crate::command::{Call, CalledRow, CommandFailure, Origin, Write, WriteOutcome};
 use crate::format::FORMAT_10;
 use crate::machine::TrialClock;
@@ -265,7 +265,7 @@ impl Replica {
         // Missing: its requests were refused when the leadership ended, or after `RUN_MAX`.
         let Some(mut batch) = self.calls.running.remove(&serial) else { return };
         let Some(mut ran) = ran else {
-            let refusal = Refusal::Storage("the leader of the shard runs no scripts".to_owned());
+            let refusal = Refusal::Storage(NO_INTERPRETER.to_owned());
             for request in batch.requests {
                 refuse(request.reply, request.permit, refusal.clone(), effects);
             }

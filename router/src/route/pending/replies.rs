@@ -3,11 +3,16 @@
 use super::Pending;
 use crate::error::RouteError;
 use crate::metrics::Cause;
+use flotilla_shard::calls::NO_INTERPRETER;
 use flotilla_shard::{
     Answer, CommandFailure, Descriptor, ENTRY_BYTES_MAX, FORMAT_WITH_LONG_ENTRIES, GroupId, NodeId,
     Operation, Refusal, Write, WriteOutcome,
 };
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The connections of a node that has died end one by one. An attempt that is sent there so much later has met a new process.
+const RESTART_MIN: Duration = Duration::from_millis(500);
 
 impl Pending {
     /// Evaluates a reply. `Some`: the result of the request.
@@ -55,6 +60,11 @@ impl Pending {
                     "the answer's type does not match the request"
                 );
                 self.lost(node, group);
+                return None;
+            }
+            Err(Refusal::Storage(why)) if why == NO_INTERPRETER && self.core.can_run_calls() => {
+                self.needs_locks = true;
+                self.follow(Cause::Unable);
                 return None;
             }
             Err(refusal) => refusal,
@@ -121,6 +131,22 @@ impl Pending {
             | Refusal::Locked
             | Refusal::Corrupt(_) => unreachable!("ended the request above"),
         }
+    }
+
+    /// Handles an attempt to which `node` has not replied at all.
+    pub(super) fn unanswered(&mut self, node: NodeId, group: GroupId) {
+        let now = self.core.environment.now();
+        if matches!(self.operation, Operation::Write(Write::Call(_))) && now < self.terms.deadline {
+            let (first, lost_at) = **self.lost_leader.get_or_insert_with(|| Box::new((node, now)));
+            if first != node || self.terms.sent >= lost_at + RESTART_MIN {
+                tracing::warn!(
+                    %group, %first, second = %node,
+                    "two leaders were lost while they had a script or command, which is not sent again"
+                );
+                return self.fail(RouteError::Timeout { maybe_committed: true });
+            }
+        }
+        self.lost(node, group);
     }
 
     /// Handles an attempt of unknown outcome: its reply was lost, or the node that replied does not know

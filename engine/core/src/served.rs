@@ -66,6 +66,15 @@ impl ServerInfo for Engine {
         self.upgrade_status().iter().all(|node| node.is_new || node.risen >= FORMAT_WITH_USERS)
     }
 
+    fn has_calls(&self) -> bool {
+        Host::router(self).cluster().risen() >= FORMAT_10 || self.has_databases()
+    }
+
+    fn has_collections(&self) -> bool {
+        Host::router(self).cluster().risen() >= flotilla_shard::FORMAT_WITH_COLLECTIONS
+            || self.has_notifications()
+    }
+
     fn has_notifications(&self) -> bool {
         let has_risen = |risen| risen >= flotilla_shard::FORMAT_WITH_COLLECTIONS;
         self.upgrade_status().iter().all(|node| node.is_new || has_risen(node.risen))

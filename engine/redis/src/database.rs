@@ -11,6 +11,7 @@
 use crate::acl::User;
 use crate::codec::{Arguments, parse_integer};
 use crate::error::CommandError;
+use crate::limit::Limit;
 use crate::options::RespOptions;
 use bytes::{Buf as _, Bytes, BytesMut};
 use flotilla_shard::KeyRange;
@@ -210,24 +211,17 @@ impl Scope<'_> {
     pub fn key(&self, key: Bytes) -> Result<Bytes, CommandError> {
         let bytes_max = self.options.key_bytes_max.saturating_sub(self.database.prefix_bytes());
         if key.is_empty() {
-            return Err(CommandError::fixed("ERR the key is empty; keys have at least one byte"));
+            return Err(Limit::EmptyKey.into());
         }
         if key.len() > bytes_max {
-            return Err(CommandError::request(format!(
-                "ERR the key of {} bytes exceeds the limit of {bytes_max}",
-                key.len(),
-            )));
+            return Err(Limit::Key { bytes: key.len(), bytes_max }.into());
         }
         if self.database.0 == 0 && key.starts_with(RESERVED) {
-            return Err(CommandError::fixed(
-                "ERR keys that begin with \\xff\\xffredis are those of databases 1 to 15: use SELECT",
-            ));
+            return Err(Limit::KeyOfDatabases.into());
         }
         let stored = self.database.stored(key);
         if flotilla_shard::pages::is_reserved(&stored) {
-            return Err(CommandError::fixed(
-                "ERR keys with \\xff\\xffredis\\xff before their last 24 bytes are reserved: choose another one",
-            ));
+            return Err(Limit::KeyOfPages.into());
         }
         Ok(stored)
     }

@@ -6,6 +6,7 @@
 //! everything else is `ERR`, or Redis's code for the same case.
 
 use super::codec::TooLarge;
+use super::limit::Limit;
 use flotilla_router::RouteError;
 use flotilla_shard::CommandFailure;
 use std::borrow::Cow;
@@ -23,7 +24,7 @@ pub struct CommandError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ErrorKind {
-    /// The request is invalid.
+    /// The request is invalid, also for Redis.
     Request,
     /// Guaranteed to have had no effect; may be retried.
     TryAgain,
@@ -35,12 +36,25 @@ pub enum ErrorKind {
     Internal,
     /// Guaranteed to have had no effect: the disk is full.
     DiskFull,
+    /// The request is valid for Redis, and has met a [`Limit`].
+    Limit,
 }
 
 impl ErrorKind {
-    /// The labels of the kinds, in the order of the variants.
+    /// The labels of the counters.
     pub const LABELS: [&'static str; 6] =
         ["request", "try_again", "busy", "in_doubt", "internal", "disk_full"];
+
+    /// Its place among the [`ErrorKind::LABELS`].
+    pub fn label(self) -> usize {
+        (if self == ErrorKind::Limit { ErrorKind::Request } else { self }) as usize
+    }
+}
+
+impl From<Limit> for CommandError {
+    fn from(limit: Limit) -> CommandError {
+        CommandError { kind: ErrorKind::Limit, text: format!("ERR {limit}").into_bytes().into() }
+    }
 }
 
 impl CommandError {
@@ -64,7 +78,7 @@ impl CommandError {
     );
     /// Redis's reply to an argument that must be a number and is not.
     pub const NOT_A_FLOAT: CommandError = CommandError::fixed("ERR value is not a valid float");
-    /// Redis's reply if a value would become too large.
+    /// Redis's reply if a value would exceed its own limit of 512 MiB.
     pub const VALUE_TOO_LARGE: CommandError =
         CommandError::fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
     /// Redis's reply if it does not count accesses.
@@ -116,14 +130,25 @@ impl CommandError {
         }
     }
 
-    /// An invalid request, with a constant text.
+    /// A request that Redis refuses too, with a constant text. All others are a [`Limit`].
     pub const fn fixed(text: &'static str) -> CommandError {
         CommandError { kind: ErrorKind::Request, text: Cow::Borrowed(text.as_bytes()) }
     }
 
-    /// An invalid request.
+    /// As [`CommandError::fixed`], with any text.
     pub fn request(text: impl Into<Vec<u8>>) -> CommandError {
         CommandError { kind: ErrorKind::Request, text: Cow::Owned(text.into()) }
+    }
+
+    /// True if the other commands of its transaction or script go on, as they do after this error in Redis.
+    pub fn fails_alone(&self) -> bool {
+        self.kind == ErrorKind::Request
+    }
+
+    /// This error as the reply to a `whole` transaction or script.
+    pub fn ending(self, whole: &str) -> CommandError {
+        let end = format!("; the {whole} was ended and has written nothing");
+        CommandError { text: [&self.text, end.as_bytes()].concat().into(), ..self }
     }
 
     /// `name` was called with too few or too many arguments. Subcommands are named `client|id`.
@@ -199,14 +224,17 @@ impl CommandError {
             CommandFailure::Overflow => {
                 CommandError::fixed("ERR increment or decrement would overflow")
             }
-            CommandFailure::TooLarge => CommandError::VALUE_TOO_LARGE,
+            CommandFailure::TooLarge => Limit::GrownValue.into(),
             CommandFailure::NotAFloat => CommandError::NOT_A_FLOAT,
             CommandFailure::NotFinite => {
                 CommandError::fixed("ERR increment would produce NaN or Infinity")
             }
             CommandFailure::WrongType => CommandError::WRONG_TYPE,
             CommandFailure::NoSuchKey => CommandError::NO_SUCH_KEY,
-            CommandFailure::RowDamaged => CommandError::request(format!("ERR {failure}")),
+            CommandFailure::RowDamaged => CommandError {
+                kind: ErrorKind::Limit,
+                text: Cow::Owned(format!("ERR {failure}").into_bytes()),
+            },
             CommandFailure::Acknowledged | CommandFailure::SessionExpired { .. } => CommandError {
                 kind: ErrorKind::InDoubt,
                 text: Cow::Owned(format!("INDOUBT {failure}").into_bytes()),

@@ -37,6 +37,16 @@ pub trait ServerInfo: Send + Sync + 'static {
         true
     }
 
+    /// True if shards can log what their leaders have executed.
+    fn has_calls(&self) -> bool {
+        true
+    }
+
+    /// True if all leaders know the commands of collections. Called by `EXEC`: it must be quick.
+    fn has_collections(&self) -> bool {
+        true
+    }
+
     /// True if keyspace notifications can be turned on: leaders of earlier releases would refuse the writes.
     fn has_notifications(&self) -> bool {
         true

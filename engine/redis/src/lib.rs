@@ -21,6 +21,7 @@ mod database;
 mod error;
 mod glob;
 mod info;
+mod limit;
 mod metrics;
 mod node_questions;
 mod notifications;

@@ -123,7 +123,7 @@ impl RespMetrics {
 
     /// Counts an error.
     pub(super) fn failed(&self, kind: ErrorKind) {
-        self.errors[kind as usize].inc();
+        self.errors[kind.label()].inc();
     }
 
     /// Counts keys that a command has read.

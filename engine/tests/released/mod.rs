@@ -298,6 +298,25 @@ async fn shards_split_and_merge_once_they_have_risen() {
     }
 }
 
+/// A leader of an earlier release would execute the commands that it knows.
+#[tokio::test]
+async fn transactions_with_collections_wait_as_a_whole() {
+    let copy = Kind::OneNode.unpack(&folder("f55d1e1"));
+    let node = Kind::OneNode.open(&copy).await.remove(0);
+    let server = serve_redis(&node, 10);
+    let mut client = Client::connect(server.address());
+    for request in ["SET live 1", "MULTI", "DEL live", "RPUSH live 2"] {
+        assert!(client.ask(request).starts_with('+'));
+    }
+    let script = "EVAL \"redis.call('del', 'live') redis.pcall('rpush', 'live', 2)\" 1 live";
+    for refused in [client.ask("EXEC"), client.ask(script)] {
+        assert!(refused.starts_with("-ERR") && refused.contains("flotilla upgrade"), "{refused}");
+    }
+    client.check("GET live", "$1\r\n1\r\n");
+    drop((client, server));
+    node.shutdown().await.unwrap();
+}
+
 /// Nodes of earlier releases would let everyone in.
 #[tokio::test]
 async fn users_wait_for_all_nodes() {

@@ -126,7 +126,9 @@ impl CompoundAnswer {
             CompoundAnswer::Transaction(Some(answers)) => {
                 replies.array(answers.len());
                 for answer in answers {
-                    answer.write(replies);
+                    if let Err(error) = answer.write(replies) {
+                        replies.error(&error.text);
+                    }
                 }
             }
         }
@@ -138,18 +140,19 @@ impl StepAnswer {
         StepAnswer::Encoded(Bytes::from(format!(":{number}\r\n")))
     }
 
-    /// Writes the reply of the command; an error is a reply like any other here.
-    pub fn write(self, replies: &mut Replies<'_>) {
+    /// Writes the reply of the command.
+    ///
+    /// # Errors
+    ///
+    /// The error that takes the place of the reply.
+    pub fn write(self, replies: &mut Replies<'_>) -> Result<(), CommandError> {
         match self {
             StepAnswer::Encoded(bytes) => replies.encoded(&bytes),
-            StepAnswer::Failed(error) => replies.error(&error.text),
-            StepAnswer::Single(writer, answer) => {
-                if let Err(error) = writer.write(Ok(answer), replies) {
-                    replies.error(&error.text);
-                }
-            }
+            StepAnswer::Failed(error) => return Err(error),
+            StepAnswer::Single(writer, answer) => return writer.write(Ok(answer), replies),
             StepAnswer::Compound(answer) => answer.write(replies),
         }
+        Ok(())
     }
 }
 

@@ -5,6 +5,7 @@ use super::reply::ReplyWriter;
 use crate::codec::{Arguments, Replies, parse_integer};
 use crate::database::Scope;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use bytes::Bytes;
 use flotilla_shard::Operation;
 
@@ -24,12 +25,9 @@ pub fn keys_from(
 
 /// The argument at `index` as a value.
 pub fn value(scope: Scope<'_>, arguments: &Arguments, index: usize) -> Result<Bytes, CommandError> {
-    let bytes = arguments.get(index).len();
-    if bytes > scope.options.value_bytes_max {
-        return Err(CommandError::request(format!(
-            "ERR the value of {bytes} bytes exceeds the limit of {}",
-            scope.options.value_bytes_max
-        )));
+    let (bytes, bytes_max) = (arguments.get(index).len(), scope.options.value_bytes_max);
+    if bytes > bytes_max {
+        return Err(Limit::Value { bytes, bytes_max }.into());
     }
     Ok(arguments.share(index))
 }

@@ -7,10 +7,11 @@ use super::pubsub::publish;
 use super::scripts::find_missing;
 use crate::backend::Backend;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use crate::scripts::request::ScriptAnswer;
 use crate::state::server::Context;
 use bytes::Bytes;
-use flotilla_shard::{Answer, Call, Operation, StepOutcome, Write, WriteOutcome};
+use flotilla_shard::{Answer, Call, CommandFailure, Operation, StepOutcome, Write, WriteOutcome};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Instant;
@@ -114,6 +115,9 @@ async fn finish<B: Backend>(
         };
         match outcome {
             WriteOutcome::Elsewhere { key } => found.push(key),
+            WriteOutcome::Failed(CommandFailure::TooLarge) => {
+                return Err(CommandError::from(Limit::Steps).ending("transaction"));
+            }
             WriteOutcome::Failed(failure) => return Err(CommandError::of_failure(failure)),
             outcome => return Ok(outcome),
         }

@@ -12,6 +12,7 @@ use crate::acl::{CommandShape, MovableKeys, Touched};
 use crate::codec::{Arguments, Replies};
 use crate::database::Scope;
 use crate::error::CommandError;
+use crate::options::RespOptions;
 use crate::state::connection::ConnectionState;
 use crate::state::server::ServerState;
 use bytes::BytesMut;
@@ -63,6 +64,7 @@ pub struct Command {
     pub in_scripts: InScripts,
     /// Checks the name and the arity of a subcommand.
     pub check_subcommand: Option<fn(&Arguments) -> Result<(), CommandError>>,
+    is_limited_by_rows: fn(&RespOptions) -> bool,
     is_on_data: bool,
     works_while_loading: bool,
 }
@@ -162,6 +164,7 @@ pub const fn stateful(
         in_transactions: InTransactions::Queued,
         in_scripts: InScripts::Refused,
         check_subcommand: None,
+        is_limited_by_rows: |_| false,
         is_on_data: false,
         works_while_loading: false,
     }
@@ -220,6 +223,11 @@ impl Command {
         Command { check_subcommand: Some(check), ..self }
     }
 
+    /// With the options for which `when` holds, its plan may meet a limit that depends on the rows of one shard.
+    pub const fn limited_by_rows(self, when: fn(&RespOptions) -> bool) -> Command {
+        Command { is_limited_by_rows: when, ..self }
+    }
+
     /// It may read or write keys, although neither its flags nor its key positions say so.
     pub const fn on_data(self) -> Command {
         Command { is_on_data: true, ..self }
@@ -270,6 +278,11 @@ impl Command {
     /// True if the leader of its keys executes it, or its script.
     pub fn is_call(&self) -> bool {
         matches!(self.planner, Planner::Leader(_)) || self.runs_script()
+    }
+
+    /// See [`Command::limited_by_rows`].
+    pub fn is_limited_by_rows(&self, options: &RespOptions) -> bool {
+        (self.is_limited_by_rows)(options)
     }
 
     /// True if it changes what the client listens to.

@@ -9,6 +9,7 @@ use super::reply::{ReplyWriter, WriteResult, number, outcome};
 use crate::codec::{Arguments, Replies};
 use crate::database::{Database, Scope};
 use crate::error::CommandError;
+use crate::limit::Limit;
 use flotilla_router::RouteError;
 use flotilla_shard::{CommandFailure, Entry, Operation, Write, WriteOutcome};
 
@@ -19,7 +20,8 @@ const SAME_KEY: CommandError =
 #[rustfmt::skip]
 pub const COMMANDS: &[Command] = &[
     data("copy", -3, STORE, TWO_KEYS, &["@keyspace", "@write", "@slow"], copy)
-        .documented("generic", "6.2.0", ONE_WRITE, "Copies a value to another key."),
+        .documented("generic", "6.2.0", ONE_WRITE, "Copies a value to another key.")
+        .limited_by_rows(|_| true),
     data("del", -2, &["write"], ALL_KEYS, &["@keyspace", "@write", "@slow"], delete)
         .documented("generic", "1.0.0", "O(N) with N keys", "Removes keys and counts those that existed."),
     data("exists", -2, READ, ALL_KEYS, &["@keyspace", "@read", "@fast"], exists)
@@ -134,9 +136,7 @@ fn has_same_name(row: Option<Entry>, replies: &mut Replies<'_>) -> Result<(), Co
 /// The outcome of a write that gives a value another key.
 fn moved(result: WriteResult) -> Result<WriteOutcome, CommandError> {
     match result {
-        Ok(WriteOutcome::Failed(CommandFailure::TooLarge)) => Err(CommandError::fixed(
-            "ERR a collection above 32 MiB cannot be copied, or moved to another shard: copy it in parts",
-        )),
+        Ok(WriteOutcome::Failed(CommandFailure::TooLarge)) => Err(Limit::Copy.into()),
         result => outcome(result),
     }
 }

@@ -7,6 +7,7 @@
 
 use crate::codec::{Arguments, Replies, parse_integer};
 use crate::error::CommandError;
+use crate::limit::Limit;
 
 /// A key has a collection.
 pub const NO_STRINGS: CommandError =
@@ -89,11 +90,7 @@ pub fn find(a: &[u8], b: &[u8], options: LcsOptions) -> Result<LcsAnswer, Comman
     let width = b.len() + 1;
     let cells = (a.len() + 1).checked_mul(width).filter(|cells| *cells <= CELLS_MAX);
     let Some(cells) = cells else {
-        return Err(CommandError::request(format!(
-            "ERR values of {} and {} bytes are too long for LCS: their product exceeds {CELLS_MAX}",
-            a.len(),
-            b.len()
-        )));
+        return Err(Limit::Lcs { lengths: [a.len(), b.len()], cells_max: CELLS_MAX }.into());
     };
     // table[i * width + j] is the length for the first i bytes of `a` and the first j of `b`.
     let mut table = vec![0u32; cells];

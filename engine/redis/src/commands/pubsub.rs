@@ -10,6 +10,7 @@ use crate::backend::Backend;
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::database::Scope;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use crate::node_questions::{Question, counts_of, names_of};
 use crate::options::RespOptions;
 use crate::pubsub::{Interest, Message, Subscriber, name_bytes};
@@ -129,9 +130,7 @@ fn check_name(options: &RespOptions, name: &[u8]) -> Result<(), CommandError> {
     let bytes_max = options.key_bytes_max;
     match name.len() <= bytes_max {
         true => Ok(()),
-        false => Err(CommandError::request(format!(
-            "ERR the name of a channel exceeds the limit of {bytes_max} bytes"
-        ))),
+        false => Err(Limit::Channel { bytes_max }.into()),
     }
 }
 

@@ -16,6 +16,7 @@ use crate::backend::Backend;
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::database::Database;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use crate::scripts::digest::{Digest, digest_of, hex, parse_digest};
 use crate::scripts::loaded::{SCRIPTS_MAX, SOURCE_BYTES_MAX};
 use crate::scripts::request::{Script, ScriptPart, ScriptRequest};
@@ -194,7 +195,9 @@ pub fn add_to_scripts(
         Ok(planned) => {
             let mut steps = Steps::of(planned);
             if steps.steps.is_empty() {
-                steps.reply(Vec::new(), usize::MAX, &mut request.replies());
+                if let Err(error) = steps.reply(Vec::new(), usize::MAX, &mut request.replies()) {
+                    request.replies().error(&error.text);
+                }
                 None
             } else {
                 keys.append(&mut steps.keys);
@@ -264,11 +267,7 @@ fn script(request: &mut Request<'_>) -> Result<Plan, CommandError> {
 /// `SCRIPT LOAD`.
 fn load(server: &ServerState, source: Bytes) -> Result<Plan, CommandError> {
     if source.len() > SOURCE_BYTES_MAX {
-        return Err(CommandError::request(format!(
-            "ERR the script of {} bytes exceeds the limit of {SOURCE_BYTES_MAX}; pass values as arguments instead of \
-             writing them into it",
-            source.len()
-        )));
+        return Err(Limit::ScriptSource { bytes: source.len(), bytes_max: SOURCE_BYTES_MAX }.into());
     }
     syntax::check(&source).map_err(CommandError::request)?;
     let digest = digest_of(&source);

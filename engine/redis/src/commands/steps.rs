@@ -8,6 +8,7 @@ use super::plan::{Compound, NotificationsRequest, Plan, StepReply, Steps};
 use super::reply::{ReplyWriter, number};
 use crate::codec::Replies;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use bytes::Bytes;
 use flotilla_shard::{Answer, Entry, Kind, Operation, Step, StepOutcome, Write, WriteOutcome};
 use std::collections::VecDeque;
@@ -134,33 +135,51 @@ impl Steps {
         outcomes: Vec<StepOutcome>,
         reply_bytes_max: usize,
     ) -> Result<Vec<StepAnswer>, CommandError> {
-        let mut outcomes = Outcomes { left: outcomes.into(), reply_bytes_left: reply_bytes_max };
+        const LEFT_OUT: CommandError = CommandError::fixed(
+            "ERR done, but the values are left out: the replies of the transaction are too large \
+             together",
+        );
+        self.answers_within(outcomes, reply_bytes_max, || LEFT_OUT)
+    }
+
+    fn answers_within(
+        self,
+        outcomes: Vec<StepOutcome>,
+        reply_bytes_left: usize,
+        excess: impl Fn() -> CommandError,
+    ) -> Result<Vec<StepAnswer>, CommandError> {
+        let mut outcomes = Outcomes { left: outcomes.into(), reply_bytes_left, excess: &excess };
         let answers: Option<Vec<StepAnswer>> =
             self.replies.into_iter().map(|reply| outcomes.answer(reply)).collect();
         answers.filter(|_| outcomes.left.is_empty()).ok_or_else(CommandError::unexpected_answer)
     }
 
-    /// Writes the reply of the single command that was added.
+    /// Writes the reply of the single command that was added, which has not taken effect yet.
+    ///
+    /// # Errors
+    ///
+    /// The error that takes the place of the reply.
     pub fn reply(
         self,
         outcomes: Vec<StepOutcome>,
-        reply_bytes_max: usize,
+        bytes_max: usize,
         replies: &mut Replies<'_>,
-    ) {
-        match self.answers(outcomes, reply_bytes_max) {
-            Ok(answers) => answers.into_iter().for_each(|answer| answer.write(replies)),
-            Err(error) => replies.error(&error.text),
-        }
+    ) -> Result<(), CommandError> {
+        let answers =
+            self.answers_within(outcomes, bytes_max, || Limit::Reply { bytes_max }.into());
+        answers?.into_iter().try_for_each(|answer| answer.write(replies))
     }
 }
 
 /// The remaining outcomes of the steps.
-struct Outcomes {
+struct Outcomes<'a> {
     left: VecDeque<StepOutcome>,
     reply_bytes_left: usize,
+    /// The error for values that do not fit.
+    excess: &'a dyn Fn() -> CommandError,
 }
 
-impl Outcomes {
+impl Outcomes<'_> {
     /// The result of one command; `None` if outcomes are missing or have the wrong type.
     fn answer(&mut self, reply: StepReply) -> Option<StepAnswer> {
         Some(match reply {
@@ -218,10 +237,7 @@ impl Outcomes {
                 self.reply_bytes_left = left;
                 answer
             }
-            None => StepAnswer::Failed(CommandError::fixed(
-                "ERR done, but the values are left out: the replies of the transaction are too \
-                 large together",
-            )),
+            None => StepAnswer::Failed((self.excess)()),
         }
     }
 }

@@ -12,6 +12,7 @@ use super::times::{IN_MILLISECONDS, IN_SECONDS, Time, TimeFormat, ValueOptions, 
 use crate::codec::{Arguments, Replies};
 use crate::database::Scope;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use flotilla_shard::{
     BatchChange, Condition, ExpireCondition, Expiry, Operation, Write, WriteOutcome,
 };
@@ -20,7 +21,8 @@ use flotilla_shard::{
 #[rustfmt::skip]
 pub const COMMANDS: &[Command] = &[
     data("append", 3, UPDATE, ONE_KEY, &["@write", "@string", "@fast"], append)
-        .documented("string", "2.0.0", ONE_WRITE, "Appends to a value, which begins empty."),
+        .documented("string", "2.0.0", ONE_WRITE, "Appends to a value, which begins empty.")
+        .limited_by_rows(|_| true),
     data("decr", 2, UPDATE, ONE_KEY, &["@write", "@string", "@fast"],
         |scope, arguments| add(scope, arguments, -1))
         .documented("string", "1.0.0", ONE_WRITE, "Subtracts one from an integer, which begins at 0."),
@@ -43,10 +45,12 @@ pub const COMMANDS: &[Command] = &[
     data("incrby", 3, UPDATE, ONE_KEY, &["@write", "@string", "@fast"], add_by)
         .documented("string", "1.0.0", ONE_WRITE, "Adds to an integer, which begins at 0."),
     data("incrbyfloat", 3, UPDATE, ONE_KEY, &["@write", "@string", "@fast"], add_float)
-        .documented("string", "2.6.0", ONE_WRITE, "Adds to a number with a fraction, which begins at 0."),
+        .documented("string", "2.6.0", ONE_WRITE, "Adds to a number with a fraction, which begins at 0.")
+        .limited_by_rows(|options| options.value_bytes_max < NUMBER_BYTES_MAX),
     data("lcs", -3, &["readonly"], TWO_KEYS, &["@read", "@string", "@slow"], longest_subsequence)
         .documented("string", "7.0.0", "O(N*M) with values of N and M bytes",
-            "Finds the longest common subsequence of two values."),
+            "Finds the longest common subsequence of two values.")
+        .limited_by_rows(|_| true),
     data("mget", -2, READ, ALL_KEYS, &["@read", "@string", "@fast"], mget)
         .documented("string", "1.0.0", "O(N) with N keys", "Reads several values."),
     data("mset", -3, STORE, EVERY_OTHER, &["@write", "@string", "@slow"],
@@ -77,6 +81,9 @@ pub const COMMANDS: &[Command] = &[
 
 /// Longer strings are not numbers.
 const NUMBER_BYTES_MAX: usize = 5 * 1024;
+
+/// The longest value of Redis.
+const REDIS_VALUE_BYTES_MAX: u64 = 512 << 20;
 
 fn get_range(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {
     let (start, end) = (integer(arguments, 2)?, integer(arguments, 3)?);
@@ -184,8 +191,12 @@ fn set_range(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandErr
         // Changes nothing, not even the length.
         return Ok(Plan::Single { operation: Operation::Get { key }, reply: LENGTH });
     }
-    if offset.saturating_add(value.len() as u64) > scope.options.value_bytes_max as u64 {
+    let end = offset.saturating_add(value.len() as u64);
+    if end > REDIS_VALUE_BYTES_MAX {
         return Err(CommandError::VALUE_TOO_LARGE);
+    }
+    if end > scope.options.value_bytes_max as u64 {
+        return Err(Limit::GrownValue.into());
     }
     Ok(Plan::write(Write::SetRange { key, offset, value }, ReplyWriter::Write(number)))
 }

@@ -11,20 +11,25 @@
 //! * A transaction has an effect only if every watched key still has the version that it had at the
 //!   `WATCH`, or is still absent.
 //! * No command of a failed transaction is executed.
+//! * A [`Limit`] of one command fails the transaction. A shard goes on after a step that fails, so the leader also executes
+//!   transactions with commands that may meet a limit there.
 //!
 //! What is absent: the execution (`atomic`).
 
 use super::arguments::keys_from;
-use super::command::{ALL_KEYS, Command, InTransactions, NO_KEYS, Request, stateful};
+use super::command::{ALL_KEYS, Command, InTransactions, NO_KEYS, Planner, Request, stateful};
 use super::management::login::check_queued;
 use super::notifying::may_cause_events;
 use super::plan::{Atomic, AtomicWork, Compound, Plan, StepReply, Steps};
 use super::scripts::{add_to_scripts, no_scripts, reply_here};
 use crate::codec::Arguments;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use crate::state::connection::ConnectionState;
+use crate::state::server::ServerState;
 use crate::state::transaction::{Transaction, WatchedKeys};
 use bytes::{Bytes, BytesMut};
+use flotilla_shard::Guard;
 
 /// Maximum number of watched keys per connection.
 const WATCHED_KEYS_MAX: usize = 16 * 1024;
@@ -149,12 +154,40 @@ fn exec(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     if queued.iter().any(|(command, _)| command.name == "select") {
         connection.note_selected_by_exec(connection.database);
     }
+    plan_transaction(request, queued, guards).map_err(|error| {
+        request.connection.note_executed(false);
+        error.ending("transaction")
+    })
+}
+
+/// True if the leader has to execute the commands.
+///
+/// # Errors
+///
+/// If it may be of a release that knows only some of them, and would execute those.
+fn needs_call(server: &ServerState, queued: &[(&Command, Arguments)]) -> Result<bool, Limit> {
+    let has = |is_such: &dyn Fn(&Command) -> bool| queued.iter().any(|(it, _)| is_such(it));
+    if has(&|it| matches!(it.planner, Planner::Leader(_))) && !server.info.has_collections() {
+        return Err(Limit::FormatWithoutCollections);
+    }
+    let classes = server.notifications.setting.classes();
+    let has_limit = queued.len() > 1 && has(&|it| it.is_limited_by_rows(&server.options));
+    Ok(has(&|it| it.is_call() || classes.is_on() && may_cause_events(it, classes))
+        || has_limit && server.info.has_calls())
+}
+
+/// Plans the `queued` commands.
+///
+/// # Errors
+///
+/// The first error of a command that fails all of them.
+fn plan_transaction(
+    request: &mut Request<'_>,
+    queued: Vec<(&'static Command, Arguments)>,
+    guards: Vec<Guard>,
+) -> Result<Plan, CommandError> {
     let mut keys = guards.iter().map(|guard| guard.key.clone()).collect();
-    let classes = request.server.notifications.setting.classes();
-    let is_call = |command: &Command| {
-        command.is_call() || classes.is_on() && may_cause_events(command, classes)
-    };
-    let mut work = match queued.iter().any(|(command, _)| is_call(command)) {
+    let mut work = match needs_call(request.server, &queued)? {
         true => AtomicWork::Scripts(no_scripts(
             request.scope().database,
             queued.len(),
@@ -170,6 +203,10 @@ fn exec(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         let planned =
             check_queued(part.commands, part.server, part.connection, command, part.arguments)
                 .and_then(|()| plan_queued(&mut part));
+        let planned = match planned {
+            Err(error) if !error.fails_alone() => return Err(error),
+            planned => planned,
+        };
         match &mut work {
             AtomicWork::Scripts(scripts) => add_to_scripts(scripts, &mut keys, planned, part),
             AtomicWork::Steps(steps) => match planned {

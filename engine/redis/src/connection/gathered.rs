@@ -133,7 +133,10 @@ impl State {
                     State::Failed(error)
                 }
                 // Smaller requests, those that free space, and those that need no damaged page may be accepted.
-                ErrorKind::Request | ErrorKind::DiskFull | ErrorKind::Internal => State::Refused,
+                ErrorKind::Request
+                | ErrorKind::Limit
+                | ErrorKind::DiskFull
+                | ErrorKind::Internal => State::Refused,
             },
         }
     }

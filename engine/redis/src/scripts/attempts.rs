@@ -7,9 +7,8 @@
 use super::commands::Commands;
 use super::parts::{Attempt, decode_list, encode_list};
 use crate::codec::{Arguments, Protocol};
-use crate::commands::leader::Blocking;
+use crate::commands::leader::{Abort, Blocking};
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::machine::TrialError;
 use flotilla_shard::{DecodeError, Reader, Writer};
 use std::time::Duration;
 
@@ -34,7 +33,7 @@ impl Attempt {
         commands: &mut Commands<'_>,
         protocol: Protocol,
         out: &mut BytesMut,
-    ) -> Result<(), TrialError> {
+    ) -> Result<(), Abort> {
         commands.database = self.database;
         commands.execute(&Arguments::of(&self.arguments), protocol, out)?;
         let blocking = commands.effects.blocking.take();

@@ -6,11 +6,12 @@ use crate::acl::{Denied, Touched};
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::commands::COMMANDS;
 use crate::commands::command::{Command, InScripts, Planner};
-use crate::commands::leader::{Access, Done, Effects, Run, Stop};
+use crate::commands::leader::{Abort, Access, Done, Effects, Run, Stop};
 use crate::commands::plan::{KeysForm, ScriptNeed, Steps, Viewer};
 use crate::database::{Database, Scope};
 use crate::error::CommandError;
 use crate::glob::Glob;
+use crate::limit::Limit;
 use crate::notifications::writes;
 use crate::options::RespOptions;
 use crate::pubsub::{Message, Subscriptions};
@@ -47,8 +48,8 @@ pub struct Commands<'a> {
     pub is_in_script: bool,
     /// The end of the call's time.
     pub until: Instant,
-    /// Why the call cannot go on here.
-    pub failed: Option<TrialError>,
+    /// Why the call must end.
+    pub failed: Option<Abort>,
 }
 
 impl<'a> Commands<'a> {
@@ -95,13 +96,13 @@ impl<'a> Commands<'a> {
     ///
     /// # Errors
     ///
-    /// [`TrialError`] if it cannot be executed on this shard now: the call must end.
+    /// [`Abort`] if the call must end. So do all further commands.
     pub fn execute(
         &mut self,
         arguments: &Arguments,
         protocol: Protocol,
         out: &mut BytesMut,
-    ) -> Result<(), TrialError> {
+    ) -> Result<(), Abort> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
@@ -118,7 +119,7 @@ impl<'a> Commands<'a> {
                 Replies::new(out, protocol).error(&error.text);
                 Ok(())
             }
-            Err(Stop::Trial(error)) => Err(self.failed.insert(error).clone()),
+            Err(Stop::Abort(error)) => Err(self.failed.insert(error).clone()),
         }
     }
 
@@ -155,14 +156,14 @@ impl<'a> Commands<'a> {
                 .into());
             }
         };
-        Ok(self.meet(need, &mut Replies::new(out, protocol))?)
+        self.meet(need, &mut Replies::new(out, protocol))
     }
 
     /// Executes a read or a write that the client's node has planned.
     ///
     /// # Errors
     ///
-    /// As [`Commands::execute`].
+    /// As [`Trial::execute`].
     pub fn execute_step(&mut self, step: Step) -> Result<StepOutcome, TrialError> {
         self.may_have_effect |= matches!(step, Step::Write(_));
         self.trial.execute(step)
@@ -180,7 +181,7 @@ impl<'a> Commands<'a> {
         self.messages.clear();
     }
 
-    fn meet(&mut self, need: ScriptNeed, replies: &mut Replies<'_>) -> Result<(), TrialError> {
+    fn meet(&mut self, need: ScriptNeed, replies: &mut Replies<'_>) -> Done {
         match need {
             ScriptNeed::Reply(bytes) => replies.encoded(&bytes),
             ScriptNeed::Plan(plan) => {
@@ -193,7 +194,7 @@ impl<'a> Commands<'a> {
                         false => self.trial.execute(step)?,
                     });
                 }
-                command.reply(outcomes, self.options.reply_bytes_max, replies);
+                command.reply(outcomes, self.options.reply_bytes_max, replies)?;
             }
             ScriptNeed::Keys { pattern, kind, form } => {
                 return self.reply_keys((pattern, kind), form, replies);
@@ -206,6 +207,10 @@ impl<'a> Commands<'a> {
                 // Those at other nodes are not known here.
                 replies.integer(self.subscriptions.count(&message.channel) as i64);
                 self.publish(message);
+                if self.message_bytes > self.options.reply_bytes_max + self.options.value_bytes_max
+                {
+                    return Err(Limit::Messages.into());
+                }
             }
             ScriptNeed::Time => {
                 let now_micros = self.trial.now_micros();
@@ -222,7 +227,7 @@ impl<'a> Commands<'a> {
         (pattern, kind): (Option<Glob>, Option<Bytes>),
         form: KeysForm,
         replies: &mut Replies<'_>,
-    ) -> Result<(), TrialError> {
+    ) -> Done {
         let (mut keys, mut count, mut bytes) = (Vec::new(), 0, 0);
         let bytes_max = self.options.reply_bytes_max;
         let mut is_over = false;
@@ -252,9 +257,7 @@ impl<'a> Commands<'a> {
         }
         failed.map_or(Ok(()), Err)?;
         if bytes > bytes_max {
-            let text = format!("ERR the keys exceed the limit of {bytes_max} bytes in one reply");
-            replies.error(text.as_bytes());
-            return Ok(());
+            return Err(Limit::ListedKeys { bytes_max }.into());
         }
         match form {
             KeysForm::Count => replies.integer(count),

@@ -8,19 +8,21 @@ use super::digest::hex;
 use super::limits::{self, MEMORY_MAX, Running, Stop};
 use super::request::Script;
 use super::shebang::{self, Shebang};
-use super::syntax::{error_text, load};
+use super::syntax::{NO_MEMORY, error_text, load};
 use super::{libraries, values};
 use crate::codec::{Arguments, Protocol, Replies};
+use crate::commands::leader::Abort;
+use crate::limit::Limit;
 use bytes::BytesMut;
-use flotilla_shard::machine::TrialError;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The limits are checked whenever so many instructions were executed.
-const INSTRUCTIONS: u32 = 500;
+/// The limits are checked whenever so many instructions were executed, and before each call. Counting alone would not do:
+/// functions in C call each other, and each coroutine begins a new count.
+const INSTRUCTIONS: u32 = 100;
 
 /// More compiled scripts are forgotten, all at once.
 const SCRIPTS_MAX: usize = 1000;
@@ -33,8 +35,8 @@ const TOO_MUCH_MEMORY: &str =
 pub enum End {
     /// With a reply.
     Replied,
-    /// The rows cannot be used.
-    Trial(TrialError),
+    /// With the whole call.
+    Aborted(Abort),
     /// The time is over.
     TooLong,
     /// Without effect, for this reason.
@@ -43,8 +45,6 @@ pub enum End {
 
 pub struct Interpreter {
     lua: Lua,
-    /// Tells the prelude that the script must end.
-    stop: Table,
     run: Function,
     compiled: HashMap<[u8; 20], Function>,
     running: Arc<Running>,
@@ -64,20 +64,14 @@ impl Interpreter {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         lua.set_memory_limit(MEMORY_MAX)?;
-        let (stop, all) = (lua.create_table()?, libraries::all(&lua)?);
-        all.raw_set("stop", &stop)?;
-        let flag = stop.clone();
-        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS);
-        lua.set_global_hook(triggers, move |_, _| {
-            if !limits::is_over() {
-                return Ok(VmState::Continue);
-            }
-            flag.raw_set("now", true)?;
-            Err(limits::stopped())
+        let triggers = HookTriggers::new().on_calls().every_nth_instruction(INSTRUCTIONS);
+        lua.set_global_hook(triggers, |_, _| match limits::is_over() {
+            true => Err(limits::stopped()),
+            false => Ok(VmState::Continue),
         })?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("@prelude");
-        let run = prelude.call(all)?;
-        Ok(Interpreter { lua, stop, run, compiled: HashMap::new(), running })
+        let run = prelude.call(libraries::all(&lua)?)?;
+        Ok(Interpreter { lua, run, compiled: HashMap::new(), running })
     }
 
     /// Runs a script, and writes its reply.
@@ -100,43 +94,35 @@ impl Interpreter {
         libraries::begin();
         commands.is_read_only = script.is_read_only || shebang.has_no_writes;
         commands.database = script.database;
-        let started = self.stop.raw_set("now", false);
-        let ended = started.and_then(|()| self.compile(script, code)).and_then(|function| {
+        let ended = self.compile(script, code).and_then(|function| {
             let commands = RefCell::new(&mut *commands);
             self.call(&function, script, &commands)
         });
         commands.is_read_only = false;
-        let begun = out.len();
         // The reply is a part of the script's work.
-        let written = match &ended {
-            Ok((true, value)) => Some(values::write(value, &mut Replies::new(out, protocol), 0)),
-            _ => None,
-        };
+        let ended = ended.and_then(|(has_succeeded, value)| match has_succeeded {
+            true => values::write(&value, &mut Replies::new(out, protocol), 0).map(|()| None),
+            false => Ok(Some(value)),
+        });
         let stop = limits::end();
         if let Some(error) = commands.failed.take() {
-            return End::Trial(error);
+            return End::Aborted(error);
         }
-        match (stop, written) {
+        let text = match (stop, ended) {
             (Stop::TooLong, _) => return End::TooLong,
-            (Stop::Killed, _) => {
-                return End::Killed(KILLED);
+            (Stop::Killed, _) => return End::Killed(KILLED),
+            (Stop::Exceeded(Limit::ScriptMemory), _) => return End::Killed(TOO_MUCH_MEMORY),
+            (Stop::Exceeded(limit), _) => return End::Aborted(Abort::Refused(limit.into())),
+            (Stop::No, Ok(None)) => return End::Replied,
+            (Stop::No, Ok(Some(Value::String(text)))) if text == NO_MEMORY => {
+                return End::Killed(TOO_MUCH_MEMORY);
             }
-            (Stop::No, Some(Ok(()))) => return End::Replied,
-            (Stop::No, Some(Err(error))) => {
-                out.truncate(begun);
-                Replies::new(out, protocol).error(format!("ERR {error}").as_bytes());
-                return End::Replied;
-            }
-            (Stop::No, None) => {}
-        }
-        let text = match ended {
-            Ok((true, _)) => return End::Replied,
-            Ok((false, value)) => raised_text(script, &value),
-            Err(error) => error_text(&error),
+            (Stop::No, Ok(Some(Value::Error(_)))) => return End::Killed(TOO_MUCH_MEMORY),
+            (Stop::No, Ok(Some(raised))) => raised_text(script, &raised),
+            (Stop::No, Err(error @ mlua::Error::SyntaxError { .. })) => error_text(&error),
+            // Errors of the script itself are values.
+            (Stop::No, Err(_)) => return End::Killed(TOO_MUCH_MEMORY),
         };
-        if text.starts_with("ERR not enough memory") || text.starts_with("ERR memory error") {
-            return End::Killed(TOO_MUCH_MEMORY);
-        }
         Replies::new(out, protocol).error(text.as_bytes());
         End::Replied
     }
@@ -144,6 +130,13 @@ impl Interpreter {
     /// True if so much memory is used that a fresh one is better for the next script.
     pub fn is_worn(&self) -> bool {
         self.lua.used_memory() > MEMORY_MAX / 8
+    }
+
+    /// The value that `code` returns.
+    #[cfg(test)]
+    pub fn value_of(&self, code: &str) -> mlua::Result<(bool, Value)> {
+        let table = || self.lua.create_table();
+        self.run.call((load(&self.lua, code.as_bytes())?, table()?, table()?))
     }
 
     fn compile(&mut self, script: &Script, code: &[u8]) -> mlua::Result<Function> {
@@ -223,14 +216,14 @@ fn execute(
         };
         bytes += word.len();
         if bytes > commands.bytes_max() {
-            return failed("ERR the arguments are too large together");
+            return Err(limits::exceed(Limit::ScriptArguments));
         }
         words.push(word);
     }
     let mut out = BytesMut::new();
     let arguments = Arguments::of(&words);
     commands.execute(&arguments, Protocol::Resp2, &mut out).map_err(|_| {
-        // The reason is kept by `commands`, also if the script goes on.
+        // The reason is kept by `commands`.
         mlua::Error::runtime("the script cannot go on")
     })?;
     let reply = values::read(lua, &mut &out[..])?;

@@ -1,8 +1,9 @@
 //! The limits of a script: its memory, and the time of the one that runs on this thread.
 //!
-//! Lua checks it through a hook, functions in Rust by [`check`]. Once the time is over, the script has failed, even
-//! if it catches the error.
+//! Lua checks it through a hook, functions in Rust by [`check`]. Once the time is over, or a [`Limit`] is met, the
+//! script has failed, even if it catches the error: it can call no further function.
 
+use crate::limit::Limit;
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -29,6 +30,7 @@ pub enum Stop {
     No,
     TooLong,
     Killed,
+    Exceeded(Limit),
 }
 
 thread_local! {
@@ -52,15 +54,20 @@ pub fn end() -> Stop {
 
 /// True if the script must end.
 pub fn is_over() -> bool {
-    LIMIT.with_borrow(|limit| {
-        let Some((until, kills, running)) = limit else { return false };
+    // An interpreter that is dropped with its thread calls its hook, when the limit may be gone already.
+    let is_over = LIMIT.try_with(|limit| {
+        let Some((until, kills, running)) = &*limit.borrow() else { return false };
+        if STOPPED.get() != Stop::No {
+            return true;
+        }
         if running.kills.load(Relaxed) != *kills {
             STOPPED.set(Stop::Killed);
         } else if Instant::now() >= *until {
             STOPPED.set(Stop::TooLong);
         }
         STOPPED.get() != Stop::No
-    })
+    });
+    is_over.unwrap_or(false)
 }
 
 /// For loops of functions in Rust.
@@ -74,6 +81,14 @@ pub fn check() -> mlua::Result<()> {
         true => Err(stopped()),
         false => Ok(()),
     }
+}
+
+/// Stops the script at `limit`, unless it is stopped already. Returns the error for it.
+pub fn exceed(limit: Limit) -> mlua::Error {
+    if STOPPED.get() == Stop::No {
+        STOPPED.set(Stop::Exceeded(limit));
+    }
+    stopped()
 }
 
 /// The error that ends a script.

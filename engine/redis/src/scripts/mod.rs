@@ -13,7 +13,7 @@
 //! | `events` | their keyspace events |
 //! | `digest` | the SHA-1 of a script |
 //! | `interpreter`, `prelude.lua` | running Lua, and what it can reach |
-//! | `limits` | the time of a script |
+//! | `limits` | the time of a script, and what else ends it |
 //! | `values` | Lua values and replies |
 //! | `libraries` | `cjson`, `cmsgpack`, `bit`, `struct` |
 //! | `shebang` | the first line of a script |
@@ -24,7 +24,10 @@
 //!
 //! * A script reaches no file, process, network or clock but the shard's, and leaves nothing behind in its
 //!   interpreter.
-//! * It ends after [`TIME_MAX`], and uses no more than [`MEMORY_MAX`](limits::MEMORY_MAX). Then it has written nothing.
+//! * It ends after [`TIME_MAX`], and uses no more than [`MEMORY_MAX`](limits::MEMORY_MAX). Then it has written nothing,
+//!   as after any other [`Limit`](crate::limit::Limit).
+//! * The time is checked before every call of a function, and each function in C returns soon. `tests` lists those that
+//!   scripts can reach, and why they are safe.
 //!
 //! What is absent: when scripts run, and their effects (`flotilla_shard::calls`).
 
@@ -41,11 +44,14 @@ pub mod pipelined;
 pub mod request;
 mod shebang;
 pub mod syntax;
+#[cfg(test)]
+mod tests;
 mod threads;
 mod values;
 
 use crate::acl::User;
 use crate::codec::{Arguments, Protocol, Replies};
+use crate::commands::leader::Abort;
 use crate::options::RespOptions;
 use crate::pubsub::Subscriptions;
 use bytes::{Bytes, BytesMut};
@@ -129,7 +135,15 @@ impl Scripts {
             }
             match end {
                 End::Replied => {}
-                End::Trial(error) => return ended(error, request.protocol),
+                End::Aborted(Abort::Trial(error)) => return ended(error, request.protocol),
+                End::Aborted(Abort::Refused(error)) => {
+                    let error = match (request.transaction, part) {
+                        (Some(_), _) => error.ending("transaction"),
+                        (None, ScriptPart::Script(_)) => error.ending("script"),
+                        (None, _) => error,
+                    };
+                    return CallEnd::Failed(reply(request.protocol, |it| it.error(&error.text)));
+                }
                 End::TooLong => return CallEnd::TooLong,
                 End::Killed(why) => {
                     return CallEnd::Failed(reply(request.protocol, |it| it.error(why.as_bytes())));
@@ -162,13 +176,13 @@ impl Scripts {
                 commands.database = *database;
                 let arguments = Arguments::of(arguments);
                 let done = commands.execute(&arguments, protocol, out);
-                done.map_or_else(End::Trial, |()| End::Replied)
+                done.map_or_else(End::Aborted, |()| End::Replied)
             }
-            ScriptPart::Attempt(attempt) => {
-                attempt.execute(commands, protocol, out).map_or_else(End::Trial, |()| End::Replied)
-            }
+            ScriptPart::Attempt(attempt) => attempt
+                .execute(commands, protocol, out)
+                .map_or_else(End::Aborted, |()| End::Replied),
             ScriptPart::Pipeline(requests) => pipelined::execute(requests, commands, protocol, out)
-                .map_or_else(End::Trial, |()| End::Replied),
+                .map_or_else(End::Aborted, |()| End::Replied),
             ScriptPart::Script(script) => INTERPRETER.with_borrow_mut(|kept| {
                 let interpreter =
                     kept.get_or_insert_with(|| Interpreter::new(self.running.clone()));

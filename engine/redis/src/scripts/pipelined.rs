@@ -9,6 +9,7 @@ use super::commands::Commands;
 use super::parts::Pipelined;
 use crate::codec::{Arguments, Protocol};
 use crate::commands::COMMANDS;
+use crate::commands::leader::Abort;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::machine::TrialError;
 use flotilla_shard::request::{decode_result, encode_result};
@@ -30,7 +31,7 @@ pub(super) fn execute(
     commands: &mut Commands<'_>,
     protocol: Protocol,
     out: &mut BytesMut,
-) -> Result<(), TrialError> {
+) -> Result<(), Abort> {
     let (until, mut result) = (Instant::now() + TIME_MAX, BytesMut::new());
     // Each request has at least the time that it would have alone.
     commands.until += TIME_MAX;
@@ -73,7 +74,7 @@ impl Pipelined {
         commands: &mut Commands<'_>,
         protocol: Protocol,
         out: &mut BytesMut,
-    ) -> Result<(), TrialError> {
+    ) -> Result<(), Abort> {
         let step = match self {
             Pipelined::Command { database, arguments } => {
                 commands.database = *database;
@@ -82,7 +83,9 @@ impl Pipelined {
             Pipelined::Operation(Operation::Get { key }) => Step::Get { key: key.clone() },
             Pipelined::Operation(Operation::Write(write)) => Step::Write(write.clone()),
             Pipelined::Operation(_) => {
-                return Err(TrialError::Unread("an operation that no pipeline has".to_owned()));
+                return Err(
+                    TrialError::Unread("an operation that no pipeline has".to_owned()).into()
+                );
             }
         };
         let answer = match commands.execute_step(step)? {

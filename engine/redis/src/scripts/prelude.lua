@@ -1,13 +1,16 @@
 -- The world of a script: what it can reach, and nothing that outlives it.
 -- Called once for each interpreter, with the libraries in Rust. Returns the function that runs a script.
 local libraries = ...
-local setfenv, setmetatable, getmetatable, rawset = setfenv, setmetatable, getmetatable, rawset
+local setfenv, setmetatable, getmetatable, rawget, rawset = setfenv, setmetatable, getmetatable, rawget, rawset
 local error, pcall, xpcall, type, tostring = error, pcall, xpcall, type, tostring
-local loadstring, concat, byte = loadstring, table.concat, string.byte
+local load, loadstring, concat, byte = load, loadstring, table.concat, string.byte
 local sub, gsub, find = string.sub, string.gsub, string.find
 local huge, floor, ceil = math.huge, math.floor, math.ceil
 local select, unpack, tonumber, collectgarbage, resume = select, unpack, tonumber, collectgarbage, coroutine.resume
-local stop, line = libraries.stop, libraries.line
+local limits, line, null = libraries.limits, libraries.line, libraries.cjson.null
+
+-- Lua makes these texts where a lack of memory would end the process. While they exist, that takes none.
+kept_texts = { "C stack overflow", "cannot resume non-suspended coroutine", "error in error handling" }
 
 local shields = setmetatable({}, { __mode = "k" })
 
@@ -30,49 +33,194 @@ local function returned(failure, ...)
     return ...
 end
 
--- Lua values that Rust holds at the same time are limited in number.
-local VALUES_MAX = 1000
+local VALUES_MAX = limits.VALUES_MAX
+
+-- A function in Rust as scripts call it. Lua values that Rust holds at the same time are limited in number.
+local function of_rust(entry)
+    return function(...)
+        if select("#", ...) > VALUES_MAX then
+            limits.exceed_values()
+        end
+        return returned(entry(...))
+    end
+end
 
 local function library(functions)
     local content = {}
     for name, entry in pairs(functions) do
-        content[name] = type(entry) == "function" and function(...)
-            if select("#", ...) > VALUES_MAX then
-                error("too many arguments", 2)
-            end
-            return returned(entry(...))
-        end or entry
+        content[name] = type(entry) == "function" and of_rust(entry) or entry
     end
     return shield(content)
 end
 
--- A script that must end cannot go on by catching the error.
-local function caught(...)
-    if stop.now then
-        error("the script is stopped", 0)
-    end
-    return ...
-end
-
 for name, entry in pairs(libraries.random) do
-    math[name] = function(...) return returned(entry(...)) end
+    math[name] = of_rust(entry)
 end
 
--- Loops of Lua itself that nothing could interrupt.
-local rep, insert = string.rep, table.insert
+-- True for a lack of memory, and for an error from Rust, which keeps any other reason itself.
+local function is_fatal(raised)
+    return raised == "not enough memory" or type(raised) == "userdata" and raised ~= null
+end
+
+-- A script that must end cannot go on by catching the error.
+local function caught(has_succeeded, ...)
+    if not has_succeeded and is_fatal((...)) then
+        limits.exceed_memory()
+    end
+    return has_succeeded, ...
+end
+
+-- What Lua's functions make of an argument that they take for an `int`; nil if they refuse it.
+local function int_of(value)
+    local number = tonumber(value)
+    if not number then
+        return nil
+    elseif not (number > -2^63 and number < 2^63) then
+        return 0
+    end
+    number = (number < 0 and number + -number % 1 or number - number % 1) % 2^32
+    return number < 2^31 and number or number - 2^32
+end
+
+-- The most steps that a function in C may take, since nothing can interrupt it.
+local STEPS_MAX = 1e8
+
+-- The names of these locals appear in errors about arguments.
+local rep, format, char, max, min = string.rep, string.format, string.char, math.max, math.min
+local insert, remove, sort, create = table.insert, table.remove, table.sort, coroutine.create
 
 function string.rep(text, count)
     return text == "" and "" or rep(text, count)
+end
+
+-- One long string may be passed thousands of times, and is read for each as a number.
+local function weigh(...)
+    local values, bytes = { ... }, 0
+    for at = 1, #values do
+        bytes = bytes + (type(values[at]) == "string" and #values[at] or 0)
+    end
+    if bytes > limits.ARGUMENT_BYTES_MAX then
+        limits.exceed_arguments()
+    end
+end
+
+-- Each of these ends at its first nil.
+function string.format(...)
+    local _, _, _, _, fifth = ...
+    if fifth then weigh(...) end
+    return format(...)
+end
+
+function string.char(...)
+    local _, _, _, _, fifth = ...
+    if fifth then weigh(...) end
+    return char(...)
+end
+
+function math.max(...)
+    local _, _, _, _, fifth = ...
+    if fifth then weigh(...) end
+    return max(...)
+end
+
+function math.min(...)
+    local _, _, _, _, fifth = ...
+    if fifth then weigh(...) end
+    return min(...)
+end
+
+-- The most values on the stack of a function in C.
+local RESULTS_MAX = 8000
+
+-- Lua's own counts the results in an `int`, and writes beyond its stack when that overflows.
+local function unpack_within(list, first, last)
+    if first == nil and last == nil then
+        return unpack(list)
+    elseif type(list) == "table" then
+        local from, to = first == nil and 1 or int_of(first), last == nil and #list or int_of(last)
+        if from and to and to - from >= RESULTS_MAX then
+            error("too many results to unpack", 2)
+        end
+        first, last = from or first, to or last
+    end
+    return unpack(list, first, last)
+end
+
+-- More items are moved here than by Lua's own loops: a position may be -2^31, and a table of 30 items have the length 2^29.
+local MOVES_MAX = 100
+
+-- Gives each position from `first` to `last` the item of the next one.
+local function move(target, first, last, step)
+    if getmetatable(target) == nil then
+        for at = first, last, step do target[at] = target[at + step] end
+    else
+        for at = first, last, step do rawset(target, at, rawget(target, at + step)) end
+    end
 end
 
 function table.insert(target, ...)
     if shields[target] then
         refuse()
     end
-    if select("#", ...) > 1 and (tonumber((...)) or 1) < 0 then
-        error("bad argument #2 to 'insert' (position out of bounds)", 2)
+    local place, value = ...
+    place = select("#", ...) == 2 and type(target) == "table" and int_of(place)
+    if not place then
+        return insert(target, ...)
+    elseif #target - place <= MOVES_MAX then
+        return insert(target, place, value)
     end
-    return insert(target, ...)
+    move(target, #target + 1, place + 1, -1)
+    rawset(target, place, value)
+end
+
+function table.remove(target, place)
+    local at = place ~= nil and type(target) == "table" and int_of(place)
+    if not at or at < 1 or #target - at <= MOVES_MAX then
+        return remove(target, at or place)
+    end
+    local value, last = rawget(target, at), #target
+    move(target, at, last - 1, 1)
+    rawset(target, last, nil)
+    return value
+end
+
+-- Whether Lua may sort without calling a function. At worst it compares a quarter of all pairs of items.
+local function is_quickly_sorted(target)
+    local comparisons, longest = #target * #target / 4, 16
+    if comparisons * longest > STEPS_MAX or getmetatable(target) ~= nil then
+        return false
+    end
+    for at = 1, #target do
+        if type(target[at]) == "string" and #target[at] > longest then
+            longest = #target[at]
+        end
+    end
+    return comparisons * longest <= STEPS_MAX
+end
+
+local function is_less(one, other)
+    return one < other
+end
+
+function table.sort(target, order)
+    if order == nil and type(target) == "table" and not is_quickly_sorted(target) then
+        order = is_less
+    end
+    return sort(target, order)
+end
+
+-- Level 3 is the caller of the coroutine.
+local function resumed(has_succeeded, ...)
+    if not has_succeeded then
+        error((...), 3)
+    end
+    return ...
+end
+
+-- Lua's own changes the texts of errors before `caught` could see them.
+local function wrap(body)
+    local thread = create(body)
+    return function(...) return resumed(caught(resume(thread, ...))) end
 end
 
 -- Nothing can interrupt Lua's own searches, and some would take hours. Those that might take more than a moment are
@@ -80,17 +228,13 @@ end
 local search, plain = libraries.patterns.search, libraries.patterns.plain
 local own = { find = string.find, match = string.match, gmatch = string.gmatch, gsub = string.gsub }
 
-local STEPS_MAX = 1e8
+local PATTERN_BYTES_MAX = libraries.patterns.BYTES_MAX
 
--- By pattern: a search takes at most the length of the text to this power.
+-- By pattern: a search tries it at most as often as the length of the text to this power.
 local powers, powers_count = {}, 0
 
 local function power_of(pattern)
-    local power = 1 + select(2, gsub(pattern, "%%[b%d]", ""))
-    -- Without escaped characters and sets only repetitions are left. One at the end is never tried twice.
-    local items = gsub(gsub(pattern, "%%.", "x"), "%[%^?.[^%]]*%]", "x")
-    items = gsub(gsub(items, "%)+$", ""), "[%*%+%-%?]$", "")
-    power = power + select(2, gsub(items, "[%*%+%-%?]", ""))
+    local _, power = libraries.patterns.power(pattern)
     if powers_count >= 1000 then
         powers, powers_count = {}, 0
     end
@@ -98,14 +242,15 @@ local function power_of(pattern)
     return power
 end
 
--- Whether Lua's own function may search. It also reports wrong arguments.
-local function is_quick(text, pattern)
-    if type(text) ~= "string" or type(pattern) ~= "string" then
+-- Whether Lua's own function may search, if each match takes so many further `steps`. It also reports wrong arguments.
+local function is_quick(text, pattern, steps)
+    local text_kind, pattern_kind = type(text), type(pattern)
+    if text_kind ~= "string" and text_kind ~= "number" or pattern_kind ~= "string" and pattern_kind ~= "number" then
         return true
-    elseif #pattern > 10000 then
-        error("the pattern is too long", 3)
     end
-    return (#text + 1) ^ (powers[pattern] or power_of(pattern)) <= STEPS_MAX
+    text, pattern = text .. "", pattern .. ""
+    return #pattern <= PATTERN_BYTES_MAX
+        and (#text + 1) ^ (powers[pattern] or power_of(pattern)) * (1 + #pattern / 8) + #text * (steps or 0) <= STEPS_MAX
 end
 
 -- The argument at `place` as a string.
@@ -172,11 +317,11 @@ function string.find(text, pattern, from, is_plain)
         end
         return returned(plain(text, pattern, start_of(text, from, "find")))
     elseif is_quick(text, pattern) then
-        return own.find(text, pattern, from)
+        return own.find(text, pattern, from, is_plain)
     end
     text, pattern = text_of(text, 1, "find"), text_of(pattern, 2, "find")
     from = start_of(text, from, "find")
-    if not find(pattern, "[%^%$%*%+%?%.%(%[%%%-]") then
+    if is_plain or not find(pattern, "[%^%$%*%+%?%.%(%[%%%-]") then
         return returned(plain(text, pattern, from))
     end
     local bare, has_anchor = anchored(pattern)
@@ -210,6 +355,8 @@ function string.gmatch(text, pattern)
     end
 end
 
+string.gfind = string.gmatch
+
 -- The text that replaces a match. Errors name the line of the script: the caller of `gsub`, which calls `pass`.
 local function replaced(replacement, kind, whole, ...)
     local value
@@ -238,12 +385,13 @@ local function replaced(replacement, kind, whole, ...)
 end
 
 function string.gsub(text, pattern, replacement, most)
-    if is_quick(text, pattern) then
+    local kind = type(replacement)
+    -- A lookup in a table may pass through a hundred others.
+    if is_quick(text, pattern, kind == "string" and #replacement or kind == "table" and 100 or 0) then
         return own.gsub(text, pattern, replacement, most)
     end
     most = whole_of(most, 4, "gsub")
     text, pattern = text_of(text, 1, "gsub"), text_of(pattern, 2, "gsub")
-    local kind = type(replacement)
     if kind == "number" then
         replacement, kind = tostring(replacement), "string"
     elseif kind ~= "string" and kind ~= "table" and kind ~= "function" then
@@ -275,12 +423,12 @@ end
 local known = {
     _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs,
     next = next, pairs = pairs, rawequal = rawequal, rawget = rawget, select = select,
-    setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
+    setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack_within,
     gcinfo = gcinfo,
     math = shield(math), string = shield(string), table = shield(table),
     coroutine = shield({
         create = coroutine.create, running = coroutine.running, status = coroutine.status,
-        wrap = coroutine.wrap, yield = coroutine.yield,
+        wrap = wrap, yield = coroutine.yield,
         resume = function(...) return caught(resume(...)) end,
     }),
     bit = library(libraries.bit), cjson = library(libraries.cjson), cmsgpack = library(libraries.cmsgpack),
@@ -335,6 +483,19 @@ end
 -- The environment of the script that runs.
 local current
 
+-- Long code is compiled in pieces, between which the script can be stopped. Lua's `load` may lose the name to the garbage
+-- collector if it has to read twice for the first byte (CVE-2025-49844), so it never gets an empty text or a script's reader.
+local function compile(text, name)
+    local size, read = limits.PIECE_BYTES, 0
+    if #text <= size then
+        return loadstring(text, name)
+    end
+    return load(function()
+        read = read + size
+        return sub(text, read - size + 1, read)
+    end, name or text)
+end
+
 function known.loadstring(text, name)
     if type(text) ~= "string" then
         error("bad argument #1 to 'loadstring' (string expected)", 2)
@@ -342,7 +503,7 @@ function known.loadstring(text, name)
     if byte(text, 1) == 27 then
         return nil, "compiled code is not accepted"
     end
-    local compiled, reason = loadstring(text, name)
+    local compiled, reason = caught(compile(text, name))
     if not compiled then
         return nil, reason
     end
@@ -360,14 +521,14 @@ function known.load(read, name)
     end
 end
 
-local globals = {
+setmetatable(known, {
     __index = function(_, name)
-        local value = known[name]
-        if value == nil then
-            error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-        end
-        return value
+        error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end,
+})
+
+local globals = {
+    __index = known,
     __newindex = function(_, name)
         error("Attempt to modify a readonly table", 2)
     end,
@@ -380,7 +541,7 @@ local redis_content = {
     REDIS_VERSION = libraries.version, REDIS_VERSION_NUM = libraries.version_number,
 }
 for name, entry in pairs(libraries.redis) do
-    redis_content[name] = function(...) return returned(entry(...)) end
+    redis_content[name] = of_rust(entry)
 end
 
 -- Replicas never run scripts, so these have nothing to do.
@@ -426,11 +587,14 @@ local redis_functions = { __index = redis_content, __newindex = refuse, __metata
 
 -- Says where an error was raised.
 local function locate(raised)
-    local text = type(raised) == "table" and raised.err or "ERR " .. tostring(raised)
-    if type(text) == "string" then
-        text = gsub(text, "^ERR prelude:%d+: ", "ERR ")
+    if is_fatal(raised) then
+        return raised
     end
-    return { err = text, line = line() }
+    local text, at = type(raised) == "table" and raised.err or "ERR " .. tostring(raised), line()
+    if type(text) == "string" then
+        text = gsub(text, "^ERR prelude:%d+: ", at and "ERR user_script:" .. at .. ": " or "ERR ")
+    end
+    return { err = text, line = at }
 end
 
 local present

@@ -2,6 +2,7 @@
 
 use super::limits::{self, MEMORY_MAX};
 use crate::codec::Replies;
+use crate::limit::Limit;
 use mlua::{Lua, Result, Table, Value};
 
 /// Tables within tables beyond this depth end in an error.
@@ -11,11 +12,11 @@ const DEPTH_MAX: usize = 64;
 ///
 /// # Errors
 ///
-/// [`mlua::Error`] if the memory for it is missing.
+/// [`mlua::Error`] if the script must end.
 pub fn write(value: &Value, replies: &mut Replies<'_>, depth: usize) -> Result<()> {
     limits::check()?;
     if replies.written() > MEMORY_MAX {
-        return Err(mlua::Error::runtime("the reply is larger than 64 MiB"));
+        return Err(limits::exceed(Limit::ScriptReply));
     }
     match value {
         Value::String(text) => replies.bulk(&text.as_bytes()),
@@ -39,8 +40,7 @@ fn write_table(table: &Table, replies: &mut Replies<'_>, depth: usize) -> Result
         return Ok(());
     }
     if depth == DEPTH_MAX {
-        replies.error(b"ERR reached lua stack limit");
-        return Ok(());
+        return Err(limits::exceed(Limit::ScriptNesting { depth_max: DEPTH_MAX }));
     }
     if write_typed(table, replies, depth)? {
         return Ok(());

@@ -40,6 +40,11 @@ impl ServerInfo for NoFacts {
     fn facts(&self) -> ServerFacts {
         ServerFacts::default()
     }
+
+    /// The fake backend has no interpreter.
+    fn has_calls(&self) -> bool {
+        false
+    }
 }
 
 fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<Context<Fake>> {

@@ -12,6 +12,7 @@ use crate::commands::keyspace::parse_cursor;
 use crate::commands::leader::{Collection, Done, Run, Stop};
 use crate::error::CommandError;
 use crate::glob::Glob;
+use crate::limit::Limit;
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind, Tree};
 
@@ -131,14 +132,12 @@ fn page(collection: &Collection<'_>, cursor: u64, count: u64) -> Result<(Vec<Ite
 }
 
 fn matching(run: &Run<'_>, items: Vec<Item>, pattern: &[u8]) -> Result<Vec<Item>, Stop> {
-    const TOO_LONG: CommandError =
-        CommandError::fixed("ERR the pattern is too long for the elements: use a shorter one");
     let glob = Glob::new(pattern);
     let mut matching = Vec::new();
     for item in items {
         let name = name_of(&item);
         if name.len().saturating_mul(pattern.len()) > MATCH_STEPS_MAX {
-            return Err(TOO_LONG.into());
+            return Err(Limit::ScanPattern.into());
         }
         // In Redis only the empty pattern matches the empty name, and `*`, which is not applied.
         if name.is_empty() == pattern.is_empty() && glob.matches(name) {

@@ -14,6 +14,7 @@ use crate::commands::command::{Command, ONE_KEY, at_leader};
 use crate::commands::leader::{Collection, Done, Found, Run, Stop};
 use crate::commands::numbers::parse_double;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind, Tree};
 use std::cmp::Ordering;
@@ -177,11 +178,8 @@ impl Kept {
     }
 
     fn add(&mut self, value: Option<Bytes>) -> Result<Option<Bytes>, CommandError> {
-        const TOO_LARGE: CommandError = CommandError::fixed(
-            "ERR the values to sort or to store exceed the limit of a reply: sort less at a time",
-        );
         let bytes = value.as_ref().map_or(0, Bytes::len);
-        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(TOO_LARGE)?;
+        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(Limit::Sort)?;
         Ok(value)
     }
 }

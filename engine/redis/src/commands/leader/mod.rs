@@ -18,5 +18,5 @@ mod run;
 
 pub use blocking::{Blocking, timeout_ms, timeout_seconds};
 pub use plan::plan;
-pub use rows::{Access, Collection, Done, Stop};
+pub use rows::{Abort, Access, Collection, Done, Stop};
 pub use run::{Effects, Event, Found, Run};

@@ -1,6 +1,7 @@
 //! The rows that a command works on, and the limits of its time and of what it reads.
 
 use crate::error::CommandError;
+use crate::limit::Limit;
 use bytes::Bytes;
 use flotilla_shard::collection::{self, Source};
 use flotilla_shard::machine::{Trial, TrialError};
@@ -16,10 +17,19 @@ const STEPS: u32 = 64;
 /// Why a command ends early.
 #[derive(Debug)]
 pub enum Stop {
-    /// This is its reply.
+    /// This is its reply, as in Redis. Other commands go on.
     Error(CommandError),
-    /// Its call cannot go on here.
+    /// Its whole call ends.
+    Abort(Abort),
+}
+
+/// Why a call ends without effect, whatever its commands and scripts do next.
+#[derive(Clone, Debug)]
+pub enum Abort {
+    /// It cannot go on here.
     Trial(TrialError),
+    /// Redis would have done what is refused with this error.
+    Refused(CommandError),
 }
 
 /// The end of a command.
@@ -30,13 +40,25 @@ pub type Collection<'a> = collection::Collection<&'a Access<'a>>;
 
 impl From<CommandError> for Stop {
     fn from(error: CommandError) -> Stop {
-        Stop::Error(error)
+        if error.fails_alone() { Stop::Error(error) } else { Stop::Abort(Abort::Refused(error)) }
+    }
+}
+
+impl From<Limit> for Stop {
+    fn from(limit: Limit) -> Stop {
+        Stop::Abort(Abort::Refused(limit.into()))
+    }
+}
+
+impl From<TrialError> for Abort {
+    fn from(error: TrialError) -> Abort {
+        Abort::Trial(error)
     }
 }
 
 impl From<TrialError> for Stop {
     fn from(error: TrialError) -> Stop {
-        Stop::Trial(error)
+        Stop::Abort(error.into())
     }
 }
 
@@ -76,10 +98,7 @@ impl Source for &Access<'_> {
             self.read_bytes.set(self.read_bytes.get() + page.as_ref().map_or(0, Bytes::len));
         }
         if self.read_bytes.get() > READ_BYTES_MAX {
-            return Err(CommandError::fixed(
-                "ERR the command reads more than 256 MiB and has written nothing: read the collection in parts",
-            )
-            .into());
+            return Err(Limit::Read.into());
         }
         Ok(page)
     }

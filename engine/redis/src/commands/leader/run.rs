@@ -5,6 +5,7 @@ use super::rows::{Access, Collection, Done, Stop};
 use crate::codec::{Arguments, Protocol, Replies, parse_integer};
 use crate::database::Scope;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{Condition, Expiry, Kind, Step, Write};
 
@@ -102,10 +103,7 @@ impl<'a> Run<'a> {
             }
             self.effects.events.push(Event { class: b'g', name: "del", key: saved.key.clone() });
         } else if !trial.has_collections() {
-            return Err(CommandError::fixed(
-                "ERR values other than strings wait until the upgrade is complete: `flotilla upgrade finish`",
-            )
-            .into());
+            return Err(Limit::FormatWithoutCollections.into());
         }
         Ok(trial.save(saved, self.stores)?)
     }
@@ -122,7 +120,7 @@ impl<'a> Run<'a> {
     /// Replaces any value of `key` by a string.
     pub fn put_string(&mut self, key: &Bytes, value: Bytes, expiry: Expiry) -> Done {
         if value.len() > self.scope.options.value_bytes_max {
-            return Err(CommandError::VALUE_TOO_LARGE.into());
+            return Err(Limit::GrownValue.into());
         }
         let (key, condition) = (key.clone(), Condition::Always);
         self.write(Write::Put { key, value, condition, return_previous: false, expiry })
@@ -149,10 +147,7 @@ impl<'a> Run<'a> {
     pub fn check(&self) -> Done {
         let bytes_max = self.scope.options.reply_bytes_max;
         if self.out.len() > bytes_max {
-            let text = format!(
-                "ERR the reply exceeds the limit of {bytes_max} bytes: ask for less at a time"
-            );
-            return Err(CommandError::request(text).into());
+            return Err(Limit::Reply { bytes_max }.into());
         }
         self.access.step()
     }

@@ -9,6 +9,7 @@ use crate::commands::plan::{Compound, Plan, ScriptNeed};
 use crate::database::{Database, Scope};
 use crate::error::CommandError;
 use crate::info::REDIS_VERSION;
+use crate::limit::Limit;
 use crate::state::clients::is_label;
 use bytes::Bytes;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -141,9 +142,7 @@ fn select(request: &mut Request<'_>) -> Result<Plan, CommandError> {
             (false, _) if !server.info.is_informed() => Err(CommandError::loading(
                 "this node has not heard from the others yet; try again soon",
             )),
-            (false, _) => Err(CommandError::fixed(
-                "ERR databases 1 to 15 wait until all nodes are upgraded: `flotilla upgrade`",
-            )),
+            (false, _) => Err(Limit::FormatWithoutDatabases.into()),
         }
     });
     request.connection.select(database.as_ref().ok().copied());

@@ -1,5 +1,6 @@
 //! Functions in Rust that scripts call: their arguments, results and errors.
 
+use crate::limit::Limit;
 use crate::scripts::limits::{self, MEMORY_MAX};
 use crate::scripts::values::number_text;
 use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value, Variadic};
@@ -8,7 +9,7 @@ use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value, Variadic};
 pub enum Failure {
     /// To be raised in the script.
     Raised(String),
-    /// Memory is missing.
+    /// The script must end: it is stopped, or memory is missing.
     Lua(mlua::Error),
 }
 
@@ -26,6 +27,11 @@ pub fn raised<T>(text: impl Into<String>) -> std::result::Result<T, Failure> {
     Err(Failure::Raised(text.into()))
 }
 
+/// Ends the script, which cannot catch this.
+pub fn exceeded<T>(limit: Limit) -> std::result::Result<T, Failure> {
+    Err(limits::exceed(limit).into())
+}
+
 /// A single result.
 pub fn one(lua: &Lua, value: impl IntoLua) -> Results {
     Ok(MultiValue::from_iter([value.into_lua(lua)?]))
@@ -34,6 +40,9 @@ pub fn one(lua: &Lua, value: impl IntoLua) -> Results {
 /// A function that returns more values has to fail: Rust can hold only some thousand.
 pub const VALUES_MAX: usize = 1000;
 
+/// The most bytes of all arguments of a function. One string may be passed many times, and is read or copied for each.
+pub const ARGUMENT_BYTES_MAX: usize = 2 * MEMORY_MAX;
+
 /// Adds a function to a table.
 pub fn add(
     lua: &Lua,
@@ -41,12 +50,17 @@ pub fn add(
     name: &str,
     call: fn(&Lua, &[Value]) -> Results,
 ) -> Result<()> {
-    let function =
-        lua.create_function(move |lua, arguments: Variadic<Value>| match call(lua, &arguments) {
+    let function = lua.create_function(move |lua, arguments: Variadic<Value>| {
+        let bytes = arguments.iter().filter_map(Value::as_string).map(|text| text.as_bytes().len());
+        if bytes.sum::<usize>() > ARGUMENT_BYTES_MAX {
+            return Err(limits::exceed(Limit::ScriptArguments));
+        }
+        match call(lua, &arguments) {
             Ok(results) => Ok((None, results)),
             Err(Failure::Raised(text)) => Ok((Some(text), MultiValue::new())),
             Err(Failure::Lua(error)) => Err(error),
-        })?;
+        }
+    })?;
     table.raw_set(name, function)
 }
 
@@ -54,7 +68,7 @@ pub fn add(
 pub fn check(out: &[u8]) -> std::result::Result<(), Failure> {
     limits::check()?;
     match out.len() > MEMORY_MAX {
-        true => raised("the text is longer than 64 MiB"),
+        true => exceeded(Limit::ScriptMemory),
         false => Ok(()),
     }
 }

@@ -41,7 +41,7 @@ fn encode(value: &Value, out: &mut Vec<u8>, depth: usize) -> std::result::Result
             out.extend(number_text(*number, DIGITS).as_bytes());
         }
         Value::Number(_) => return raised("Cannot serialise number: must not be NaN or Inf"),
-        Value::String(text) => encode_text(&text.as_bytes(), out),
+        Value::String(text) => encode_text(&text.as_bytes(), out)?,
         Value::Table(_) if depth >= DEPTH_MAX => {
             return raised(format!("Cannot serialise, excessive nesting ({})", depth + 1));
         }
@@ -97,9 +97,9 @@ fn encode_object(
             out.push(b',');
         }
         match key {
-            Value::String(key) => encode_text(&key.as_bytes(), out),
-            Value::Integer(key) => encode_text(number_text(key as f64, DIGITS).as_bytes(), out),
-            Value::Number(key) => encode_text(number_text(key, DIGITS).as_bytes(), out),
+            Value::String(key) => encode_text(&key.as_bytes(), out)?,
+            Value::Integer(key) => encode_text(number_text(key as f64, DIGITS).as_bytes(), out)?,
+            Value::Number(key) => encode_text(number_text(key, DIGITS).as_bytes(), out)?,
             other => {
                 let found = if other == Value::NULL { "userdata" } else { other.type_name() };
                 return raised(format!(
@@ -114,7 +114,7 @@ fn encode_object(
     Ok(())
 }
 
-fn encode_text(text: &[u8], out: &mut Vec<u8>) {
+fn encode_text(text: &[u8], out: &mut Vec<u8>) -> std::result::Result<(), Failure> {
     out.push(b'"');
     for byte in text {
         match byte {
@@ -124,9 +124,13 @@ fn encode_text(text: &[u8], out: &mut Vec<u8>) {
             10 => out.extend(b"\\n"),
             12 => out.extend(b"\\f"),
             13 => out.extend(b"\\r"),
-            0..32 | 127 => out.extend(format!("\\u{byte:04x}").as_bytes()),
+            0..32 | 127 => {
+                check(out)?;
+                out.extend(format!("\\u{byte:04x}").as_bytes());
+            }
             _ => out.push(*byte),
         }
     }
     out.push(b'"');
+    Ok(())
 }

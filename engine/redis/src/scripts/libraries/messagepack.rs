@@ -1,6 +1,9 @@
 //! `cmsgpack`: MessagePack from and to Lua values, as Lua cmsgpack makes it.
 
-use super::functions::{Failure, Results, VALUES_MAX, add, check, number, one, raised, text};
+use super::functions::{
+    Failure, Results, VALUES_MAX, add, check, exceeded, number, one, raised, text,
+};
+use crate::limit::Limit;
 use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value};
 
 /// Tables within tables beyond this depth become nil.
@@ -56,7 +59,7 @@ fn unpack_all(
     let mut values = Vec::new();
     while !rest.is_empty() && values.len() < limit {
         if values.len() == VALUES_MAX {
-            return raised(format!("more than {VALUES_MAX} values: use unpack_limit"));
+            return exceeded(Limit::ScriptValues);
         }
         values.push(unpack(lua, rest, 0)?);
     }
@@ -180,7 +183,7 @@ fn take_number(rest: &mut &[u8], count: usize) -> std::result::Result<u64, Failu
 
 fn unpack(lua: &Lua, rest: &mut &[u8], depth: usize) -> std::result::Result<Value, Failure> {
     if depth > NESTED_MAX {
-        return raised("Bad data format in input: too many arrays within arrays.");
+        return exceeded(Limit::ScriptNesting { depth_max: NESTED_MAX });
     }
     let kind = take(rest, 1)?[0];
     Ok(match kind {

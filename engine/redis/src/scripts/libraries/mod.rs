@@ -13,12 +13,17 @@ mod random;
 mod structure;
 
 use super::digest::{digest_of, hex};
+use super::syntax::PIECE_BYTES;
 use crate::info::REDIS_VERSION;
-use functions::{add, number, one, raised, text};
+use crate::limit::Limit;
+use functions::{ARGUMENT_BYTES_MAX, VALUES_MAX, add, exceeded, number, one, raised, text};
 use mlua::{Lua, MultiValue, Result, Table};
 
 /// The source of scripts, as Lua names it.
 const SOURCE: &str = "@user_script";
+
+/// Longer messages of `redis.log` are cut.
+const LOGGED_BYTES_MAX: usize = 64 << 10;
 
 /// Begins another script.
 pub fn begin() {
@@ -32,6 +37,7 @@ pub fn all(lua: &Lua) -> Result<Table> {
         ("bit", bits::fill as fn(&Lua, &Table) -> Result<()>),
         ("cjson", json::fill),
         ("cmsgpack", messagepack::fill),
+        ("limits", fill_limits),
         ("patterns", patterns::fill),
         ("random", random::fill),
         ("struct", structure::fill),
@@ -63,6 +69,16 @@ pub fn all(lua: &Lua) -> Result<Table> {
     Ok(all)
 }
 
+/// The limits that the prelude enforces, and a function for each that ends the script.
+fn fill_limits(lua: &Lua, library: &Table) -> Result<()> {
+    library.raw_set("ARGUMENT_BYTES_MAX", ARGUMENT_BYTES_MAX)?;
+    library.raw_set("PIECE_BYTES", PIECE_BYTES)?;
+    library.raw_set("VALUES_MAX", VALUES_MAX)?;
+    add(lua, library, "exceed_arguments", |_, _| exceeded(Limit::ScriptArguments))?;
+    add(lua, library, "exceed_memory", |_, _| exceeded(Limit::ScriptMemory))?;
+    add(lua, library, "exceed_values", |_, _| exceeded(Limit::ScriptValues))
+}
+
 fn fill_redis(lua: &Lua, library: &Table) -> Result<()> {
     add(lua, library, "sha1hex", |lua, arguments| {
         if arguments.len() != 1 {
@@ -77,9 +93,10 @@ fn fill_redis(lua: &Lua, library: &Table) -> Result<()> {
         let level = number(arguments, 0)?;
         let mut words = Vec::with_capacity(arguments.len());
         for place in 1..arguments.len() {
-            words.push(String::from_utf8_lossy(&text(arguments, place)?).into_owned());
+            words.push(text(arguments, place)?);
         }
-        let message = words.join(" ");
+        let words = words.join(&b' ');
+        let message = String::from_utf8_lossy(&words[..words.len().min(LOGGED_BYTES_MAX)]);
         match level {
             0.0 => tracing::debug!(target: "flotilla::script", "{message}"),
             1.0 | 2.0 => tracing::info!(target: "flotilla::script", "{message}"),

@@ -10,7 +10,8 @@
 //!
 //! What is absent: what the functions do with a match (`prelude.lua`).
 
-use super::functions::{Failure, Results, add, number, one, raised};
+use super::functions::{Failure, Results, add, exceeded, number, one, raised};
+use crate::limit::Limit;
 use crate::scripts::limits;
 use mlua::{IntoLua as _, Lua, MultiValue, Result, Table, Value};
 
@@ -26,7 +27,36 @@ const ESCAPE: u8 = b'%';
 
 pub fn fill(lua: &Lua, table: &Table) -> Result<()> {
     add(lua, table, "plain", plain)?;
+    add(lua, table, "power", power)?;
+    table.raw_set("BYTES_MAX", PATTERN_BYTES_MAX)?;
     add(lua, table, "search", search)
+}
+
+/// `power(pattern)`: a search tries the pattern at most as often as the length of the text to this power.
+fn power(lua: &Lua, arguments: &[Value]) -> Results {
+    let [Value::String(pattern)] = arguments else { return raised("a pattern is expected") };
+    let pattern = pattern.as_bytes();
+    let pattern = pattern.split(|byte| *byte == 0).next().unwrap_or_default();
+    let state = State { text: &[], pattern, captures: Vec::new() };
+    // A repetition at the end is never tried twice.
+    let last = pattern.iter().rposition(|byte| *byte != b')');
+    let (mut power, mut item) = (1, 0);
+    while item < pattern.len() {
+        let (next, is_repeated) = match (state.item(item), state.item(item + 1)) {
+            (b'(' | b')', _) => (Ok(item + 1), false),
+            (ESCAPE, b'b') => (Ok(item + 4), true),
+            (ESCAPE, b'f') => (state.item_end(item + 2), false),
+            (ESCAPE, digit) if digit.is_ascii_digit() => (Ok(item + 2), true),
+            _ => match state.item_end(item) {
+                Ok(end) if b"?*+-".contains(&state.item(end)) => (Ok(end + 1), Some(end) != last),
+                end => (end, false),
+            },
+        };
+        power += u32::from(is_repeated);
+        // No search gets past a mistake.
+        item = next.unwrap_or(pattern.len());
+    }
+    one(lua, power)
 }
 
 /// `search(text, pattern, from, is_anchored)`: the first match from a position on: its first and last position, and its
@@ -38,7 +68,7 @@ fn search(lua: &Lua, arguments: &[Value]) -> Results {
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let pattern = pattern.split(|byte| *byte == 0).next().unwrap_or_default();
     if pattern.len() > PATTERN_BYTES_MAX {
-        return raised("the pattern is too long");
+        return exceeded(Limit::ScriptPattern);
     }
     let from = number(arguments, 2)? as usize - 1;
     let is_anchored = is_anchored.as_boolean().unwrap_or(false);
@@ -379,7 +409,6 @@ mod tests {
         let own = lua.load(source).set_name("@user_script").eval().expect("it only catches errors");
         let lua = Lua::new();
         let libraries = all(&lua).expect("libraries");
-        libraries.raw_set("stop", lua.create_table().expect("a table")).expect("a field");
         // Short texts would be left to Lua.
         let prelude = include_str!("../prelude.lua").replace("STEPS_MAX = 1e8", "STEPS_MAX = 0");
         let prelude = lua.load(prelude).set_name("@prelude");

@@ -10,7 +10,8 @@
 //! | `s` | a string, up to a zero |
 //! | `cn` | a string of n bytes; `c0`: all of it, or as many as the number before says |
 
-use super::functions::{Failure, Results, VALUES_MAX, add, number, one, raised, text};
+use super::functions::{Failure, Results, VALUES_MAX, add, exceeded, number, one, raised, text};
+use crate::limit::Limit;
 use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value};
 
 type Fallible<T> = std::result::Result<T, Failure>;
@@ -184,10 +185,11 @@ fn pack(lua: &Lua, arguments: &[Value]) -> Results {
 fn unpack(lua: &Lua, arguments: &[Value]) -> Results {
     let (format, source) = (text(arguments, 0)?, text(arguments, 1)?);
     let begin = if arguments.len() > 2 { number(arguments, 2)? } else { 1.0 };
-    if begin < 1.0 {
+    if begin < 1.0 || begin.is_nan() {
         return raised("offset must be 1 or greater");
     }
-    let (mut format, mut position) = (Format::new(&format), begin as usize - 1);
+    let (mut format, mut position) =
+        (Format::new(&format), (begin as usize - 1).min(source.len() + 1));
     let mut values = Vec::new();
     while let Some(item) = format.next()? {
         position += format.padding(&item, position);
@@ -206,7 +208,7 @@ fn unpack(lua: &Lua, arguments: &[Value]) -> Results {
             },
         };
         if values.len() == VALUES_MAX {
-            return raised(format!("more than {VALUES_MAX} values"));
+            return exceeded(Limit::ScriptValues);
         }
         let Some(bytes) = rest.get(..count) else { return raised("data string too short") };
         position += count;

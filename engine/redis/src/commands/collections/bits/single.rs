@@ -3,6 +3,7 @@
 use crate::codec::parse_integer;
 use crate::commands::leader::Run;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use std::ops::Range;
 
 /// The bits of Redis's largest string. Reads beyond the end of a string are valid up to here.
@@ -29,7 +30,7 @@ pub fn set_bit(bytes: &mut [u8], offset: u64, bit: bool) {
 pub fn grown(run: &Run<'_>, bytes: &[u8], bits: u64) -> Result<Vec<u8>, CommandError> {
     let length = bytes.len().max(bits.div_ceil(8) as usize);
     if length > run.scope.options.value_bytes_max {
-        return Err(CommandError::VALUE_TOO_LARGE);
+        return Err(Limit::GrownValue.into());
     }
     let mut copy = vec![0; length];
     copy[..bytes.len()].copy_from_slice(bytes);

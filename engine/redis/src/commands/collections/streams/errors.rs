@@ -1,9 +1,10 @@
 //! The errors that several stream commands share, and those that quote arguments.
 
 use crate::error::CommandError;
+use crate::limit::Limit;
 
 /// The bytes of a stream do not have the stored layout.
-pub const DAMAGED: CommandError = CommandError::fixed("ERR the stream is damaged");
+pub const DAMAGED: Limit = Limit::DamagedStream;
 
 /// The key is absent, or has no such group. `tail` ends the text.
 pub fn no_key_or_group(key: &[u8], group: &[u8], tail: &str) -> CommandError {

@@ -36,7 +36,7 @@ impl<'a> Record<'a> {
                 return Ok(length);
             }
         }
-        Err(DAMAGED)
+        Err(DAMAGED.into())
     }
 
     fn string(&mut self) -> Result<&'a [u8], CommandError> {
@@ -49,7 +49,7 @@ impl<'a> Record<'a> {
 
 /// The id with which a key ends.
 pub fn id_at_end(key: &[u8]) -> Result<Id, CommandError> {
-    key.last_chunk().map(|bytes| Id(u128::from_be_bytes(*bytes))).ok_or(DAMAGED)
+    key.last_chunk().map(|bytes| Id(u128::from_be_bytes(*bytes))).ok_or_else(|| DAMAGED.into())
 }
 
 /// The stored form of `count` strings: the fields and values of an entry, in turns.

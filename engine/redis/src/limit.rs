@@ -1,0 +1,84 @@
+//! What Redis would do and a node refuses.
+//!
+//! Clients count on Redis: `LRANGE; DEL` in a transaction cannot fail in its first half there. So a [`Limit`] never
+//! becomes the reply of one command among others. It ends the whole transaction or script without effect, and no script
+//! can catch it.
+//!
+//! What is absent: limits of time and of log entries (`TrialError`), full disks (`RouteError`), and features that a node
+//! does not have, for which clients probe.
+
+/// A refusal that depends on sizes, on the cluster's format, or on damage. Its text follows the code `ERR`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Limit {
+    #[error("the key is empty; keys have at least one byte")]
+    EmptyKey,
+    #[error("the key of {bytes} bytes exceeds the limit of {bytes_max}")]
+    Key { bytes: usize, bytes_max: usize },
+    #[error("keys that begin with \\xff\\xffredis are those of databases 1 to 15: use SELECT")]
+    KeyOfDatabases,
+    #[error(
+        "keys with \\xff\\xffredis\\xff before their last 24 bytes are reserved: choose another one"
+    )]
+    KeyOfPages,
+    #[error("the value of {bytes} bytes exceeds the limit of {bytes_max}")]
+    Value { bytes: usize, bytes_max: usize },
+    /// In the words of Redis, whose limit is higher.
+    #[error("string exceeds maximum allowed size (proto-max-bulk-len)")]
+    GrownValue,
+    #[error("the name of a channel exceeds the limit of {bytes_max} bytes")]
+    Channel { bytes_max: usize },
+    #[error("the messages are too large together: publish fewer at a time")]
+    Messages,
+    #[error("the reply exceeds the limit of {bytes_max} bytes: ask for less at a time")]
+    Reply { bytes_max: usize },
+    #[error("the keys exceed the limit of {bytes_max} bytes in one reply")]
+    ListedKeys { bytes_max: usize },
+    #[error(
+        "the command reads more than 256 MiB and has written nothing: read the collection in parts"
+    )]
+    Read,
+    #[error(
+        "a collection above 32 MiB cannot be copied, or moved to another shard: copy it in parts"
+    )]
+    Copy,
+    #[error(
+        "more than 48 MiB of values would be stored and returned, or a collection above 32 MiB moved to another \
+         shard: do it in parts"
+    )]
+    Steps,
+    #[error("the values to sort or to store exceed the limit of a reply: sort less at a time")]
+    Sort,
+    #[error("the pattern is too long for the elements: use a shorter one")]
+    ScanPattern,
+    #[error(
+        "values of {} and {} bytes are too long for LCS: their product exceeds {cells_max}",
+        lengths[0],
+        lengths[1]
+    )]
+    Lcs { lengths: [usize; 2], cells_max: usize },
+    #[error(
+        "values other than strings wait until the upgrade is complete: `flotilla upgrade finish`"
+    )]
+    FormatWithoutCollections,
+    #[error("databases 1 to 15 wait until all nodes are upgraded: `flotilla upgrade`")]
+    FormatWithoutDatabases,
+    #[error("the stream is damaged")]
+    DamagedStream,
+    #[error(
+        "the script of {bytes} bytes exceeds the limit of {bytes_max}; pass values as arguments instead of writing \
+         them into it"
+    )]
+    ScriptSource { bytes: usize, bytes_max: usize },
+    #[error("the script needs more than 64 MiB of memory")]
+    ScriptMemory,
+    #[error("the arguments are too large together: pass fewer at a time")]
+    ScriptArguments,
+    #[error("a function of a library takes and returns at most 1000 values: pass fewer at a time")]
+    ScriptValues,
+    #[error("the pattern is too long: use at most 10000 bytes")]
+    ScriptPattern,
+    #[error("tables are nested more than {depth_max} deep: use flatter ones")]
+    ScriptNesting { depth_max: usize },
+    #[error("the reply is larger than 64 MiB: return less at a time")]
+    ScriptReply,
+}

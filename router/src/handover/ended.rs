@@ -8,6 +8,7 @@
 
 use crate::core::RouterCore;
 use crate::route::pending::Pending;
+use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::effects::Event;
 use flotilla_shard::{GroupId, KeyRange, Operation};
 use futures_util::future::try_join_all;
@@ -24,8 +25,10 @@ impl RouterCore {
             }
             let core = self.clone();
             self.spawn(async move {
+                let is_replaced =
+                    planted(Mutation::EndReplicasAtOnce) || core.is_replaced(group).await;
                 // A recovery may have revived the group meanwhile.
-                if core.is_replaced(group).await && core.may_end(group) {
+                if is_replaced && core.may_end(group) {
                     core.lanes.tell(vec![(group, Event::GroupEnded)]);
                 }
                 core.ending.lock().remove(&group);

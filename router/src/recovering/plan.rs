@@ -125,8 +125,11 @@ impl Plan {
             next_group: looks.values().filter_map(|look| look.next_group).max().unwrap_or(0),
             highest_version: 0,
         };
+        let unreported = unreported_meta(&looks).filter(|_| !plan.is_older_format());
         let mut shards = left_shards(looks);
-        plan.shards.extend(shards.remove_entry(&META_GROUP));
+        let meta = shards.remove(&META_GROUP).or(unreported);
+        plan.shards.extend(meta.map(|meta| (META_GROUP, meta)));
+        shards.retain(|group, _| !(planted(Mutation::ForgetEndedCopies) && has_ended(*group)));
         plan.divide_keys(shards, has_ended);
         plan
     }
@@ -321,6 +324,24 @@ impl Plan {
     }
 }
 
+/// The meta group as it was founded, and without a copy. Nodes that host none of its replicas forget it when they restart,
+/// and no leader may be left to report it.
+fn unreported_meta(looks: &BTreeMap<NodeId, Look>) -> Option<LeftShard> {
+    let list = looks.values().find_map(|look| look.nodes.as_ref())?;
+    let founders = list.nodes.iter().filter(|(_, listed)| listed.is_founder);
+    let replica =
+        |(node, _): (&NodeId, _)| ReplicaDescriptor { node: *node, replica: ReplicaId(node.0) };
+    Some(LeftShard {
+        range: KeyRange::whole(),
+        members: Members::of_voters(founders.map(replica).collect()),
+        copies: Vec::new(),
+        fate: Fate::Lost,
+        returning: Vec::new(),
+        set_aside: Vec::new(),
+        epoch: Epoch::FIRST,
+    })
+}
+
 /// All groups that a node knows of, with the newest range and members that any knows.
 fn left_shards(looks: BTreeMap<NodeId, Look>) -> BTreeMap<GroupId, LeftShard> {
     let mut shards: BTreeMap<GroupId, LeftShard> = BTreeMap::new();
@@ -506,6 +527,7 @@ fn best(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::nodes::{ListedNode, MemberState, NodeList};
     use crate::recovering::division::tests::{range, shard};
     use flotilla_shard::raft::{Index, Position};
 
@@ -682,6 +704,26 @@ mod tests {
         newborn.descriptor.range = KeyRange::empty();
         let plan = plan(&[3], vec![newborn]);
         assert_eq!((plan.dead().count(), plan.stillborn), (0, vec![GroupId(1)]));
+    }
+
+    #[test]
+    fn the_meta_group_is_lost_if_no_node_that_is_left_has_heard_of_it() {
+        let (address, state) = (String::new(), MemberState::Member);
+        let listed = ListedNode { incarnation: 1, address, state, is_founder: true };
+        let nodes = (1..=4).map(|node| (NodeId(node), listed.clone())).collect();
+        let look = Look {
+            token: 1,
+            nodes: Some(NodeList { version: 1, nodes, copies: Some(3) }),
+            stored: 1,
+            risen: 19,
+            connected: Vec::new(),
+            silent_ms: 3000,
+            reports: Vec::new(),
+            next_group: Some(0),
+            survivors: vec![copy(1, &[(1, 1)], 9, 9, &[1, 3, 4])],
+        };
+        let plan = Plan::of(&[2, 3, 4].map(NodeId).into(), [(NodeId(1), look)].into(), |_| false);
+        assert_eq!(plan.shards.get(&META_GROUP).map(|meta| meta.fate), Some(Fate::Lost));
     }
 
     /// The last copy of a shard, on node 1.

@@ -192,6 +192,14 @@ mutations! {
     LockAnchorAgain "lock an anchor again after it has moved",
     /// A shard keeps the locks of keys that a recovery takes from it.
     KeepLocksOutside "keep locks outside of a mended range",
+    /// The replica of an ended group is deleted although no other shard serves its keys.
+    EndReplicasAtOnce "end a replica whose keys no shard serves",
+    /// A recovery does not look at the copies of groups that have ended.
+    ForgetEndedCopies "recover without the copies of ended groups",
+    /// Stale copies go on with their handovers during a recovery.
+    HandOverInRecovery "hand keys over during a recovery",
+    /// A full disk refuses the changes of the lists of nodes and groups, which a recovery needs.
+    RefuseListsOnFullDisk "refuse the cluster's lists on a full disk",
     /// The taker does not learn of the writes that the giver has answered.
     TakeWithoutSessions "hand keys over without their sessions",
     /// The taker's versions continue above the rows that it gets, not above those that were deleted.

@@ -25,6 +25,7 @@ use crate::command::{
     BUNDLED_WRITES_MAX, Command, Guard, HandoverOutcome, HandoverStep, Origin, TransactionStep,
     Write, WriteOutcome,
 };
+use crate::descriptor::META_GROUP;
 use crate::format::{FORMAT_10, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS};
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::ReadRequest;
@@ -192,6 +193,15 @@ impl Replica {
             && self.raft.known_commit() > self.apply_queue.applied().index
     }
 
+    /// The cluster's lists, which are swapped in the meta group, are small, and may have to change before any key can be
+    /// deleted: in a recovery, or at the end of a merge.
+    fn needs_room(&self, write: &Write) -> bool {
+        let is_list = self.group == META_GROUP
+            && matches!(write, Write::CompareAndSwap { .. })
+            && !planted(Mutation::RefuseListsOnFullDisk);
+        !write.is_delete_only() && !is_list
+    }
+
     pub(super) fn propose(&mut self, now: &Now, request: Request, effects: &mut Effects) -> bool {
         let Request { operation, origin, deadline, entered, sent, permit, reply, .. } = request;
         let Operation::Write(mut write) = operation else { unreachable!("reads are not proposed") };
@@ -200,7 +210,7 @@ impl Replica {
             refuse(reply, permit, Refusal::Busy { retry_after: self.options.retry_after }, effects);
             return false;
         }
-        if now.conditions.is_disk_full && !write.is_delete_only() && self.leads() {
+        if now.conditions.is_disk_full && self.needs_room(&write) && self.leads() {
             refuse(reply, permit, Refusal::DiskFull, effects);
             return false;
         }

@@ -78,25 +78,31 @@ impl Options {
         let upgrade_by = if first_format == before { self.life * 3 / 2 } else { self.life / 4 };
         let disk_bytes = random.pick(&[1500 << 10, 2500 << 10]);
         let ballast = Ballast { disk_bytes, is_list: random.permille(750) };
-        let mut combined = Combined {
+        self.combined = Some(Combined {
             first_format,
             upgrade_at: random.duration(Duration::ZERO, upgrade_by),
             slow_programs: random.pick(&[10, 100, 300]),
             ballast: random.permille(400).then_some(ballast),
             has_harsh_day: random.permille(600),
-            saves_merges: random.permille(250),
-        };
-        if combined.saves_merges {
-            // The locks of other clients would hold up the merge. A program needs time to run twice.
-            (combined.slow_programs, self.clients, self.transactions) = (500, 1, 800);
-            (self.patience, self.think_max, self.groups) = (ms(5000), ms(20), 5);
-            (self.fault_interval_max, self.lost) = (ms(8000), self.lost.min(5));
-            self.latency.1 = self.latency.1.min(ms(10));
-            self.sync_max = self.sync_max.min(ms(20));
-            (self.handover_interval_max, self.piece_bytes) = (ms(100), 100_000);
+            saves_merges: false,
+        });
+        if random.permille(250) {
+            self.save_merges();
         }
-        self.combined = Some(combined);
         self
+    }
+
+    /// Has a combined life [save its merges](Combined::saves_merges).
+    pub(super) fn save_merges(&mut self) {
+        let (Some(combined), ms) = (&mut self.combined, Duration::from_millis) else { return };
+        (combined.saves_merges, combined.slow_programs) = (true, 500);
+        // The locks of other clients would hold up the merge. A program needs time to run twice.
+        (self.clients, self.transactions, self.groups) = (1, 800, 5);
+        (self.patience, self.think_max) = (ms(5000), ms(20));
+        (self.fault_interval_max, self.lost) = (ms(8000), self.lost.min(5));
+        self.latency.1 = self.latency.1.min(ms(10));
+        self.sync_max = self.sync_max.min(ms(20));
+        (self.handover_interval_max, self.piece_bytes) = (ms(100), 100_000);
     }
 }
 

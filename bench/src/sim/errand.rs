@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use flotilla_router::RouteError;
@@ -72,6 +73,8 @@ pub enum FillStage {
 pub struct LastingKeys {
     /// All that it has tried to write.
     pub keys: Vec<Bytes>,
+    /// The keys, of any client, whose rows a recovery has set aside.
+    pub set_aside: Arc<Mutex<BTreeSet<Bytes>>>,
     /// Its request, which returns the key if it is acknowledged.
     pub errand: Option<Errand<Option<Bytes>>>,
 }

@@ -7,13 +7,16 @@
 //! What is absent: the operators' retries and the crashes meanwhile, which are those of `worst_day`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_router::Router;
 use flotilla_router::nodes::{ListedNode, MemberState, NodeList};
-use flotilla_router::recovering::RecoveringError;
+use flotilla_router::recovering::{AsideOutcome, AsideWriter, RecoveringError};
+use flotilla_shard::survivors::PinnedCopy;
 use flotilla_shard::{META_GROUP, NodeId};
+use tokio::sync::oneshot;
 
 use super::clock::nanos;
 use super::errand::{FillStage, Harsh, WorstDay};
@@ -126,6 +129,7 @@ impl World {
         };
         let nodes = self.nodes.iter().map(|node| (name(node.at), listed(node.is_lost))).collect();
         life.router.cluster().receive_nodes(NodeList { version: 1, nodes, copies: None });
+        life.router.set_aside_with(Arc::new(Aside(self.lasting.set_aside.clone())));
         self.examine_copies();
     }
 
@@ -177,6 +181,26 @@ impl World {
     }
 }
 
+/// Notes the keys of the rows that a recovery sets aside.
+struct Aside(Arc<Mutex<BTreeSet<Bytes>>>);
+
+impl AsideWriter for Aside {
+    fn write(&self, copy: PinnedCopy) -> oneshot::Receiver<AsideOutcome> {
+        let parts = copy.parts.into_iter().map(|(range, rows)| rows.keys(range, 1 << 20));
+        let outcome = match parts.collect::<Result<Vec<_>, _>>() {
+            Ok(parts) => {
+                let mut keys = self.0.lock().expect("no thread panics while holding it");
+                keys.extend(parts.into_iter().flatten().map(|(key, _)| key));
+                AsideOutcome::Written("aside".to_owned())
+            }
+            Err(error) => AsideOutcome::Failed(error.to_string()),
+        };
+        let (sender, written) = oneshot::channel();
+        let _ = sender.send(outcome);
+        written
+    }
+}
+
 fn examine(node: NodeId, hosted: &Hosted, lasting: &[Bytes]) -> Surviving {
     let (view, is_usable) = (hosted.replica.view(), hosted.is_whole());
     let has_row = |key: &&Bytes| is_usable && view.get(key).is_ok_and(|row| row.is_some());
@@ -195,11 +219,6 @@ pub(super) async fn recover(
     router.go_on(&first, is_meta, deadline).await?;
     router.begin_anew(&first.plan, is_meta, deadline).await?;
     let remains = router.prepare_recovery(&lost, deadline).await?;
-    router.go_on(&remains, |_| true, deadline).await?;
-    if begins_empty {
-        router.begin_anew(&remains.plan, |_| true, deadline).await?;
-    }
-    let unowned = router.mend_ranges(&lost, begins_empty, deadline).await?;
-    let left = router.look_at_remains(&lost, false, deadline).await?.plan;
-    Ok(unowned.is_empty() && left.dead().next().is_none())
+    let mended = router.recover_shards(&remains, begins_empty, deadline).await?.plan;
+    Ok(begins_empty || mended.missing().is_empty() && mended.superseded.is_empty())
 }

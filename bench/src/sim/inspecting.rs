@@ -14,8 +14,8 @@ use flotilla_shard::machine::Machine;
 use flotilla_shard::pages::{self, PageId};
 use flotilla_shard::raft::Position;
 use flotilla_shard::{
-    Descriptor, GroupId, Inspector, KeyRange, TransactionId, TransactionOutcome, TransactionStep,
-    Write, WriteOutcome,
+    Descriptor, FORMAT_20, GroupId, HandoverStep, Inspector, KeyRange, TransactionId,
+    TransactionOutcome, TransactionStep, Write, WriteOutcome,
 };
 use flotilla_storage::store::{Lookup, PageOptions};
 
@@ -38,6 +38,9 @@ struct Shared {
     read_through: BTreeMap<GroupId, (u64, u64)>,
     /// By group: the anchors of the transactions that had locks after that entry.
     anchors: BTreeMap<GroupId, Vec<Bytes>>,
+    /// The transactions that had locks when a recovery changed a range before format 20. That step must be applied as it
+    /// was released, so their locks may lie outside until the leader has ended them.
+    stranded: BTreeSet<(GroupId, TransactionId)>,
 }
 
 enum Observation {
@@ -87,6 +90,7 @@ struct Before {
     /// The keys that the write names. Without any it may touch all.
     keys: Vec<Bytes>,
     commit: Option<Commit>,
+    may_strand_locks: bool,
 }
 
 struct Commit {
@@ -110,6 +114,8 @@ impl Inspector for ReplicaInspector {
             rows_version: machine.shard().version(),
             keys,
             commit: commit_of(machine, write),
+            may_strand_locks: machine.format() < FORMAT_20
+                && matches!(write, Write::Handover(step) if matches!(**step, HandoverStep::Assign { .. })),
         });
     }
 
@@ -121,7 +127,13 @@ impl Inspector for ReplicaInspector {
         if has_moved || descriptor.epoch.version != before.range_version {
             found.push(Observation::Range(descriptor.clone()));
         }
-        let locks = locks_of(machine, |_| true);
+        let (shared, group) = (&mut *self.shared.0.borrow_mut(), descriptor.group);
+        if before.may_strand_locks {
+            shared
+                .stranded
+                .extend(machine.transactions().locks().held().map(|(id, ..)| (group, id)));
+        }
+        let locks = locks_of(machine, |id| !shared.stranded.contains(&(group, id)));
         if !locks.is_empty() {
             found.push(Observation::Locks { range: keys_of(&descriptor.range), locks });
         }
@@ -131,14 +143,12 @@ impl Inspector for ReplicaInspector {
                 found.push(Observation::Commit { anchor, locks });
             }
         }
-        let shared = &mut *self.shared.0.borrow_mut();
         if shared.is_first_at(machine, position) && (has_written || has_moved) {
             let touched = shared.touched_collections(machine, before.keys);
             let touched = touched.iter().filter_map(|key| read_collection(machine, key));
             found.extend(touched.map(Observation::Collection));
         }
-        let (group, index) = (descriptor.group, position.index.0);
-        shared.observations.extend(found.into_iter().map(|it| (group, index, it)));
+        shared.observations.extend(found.into_iter().map(|it| (group, position.index.0, it)));
     }
 }
 

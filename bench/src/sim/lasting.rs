@@ -103,7 +103,12 @@ impl World {
             }
             Progress::Done(Ok(found)) => {
                 self.scene.count("audits");
-                found.iter().for_each(|keys| self.scene.judges.all_keys_read(keys));
+                let aside =
+                    self.lasting.set_aside.lock().expect("no thread panics while holding it");
+                let is_only_aside = |key: &&Bytes| aside.contains(*key) && !found[0].contains(*key);
+                let only_aside = self.lasting.keys.iter().filter(is_only_aside).count();
+                self.scene.add("lasting keys that are only set aside", only_aside as u64);
+                found.iter().for_each(|keys| self.scene.judges.all_keys_read(&(keys | &aside)));
                 self.audit.has_passed = true;
             }
         }

@@ -84,6 +84,8 @@ struct Inner {
     notices: VecDeque<Notice>,
     /// From that thread to the lane.
     orders: Vec<Order>,
+    /// The disk is full, or will soon be.
+    lacks_space: bool,
     /// The reason why the node must stop.
     halted: Option<String>,
     /// An invariant that the product itself found broken.
@@ -229,6 +231,11 @@ impl Mailbox {
         self.lock().reads.insert(node, reads);
     }
 
+    /// Whether the disk is full, or will soon be.
+    pub fn set_lacks_space(&self, lacks_space: bool) {
+        self.lock().lacks_space = lacks_space;
+    }
+
     /// Stops the node.
     pub fn halt(&self, reason: &str) {
         self.lock().halted.get_or_insert_with(|| reason.to_owned());
@@ -321,6 +328,10 @@ impl LocalShards for Mailbox {
 
     fn take_handovers(&self) -> Vec<Descriptor> {
         std::mem::take(&mut self.lock().handovers)
+    }
+
+    fn lacks_space(&self) -> bool {
+        self.lock().lacks_space
     }
 
     fn found(&self, descriptor: Descriptor) {

@@ -42,7 +42,7 @@ use super::judges::Group;
 use super::lifecycle_steps::ResidentsWork;
 use super::mailbox::Mailbox;
 use super::options::Options;
-use super::room::Room;
+use super::room::{self, Room};
 use super::scene::{Scene, name};
 use super::tasks::Tasks;
 use super::watch::Book;
@@ -342,13 +342,17 @@ impl Node {
         scene: &mut Scene,
         options: &Options,
     ) -> Result<(Store, Vec<ShardState>), NotOpened> {
+        let (defaults, ballast) =
+            (StoreOptions::default(), options.combined.and_then(|it| it.ballast));
         let store_options = StoreOptions {
+            free_bytes_min: ballast
+                .map_or(defaults.free_bytes_min, |it| room::reserve_of(it.disk_bytes)),
             cache_bytes: 1 << 20,
             merged_bytes_max: options.merged_bytes,
             compact_file_bytes_min: 4 << 20,
             slice_bytes_min: 16 << 10,
             piece_bytes: 8 << 10,
-            ..StoreOptions::default()
+            ..defaults
         };
         let open = |must_exist| {
             let store_options = StoreOptions { must_exist, ..store_options };

@@ -6,8 +6,10 @@ use flotilla_storage::store::{Space, Store};
 
 use super::disk::Place;
 
-/// The reserve is this part of the disk.
-const RESERVE_PART: u64 = 5;
+/// The reserve of a disk of this size.
+pub fn reserve_of(disk_bytes: u64) -> u64 {
+    disk_bytes / 5
+}
 
 /// The room on the disk of a running node.
 pub struct Room {
@@ -37,7 +39,7 @@ impl Room {
     /// Takes a reading.
     pub fn measure(&mut self) {
         let Some(disk_bytes) = self.disk_bytes else { return };
-        let (taken, reserve) = (self.taken_bytes(), disk_bytes / RESERVE_PART);
+        let (taken, reserve) = (self.taken_bytes(), reserve_of(disk_bytes));
         let free = disk_bytes.saturating_sub(taken);
         self.is_full = free < if self.is_full { reserve + reserve / 2 } else { reserve };
         self.is_scarce = free < reserve * 2;

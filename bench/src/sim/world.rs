@@ -347,6 +347,8 @@ impl World {
         }
         let is_there = self.with_life(at, Some(number), |life, scene, now| {
             let is_reluctant = is_slow || now.conditions.is_disk_full;
+            life.mailbox
+                .set_lacks_space(now.conditions.is_disk_full || now.conditions.is_disk_scarce);
             life.set_reluctant(scene, now, is_reluctant) && life.tick(scene, now)
         });
         if is_there {

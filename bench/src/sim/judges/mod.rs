@@ -316,7 +316,7 @@ impl Judges {
         self.lasting.survives(group, copy);
     }
 
-    /// At the end these are all keys of the cluster.
+    /// At the end these are all keys of the cluster, with those that a recovery has set aside.
     pub fn all_keys_read(&mut self, keys: &BTreeSet<Bytes>) {
         self.keep(self.lasting.must_be_among(keys));
     }
@@ -452,6 +452,7 @@ impl Judges {
     /// The recovery from that loss is complete, and has left the groups with these versions and ranges.
     pub fn ranges_are_mended(&mut self, owners: BTreeMap<Group, (u64, Keys)>) {
         self.has_stale_ranges = false;
+        self.ended.retain(|group| owners.get(group).is_none_or(|(_, keys)| keys.is_empty()));
         let outcome = self.ownership.mended(owners);
         self.keep(outcome);
     }

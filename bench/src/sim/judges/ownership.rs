@@ -27,6 +27,10 @@ impl Keys {
         Keys { start: key.to_vec(), end: Some([key, &[0]].concat()) }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        !self.overlaps(self)
+    }
+
     pub(super) fn covers(&self, other: &Keys) -> bool {
         let ends_within = |end| other.end.as_ref().is_some_and(|other| other <= end);
         self.start <= other.start && self.end.as_ref().is_none_or(ends_within)

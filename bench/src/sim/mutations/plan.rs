@@ -6,7 +6,9 @@
 use std::time::Duration;
 
 use flotilla_mutation::Mutation;
+use flotilla_shard::FORMAT_NEWEST;
 
+use super::super::combined::{Ballast, Combined};
 use super::super::judges::Violation;
 use super::super::options::{Changes, FaultRates, Options};
 use super::scenes::{
@@ -121,10 +123,14 @@ fn of_requests(mutation: Mutation) -> Plan {
         Mutation::ReleaseMovedRows => scene(handed::a_release_comes_again_after_its_key_has_moved),
         Mutation::DecideWithoutAnchor => scene(handed::a_former_owner_is_asked_about_a_transaction),
         Mutation::CommitWithoutAnchor => {
-            scene(handed::an_aborted_transaction_commits_beside_its_anchor)
+            lives_or(slow_programs, handed::an_aborted_transaction_commits_beside_its_anchor)
         }
         Mutation::LockAnchorAgain => scene(handed::an_aborted_transaction_locks_its_anchor_again),
-        Mutation::KeepLocksOutside => scene(handed::a_recovery_takes_a_locked_key),
+        Mutation::KeepLocksOutside => lives_or(harsh_days, handed::a_recovery_takes_a_locked_key),
+        Mutation::EndReplicasAtOnce
+        | Mutation::ForgetEndedCopies
+        | Mutation::HandOverInRecovery => lives(harsh_days),
+        Mutation::RefuseListsOnFullDisk => lives(harsh_days_on_full_disks),
         Mutation::ExpectAfterWithdrawal => scene(handed::a_merge_comes_again_after_it_has_stopped),
         Mutation::TakePagesLate => scene(handed::pages_come_again_behind_their_head),
         Mutation::TakeWithOldNumbers => {
@@ -178,6 +184,42 @@ fn worst_days(options: &mut Options) {
     options.changes.starts_newest = true;
     options.life = Duration::from_secs(5);
     options.has_worst_day = true;
+}
+
+/// A combined life without other faults, at the newest format.
+fn combined(options: &mut Options) -> &mut Combined {
+    *options = options.clone().combine(Some(options.life));
+    (options.faults, options.changes) = (FaultRates::default(), Changes::default());
+    (options.lost, options.has_worst_day) = (0, false);
+    options.latency.1 = Duration::from_millis(2);
+    options.sync_max = Duration::from_millis(5);
+    let combined = options.combined.as_mut().expect("it was just combined");
+    (combined.first_format, combined.ballast) = (FORMAT_NEWEST, None);
+    (combined.has_harsh_day, combined.saves_merges) = (false, false);
+    combined
+}
+
+/// Programs outlast their locks, while their anchors are merged into their other shards.
+fn slow_programs(options: &mut Options) {
+    combined(options);
+    options.save_merges();
+}
+
+/// Shards split and merge while a node is away, and then others are lost.
+fn harsh_days(options: &mut Options) {
+    options.life = Duration::from_secs(10);
+    let combined = combined(options);
+    (combined.has_harsh_day, combined.slow_programs) = (true, 100);
+    (options.nodes, options.clients) = (4, 4);
+    options.handover_interval_max = Duration::from_millis(100);
+    options.think_max = Duration::from_millis(100);
+    options.checkpoint_age = Duration::from_secs(1);
+}
+
+fn harsh_days_on_full_disks(options: &mut Options) {
+    harsh_days(options);
+    let ballast = Some(Ballast { disk_bytes: 1500 << 10, is_list: true });
+    options.combined = options.combined.map(|combined| Combined { ballast, ..combined });
 }
 
 /// Leaders change often, but most of the time there is one.

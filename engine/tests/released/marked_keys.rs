@@ -223,3 +223,21 @@ async fn their_backups_are_restored() {
     }
     db.shutdown().await.unwrap();
 }
+
+/// The names of its pages begin with the marker.
+#[tokio::test]
+async fn a_collection_whose_key_is_the_beginning_of_the_marker_is_restored() {
+    let (directory, db) = open_upgraded().await;
+    let server = serve_redis(&db, 10);
+    let mut client = Client::connect(server.address());
+    let members: String = (0..500).map(|number| format!(" member-{number}")).collect();
+    client.check(&format!(r"SADD \xff\xffredis{members}"), ":500\r\n");
+    let backup = directory.path().join("own.backup");
+    db.backup_to(&backup, BackupOptions::default()).await.unwrap();
+    db.delete_range(..).await.unwrap();
+    db.restore_backup(&backup, "").await.unwrap();
+    client.check(r"SINTERCARD 1 \xff\xffredis", ":500\r\n");
+    client.check(r"SISMEMBER \xff\xffredis member-499", ":1\r\n");
+    server.shutdown().await;
+    db.shutdown().await.unwrap();
+}

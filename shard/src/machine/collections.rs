@@ -110,7 +110,18 @@ impl Machine {
     pub(super) fn allow_pages(&mut self) {
         let version = self.shard.version();
         self.shard.set_pages_since(Some(version));
-        self.may_have_pages |= version > 0 && self.clip(&pages::range()).is_some();
+        self.may_hide_keys = version > 0 && self.clip(&pages::range()).is_some();
+        self.may_have_pages |= self.may_hide_keys;
+    }
+
+    /// True if keys may be hidden since that rise.
+    pub(crate) fn may_hide_keys(&self) -> bool {
+        self.may_hide_keys
+    }
+
+    /// A whole search has found none that can be renamed.
+    pub(crate) fn hides_no_keys(&mut self) {
+        self.may_hide_keys = false;
     }
 
     /// Removes pages that the leader has found dead. Their numbers are never used again, so nothing is checked.

@@ -124,6 +124,8 @@ pub struct Machine {
     touched: Touched,
     /// False if certainly no page of a collection is stored. Not known after a start.
     may_have_pages: bool,
+    /// The shard has risen to collections since the start, and no search has shown yet that all keys are renamed.
+    may_hide_keys: bool,
     /// Above the version that the shard had before the last write of a page.
     pages_written_at: u64,
 }
@@ -137,6 +139,7 @@ impl Machine {
             format: meta.format,
             newest: FORMAT_NEWEST,
             pages_written_at: 0,
+            may_hide_keys: false,
             may_have_pages: shard.version() > 0 && meta.format >= FORMAT_WITH_COLLECTIONS,
             shard,
             stamp_ms: meta.stamp_ms,

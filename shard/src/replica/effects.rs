@@ -304,6 +304,10 @@ pub struct PageScan {
     pub locks: std::sync::Arc<crate::machine::Locks>,
     /// The keys that were in transit at that version: their pages stay.
     pub in_transit: Vec<KeyRange>,
+    /// The shard's range then.
+    pub range: KeyRange,
+    /// Its format.
+    pub format: Format,
     /// The lowest number of a collection to look at.
     pub first: u128,
 }
@@ -313,7 +317,7 @@ pub struct PageScan {
 pub struct DeadPages {
     /// Their stored keys.
     pub pages: Vec<Bytes>,
-    /// Keys of earlier releases that lie among the pages.
+    /// Keys of earlier releases that lie among the pages, and can be renamed.
     pub keys: Vec<Bytes>,
     /// There were pages, dead or not.
     pub has_met_pages: bool,

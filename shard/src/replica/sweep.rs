@@ -13,10 +13,11 @@
 //! What is absent: when a lane lets a replica search (as for expired rows).
 
 use super::Replica;
-use super::earlier_keys::KEYS_MAX;
+use super::earlier_keys::{KEYS_MAX, can_rename};
 use crate::command::{Claim, Origin, Write};
 use crate::replica::effects::{DeadPages, Effects, Event, Now, PageScan};
 use crate::replica::state::sweeping::Round;
+use bytes::Bytes;
 use flotilla_raft::Time;
 use flotilla_storage::pages::{self, OWNER, PageId};
 use flotilla_storage::store::{PageOptions, StoreError};
@@ -62,7 +63,8 @@ impl Replica {
         let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
         let locks = self.machine.transactions().locks().clone();
         let in_transit = self.machine.keys_in_transit();
-        effects.page_scans.push(PageScan { group: self.group, view, locks, in_transit, first });
+        let (group, range, format) = (self.group, self.descriptor().range.clone(), self.format());
+        effects.page_scans.push(PageScan { group, view, locks, in_transit, range, format, first });
     }
 
     /// Handles the result of a search.
@@ -101,7 +103,12 @@ impl Replica {
         }
         if let Some(next) = next {
             self.sweeping.round = Some(Round { next, ..round });
-        } else if round.has_met_pages {
+            return;
+        }
+        if !round.has_met_keys {
+            self.machine.hides_no_keys();
+        }
+        if round.has_met_pages {
             self.sweeping.searched = (!round.has_met_dead).then_some(round.begun);
             self.sweeping.search_at = Some(
                 now.time + if round.has_met_dead { PAUSE } else { self.options.sweep_interval },
@@ -125,7 +132,7 @@ impl PageScan {
 }
 
 fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
-    let PageScan { view, locks, in_transit, first, .. } = scan;
+    let PageScan { view, locks, in_transit, range, format, first, .. } = scan;
     let mut found =
         DeadPages { pages: Vec::new(), keys: Vec::new(), has_met_pages: false, next: Some(*first) };
     let options = |rows_max, keys_only| PageOptions {
@@ -136,7 +143,12 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
     };
     for _ in 0..COLLECTIONS_MAX {
         let Some(collection) = found.next.take() else { break };
-        let next = view.next_collection(collection, &mut found.keys, KEYS_MAX)?;
+        let is_wanted = |key: &Bytes| {
+            // A later format may rename it.
+            found.has_met_pages = true;
+            can_rename(key, (range, *format), view)
+        };
+        let next = view.next_collection(collection, (&mut found.keys, KEYS_MAX), is_wanted)?;
         let Some((id, owner)) = next else { break };
         (found.has_met_pages, found.next) = (true, id.collection.checked_add(1));
         // Without its first page nothing can be proved.

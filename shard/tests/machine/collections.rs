@@ -82,7 +82,8 @@ impl Fixture {
         let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
         let locks = self.machine.transactions().locks().clone();
         let in_transit = self.machine.keys_in_transit();
-        PageScan { group: GroupId(1), view, locks, in_transit, first: 0 }
+        let (range, format) = (self.machine.descriptor().range.clone(), self.machine.format());
+        PageScan { group: GroupId(1), view, locks, in_transit, range, format, first: 0 }
     }
 
     fn dead(&self) -> Write {

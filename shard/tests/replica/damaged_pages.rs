@@ -27,8 +27,16 @@ fn search_damaged_store() -> Event {
     std::fs::write(&file, bytes).unwrap();
     let (store, states) = open();
     let view = store.open_shard(&states[0], KeyRange::whole()).view();
-    PageScan { group: GROUP, view, locks: Default::default(), in_transit: Vec::new(), first: 0 }
-        .perform()
+    PageScan {
+        group: GROUP,
+        view,
+        locks: Default::default(),
+        in_transit: Vec::new(),
+        range: KeyRange::whole(),
+        format: FORMAT_NEWEST,
+        first: 0,
+    }
+    .perform()
 }
 
 /// No client reads dead pages. If the leader stayed, each of its searches would end at this row.

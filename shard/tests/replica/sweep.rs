@@ -111,3 +111,39 @@ fn a_restore_keeps_only_its_own_keys_from_the_sweep() {
     }
     assert_eq!(sweep(&mut group), 1);
 }
+
+/// A shard that has risen with 2,000 keys of an earlier release among its pages; `more` are written before that, too.
+fn with_earlier_keys(more: impl Fn(&Bytes) -> Option<Bytes>) -> Group {
+    let mut group = Group::new(1);
+    group.elect();
+    group.event(1, Event::RaiseFormat(FORMAT_10));
+    group.settle();
+    let keys = (0..2000_u32).map(|n| [&pages::range().start[..], &[0], &n.to_be_bytes()].concat());
+    let keys = keys.map(Bytes::from).flat_map(|key| more(&key).into_iter().chain([key]));
+    let changes = keys.map(|key| BatchChange::Put { key, value: Bytes::from("old") }).collect();
+    write(&mut group, Write::Batch { changes, if_all_absent: false });
+    group.event(1, Event::RaiseFormat(FORMAT_NEWEST));
+    group.settle();
+    group
+}
+
+#[test]
+fn keys_of_an_earlier_release_leave_only_when_all_are_renamed() {
+    let mut group = with_earlier_keys(|_| None);
+    let (giver, range) = (group.member(1).replica.descriptor().clone(), KeyRange::new("m", None));
+    let split = Handover { giver, taker: GroupId(98), range: range.clone(), is_downward: true };
+    let give = HandoverStep::Give(split, range);
+    for _ in 0..3 {
+        let outcome = write(&mut group, Write::Handover(Box::new(give.clone())));
+        assert_eq!(outcome, WriteOutcome::Handover(HandoverOutcome::Later));
+        sweep(&mut group);
+    }
+    step(&mut group, give);
+}
+
+#[test]
+fn keys_that_cannot_be_renamed_do_not_stop_the_sweep() {
+    let mut group = with_earlier_keys(|key| pages::renamed(key));
+    store_first_page(&mut group, "a", u128::MAX);
+    assert_eq!(sweep(&mut group), 2 * 2000);
+}

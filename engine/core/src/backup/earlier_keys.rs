@@ -43,7 +43,9 @@ impl Renaming {
         while self.ahead.is_none()
             && let Some((key, stored)) = read()?
         {
-            match pages::renamed(pages::unaliased(&key)).map(pages::alias) {
+            // The name of a page begins with the marker if its key is the marker's first seven bytes.
+            let renamed = pages::renamed(pages::unaliased(&key)).filter(|_| !pages::is_name(&key));
+            match renamed.map(pages::alias) {
                 None => self.ahead = Some((key, stored)),
                 Some(new) => {
                     let row = row_of(&key, &stored).map_err(BackupError::Damaged)?;

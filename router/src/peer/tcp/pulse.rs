@@ -31,6 +31,8 @@ pub(super) struct Rivals {
     pulses: Mutex<Vec<Weak<Pulse>>>,
     /// The start that is about to be admitted.
     pub(super) candidate: Mutex<Option<Start>>,
+    /// The last start that was judged, and when that was first tried.
+    pub(super) first_tried: Mutex<Option<(Start, Instant)>>,
     /// Held during a decision. The last refusal because of another start: when, of which one, and where that is.
     pub(super) verdict: tokio::sync::Mutex<Option<(Instant, Start, String)>>,
 }

@@ -16,7 +16,7 @@
 //! * A node announces which start it is about to admit before it asks the others. So of two starts that appear
 //!   at the same time, at different nodes, at most one is admitted.
 //! * Once another start is admitted, nothing that the former one sends is accepted any more.
-//! * No start is admitted while a node that was asked, and that gives signs of life, has not answered.
+//! * For [`ANSWER_AWAITED`] no start is admitted while a node that was asked, and that gives signs of life, has not answered.
 //! * Otherwise a decision takes little more than a second. Only one per peer is under way.
 //!
 //! What is absent: a node that is cut off from the others, and reaches only the copy, takes it for the real one.
@@ -42,6 +42,8 @@ use tokio::time::{Instant, timeout};
 const YOUNG: Duration = Duration::from_secs(10);
 /// A decision against a start counts for its next attempts until then.
 const VERDICT_VALID: Duration = Duration::from_secs(1);
+/// A node that lives may be unable to accept a connection. It keeps the start of another one out for so long at most.
+const ANSWER_AWAITED: Duration = Duration::from_secs(30);
 
 /// While it exists, a start is about to be admitted. The handshake may be cancelled at any moment, and the next
 /// start must not be refused for one that was given up.
@@ -153,11 +155,16 @@ impl TransportCore {
                 false => Ok(None),
             }
         };
+        let since = {
+            let mut first = peer.rivals.first_tried.lock();
+            first.take_if(|(tried, _)| *tried != start);
+            first.get_or_insert((start, Instant::now())).1
+        };
         let peers = self.peers.load_full();
         let asked = peers.listed.values().filter(|other| self.may_know(other, node)).map(|other| {
             let address = other.address();
             async move {
-                match self.ask_while_alive(other, &address, inquiry).await {
+                match self.ask_while_alive(other, &address, inquiry, since).await {
                     Some(Finding::Rival { address: place }) => {
                         Err(rival(if place.is_empty() { address } else { place }))
                     }
@@ -180,6 +187,7 @@ impl TransportCore {
         other: &Peer,
         address: &str,
         inquiry: &Inquiry,
+        since: Instant,
     ) -> Option<Finding> {
         // Others look at their connections for as long.
         let time = self.sign_of_life();
@@ -190,6 +198,13 @@ impl TransportCore {
                 return answered.ok();
             }
             if other.rivals.beats().iter().all(|beats| before.contains(beats)) {
+                return None;
+            }
+            if since.elapsed() >= ANSWER_AWAITED {
+                tracing::warn!(
+                    address,
+                    "a node lives, but answers no question about the start of another one"
+                );
                 return None;
             }
         }

@@ -352,8 +352,8 @@ impl PeerMessage {
 
 /// Replaces an operation by one that a release which reads formats up to `reads` knows. False: there is none.
 fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
-    if reads < flotilla_shard::FORMAT_20 {
-        remove_aliases(operation);
+    if reads < flotilla_shard::FORMAT_20 && !remove_aliases(operation, reads) {
+        return false;
     }
     match operation {
         Operation::Watch { keys } if reads < FORMAT_10 => {
@@ -386,19 +386,23 @@ fn fit_operation(operation: &mut Operation, reads: Format) -> bool {
     }
 }
 
-/// Lets a read name its keys as they are stored.
-fn remove_aliases(operation: &mut Operation) {
+/// Lets a read name its keys as they are stored. False if the release would take one for the name of a page.
+fn remove_aliases(operation: &mut Operation, reads: Format) -> bool {
     let keys = match operation {
         Operation::Get { key } => std::slice::from_mut(key),
         Operation::GetMany { keys }
         | Operation::GetWithin { keys, .. }
         | Operation::GetMarked { keys, .. }
         | Operation::Watch { keys } => keys,
-        _ => return,
+        _ => return true,
     };
+    if reads >= flotilla_shard::FORMAT_WITH_COLLECTIONS {
+        return !keys.iter().any(|key| flotilla_shard::pages::is_alias(key));
+    }
     for key in keys {
         *key = flotilla_shard::pages::into_unaliased(std::mem::take(key));
     }
+    true
 }
 
 fn encode_raft(message: &GroupMessage, buffer: &mut BytesMut) {

@@ -25,6 +25,8 @@ pub struct Round {
     pub begun: (u64, u64),
     pub has_met_pages: bool,
     pub has_met_dead: bool,
+    /// It has met keys of an earlier release that can be renamed.
+    pub has_met_keys: bool,
 }
 
 impl Sweeping {

@@ -227,8 +227,9 @@ impl Replica {
             return false;
         }
         // A backup needs each key in some shard.
-        if matches!(&write, Write::Handover(step) if matches!(**step, HandoverStep::Give(..)))
-            && self.is_draining(now)
+        if let Write::Handover(step) = &write
+            && let HandoverStep::Give(_, keys) = &**step
+            && (self.is_draining(now) || self.leads() && self.hides_earlier_keys_in(keys))
         {
             answer(
                 reply,

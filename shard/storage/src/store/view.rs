@@ -392,8 +392,8 @@ impl View {
         Ok((pinned, redb))
     }
 
-    /// The lowest page of the collections from `collection` on. Adds the keys of earlier releases that lie before it to
-    /// `keys`, and gives up when there are `keys_max`.
+    /// The lowest page of the collections from `collection` on. Adds the keys of earlier releases that lie before it and
+    /// are wanted to `keys`, and gives up when there are `keys_max`.
     ///
     /// # Errors
     ///
@@ -401,9 +401,10 @@ impl View {
     pub fn next_collection(
         &self,
         collection: u128,
-        keys: &mut Vec<Bytes>,
-        keys_max: usize,
+        (keys, keys_max): (&mut Vec<Bytes>, usize),
+        is_wanted: impl FnMut(&Bytes) -> Result<bool, StoreError>,
     ) -> Result<Option<(PageId, Row)>, StoreError> {
+        let is_wanted = std::cell::RefCell::new(is_wanted);
         let walk = |view: &View| {
             let ((pinned, redb), range) = (view.sources()?, pages::behind_those_below(collection));
             let since = view.shard.pages_since.load(std::sync::atomic::Ordering::SeqCst);
@@ -415,7 +416,8 @@ impl View {
                 let may_be_page = key.len() == pages::SUFFIX_BYTES && row.version > since;
                 match PageId::of(&key).filter(|id| may_be_page && id.page < pages::PAGES_MAX) {
                     Some(id) => return Ok((passed, Some((id, row)))),
-                    None => passed.push(key),
+                    None if is_wanted.borrow_mut()(&key)? => passed.push(key),
+                    None => {}
                 }
             }
             Ok((passed, None))

@@ -250,8 +250,13 @@ impl<'a> Writer<'a> {
 
     /// Sets the `mark` of a collection of several parts. False if its key is to be kept.
     fn begin_parts(&mut self, part: &Part, mark: &[u8]) -> Result<bool, Failure> {
-        let (if_absent, batch) = (self.options.if_absent, self.batch(part.db)?);
-        if if_absent && batch.ask(&[b"EXISTS", &part.key])? && !batch.ask(&[b"EXISTS", mark])? {
+        let WriteOptions { if_absent, merges, .. } = self.options;
+        let batch = self.batch(part.db)?;
+        // A merge replaces nothing: clients may have added to what an interrupted import has left.
+        if if_absent
+            && batch.ask(&[b"EXISTS", &part.key])?
+            && (merges || !batch.ask(&[b"EXISTS", mark])?)
+        {
             self.keep_existing(part);
             return Ok(false);
         }

@@ -87,8 +87,7 @@ impl Writer<'_> {
             }
             Some(Merged::OtherType) | None => self.keep_existing(&part),
             Some(Merged::Refused(reason)) => {
-                refused.push(Refused { number, key: part.key, reason });
-                return Ok(refused);
+                refused.push(Refused { number, key: part.key.clone(), reason });
             }
         }
         if merging.is_new {

@@ -133,11 +133,13 @@ fn keys_of_an_earlier_release_leave_only_when_all_are_renamed() {
     let (giver, range) = (group.member(1).replica.descriptor().clone(), KeyRange::new("m", None));
     let split = Handover { giver, taker: GroupId(98), range: range.clone(), is_downward: true };
     let give = HandoverStep::Give(split, range);
+    let outcome = write(&mut group, Write::Handover(Box::new(give.clone())));
+    assert_eq!(outcome, WriteOutcome::Handover(HandoverOutcome::Later));
     for _ in 0..3 {
-        let outcome = write(&mut group, Write::Handover(Box::new(give.clone())));
-        assert_eq!(outcome, WriteOutcome::Handover(HandoverOutcome::Later));
         sweep(&mut group);
     }
+    let count = group.answer(1, Operation::Count { range: KeyRange::whole() });
+    assert_eq!(count, Ok(Answer::Count(2000)));
     step(&mut group, give);
 }
 

@@ -7,7 +7,9 @@
 //!
 //! Invariants:
 //!
-//! * A filter never denies a key that its table has.
+//! * A filter never denies a key that its reader has in the table. Merges and compactions remove rows that the newest record
+//!   no longer refers to, while older snapshots keep them. So a filter that is made later serves only within the clips of
+//!   that time.
 //! * Everything but damage is forgotten when the file is reopened: a table that was not durable is gone
 //!   then, and its number may name another one. Damage is only found in tables that records refer to.
 //!
@@ -44,13 +46,16 @@ pub(crate) fn hash(key: &[u8]) -> u64 {
 #[derive(Debug)]
 pub(crate) struct Filter {
     blocks: Vec<[u64; BLOCK_WORDS]>,
+    /// The parts of the table whose keys it certainly has.
+    clips: Vec<KeyRange>,
 }
 
 impl Filter {
-    /// A filter of the keys with these hashes.
+    /// A filter for a new table, whose keys have these hashes.
     pub(crate) fn new(hashes: &[u64]) -> Filter {
         let blocks = (hashes.len() * KEY_BITS).div_ceil(BLOCK_BITS).max(1);
-        let mut filter = Filter { blocks: vec![[0; BLOCK_WORDS]; blocks] };
+        let clips = vec![KeyRange::whole()];
+        let mut filter = Filter { blocks: vec![[0; BLOCK_WORDS]; blocks], clips };
         for hash in hashes {
             let block = filter.block(*hash);
             for (word, bit) in bits(*hash) {
@@ -58,6 +63,16 @@ impl Filter {
             }
         }
         filter
+    }
+
+    /// The same for a table that may have lost rows outside of `clips`.
+    pub(crate) fn within(hashes: &[u64], clips: Vec<KeyRange>) -> Filter {
+        Filter { clips, ..Filter::new(hashes) }
+    }
+
+    /// True if it may be asked about an extent with this clip.
+    pub(crate) fn serves(&self, clip: &KeyRange) -> bool {
+        self.clips.iter().any(|own| own.covers(clip))
     }
 
     /// False if the table lacks the key with this hash.

@@ -135,7 +135,8 @@ impl ShardRows {
     fn may_have_at(&self, position: usize, hash: u64) -> bool {
         let Some(filter) = self.filters.get(position) else { return true };
         let filter = filter.get().or_else(|| {
-            let made = self.known.filter(self.state.extents[position].table)?;
+            let Extent { table, clip, .. } = &self.state.extents[position];
+            let made = self.known.filter(*table).filter(|made| made.serves(clip))?;
             Some(filter.get_or_init(|| made))
         });
         filter.is_none_or(|filter| filter.may_have(hash))
@@ -163,7 +164,7 @@ impl ShardRows {
         let hashes = guarded("walk over rows", || {
             let every =
                 row_tables::count(&self.transaction, extent.table)?.div_ceil(SAMPLES).max(1);
-            // The whole table: another extent may have a part of it.
+            // The whole table: other extents may have parts of it.
             let table = row_tables::open(&self.transaction, extent.table)?;
             let mut hashes = Vec::new();
             for entry in redb::ReadableTable::iter(&table).map_err(walking)? {
@@ -175,7 +176,10 @@ impl ShardRows {
             }
             Ok(hashes)
         });
-        self.known.add_filter(extent.table, Filter::new(&self.report(None, hashes)?), hidden);
+        let parts = above.iter().filter(|part| part.table == extent.table);
+        let clips = parts.map(|part| part.clip.clone()).collect();
+        let filter = Filter::within(&self.report(None, hashes)?, clips);
+        self.known.add_filter(extent.table, filter, hidden);
         Ok(true)
     }
 

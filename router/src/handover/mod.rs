@@ -90,10 +90,10 @@ pub enum HandoverError {
          lacks copies or room. See `flotilla status`, and try again", .0.0
     )]
     Withdrawn(GroupId),
-    /// It has ended before all keys had moved.
+    /// It has ended before all keys had moved: for lack of room, or by a forced recovery.
     #[error(
-        "not all keys have left shard {}: the disk had no room for their copy. All keys are served, and `flotilla shard list` \
-         shows where. Free some space, and try again", .0.0
+        "not all keys have left shard {}: the disk had no room for their copy, or a forced recovery has ended the move. \
+         `flotilla shard list` shows where the keys are. See `flotilla status`, free some space if it is short, and try again", .0.0
     )]
     Stopped(GroupId),
     /// The deadline has passed, and the handover may go on.

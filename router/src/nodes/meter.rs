@@ -17,6 +17,9 @@ const WRITES_PERIODS: u64 = 16;
 /// An order that has failed is declined for so many periods.
 const DECLINED_PERIODS: u32 = 6;
 
+/// After a handover that has stopped halfway the pause is four times the one before, up to so many times in a row.
+const STOPS_MAX: u32 = 5;
+
 /// Measures the shards that one node leads.
 #[derive(Debug)]
 pub struct Meter {
@@ -34,6 +37,8 @@ struct Measured {
     small_since: Option<Instant>,
     declined: Declined,
     declined_until: Instant,
+    /// Handovers that have stopped halfway since one was complete, and the end of the pause after the last.
+    stops: Option<(u32, Instant)>,
 }
 
 impl Meter {
@@ -65,6 +70,7 @@ impl Meter {
             if now >= shard.declined_until {
                 shard.declined = Declined::default();
             }
+            shard.declined.handover |= shard.stops.is_some_and(|(_, until)| now < until);
             if let Some(figures) = &mut shard.figures {
                 let all = Declined { transfer: true, split_by_load: true, handover: true };
                 figures.declined = if reading.is_handing_over { all } else { shard.declined };
@@ -87,10 +93,27 @@ impl Meter {
     /// An order has failed: `mark` sets its kind among those that `group` declines.
     pub fn decline(&mut self, now: Instant, group: GroupId, mark: impl FnOnce(&mut Declined)) {
         if let Some(shard) = self.shards.get_mut(&group) {
-            if shard.declined == Declined::default() {
+            if shard.declined == Declined::default() || now >= shard.declined_until {
                 shard.declined_until = now + self.policy.period * DECLINED_PERIODS;
             }
             mark(&mut shard.declined);
+        }
+    }
+
+    /// A split or merge of `group` has stopped halfway. The next one would probably copy the same rows in vain, while they are
+    /// not served, so the pause grows each time.
+    pub fn handover_stopped(&mut self, now: Instant, group: GroupId) {
+        if let Some(shard) = self.shards.get_mut(&group) {
+            let stops = shard.stops.map_or(1, |(stops, _)| STOPS_MAX.min(stops + 1));
+            let pause = self.policy.period * DECLINED_PERIODS * 4_u32.pow(stops);
+            (shard.stops, shard.declined.handover) = (Some((stops, now + pause)), true);
+        }
+    }
+
+    /// A split or merge of `group` is complete: earlier ones that have stopped no longer count.
+    pub fn handover_completed(&mut self, group: GroupId) {
+        if let Some(shard) = self.shards.get_mut(&group) {
+            shard.stops = None;
         }
     }
 }
@@ -105,6 +128,7 @@ impl Measured {
             small_since: None,
             declined,
             declined_until: now,
+            stops: None,
         }
     }
 
@@ -211,6 +235,22 @@ mod tests {
         let sent = watched.run(5, 100);
         let [figures] = sent[..] else { panic!("{sent:?}") };
         assert!(figures.load == 30_000 && figures.declined.handover && figures.declined.transfer);
+    }
+
+    #[test]
+    fn the_pause_grows_with_each_handover_that_stops_until_one_is_complete() {
+        let mut watched = Watched::new();
+        let pause = |watched: &mut Watched| {
+            watched.meter.handover_stopped(watched.now, GroupId(1));
+            let has_ended = |_: &u32| {
+                watched.run(1, 0);
+                watched.meter.declined(GroupId(1)) == Some(Declined::default())
+            };
+            (1..10_000).find(has_ended).expect("it ends")
+        };
+        assert_eq!([(); 6].map(|()| pause(&mut watched)), [24, 96, 384, 1536, 6144, 6144]);
+        watched.meter.handover_completed(GroupId(1));
+        assert_eq!(pause(&mut watched), 24);
     }
 
     #[test]

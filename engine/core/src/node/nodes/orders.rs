@@ -9,7 +9,6 @@ use super::placing::Placing;
 use super::sample::dividing_key;
 use crate::background::wait;
 use flotilla_router::handover::{HandoverError, SplitAt};
-use flotilla_router::nodes::figures::Declined;
 use flotilla_router::nodes::meter::Meter;
 use flotilla_router::nodes::order::{Duty, Order};
 use flotilla_shard::{GroupId, NodeId};
@@ -40,12 +39,14 @@ enum Failure {
     Indivisible,
     /// The shard has neither split nor merged.
     Refused,
+    /// Rows were copied, and then the split or merge has ended early.
+    Stopped,
 }
 
 /// The orders that are being executed. They are no longer waited for when this is dropped.
 pub(super) struct Orders {
     placing: Placing,
-    running: Vec<(Order, JoinHandle<Result<(), Failure>>)>,
+    running: Vec<(Order, JoinHandle<Result<bool, Failure>>)>,
 }
 
 impl Orders {
@@ -57,8 +58,9 @@ impl Orders {
     pub(super) fn turn(&mut self, meter: &mut Meter) {
         for (order, task) in self.running.extract_if(.., |(_, task)| task.is_finished()) {
             match wait(task) {
-                Ok(Ok(())) => {}
-                Ok(Err(failure)) => meter.decline(Instant::now(), order.group, failure.mark()),
+                Ok(Ok(true)) => meter.handover_completed(order.group),
+                Ok(Ok(false)) => {}
+                Ok(Err(failure)) => failure.note(meter, order.group),
                 Err(error) if error.is_panic() => self.placing.lanes.halt("an order panicked"),
                 // The node stops.
                 Err(_) => {}
@@ -100,19 +102,22 @@ impl Kind {
 }
 
 impl Failure {
-    fn mark(self) -> impl FnOnce(&mut Declined) {
-        move |declined| match self {
-            Failure::NotTaken => declined.transfer = true,
-            Failure::Indivisible => declined.split_by_load = true,
-            Failure::Refused => declined.handover = true,
+    fn note(self, meter: &mut Meter, group: GroupId) {
+        let now = Instant::now();
+        match self {
+            Failure::NotTaken => meter.decline(now, group, |it| it.transfer = true),
+            Failure::Indivisible => meter.decline(now, group, |it| it.split_by_load = true),
+            Failure::Refused => meter.decline(now, group, |it| it.handover = true),
+            Failure::Stopped => meter.handover_stopped(now, group),
         }
     }
 }
 
-async fn execute(placing: Placing, Order { group, duty, .. }: Order) -> Result<(), Failure> {
+/// True if the shard has split or merged.
+async fn execute(placing: Placing, Order { group, duty, .. }: Order) -> Result<bool, Failure> {
     let (router, deadline) = (&placing.changes.router, Instant::now() + HANDOVER_TIMEOUT);
     let handed = match duty {
-        Duty::Transfer(to) => return transfer(&placing, group, to).await,
+        Duty::Transfer(to) => return transfer(&placing, group, to).await.map(|()| false),
         Duty::SplitBySize => router.split(group, SplitAt::Middle, deadline).await.map(drop),
         Duty::SplitByLoad => {
             let key = dividing_key(&placing.lanes, group).await.ok_or(Failure::Indivisible)?;
@@ -123,13 +128,14 @@ async fn execute(placing: Placing, Order { group, duty, .. }: Order) -> Result<(
     match handed {
         Ok(()) => tracing::info!(group = group.0, ?duty, "a step of the plan is complete"),
         // The plan is about to learn that.
-        Err(HandoverError::Busy(_) | HandoverError::Apart(..)) => {}
+        Err(HandoverError::Busy(_) | HandoverError::Apart(..)) => return Ok(false),
         Err(error) => {
             tracing::info!(group = group.0, ?duty, %error, "a step of the plan is put off");
-            return Err(Failure::Refused);
+            let has_stopped = matches!(error, HandoverError::Stopped(_));
+            return Err(if has_stopped { Failure::Stopped } else { Failure::Refused });
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 async fn transfer(placing: &Placing, group: GroupId, to: NodeId) -> Result<(), Failure> {

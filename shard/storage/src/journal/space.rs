@@ -13,6 +13,7 @@ use super::format::record::{ENTRY_HEADER_BYTES, is_well_formed};
 use super::format::stage::NewRecord;
 use super::index::{Location, Run, SingleKind, SingleRecord};
 use super::reader::{PayloadError, read_payload};
+use super::segments::Pace;
 use crate::GroupId;
 
 /// Factor by which more is rewritten per batch while the files exceed their target.
@@ -72,11 +73,11 @@ impl Journal {
         }
     }
 
-    /// Sets whether so little is written that the journal should give space back: it deletes its spare files, and
+    /// Sets how much is written. Unless it is busy, the journal gives space back: it deletes spare files, and
     /// [`Journal::maintain`] frees sparse segments however few they are.
-    pub(super) fn set_quiet(&mut self, is_quiet: bool) -> Result<(), JournalError> {
+    pub(super) fn set_pace(&mut self, pace: Pace) -> Result<(), JournalError> {
         self.check_running()?;
-        let result = self.segments.set_quiet(is_quiet);
+        let result = self.segments.set_pace(pace);
         self.stop_on_error(result)
     }
 

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
 
 use super::queue::{ROUND_BYTES, Round, Submission, WriteQueue};
+use super::segments::Pace;
 use super::{
     Journal, JournalError, JournalHealth, JournalMetrics, JournalStats, RoundTimes, Write,
 };
@@ -33,10 +34,11 @@ const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval of checks of the reserve.
 const RESERVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The journal is quiet if it writes less than one part in [`QUIET_SHARE`] of a segment in this time. A node that
-/// refuses writes for a full disk soon is.
+/// The journal is quiet if it writes less than one part in [`QUIET_SHARE`] of a segment in this time, and idle
+/// below one in [`IDLE_SHARE`]. A node that refuses writes for a full disk soon is.
 const QUIET_INTERVAL: Duration = Duration::from_secs(3);
 const QUIET_SHARE: u64 = 32;
+const IDLE_SHARE: u64 = 1024;
 
 /// Receives the reports for a lane. Called on the journal thread: must not block.
 pub trait Completion: Send + Sync {
@@ -381,7 +383,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Periodically decides whether the journal is quiet. True if it has just been found so.
+    /// Periodically decides whether the journal is quiet or idle. True if it has just been found so.
     fn look_whether_quiet(&mut self) -> Result<bool, JournalError> {
         let (since, before) = self.measured;
         if since.elapsed() < QUIET_INTERVAL {
@@ -390,9 +392,13 @@ impl Worker {
         let JournalStats { bytes_written, rewritten_bytes, .. } = self.journal.stats;
         let written = bytes_written.saturating_sub(rewritten_bytes);
         self.measured = (Instant::now(), written);
-        let is_quiet =
-            written.saturating_sub(before) < self.journal.options.segment_bytes / QUIET_SHARE;
-        self.journal.set_quiet(is_quiet).map(|()| is_quiet)
+        let segment_bytes = self.journal.options.segment_bytes;
+        let pace = match written.saturating_sub(before) {
+            bytes if bytes < segment_bytes / IDLE_SHARE => Pace::Idle,
+            bytes if bytes < segment_bytes / QUIET_SHARE => Pace::Quiet,
+            _ => Pace::Busy,
+        };
+        self.journal.set_pace(pace).map(|()| pace != Pace::Busy)
     }
 
     fn maintain(&mut self) -> Result<bool, JournalError> {

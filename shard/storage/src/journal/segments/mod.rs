@@ -34,6 +34,17 @@ const FILL_BELOW_BYTES: u64 = 256 << 10;
 /// Filling starts only this many batches after one that is longer than the filled part: in front of
 /// such batches it would be wasted.
 const FILL_AFTER_BATCHES: u32 = 16;
+/// How much is being written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::journal) enum Pace {
+    /// Enough for all spare files.
+    Busy,
+    /// Sparse segments are not worth their space, and one spare is enough to avoid filling new files.
+    Quiet,
+    /// Almost nothing: no spare is worth its space.
+    Idle,
+}
+
 /// A sealed segment counts as hardly used if at most one part in this many is written.
 const BEGUN_SHARE: u64 = 16;
 
@@ -64,8 +75,7 @@ pub(in crate::journal) struct Segments {
     starved: bool,
     /// The last write found no space.
     refused: bool,
-    /// So little is written that spare files and sparse segments are not worth their space.
-    is_quiet: bool,
+    pace: Pace,
 }
 
 impl Segments {
@@ -98,7 +108,7 @@ impl Segments {
             reserve,
             starved: first.starved,
             refused: false,
-            is_quiet: false,
+            pace: Pace::Busy,
         }
     }
 
@@ -316,23 +326,30 @@ impl Segments {
                 segment.first_batch = 0;
             }
         }
-        let keeps_spares = self.reserve.is_wanted() && !self.is_quiet;
-        let spares_max = if keeps_spares { self.spare_segments_max } else { 0 };
+        let spares_max = if self.reserve.is_wanted() { self.spares_for_pace() } else { 0 };
         // There is always a next segment, whether from a file or new.
         let beside = self.log_bytes() + self.reserve.bytes() + self.segment_bytes;
         let room = self.total_bytes_target.saturating_sub(beside) / self.segment_bytes;
         self.delete_spares(spares_max.min(usize::try_from(room).unwrap_or(usize::MAX)))
     }
 
-    /// Sets whether little is written. Then there are no spares.
-    pub(in crate::journal) fn set_quiet(&mut self, is_quiet: bool) -> Result<(), JournalError> {
-        self.is_quiet = is_quiet;
-        if is_quiet { self.delete_spares(0) } else { Ok(()) }
+    /// Sets how much is written, and deletes the spares that this does not need.
+    pub(in crate::journal) fn set_pace(&mut self, pace: Pace) -> Result<(), JournalError> {
+        self.pace = pace;
+        if pace == Pace::Busy { Ok(()) } else { self.delete_spares(self.spares_for_pace()) }
+    }
+
+    fn spares_for_pace(&self) -> usize {
+        match self.pace {
+            Pace::Busy => self.spare_segments_max,
+            Pace::Quiet => self.spare_segments_max.min(1),
+            Pace::Idle => 0,
+        }
     }
 
     /// True if little is written, and sealed segments take the space of a whole one.
     pub(in crate::journal) fn should_shrink(&self) -> bool {
-        self.is_quiet && self.log_bytes() >= self.active.bytes + self.segment_bytes
+        self.pace != Pace::Busy && self.log_bytes() >= self.active.bytes + self.segment_bytes
     }
 
     /// Deletes retired files until `spares_max` reusable ones are left.

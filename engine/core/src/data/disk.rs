@@ -12,7 +12,8 @@
 //! * Space in the store's file that deletions have left counts as free, since new rows can use it. It does
 //!   not replace the last quarter of the reserve, which the journal and checkpoints may need.
 //! * Rows in memtables must fit, even if they are more than the reserve. Deletions reach the file only behind them, so a
-//!   checkpoint that finds no space could not be helped by deleting.
+//!   checkpoint that finds no space could not be helped by deleting. They are written as soon as the disk is full: on it they
+//!   may take much less space, and their deletions free some.
 //! * While a checkpoint finds no space, the journal gives up its reserve.
 //!
 //! What is absent: the requests that a node with a full or slow disk refuses (see the lanes), and how
@@ -155,9 +156,9 @@ impl DiskJudge {
 
     fn judge_room(&mut self, reading: &Reading, events: &mut Vec<DiskEvent>) {
         let reserve = self.options.reserve_bytes;
-        let enough = if self.is_full { reserve.saturating_add(reserve / 2) } else { reserve };
         // Pages are not quite full.
-        let enough = enough.max(reading.unwritten_bytes + reading.unwritten_bytes / 4);
+        let needed = reserve.max(reading.unwritten_bytes + reading.unwritten_bytes / 4);
+        let enough = if self.is_full { needed.saturating_add(reserve / 2) } else { needed };
         // Unknown free space counts as enough while nothing fails. The journal takes its reserve out of the
         // free space as soon as it may.
         let least = if self.is_reserve_given_up { reserve / 2 } else { reserve / 4 };
@@ -403,16 +404,24 @@ fn size_bytes(directory: &Path) -> Option<u64> {
     Some(found.f_blocks.saturating_sub(reserved).saturating_mul(found.f_frsize))
 }
 
-/// Returns the receiver that notifies a node's lanes and journal. `slow` gets `true` when the disk becomes
+/// Returns the receiver that notifies a node's lanes, journal and store. `slow` gets `true` when the disk becomes
 /// slow and `false` when it is fast again, and decides about the leaderships.
 pub(crate) fn event_sink(
     lanes: Lanes,
     journal: Arc<JournalHealth>,
+    store: Store,
     mut slow: impl FnMut(bool) + Send + 'static,
 ) -> EventSink {
     Box::new(move |event| match event {
-        DiskEvent::Full => lanes.set_disk_full(true),
-        DiskEvent::Free => lanes.set_disk_full(false),
+        DiskEvent::Full => {
+            lanes.set_disk_full(true);
+            store.set_disk_full(true);
+            lanes.freeze_all();
+        }
+        DiskEvent::Free => {
+            lanes.set_disk_full(false);
+            store.set_disk_full(false);
+        }
         DiskEvent::Scarce(is_scarce) => lanes.set_disk_scarce(is_scarce),
         DiskEvent::Slow => slow(true),
         DiskEvent::Fast => slow(false),
@@ -454,7 +463,8 @@ mod tests {
         let with = |unwritten_bytes| Reading { unwritten_bytes, ..free(300) };
         assert_eq!(judge.observe(&with(240)), []);
         assert_eq!(judge.observe(&with(250)), [DiskEvent::Full]);
-        assert_eq!(judge.observe(&with(0)), [DiskEvent::Free]);
+        assert_eq!(judge.observe(&with(210)), [], "the next writes would fill it again");
+        assert_eq!(judge.observe(&with(200)), [DiskEvent::Free]);
     }
 
     #[test]

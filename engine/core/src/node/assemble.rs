@@ -450,12 +450,12 @@ fn watch_disk(
     };
     let leading = lanes.clone();
     let slow = move |is_slow| leading.set_reluctant(is_slow, DISK_SLOW);
-    let probe = disk::probe(directory.path(), (journal.clone(), syncs), store, room);
+    let probe = disk::probe(directory.path(), (journal.clone(), syncs), store.clone(), room);
     let diagnosis = lanes.diagnosis().clone();
     DiskMonitor::start(
         disk_options,
         with_forecast(probe, options.disk_reserve_bytes, diagnosis, registry).map_err(failed)?,
-        disk::event_sink(lanes.clone(), journal, slow),
+        disk::event_sink(lanes.clone(), journal, store, slow),
         DiskMetrics::register(registry).map_err(failed)?,
         {
             let lanes = lanes.clone();

@@ -265,9 +265,12 @@ impl Store {
         redb.file.space().map_or(peak, within).saturating_sub(self.live_bytes())
     }
 
-    /// Memory of the memtables that are not in redb yet.
+    /// Memory of the memtables that are not in redb yet, less the space that a running checkpoint has already taken for them.
     pub fn unwritten_bytes(&self) -> u64 {
-        u64::try_from(self.metrics().memtables.unmerged_bytes.get()).unwrap_or(0)
+        let unmerged = u64::try_from(self.metrics().memtables.unmerged_bytes.get()).unwrap_or(0);
+        let Some((before, memory)) = *self.redb().writing.lock() else { return unmerged };
+        let grown = self.redb().file.space().map_or(0, |space| space.taken.saturating_sub(before));
+        unmerged.saturating_sub(grown.min(memory))
     }
 
     /// Length of the redb file.

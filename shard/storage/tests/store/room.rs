@@ -160,3 +160,45 @@ fn an_emptied_file_is_compacted_although_less_than_the_reserve_is_free() {
         assert_eq!(scene.rows(), 101);
     }
 }
+
+/// Urgent steps come before the filters, which are then made of tables that have lost rows.
+#[test]
+fn an_older_view_keeps_the_rows_that_a_step_has_trimmed() {
+    let mut scene = Scene::new(options());
+    let small = (0..SMALL_ROWS).map(|row| put(small(row), "w"));
+    scene.write(small.chain((0..LARGE_ROWS).map(|row| put(large(row), vec![8; 2000]))));
+    let scene = scene.restart();
+    scene.disk.leave_free(64 << 20);
+    let view = scene.shard.view();
+    for turn in 0..10 {
+        merge_levels(&scene.store, 1);
+        let is_old = |row: &u32| view.get(large(*row).as_bytes()).unwrap().unwrap().value[0] != 8;
+        assert_eq!((0..LARGE_ROWS).filter(is_old).count(), 0, "old rows after turn {turn}");
+    }
+    assert!(metric(&scene.store, "flotilla_store_level_merges_total") > 0.0);
+}
+
+#[test]
+fn above_the_reserve_all_levels_are_merged_only_for_a_node_that_is_still_full() {
+    let mut scene = Scene::new(options());
+    scene.write((0..LARGE_ROWS).step_by(100).map(|row| delete(large(row))));
+    scene.disk.leave_free(RESERVE_BYTES * 5 / 4 - scene.store.reusable_bytes());
+    scene.settle();
+    assert_eq!(metric(&scene.store, "flotilla_store_level_merges_total"), 0.0);
+    scene.store.set_disk_full(true);
+    scene.settle();
+    assert!(metric(&scene.store, "flotilla_store_level_merges_total") > 0.0);
+}
+
+#[test]
+fn far_too_many_levels_are_joined_also_on_a_full_disk() {
+    let mut scene = Scene::new(StoreOptions { levels_max: 2, ..options() });
+    for round in 0..6 {
+        scene.write([round, LARGE_ROWS - 1 - round].map(|row| put(large(row), vec![8; 3000])));
+        scene.write((round..LARGE_ROWS).step_by(100).map(|row| delete(large(row))));
+    }
+    scene.disk.leave_free(RESERVE_BYTES / 2);
+    merge_levels(&scene.store, 1);
+    let levels = metric(&scene.store, "flotilla_store_levels_max");
+    assert!(levels < 6.0, "{levels} levels");
+}

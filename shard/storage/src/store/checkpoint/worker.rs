@@ -570,7 +570,12 @@ impl Worker {
     /// Merges a slice; false if the disk failed.
     fn checkpoint_slice(&mut self, slice: Vec<(usize, Frozen)>) -> bool {
         let (lanes, frozen): (Vec<usize>, Vec<Frozen>) = slice.into_iter().unzip();
-        let report = match self.store.checkpoint(&frozen) {
+        let redb = self.store.redb();
+        let memory = frozen.iter().map(|frozen| frozen.memtable.memory_bytes()).sum();
+        *redb.writing.lock() = redb.file.space().map(|space| (space.taken, memory));
+        let written = self.store.checkpoint(&frozen);
+        *redb.writing.lock() = None;
+        let report = match written {
             Ok(report) => report,
             Err(error) => {
                 // It may have written tables of levels.

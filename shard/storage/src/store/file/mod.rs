@@ -91,6 +91,10 @@ pub(crate) struct RedbFile {
     uses_levels: AtomicBool,
     /// Commits record the most live bytes that the file has held.
     records_peak: AtomicBool,
+    /// The node refuses writes for lack of room.
+    pub(super) is_disk_full: AtomicBool,
+    /// While memtables are being written: the bytes of the disk that the file took before, and their memory.
+    pub(super) writing: Mutex<Option<(u64, u64)>>,
     pub(super) file_io: Arc<FileIo>,
     pub(super) metrics: StoreMetrics,
 }
@@ -181,6 +185,8 @@ impl RedbFile {
             known,
             uses_levels: AtomicBool::new(has_levels),
             records_peak: AtomicBool::new(peak.is_some()),
+            is_disk_full: AtomicBool::new(false),
+            writing: Mutex::new(None),
             file_io,
             metrics,
         };

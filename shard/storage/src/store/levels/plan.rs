@@ -147,6 +147,11 @@ impl Pressure {
         Pressure { share: 0, is_eager: false, reaches_base: false, ..self }
     }
 
+    /// True if a join is urgent. A round through the base takes too long to keep the levels few.
+    fn has_far_too_many(self) -> bool {
+        self.count >= 100 * URGENT
+    }
+
     fn highest(self) -> u64 {
         self.share.max(self.count)
     }
@@ -192,11 +197,11 @@ impl MergePlan {
         levelled: &[(Pressure, &Arc<ShardState>)],
     ) -> Option<(LevelMerge, bool)> {
         let highest = |(pressure, state): &&(Pressure, &Arc<ShardState>)| {
-            (pressure.is_eager, pressure.highest(), state.group)
+            (pressure.has_far_too_many(), pressure.is_eager, pressure.highest(), state.group)
         };
         let (pressure, state) = *levelled.iter().max_by_key(highest)?;
         let is_urgent = pressure.highest() >= 100 * URGENT;
-        if pressure.share >= 100 || pressure.is_eager {
+        if pressure.share >= 100 || pressure.is_eager && !pressure.has_far_too_many() {
             return Some((self.all_levels(state), is_urgent));
         }
         if pressure.count >= 100 {

@@ -5,6 +5,8 @@
 //!
 //! What is absent: which levels are merged (`plan`).
 
+use std::sync::atomic::Ordering;
+
 use crate::store::Store;
 
 /// With less free space on the disk, levels are merged once they have a part of it.
@@ -27,12 +29,18 @@ pub(crate) struct StepRoom {
 }
 
 impl Store {
-    /// If the disk is nearly full: the free bytes that levels are compared with. None count as free while the node may be
+    /// Sets whether the node refuses writes because its disk is full. It then needs more room than the reserve to accept them
+    /// again, and levels are merged until it has that.
+    pub fn set_disk_full(&self, is_full: bool) {
+        self.redb().is_disk_full.store(is_full, Ordering::Relaxed);
+    }
+
+    /// If the disk is nearly full: the free bytes that levels are compared with. None count as free while the node is
     /// refusing writes, so that everything is merged: a small level may hide more than its samples say.
     pub(crate) fn scarce_bytes(&self) -> Option<u64> {
         let (free, reserve) = (self.free_bytes()?, self.redb().options().free_bytes_min);
-        let is_full =
-            free.saturating_add(self.reusable_bytes()) < reserve.saturating_add(reserve / 2);
+        let margin = if self.redb().is_disk_full.load(Ordering::Relaxed) { reserve / 2 } else { 0 };
+        let is_full = free.saturating_add(self.reusable_bytes()) < reserve.saturating_add(margin);
         if is_full { Some(0) } else { Some(free).filter(|free| *free < SCARCE_BYTES) }
     }
 

@@ -36,6 +36,11 @@ pub trait RunCalls: Send + Sync {
         Instant::now()
     }
 
+    /// True if the call holds code of a client, which may end the process that runs it.
+    fn has_script(&self, _call: &Call) -> bool {
+        false
+    }
+
     /// Runs a call until `deadline`; `None`: as long as calls may take.
     fn run(&self, call: &Call, trial: &mut Trial, deadline: Option<Instant>) -> CallEnd;
 }

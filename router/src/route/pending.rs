@@ -18,7 +18,7 @@
 //! | the last two, if the caller chose the name    | the result            | maybe committed     |
 //! | an outcome of another type, likewise          | name taken            | name taken          |
 //! | reply lost, connection lost, leader deposed   | retry, now in doubt   | retry               |
-//! | the second leader is lost without a reply     | a call: maybe committed | the same          |
+//! | the second leader is lost without a reply     | a script: maybe committed | the same        |
 //! | the leader has no interpreter for a call      | retry as a transaction | the same           |
 //! | not leader, other epoch, no group, suspect, … | retry                 | retry               |
 //! | damaged or suspect, the only replica          | that error            | maybe committed     |
@@ -31,9 +31,9 @@
 //!
 //! If the keys of a write lie in several shards, its attempt is a [transaction](crate::transaction).
 //!
-//! A call runs a client's code in the leader's process, and may be what has ended it. So it goes to no third leader after
-//! two were lost while they had it. A leader that hands over or stops replies, and does not count. Other requests run no such
-//! code, and are repeated until the deadline.
+//! A script runs a client's code in the leader's process, and may be what has ended it. So it goes to no third leader after
+//! two were lost while they had it. A leader that hands over or stops replies, and does not count; nor does a node that was
+//! not taken for the leader. Other requests, also other calls, run no such code, and are repeated until the deadline.
 //!
 //! A read is never in doubt: a lost read is repeated.
 //!
@@ -103,7 +103,7 @@ pub struct Pending {
     is_admitted: bool,
     /// A program has met locks in its shard again and again, or its leader cannot run it.
     needs_locks: bool,
-    /// The first leader that was lost while it had this call, and when.
+    /// The first leader that was lost while it had this script, and when.
     lost_leader: Option<Box<(NodeId, Instant)>>,
     state: State,
 }

@@ -31,6 +31,8 @@ pub(crate) struct Tries {
     pub(crate) next: Option<NodeId>,
     /// The node that failed the last attempt.
     pub(crate) avoid: Option<NodeId>,
+    /// Nothing said that the node of the last attempt leads: it was tried in turn.
+    pub(crate) is_guess: bool,
     /// The shard of the last attempt.
     pub(crate) group: Option<GroupId>,
     /// Reason for the latest retry; `None` before the first.
@@ -161,6 +163,7 @@ impl RouterCore {
     /// The node that most likely leads the shard. `None`: wait for the local replica to learn of a leader, or no
     /// other replica is connected.
     fn likely_leader(&self, descriptor: &Descriptor, tries: &mut Tries) -> Option<NodeId> {
+        tries.is_guess = false;
         if let Some(next) = tries.next.take() {
             return Some(next);
         }
@@ -186,6 +189,7 @@ impl RouterCore {
                 *node != me && Some(*node) != avoid && self.transport.is_connected(*node)
             })
         };
+        tries.is_guess = true;
         let count = others().count();
         let other = others().nth(tries.attempt as usize % count.max(1));
         // The only replica is tried even if it does not lead: its refusal says why.

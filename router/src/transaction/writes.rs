@@ -53,6 +53,11 @@ impl RouterCore {
             && self.transactions.interpreter.load().is_some()
     }
 
+    /// True if `call` holds code of a client. Only the interpreter can read it.
+    pub(crate) fn has_script(&self, call: &Call) -> bool {
+        self.transactions.interpreter.load().as_ref().is_some_and(|it| it.has_script(call))
+    }
+
     /// Does `write` under its `name`, as a task of its own: it has locks, so it must not depend on being polled. Unless it
     /// `may_repeat`, the name was not used before and will not be again.
     pub(crate) fn transact(

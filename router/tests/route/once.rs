@@ -62,22 +62,31 @@ async fn a_lost_forward_that_took_effect_after_all_is_not_doubled() {
     assert_eq!(world.effects_of("1"), 1, "the first attempt was in the log too");
 }
 
-/// Starts `operation` at node 3, and ends nodes 1 and 2 while each has it as the leader. Then node 3 leads.
-async fn outlive_two_leaders(world: &World, operation: Operation) -> Result<Answer, RouteError> {
+/// Starts `operation` at node 3, and ends nodes 1 and 2 while each has it. Node 1 leads, then `second`, then node 3.
+async fn outlive_two(
+    world: &World,
+    operation: Operation,
+    second: u64,
+) -> Result<Answer, RouteError> {
+    world.router(3).run_calls_with(Arc::new(Interpreter));
     world.fault(1, Fault::Hold);
     world.fault(2, Fault::Hold);
     let pending = tokio::spawn(world.router(3).start(operation, late()));
-    for node in [1, 2] {
+    for (node, leader) in [(1, second), (2, 3)] {
         let has_it = async || such_that(world.shared.lock().held.len(), |it| *it as u64 == node);
-        eventually_async("the leader has the request", has_it).await;
-        world.shared.lock().leaders.insert(GroupId(1), NodeId(node + 1));
+        eventually_async("the node has the request", has_it).await;
+        world.shared.lock().leaders.insert(GroupId(1), NodeId(leader));
         world.network.leave(NodeId(node));
     }
     pending.await.unwrap()
 }
 
 fn call() -> Operation {
-    let call = Call { keys: vec!["a".into()], guards: Vec::new(), body: "".into() };
+    call_of("script")
+}
+
+fn call_of(body: &'static str) -> Operation {
+    let call = Call { keys: vec!["a".into()], guards: Vec::new(), body: body.into() };
     Operation::Write(Write::Call(Box::new(call)))
 }
 
@@ -85,12 +94,28 @@ fn call() -> Operation {
 async fn a_call_that_two_leaders_have_not_survived_goes_to_no_third() {
     let world = World::new(&[]);
     world.fault(3, Fault::Fail(CommandFailure::WrongType));
-    assert_eq!(outlive_two_leaders(&world, call()).await, Err(IN_DOUBT));
+    assert_eq!(outlive_two(&world, call(), 2).await, Err(IN_DOUBT));
     assert_eq!(world.targets(), [1, 2]);
     assert_eq!(world.nodes[2].budget.used_bytes(), 0);
 
     let world = World::new(&[]);
-    assert_eq!(outlive_two_leaders(&world, put("a", "1")).await, Ok(written()), "it runs no code");
+    assert_eq!(outlive_two(&world, put("a", "1"), 2).await, Ok(written()), "it runs no code");
+}
+
+#[tokio::test]
+async fn a_call_without_a_script_outlives_two_leaders() {
+    let world = World::new(&[]);
+    world.fault(3, Fault::Fail(CommandFailure::WrongType));
+    let outcome = WriteOutcome::Failed(CommandFailure::WrongType);
+    assert_eq!(outlive_two(&world, call_of("pop"), 2).await, Ok(Answer::Written(outcome)));
+}
+
+#[tokio::test]
+async fn a_script_outlives_a_leader_and_a_follower() {
+    let world = World::new(&[]);
+    world.fault(3, Fault::Fail(CommandFailure::WrongType));
+    let outcome = WriteOutcome::Failed(CommandFailure::WrongType);
+    assert_eq!(outlive_two(&world, call(), 1).await, Ok(Answer::Written(outcome)));
 }
 
 #[tokio::test]
@@ -111,6 +136,10 @@ struct Interpreter;
 
 impl RunCalls for Interpreter {
     fn spawn(&self, _: Box<dyn FnOnce() + Send>) {}
+
+    fn has_script(&self, call: &Call) -> bool {
+        call.body == "script"
+    }
 
     fn run(&self, _: &Call, _: &mut Trial, _: Option<Instant>) -> CallEnd {
         CallEnd::TooLong

@@ -201,6 +201,10 @@ impl RunCalls for Scripts {
         self.threads.spawn(work);
     }
 
+    fn has_script(&self, call: &Call) -> bool {
+        ScriptRequest::decode(call.body.clone()).is_ok_and(|request| request.has_script())
+    }
+
     fn run(&self, call: &Call, trial: &mut Trial, deadline: Option<Instant>) -> CallEnd {
         let request = match ScriptRequest::decode(call.body.clone()) {
             Ok(request) => request,
@@ -208,7 +212,7 @@ impl RunCalls for Scripts {
         };
         let until = deadline.unwrap_or_else(|| Instant::now() + TIME_MAX);
         let protocol = request.protocol;
-        let has_script = request.parts.iter().any(|part| matches!(part, ScriptPart::Script(_)));
+        let has_script = request.has_script();
         self.running.count.fetch_add(usize::from(has_script), Relaxed);
         let ran = catch_unwind(AssertUnwindSafe(|| self.interpret(request, call, trial, until)));
         self.running.count.fetch_sub(usize::from(has_script), Relaxed);

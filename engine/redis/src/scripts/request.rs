@@ -72,6 +72,11 @@ pub struct Script {
 }
 
 impl ScriptRequest {
+    /// True if a part is a script.
+    pub fn has_script(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part, ScriptPart::Script(_)))
+    }
+
     /// The bytes of [`Call::body`](flotilla_shard::Call::body).
     pub fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();

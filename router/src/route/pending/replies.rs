@@ -136,12 +136,18 @@ impl Pending {
     /// Handles an attempt to which `node` has not replied at all.
     pub(super) fn unanswered(&mut self, node: NodeId, group: GroupId) {
         let now = self.core.environment.now();
-        if matches!(self.operation, Operation::Write(Write::Call(_))) && now < self.terms.deadline {
+        // A node that was tried in turn may have just been elected.
+        let has_led = !self.tries.is_guess || self.core.lanes.leader(group) == Some(node);
+        if let Operation::Write(Write::Call(call)) = &self.operation
+            && has_led
+            && now < self.terms.deadline
+            && self.core.has_script(call)
+        {
             let (first, lost_at) = **self.lost_leader.get_or_insert_with(|| Box::new((node, now)));
             if first != node || self.terms.sent >= lost_at + RESTART_MIN {
                 tracing::warn!(
                     %group, %first, second = %node,
-                    "two leaders were lost while they had a script or command, which is not sent again"
+                    "two leaders were lost while they had a script, which is not sent again"
                 );
                 return self.fail(RouteError::Timeout { maybe_committed: true });
             }

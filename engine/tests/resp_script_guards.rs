@@ -69,6 +69,39 @@ fn searches_are_interrupted() {
     ]);
 }
 
+/// Lua formats the position anew for each `%1`.
+#[test]
+fn replacements_by_positions_are_interrupted() {
+    check_ended(&["return #('12345678'):gsub('()', ('%1'):rep(3e6))"]);
+}
+
+#[test]
+fn a_long_text_is_replaced_by_a_table_in_time() {
+    check(&[("return #(('a'):rep(1100000):gsub('.', {a = 'b'}))", ":1100000\r\n")]);
+}
+
+#[test]
+fn a_long_list_is_shifted_in_time() {
+    let list = "local t = {} for i = 1, 100000 do t[i] = i end";
+    let shift = "for i = 1, 100 do table.insert(t, 2, table.remove(t, 1)) end";
+    check(&[(&format!("{list} {shift} return #t"), ":100000\r\n")]);
+}
+
+#[test]
+fn a_long_list_is_sorted_in_time() {
+    let sort = |item: &str, count: u32| {
+        format!(
+            "local t = {{}} for i = 1, {count} do t[i] = {item} end table.sort(t) \
+             for i = 2, #t do if t[i] < t[i - 1] then return 0 end end return #t"
+        )
+    };
+    check(&[
+        (&sort("i * 7919 % 100003 / 2 - 9", 100_000), ":100000\r\n"),
+        (&sort("i * 7919 % 13 .. '\\0\\200' .. i % 1000", 50_000), ":50000\r\n"),
+        (&sort("i == 9 and '1' or i", 6000), "attempt to compare"),
+    ]);
+}
+
 #[test]
 fn functions_of_tables_are_interrupted() {
     check_ended(&[

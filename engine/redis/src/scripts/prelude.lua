@@ -57,9 +57,29 @@ for name, entry in pairs(libraries.random) do
     math[name] = of_rust(entry)
 end
 
+local NO_MEMORY = "not enough memory"
+
+-- What functions in C raise for too many values, but also if their stack finds no memory.
+local STACK_ERRORS = { "too many results to ", "too many arguments to resume", "stack overflow (" }
+
+-- A stack at most doubles, so it finds memory while less than half is used.
+local function lacks_stack(text)
+    if collectgarbage("count") * 1024 > limits.MEMORY_MAX / 2 then
+        for at = 1, #STACK_ERRORS do
+            if find(text, STACK_ERRORS[at], 1, true) then
+                return true
+            end
+        end
+    end
+    return false
+end
+
 -- True for a lack of memory, and for an error from Rust, which keeps any other reason itself.
 local function is_fatal(raised)
-    return raised == "not enough memory" or type(raised) == "userdata" and raised ~= null
+    if type(raised) == "string" then
+        return raised == NO_MEMORY or lacks_stack(raised)
+    end
+    return type(raised) == "userdata" and raised ~= null
 end
 
 -- A script that must end cannot go on by catching the error.
@@ -147,7 +167,8 @@ local function unpack_within(list, first, last)
 end
 
 -- More items are moved here than by Lua's own loops: a position may be -2^31, and a table of 30 items have the length 2^29.
-local MOVES_MAX = 100
+-- No list without gaps is so long, as an item takes 16 bytes.
+local MOVES_MAX = limits.MEMORY_MAX / 16
 
 -- Gives each position from `first` to `last` the item of the next one.
 local function move(target, first, last, step)
@@ -204,6 +225,9 @@ end
 
 function table.sort(target, order)
     if order == nil and type(target) == "table" and not is_quickly_sorted(target) then
+        if returned(libraries.sorting.sort(target)) then
+            return
+        end
         order = is_less
     end
     return sort(target, order)
@@ -250,7 +274,7 @@ local function is_quick(text, pattern, steps)
     end
     text, pattern = text .. "", pattern .. ""
     return #pattern <= PATTERN_BYTES_MAX
-        and (#text + 1) ^ (powers[pattern] or power_of(pattern)) * (1 + #pattern / 8) + #text * (steps or 0) <= STEPS_MAX
+        and (#text + 1) ^ (powers[pattern] or power_of(pattern)) * (1 + #pattern / 8) + (#text + 1) * (steps or 0) <= STEPS_MAX
 end
 
 -- The argument at `place` as a string.
@@ -384,10 +408,21 @@ local function replaced(replacement, kind, whole, ...)
     return value
 end
 
+-- The steps for replacing one match, without those that add a byte to the result: its memory limits them.
+local function steps_of(replacement, kind, pattern)
+    if kind == "table" then
+        -- A lookup may pass through a hundred other tables.
+        return getmetatable(replacement) == nil and 0 or 100
+    elseif kind ~= "string" or not find(replacement, "%", 1, true) then
+        return 0
+    end
+    -- A captured position is formatted for each use.
+    return #replacement * (type(pattern) == "string" and find(pattern, "()", 1, true) and 100 or 1)
+end
+
 function string.gsub(text, pattern, replacement, most)
     local kind = type(replacement)
-    -- A lookup in a table may pass through a hundred others.
-    if is_quick(text, pattern, kind == "string" and #replacement or kind == "table" and 100 or 0) then
+    if is_quick(text, pattern, steps_of(replacement, kind, pattern)) then
         return own.gsub(text, pattern, replacement, most)
     end
     most = whole_of(most, 4, "gsub")
@@ -588,7 +623,7 @@ local redis_functions = { __index = redis_content, __newindex = refuse, __metata
 -- Says where an error was raised.
 local function locate(raised)
     if is_fatal(raised) then
-        return raised
+        return type(raised) == "string" and NO_MEMORY or raised
     end
     local text, at = type(raised) == "table" and raised.err or "ERR " .. tostring(raised), line()
     if type(text) == "string" then

@@ -10,9 +10,11 @@ mod json_text;
 mod messagepack;
 mod patterns;
 mod random;
+mod sorting;
 mod structure;
 
 use super::digest::{digest_of, hex};
+use super::limits::MEMORY_MAX;
 use super::syntax::PIECE_BYTES;
 use crate::info::REDIS_VERSION;
 use crate::limit::Limit;
@@ -40,6 +42,7 @@ pub fn all(lua: &Lua) -> Result<Table> {
         ("limits", fill_limits),
         ("patterns", patterns::fill),
         ("random", random::fill),
+        ("sorting", sorting::fill),
         ("struct", structure::fill),
         ("redis", fill_redis),
     ] {
@@ -72,6 +75,7 @@ pub fn all(lua: &Lua) -> Result<Table> {
 /// The limits that the prelude enforces, and a function for each that ends the script.
 fn fill_limits(lua: &Lua, library: &Table) -> Result<()> {
     library.raw_set("ARGUMENT_BYTES_MAX", ARGUMENT_BYTES_MAX)?;
+    library.raw_set("MEMORY_MAX", MEMORY_MAX)?;
     library.raw_set("PIECE_BYTES", PIECE_BYTES)?;
     library.raw_set("VALUES_MAX", VALUES_MAX)?;
     add(lua, library, "exceed_arguments", |_, _| exceeded(Limit::ScriptArguments))?;

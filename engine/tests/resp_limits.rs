@@ -1,7 +1,7 @@
 //! What Redis would have done and a node refuses fails the whole transaction or script.
 #![cfg(feature = "server")]
 
-use crate::kit::{Client, Served, builder_in, serve_redis};
+use crate::kit::{Client, Served, TestCluster, builder_in, serve_redis};
 use std::path::Path;
 use tokio::runtime::Runtime;
 
@@ -146,6 +146,52 @@ fn no_script_catches_a_limit() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     served.stop();
+}
+
+/// Lua reports that as if there were too many values.
+#[test]
+fn a_stack_that_finds_no_memory_fails_its_script() {
+    let fill = "local s, t, kept = ('x'):rep(1000000), {}, {} for i = 1, 7000 do t[i] = i end \
+                local function left() return 2^26 - collectgarbage('count') * 1024 end \
+                while left() > 60000 do kept[#kept + 1] = s:sub(1, math.min(left() - 50000, #s - #kept)) end";
+    let mut wrong = Vec::new();
+    for code in ["redis.call('rpush', 'a', unpack(t))", "pcall(unpack, t)", "s:byte(1, 7000)"] {
+        let served = Served::in_memory(&[]);
+        expect_whole(&mut served.client(), (code, "b", "64 MiB of memory"), &mut wrong, |it| {
+            script(it, &format!("{fill} {code}"), "b", "x")
+        });
+        served.stop();
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn a_transaction_appends_to_more_than_a_log_entry_holds() {
+    let served = Served::in_memory(&[]);
+    let mut client = served.client();
+    for key in 1..=5 {
+        client.check(&format!("SETRANGE {key} 6999999 x"), ":7000000\r\n");
+    }
+    // A new cluster has risen once this works.
+    client.check("RPUSH list 1", ":1\r\n");
+    let appends = ["APPEND 1 x", "APPEND 2 x", "APPEND 3 x", "APPEND 4 x", "APPEND 5 x"];
+    assert_eq!(transaction(&mut client, &appends), format!("*5\r\n{}", ":7000001\r\n".repeat(5)));
+    served.stop();
+}
+
+#[test]
+fn a_transaction_that_may_meet_a_limit_counts_the_subscribers_of_all_nodes() {
+    let (_cluster, nodes) = TestCluster::serve_three();
+    let mut subscribers: Vec<_> = nodes.iter().map(|node| node.client()).collect();
+    subscribers.iter_mut().for_each(|it| _ = it.ask("SUBSCRIBE c"));
+    let mut client = nodes[0].client();
+    client.await_reply("PUBLISH c m", ":3");
+    client.await_reply("RPUSH list 1", ":");
+    for request in ["APPEND k x", "COPY k l", "LCS k l IDX"] {
+        let reply = transaction(&mut client, &["PUBLISH d m", request, "PUBLISH c m", "GET k"]);
+        assert!(reply.starts_with("*4\r\n:0\r\n"), "{request}: {reply:?}");
+        assert!(reply.ends_with(":3\r\n$1\r\nx\r\n"), "{request}: {reply:?}");
+    }
 }
 
 #[test]

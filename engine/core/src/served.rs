@@ -5,7 +5,7 @@ use crate::host::Host;
 use flotilla_redis::{NodeAccess, ServedNode, ServerFacts, ServerInfo, Subscriptions};
 use flotilla_router::users::Users;
 use flotilla_shard::diagnosis::Diagnosis;
-use flotilla_shard::{FORMAT_10, FORMAT_WITH_USERS, Role, ShardStatus};
+use flotilla_shard::{FORMAT_10, FORMAT_20, FORMAT_WITH_USERS, Format, Role, ShardStatus};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -70,9 +70,18 @@ impl ServerInfo for Engine {
         Host::router(self).cluster().risen() >= FORMAT_10 || self.has_databases()
     }
 
-    fn has_collections(&self) -> bool {
-        Host::router(self).cluster().risen() >= flotilla_shard::FORMAT_WITH_COLLECTIONS
-            || self.has_notifications()
+    fn has_whole_steps(&self) -> bool {
+        Host::router(self).cluster().risen() >= FORMAT_20
+    }
+
+    fn leaders_read(&self, format: Format) -> bool {
+        // A member that was never connected is down, unless this node has yet to learn who leads.
+        let knows_leaders = || self.status().shards.iter().all(|shard| shard.leader.is_some());
+        let reads = |reads: Option<Format>| reads.map_or_else(knows_leaders, |it| it >= format);
+        Host::router(self).cluster().risen() >= format
+            || self.upgrade_status().iter().all(|node| {
+                node.is_new || node.risen >= format || node.members.iter().all(|(_, it)| reads(*it))
+            })
     }
 
     fn has_notifications(&self) -> bool {

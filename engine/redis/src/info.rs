@@ -42,8 +42,13 @@ pub trait ServerInfo: Send + Sync + 'static {
         true
     }
 
-    /// True if all leaders know the commands of collections. Called by `EXEC`: it must be quick.
-    fn has_collections(&self) -> bool {
+    /// True if shards apply no step of a transaction in which one exceeds a size.
+    fn has_whole_steps(&self) -> bool {
+        true
+    }
+
+    /// True if no leader runs a release from before `format`. Called by `EXEC`: it must be quick.
+    fn leaders_read(&self, _format: flotilla_shard::Format) -> bool {
         true
     }
 

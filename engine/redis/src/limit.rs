@@ -43,8 +43,8 @@ pub enum Limit {
     )]
     Copy,
     #[error(
-        "more than 48 MiB of values would be stored and returned, or a collection above 32 MiB moved to another \
-         shard: do it in parts"
+        "string exceeds maximum allowed size, or a collection above 32 MiB would be copied or moved to another shard, \
+         or more than 48 MiB of values stored and returned: do it in parts"
     )]
     Steps,
     #[error("the values to sort or to store exceed the limit of a reply: sort less at a time")]

@@ -332,6 +332,38 @@ async fn transactions_with_collections_wait_as_a_whole() {
     node.shutdown().await.unwrap();
 }
 
+#[tokio::test]
+async fn transactions_that_store_no_collection_need_no_new_format() {
+    let copy = Kind::OneNode.unpack(&folder("f55d1e1"));
+    let node = Kind::OneNode.open(&copy).await.remove(0);
+    let server = serve_redis(&node, 10);
+    let mut client = Client::connect(server.address());
+    for request in ["MULTI", "SETBIT bits 1 1", "BITCOUNT bits", "PFADD seen a", "LLEN none"] {
+        assert!(client.ask(request).starts_with('+'));
+    }
+    assert_eq!(client.ask("EXEC"), "*4\r\n:0\r\n:1\r\n:1\r\n:0\r\n");
+    drop((client, server));
+    node.shutdown().await.unwrap();
+}
+
+/// Shards of earlier formats go on after a step that fails.
+#[tokio::test]
+async fn a_limit_fails_its_transaction_before_the_upgrade_is_complete() {
+    let copy = Kind::OneNode.unpack(&folder("f55d1e1"));
+    let node = Kind::OneNode.open(&copy).await.remove(0);
+    let server = serve_redis(&node, 10);
+    let mut client = Client::connect(server.address());
+    let bytes_max = node.limits().value_bytes_max;
+    client.check(&format!("SETRANGE live {} x", bytes_max - 1), format!(":{bytes_max}\r\n"));
+    for request in ["MULTI", "APPEND live x", "DEL live"] {
+        assert!(client.ask(request).starts_with('+'));
+    }
+    assert!(client.ask("EXEC").starts_with("-ERR string exceeds"));
+    client.check("EXISTS live", ":1\r\n");
+    drop((client, server));
+    node.shutdown().await.unwrap();
+}
+
 /// Nodes of earlier releases would let everyone in.
 #[tokio::test]
 async fn users_wait_for_all_nodes() {

@@ -69,7 +69,7 @@ use crate::command::{
     Restores, Write, WriteOutcome,
 };
 use crate::descriptor::Descriptor;
-use crate::format::{FORMAT_10, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format};
+use crate::format::{FORMAT_10, FORMAT_20, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format};
 use crate::machine::sessions::{SessionLookup, SessionTable};
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
@@ -444,6 +444,7 @@ impl Machine {
             _ => {}
         }
         let mut run = Run::new(&self.shard, fetched, stamp_ms, value_bytes_max);
+        run.has_whole_steps = self.format >= FORMAT_20;
         let mut outcome = run.write(write).map_err(|missing| run.with_pages_read(missing))?;
         let has_met_lost = run.has_met_lost();
         let (changes, expiring_until_ms) = run.finish();

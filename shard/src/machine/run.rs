@@ -83,6 +83,8 @@ pub(super) struct Run<'a> {
     rows: Rows<'a>,
     pub(super) stamp_ms: u64,
     pub(super) value_bytes_max: u64,
+    /// A step of an atomic write that exceeds a size fails all of them. From format 20 on.
+    pub(super) has_whole_steps: bool,
     /// The version of its changes.
     pub(super) version: u64,
     changes: Vec<RowChange>,
@@ -121,6 +123,7 @@ impl<'a> Run<'a> {
             rows,
             stamp_ms,
             value_bytes_max,
+            has_whole_steps: false,
             version,
             changes: Vec::new(),
             takes_version: false,
@@ -376,7 +379,13 @@ impl<'a> Run<'a> {
                 Step::Get { key } => StepOutcome::Value(self.present(key)?),
             };
             answer_bytes += outcome.payload_bytes();
-            if answer_bytes + self.put_bytes > ATOMIC_BYTES_MAX {
+            // Redis has no such limit, so the later steps count on this one.
+            let fails_all = self.has_whole_steps
+                && matches!(
+                    outcome,
+                    StepOutcome::Written(WriteOutcome::Failed(CommandFailure::TooLarge))
+                );
+            if fails_all || answer_bytes + self.put_bytes > ATOMIC_BYTES_MAX {
                 self.forget_changes();
                 return failed(CommandFailure::TooLarge);
             }

@@ -2,6 +2,7 @@
 //! nothing.
 
 use crate::machine::support::*;
+use flotilla_shard::command::Change;
 use flotilla_shard::*;
 
 fn atomic(guards: &[(&str, u64)], steps: Vec<Step>) -> Write {
@@ -225,4 +226,18 @@ fn what_the_steps_produce_is_bounded() {
     let few = atomic(&[], (0..20).map(|_| append()).chain([get("big")]).collect());
     assert_eq!(outcomes(fixture.write(few)).len(), 21);
     assert_eq!(fixture.get("big").unwrap().value.len(), big.len() + 20);
+}
+
+#[test]
+fn a_step_that_is_too_large_fails_all_from_format_20_on() {
+    for format in [FORMAT_WITH_COLLECTIONS, FORMAT_20] {
+        let mut fixture = Fixture::new();
+        fixture.log(Change::RaiseFormat { format });
+        fixture.set("big", &"x".repeat(VALUE_BYTES_MAX as usize), Expiry::Never);
+        let append = step(Write::Append { key: bytes("big"), value: bytes("y") });
+        let outcome = fixture.write(atomic(&[], vec![add("n"), append, add("n")]));
+        let is_whole = format == FORMAT_20;
+        assert_eq!(outcome == WriteOutcome::Failed(CommandFailure::TooLarge), is_whole);
+        assert_eq!(fixture.text("n").as_deref(), (!is_whole).then_some("2"));
+    }
 }

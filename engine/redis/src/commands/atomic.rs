@@ -6,6 +6,7 @@ use super::plan::{Atomic, AtomicWork, Steps};
 use super::pubsub::publish;
 use super::scripts::find_missing;
 use crate::backend::Backend;
+use crate::codec::elements_of;
 use crate::error::CommandError;
 use crate::limit::Limit;
 use crate::scripts::request::ScriptAnswer;
@@ -62,8 +63,8 @@ pub fn run_atomic<B: Backend>(
                     None => Ok(CompoundAnswer::Transaction(None)),
                 }
             }
-            (AtomicWork::Scripts(_), Some(WriteOutcome::Called { reply })) => {
-                answer_scripts(&context, reply, deadline)
+            (AtomicWork::Scripts(scripts), Some(WriteOutcome::Called { reply })) => {
+                answer_scripts(&context, reply, &scripts.counted, deadline).await
             }
             _ => Err(CommandError::unexpected_answer()),
         }
@@ -155,16 +156,24 @@ async fn answer_steps<B: Backend>(
     Ok(CompoundAnswer::Transaction(Some(answers)))
 }
 
-/// The reply of scripts, whose messages are sent.
-fn answer_scripts<B: Backend>(
+/// The reply of scripts, whose messages are sent. It waits for that only if some of its places are `counted` here.
+async fn answer_scripts<B: Backend>(
     context: &Context<B>,
     reply: Bytes,
+    counted: &[usize],
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
     let answer = ScriptAnswer::decode(reply).map_err(|_| CommandError::unexpected_answer())?;
-    for message in answer.messages {
-        // The reply does not wait until all have got it.
-        drop(publish(context, message, deadline));
+    let sent: Vec<_> =
+        answer.messages.into_iter().map(|message| publish(context, message, deadline)).collect();
+    let is_counted = !counted.is_empty() && counted.len() == sent.len();
+    let Some(elements) = is_counted.then(|| elements_of(&answer.reply)).flatten() else {
+        return Ok(CompoundAnswer::Encoded(answer.reply));
+    };
+    let mut answers: Vec<_> = elements.into_iter().map(StepAnswer::Encoded).collect();
+    for (place, count) in counted.iter().zip(join_all(sent).await) {
+        *answers.get_mut(*place).ok_or_else(CommandError::unexpected_answer)? =
+            StepAnswer::number(count);
     }
-    Ok(CompoundAnswer::Encoded(answer.reply))
+    Ok(CompoundAnswer::Transaction(Some(answers)))
 }

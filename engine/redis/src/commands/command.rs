@@ -12,7 +12,6 @@ use crate::acl::{CommandShape, MovableKeys, Touched};
 use crate::codec::{Arguments, Replies};
 use crate::database::Scope;
 use crate::error::CommandError;
-use crate::options::RespOptions;
 use crate::state::connection::ConnectionState;
 use crate::state::server::ServerState;
 use bytes::BytesMut;
@@ -64,7 +63,7 @@ pub struct Command {
     pub in_scripts: InScripts,
     /// Checks the name and the arity of a subcommand.
     pub check_subcommand: Option<fn(&Arguments) -> Result<(), CommandError>>,
-    is_limited_by_rows: fn(&RespOptions) -> bool,
+    is_limited_by_rows: fn(&ServerState) -> bool,
     is_on_data: bool,
     works_while_loading: bool,
 }
@@ -223,8 +222,8 @@ impl Command {
         Command { check_subcommand: Some(check), ..self }
     }
 
-    /// With the options for which `when` holds, its plan may meet a limit that depends on the rows of one shard.
-    pub const fn limited_by_rows(self, when: fn(&RespOptions) -> bool) -> Command {
+    /// While `when` holds, its plan may meet a limit that depends on the rows of one shard, and the later steps would go on.
+    pub const fn limited_by_rows(self, when: fn(&ServerState) -> bool) -> Command {
         Command { is_limited_by_rows: when, ..self }
     }
 
@@ -280,9 +279,16 @@ impl Command {
         matches!(self.planner, Planner::Leader(_)) || self.runs_script()
     }
 
+    /// True if it may create a collection. Bitmaps and HyperLogLogs are strings.
+    pub fn may_create_collection(&self) -> bool {
+        matches!(self.planner, Planner::Leader(_))
+            && self.has_flag("denyoom")
+            && !self.categories.iter().any(|it| ["@bitmap", "@hyperloglog"].contains(it))
+    }
+
     /// See [`Command::limited_by_rows`].
-    pub fn is_limited_by_rows(&self, options: &RespOptions) -> bool {
-        (self.is_limited_by_rows)(options)
+    pub fn is_limited_by_rows(&self, server: &ServerState) -> bool {
+        (self.is_limited_by_rows)(server)
     }
 
     /// True if it changes what the client listens to.

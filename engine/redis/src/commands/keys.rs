@@ -21,7 +21,7 @@ const SAME_KEY: CommandError =
 pub const COMMANDS: &[Command] = &[
     data("copy", -3, STORE, TWO_KEYS, &["@keyspace", "@write", "@slow"], copy)
         .documented("generic", "6.2.0", ONE_WRITE, "Copies a value to another key.")
-        .limited_by_rows(|_| true),
+        .limited_by_rows(|server| !server.info.has_whole_steps()),
     data("del", -2, &["write"], ALL_KEYS, &["@keyspace", "@write", "@slow"], delete)
         .documented("generic", "1.0.0", "O(N) with N keys", "Removes keys and counts those that existed."),
     data("exists", -2, READ, ALL_KEYS, &["@keyspace", "@read", "@fast"], exists)

@@ -250,6 +250,8 @@ pub struct Scripts {
     pub request: ScriptRequest,
     /// Places of scripts whose source is not known here.
     pub missing: Vec<usize>,
+    /// Places of all `PUBLISH` commands, if their replies count the subscribers of all nodes.
+    pub counted: Vec<usize>,
     /// No other keys can be used.
     pub use_only_declared_keys: bool,
     pub are_read_only: bool,

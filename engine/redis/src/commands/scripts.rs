@@ -139,7 +139,14 @@ fn eval(request: &Request<'_>, source: Source, are_read_only: bool) -> Result<Pl
         events: Default::default(),
         parts: vec![ScriptPart::Script(script)],
     };
-    let scripts = Scripts { database, request, missing, use_only_declared_keys, are_read_only };
+    let scripts = Scripts {
+        database,
+        request,
+        missing,
+        counted: Vec::new(),
+        use_only_declared_keys,
+        are_read_only,
+    };
     Ok(Plan::Compound(Compound::Atomic(Box::new(Atomic {
         guards: Vec::new(),
         keys: keys.into_iter().map(|key| database.addressed(key)).collect(),
@@ -164,6 +171,7 @@ pub fn no_scripts(database: Database, count: usize, user: &User) -> Scripts {
             parts: Vec::new(),
         },
         missing: Vec::new(),
+        counted: Vec::new(),
         use_only_declared_keys: true,
         are_read_only: false,
     }

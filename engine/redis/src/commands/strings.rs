@@ -22,7 +22,7 @@ use flotilla_shard::{
 pub const COMMANDS: &[Command] = &[
     data("append", 3, UPDATE, ONE_KEY, &["@write", "@string", "@fast"], append)
         .documented("string", "2.0.0", ONE_WRITE, "Appends to a value, which begins empty.")
-        .limited_by_rows(|_| true),
+        .limited_by_rows(|server| !server.info.has_whole_steps()),
     data("decr", 2, UPDATE, ONE_KEY, &["@write", "@string", "@fast"],
         |scope, arguments| add(scope, arguments, -1))
         .documented("string", "1.0.0", ONE_WRITE, "Subtracts one from an integer, which begins at 0."),
@@ -46,7 +46,7 @@ pub const COMMANDS: &[Command] = &[
         .documented("string", "1.0.0", ONE_WRITE, "Adds to an integer, which begins at 0."),
     data("incrbyfloat", 3, UPDATE, ONE_KEY, &["@write", "@string", "@fast"], add_float)
         .documented("string", "2.6.0", ONE_WRITE, "Adds to a number with a fraction, which begins at 0.")
-        .limited_by_rows(|options| options.value_bytes_max < NUMBER_BYTES_MAX),
+        .limited_by_rows(|server| server.options.value_bytes_max < NUMBER_BYTES_MAX && !server.info.has_whole_steps()),
     data("lcs", -3, &["readonly"], TWO_KEYS, &["@read", "@string", "@slow"], longest_subsequence)
         .documented("string", "7.0.0", "O(N*M) with values of N and M bytes",
             "Finds the longest common subsequence of two values.")

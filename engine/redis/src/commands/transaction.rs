@@ -11,8 +11,8 @@
 //! * A transaction has an effect only if every watched key still has the version that it had at the
 //!   `WATCH`, or is still absent.
 //! * No command of a failed transaction is executed.
-//! * A [`Limit`] of one command fails the transaction. A shard goes on after a step that fails, so the leader also executes
-//!   transactions with commands that may meet a limit there.
+//! * A [`Limit`] of one command fails the transaction. Shards below format 20 go on after such a step, and `LCS` is computed
+//!   after the steps, so the leader executes these transactions too.
 //!
 //! What is absent: the execution (`atomic`).
 
@@ -29,7 +29,7 @@ use crate::state::connection::ConnectionState;
 use crate::state::server::ServerState;
 use crate::state::transaction::{Transaction, WatchedKeys};
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::Guard;
+use flotilla_shard::{FORMAT_20, FORMAT_WITH_COLLECTIONS, Guard};
 
 /// Maximum number of watched keys per connection.
 const WATCHED_KEYS_MAX: usize = 16 * 1024;
@@ -160,20 +160,31 @@ fn exec(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     })
 }
 
-/// True if the leader has to execute the commands.
+/// True if only the leader can execute the commands.
 ///
 /// # Errors
 ///
-/// If it may be of a release that knows only some of them, and would execute those.
+/// If it may be of a release that would refuse some of them, and execute the others.
 fn needs_call(server: &ServerState, queued: &[(&Command, Arguments)]) -> Result<bool, Limit> {
     let has = |is_such: &dyn Fn(&Command) -> bool| queued.iter().any(|(it, _)| is_such(it));
-    if has(&|it| matches!(it.planner, Planner::Leader(_))) && !server.info.has_collections() {
+    let info = &server.info;
+    // Until the shard has collections, the first release that knows them refuses only the command that creates one.
+    if has(&|it| matches!(it.planner, Planner::Leader(_)))
+        && !info.leaders_read(FORMAT_20)
+        && (!info.leaders_read(FORMAT_WITH_COLLECTIONS)
+            || has(&|it| it.may_create_collection()) && !info.has_notifications())
+    {
         return Err(Limit::FormatWithoutCollections);
     }
     let classes = server.notifications.setting.classes();
-    let has_limit = queued.len() > 1 && has(&|it| it.is_limited_by_rows(&server.options));
-    Ok(has(&|it| it.is_call() || classes.is_on() && may_cause_events(it, classes))
-        || has_limit && server.info.has_calls())
+    Ok(has(&|it| it.is_call() || classes.is_on() && may_cause_events(it, classes)))
+}
+
+/// True if the steps of the commands would go on after one has met a limit, which a call does not.
+fn is_safer_as_call(server: &ServerState, queued: &[(&Command, Arguments)]) -> bool {
+    queued.len() > 1
+        && queued.iter().any(|(it, _)| it.is_limited_by_rows(server))
+        && server.info.has_calls()
 }
 
 /// Plans the `queued` commands.
@@ -187,7 +198,8 @@ fn plan_transaction(
     guards: Vec<Guard>,
 ) -> Result<Plan, CommandError> {
     let mut keys = guards.iter().map(|guard| guard.key.clone()).collect();
-    let mut work = match needs_call(request.server, &queued)? {
+    let needs_call = needs_call(request.server, &queued)?;
+    let mut work = match needs_call || is_safer_as_call(request.server, &queued) {
         true => AtomicWork::Scripts(no_scripts(
             request.scope().database,
             queued.len(),
@@ -208,7 +220,12 @@ fn plan_transaction(
             planned => planned,
         };
         match &mut work {
-            AtomicWork::Scripts(scripts) => add_to_scripts(scripts, &mut keys, planned, part),
+            AtomicWork::Scripts(scripts) => {
+                if !needs_call && matches!(planned, Ok(Plan::Compound(Compound::Publish(_)))) {
+                    scripts.counted.push(scripts.request.parts.len());
+                }
+                add_to_scripts(scripts, &mut keys, planned, part);
+            }
             AtomicWork::Steps(steps) => match planned {
                 Ok(Plan::Replied) => steps.replies.push(StepReply::Encoded(out.freeze())),
                 Ok(planned) => steps.add(planned),

@@ -33,6 +33,7 @@ pub fn plan(
         database,
         request,
         missing,
+        counted: Vec::new(),
         use_only_declared_keys,
         are_read_only,
     });

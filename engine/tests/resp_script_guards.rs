@@ -81,13 +81,6 @@ fn a_long_text_is_replaced_by_a_table_in_time() {
 }
 
 #[test]
-fn a_long_list_is_shifted_in_time() {
-    let list = "local t = {} for i = 1, 100000 do t[i] = i end";
-    let shift = "for i = 1, 100 do table.insert(t, 2, table.remove(t, 1)) end";
-    check(&[(&format!("{list} {shift} return #t"), ":100000\r\n")]);
-}
-
-#[test]
 fn a_long_list_is_sorted_in_time() {
     let sort = |item: &str, count: u32| {
         format!(

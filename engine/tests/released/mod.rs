@@ -338,7 +338,7 @@ async fn transactions_that_store_no_collection_need_no_new_format() {
     let node = Kind::OneNode.open(&copy).await.remove(0);
     let server = serve_redis(&node, 10);
     let mut client = Client::connect(server.address());
-    for request in ["MULTI", "SETBIT bits 1 1", "BITCOUNT bits", "PFADD seen a", "LLEN none"] {
+    for request in ["MULTI", "SETBIT bits 1 1", "BITCOUNT bits", "PFADD bits2 a", "LLEN bits3"] {
         assert!(client.ask(request).starts_with('+'));
     }
     assert_eq!(client.ask("EXEC"), "*4\r\n:0\r\n:1\r\n:1\r\n:0\r\n");

@@ -352,6 +352,28 @@ impl Router {
         Ok(found)
     }
 
+    /// Ends the restore that the shard with `range` takes part in, if a recovery has left it none of the restore's keys.
+    /// No other step would reach it there.
+    pub(crate) async fn end_stray_restore(
+        &self,
+        range: &KeyRange,
+        deadline: Instant,
+    ) -> Result<(), RestoreError> {
+        let operation = |range| Operation::Restoring { range };
+        for answer in self.ask_all(vec![range.clone()], operation, deadline).await? {
+            let Answer::Restoring { restores, .. } = answer else { continue };
+            let Some(stray) = restores.current.filter(|it| it.range.clip(range).is_none()) else {
+                continue;
+            };
+            let step = match stray.complete {
+                Some(_) => RestoreStep::Open { refuse_until_ms: 0 },
+                None => RestoreStep::Cancel,
+            };
+            self.restore_step(stray.restore, vec![range.clone()], &step, deadline).await?;
+        }
+        Ok(())
+    }
+
     /// Ends a restore in the shards with these `ranges` as [`Router::cancel_restore`] does, without asking the others: they are
     /// not on this node, which only reads a copy of its directory.
     ///

@@ -15,6 +15,7 @@ use super::division::{Holding, beside, divide};
 use super::wire::Question;
 use super::{Fate, LeftShard, Plan, RecoveringError, Remains, SetAside};
 use crate::error::RouteError;
+use crate::restore::RestoreError;
 use crate::router::Router;
 use flotilla_shard::survivors::{Condition, SKIPPED};
 use flotilla_shard::{
@@ -148,6 +149,7 @@ impl Mending<'_> {
             let fills_gaps = fills_gaps && plan.dead().all(|(_, it)| !it.fate.has_no_copy());
             let steps = next_steps(&states, skipped_to, fills_gaps);
             if steps.is_empty() {
+                self.end_stray_restores(&states).await?;
                 self.end_groups_without_keys(&plan, &states).await?;
                 return Ok(plan);
             }
@@ -234,6 +236,19 @@ impl Mending<'_> {
         }
         let done = done.filter(|done| !self.set_aside.contains(done));
         self.set_aside.extend(done);
+        Ok(())
+    }
+
+    /// A copy may have been in a restore of keys that it has lost now.
+    async fn end_stray_restores(&self, states: &[HandoverState]) -> Result<(), RecoveringError> {
+        let restoring = states.iter().filter(|state| state.is_restoring);
+        for range in restoring.map(|it| &descriptor(it).range).filter(|range| !range.is_empty()) {
+            match self.router.end_stray_restore(range, self.deadline).await {
+                Ok(()) => {}
+                Err(RestoreError::Route(error)) => return Err(error.into()),
+                Err(_) => return Err(RecoveringError::Changed),
+            }
+        }
         Ok(())
     }
 

@@ -38,7 +38,7 @@ impl World {
     }
 
     /// The shards with keys, in key order, according to their leaders.
-    fn led_shards(&self) -> Vec<Descriptor> {
+    pub(super) fn led_shards(&self) -> Vec<Descriptor> {
         let led = self.groups().into_iter().filter_map(|group| self.led(group));
         let shards = led.map(|(_, report)| report.descriptor);
         let mut shards: Vec<_> =

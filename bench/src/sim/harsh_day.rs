@@ -77,6 +77,9 @@ impl World {
             return false;
         }
         let lost = self.choose_lost();
+        if lost.is_empty() {
+            return false;
+        }
         self.scene.trace.describe(self.scene.now, format_args!("LOST {lost:?}"));
         self.scene.count("harsh days");
         let returned = self.history_clock.stamp(self.scene.now);
@@ -98,14 +101,21 @@ impl World {
         true
     }
 
-    /// Two or more of the nodes that are not away, and those that were lost before.
+    /// The nodes that were lost before, and some that are not away: mostly all voters of the shard whose range has
+    /// changed last.
     fn choose_lost(&mut self) -> BTreeSet<NodeId> {
         let nodes = || self.nodes.iter();
         let mut lost: BTreeSet<_> = nodes().filter(|it| it.is_lost).map(|it| name(it.at)).collect();
         let mut present: Vec<usize> =
             nodes().filter(|it| !it.is_lost && !it.is_away).map(|it| it.at).collect();
         let most = (self.nodes.len() - lost.len() - 1).min(present.len()) as u64;
+        let latest = self.led_shards().into_iter().max_by_key(|shard| shard.epoch.version);
         let random = &mut self.scene.random;
+        if let Some(shard) = latest.filter(|_| random.permille(600)) {
+            let voters = present.into_iter().map(name).filter(|it| shard.replica_on(*it).is_some());
+            lost.extend(voters.take(most as usize));
+            return lost;
+        }
         let count = random.between(2.min(most), most).min(random.between(2.min(most), most));
         for _ in 0..count {
             lost.insert(name(present.swap_remove(random.below(present.len() as u64) as usize)));

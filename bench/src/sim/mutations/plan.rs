@@ -210,7 +210,7 @@ fn harsh_days(options: &mut Options) {
     options.life = Duration::from_secs(10);
     let combined = combined(options);
     (combined.has_harsh_day, combined.slow_programs) = (true, 100);
-    (options.nodes, options.clients) = (4, 4);
+    (options.nodes, options.clients) = (5, 4);
     options.handover_interval_max = Duration::from_millis(100);
     options.think_max = Duration::from_millis(100);
     options.checkpoint_age = Duration::from_secs(1);

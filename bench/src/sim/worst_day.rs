@@ -6,7 +6,8 @@
 //!
 //! The rules about logs and quorums end with this day, because the members of groups change without a majority.
 //!
-//! What is absent: losses that leave stale copies (`harsh_day`), and lost nodes that return. Others refuse them, which the transport's tests show.
+//! What is absent: losses that leave stale copies (`harsh_day`), and lost nodes that return. Others refuse them,
+//! which the transport's tests show.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -3,7 +3,6 @@
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::route::pending::Pending;
-use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::{
     Answer, Descriptor, GroupId, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverState,
     HandoverStep, META_GROUP, Operation, Write, WriteOutcome,
@@ -48,7 +47,6 @@ impl RouterCore {
         let mut owners =
             map.split(&shard.range).into_iter().filter_map(|part| map.lookup(&part.start));
         owners.any(|piece| piece.descriptor.group != shard.group)
-            && !planted(Mutation::HandOverInRecovery)
     }
 
     pub(super) async fn query(

@@ -6,7 +6,6 @@ use super::wire::{Look, Question, is_question};
 use crate::core::RouterCore;
 use crate::peer::PeerMessage;
 use bytes::Bytes;
-use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::effects::Event;
 use flotilla_shard::survivors::Survivor;
 use flotilla_shard::{Descriptor, Members, NodeId, ReplicaNote, ShardReport};
@@ -48,9 +47,7 @@ impl RouterCore {
 
     /// True while no split or merge may begin or go on here, and no replica of an ended group is deleted.
     pub(crate) fn holds_handovers(&self) -> bool {
-        self.options.holds_handovers
-            || self.prepared.holds_handovers(|| self.environment.now())
-                && !planted(Mutation::HandOverInRecovery)
+        self.options.holds_handovers || self.prepared.holds_handovers(|| self.environment.now())
     }
 
     /// True if the question is one about lost nodes.

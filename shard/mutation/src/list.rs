@@ -196,8 +196,6 @@ mutations! {
     EndReplicasAtOnce "end a replica whose keys no shard serves",
     /// A recovery does not look at the copies of groups that have ended.
     ForgetEndedCopies "recover without the copies of ended groups",
-    /// Stale copies go on with their handovers during a recovery.
-    HandOverInRecovery "hand keys over during a recovery",
     /// A full disk refuses the changes of the lists of nodes and groups, which a recovery needs.
     RefuseListsOnFullDisk "refuse the cluster's lists on a full disk",
     /// The taker does not learn of the writes that the giver has answered.

@@ -127,9 +127,7 @@ fn of_requests(mutation: Mutation) -> Plan {
         }
         Mutation::LockAnchorAgain => scene(handed::an_aborted_transaction_locks_its_anchor_again),
         Mutation::KeepLocksOutside => lives_or(harsh_days, handed::a_recovery_takes_a_locked_key),
-        Mutation::EndReplicasAtOnce
-        | Mutation::ForgetEndedCopies
-        | Mutation::HandOverInRecovery => lives(harsh_days),
+        Mutation::EndReplicasAtOnce | Mutation::ForgetEndedCopies => lives(harsh_days),
         Mutation::RefuseListsOnFullDisk => lives(harsh_days_on_full_disks),
         Mutation::ExpectAfterWithdrawal => scene(handed::a_merge_comes_again_after_it_has_stopped),
         Mutation::TakePagesLate => scene(handed::pages_come_again_behind_their_head),

@@ -455,12 +455,13 @@ fn a_lost_node_that_resumes_serves_nothing() {
         client.check("PING", "+PONG\r\n");
         client
     });
+    // `None` once it ends: a refusal may have been on its way when the others were stopped.
     let applied = |node: &Node| {
-        let status = node.get("/status").json();
-        let mut shards = status["shards"].as_array().unwrap().iter();
-        shards.find(|shard| shard["group"] == group).unwrap()["applied_index"].as_u64().unwrap()
+        let status = http::get(&node.admin, "/status").ok()?.json();
+        let mut shards = status["shards"].as_array()?.iter();
+        shards.find(|shard| shard["group"] == group)?["applied_index"].as_u64()
     };
-    let before = applied(&paused);
+    let before = Some(applied(&paused).unwrap());
     paused.process.signal(Signal::STOP);
     let ended = apply(&nodes[0], "3", &["--begin-empty"]);
     assert_eq!(ended.code, Some(3), "{ended:?}");

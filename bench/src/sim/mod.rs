@@ -14,7 +14,7 @@
 //!   `lifecycle_steps` starts and ends them.
 //! * `operator` has nodes do the errands in `errand`: `backing_up`, `restoring` and `watching`.
 //! * `worst_day` loses most nodes at the end, `harsh_day` in the middle of the faults.
-//! * `combined` has the options of lives that use all features at once. In these `filling` fills the disks that `room`
+//! * `combined` and `combining` have the options of lives that use all features at once. In these `filling` fills the disks that `room`
 //!   monitors, and `lasting` writes keys that must outlive everything.
 //! * `client` and `asking` are the clients, and `bank` their transactions; `watch`, `inspecting` and `overheard` report
 //!   observations to the [`judges`].
@@ -30,6 +30,7 @@ mod checkpointing;
 mod client;
 mod clock;
 mod combined;
+mod combining;
 mod command;
 mod disk;
 mod errand;

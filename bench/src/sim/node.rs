@@ -486,6 +486,15 @@ fn router_of(
     Ok(router)
 }
 
+fn snapshot_options(number: u64, options: &Options) -> SnapshotOptions {
+    SnapshotOptions {
+        chunk_bytes: options.chunk_bytes,
+        bytes_per_second: 1 << 20,
+        resume_timeout: options.election_timeout * 10,
+        ..SnapshotOptions::new(number)
+    }
+}
+
 fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<Life, NotOpened> {
     let Parts { mailbox, reading, journal, store, place, lifecycle } = parts;
     let ballast = options.combined.and_then(|combined| combined.ballast);
@@ -494,15 +503,9 @@ fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<L
     let completion: Arc<dyn CheckpointCompletion> = Arc::new(mailbox.clone());
     let (checkpoint_handle, checkpoints) =
         Checkpointer::without_thread(store.clone(), vec![completion]);
-    let snapshot_options = SnapshotOptions {
-        chunk_bytes: options.chunk_bytes,
-        bytes_per_second: 1 << 20,
-        resume_timeout: options.election_timeout * 10,
-        ..SnapshotOptions::new(number)
-    };
     let clock = reading.clone();
     let (snapshot_handle, snapshots) = Snapshots::without_thread(
-        snapshot_options,
+        snapshot_options(number, options),
         store,
         checkpoint_handle.clone(),
         Arc::new(mailbox.clone()) as Arc<dyn Outbox>,

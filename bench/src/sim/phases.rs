@@ -104,19 +104,7 @@ impl World {
                     self.well_after = Duration::from_nanos(self.scene.now - self.healed_at);
                     self.end_quiet();
                 }
-                Some(what) => {
-                    self.scene.trace.describe(self.scene.now, format_args!("not well: {what}"));
-                    self.end_interrupted_restore();
-                    let most = nanos(self.scene.options.liveness_max());
-                    if self.scene.now - self.healed_at > most {
-                        // Requests that never end are only the consequence of a full disk.
-                        if self.lack_of_room().is_none() {
-                            self.scene.judges.must_have_ended();
-                        }
-                        let text = format!("{most} ns after the faults had healed, {what}");
-                        self.scene.judges.found(Violation::new(Rule::Liveness, text));
-                    }
-                }
+                Some(what) => self.await_recovery(&what),
             },
             Phase::Reading if self.eve.is_some() => {
                 if !self.begin_worst_day() {
@@ -147,6 +135,21 @@ impl World {
             }
         }
         self.scene.after(REVIEW_INTERVAL, Happening::Review);
+    }
+
+    /// `what` has not recovered yet. That is a violation once the time for it is over.
+    fn await_recovery(&mut self, what: &str) {
+        self.scene.trace.describe(self.scene.now, format_args!("not well: {what}"));
+        self.end_interrupted_restore();
+        let most = nanos(self.scene.options.liveness_max());
+        if self.scene.now - self.healed_at > most {
+            // Requests that never end are only the consequence of a full disk.
+            if self.lack_of_room().is_none() {
+                self.scene.judges.must_have_ended();
+            }
+            let text = format!("{most} ns after the faults had healed, {what}");
+            self.scene.judges.found(Violation::new(Rule::Liveness, text));
+        }
     }
 
     /// What has not recovered yet, in words; `None` if everything has.

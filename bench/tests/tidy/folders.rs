@@ -23,8 +23,8 @@ const PLACES: [(&str, &str, Arrows); 6] = [
             ("nodes", &["bootstrap"]),
             ("route", &["forward", "peer"]),
             ("transaction", &["route"]),
-            ("recovering", &["forward", "nodes", "peer"]),
-            ("handover", &["peer", "recovering", "route"]),
+            ("handover", &["peer", "route"]),
+            ("recovering", &["forward", "nodes", "peer", "route"]),
         ],
     ),
     (

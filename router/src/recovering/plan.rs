@@ -10,8 +10,8 @@
 //!
 //! What is absent: asking the nodes, and carrying it out.
 
-use super::RecoveringError;
 use super::division::{Holding, beside, divide};
+use super::error::RecoveringError;
 use super::wire::Look;
 use crate::nodes::META_GROUP;
 use crate::route::map::RangeMap;

@@ -80,7 +80,8 @@ async fn a_removed_peer_is_disconnected_and_its_requests_are_reported() {
     let (reason, text) = refusal(answer);
     let wanted = "node 2 was removed from the cluster: start it with an empty data directory and \
                   --join to add this machine again";
-    assert_eq!((reason, &text[..]), (3, wanted));
+    assert!(reason == 3 && text.starts_with(wanted), "{reason}: {text}");
+    assert!(text.contains("Keep the old directory"), "{text}");
 }
 
 #[tokio::test]

@@ -3,18 +3,9 @@
 //! What is absent: the checks, which share no code with the product.
 
 use super::Replica;
-use crate::command::{Write, WriteOutcome};
-use crate::machine::Machine;
+use crate::command::WriteOutcome;
+use crate::replica::state::inspector::Inspector;
 use flotilla_raft::Position;
-
-/// Sees each write that a replica applies, and cannot change it.
-pub trait Inspector {
-    /// `write` is applied next. Called again if the write has had to wait for its rows.
-    fn before(&mut self, machine: &Machine, write: &Write);
-
-    /// The write of the last call of [`Inspector::before`] was applied, as a part of the entry at `position`.
-    fn after(&mut self, machine: &Machine, position: Position, outcome: &WriteOutcome);
-}
 
 impl Replica {
     /// Shows all further writes to `inspector`.

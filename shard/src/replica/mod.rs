@@ -90,8 +90,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 pub use expiry::shift_ms;
-pub use inspection::Inspector;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
+pub use state::inspector::Inspector;
 pub use state::locking::Overdue;
 use state::sweeping::Sweeping;
 pub(crate) use state::watchers::Keepers;
@@ -186,13 +186,12 @@ impl Replica {
         let ReplicaStart { meta, shard, applied, raft, restored, .. } = start;
         let ReplicaStart { later_members, log_bytes, options, .. } = start;
         let membership = Membership::new(raft.id, &meta, &later_members);
-        let (group, id) = (meta.descriptor.group, raft.id);
-        let suspect = raft.suspect && !planted(Mutation::SuspectVotes);
+        let (id, suspect) = (raft.id, raft.suspect && !planted(Mutation::SuspectVotes));
         let (rows_lost, is_level) = (restored.needs_snapshot, restored.applied == applied.index);
         assert!(rows_lost || is_level, "Raft applies from the index at which the rows end");
         let log = LogSize::new(restored.base.index, restored.last_index, log_bytes);
         let mut replica = Replica {
-            group,
+            group: meta.descriptor.group,
             id,
             raft: Raft::new(raft, restored, now.time),
             machine: Machine::new(meta, shard).of_release(options.format_newest),

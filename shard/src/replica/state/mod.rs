@@ -7,6 +7,7 @@ pub mod expiring;
 pub mod freshness;
 pub mod handing;
 pub mod happenings;
+pub mod inspector;
 pub mod locking;
 pub mod membership;
 pub mod quiescence;

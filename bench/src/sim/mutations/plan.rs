@@ -134,8 +134,8 @@ fn of_requests(mutation: Mutation) -> Plan {
         Mutation::TakeWithOldNumbers => {
             scene(handed::a_sweep_ends_after_its_collection_has_returned)
         }
+        Mutation::TakePieceAgain => scene(handed::a_piece_comes_again_after_a_deletion),
         Mutation::GiveLockedKeys
-        | Mutation::TakePieceAgain
         | Mutation::SweepInHandover
         | Mutation::RenameWithoutOwner
         | Mutation::TakeWithoutSessions

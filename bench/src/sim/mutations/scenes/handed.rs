@@ -102,6 +102,23 @@ pub fn versions_go_on_above_a_deleted_row() -> Result<(), Violation> {
     }
 }
 
+/// A client has deleted `n` in the taker before the piece with that key arrives a second time.
+///
+/// # Errors
+///
+/// If `n` comes back.
+pub fn a_piece_comes_again_after_a_deletion() -> Result<(), Violation> {
+    let row = Row { version: 1, flags: 0, expires_at_ms: None, value: "old".into() };
+    let mut taker = Taker::with(vec![("n".into(), row)]);
+    let Some(taken) = taker.taken.take() else { unreachable!("that was its last step") };
+    taker.apply(Write::Delete { keys: vec!["n".into()] });
+    taker.apply(Write::Handover(Box::new(taken)));
+    match taker.machine.shard().view().get(b"n") {
+        Ok(None) => Ok(()),
+        found => Err(Violation::new(Rule::Linearizability, format!("the deleted n is {found:?}"))),
+    }
+}
+
 /// A transaction has written `n` in the giver, where a client has deleted it since. It still has its lock on `x` in the taker.
 ///
 /// # Errors

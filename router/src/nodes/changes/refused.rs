@@ -65,8 +65,8 @@ pub enum ChangeRefused {
     /// Some shards have no majority without the node.
     #[error(
         "{shards} {} no majority without node {node}, and could not serve without help: start this \
-         node or the others that are away, if a disk can be read. If not, `flotilla recover --lost {node}` has them go on with \
-         the copies that are left",
+         node or the others that are away, if a disk can be read. If not, `flotilla recover --lost {node}`, with all \
+         other lost nodes too, has them go on with the copies that are left",
         if *shards == 1 { "shard has" } else { "shards have" }
     )]
     MajorityLost {

@@ -80,6 +80,8 @@ fn the_last_of_three_nodes_becomes_a_new_cluster() {
     for step in [new.with_extension("copy"), new.join("restoring")] {
         kill_recovery_at(&step, &data, &new);
     }
+    // It was killed between making the folder of its copy and marking it.
+    std::fs::create_dir(cluster.path().join("none.copy")).unwrap();
     let tried = recover(&data, &cluster.path().join("none"), &["--dry-run"]);
     assert_eq!(tried.code, Some(0), "{tried:?}");
     assert!(tried.stdout.ends_with("has about 120 keys\n"), "{tried:?}");

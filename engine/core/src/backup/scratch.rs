@@ -29,14 +29,14 @@ impl Scratch {
         let _original = lock(directory)?;
         let path = place(directory, target)?;
         let failed = |error: io::Error| BackupError::from(error).at(&path);
-        if path.exists() {
-            // What an interrupted attempt has left.
+        // What an interrupted attempt has left: an empty folder if it had no mark yet, or no longer.
+        if path.exists() && fs::remove_dir(&path).is_err() {
             if !path.join(MARK).exists() {
                 let text = "the data directory is copied to there first, but it exists, and is no such copy: move it away";
                 return Err(BackupError::Refused(text.to_owned()).at(&path));
             }
             let _unused = lock(&path)?;
-            fs::remove_dir_all(&path).map_err(failed)?;
+            remove(&path).map_err(failed)?;
         }
         create_private(&path).map_err(failed)?;
         let scratch = Scratch { path };
@@ -68,10 +68,23 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.path) {
+        if let Err(error) = remove(&self.path) {
             tracing::warn!(directory = %self.path.display(), %error, "the copy cannot be deleted");
         }
     }
+}
+
+/// Deletes a copy. The mark goes last, so that the next attempt knows what an interruption leaves.
+fn remove(path: &Path) -> io::Result<()> {
+    for entry in path.read_dir()? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else if entry.file_name() != MARK {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    fs::remove_dir_all(path)
 }
 
 /// The path of the copy. It must not lie in the original, which would grow without end.

@@ -204,6 +204,7 @@ mod tests {
         fs::write(data.join("journal/1"), "bytes").unwrap();
         fs::write(data.join("store.redb.damaged-1"), "old").unwrap();
         fs::create_dir(dir.path().join("new.copy")).unwrap();
+        fs::write(dir.path().join("new.copy/foreign"), "bytes").unwrap();
         let foreign = Scratch::copy(&data, &target).unwrap_err();
         assert!(foreign.to_string().contains("move it away"), "{foreign}");
         fs::write(dir.path().join("new.copy").join(MARK), "").unwrap();

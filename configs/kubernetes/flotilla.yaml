@@ -1,7 +1,7 @@
-# Three nodes with TLS and a password, for Kubernetes 1.28 or newer. They need the secret `flotilla` and your build of
+# Three nodes or more with TLS and a password, for Kubernetes 1.28 or newer. They need the secret `flotilla` and your build of
 # the image: docs/packages.md
 
-# Names for the nodes. They must find each other before any of them is ready.
+# A name for each node: for the others, which must find it before it is ready, and for Prometheus.
 apiVersion: v1
 kind: Service
 metadata:
@@ -13,6 +13,7 @@ spec:
   selector: {app.kubernetes.io/name: flotilla}
   ports:
     - {name: peer, port: 7101, targetPort: peer}
+    - {name: admin, port: 7201, targetPort: admin}
 ---
 # For clients and operators: any node that is ready takes any key.
 apiVersion: v1
@@ -44,9 +45,9 @@ metadata:
   labels: {app.kubernetes.io/name: flotilla}
 spec:
   serviceName: flotilla-peers
-  # As many as FLOTILLA_PEERS lists. Change both before the first start, and neither later.
+  # At least as many as FLOTILLA_FOUNDERS lists. Further pods join by themselves; drain a node before its pod goes.
   replicas: 3
-  # The number of a pod is the id of its node.
+  # Founders get the numbers of their pods as ids. Later nodes get the next free id.
   ordinals: {start: 1}
   # No node is ready without the others. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
@@ -76,17 +77,38 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app.kubernetes.io/name: flotilla}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: flotilla}
       containers:
         - name: flotilla
           image: flotilla:0.2.2
           args: [serve]
           env:
-            - name: FLOTILLA_NODE_ID
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            - name: PODS
+              value: flotilla-peers.$(NAMESPACE).svc
+            - name: FLOTILLA_PEER_ANNOUNCE
+              value: $(POD).$(PODS):7101
+            # A pod with an empty volume founds the cluster with these, or joins it if it exists.
+            - name: FLOTILLA_FOUNDERS
+              value: flotilla-1.$(PODS):7101,flotilla-2.$(PODS):7101,flotilla-3.$(PODS):7101
+            # All pods: the cluster is found even if all founders have lost their volumes.
+            - name: FLOTILLA_JOIN
+              value: $(PODS):7101
+            # Kubernetes 1.35 copies this label from the machine to the pod. Without it the node has no zone.
+            - name: FLOTILLA_PLACEMENT__ZONE
               valueFrom:
                 fieldRef:
-                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
-            - name: FLOTILLA_PEERS
-              value: 1=flotilla-1.flotilla-peers:7101,2=flotilla-2.flotilla-peers:7101,3=flotilla-3.flotilla-peers:7101
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
             - name: FLOTILLA_CERTS
               value: /etc/flotilla/certs
             - name: FLOTILLA_PASSWORD_FILE

@@ -342,7 +342,7 @@ fn every_key_refuses_nonsense_with_an_example_that_works() {
         // Any text is valid for these, or is refused as a contradiction.
         if ["cluster_name", "log", "split_at", "certs", "password_file", "audit_log"].contains(key)
             || key.ends_with("_addr")
-            || ["resp_announce", "placement.zone"].contains(key)
+            || ["resp_announce", "peer_announce", "placement.zone"].contains(key)
         {
             continue;
         }
@@ -364,6 +364,28 @@ fn every_key_refuses_nonsense_with_an_example_that_works() {
         assert!(words.contains(&format!("{key} = ")), "{words}");
         let (_, example) = words.rsplit_once("; for example ").expect(&words);
         from_file(&format!("{section}{example}\n")).expect(&words);
+    }
+}
+
+#[test]
+fn founders_need_an_own_address_and_no_other_identity() {
+    let founders = ("FLOTILLA_FOUNDERS", "db-1:7101,db-2:7101,db-3:7101");
+    let (own, insecure) = (("FLOTILLA_PEER_ANNOUNCE", "db-4:7101"), ("FLOTILLA_INSECURE", "true"));
+    let same_for_all = [("FLOTILLA_JOIN", "db:7101"), ("FLOTILLA_SHARDS", "4")];
+    from_environment(&[&[founders, own, insecure], &same_for_all[..]].concat()).unwrap();
+    for (variables, words) in [
+        (&[founders][..], "give peer_announce"),
+        (&[founders, ("FLOTILLA_PEER_ADDR", "0.0.0.0:7101")], "give peer_announce"),
+        (
+            &[founders, ("FLOTILLA_PEER_ANNOUNCE", "0.0.0.0:7101")],
+            "not an address that other nodes",
+        ),
+        (&[founders, own, ("FLOTILLA_NODE_ID", "4")], "leave node_id out"),
+        (&[founders, own, ("FLOTILLA_PEERS", "1=db-1:7101")], "give one of them"),
+        (&[("FLOTILLA_FOUNDERS", "db-1:7101,DB-1:7101"), own], "twice"),
+    ] {
+        let refused = refusal(from_environment(variables));
+        assert!(refused.contains(words), "{variables:?}: {refused}");
     }
 }
 

@@ -144,3 +144,16 @@ async fn a_node_that_does_not_know_its_address_admits_no_other() {
         engine.shutdown().await.unwrap();
     }
 }
+
+#[cfg(feature = "server")]
+#[test]
+fn a_node_that_joins_while_most_members_restart_waits_for_them() {
+    let cluster = TestCluster::new(3).short_waits();
+    let mut nodes = cluster.serve_all();
+    nodes[0].await_reply("SET key value", "+OK");
+    nodes.truncate(1);
+    let joining = cluster.spawn(4);
+    joining.await_log("cannot join yet");
+    nodes.extend([cluster.serve(2), cluster.serve(3)]);
+    crate::kit::Node::of(joining).await_reply("GET key", "value");
+}

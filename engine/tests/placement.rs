@@ -152,3 +152,29 @@ async fn a_hot_range_is_split_where_its_load_is_and_led_by_several_nodes() {
     assert!(later.all(|shard| shard.range.start.starts_with(&[200])), "{shards:?}");
     engine.shutdown().await.unwrap();
 }
+
+#[cfg(feature = "server")]
+#[test]
+fn a_shard_of_one_large_key_says_why_it_does_not_split_until_it_can() {
+    use crate::kit::{Node, Process, await_success, eventually, serve, such_that};
+    let directory = tempfile::tempdir().unwrap();
+    let mut command = serve(directory.path(), &[]);
+    command.env("FLOTILLA_PLACEMENT__SPLIT_BYTES", "1MiB");
+    let node = Node::of(Process::start(command.env("FLOTILLA_PLACEMENT__LOAD_PERIOD", "1s")));
+    node.await_reply("SETRANGE large 2000000 x", ":2000001");
+    let said =
+        |words: &[&str]| await_success(&[words, &["--admin-addr", &node.admin]].concat()).stdout;
+    eventually("the plan says why the shard does not split", || {
+        such_that(said(&["placement", "plan"]), |plan| plan.contains("in a single key"))
+    });
+    assert!(said(&["events"]).contains("shard 1 cannot split"));
+
+    node.await_reply("SET small 1", "+OK");
+    eventually("the shard splits, and the new one does not", || {
+        such_that(node.get("/placement").json(), |plan| {
+            let held = plan["held"].as_array().unwrap();
+            let is_done = said(&["events"]).contains("shard 2");
+            is_done && held.len() == 1 && plan["steps"].as_array().unwrap().is_empty()
+        })
+    });
+}

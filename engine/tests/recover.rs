@@ -1,6 +1,7 @@
 //! What one node has left when its cluster has lost the others.
 
 mod handovers;
+mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -186,9 +186,14 @@ impl RouterCore {
         self.budget.tend(now);
         self.forwards.sweep(now);
         self.questions.sweep(now);
-        self.forwards.lose_overtaken(now, |group| self.lanes.leader(group));
+        self.forwards.lose_overtaken(now, |group| self.known_leader(group));
         self.sweep_transactions(now);
         self.sweep_handovers(now);
+    }
+
+    /// The leader of `group` according to the local replica, or else to other nodes.
+    pub(crate) fn known_leader(&self, group: GroupId) -> Option<NodeId> {
+        self.lanes.leader(group).or_else(|| self.hints.get(group))
     }
 
     /// True if `node` is another node of this process.

@@ -138,6 +138,25 @@ impl Builder {
         self
     }
 
+    /// Lists the peer addresses (`host:port`) of the nodes that create the cluster, so that all nodes, also later ones,
+    /// can start with the same options. Instead of [`Builder::peers`] and [`Builder::node_id`]. Default: none.
+    ///
+    /// With an empty directory a node that is listed founds the cluster together with the others; their ids follow from
+    /// the order. Any other node joins, and so does a founder if the cluster exists already. A node that had the same
+    /// address is then given up, as soon as its shards can do without it. A node recognizes itself by the address of
+    /// [`Builder::announce`], or else by the one on which it listens. [`Builder::join`] may name further members.
+    pub fn founders<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Builder {
+        self.options.founders = addresses.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets the address (`host:port`) under which other nodes reach this one, such as a name that stays when its IP
+    /// address changes. Not with [`Builder::peers`]. Default: the address on which it listens.
+    pub fn announce(mut self, address: impl Into<String>) -> Builder {
+        self.options.announced = Some(address.into());
+        self
+    }
+
     /// Encrypts the connections to the other nodes, and accepts only those of the same cluster. `folder` has this
     /// node's certificate `tls.crt`, its key `tls.key`, and `ca.crt` with the authorities that it trusts;
     /// `flotilla cert` creates them. New ones are taken up while the engine runs. Default: plain text.

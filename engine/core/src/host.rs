@@ -5,7 +5,7 @@
 pub use crate::backup::source::CutSource;
 pub use crate::data::directory::JOURNAL;
 pub use crate::data::lists::former_users;
-pub use crate::data::owner::Owner;
+pub use crate::data::owner::{Owner, has_cluster};
 pub use crate::data::takeover::{Ending, bind, take_port};
 pub use crate::error::quoted_os_error;
 pub use crate::memory::Sizes;

@@ -59,6 +59,10 @@ pub struct NodeOptions {
     pub cluster_name: String,
     /// The connection to the other nodes.
     pub network: Network,
+    /// The peer address that other nodes get; `None`: the one in the list of peers, or that of the listener.
+    pub announced: Option<String>,
+    /// The peer addresses of the nodes that create the cluster, if the node is to find out its part by itself.
+    pub founders: Vec<String>,
     /// Protects the connections to other nodes.
     pub tls: Tls,
     /// Its servers ask for a password, so that clients on the peer port need a certificate.
@@ -148,6 +152,8 @@ impl NodeOptions {
             directory,
             cluster_name: "flotilla".to_owned(),
             network: Network::Alone,
+            announced: None,
+            founders: Vec::new(),
             tls: Tls::default(),
             has_password: false,
             split_keys: None,

@@ -22,6 +22,8 @@ pub struct PlacementPlan {
     pub dead: Vec<NodeId>,
     /// Why only repairs can be planned now; `None` if nothing is missing.
     pub waits_for: Option<String>,
+    /// The splits that are due and cannot be done now, each with what prevents it as its reason.
+    pub held: Vec<PlacementStep>,
 }
 
 /// One step of a [`PlacementPlan`].
@@ -59,6 +61,11 @@ impl PlacementPlan {
         };
         let steps = outlook.steps().into_iter().map(step).collect();
         let dead = outlook.dead.iter().copied().collect();
-        Ok(PlacementPlan { is_paused, steps, dead, waits_for })
+        let held = outlook.held().into_iter().map(|(shard, hold)| PlacementStep {
+            shard,
+            action: "split".to_owned(),
+            reason: hold.to_string(),
+        });
+        Ok(PlacementPlan { is_paused, steps, dead, waits_for, held: held.collect() })
     }
 }

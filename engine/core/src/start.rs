@@ -8,7 +8,7 @@ mod check;
 use crate::background::on_own_thread;
 use crate::builder::Builder;
 use crate::data::directory::JOURNAL;
-use crate::data::owner::Owner;
+use crate::data::owner::{Owner, has_cluster};
 use crate::data::takeover;
 use crate::data::temporary::TemporaryDirectory;
 use crate::engine::{Engine, Member};
@@ -147,6 +147,8 @@ impl Builder {
             cluster_name: self.options.cluster_name.clone(),
             split_keys: self.options.split_keys.clone(),
             zone: self.options.zone.clone(),
+            announced: None,
+            founders: Vec::new(),
             tls: Tls::default(),
             alone: None,
             temporary: self.options.temporary.clone(),
@@ -158,7 +160,11 @@ impl Builder {
     /// The id that was set, or that of the directory.
     fn own_id(&self) -> Result<NodeId, Error> {
         let owner = Owner::of(&self.options.directory)?;
-        if !self.join.is_empty() {
+        if !self.options.founders.is_empty() {
+            if self.node_id.is_some() && !has_cluster(&self.options.directory)? {
+                return refuse("with founders a node finds its id by itself: leave out node_id");
+            }
+        } else if !self.join.is_empty() {
             match owner {
                 Some(owner) if owner.was_always_alone => {
                     return self.misfit(

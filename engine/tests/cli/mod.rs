@@ -8,6 +8,7 @@ mod collections;
 mod contexts;
 mod data;
 mod diagnosis;
+mod kubernetes;
 mod logs;
 mod manual;
 pub mod metrics;

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_yaml_ng::Value;
 
 /// The folder of the image for settings and secrets.
-const SETTINGS: &str = "/etc/flotilla";
+pub(super) const SETTINGS: &str = "/etc/flotilla";
 
 fn config(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs").join(name)
@@ -35,23 +35,23 @@ fn list(value: &Value) -> &[Value] {
 }
 
 /// The port of the image for `key`, such as `peer_addr`.
-fn port(key: &str) -> u64 {
+pub(super) fn port(key: &str) -> u64 {
     let settings = std::fs::read_to_string(config("docker/flotilla.toml")).unwrap();
     let settings: toml::Table = settings.parse().unwrap();
     settings[key].as_str().unwrap().strip_prefix("0.0.0.0:").unwrap().parse().unwrap()
 }
 
 /// One container of the image.
-struct Container {
+pub(super) struct Container {
     /// The name under which the platform lets others reach it.
-    host: String,
-    arguments: Vec<String>,
+    pub(super) host: String,
+    pub(super) arguments: Vec<String>,
     variables: Vec<(String, String)>,
 }
 
 impl Container {
     /// The program with these arguments and the container's variables, in which `exchanged` texts are replaced.
-    fn command(&self, arguments: &[&str], exchanged: &[(String, String)]) -> Command {
+    pub(super) fn command(&self, arguments: &[&str], exchanged: &[(String, String)]) -> Command {
         let mut command = flotilla(arguments);
         command.env("FLOTILLA_CONFIG", config("docker/flotilla.toml"));
         for (name, value) in &self.variables {
@@ -62,14 +62,14 @@ impl Container {
     }
 }
 
-fn succeeds(command: &mut Command) -> String {
+pub(super) fn succeeds(command: &mut Command) -> String {
     let ended = run(command);
     assert_eq!(ended.code, Some(0), "{ended:?}");
     assert!(!ended.stderr.contains("FLOTILLA_"), "a variable is unknown: {ended:?}");
     ended.stdout
 }
 
-fn await_code(admin: &str, path: &str, code: u16) {
+pub(super) fn await_code(admin: &str, path: &str, code: u16) {
     eventually(&format!("{path} returns {code}"), || {
         let seen =
             http::get(admin, path).map(|response| response.code).map_err(|error| error.kind());
@@ -87,9 +87,14 @@ fn check_cluster(containers: &[Container], root: &Path, live: &str, ready: &str)
     }
     let addresses: Vec<[String; 3]> = containers.iter().map(|_| free_addresses()).collect();
     for (container, [peer, ..]) in containers.iter().zip(&addresses) {
-        let named = format!("={}:{}", container.host, port("peer_addr"));
+        let named = format!("{}:{}", container.host, port("peer_addr"));
         assert!(container.variables.iter().any(|(_, value)| value.contains(&named)), "{named}");
-        exchanged.push((named, format!("={peer}")));
+        exchanged.push((named, peer.clone()));
+    }
+    if let Some((_, service)) = containers[0].host.split_once('.') {
+        // The name of a headless service stands for all pods.
+        let all: Vec<&str> = addresses.iter().map(|[peer, ..]| peer.as_str()).collect();
+        exchanged.push((format!("{service}:{}", port("peer_addr")), all.join(",")));
     }
     let mut nodes = Vec::new();
     for (container, [peer, resp, admin]) in containers.iter().zip(&addresses) {
@@ -116,7 +121,7 @@ fn check_cluster(containers: &[Container], root: &Path, live: &str, ready: &str)
 }
 
 /// Runs the script with which the compose file creates certificates and the password.
-fn create_secrets(root: &Path) {
+pub(super) fn create_secrets(root: &Path) {
     let service = &documents("docker/compose.yaml")[0]["services"]["certs"];
     assert_eq!(service["working_dir"], SETTINGS);
     let mut words = list(&service["entrypoint"]).iter().chain(list(&service["command"])).map(text);
@@ -155,30 +160,43 @@ fn the_services_of_the_compose_file_are_a_protected_cluster() {
     check_cluster(&containers, root.path(), &live, &ready);
 }
 
+fn stateful_set() -> Value {
+    let mut documents = documents("kubernetes/flotilla.yaml").into_iter();
+    documents.find(|document| document["kind"] == "StatefulSet").unwrap()
+}
+
+/// The container of a pod in the namespace `default`. Pod 4 shares its zone with pod 1.
+pub(super) fn pod(ordinal: u64) -> Container {
+    let set = stateful_set();
+    let container = &set["spec"]["template"]["spec"]["containers"][0];
+    let name = format!("{}-{ordinal}", text(&set["metadata"]["name"]));
+    let mut variables: Vec<(String, String)> = Vec::new();
+    for variable in list(&container["env"]) {
+        let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
+            Some("metadata.name") => name.clone(),
+            Some("metadata.namespace") => "default".to_owned(),
+            Some("metadata.labels['topology.kubernetes.io/zone']") => format!("z{}", ordinal % 3),
+            _ => variables.iter().fold(text(&variable["value"]), |value, (earlier, its_value)| {
+                value.replace(&format!("$({earlier})"), its_value)
+            }),
+        };
+        variables.push((text(&variable["name"]), value));
+    }
+    Container {
+        host: format!("{name}.{}.default.svc", text(&set["spec"]["serviceName"])),
+        arguments: list(&container["args"]).iter().map(text).collect(),
+        variables,
+    }
+}
+
 #[test]
 fn the_pods_of_the_stateful_set_are_a_protected_cluster() {
-    let documents = documents("kubernetes/flotilla.yaml");
-    let set = documents.iter().find(|document| document["kind"] == "StatefulSet").unwrap();
-    let (spec, name) = (&set["spec"], text(&set["metadata"]["name"]));
+    let spec = &stateful_set()["spec"];
     let container = &spec["template"]["spec"]["containers"][0];
     assert_eq!(text(&container["image"]), format!("flotilla:{}", env!("CARGO_PKG_VERSION")));
     let ports = list(&container["ports"]).iter().map(|port| port["containerPort"].as_u64());
     assert!(ports.eq(["resp_addr", "peer_addr", "admin_addr"].map(|key| Some(port(key)))));
 
-    let pod = |ordinal: u64| {
-        let variable = |variable: &Value| {
-            let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
-                Some("metadata.labels['apps.kubernetes.io/pod-index']") => ordinal.to_string(),
-                _ => text(&variable["value"]),
-            };
-            (text(&variable["name"]), value)
-        };
-        Container {
-            host: format!("{name}-{ordinal}.{}", text(&spec["serviceName"])),
-            arguments: list(&container["args"]).iter().map(text).collect(),
-            variables: list(&container["env"]).iter().map(variable).collect(),
-        }
-    };
     let ordinals = spec["ordinals"]["start"].as_u64().unwrap()..;
     let pods: Vec<_> =
         ordinals.take(spec["replicas"].as_u64().unwrap() as usize).map(pod).collect();

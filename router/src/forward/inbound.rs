@@ -52,6 +52,7 @@ impl Inbound for RouterInbound {
                 PeerMessage::Nodes(list) => core.cluster.receive_nodes(list),
                 PeerMessage::Shards(reports) => {
                     core.learn(reports.iter().map(|report| report.descriptor.clone()).collect());
+                    core.hints.learn_all(reports.iter().map(|it| it.descriptor.group), from);
                     core.cluster.receive_leader(from, &reports);
                     core.cluster.receive_shards(reports);
                 }

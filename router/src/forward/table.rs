@@ -53,7 +53,7 @@ struct Stripe {
 pub(crate) struct Sent {
     pub(crate) node: NodeId,
     pub(crate) group: GroupId,
-    /// The group's leader when it was sent, as known to the local replica.
+    /// The group's leader when it was sent, as known to this node.
     pub(crate) leader: Option<NodeId>,
     pub(crate) is_write: bool,
     /// Its sender has to know if there was no reply at all: then it gets none.
@@ -153,7 +153,7 @@ impl Forwards {
         }
     }
 
-    /// Ends requests to a node if the local replica has learned of another leader since they were sent.
+    /// Ends requests to a node if this one has learned of another leader since they were sent.
     pub(crate) fn lose_overtaken(&self, now: Instant, leader: impl Fn(GroupId) -> Option<NodeId>) {
         let is_due = |at: Instant| now.saturating_duration_since(at) >= OVERTAKEN_AFTER;
         let is_overtaken = |sent: &Sent| {

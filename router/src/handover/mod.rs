@@ -151,6 +151,21 @@ impl Router {
         self.await_handover(&handover, child, deadline).await.map(|()| handover.taker)
     }
 
+    /// True if a shard has a middle at which it could split. Reads all its keys.
+    ///
+    /// # Errors
+    ///
+    /// [`HandoverError`] if the shard cannot be asked.
+    pub async fn has_middle(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<bool, HandoverError> {
+        let shard = self.idle_shard(group, deadline).await?;
+        let answer = self.core.query(&shard, HandoverQuery::Middle, deadline).await?;
+        Ok(matches!(answer, HandoverAnswer::Middle(Some(_))))
+    }
+
     /// Moves all keys of `giver` into its neighbour `taker`. Then `giver` ends.
     ///
     /// # Errors

@@ -149,9 +149,8 @@ impl NodeList {
             return Ok((changed.unwrap_or_else(|| self.clone()), *node));
         }
         check_address(address)?;
-        let same = |listed: &ListedNode| !listed.state.has_left() && listed.address == address;
-        if let Some((node, _)) = self.nodes.iter().find(|(_, listed)| same(listed)) {
-            return Err(ChangeRefused::AddressTaken { address: address.to_owned(), node: *node });
+        if let Some(node) = self.occupant(incarnation, address) {
+            return Err(ChangeRefused::AddressTaken { address: address.to_owned(), node });
         }
         let last = self.nodes.last_key_value().map_or(NodeId(0), |(node, _)| *node);
         let node = NodeId(last.0.checked_add(1).ok_or(ChangeRefused::NoIdLeft(last))?);
@@ -159,6 +158,33 @@ impl NodeList {
         let state = MemberState::Joining;
         let listed = ListedNode { incarnation, address, state, is_founder: false };
         Ok((self.with(node, listed), node))
+    }
+
+    /// The node that has `address`, if the data directory `incarnation` is new to the cluster.
+    pub fn occupant(&self, incarnation: u64, address: &str) -> Option<NodeId> {
+        let is_new = self.nodes.values().all(|listed| listed.incarnation != incarnation);
+        let mut present =
+            self.nodes.iter().filter(|(_, listed)| is_new && !listed.state.has_left());
+        present.find(|(_, listed)| listed.address == address).map(|(node, _)| *node)
+    }
+
+    /// Gives up the [occupant](NodeList::occupant) of `address`, if there is one, and admits the new node in the same
+    /// change.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`NodeList::replace`] and of [`NodeList::admit`].
+    pub fn admit_in_place(
+        &self,
+        incarnation: u64,
+        address: &str,
+        facts: &Facts,
+    ) -> Result<(NodeList, NodeId), ChangeRefused> {
+        let vacated = match self.occupant(incarnation, address) {
+            Some(occupant) => self.replace(occupant, facts)?,
+            None => None,
+        };
+        vacated.as_ref().unwrap_or(self).admit(incarnation, address)
     }
 
     /// Changes the address of `node`. Two nodes may exchange theirs, so another one may still be listed

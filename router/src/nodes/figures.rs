@@ -69,6 +69,21 @@ pub struct Declined {
 }
 
 impl Declined {
+    /// What a shard declines while its keys are on their way.
+    pub(crate) const ALL: Declined =
+        Declined { transfer: true, split_by_load: true, handover: true };
+
+    /// What a shard with a single key declines. Others never report this, since `handover` includes splits by load.
+    pub(crate) const SINGLE_KEY: Declined = Declined { transfer: false, ..Declined::ALL };
+
+    pub(crate) fn is_handing_over(self) -> bool {
+        self == Declined::ALL
+    }
+
+    pub(crate) fn has_single_key(self) -> bool {
+        self == Declined::SINGLE_KEY
+    }
+
     /// True if such an order is not wanted.
     pub fn includes(self, duty: Duty) -> bool {
         match duty {

@@ -39,6 +39,8 @@ struct Measured {
     declined_until: Instant,
     /// Handovers that have stopped halfway since one was complete, and the end of the pause after the last.
     stops: Option<(u32, Instant)>,
+    /// It is too large and has a single key. The time at which its keys are counted again.
+    single_key: Option<Instant>,
 }
 
 impl Meter {
@@ -71,10 +73,12 @@ impl Meter {
                 shard.declined = Declined::default();
             }
             shard.declined.handover |= shard.stops.is_some_and(|(_, until)| now < until);
-            if let Some(figures) = &mut shard.figures {
-                let all = Declined { transfer: true, split_by_load: true, handover: true };
-                figures.declined = if reading.is_handing_over { all } else { shard.declined };
-            }
+            // Its key may have been deleted, or the shard split by hand.
+            shard
+                .single_key
+                .take_if(|_| reading.bytes <= self.policy.split_bytes || reading.is_handing_over);
+            let declined = if reading.is_handing_over { Declined::ALL } else { shard.reported() };
+            shard.figures.iter_mut().for_each(|figures| figures.declined = declined);
             changed.extend(shard.figures.filter(|figures| before != Some(*figures)));
         }
         changed
@@ -87,7 +91,7 @@ impl Meter {
 
     /// The orders that `group` declines now; `None` if it is not led here.
     pub fn declined(&self, group: GroupId) -> Option<Declined> {
-        self.shards.get(&group).map(|shard| shard.declined)
+        self.shards.get(&group).map(Measured::reported)
     }
 
     /// An order has failed: `mark` sets its kind among those that `group` declines.
@@ -98,6 +102,19 @@ impl Meter {
             }
             mark(&mut shard.declined);
         }
+    }
+
+    /// Notes whether `group`, which is too large, has a single key. While it has, it declines to split.
+    pub fn note_single_key(&mut self, now: Instant, group: GroupId, has_single_key: bool) {
+        if let Some(shard) = self.shards.get_mut(&group) {
+            shard.single_key = has_single_key.then(|| now + self.policy.period * DECLINED_PERIODS);
+        }
+    }
+
+    /// The shards that had a single key a while ago, and may have got others since.
+    pub fn to_recount(&self, now: Instant) -> impl Iterator<Item = GroupId> {
+        let is_due = move |shard: &Measured| shard.single_key.is_some_and(|at| now >= at);
+        self.shards.iter().filter(move |(_, shard)| is_due(shard)).map(|(group, _)| *group)
     }
 
     /// A split or merge of `group` has stopped halfway. The next one would probably copy the same rows in vain, while they are
@@ -129,6 +146,16 @@ impl Measured {
             declined,
             declined_until: now,
             stops: None,
+            single_key: None,
+        }
+    }
+
+    /// The orders that it declines, as the plan gets them.
+    fn reported(&self) -> Declined {
+        let Declined { transfer, split_by_load, handover } = self.declined;
+        match self.single_key {
+            Some(_) => Declined { transfer, ..Declined::SINGLE_KEY },
+            None => Declined { transfer, split_by_load: split_by_load && !handover, handover },
         }
     }
 
@@ -251,6 +278,19 @@ mod tests {
         assert_eq!([(); 6].map(|()| pause(&mut watched)), [24, 96, 384, 1536, 6144, 6144]);
         watched.meter.handover_completed(GroupId(1));
         assert_eq!(pause(&mut watched), 24);
+    }
+
+    #[test]
+    fn a_large_shard_with_a_single_key_declines_splits_until_that_changes() {
+        let mut watched = Watched::new();
+        watched.reading.bytes = 1 << 30;
+        watched.run(1, 0);
+        watched.meter.note_single_key(watched.now, GroupId(1), true);
+        assert_eq!(watched.meter.to_recount(watched.now).count(), 0);
+        assert!(watched.run(100, 0).iter().map(|sent| sent.declined.has_single_key()).eq([true]));
+        assert!(watched.meter.to_recount(watched.now).eq([GroupId(1)]));
+        watched.reading.bytes = 1 << 20;
+        assert!(watched.run(1, 0).iter().map(|sent| sent.declined).eq([Declined::default()]));
     }
 
     #[test]

@@ -24,7 +24,7 @@ mod whole;
 mod zones;
 
 pub use outlook::Outlook;
-pub use step::{Action, Reason, Step};
+pub use step::{Action, Hold, Reason, Step};
 
 use super::changes::covers_all_keys;
 use super::{META_GROUP, MemberState, NodeList};

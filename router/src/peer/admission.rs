@@ -5,6 +5,7 @@
 //!
 //! What is absent: the change of the node list, which is a write to group 0.
 
+use super::wire::handshake::{HandshakeRefusal, RefusalReason};
 use crate::bootstrap::BootstrapRecord;
 use crate::nodes::NodeList;
 use bytes::{Bytes, BytesMut};
@@ -49,7 +50,24 @@ pub trait Admission: Send + Sync {
     ///
     /// Why the node cannot join, and what to do, for its operator.
     fn admit(&self, request: JoinRequest) -> AdmissionFuture;
+
+    /// As [`Admission::admit`], which it calls by default. If the node `takes_place` of the one that is listed under its
+    /// address, that one is given up.
+    ///
+    /// # Errors
+    ///
+    /// The refusal. After [`RefusalReason::NotReady`] the node asks again, after any other it gives up.
+    fn decide(&self, request: JoinRequest, takes_place: bool) -> DecisionFuture {
+        let _ = takes_place;
+        let admitting = self.admit(request);
+        let refusal = |text| HandshakeRefusal { reason: RefusalReason::NotAdmitted, text };
+        Box::pin(async move { admitting.await.map_err(refusal) })
+    }
 }
+
+/// The future of [`Admission::decide`].
+pub type DecisionFuture =
+    Pin<Box<dyn Future<Output = Result<JoinAnswer, HandshakeRefusal>> + Send>>;
 
 /// The future of [`Admission::admit`].
 pub type AdmissionFuture = Pin<Box<dyn Future<Output = Result<JoinAnswer, String>> + Send>>;

@@ -132,6 +132,11 @@ impl JoinError {
         match refusal.reason {
             RefusalReason::OtherCluster => JoinError::OtherCluster { address, reason },
             RefusalReason::NotReady => JoinError::NotReady { address, reason },
+            // Releases up to 0.2.1 give this as final, also while their members only restart.
+            RefusalReason::NotAdmitted if reason.contains("list of nodes cannot be reached") => {
+                let reason = "most members of the cluster do not respond".to_owned();
+                JoinError::NotReady { address, reason }
+            }
             // So do all releases refuse a greeting that they do not know.
             RefusalReason::Malformed if reason.contains("unknown kind") => {
                 JoinError::OlderRelease { address }
@@ -153,6 +158,31 @@ pub async fn join(
     addresses: &[String],
     request: JoinRequest,
 ) -> Result<JoinAnswer, JoinError> {
+    ask_all(tls, addresses, (Kind::Join, &request)).await
+}
+
+/// As [`join`], but a node that is listed under the same address and does not respond is given up: this one stands where
+/// that has lost its data. Members of earlier releases cannot do that, and are asked for a plain admission.
+///
+/// # Errors
+///
+/// As [`join`].
+pub async fn join_in_place(
+    tls: &Tls,
+    addresses: &[String],
+    request: JoinRequest,
+) -> Result<JoinAnswer, JoinError> {
+    match ask_all(tls, addresses, (Kind::JoinInPlace, &request)).await {
+        Err(JoinError::OlderRelease { .. }) => join(tls, addresses, request).await,
+        answered => answered,
+    }
+}
+
+async fn ask_all(
+    tls: &Tls,
+    addresses: &[String],
+    request: (Kind, &JoinRequest),
+) -> Result<JoinAnswer, JoinError> {
     let mut errors = Vec::new();
     for address in addresses {
         let targets = match resolve(address).await {
@@ -165,7 +195,7 @@ pub async fn join(
         for target in &targets {
             // A name with several addresses does not tell which member is meant.
             let dialed = if targets.len() == 1 { address.clone() } else { target.to_string() };
-            match ask(tls, *target, &dialed, &request).await {
+            match ask(tls, *target, &dialed, request).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => {
                     tracing::debug!(address = dialed, %error, "cannot join the cluster here");
@@ -215,7 +245,7 @@ async fn ask(
     tls: &Tls,
     target: SocketAddr,
     address: &str,
-    request: &JoinRequest,
+    (kind, request): (Kind, &JoinRequest),
 ) -> Result<JoinAnswer, JoinError> {
     let connected = timeout(CONNECT_TIMEOUT, tls.dial(target)).await;
     let mut stream = connected
@@ -226,7 +256,7 @@ async fn ask(
         return Err(JoinError::unreachable(address, "this is the new node itself"));
     }
     let answered = tokio::select! {
-        answered = timeout(ANSWER_TIMEOUT, exchange(&mut stream, request)) => {
+        answered = timeout(ANSWER_TIMEOUT, exchange(&mut stream, kind, request)) => {
             answered.unwrap_or(Err(Failure::Handshake(HandshakeError::TimedOut)))
         }
         protocol = recognize(target) => Err(Failure::Protocol(protocol)),
@@ -264,9 +294,10 @@ impl<E: Into<HandshakeError>> From<E> for Failure {
 
 async fn exchange(
     stream: &mut Stream,
+    kind: Kind,
     request: &JoinRequest,
 ) -> Result<(NodeId, JoinAnswer), Failure> {
-    write_greeting(stream, Kind::Join, request.reads, &request.encode()).await?;
+    write_greeting(stream, kind, request.reads, &request.encode()).await?;
     if !stream.is_encrypted()
         && let Some(protocol) = protocol(stream.tcp()).await?
     {

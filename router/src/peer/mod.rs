@@ -45,11 +45,11 @@ mod tcp;
 mod transport;
 mod wire;
 
-pub use admission::{Admission, AdmissionFuture, JoinAnswer, JoinRequest};
+pub use admission::{Admission, AdmissionFuture, DecisionFuture, JoinAnswer, JoinRequest};
 pub use clients::{ClientService, Layout};
 pub(crate) use duplex::{Allowance, Ended, Queue, Side, exchange};
 pub(crate) use join::is_oneself;
-pub use join::{JoinError, join};
+pub use join::{JoinError, join, join_in_place};
 pub use local::{LocalNetwork, LocalTransport};
 pub use metrics::PeerMetrics;
 pub(crate) use settings::decode as decode_settings;

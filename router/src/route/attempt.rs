@@ -143,7 +143,7 @@ impl RouterCore {
             self.metrics.forwarded.inc();
             return (Prepared::InProcess { node, request }, receiver);
         }
-        let (is_write, leader) = (operation.is_write(), self.lanes.leader(group));
+        let (is_write, leader) = (operation.is_write(), self.known_leader(group));
         let at = self.environment.now();
         let is_call = matches!(operation, Operation::Write(flotilla_shard::Write::Call(_)));
         let sent = Sent { node, group, leader, is_write, is_call, at, deadline };

@@ -1,6 +1,7 @@
 //! Leaders of groups, as reported by other nodes.
 //!
-//! The local replica is the better source. These hints are used while it knows no leader, or if its leader
+//! Every new leader reports itself to all nodes, and a replica that refuses a request names its leader. The local
+//! replica is the better source. These hints are used if there is none, while it knows no leader, or if its leader
 //! did not reply.
 //!
 //! Invariant: a wrong hint costs a round trip, never a wrong result, because the queried replica checks. A
@@ -34,6 +35,11 @@ impl LeaderHints {
         if self.get(group) != Some(leader) {
             self.hints.write().insert(group, leader);
         }
+    }
+
+    /// Stores `leader` as the leader of all `groups`.
+    pub(crate) fn learn_all(&self, groups: impl Iterator<Item = GroupId>, leader: NodeId) {
+        self.hints.write().extend(groups.map(|group| (group, leader)));
     }
 
     /// Drops the hint for `group` if it still names `failed`.

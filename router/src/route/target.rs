@@ -2,8 +2,8 @@
 //!
 //! The replica on this node is the best source for the leader; next come the hints of other nodes; then
 //! the other replicas are tried in turn. A node that just failed is skipped once, unless it holds the only
-//! replica. A read that may be stale goes to the replica on this node or to any other that is connected,
-//! and to the leader when those cannot serve it.
+//! replica. A read that may be stale goes to the replica on this node, or without one to the leader, and to
+//! any other that is connected when these cannot serve it.
 //!
 //! Invariant: with the leader on this node and a current map, the choice takes no lock and allocates nothing.
 //!
@@ -142,8 +142,8 @@ impl RouterCore {
         })
     }
 
-    /// The replica for a read that may be stale: the local one, then each connected one in turn. `None` once a
-    /// reply named the leader, or after all replicas were tried.
+    /// The replica for a read that may be stale: the local one or else the leader, then each connected one in turn.
+    /// `None` once a reply named the leader, or after all replicas were tried.
     fn any_replica(&self, descriptor: &Descriptor, tries: &Tries) -> Option<NodeId> {
         let me = self.options.node;
         if tries.next.is_some() {
@@ -152,6 +152,14 @@ impl RouterCore {
         let has_own = descriptor.replica_on(me).is_some();
         if has_own && tries.cause.is_none() {
             return Some(me);
+        }
+        // If the leader falls silent, its successor's report ends the attempt. Nothing reports a silent follower.
+        if !has_own
+            && let Some(leader) = self.known_leader(descriptor.group)
+            && Some(leader) != tries.avoid
+            && self.transport.is_connected(leader)
+        {
+            return Some(leader);
         }
         let others = descriptor.replicas.iter().map(|replica| replica.node);
         let mut others = others.filter(|node| *node != me && self.transport.is_connected(*node));

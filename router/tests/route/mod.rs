@@ -6,4 +6,5 @@ mod once;
 mod over_shards;
 mod reads;
 mod restores;
+mod silent_nodes;
 mod world;

@@ -260,7 +260,10 @@ impl LocalShards for FakeShards {
     fn snapshots_connected(&self, _node: NodeId) {}
 
     fn leader(&self, group: GroupId) -> Option<NodeId> {
-        self.shared.lock().leaders.get(&group).copied()
+        let shared = self.shared.lock();
+        let shard = shared.descriptors.iter().find(|shard| shard.group == group);
+        let is_elsewhere = shard.is_some_and(|shard| shard.replica_on(self.node).is_none());
+        shared.leaders.get(&group).copied().filter(|_| !is_elsewhere)
     }
 
     /// Replicas report their initial descriptors; the router must learn later ones from replies.

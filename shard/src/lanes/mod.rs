@@ -224,6 +224,15 @@ impl Lanes {
         self.inner.shared.changes.load(Ordering::Acquire)
     }
 
+    /// Waits until [`Lanes::changes`] differs from `seen`.
+    pub async fn changed(&self, seen: u64) {
+        // Created first, so that no change is missed between the look and the wait.
+        let changed = self.inner.shared.changed.notified();
+        if self.changes() == seen {
+            changed.await;
+        }
+    }
+
     /// The groups that are led here, with the epochs of their descriptors.
     pub fn led(&self) -> BTreeMap<GroupId, Epoch> {
         let statuses = self.inner.shared.statuses.load();

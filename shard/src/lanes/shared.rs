@@ -96,6 +96,8 @@ pub(crate) struct LanesShared {
     pub(crate) diagnosis: Arc<Diagnosis>,
     pub(super) statuses: ArcSwap<BTreeMap<GroupId, SharedStatus>>,
     pub(super) changes: AtomicU64,
+    /// Wakes the tasks in [`Lanes::changed`](super::Lanes::changed).
+    pub(super) changed: tokio::sync::Notify,
     /// Until this time lanes leave out no ticks.
     requests_until: AtomicU64,
     /// Until the router takes them.
@@ -154,6 +156,7 @@ impl LanesShared {
             diagnosis: Arc::default(),
             statuses: ArcSwap::default(),
             changes: AtomicU64::new(0),
+            changed: tokio::sync::Notify::new(),
             requests_until: AtomicU64::new(0),
             overdue: Mutex::default(),
             handovers: Mutex::default(),
@@ -259,6 +262,7 @@ impl LanesShared {
     /// See [`Lanes::changes`](super::Lanes::changes). To be called after the change is visible.
     pub(crate) fn note_change(&self) {
         self.changes.fetch_add(1, AcqRel);
+        self.changed.notify_waiters();
     }
 
     /// The replica of `group` has ended.

@@ -165,6 +165,26 @@ impl Directory {
         directory.save_first()
     }
 
+    /// Empties a directory that has waited for a bootstrap and promised nothing, so that it can join a cluster.
+    pub(crate) fn discard(self) -> Result<(), Error> {
+        if self.record.bootstrap != BootstrapState::Blank {
+            let problem = "it has agreed to found a cluster, which may exist by now: start it with the founders and \
+                           the address of that time, or use an empty directory";
+            return Err(Error::Directory { directory: self.path, problem: problem.to_owned() });
+        }
+        // The file `node` goes last: until then the next start finds what this one has found.
+        for name in [NEW_FILE, FILE] {
+            let file = self.path.join(name);
+            match self.fs.remove(&file).and_then(|()| self.fs.sync_dir(&self.path)) {
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    return Err(storage(&file, "cannot be removed", &error));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// The node to which the directory at `path` belongs, and its cluster; `None` if it belongs to none yet.
     pub(crate) fn identity(path: &Path) -> Result<Option<(NodeId, BootstrapState)>, Error> {
         Ok(peek(path)?.map(|record| (record.node, record.bootstrap)))

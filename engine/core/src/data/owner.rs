@@ -18,6 +18,11 @@ pub struct Owner {
     pub has_others: bool,
 }
 
+/// True if `directory` belongs to a cluster that exists, so that the id of its node is final.
+pub fn has_cluster(directory: &Path) -> Result<bool, Error> {
+    Ok(Directory::membership(directory)?.is_some())
+}
+
 impl Owner {
     /// Reads the owner of `directory`; `None` if it has none yet.
     pub fn of(directory: &Path) -> Result<Option<Owner>, Error> {

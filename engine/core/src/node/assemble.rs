@@ -381,6 +381,7 @@ fn connect(options: &NodeOptions, opener: &PortOpener) -> Result<Connected, Erro
             connected.local = Some(network.clone());
         }
         Network::Open { listener, join } => {
+            connected.address.clone_from(&options.announced);
             connected.seeds.clone_from(join);
             opener.open(listener.try_clone().map_err(cannot)?, &BTreeMap::new())?;
         }

@@ -8,8 +8,8 @@ use crate::data::directory::Directory;
 use crate::error::Error;
 use crate::node_options::NodeOptions;
 use flotilla_router::bootstrap::{
-    self, BootstrapNode, BootstrapOptions, BootstrapRecord, BootstrapState, BootstrapStore,
-    FORMAT_VERSION,
+    self, BootstrapError, BootstrapNode, BootstrapOptions, BootstrapRecord, BootstrapState,
+    BootstrapStore, FORMAT_VERSION,
 };
 use flotilla_router::nodes::NodeList;
 use flotilla_shard::{Lanes, NodeId};
@@ -24,7 +24,7 @@ pub(super) async fn agree(
     lanes: &Lanes,
     listener: &TcpListener,
     peers: &BTreeMap<NodeId, String>,
-) -> Result<BootstrapRecord, Error> {
+) -> Result<BootstrapRecord, BootstrapError> {
     let bootstrap_options = BootstrapOptions {
         me: options.node_id,
         incarnation: directory.incarnation(),
@@ -33,9 +33,7 @@ pub(super) async fn agree(
         split_keys: options.split_keys.clone(),
         tls: options.tls.clone(),
     };
-    let agreeing = bootstrap::agree(listener, bootstrap_options, directory);
-    let agreed = run_on(lanes, agreeing).await;
-    agreed.map_err(|error| Error::Cluster(error.to_string()))
+    run_on(lanes, bootstrap::agree(listener, bootstrap_options, directory)).await
 }
 
 /// Polls `future` in the runtime of the first lane, which drives its timers and sockets. The future may

@@ -10,7 +10,7 @@ use crate::data::directory::Directory;
 use crate::data::{lists, sealed};
 use crate::error::Error;
 use crate::node_options::NodeOptions;
-use flotilla_router::peer::{JoinError, JoinRequest, join, removal_notice};
+use flotilla_router::peer::{JoinError, JoinRequest, join, join_in_place, removal_notice};
 use flotilla_shard::{FRAMES_NEWEST, Lanes, NodeId, Reader};
 use std::net::TcpListener;
 use std::path::Path;
@@ -22,7 +22,8 @@ use super::bootstrap::run_on;
 /// The file with the identity of a directory that is joining.
 const JOINING: &str = "joining";
 
-/// Longest time for which members that cannot answer yet are asked again.
+/// The node gives up when no member has answered for this long: the addresses may be wrong. It waits without a limit for
+/// members that ask it to.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The first pause between two attempts; each one is twice as long as the one before.
@@ -43,7 +44,8 @@ const HARMLESS: [&str; 9] = [
     "lineage.new",
 ];
 
-/// Joins the cluster of `members` with an empty directory, and returns the id of the new node.
+/// Joins the cluster of `members` with an empty directory, and returns the id of the new node. With
+/// [founders](super::founders) it takes the place of a lost node that had its address.
 pub(super) async fn join_cluster(
     options: &NodeOptions,
     listener: &TcpListener,
@@ -53,24 +55,30 @@ pub(super) async fn join_cluster(
     let directory = &options.directory;
     check_empty(directory)?;
     let incarnation = identity(directory)?;
-    let address = listener.local_addr().map_err(|error| Error::Cluster(error.to_string()))?;
     let request = JoinRequest {
         cluster_name: options.cluster_name.clone(),
         incarnation,
-        address: address.to_string(),
+        address: own_address(options, listener)?,
         reads: FRAMES_NEWEST,
     };
-    let until = Instant::now() + TIMEOUT;
+    let mut answered_at = Instant::now();
     let (mut pause, mut said) = (PAUSE_MIN, String::new());
     let answer = loop {
         run_on(lanes, agreed::check_joining(options, members)).await?;
-        match run_on(lanes, join(&options.tls, members, request.clone())).await {
+        let answer = match options.founders.is_empty() {
+            true => run_on(lanes, join(&options.tls, members, request.clone())).await,
+            false => run_on(lanes, join_in_place(&options.tls, members, request.clone())).await,
+        };
+        if let Err(JoinError::NotReady { .. }) = answer {
+            answered_at = Instant::now();
+        }
+        match answer {
             Ok(answer) => break answer,
-            Err(error) if error.is_retryable() && Instant::now() < until => {
+            Err(error) if error.is_retryable() && answered_at.elapsed() < TIMEOUT => {
                 // Each cause once.
                 if said != error.to_string() {
                     said = error.to_string();
-                    tracing::warn!(%error, "cannot join yet; trying again for a minute");
+                    tracing::warn!(%error, "cannot join yet; trying again");
                 }
                 run_on(lanes, tokio::time::sleep(pause)).await;
                 pause = (pause * 2).min(PAUSE_MAX);
@@ -86,9 +94,21 @@ pub(super) async fn join_cluster(
     Ok(answer.node)
 }
 
+/// The address under which other nodes reach this one.
+pub(super) fn own_address(options: &NodeOptions, listener: &TcpListener) -> Result<String, Error> {
+    let listening = || listener.local_addr().map(|address| address.to_string());
+    let address = options.announced.clone().map_or_else(listening, Ok);
+    address.map_err(|error| Error::Cluster(error.to_string()))
+}
+
+/// True if an earlier start has asked to join with this directory.
+pub(super) fn has_asked(directory: &Path) -> bool {
+    directory.join(JOINING).exists()
+}
+
 /// Refuses to found a cluster in a directory that was to join one.
 pub(super) fn check_not_joining(directory: &Path) -> Result<(), Error> {
-    if !directory.join(JOINING).exists() || Directory::identity(directory)?.is_some() {
+    if !has_asked(directory) || Directory::identity(directory)?.is_some() {
         return Ok(());
     }
     Err(Error::Directory {

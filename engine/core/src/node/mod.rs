@@ -4,7 +4,8 @@
 //! and last the replicas, so that no message is sent before the state that it depends on is restored.
 //! Stopping is the reverse.
 //!
-//! * [`assemble`] starts the parts, [`stop`] stops them; [`bootstrap`] determines the cluster.
+//! * [`assemble`] starts the parts, [`stop`] stops them; [`bootstrap`] determines the cluster, [`join`] enters
+//!   one that exists, and [`founders`] chooses between the two.
 //! * [`agreed`] compares settings with other nodes.
 //! * [`clients`] admits clients without data.
 //! * [`ancestry`] excludes the replicas of an old copy of a data directory.
@@ -26,6 +27,7 @@ mod balance;
 mod bootstrap;
 mod clients;
 mod clock;
+mod founders;
 mod join;
 mod nodes;
 mod original;
@@ -110,6 +112,7 @@ impl Node {
         match Node::bootstrap(&mut options, &lanes).await {
             Ok((directory, record)) => {
                 let founds = directory.boot() == 1
+                    && record.nodes.keys().eq([&options.node_id])
                     && matches!(&options.network, Network::Open { join, .. } if join.is_empty());
                 let node = assemble(options, directory, record, lanes, registry).await?;
                 if founds {
@@ -176,7 +179,11 @@ impl Node {
         options: &mut NodeOptions,
         lanes: &Lanes,
     ) -> Result<(Directory, BootstrapRecord), Error> {
-        if let Network::Open { listener, join } = &options.network
+        if !options.founders.is_empty() {
+            if let Some(founded) = founders::enter_cluster(options, lanes).await? {
+                return Ok(founded);
+            }
+        } else if let Network::Open { listener, join } = &options.network
             && !join.is_empty()
             // A service repeats its command line at every start: then the directory has an owner.
             && Directory::identity(&options.directory)?.is_none()
@@ -195,7 +202,9 @@ impl Node {
         }
         let record = match &options.network {
             Network::Tcp { listener, peers } => {
-                bootstrap::agree(options, &mut directory, lanes, listener, peers).await?
+                let agreed =
+                    bootstrap::agree(options, &mut directory, lanes, listener, peers).await;
+                agreed.map_err(|error| Error::Cluster(error.to_string()))?
             }
             Network::Alone | Network::Open { .. } | Network::Local(_) => {
                 bootstrap::bootstrap_together(&[&*options], &mut [&mut directory])?

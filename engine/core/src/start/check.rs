@@ -7,10 +7,12 @@ use crate::error::Error;
 use crate::leases::ClockDrift;
 use crate::node_options::{LOAD_PERIODS, ZONE_BYTES_MAX, segment_bytes_min};
 use flotilla_router::nodes::changes::COPIES_MAX;
+use std::collections::BTreeSet;
 
 impl Builder {
     pub(super) fn check(&self) -> Result<(), Error> {
         self.check_nodes()?;
+        self.check_founders()?;
         self.check_placement()?;
         self.check_limits()
     }
@@ -80,6 +82,35 @@ impl Builder {
             return refuse(format!("copies must be 1, 3, 5 or 7, not {copies}"));
         }
         Ok(())
+    }
+
+    /// Checks the options with which all nodes start alike.
+    fn check_founders(&self) -> Result<(), Error> {
+        let (founders, announced) = (&self.options.founders, &self.options.announced);
+        if founders.is_empty() && announced.is_none() {
+            return Ok(());
+        }
+        if !self.peers.is_empty() {
+            return refuse(
+                "peers has the addresses of all nodes already: leave out founders and announce",
+            );
+        }
+        if self.listen.is_none() && self.listener.is_none() {
+            return refuse(
+                "a node with founders or announce must listen for the other nodes: give listen",
+            );
+        }
+        let listens = self.listen.or_else(|| self.listener.as_ref()?.local_addr().ok());
+        if announced.is_none() && listens.is_some_and(|address| address.ip().is_unspecified()) {
+            return refuse(
+                "a node with founders that listens on all addresses must know its own: give announce",
+            );
+        }
+        let mut seen = BTreeSet::new();
+        match founders.iter().find(|address| !seen.insert(address.to_ascii_lowercase())) {
+            Some(twice) => refuse(format!("{twice} is listed twice among the founders")),
+            None => Ok(()),
+        }
     }
 
     fn check_limits(&self) -> Result<(), Error> {

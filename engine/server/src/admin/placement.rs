@@ -28,6 +28,9 @@ pub struct PlacementView {
     pub dead_nodes: Vec<u64>,
     /// Why only repairs can be planned now; `null` if nothing is missing.
     pub waits_for: Option<String>,
+    /// The splits that are due and cannot be done now, each with what prevents it as its reason.
+    #[serde(default)]
+    pub held: Vec<StepView>,
 }
 
 /// One step of the plan.
@@ -65,6 +68,7 @@ impl From<PlacementPlan> for PlacementView {
             steps: plan.steps.into_iter().map(step).collect(),
             dead_nodes: plan.dead.iter().map(|node| node.0).collect(),
             waits_for: plan.waits_for,
+            held: plan.held.into_iter().map(step).collect(),
         }
     }
 }

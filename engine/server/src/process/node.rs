@@ -61,6 +61,7 @@ impl Listeners {
         let owner = Owner::of(directory).map_err(Failure::runtime)?;
         let needs_others = settings.peers.len() > 1
             || !settings.join.is_empty()
+            || !settings.founders.is_empty()
             || owner.is_some_and(|owner| owner.has_others);
         let (peer, closed) = match host::bind(directory, address) {
             Err(error) if !needs_others => {
@@ -177,9 +178,12 @@ impl NodeAccess {
     }
 }
 
-/// True if the node joins a cluster at this start.
+/// True if the node gets its id at this start: from the cluster that it joins, or from the list of founders.
 fn joins(settings: &Settings) -> bool {
     // What cannot be read is reported when the directory is opened.
+    if !settings.founders.is_empty() {
+        return host::has_cluster(&settings.data_dir).is_ok_and(|has_cluster| !has_cluster);
+    }
     !settings.join.is_empty() && Owner::of(&settings.data_dir).is_ok_and(|owner| owner.is_none())
 }
 
@@ -483,7 +487,11 @@ async fn start_engine(
     }
     match peer {
         Some(listener) if settings.peers.is_empty() => {
-            builder = builder.join(&settings.join).peer_listener(listener);
+            builder =
+                builder.join(&settings.join).founders(&settings.founders).peer_listener(listener);
+            if !settings.peer_announce.is_empty() || !settings.founders.is_empty() {
+                builder = builder.announce(settings.peer_public_addr());
+            }
         }
         Some(listener) => builder = builder.peers(settings.peers.iter()).peer_listener(listener),
         None => {}

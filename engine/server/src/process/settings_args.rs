@@ -30,6 +30,10 @@ pub struct SettingsArgs {
     #[arg(long, value_name = "HOST:PORT")]
     peer_addr: Option<String>,
 
+    /// Address under which other nodes reach this one; default: where it listens.
+    #[arg(long, value_name = "HOST:PORT")]
+    peer_announce: Option<String>,
+
     /// Address to listen on for Redis clients.
     #[arg(long, value_name = "HOST:PORT")]
     resp_addr: Option<String>,
@@ -54,6 +58,11 @@ pub struct SettingsArgs {
     /// addresses; any one will do.
     #[arg(long, value_name = "HOST:PORT,...")]
     join: Vec<String>,
+
+    /// Peer addresses of the nodes that create the cluster, the same on all nodes. With an empty data directory a
+    /// node founds the cluster with them, or joins it in the place of a lost node with its address.
+    #[arg(long, value_name = "HOST:PORT,...")]
+    founders: Option<String>,
 
     /// Number of replicas of each shard of a new cluster: 1, 3, 5 or 7; default: 3, or as many as
     /// --peers lists.
@@ -115,11 +124,13 @@ impl SettingsArgs {
             ("node_id", &self.node_id),
             ("data_dir", &self.data_dir),
             ("peer_addr", &self.peer_addr),
+            ("peer_announce", &self.peer_announce),
             ("resp_addr", &self.resp_addr),
             ("resp_announce", &self.resp_announce),
             ("admin_addr", &self.admin_addr),
             ("peers", &self.peers),
             ("join", &join),
+            ("founders", &self.founders),
             ("copies", &self.copies),
             ("shards", &self.shards),
             ("split_at", &self.split_at),

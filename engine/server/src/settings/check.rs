@@ -2,6 +2,7 @@
 //!
 //! All problems are reported together, so that a file can be corrected at once.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -50,6 +51,7 @@ impl Settings {
         self.check_addresses(&mut problems);
         self.check_shards(&mut problems);
         self.check_cluster(&mut problems);
+        self.check_founders(&mut problems);
         self.check_raft(&mut problems);
         self.check_sizes(&mut problems);
         self.check_disk(&mut problems);
@@ -154,17 +156,44 @@ impl Settings {
         }
     }
 
-    /// Checks the address that Redis clients get.
+    /// Checks the addresses that Redis clients and other nodes get.
     fn check_announced(&self, problems: &mut Vec<String>) {
-        if self.resp_announce.is_empty() {
+        for (key, address, users) in [
+            ("resp_announce", &self.resp_announce, "clients"),
+            ("peer_announce", &self.peer_announce, "other nodes"),
+        ] {
+            if !address.is_empty() && !is_dialable(address) {
+                problems.push(format!(
+                    "{key} `{address}` is not an address that {users} can use: write HOST:PORT"
+                ));
+            }
+        }
+        if !self.peer_announce.is_empty() && !self.peers.is_empty() {
+            problems.push(
+                "peers has the address of this node already: leave peer_announce out".to_owned(),
+            );
+        }
+    }
+
+    /// Checks the settings with which all nodes start alike.
+    fn check_founders(&self, problems: &mut Vec<String>) {
+        if self.founders.is_empty() {
             return;
         }
-        match split_address(&self.resp_announce) {
-            Some((host, port)) if port != 0 && !is_unspecified(host) => {}
-            _ => problems.push(format!(
-                "resp_announce `{}` is not an address that clients can use: write HOST:PORT",
-                self.resp_announce
-            )),
+        if !self.peers.is_empty() {
+            problems
+                .push("founders and peers both list the first nodes: give one of them".to_owned());
+        }
+        let mut seen = BTreeSet::new();
+        if let Some(twice) = self.founders.iter().find(|it| !seen.insert(it.to_ascii_lowercase())) {
+            problems.push(format!("founders lists {twice} twice: name each node once"));
+        }
+        let own = self.peer_public_addr();
+        let is_local_only = is_loopback(own) && !self.founders.iter().all(|it| is_loopback(it));
+        if self.peer_announce.is_empty() && (is_local_only || !is_dialable(own)) {
+            problems.push(
+                "with founders a node must know under which address others reach it: give peer_announce".to_owned(),
+            );
         }
     }
 
@@ -218,7 +247,7 @@ impl Settings {
                  failure of more nodes"
             ));
         }
-        if self.join.is_empty() {
+        if self.join.is_empty() || !self.founders.is_empty() {
             return;
         }
         for (key, is_given, has_it) in [
@@ -234,12 +263,12 @@ impl Settings {
                 ));
             }
         }
-        let own = self.peer_listen_addr();
+        let own = self.peer_public_addr();
         let host = split_address(own).and_then(|(host, _)| host.parse::<IpAddr>().ok());
         if host.is_some_and(|host| host.is_unspecified()) {
             problems.push(format!(
                 "peer_addr {own} is no address to which the other nodes could connect: a node that joins \
-                 needs one that they can reach, such as the name of its machine"
+                 needs one that they can reach, such as the name of its machine, or peer_announce"
             ));
         }
         if self.join.iter().all(|member| member == own) {
@@ -363,6 +392,11 @@ impl Settings {
             problems.push(format!("raft.clock_drift_max {drift} is too much: at most {most}"));
         }
     }
+}
+
+/// True if `address` names a machine and a port.
+fn is_dialable(address: &str) -> bool {
+    split_address(address).is_some_and(|(host, port)| port != 0 && !is_unspecified(host))
 }
 
 /// True for `0.0.0.0` and `::`.

@@ -138,7 +138,12 @@ fn check(settings: &Settings, owner: Option<Owner>, node_id: &Origin) -> Result<
         return Settings { join: Vec::new(), ..settings.clone() }.check();
     }
     let mut problems = settings.check().err().map_or_else(Vec::new, |invalid| invalid.problems);
-    if !settings.join.is_empty() && *node_id != Origin::Default {
+    if !settings.founders.is_empty() && *node_id != Origin::Default {
+        problems.push(format!(
+            "node_id is {} ({node_id}), but with founders a node finds its id by itself: leave node_id out",
+            settings.node_id
+        ));
+    } else if !settings.join.is_empty() && *node_id != Origin::Default {
         problems.push(format!(
             "node_id is {} ({node_id}), but a node that joins a cluster gets its id there: leave node_id out",
             settings.node_id
@@ -308,7 +313,9 @@ fn complete_addresses(settings: &mut Settings) {
     {
         settings.resp_announce = address;
     }
+    let listening = settings.peer_addr.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     for (text, port) in [
+        (&mut settings.peer_announce, listening.unwrap_or(PEER_PORT)),
         (&mut settings.peer_addr, peer_port),
         (&mut settings.resp_addr, RESP_PORT),
         (&mut settings.admin_addr, ADMIN_PORT),

@@ -32,6 +32,9 @@ pub struct Settings {
     /// `peers`, or `127.0.0.1:7101` if there is none.
     #[serde(deserialize_with = "text::text")]
     pub peer_addr: String,
+    /// The address under which other nodes reach this one: `host:port`. Empty: that in `peers`, or where it listens.
+    #[serde(deserialize_with = "text::text")]
+    pub peer_announce: String,
     /// The address on which to listen for Redis clients: `host:port`. Port 0 chooses a free one.
     #[serde(deserialize_with = "text::text")]
     pub resp_addr: String,
@@ -54,6 +57,10 @@ pub struct Settings {
     /// Without effect once the directory belongs to a cluster.
     #[serde(deserialize_with = "text::peer_addresses")]
     pub join: Vec<String>,
+    /// The peer addresses of the nodes that create the cluster, the same on all nodes. With an empty directory a node
+    /// founds the cluster with them, or joins it. Instead of `peers` and `node_id`.
+    #[serde(deserialize_with = "text::peer_addresses")]
+    pub founders: Vec<String>,
     /// The number of replicas of each shard of a new cluster. `None`: as many as `peers` lists, at least
     /// three as soon as there are three nodes. Without effect on an existing cluster.
     #[serde(deserialize_with = "text::optional_number", skip_serializing_if = "Option::is_none")]
@@ -227,17 +234,19 @@ pub struct LimitSettings {
 }
 
 /// All keys with their sections, in the order in which they are printed.
-pub(super) const KEYS: [&str; 50] = [
+pub(super) const KEYS: [&str; 52] = [
     "cluster_name",
     "node_id",
     "data_dir",
     "peer_addr",
+    "peer_announce",
     "resp_addr",
     "resp_cluster",
     "resp_announce",
     "admin_addr",
     "peers",
     "join",
+    "founders",
     "copies",
     "shards",
     "split_at",
@@ -287,12 +296,14 @@ impl Default for Settings {
             node_id: 1,
             data_dir: PathBuf::from("flotilla-data"),
             peer_addr: String::new(),
+            peer_announce: String::new(),
             resp_addr: "127.0.0.1:7001".to_owned(),
             resp_cluster: false,
             resp_announce: String::new(),
             admin_addr: "127.0.0.1:7201".to_owned(),
             peers: Peers::default(),
             join: Vec::new(),
+            founders: Vec::new(),
             copies: None,
             shards: None,
             split_at: Vec::new(),
@@ -378,12 +389,15 @@ impl Default for LimitSettings {
 }
 
 impl Settings {
-    /// The address on which this node listens for its peers, from `peer_addr`, `peers` or the default.
+    /// The address on which this node listens for its peers, from `peer_addr`, `peer_announce`, `peers` or the default.
     pub fn peer_listen_addr(&self) -> &str {
-        if !self.peer_addr.is_empty() {
-            return &self.peer_addr;
-        }
-        self.peers.get(self.node_id).unwrap_or(PEER_ADDR_DEFAULT)
+        let given = [&self.peer_addr, &self.peer_announce].into_iter().find(|it| !it.is_empty());
+        given.map(String::as_str).or(self.peers.get(self.node_id)).unwrap_or(PEER_ADDR_DEFAULT)
+    }
+
+    /// The address that other nodes get for this one, unless `peers` has it: from `peer_announce`, or where it listens.
+    pub fn peer_public_addr(&self) -> &str {
+        if self.peer_announce.is_empty() { self.peer_listen_addr() } else { &self.peer_announce }
     }
 
     /// The first keys of a new cluster's shards, ascending. `None` if neither `shards` nor `split_at` is

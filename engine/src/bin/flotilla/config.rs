@@ -33,7 +33,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), Failure> {
             let loaded = settings.load()?;
             warn(&loaded);
             let settings = &loaded.settings;
-            let nodes = settings.peers.len().max(1);
+            let nodes = settings.peers.len().max(settings.founders.len()).max(1);
             let (node, cluster) = (settings.node_id, &settings.cluster_name);
             let result = json!({ "node_id": node, "nodes": nodes, "cluster_name": cluster });
             args.format.print(&result, || say!("ok: node {node} of {nodes} in cluster {cluster}"))

@@ -60,6 +60,13 @@ fn print(view: &PlacementView) {
     for node in &view.dead_nodes {
         say!("Node {node} has been away for longer than placement.replace_after.");
     }
+    for held in view.held.iter().take(STEPS_MAX) {
+        say!(
+            "Shard {} is above placement.split_bytes and does not split: {}.",
+            held.shard,
+            held.reason
+        );
+    }
     if view.steps.is_empty() {
         return say!("There is nothing to do now.");
     }

@@ -275,3 +275,17 @@ fn a_node_is_not_replaced_while_its_shards_have_no_majority_among_those_that_res
     assert_eq!(list.replace(NodeId(3), &facts(&list, &shards, &[3, 4])), refused);
     assert!(list.replace(NodeId(3), &facts(&list, &shards, &[3, 5])).is_ok());
 }
+
+#[test]
+fn a_node_takes_the_place_of_another_only_if_that_could_be_replaced() {
+    let old = list(3, &[MemberState::Member; 3]);
+    let shards = BTreeMap::from([report(0, "", None, &[1, 2, 3]), report(1, "", None, &[1, 2, 3])]);
+    let facts = |up: &[u64]| Facts::of(&old, &shards, up.iter().copied().map(NodeId).collect());
+    let refusal = |up: &[u64]| old.admit_in_place(7, "host3:7", &facts(up)).unwrap_err();
+    assert_eq!(refusal(&[1, 2, 3]), ChangeRefused::Responds { node: NodeId(3) });
+    assert_eq!(refusal(&[1]), ChangeRefused::MajorityLost { node: NodeId(3), shards: 2 });
+    let (next, node) = old.admit_in_place(7, "host3:7", &facts(&[1, 2])).unwrap();
+    assert_eq!((node, next.nodes[&NodeId(3)].state), (NodeId(4), MemberState::Lost));
+    // Its answer was lost.
+    assert_eq!(next.admit_in_place(7, "host3:7", &facts(&[1, 2])), Ok((next.clone(), node)));
+}

@@ -7,9 +7,9 @@
 
 use super::Planner;
 use super::outlook::{Outlook, Steady};
-use super::step::{Action, Reason, Step};
+use super::step::{Action, Hold, Reason, Step};
 use crate::nodes::order::{Duty, Order};
-use flotilla_shard::{GroupId, NodeId};
+use flotilla_shard::{GroupId, NodeId, ShardReport};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -38,6 +38,30 @@ pub(super) fn waiting(
     steady: &[Steady<'_>],
 ) -> BTreeSet<GroupId> {
     due_splits(outlook, planner, steady).iter().map(|(shard, _)| shard.figures.group).collect()
+}
+
+/// The shards above the limit of bytes that cannot split now.
+pub(super) fn held(outlook: &Outlook<'_>) -> Vec<(GroupId, Hold)> {
+    let hold = |report: &ShardReport| {
+        let figures = outlook.figures.shards.get(&report.descriptor.group)?;
+        let (bytes, declined) = (figures.bytes, figures.declined);
+        if figures.version != report.descriptor.epoch.version
+            || !(1..bytes).contains(&outlook.policy.split_bytes)
+            || declined.is_handing_over()
+        {
+            return None;
+        }
+        let is_full =
+            |node: &NodeId| outlook.figures.nodes.get(node).is_some_and(|it| !it.takes_replicas);
+        let full = report.members.voters.iter().map(|voter| voter.node).find(is_full);
+        let hold = match full {
+            _ if declined.has_single_key() => Hold::SingleKey(bytes),
+            Some(node) => Hold::NoRoom(node),
+            None => declined.handover.then_some(Hold::Failed)?,
+        };
+        Some((figures.group, hold))
+    };
+    outlook.view.shards.values().filter_map(hold).collect()
 }
 
 fn due_splits<'s, 'v>(

@@ -112,7 +112,6 @@ fn listed(nodes: impl Iterator<Item = NodeId>) -> Option<String> {
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mib = |bytes: &u64| *bytes as f64 / f64::from(1 << 20);
         match self {
             Reason::Unfinished => write!(f, "the change has begun"),
             Reason::New => write!(f, "a split waits for the copies of the new shard"),
@@ -144,4 +143,39 @@ impl fmt::Display for Reason {
             ),
         }
     }
+}
+
+/// Why a shard above `placement.split_bytes` does not split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Hold {
+    /// It has so many bytes in one key.
+    SingleKey(u64),
+    /// The disk of this node, which has one of its replicas, is nearly full.
+    NoRoom(NodeId),
+    /// Its last split has failed.
+    Failed,
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Hold::SingleKey(bytes) => write!(
+                f,
+                "it has {:.1} MiB in a single key, and keys are never divided. It serves as it is; to spread it, \
+                 use several keys",
+                mib(bytes)
+            ),
+            Hold::NoRoom(node) => {
+                write!(f, "the disk of node {node} is nearly full: make room there")
+            }
+            Hold::Failed => f.write_str(
+                "its last split has failed, and is tried again later: `flotilla events` says why",
+            ),
+        }
+    }
+}
+
+fn mib(bytes: &u64) -> f64 {
+    *bytes as f64 / f64::from(1 << 20)
 }

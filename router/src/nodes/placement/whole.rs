@@ -10,11 +10,11 @@
 
 use super::outlook::{Outlook, Steady};
 use super::replicas::Spread;
-use super::step::{Action, Reason, Step};
+use super::step::{Action, Hold, Reason, Step};
 use super::zones::Zones;
 use super::{PlanView, Planner, leaders, ranges};
 use crate::nodes::{MemberState, NodeList};
-use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
+use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
 use std::collections::BTreeSet;
 
 /// Most shards that are repaired at the same time, unless there are more nodes.
@@ -63,6 +63,11 @@ impl<'v> Outlook<'v> {
         steps
     }
 
+    /// The shards that are larger than they should be and do not split now, with the reasons.
+    pub fn held(&self) -> Vec<(GroupId, Hold)> {
+        ranges::held(self)
+    }
+
     /// The joining nodes that become members.
     pub fn settled(&self) -> Vec<NodeId> {
         let nodes = self.nodes(&Zones::new(self.figures));
@@ -72,7 +77,22 @@ impl<'v> Outlook<'v> {
         };
         let mut settled = super::settled(&PlanView { nodes: &nodes, ..self.view });
         settled.extend(nodes.nodes.keys().filter(has_joined));
+        settled.retain(|node| !self.has_unreplaced_predecessor(*node));
         settled
+    }
+
+    /// True while a lost node with the address of `node` has replicas. A joining node is not ready, so an orchestrator
+    /// stops no other one until the shards have their copies again.
+    fn has_unreplaced_predecessor(&self, node: NodeId) -> bool {
+        let nodes = &self.view.nodes.nodes;
+        let is_predecessor = |member: &ReplicaDescriptor| {
+            let listed = nodes.get(&member.node);
+            listed.is_some_and(|it| it.state.has_left() && it.address == nodes[&node].address)
+        };
+        let mut shards = self.view.shards.values().filter(|it| !it.descriptor.range.is_empty());
+        shards.any(|shard| {
+            shard.members.voters.iter().chain(&shard.members.outgoing).any(is_predecessor)
+        })
     }
 
     /// The nodes that respond and have sent no figures yet. Only repairs are planned while there are any.

@@ -46,6 +46,7 @@ fn pin_envelopes(file: &mut Golden) {
             settings = Settings,
             client_hello = ClientHello,
             client_welcome = ClientWelcome,
+            join_in_place = JoinInPlace,
         ]
     );
     // The reader decodes the payload of a refusal, so this is a valid one.

@@ -22,6 +22,7 @@ pub(super) const JOINING_MAX: usize = 64;
 /// A request on which the cluster has to decide.
 pub(super) struct Joining {
     request: JoinRequest,
+    takes_place: bool,
     admission: Arc<dyn Admission>,
     _permit: OwnedSemaphorePermit,
 }
@@ -30,6 +31,7 @@ pub(super) struct Joining {
 pub(super) fn check(
     shared: &TransportCore,
     request: JoinRequest,
+    takes_place: bool,
 ) -> Result<Joining, HandshakeRefusal> {
     let refuse = |reason, text| Err(HandshakeRefusal { reason, text });
     let me = node_name(shared.me.node);
@@ -49,7 +51,7 @@ pub(super) fn check(
         return refuse(RefusalReason::NotAdmitted, text);
     };
     match shared.joining.clone().try_acquire_owned() {
-        Ok(_permit) => Ok(Joining { request, admission, _permit }),
+        Ok(_permit) => Ok(Joining { request, takes_place, admission, _permit }),
         Err(_) => refuse(
             RefusalReason::NotReady,
             format!("{JOINING_MAX} nodes are joining through {me} at the moment: try again"),
@@ -89,20 +91,13 @@ pub(super) async fn answer(
 
 async fn decide(shared: &TransportCore, joining: &Joining) -> Result<JoinAnswer, HandshakeRefusal> {
     let limit = shared.timing().admission_timeout;
-    let (reason, text) = match timeout(limit, joining.admission.admit(joining.request.clone()))
-        .await
-    {
-        Ok(Ok(admitted)) => return Ok(admitted),
-        Ok(Err(text)) => (RefusalReason::NotAdmitted, text),
-        Err(_) => {
-            let text = format!(
-                "the cluster has not decided within {limit:?}: check that most of its nodes run, then \
-                     try again"
-            );
-            (RefusalReason::NotReady, text)
-        }
-    };
-    Err(HandshakeRefusal { reason, text })
+    let deciding = joining.admission.decide(joining.request.clone(), joining.takes_place);
+    timeout(limit, deciding).await.unwrap_or_else(|_| {
+        let text = format!(
+            "the cluster has not decided within {limit:?}: check that most of its nodes run, then try again"
+        );
+        Err(HandshakeRefusal { reason: RefusalReason::NotReady, text })
+    })
 }
 
 /// Inserts the host from which the caller connected if its `address` has none.

@@ -228,7 +228,8 @@ async fn answer(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted, 
             write_greeting(stream, Kind::BootstrapView, shared.formats().newest, answer).await?;
             Ok(Greeted::Answered)
         }
-        Kind::Join => {
+        Kind::Join | Kind::JoinInPlace => {
+            let takes_place = greeting.kind == Kind::JoinInPlace;
             let request = JoinRequest::decode(greeting.payload, greeting.reads)?;
             if let Some(node) = stream.certified() {
                 let name = node_name(node);
@@ -239,7 +240,8 @@ async fn answer(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted, 
                     ),
                 }));
             }
-            let joining = admission::check(shared, request).map_err(HandshakeError::Refused)?;
+            let joining =
+                admission::check(shared, request, takes_place).map_err(HandshakeError::Refused)?;
             Ok(Greeted::Joining(joining))
         }
         Kind::ClientHello => {

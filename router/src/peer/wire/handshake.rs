@@ -52,6 +52,9 @@ pub(crate) enum Kind {
     /// From a client without data, and the answer. Releases that do not read format 17 refuse it as malformed.
     ClientHello = 11,
     ClientWelcome = 12,
+    /// As `Join`, in the place of the node that has the same address. Releases that do not read format 20 refuse it as
+    /// malformed.
+    JoinInPlace = 13,
 }
 
 /// The dialer's request.
@@ -372,6 +375,7 @@ pub(crate) async fn read_greeting(
         10 => Kind::Settings,
         11 => Kind::ClientHello,
         12 => Kind::ClientWelcome,
+        13 => Kind::JoinInPlace,
         _ => return Err(HandshakeError::Malformed("unknown kind of message")),
     };
     let length_max = match kind {

@@ -195,6 +195,11 @@ impl Pending {
     }
 
     fn not_leader(&mut self, node: NodeId, group: GroupId, leader: Option<NodeId>) {
+        // There was no hint when this node was tried in turn. One that has arrived since may be newer than its reply,
+        // and a new leader reports itself only once.
+        if self.tries.is_guess && leader.is_some() && self.core.hints.get(group).is_some() {
+            return self.follow(Cause::NotLeader);
+        }
         self.core.hints.forget(group, node);
         self.tries.avoid = Some(node);
         let Some(leader) = leader.filter(|leader| *leader != node) else {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flotilla_router::Router;
 use flotilla_router::bootstrap::BootstrapRecord;
 use flotilla_router::nodes::{ChangeRefused, Facts, NodeList};
-use flotilla_router::peer::{Admission, AdmissionFuture, JoinAnswer, JoinRequest, Transport};
+use flotilla_router::peer::Transport;
 use flotilla_router::{RouteError, TransportSlot};
 use flotilla_shard::{
     Answer, Expect, Expiry, FORMAT_OLDEST, GroupId, NodeId, Operation, ShardReport, Write,
@@ -23,9 +23,6 @@ use std::time::{Duration, Instant};
 
 /// The row of the meta group that has the node list.
 const ROW: &[u8] = b"nodes";
-
-/// Longest time for the admission of a node.
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A new cluster rises to the newest data format, and lists the address of its node, within this time.
 const START_AWAITED_MAX: Duration = Duration::from_secs(3);
@@ -96,13 +93,7 @@ impl NodeChanges {
         &self,
         deadline: Instant,
     ) -> Result<(Option<NodeList>, Option<u64>), Error> {
-        if !self.can_change() {
-            return Err(Error::Cluster(
-                "the nodes of this cluster cannot change before it has risen to data format 6: run \
-                 `flotilla upgrade finish`, or wait until it happens by itself"
-                    .to_owned(),
-            ));
-        }
+        self.check_can_change()?;
         let read = Operation::Get { key: Bytes::from_static(ROW) };
         let answer = self.router.start_meta(read, deadline).await.map_err(unreachable)?;
         let Answer::Value(row) = answer else { return Err(Error::Cluster(FOREIGN.to_owned())) };
@@ -137,8 +128,19 @@ impl NodeChanges {
         self.risen.load(Relaxed) > FORMAT_OLDEST
     }
 
+    pub(super) fn check_can_change(&self) -> Result<(), Error> {
+        if !self.can_change() {
+            return Err(Error::Cluster(
+                "the nodes of this cluster cannot change before it has risen to data format 6: run \
+                 `flotilla upgrade finish`, or wait until it happens by itself"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
     /// True once the other nodes know how to reach this one.
-    fn has_address(&self) -> bool {
+    pub(super) fn has_address(&self) -> bool {
         self.known().nodes.get(&self.me).is_some_and(|own| !own.address.is_empty())
     }
 
@@ -148,7 +150,7 @@ impl NodeChanges {
     }
 
     /// Waits for what becomes true within moments after the first start.
-    async fn await_start(
+    pub(super) async fn await_start(
         &self,
         deadline: Instant,
         is_true: fn(&NodeChanges) -> bool,
@@ -192,39 +194,9 @@ const FOREIGN: &str = "the meta group gave an answer of another type";
 
 fn unreachable(error: RouteError) -> Error {
     Error::Cluster(format!(
-        "the list of nodes cannot be reached: {error}. It needs a majority of the nodes that hold it: if most of them are \
-         lost for good, run `flotilla recover --lost`"
+        "the list of nodes cannot be reached: {error}. It needs a majority of the nodes that hold it: start those that \
+         are down, and try again. Only if most of them are lost for good, run `flotilla recover --lost`"
     ))
-}
-
-impl Admission for NodeChanges {
-    fn admit(&self, request: JoinRequest) -> AdmissionFuture {
-        let changes = self.clone();
-        Box::pin(async move {
-            let JoinRequest { incarnation, address, .. } = request;
-            let admit = |list: &NodeList, _: &Facts| {
-                let (admitted, _) = list.admit(incarnation, &address)?;
-                Ok((admitted != *list).then_some(admitted))
-            };
-            let deadline = Instant::now() + ADMISSION_TIMEOUT;
-            let is_ready = |changes: &NodeChanges| changes.can_change() && changes.has_address();
-            let ready = changes.await_start(deadline, is_ready).await;
-            ready.map_err(|error| error.to_string())?;
-            if changes.can_change() && !changes.has_address() {
-                return Err(format!(
-                    "node {} listens on all addresses of its machine and knows none that others could use: \
-                     start it with one (--peer-addr HOST:PORT), or list it under one (--peers {}=HOST:PORT)",
-                    changes.me, changes.me
-                ));
-            }
-            let list = changes.change(deadline, admit).await;
-            let list = list.map_err(|error| error.to_string())?;
-            let known = list.nodes.iter().find(|(_, node)| node.incarnation == incarnation);
-            let (node, _) = known.ok_or("the node was removed again")?;
-            let (node, record) = (*node, BootstrapRecord::clone(&changes.record));
-            Ok(JoinAnswer { node, record, list: NodeList::clone(&list) })
-        })
-    }
 }
 
 #[cfg(test)]

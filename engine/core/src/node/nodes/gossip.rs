@@ -3,13 +3,19 @@
 //!
 //! Everything is sent once after each connection and after each change, and again after a while, since
 //! messages may be lost. While nothing changes, the work does not grow with the number of shards.
+//!
+//! Nodes without a replica of a shard learn of its new leader only from these reports, and their clients wait until then.
+//! So changes of the shards are sent at once, by a task that never waits for the meta group.
 
+use super::change::NodeChanges;
 use flotilla_router::nodes::NodeList;
-use flotilla_router::peer::PeerMessage;
+use flotilla_router::peer::{PeerMessage, Transport};
 use flotilla_router::users::UserList;
-use flotilla_shard::{Epoch, GroupId, Lanes, NodeId, ShardReport};
+use flotilla_shard::{Epoch, FORMAT_10, GroupId, Lanes, NodeId, ShardReport};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// After this time the lists are sent again, and some of the shards.
@@ -20,6 +26,9 @@ const REPEATED_MAX: usize = 1024;
 
 /// Most reports in one message.
 const REPORTS_MAX: usize = 256;
+
+/// The pause after a change was sent. Each look visits all shards, and thousands may change within seconds.
+const REST: Duration = Duration::from_millis(20);
 
 /// What one node was sent.
 struct Sent {
@@ -41,16 +50,44 @@ pub(super) struct Gossip {
     led: BTreeMap<GroupId, Epoch>,
     /// as of this value of [`Lanes::changes`].
     changes: u64,
+    /// This node's address, while the list has another one.
+    pub(super) new_address: Option<String>,
+}
+
+/// Sends each change of the shards on this node when it happens. Never returns.
+pub(super) async fn spread_changes(gossip: Arc<Mutex<Gossip>>, changes: NodeChanges, lanes: Lanes) {
+    loop {
+        let seen = lanes.changes();
+        gossip.lock().spread(&changes, &lanes);
+        tokio::time::sleep(REST).await;
+        lanes.changed(seen).await;
+    }
 }
 
 impl Gossip {
-    /// The connection to `node` is gone: what was sent may be lost.
-    pub(super) fn forget(&mut self, node: NodeId) {
-        self.nodes.remove(&node);
+    /// Sends to each connected node what it lacks.
+    pub(super) fn spread(&mut self, changes: &NodeChanges, lanes: &Lanes) {
+        let (cluster, transport) = (changes.router.cluster(), &changes.transport);
+        cluster.receive_shards(self.look(lanes));
+        let (list, users) = (changes.known(), cluster.users().list());
+        for node in changes.others.get() {
+            if !transport.is_connected(node) || transport.reads(node) < Some(FORMAT_10) {
+                // What was sent may be lost.
+                self.nodes.remove(&node);
+                continue;
+            }
+            let mut messages = self.messages(node, &list, users.as_deref(), lanes);
+            if !messages.is_empty() {
+                // Others need it to connect, and before that no reply reaches this node.
+                messages.extend(self.new_address.clone().map(PeerMessage::Address));
+                // What is lost is sent again.
+                let _ = transport.send(node, messages);
+            }
+        }
     }
 
     /// Looks at the shards that are led here. Returns the reports of those that are new or have changed.
-    pub(super) fn look(&mut self, lanes: &Lanes) -> Vec<ShardReport> {
+    fn look(&mut self, lanes: &Lanes) -> Vec<ShardReport> {
         let changes = lanes.changes();
         if std::mem::replace(&mut self.changes, changes) == changes {
             return Vec::new();
@@ -75,7 +112,7 @@ impl Gossip {
     }
 
     /// The messages that bring `node` up to date; none if it is.
-    pub(super) fn messages(
+    fn messages(
         &mut self,
         node: NodeId,
         list: &NodeList,

@@ -4,7 +4,7 @@
 //! to all nodes, and connects to nodes that have joined. Where the meta group is led, it also plans which
 //! nodes host which replicas, and sends the plan to the leaders of the shards.
 //!
-//! * [`change`] changes the node list; [`gossip`] remembers what each node was sent.
+//! * [`change`] changes the node list, [`admission`] for nodes that join; [`gossip`] sends each node what it lacks.
 //! * [`measuring`] reports sizes and load, [`planning`] makes the plan from what [`placing`] gathers, and [`orders`]
 //!   executes it, with a [`sample`] of the keys for a split by load.
 //! * [`users`] keeps the list of users.
@@ -20,6 +20,7 @@
 //! leader does that).
 
 mod addresses;
+mod admission;
 pub(super) mod change;
 mod claim;
 mod gossip;
@@ -56,11 +57,11 @@ use flotilla_router::tls::Tls;
 use flotilla_shard::long_wait::LongWait;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::{
-    Descriptor, Epoch, FORMAT_10, FORMAT_FOUNDED, FORMAT_WITH_USERS, Format, KeyRange, Lanes,
-    LifecycleHandle, META_GROUP, NodeId, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote,
-    Role,
+    Descriptor, Epoch, FORMAT_FOUNDED, FORMAT_WITH_USERS, Format, KeyRange, Lanes, LifecycleHandle,
+    META_GROUP, NodeId, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote, Role,
 };
 use gossip::Gossip;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -129,7 +130,7 @@ pub(super) struct NodesService {
     /// A message has the users stored.
     stop: Arc<Sender<()>>,
     thread: JoinHandle<()>,
-    /// Tasks that ask other nodes.
+    /// Tasks that talk to other nodes.
     asking: Vec<AbortHandle>,
 }
 
@@ -137,7 +138,7 @@ struct Worker {
     parts: NodesParts,
     addresses: Addresses,
     claim: Claim,
-    gossip: Gossip,
+    gossip: Arc<Mutex<Gossip>>,
     users: KeptUsers,
     measuring: Measuring,
     planning: Planning,
@@ -170,7 +171,7 @@ impl NodesService {
         let stop = Arc::new(stop);
         parts.changes.router.cluster().users().keep_with(keeper(&stop));
         let now = Instant::now();
-        let asking = parts.start_asking();
+        let mut asking = parts.start_asking();
         let addresses = Addresses::new(std::mem::take(&mut parts.configured));
         let (directory, router) = (parts.directory.clone(), parts.changes.router.clone());
         let is_founder = parts.changes.record.nodes.contains_key(&parts.changes.me);
@@ -185,7 +186,7 @@ impl NodesService {
             parts,
             addresses,
             claim,
-            gossip: Gossip::default(),
+            gossip: Arc::default(),
             users,
             measuring: Measuring::new(placing.clone(), traits),
             planning: Planning::new(placing.clone()),
@@ -201,6 +202,7 @@ impl NodesService {
         // A cluster that has gone on without this node is asked before clients are served.
         worker.take_list();
         worker.keep_users();
+        asking.push(worker.start_spreading());
         let thread = std::thread::Builder::new().name("flotilla-nodes".into());
         let thread = thread.spawn(move || {
             if catch_unwind(AssertUnwindSafe(|| worker.run(&stopped))).is_err() {
@@ -256,6 +258,13 @@ impl NodesParts {
 }
 
 impl Worker {
+    fn start_spreading(&self) -> AbortHandle {
+        let NodesParts { changes, lanes, .. } = &self.parts;
+        self.gossip.lock().new_address = self.new_address(&self.list());
+        let spreading = gossip::spread_changes(self.gossip.clone(), changes.clone(), lanes.clone());
+        lanes.handles()[0].spawn(spreading).abort_handle()
+    }
+
     fn run(&mut self, stopped: &Receiver<()>) {
         loop {
             match stopped.recv_timeout(INTERVAL) {
@@ -379,28 +388,14 @@ impl Worker {
 
     /// Sends to each connected node what it lacks.
     fn tell_others(&mut self) {
-        let changed = self.gossip.look(&self.parts.lanes);
-        self.parts.changes.router.cluster().receive_shards(changed);
-        let (list, users) = (self.list(), self.parts.changes.router.cluster().users().list());
-        let users = users.as_deref();
-        for node in self.parts.changes.others.get() {
-            let transport = &self.parts.changes.transport;
-            let reads = transport.reads(node).is_some_and(|reads| reads >= FORMAT_10);
-            if transport.is_connected(node) {
-                self.connected_at.insert(node, Instant::now());
-            }
-            if !reads || !transport.is_connected(node) {
-                self.gossip.forget(node);
-                continue;
-            }
-            let mut messages = self.gossip.messages(node, &list, users, &self.parts.lanes);
-            if !messages.is_empty() {
-                // Others need it to connect, and before that no reply reaches this node.
-                messages.extend(self.new_address(&list).map(PeerMessage::Address));
-                // What is lost is sent again.
-                let _ = transport.send(node, messages);
-            }
-        }
+        let NodesParts { changes, lanes, .. } = &self.parts;
+        let connected =
+            changes.others.get().into_iter().filter(|it| changes.transport.is_connected(*it));
+        self.connected_at.extend(connected.map(|node| (node, Instant::now())));
+        let new_address = self.new_address(&self.list());
+        let mut gossip = self.gossip.lock();
+        gossip.new_address = new_address;
+        gossip.spread(changes, lanes);
     }
 
     /// Starts this node's replica of the meta group, once in the life of a founder, when the whole

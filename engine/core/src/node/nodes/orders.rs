@@ -4,6 +4,7 @@
 //!
 //! * A node executes one order of each kind at a time, and one for each shard. The plan repeats the others.
 //! * An order that fails is declined for a while, so that the plan turns to other shards.
+//! * A shard with a single key declines to split until it has another one. Its leader looks for that by itself.
 
 use super::placing::Placing;
 use super::sample::dividing_key;
@@ -11,6 +12,7 @@ use crate::background::wait;
 use flotilla_router::handover::{HandoverError, SplitAt};
 use flotilla_router::nodes::meter::Meter;
 use flotilla_router::nodes::order::{Duty, Order};
+use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::{GroupId, NodeId};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
@@ -21,6 +23,9 @@ const TRANSFER_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A split or merge that takes longer goes on, but no longer keeps the node from beginning another one.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A shard with a single key answers at once.
+const RECOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The kinds of orders that are executed side by side.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,6 +42,8 @@ enum Failure {
     NotTaken,
     /// No key divides the requests.
     Indivisible,
+    /// The shard is too large, and has a single key.
+    SingleKey,
     /// The shard has neither split nor merged.
     Refused,
     /// Rows were copied, and then the split or merge has ended early.
@@ -47,11 +54,13 @@ enum Failure {
 pub(super) struct Orders {
     placing: Placing,
     running: Vec<(Order, JoinHandle<Result<bool, Failure>>)>,
+    /// The look at a shard that had a single key. Its result is true if it still has.
+    recount: Option<(GroupId, JoinHandle<bool>)>,
 }
 
 impl Orders {
     pub(super) fn new(placing: Placing) -> Orders {
-        Orders { placing, running: Vec::new() }
+        Orders { placing, running: Vec::new(), recount: None }
     }
 
     /// Notes the orders that have ended, and begins those that were received.
@@ -66,6 +75,7 @@ impl Orders {
                 Err(_) => {}
             }
         }
+        self.recount(meter);
         for order in self.placing.changes.router.cluster().survey().take_orders() {
             let competes = |(other, _): &(Order, _)| {
                 other.group == order.group || Kind::of(other.duty) == Kind::of(order.duty)
@@ -75,6 +85,22 @@ impl Orders {
                 let execution = execute(self.placing.clone(), order);
                 self.running.push((order, self.placing.lanes.handles()[0].spawn(execution)));
             }
+        }
+    }
+
+    /// Looks at one shard after another of those that had a single key.
+    fn recount(&mut self, meter: &mut Meter) {
+        if let Some((group, task)) = self.recount.take_if(|(_, task)| task.is_finished()) {
+            meter.note_single_key(Instant::now(), group, wait(task).unwrap_or(true));
+        }
+        if self.recount.is_none()
+            && let Some(group) = meter.to_recount(Instant::now()).next()
+        {
+            let router = self.placing.changes.router.clone();
+            let deadline = Instant::now() + RECOUNT_TIMEOUT;
+            // After an error the plan orders a split again, which says what is wrong.
+            let look = async move { router.has_middle(group, deadline).await == Ok(false) };
+            self.recount = Some((group, self.placing.lanes.handles()[0].spawn(look)));
         }
     }
 
@@ -88,6 +114,7 @@ impl Orders {
 impl Drop for Orders {
     fn drop(&mut self) {
         self.running.iter().for_each(|(_, task)| task.abort());
+        self.recount.iter().for_each(|(_, task)| task.abort());
     }
 }
 
@@ -107,6 +134,7 @@ impl Failure {
         match self {
             Failure::NotTaken => meter.decline(now, group, |it| it.transfer = true),
             Failure::Indivisible => meter.decline(now, group, |it| it.split_by_load = true),
+            Failure::SingleKey => meter.note_single_key(now, group, true),
             Failure::Refused => meter.decline(now, group, |it| it.handover = true),
             Failure::Stopped => meter.handover_stopped(now, group),
         }
@@ -129,8 +157,15 @@ async fn execute(placing: Placing, Order { group, duty, .. }: Order) -> Result<b
         Ok(()) => tracing::info!(group = group.0, ?duty, "a step of the plan is complete"),
         // The plan is about to learn that.
         Err(HandoverError::Busy(_) | HandoverError::Apart(..)) => return Ok(false),
+        Err(HandoverError::TooSmall(_)) => {
+            let text = format!("finds that shard {} cannot split: it has a single key", group.0);
+            placing.lanes.diagnosis().events.announce(EventKind::Split, Some(group), text);
+            return Err(Failure::SingleKey);
+        }
         Err(error) => {
-            tracing::info!(group = group.0, ?duty, %error, "a step of the plan is put off");
+            let kind = if let Duty::Merge(_) = duty { EventKind::Merge } else { EventKind::Split };
+            let text = format!("puts off a step of the plan: {error}");
+            placing.lanes.diagnosis().events.announce(kind, Some(group), text);
             let has_stopped = matches!(error, HandoverError::Stopped(_));
             return Err(if has_stopped { Failure::Stopped } else { Failure::Refused });
         }

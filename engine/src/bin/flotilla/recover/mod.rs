@@ -45,8 +45,8 @@ pub struct RecoverArgs {
     #[arg(long, requires = "lost")]
     apply: bool,
 
-    /// With --apply: shards without a usable copy begin empty, and what can be read of damaged copies is set aside. Without it their
-    /// keys stay unavailable.
+    /// With --apply: shards without a usable copy begin empty. Their logs and damaged rows are deleted: copy the
+    /// directories first. Without it their keys stay unavailable.
     #[arg(long, requires = "apply")]
     begin_empty: bool,
 

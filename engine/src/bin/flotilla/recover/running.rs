@@ -35,7 +35,9 @@ pub fn run(order: &RecoverOrder, destination: &Destination, format: Format) -> R
 /// `gone` is the number of shards without a usable copy.
 fn show(view: &RecoverView, order: &RecoverOrder, gone: usize) {
     let mut table = tables::table(&["#shard", "first key", "had copies on", "left: log up to", ""]);
-    for shard in &view.shards {
+    let (serving, others): (Vec<&LeftView>, Vec<&LeftView>) =
+        view.shards.iter().partition(|shard| shard.fate == FateView::Serves);
+    for shard in &others {
         let first = match shard.group {
             0 => "(nodes and users)".to_owned(),
             _ if shard.end.as_ref() == Some(&shard.start) => "(no keys)".to_owned(),
@@ -50,7 +52,15 @@ fn show(view: &RecoverView, order: &RecoverOrder, gone: usize) {
             fate,
         ]);
     }
-    say!("{table}");
+    if !others.is_empty() {
+        say!("{table}");
+        if !serving.is_empty() {
+            say!(
+                "Shards that keep their majority and serve on: {}. -o json lists them.",
+                serving.len()
+            );
+        }
+    }
     say!("{}", summary(view, order));
     if gone > 0 && !order.begin_empty {
         say!(

@@ -2,9 +2,9 @@
 
 use super::cluster::Cluster;
 use crate::nodes::MemberState;
-use crate::nodes::figures::{Figures, NodeFigures, ShardFigures};
+use crate::nodes::figures::{Declined, Figures, NodeFigures, ShardFigures};
 use crate::nodes::order::Duty;
-use crate::nodes::placement::{Action, Outlook, Step};
+use crate::nodes::placement::{Action, Hold, Outlook, Step};
 use crate::nodes::policy::Policy;
 use bytes::Bytes;
 use flotilla_shard::{GroupId, KeyRange, NodeId};
@@ -122,6 +122,35 @@ fn a_dead_node_keeps_its_replicas_if_no_other_can_take_them() {
     let mut measured = Measured::new(3, 4);
     (measured.cluster.down, measured.dead) = ([NodeId(3)].into(), [NodeId(3)].into());
     assert_eq!(measured.plan(), [""; 0]);
+}
+
+#[test]
+fn a_node_in_the_place_of_a_lost_one_is_joining_until_that_is_replaced() {
+    let mut measured = Measured::new(5, 8);
+    (1..=5).for_each(|node| measured.node(node).zone = format!("zone {}", node % 3));
+    measured.cluster.state(2, MemberState::Lost);
+    measured.cluster.state(5, MemberState::Joining);
+    for (node, listed) in &mut measured.cluster.list.nodes {
+        listed.address = format!("host{}:1", if node.0 == 5 { 2 } else { node.0 });
+    }
+    assert_eq!(measured.look(|outlook| outlook.settled()), []);
+    measured.cluster.finish(16);
+    measured.cluster.state(5, MemberState::Joining);
+    assert_eq!(measured.look(|outlook| outlook.settled()), [NodeId(5)]);
+}
+
+#[test]
+fn large_shards_that_do_not_split_say_why() {
+    let mut measured = Measured::new(4, 4);
+    (1..=4).for_each(|shard| measured.shard(shard).bytes = 300 * MIB);
+    measured.shard(1).declined = Declined::SINGLE_KEY;
+    measured.shard(2).declined.handover = true;
+    measured.shard(3).declined = Declined::ALL;
+    let held = |measured: &Measured| measured.look(|outlook| outlook.held());
+    let (one, two) = ((GroupId(1), Hold::SingleKey(300 * MIB)), (GroupId(2), Hold::Failed));
+    assert_eq!(held(&measured), [one, two]);
+    measured.node(1).takes_replicas = false;
+    assert_eq!(held(&measured), [one, two, (GroupId(4), Hold::NoRoom(NodeId(1)))]);
 }
 
 #[test]

@@ -31,7 +31,7 @@ use crate::nodes::ClusterNodes;
 use crate::scripts::Scripts;
 use flotilla_router::Router;
 use flotilla_router::tls::Tls;
-use flotilla_shard::Lanes;
+use flotilla_shard::{Lanes, NodeId};
 use std::path::Path;
 
 /// Lets an engine use certificates that its servers use too. If they ask for a password, its peer port must not offer a way
@@ -64,6 +64,9 @@ pub trait Host {
 
     /// Replicas that still have to move because nodes join, are drained or were given up, as far as this node knows.
     fn replicas_to_move(&self) -> usize;
+
+    /// The members that stay away and have no replicas left, as far as this node knows.
+    fn vacated_nodes(&self) -> Vec<NodeId>;
 
     /// True if the node has halted: its requests would wait until their deadlines.
     fn is_halted(&self) -> bool;
@@ -111,6 +114,11 @@ impl Host for Engine {
     fn replicas_to_move(&self) -> usize {
         let changes = self.first_node().and_then(|node| node.node_changes().ok());
         changes.map_or(0, |changes| ClusterNodes::left_to_move(&changes))
+    }
+
+    fn vacated_nodes(&self) -> Vec<NodeId> {
+        let changes = self.first_node().and_then(|node| node.node_changes().ok());
+        changes.map_or_else(Vec::new, |changes| ClusterNodes::vacated(&changes))
     }
 
     fn is_halted(&self) -> bool {

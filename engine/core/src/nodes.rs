@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::node::NodeChanges;
 use flotilla_router::client::Client;
 use flotilla_router::nodes::progress::Progress;
+use flotilla_router::nodes::survey::Survey;
 use flotilla_router::nodes::{self, ChangeRefused, Facts, MemberState, NodeList, PlanView};
 use flotilla_shard::{GroupId, META_GROUP, NodeId, ShardReport};
 use std::collections::BTreeMap;
@@ -36,15 +37,23 @@ pub struct ClusterNode {
     pub id: NodeId,
     /// The address of its peer port, `host:port`; empty if it has none.
     pub address: String,
+    /// Its [zone](crate::Builder::zone). `None` if it has none, or has not been connected since the start of the node
+    /// that was asked.
+    pub zone: Option<String>,
     /// Whether it has its share of the replicas, and is to keep it.
     pub state: MemberState,
     /// True for the node that was asked, and for those that it is connected to.
     pub is_connected: bool,
+    /// True for a member that stays away and has no replicas left. Nothing depends on it: it may return, or be
+    /// [removed](NodeOrder::Remove).
+    pub is_vacated: bool,
     /// The number of shards with a replica on it.
     pub replicas: usize,
+    /// True if it also has a replica of the cluster's own data, such as the list of nodes.
+    pub holds_node_list: bool,
     /// How many of these replicas do not vote: they are new, or wait until the number of voters can be odd.
     pub learners: usize,
-    /// The number of shards that it leads, as far as known.
+    /// The number of shards that it leads, as far as known; 0 if it is not connected.
     pub leaders: usize,
     /// The number of replicas that still have to move to it, or away from it, before its state is reached.
     /// They include that of the cluster's own data, which is no shard.
@@ -69,7 +78,7 @@ pub enum NodeOrder {
         /// Do so even if shards have no majority without it, and never serve again.
         accept_data_loss: bool,
     },
-    /// End the membership of this node, which was drained or replaced and holds no replica any more.
+    /// End the membership of this node, which holds no replica any more: it was drained or replaced, or stays away.
     Remove(NodeId),
     /// Keep this number of replicas of each shard: 1, 3, 5 or 7.
     Copies(u8),
@@ -124,6 +133,18 @@ impl ClusterNodes {
         sum(true).max(sum(false))
     }
 
+    /// The nodes that are [vacated](ClusterNode::is_vacated), by the list that is known here.
+    pub(crate) fn vacated(changes: &NodeChanges) -> Vec<NodeId> {
+        let (list, survey) = (changes.known(), changes.survey());
+        // The facts take time in proportion to the shards, and each scrape asks for this.
+        let away = changes.away();
+        if !away.iter().any(|node| survey.stays_away(*node)) {
+            return Vec::new();
+        }
+        let facts = changes.facts(&list);
+        away.into_iter().filter(|node| is_vacated(*node, &list, &facts, survey)).collect()
+    }
+
     /// Executes `order`, and returns the new list.
     pub(crate) async fn order(
         changes: &NodeChanges,
@@ -147,7 +168,13 @@ impl ClusterNodes {
         list: &NodeList,
         leaders: &BTreeMap<GroupId, NodeId>,
     ) -> ClusterNodes {
-        ClusterNodes::of_reports(list, changes.shards(), changes.facts(list), leaders)
+        ClusterNodes::of_reports(
+            list,
+            changes.shards(),
+            &changes.facts(list),
+            leaders,
+            Some(changes.survey()),
+        )
     }
 
     /// The nodes as a client without data knows them.
@@ -156,17 +183,19 @@ impl ClusterNodes {
         let missing = || Error::Cluster("no node has sent the list of nodes yet".to_owned());
         let (list, shards) = (cluster.nodes().ok_or_else(missing)?, cluster.shards());
         let facts = Facts::of(&list, &shards, client.connected().into_iter().collect());
-        Ok(ClusterNodes::of_reports(&list, shards, facts, &client.leaders()))
+        Ok(ClusterNodes::of_reports(&list, shards, &facts, &client.leaders(), None))
     }
 
+    /// A client without data has no `survey`.
     fn of_reports(
         list: &NodeList,
         shards: BTreeMap<GroupId, ShardReport>,
-        facts: Facts,
+        facts: &Facts,
         leaders: &BTreeMap<GroupId, NodeId>,
+        survey: Option<&Survey>,
     ) -> ClusterNodes {
-        let reachable = facts.reachable;
-        let view = PlanView { nodes: list, shards: &shards, reachable: &reachable, catching_up: 0 };
+        let (reachable, zones) = (&facts.reachable, survey.map(Survey::zones).unwrap_or_default());
+        let view = PlanView { nodes: list, shards: &shards, reachable, catching_up: 0 };
         let progress = Progress::of(&view, Some(leaders));
         // The cluster's own data are no shard.
         let meta = shards.get(&META_GROUP).map(|report| &report.members);
@@ -180,11 +209,14 @@ impl ClusterNodes {
             ClusterNode {
                 id: *id,
                 address: listed.address.clone(),
+                zone: zones.get(id).cloned(),
                 state: listed.state,
                 is_connected: reachable.contains(id),
+                is_vacated: survey.is_some_and(|survey| is_vacated(*id, list, facts, survey)),
                 replicas: of_node.replicas - usize::from(hosts_meta),
+                holds_node_list: hosts_meta,
                 learners: of_node.learners - usize::from(learns_meta),
-                leaders: of_node.leaders.unwrap_or(0),
+                leaders: of_node.leaders.filter(|_| reachable.contains(id)).unwrap_or(0),
                 left_to_move: of_node.remaining.shards,
                 waits_for: (!waits.is_empty()).then_some(waits),
             }
@@ -196,4 +228,12 @@ impl ClusterNodes {
             unchangeable: (!facts.is_complete).then(|| ChangeRefused::ReportsMissing.to_string()),
         }
     }
+}
+
+/// The rule behind [`ClusterNode::is_vacated`]. An empty node that only restarts is not vacated, so that a rolling restart
+/// waits for it.
+fn is_vacated(node: NodeId, list: &NodeList, facts: &Facts, survey: &Survey) -> bool {
+    list.nodes.get(&node).is_some_and(|listed| listed.state == MemberState::Member)
+        && facts.is_away_and_empty(node)
+        && survey.stays_away(node)
 }

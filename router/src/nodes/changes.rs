@@ -35,6 +35,8 @@ const ADDRESS_BYTES_MAX: usize = 253 + 1 + 5;
 pub struct Facts {
     /// The number of replicas on each node, learners included. Nodes without any may be absent.
     pub replicas_on: BTreeMap<NodeId, usize>,
+    /// The nodes with a replica of the meta group, which `replicas_on` counts too.
+    pub meta_on: BTreeSet<NodeId>,
     /// The nodes that respond.
     pub reachable: BTreeSet<NodeId>,
     /// The most voters that a shard has; group 0, which adapts to the number of nodes, does not count.
@@ -59,6 +61,9 @@ impl Facts {
         for (group, report) in shards {
             let members = &report.members;
             let all: BTreeSet<NodeId> = members.all().iter().map(|member| member.node).collect();
+            if *group == META_GROUP {
+                facts.meta_on.clone_from(&all);
+            }
             // No key depends on such a shard, unless the others do not cover all. It ends soon, or has lost its first replica.
             let is_empty = *group != META_GROUP && report.descriptor.range.is_empty();
             let has_left =
@@ -84,6 +89,11 @@ impl Facts {
     /// The number of replicas on `node`, learners included.
     pub fn replicas(&self, node: NodeId) -> usize {
         self.replicas_on.get(&node).copied().unwrap_or(0)
+    }
+
+    /// True if `node` does not respond and certainly has no replica, not even one of the meta group.
+    pub fn is_away_and_empty(&self, node: NodeId) -> bool {
+        self.is_complete && !self.reachable.contains(&node) && self.replicas(node) == 0
     }
 
     /// The nodes among those of `voters` without which the others are no majority. One that does not respond may never
@@ -240,20 +250,25 @@ impl NodeList {
         Ok(Some(self.with_state(node, listed, MemberState::Lost)))
     }
 
-    /// Ends the membership of `node`, which was drained or replaced and holds no replica any more.
+    /// Ends the membership of `node`, which holds no replica any more: it was drained or given up, or it stays away and
+    /// the planner has replaced its replicas.
     ///
     /// # Errors
     ///
     /// [`ChangeRefused`] if the node is in use, or still holds replicas.
     pub fn remove(&self, node: NodeId, facts: &Facts) -> Result<Option<NodeList>, ChangeRefused> {
         let listed = self.listed(node)?;
-        let replicas = facts.replicas(node);
+        // Operators compare this number with the node list, which counts shards.
+        let replicas = facts.replicas(node) - usize::from(facts.meta_on.contains(&node));
         match listed.state {
             MemberState::Removed => Ok(None),
+            _ if facts.is_away_and_empty(node) => {
+                Ok(Some(self.with_state(node, listed, MemberState::Removed)))
+            }
             MemberState::Joining | MemberState::Member => {
                 Err(ChangeRefused::InUse { node, replicas })
             }
-            MemberState::Draining | MemberState::Lost if replicas > 0 => {
+            MemberState::Draining | MemberState::Lost if facts.replicas(node) > 0 => {
                 Err(ChangeRefused::NotEmpty { node, replicas })
             }
             _ if !facts.is_complete => Err(ChangeRefused::ReportsMissing),

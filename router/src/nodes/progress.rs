@@ -204,8 +204,9 @@ impl fmt::Display for Waiting {
     }
 }
 
-fn count(shards: usize) -> String {
-    if shards == 1 { "1 shard".to_owned() } else { format!("{shards} shards") }
+/// Says "groups", because the meta group may be among them, and it is no shard.
+fn count(groups: usize) -> String {
+    if groups == 1 { "1 group".to_owned() } else { format!("{groups} groups") }
 }
 
 fn list(nodes: &BTreeSet<NodeId>) -> String {
@@ -245,7 +246,7 @@ mod tests {
         cluster.set(1, &[1, 2, 4], &[3]);
         assert_eq!(
             remaining(&cluster, 3),
-            "8 shards still have to move; no node is free for 7 shards: let another one join, or \
+            "8 shards still have to move; no node is free for 7 groups: let another one join, or \
              start node 4"
         );
         cluster.state(4, MemberState::Removed);
@@ -256,7 +257,7 @@ mod tests {
         assert!(remaining(&cluster, 3).ends_with("let another one join"));
         cluster.down = nodes(&[1, 2]).into_iter().collect();
         assert!(
-            remaining(&cluster, 3).contains("of 8 shards do not respond: start nodes 1, 2, or")
+            remaining(&cluster, 3).contains("of 8 groups do not respond: start nodes 1, 2, or")
         );
     }
 

@@ -58,6 +58,19 @@ impl Survey {
         self.state.lock().figures.nodes.clone()
     }
 
+    /// The zones of the nodes that have reported one since this node's start.
+    pub fn zones(&self) -> BTreeMap<NodeId, String> {
+        let state = self.state.lock();
+        let zoned = state.figures.nodes.iter().filter(|(_, figures)| !figures.zone.is_empty());
+        zoned.map(|(node, figures)| (*node, figures.zone.clone())).collect()
+    }
+
+    /// True if `node`, which is away, has been so for `placement.replace_after`, or ever since this node's start.
+    pub fn stays_away(&self, node: NodeId) -> bool {
+        let state = self.state.lock();
+        state.dead.contains(&node) || !state.figures.nodes.contains_key(&node)
+    }
+
     /// The figures of one shard.
     pub fn shard(&self, group: GroupId) -> Option<ShardFigures> {
         self.state.lock().figures.shards.get(&group).copied()

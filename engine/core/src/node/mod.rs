@@ -285,10 +285,11 @@ impl Node {
         // Replicas on this node know better than reports.
         let statuses = self.lanes.statuses().into_iter();
         leaders.extend(statuses.filter_map(|status| Some((status.group, status.leader?))));
-        // Nodes that were given up cannot say that they lead no more.
+        // Nodes that are away or were given up cannot say that they lead no more.
         let left = self.listed().into_iter().filter(|(_, state)| state.has_left());
-        let left: BTreeSet<NodeId> = left.map(|(node, _)| node).collect();
-        leaders.retain(|_, leader| !left.contains(leader));
+        let away = self.node_changes().map(|changes| changes.away()).unwrap_or_default();
+        let gone: BTreeSet<NodeId> = left.map(|(node, _)| node).chain(away).collect();
+        leaders.retain(|_, leader| !gone.contains(leader));
         leaders
     }
 

@@ -99,24 +99,24 @@ pub enum ChangeRefused {
     #[error(
         "node {node} is in use and holds {}: run `flotilla node drain {node}` first, or `flotilla \
          node replace {node}` if its data are lost",
-        replicas_text(*replicas)
+        replicas_text(*replicas, "no shards")
     )]
     InUse {
         /// The node.
         node: NodeId,
-        /// The number of its replicas.
+        /// The number of its replicas, without that of the meta group.
         replicas: usize,
     },
     /// The node's replicas have not all been moved or replaced yet.
     #[error(
-        "node {node} still holds {}: wait until they are on other nodes; `flotilla node list` shows \
-         how many are left, and what they wait for",
-        replicas_text(*replicas)
+        "node {node} still holds {}: wait until all is on other nodes; `flotilla node list` shows \
+         what is left, and what it waits for",
+        replicas_text(*replicas, "a copy of the list of nodes")
     )]
     NotEmpty {
         /// The node.
         node: NodeId,
-        /// The number of its replicas.
+        /// The number of its replicas, without that of the meta group.
         replicas: usize,
     },
     /// Not all shards have reported their members.
@@ -136,9 +136,9 @@ pub enum ChangeRefused {
     },
 }
 
-fn replicas_text(replicas: usize) -> String {
+fn replicas_text(replicas: usize, if_none: &str) -> String {
     match replicas {
-        0 => "no replicas yet".to_owned(),
+        0 => if_none.to_owned(),
         1 => "1 replica".to_owned(),
         _ => format!("{replicas} replicas"),
     }

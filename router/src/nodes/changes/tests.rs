@@ -206,12 +206,12 @@ fn a_node_is_removed_once_it_holds_nothing() {
     };
     for node in [2, 3] {
         let kept = list.remove(NodeId(node), &of(&[1, 2, 3]));
-        assert_eq!(kept, Err(ChangeRefused::NotEmpty { node: NodeId(node), replicas: 2 }));
+        assert_eq!(kept, Err(ChangeRefused::NotEmpty { node: NodeId(node), replicas: 1 }));
         assert_eq!(state_of(list.remove(NodeId(node), &of(&[1])).expect("empty"), node), Removed);
     }
     assert_eq!(list.remove(NodeId(4), &of(&[1])), Ok(None));
     let in_use = list.remove(NodeId(1), &of(&[2])).expect_err("in use").to_string();
-    assert!(in_use.contains("no replicas yet: run `flotilla node drain 1` first"), "{in_use}");
+    assert!(in_use.contains("no shards: run `flotilla node drain 1` first"), "{in_use}");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use crate::node::others::OtherNodes;
 use bytes::Bytes;
 use flotilla_router::Router;
 use flotilla_router::bootstrap::BootstrapRecord;
+use flotilla_router::nodes::survey::Survey;
 use flotilla_router::nodes::{ChangeRefused, Facts, NodeList};
 use flotilla_router::peer::{Admission, AdmissionFuture, JoinAnswer, JoinRequest, Transport};
 use flotilla_router::{RouteError, TransportSlot};
@@ -177,6 +178,16 @@ impl NodeChanges {
     /// The newest reports of all shards.
     pub(crate) fn shards(&self) -> BTreeMap<GroupId, ShardReport> {
         self.router.cluster().shards()
+    }
+
+    /// What the nodes have reported about themselves.
+    pub(crate) fn survey(&self) -> &Survey {
+        self.router.cluster().survey()
+    }
+
+    /// The other nodes that have not left the cluster, and are not connected.
+    pub(crate) fn away(&self) -> Vec<NodeId> {
+        self.others.get().into_iter().filter(|node| !self.transport.is_connected(*node)).collect()
     }
 
     /// What decides about changes, as this node knows it.

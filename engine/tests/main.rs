@@ -58,3 +58,5 @@ mod surface;
 mod upgrade;
 #[cfg(feature = "server")]
 mod users;
+#[cfg(feature = "server")]
+mod zones;

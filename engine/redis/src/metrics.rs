@@ -126,6 +126,13 @@ impl RespMetrics {
         self.errors[kind.label()].inc();
     }
 
+    /// The valid commands that have failed so far, by the label of their [`ErrorKind`].
+    pub(super) fn refusals(&self) -> Vec<(&'static str, u64)> {
+        let all = ErrorKind::LABELS.into_iter().zip(&self.errors).enumerate();
+        let valid = all.filter(|(at, _)| *at != ErrorKind::Request.label());
+        valid.map(|(_, (label, counter))| (label, counter.get())).collect()
+    }
+
     /// Counts keys that a command has read.
     pub(super) fn looked_up(&self, found: u64, missing: u64) {
         for (counter, count) in self.lookups.iter().zip([found, missing]) {

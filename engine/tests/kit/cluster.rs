@@ -22,6 +22,9 @@ pub struct TestCluster {
     flags: Vec<String>,
     #[cfg(feature = "server")]
     has_short_waits: bool,
+    /// Settings of single nodes, as variables of their environment.
+    #[cfg(feature = "server")]
+    variables: Vec<(u64, &'static str, String)>,
 }
 
 impl TestCluster {
@@ -35,6 +38,8 @@ impl TestCluster {
             flags: Vec::new(),
             #[cfg(feature = "server")]
             has_short_waits: false,
+            #[cfg(feature = "server")]
+            variables: Vec::new(),
         }
     }
 
@@ -117,6 +122,21 @@ impl TestCluster {
         TestCluster { flags: flags.iter().map(|&flag| flag.to_owned()).collect(), ..self }
     }
 
+    /// Gives all nodes a variable of the environment.
+    pub fn variable(self, name: &'static str, value: &str) -> TestCluster {
+        self.variable_by_node(name, &[value; NODES_MAX])
+    }
+
+    /// Puts the first nodes into these zones.
+    pub fn zones(self, zones: &[&str]) -> TestCluster {
+        self.variable_by_node("FLOTILLA_PLACEMENT__ZONE", zones)
+    }
+
+    fn variable_by_node(mut self, name: &'static str, values: &[&str]) -> TestCluster {
+        self.variables.extend((1..).zip(values).map(|(id, &value)| (id, name, value.to_owned())));
+        self
+    }
+
     /// The command of a founder or a joiner, with `more` arguments. A joiner chooses a new peer port at each start.
     pub fn command(&self, id: u64, more: &[&str]) -> std::process::Command {
         let peers: Vec<_> = self.peers().map(|(id, address)| format!("{id}={address}")).collect();
@@ -131,6 +151,7 @@ impl TestCluster {
         }
         let mut command = serve(&self.dir(id), &[&arguments, more].concat());
         command.envs(self.has_short_waits.then_some((SHORT_WAITS, "1")));
+        command.envs(self.variables.iter().filter(|it| it.0 == id).map(|it| (it.1, &it.2)));
         command
     }
 

@@ -115,6 +115,7 @@ pub struct RespServer {
     /// The previous server, whose clients have not read all of its replies yet.
     before: Option<Box<RespServer>>,
     clients: Arc<Clients>,
+    metrics: RespMetrics,
 }
 
 impl RespServer {
@@ -179,7 +180,7 @@ impl RespServer {
             protection,
             access,
             refused_logins: Rarely::default(),
-            metrics,
+            metrics: metrics.clone(),
             clients: clients.clone(),
             loading,
             slow_commands: SlowCommands::new(info.diagnosis()),
@@ -228,8 +229,8 @@ impl RespServer {
         if let Some(before) = before {
             handle.spawn(acceptor.take_over(before));
         }
-        let ended = Mutex::new(Some(ended));
-        Ok(RespServer { local_address, stop, ended, handle, shutdown_grace, before: None, clients })
+        let (ended, before) = (Mutex::new(Some(ended)), None);
+        Ok(Self { local_address, stop, ended, handle, shutdown_grace, before, clients, metrics })
     }
 
     /// The address it listens on.
@@ -241,6 +242,12 @@ impl RespServer {
     pub fn counter(&self) -> impl Fn() -> Vec<ClientCount> + Send + Sync + use<> {
         let clients = self.clients.clone();
         move || clients.counts()
+    }
+
+    /// Counts, whenever it is called, the valid commands that have failed so far, by the kind of their error.
+    pub fn refusal_counter(&self) -> impl Fn() -> Vec<(&'static str, u64)> + Send + Sync + use<> {
+        let metrics = self.metrics.clone();
+        move || metrics.refusals()
     }
 
     /// Hands all connections over to `next`. This server keeps running for those that cannot move

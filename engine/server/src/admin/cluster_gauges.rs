@@ -6,7 +6,7 @@ use flotilla_engine::Engine;
 use flotilla_engine::host::Host;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use prometheus::{Gauge, IntGauge, IntGaugeVec, Opts, Registry};
+use prometheus::{Gauge, GaugeVec, IntGauge, IntGaugeVec, Opts, Registry};
 
 use super::health::NodeReport;
 use super::node::AdminNode;
@@ -23,8 +23,16 @@ pub(crate) struct ClusterGauges {
     losses: Gauge,
     to_move: IntGauge,
     snapshots: IntGauge,
-    /// Describes the family. Each collection has series of its own.
+    /// Describes the families. Each collection has series of its own.
+    labelled: Labelled,
+}
+
+/// The families whose series come and go.
+struct Labelled {
     busiest: IntGaugeVec,
+    own_zone: IntGaugeVec,
+    zone_up: GaugeVec,
+    zone_loss: GaugeVec,
 }
 
 impl ClusterGauges {
@@ -47,7 +55,7 @@ impl ClusterGauges {
             losses: Gauge::new("flotilla_losses_survived", losses)?,
             to_move: IntGauge::new("flotilla_replicas_to_move", to_move)?,
             snapshots: IntGauge::new("flotilla_snapshot_remaining_bytes", snapshots)?,
-            busiest: busiest_family(),
+            labelled: Labelled::new(),
         }))
     }
 
@@ -55,11 +63,13 @@ impl ClusterGauges {
         [&self.node_id, &self.losses, &self.to_move, &self.snapshots]
     }
 
-    /// Sets the gauges. Returns the busiest shards that are led here, each with its keys a second.
-    fn look(&self, node: &dyn AdminNode, engine: &Engine) -> Option<Vec<(u64, u64)>> {
+    /// Sets the plain gauges, and those of `labelled`.
+    fn look(&self, node: &dyn AdminNode, engine: &Engine, labelled: &Labelled) -> Option<()> {
         let report = NodeReport::new(node.view(), node.health());
-        self.node_id.set(report.view.node_id as i64);
+        let node_id = report.view.node_id;
+        self.node_id.set(node_id as i64);
         let verdict = Verdict::of(&[report]);
+        labelled.set_zones(&verdict, node_id);
         let losses = verdict.survives_losses.map_or(-1.0, |losses| losses as f64);
         // A node without replicas does not know. Minima and comparisons pass over such a value.
         self.losses.set(if verdict.shards == 0 { f64::NAN } else { losses });
@@ -73,29 +83,71 @@ impl ClusterGauges {
             led.filter(|it| it.load > 0).map(|it| (it.group.0, it.load)).collect();
         loads.sort_by_key(|(_, load)| std::cmp::Reverse(*load));
         loads.truncate(BUSIEST_MAX);
-        Some(loads)
+        for (shard, load) in loads {
+            labelled.busiest.with_label_values(&[shard.to_string()]).set(load as i64);
+        }
+        Some(())
     }
 }
 
-fn busiest_family() -> IntGaugeVec {
-    let help = "Keys read or written each second in the last placement.load_period, for the ten busiest shards that \
-                are led here.";
-    IntGaugeVec::new(Opts::new("flotilla_busiest_shard_keys_per_second", help), &["shard"])
-        .expect("name, help and label are valid")
+impl Labelled {
+    fn new() -> Labelled {
+        let busiest = "Keys read or written each second in the last placement.load_period, for the ten busiest shards \
+                       that are led here.";
+        let own_zone = "Always 1; the label is the placement.zone of this node.";
+        let zone_up =
+            "1 while this node reaches a node of the zone, else 0; NaN with fewer than two zones.";
+        let zone_loss = "1 if the groups with a replica here keep a majority without the zone, else 0; NaN with fewer \
+                         than two zones.";
+        let valid = "name, help and label are valid";
+        let integers = |name: &str, help: &str, label| {
+            IntGaugeVec::new(Opts::new(name, help), &[label]).expect(valid)
+        };
+        let by_zone =
+            |name: &str, help: &str| GaugeVec::new(Opts::new(name, help), &["zone"]).expect(valid);
+        Labelled {
+            busiest: integers("flotilla_busiest_shard_keys_per_second", busiest, "shard"),
+            own_zone: integers("flotilla_zone_info", own_zone, "zone"),
+            zone_up: by_zone("flotilla_zone_up", zone_up),
+            zone_loss: by_zone("flotilla_zone_loss_survived", zone_loss),
+        }
+    }
+
+    fn all(&self) -> [&dyn Collector; 4] {
+        [&self.busiest, &self.own_zone, &self.zone_up, &self.zone_loss]
+    }
+
+    fn set_zones(&self, verdict: &Verdict, node_id: u64) {
+        let own = verdict.zones.iter().find(|zone| zone.nodes.contains(&node_id));
+        let own = own.map_or("", |zone| zone.name.as_str());
+        self.own_zone.with_label_values(&[own]).set(1);
+        let set = |zone: &str, is_up: f64, is_survived: f64| {
+            self.zone_up.with_label_values(&[zone]).set(is_up);
+            self.zone_loss.with_label_values(&[zone]).set(is_survived);
+        };
+        if verdict.zones.len() < 2 {
+            // The series exist on every node, so that a rule which matches none is known to be misspelt.
+            return set(own, f64::NAN, f64::NAN);
+        }
+        for zone in &verdict.zones {
+            set(&zone.name, f64::from(!zone.is_down), f64::from(zone.survives_loss == Some(true)));
+        }
+    }
 }
 
 impl Collector for ClusterGauges {
     fn desc(&self) -> Vec<&Desc> {
-        self.plain().into_iter().flat_map(Collector::desc).chain(self.busiest.desc()).collect()
+        self.plain().into_iter().chain(self.labelled.all()).flat_map(Collector::desc).collect()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let node = self.node.upgrade();
-        let loads = node.and_then(|node| self.look(&*node, &node.engine()?));
-        let busiest = busiest_family();
-        for (shard, load) in loads.unwrap_or_default() {
-            busiest.with_label_values(&[shard.to_string()]).set(load as i64);
+        let labelled = Labelled::new();
+        if let Some(node) = self.node.upgrade()
+            && let Some(engine) = node.engine()
+        {
+            self.look(&*node, &engine, &labelled);
         }
-        self.plain().into_iter().flat_map(Collector::collect).chain(busiest.collect()).collect()
+        let families = self.plain().into_iter().chain(labelled.all());
+        families.flat_map(Collector::collect).collect()
     }
 }

@@ -10,7 +10,8 @@
 //! Invariant: fields may be added, none is removed. Nodes of earlier releases send no `health`.
 
 use super::view::{NodeView, Readiness, ShardView, WaitingShard};
-use flotilla_engine::Health;
+use flotilla_engine::host::Host;
+use flotilla_engine::{Engine, Health};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -132,6 +133,38 @@ pub struct HealthView {
     pub claimed: Option<String>,
     /// The number of replicas that each shard gets as soon as there are enough nodes; 0: unknown.
     pub copies: usize,
+    /// The zones of the nodes that have one, this one too. That of a node which has not been connected since this one's
+    /// start is unknown.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<NodeZoneView>,
+    /// The meta group, if this node has a replica of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub meta_group: Option<MetaGroupView>,
+    /// Members that stay away and have no replicas left.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub vacated: Vec<u64>,
+}
+
+/// The zone of a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NodeZoneView {
+    /// The node.
+    pub node_id: u64,
+    /// Its `placement.zone`.
+    pub zone: String,
+}
+
+/// The Raft group that holds the lists of nodes and users.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct MetaGroupView {
+    /// Grows when its members change.
+    pub conf_version: u64,
+    /// The nodes of its voters.
+    pub nodes: Vec<u64>,
 }
 
 /// A replica that is behind.
@@ -241,6 +274,9 @@ impl From<&Health> for HealthView {
             rather_follows: health.rather_follows.clone(),
             claimed: health.claimed.clone(),
             copies: 0,
+            zones: Vec::new(),
+            meta_group: None,
+            vacated: Vec::new(),
         }
     }
 }
@@ -307,6 +343,25 @@ impl Readiness {
 }
 
 impl HealthView {
+    /// Adds the zones, the meta group and the vacated nodes. The node's own zone is given, because the engine reports it
+    /// only some moments after the start.
+    pub(crate) fn add_layout(&mut self, engine: &Engine, (node_id, zone): (u64, &str)) {
+        let others = Host::router(engine).cluster().survey().zones().into_iter();
+        let others = others.map(|(node, zone)| (node.0, zone)).filter(|it| it.0 != node_id);
+        let own = (!zone.is_empty()).then(|| (node_id, zone.to_owned()));
+        self.zones = own
+            .into_iter()
+            .chain(others)
+            .map(|(node_id, zone)| NodeZoneView { node_id, zone })
+            .collect();
+        let meta = engine.lanes().and_then(|lanes| lanes.meta_status());
+        self.meta_group = meta.map(|meta| MetaGroupView {
+            conf_version: meta.epoch.conf_version,
+            nodes: meta.nodes.iter().map(|node| node.0).collect(),
+        });
+        self.vacated = engine.vacated_nodes().iter().map(|node| node.0).collect();
+    }
+
     /// True if the node was admitted to its cluster, and has no share of the replicas yet.
     fn is_joining(&self, view: &NodeView) -> bool {
         let own = view.nodes.iter().find(|node| node.node_id == view.node_id);

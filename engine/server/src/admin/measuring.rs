@@ -11,12 +11,13 @@ use flotilla_engine::host::Host;
 use flotilla_engine::splits::escape_key;
 use flotilla_redis::ClientCount;
 use flotilla_shard::diagnosis::StepSums;
-use flotilla_shard::{Lanes, ShardReading};
+use flotilla_shard::{GroupId, Lanes, ShardReading};
 use serde::{Deserialize, Serialize};
 
 use super::health::NodeReport;
 use super::node::AdminNode;
 use super::records::{NodeEvents, keep_latest, unix_ms};
+use super::view::{NodeView, hex};
 
 /// The time of a measurement.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -36,6 +37,12 @@ pub(super) struct Activity {
     pub(super) clients: Vec<ClientActivity>,
     /// Commands of all its Redis clients.
     pub(super) commands: f64,
+    /// Those of them that were valid and have failed, by the kind of their error.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) refused: BTreeMap<String, f64>,
+    /// The shards of [`NodeView::unreached`], with their keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) unreached: Vec<UnreachedShard>,
     /// The number of writes and their seconds, by step and for [`TOTAL`].
     pub(super) steps: BTreeMap<String, (u64, f64)>,
     /// The mean of the journal's syncs, or the age of a write that still waits for one, if that is more.
@@ -58,6 +65,15 @@ pub(super) struct LedShard {
     pub(super) reads: f64,
     pub(super) writes: f64,
     pub(super) is_handing_over: bool,
+}
+
+/// A shard as its last leader has described it. Keys are in hex, and the `end` of the last shard is empty.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct UnreachedShard {
+    pub(super) shard: u64,
+    pub(super) start: String,
+    pub(super) end: String,
+    pub(super) nodes: Vec<u64>,
 }
 
 /// The connections of Redis clients to one node that have the same host, name and user.
@@ -124,6 +140,7 @@ struct Counters {
     at: Instant,
     shards: BTreeMap<u64, ShardReading>,
     clients: BTreeMap<u64, ClientCount>,
+    refusals: Vec<(&'static str, u64)>,
     steps: StepSums,
 }
 
@@ -133,6 +150,7 @@ impl Counters {
             at: Instant::now(),
             shards: lanes.readings().into_iter().map(|shard| (shard.group.0, shard)).collect(),
             clients: node.clients().into_iter().map(|client| (client.id, client)).collect(),
+            refusals: node.refusals(),
             steps: lanes.diagnosis().times.sums(),
         }
     }
@@ -178,6 +196,12 @@ impl Counters {
         pools
     }
 
+    fn refused_since(&self, before: &Counters) -> BTreeMap<String, f64> {
+        let both = self.refusals.iter().zip(&before.refusals).filter(|(now, then)| now.1 > then.1);
+        both.map(|(now, then)| (now.0.to_owned(), self.rate_since(before, now.1 - then.1)))
+            .collect()
+    }
+
     fn steps_since(&self, before: &Counters) -> BTreeMap<String, (u64, f64)> {
         let all = |sums: &StepSums| {
             let steps = sums.steps.iter().map(|(step, count, time)| (step.name(), (*count, *time)));
@@ -211,6 +235,8 @@ impl Activity {
             full_in_seconds: disk.full_in.map(|time| time.as_secs()),
         });
         Activity {
+            unreached: unreached(node, &report.view),
+            refused: now.refused_since(before),
             report,
             led: now.led_since(before),
             hot_keys: hot_keys
@@ -227,6 +253,23 @@ impl Activity {
             backup_at_ms: node.last_backup().map(unix_ms),
         }
     }
+}
+
+fn unreached(node: &dyn AdminNode, view: &NodeView) -> Vec<UnreachedShard> {
+    let Some(engine) = node.engine().filter(|_| !view.unreached.is_empty()) else {
+        return Vec::new();
+    };
+    let reports = Host::router(&engine).cluster().shards();
+    let described = view.unreached.iter().filter_map(|shard| {
+        let range = &reports.get(&GroupId(shard.group))?.descriptor.range;
+        Some(UnreachedShard {
+            shard: shard.group,
+            start: hex(&range.start),
+            end: range.end.as_ref().map(|end| hex(end)).unwrap_or_default(),
+            nodes: shard.nodes.clone(),
+        })
+    });
+    described.collect()
 }
 
 fn sync_ms(lanes: &Lanes, since: Instant) -> Option<f64> {

@@ -15,7 +15,7 @@
 //! | `/backup` | POST reads the rows of all shards as of one moment ([`backup`]) |
 //! | `/shards` | the shards of the cluster, as JSON ([`shards`]); POST splits and merges them |
 //! | `/upgrade` | progress towards the next format, as JSON ([`upgrade`]); POST changes it |
-//! | `/console` | a page for browsers, to which `/` leads them ([`console`]) |
+//! | `/console` | a page for browsers, to which `/` leads ([`console`]) |
 //!
 //! Anything else is 404; other methods than GET and HEAD are 405.
 //!
@@ -54,7 +54,7 @@ pub mod view;
 
 pub use client::{Response, get, post};
 pub use node::AdminNode;
-pub use verdict::Verdict;
+pub use verdict::{Verdict, ZoneVerdict};
 
 use std::net::SocketAddr;
 use std::sync::Arc;

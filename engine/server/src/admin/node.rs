@@ -36,6 +36,11 @@ pub trait AdminNode: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The valid commands of these clients that have failed so far, by the kind of their error.
+    fn refusals(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
+    }
+
     /// Progress towards the next format; `None` while unknown.
     fn upgrade(&self) -> Option<UpgradeView> {
         None

@@ -36,12 +36,21 @@ pub struct ClusterNodeView {
     pub node_id: u64,
     /// Its peer address; empty if it has none.
     pub address: String,
+    /// Its zone; `null` if it has none, or that is unknown.
+    #[serde(default)]
+    pub zone: Option<String>,
     /// `joining`, `member`, `draining`, `lost` or `removed`.
     pub state: String,
     /// It is the node that responds, or connected to that.
     pub connected: bool,
+    /// It is a member that stays away and has no replicas left: it may return, or be removed.
+    #[serde(default)]
+    pub vacated: bool,
     /// Number of shards with a replica on it.
     pub replicas: usize,
+    /// It also has a replica of the list of nodes, which counts in `left_to_move`.
+    #[serde(default)]
+    pub holds_node_list: bool,
     /// How many of these replicas do not vote.
     pub learners: usize,
     /// Number of shards that it leads, as far as known.
@@ -120,7 +129,10 @@ impl ClusterNodeView {
             address: node.address.clone(),
             state: node.state.as_str().to_owned(),
             connected: node.is_connected,
+            zone: node.zone.clone(),
+            vacated: node.is_vacated,
             replicas: node.replicas,
+            holds_node_list: node.holds_node_list,
             learners: node.learners,
             leaders: node.leaders,
             left_to_move: node.left_to_move,

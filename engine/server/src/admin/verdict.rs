@@ -5,12 +5,20 @@
 //! verdict more certain; a node that sends none counts as lost unless the others are connected to
 //! it.
 //!
-//! Invariant: *Healthy* means that any one node may be stopped, and clients wait no longer than an
-//! election.
+//! Invariants:
+//!
+//! * *Healthy* means that any one node may be stopped, and clients wait no longer than an election.
+//! * Zones never change that word, nor an exit code: a cluster in two zones always needs one of them, and
+//!   scripts must still be able to wait for it.
 
+mod absences;
 mod reports;
 #[cfg(test)]
 mod tests;
+mod words;
+mod zones;
+
+pub use zones::ZoneVerdict;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,6 +26,7 @@ use std::fmt;
 use serde::Serialize;
 
 use self::reports::{ClusterReport, present};
+use self::words::listed;
 use super::health::{LockView, NodeReport};
 
 /// The state of a cluster as a whole.
@@ -61,6 +70,14 @@ pub struct Verdict {
     pub empty_nodes: Vec<u64>,
     /// Nodes that were lost or removed, and whose replicas are not all replaced yet.
     pub replaced_nodes: Vec<u64>,
+    /// Members that stay away and have no replicas left. They are no problem: they may return, or be removed.
+    pub vacated_nodes: Vec<u64>,
+    /// The zones of the nodes, by name.
+    pub zones: Vec<ZoneVerdict>,
+    /// What to do so that the loss of any zone is survived; `None` if it is, or if nodes must return first.
+    pub zone_advice: Option<String>,
+    /// A finding for each zone that is down and for each other node that is away, with what to do.
+    pub absences: Vec<String>,
     /// Groups that have fewer replicas than they get with the present nodes.
     pub growing: Vec<u64>,
     /// Nodes that are alone, and that another cluster takes for its members: their data directories were
@@ -103,6 +120,11 @@ impl Verdict {
             return None;
         }
         Some(cluster.stopped_by(node, &answered))
+    }
+
+    /// True if every group keeps a majority without any one zone; `None` with fewer than two zones.
+    pub fn survives_zone_loss(&self) -> Option<bool> {
+        self.zones.iter().filter_map(|zone| zone.survives_loss).min()
     }
 
     /// True if every shard can serve.
@@ -168,13 +190,26 @@ impl fmt::Display for Verdict {
                 1 => write!(f, "{word}: survives the loss of 1 node")?,
                 more => write!(f, "{word}: survives the loss of {more} nodes")?,
             }
+            self.write_zone_losses(f)?;
         }
         self.write_details(f)
     }
 }
 
 impl Verdict {
+    /// Continues "survives the loss of 1 node".
+    fn write_zone_losses(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.survives_zone_loss().filter(|_| self.survives_losses > Some(0)) {
+            None => Ok(()),
+            Some(true) => f.write_str(", or of any one zone"),
+            Some(false) => write!(f, ", but not of zone {}", zones::needed(&self.zones)),
+        }
+    }
+
     fn write_details(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for zone in self.zones.iter().filter(|zone| zone.is_down) {
+            write!(f, "; zone {} is down", zone.name)?;
+        }
         for (nodes, words) in [
             (&self.missing_nodes, "not reached"),
             (&self.stopping_nodes, "stopping"),
@@ -186,6 +221,7 @@ impl Verdict {
             (&self.joining_nodes, "joining"),
             (&self.draining_nodes, "draining"),
             (&self.replaced_nodes, "lost, and not replaced everywhere yet"),
+            (&self.vacated_nodes, "away, and without replicas"),
             (&self.claimed_nodes, "a member of another cluster that has lost its data directory?"),
         ] {
             if !nodes.is_empty() {
@@ -200,14 +236,4 @@ impl Verdict {
         }
         Ok(())
     }
-}
-
-/// The first few ids of a list that may have thousands.
-fn listed(ids: &[u64]) -> String {
-    const SHOWN: usize = 10;
-    let mut text = ids.iter().take(SHOWN).map(u64::to_string).collect::<Vec<_>>().join(", ");
-    if ids.len() > SHOWN {
-        text.push_str(&format!(" and {} more", ids.len() - SHOWN));
-    }
-    text
 }

@@ -146,7 +146,13 @@ struct NodeAccess {
     former: Arc<AccessControl>,
     /// Lists the Redis clients, once their server runs.
     clients: OnceLock<Box<dyn Fn() -> Vec<ClientCount> + Send + Sync>>,
+    /// Counts the commands that this server has refused.
+    refusals: OnceLock<Box<dyn Fn() -> Refusals + Send + Sync>>,
+    zone: String,
 }
+
+/// Numbers of commands by the kind of their error.
+type Refusals = Vec<(&'static str, u64)>;
 
 impl NodeAccess {
     fn new(settings: &Settings, hint: Option<String>, protection: Protection) -> NodeAccess {
@@ -163,6 +169,8 @@ impl NodeAccess {
             hint,
             users: OnceLock::new(),
             clients: OnceLock::new(),
+            refusals: OnceLock::new(),
+            zone: settings.placement.zone.clone(),
             former: Arc::new(former.while_starting()),
             protection,
         }
@@ -171,6 +179,7 @@ impl NodeAccess {
     /// The engine and its Redis server run.
     fn open(self: &Arc<Self>, engine: &Engine, resp: &RespServer) -> Result<(), prometheus::Error> {
         self.clients.get_or_init(|| Box::new(resp.counter()));
+        self.refusals.get_or_init(|| Box::new(resp.refusal_counter()));
         ClusterGauges::register(engine.registry(), Arc::downgrade(self) as Weak<dyn AdminNode>)?;
         assert!(self.engine.set(engine.clone()).is_ok(), "the engine is set here only");
         Ok(())
@@ -205,6 +214,7 @@ impl AdminNode for NodeAccess {
         let mut health = HealthView::from(&status.health);
         (health.open, health.copies) = (true, status.copies);
         health.stopping = self.is_stopping.load(Relaxed);
+        health.add_layout(engine, (status.node_id.0, &self.zone));
         Some(health)
     }
 
@@ -226,6 +236,10 @@ impl AdminNode for NodeAccess {
 
     fn clients(&self) -> Vec<ClientCount> {
         self.clients.get().map(|list| list()).unwrap_or_default()
+    }
+
+    fn refusals(&self) -> Refusals {
+        self.refusals.get().map(|count| count()).unwrap_or_default()
     }
 
     fn upgrade(&self) -> Option<UpgradeView> {

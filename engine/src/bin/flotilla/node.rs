@@ -38,7 +38,7 @@ enum Action {
     /// Give up a node whose machine or disk is lost, and replace its replicas on other nodes. Shows the
     /// progress; Ctrl-C ends only this command.
     Replace(order::ReplaceArgs),
-    /// End the membership of a node that was drained or replaced. It never returns.
+    /// End the membership of a node without replicas that was drained or replaced, or stays away. It never returns.
     Remove(order::OrderArgs),
     /// Set the number of replicas of each shard.
     Copies(order::CopiesArgs),

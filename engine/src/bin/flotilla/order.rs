@@ -25,6 +25,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often in a row no node may respond while replicas move.
 const SILENT_MAX: usize = 10;
 
+/// The place of the zone among the columns of the node list, if any node has one.
+const ZONE_COLUMN: usize = 2;
+
 /// What a release without `/nodes` lacks.
 const UNCHANGEABLE: &str = "cannot change nodes";
 
@@ -100,27 +103,42 @@ pub fn list(args: &ListArgs, format: Format) -> Result<(), Failure> {
     if format.is_json() {
         return print_json(&view);
     }
-    let mut table =
-        tables::table(&["node", "address", "state", "#replicas", "#leads", "left to move"]);
-    for node in view.nodes.iter().filter(|node| node.state != "removed") {
+    let listed = || view.nodes.iter().filter(|node| node.state != "removed");
+    let has_zones = listed().any(|node| node.zone.is_some());
+    let mut titles = vec!["node", "address", "state", "#replicas", "#leads", "left to move"];
+    if has_zones {
+        titles.insert(ZONE_COLUMN, "zone");
+    }
+    let mut table = tables::table(&titles);
+    for node in listed() {
         let connection = if node.connected || node.state == "lost" { "" } else { ", not reached" };
         let replicas = match node.learners {
             0 => node.replicas.to_string(),
             learners => format!("{} ({learners} not voting)", node.replicas),
         };
-        table.add_row([
+        let mut cells = vec![
             format!("node {}", node.node_id),
             node.address.clone(),
             format!("{}{connection}", node.state),
             replicas,
             node.leaders.to_string(),
             left(node).unwrap_or_default(),
-        ]);
+        ];
+        if has_zones {
+            cells.insert(ZONE_COLUMN, node.zone.clone().unwrap_or_default());
+        }
+        table.add_row(cells);
     }
     say!("{table}");
     match view.copies {
         1 => say!("Each shard has 1 copy."),
         copies => say!("Each shard has {copies} copies if there are as many nodes."),
+    }
+    for node in listed().filter(|node| node.vacated).map(|node| node.node_id) {
+        say!(
+            "Node {node} is away and has no replicas left: start it again, or end its membership with `flotilla node \
+             remove {node}`."
+        );
     }
     if let Some(reason) = &view.unchangeable {
         say!("The nodes cannot change now: {reason}.");
@@ -130,11 +148,16 @@ pub fn list(args: &ListArgs, format: Format) -> Result<(), Failure> {
 
 /// What is left to move, for people; `None` if that is nothing.
 fn left(node: &ClusterNodeView) -> Option<String> {
-    let count = match node.left_to_move {
+    // The column of replicas counts shards, so the list of nodes is named apart.
+    let has_list = node.holds_node_list && node.state != "joining" && node.left_to_move > 0;
+    let shards = match node.left_to_move - usize::from(has_list) {
         0 => None,
         1 => Some("1 replica".to_owned()),
         more => Some(format!("{more} replicas")),
     };
+    let parts: Vec<String> =
+        shards.into_iter().chain(has_list.then(|| "the list of nodes".to_owned())).collect();
+    let count = (!parts.is_empty()).then(|| parts.join(" and "));
     match (count, &node.waits_for) {
         (Some(count), Some(reason)) => Some(format!("{count}; {reason}")),
         (count, reason) => count.or_else(|| reason.clone()),

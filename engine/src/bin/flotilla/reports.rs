@@ -3,8 +3,8 @@
 //! Invariants:
 //!
 //! * A named node is always asked directly, and one that does not respond is a problem whatever others say.
-//! * A member without a report is a problem too, unless it has left the cluster, or was drained and stopped. Only where
-//!   an earlier release prevents the question, the verdict rests on the others, as it did then, and the output says so.
+//! * A member without a report is a problem too, unless it has left the cluster, or has no replicas and was drained or
+//!   stays away. Only where an earlier release prevents the question, the verdict rests on the others, as it did then, and the output says so.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -35,12 +35,14 @@ impl NodeReports<'_> {
         self.unreachable.is_empty() && self.silent.is_empty() && self.verdict.is_healthy()
     }
 
-    /// A line for each node without a report.
+    /// A line for each node without a report, or for its whole zone.
     pub fn say_absent(&self) {
         for (address, reason) in &self.unreachable {
             say!("no answer from {address}: {reason}");
         }
-        for (node, reason) in &self.silent {
+        self.verdict.absences.iter().for_each(|finding| say!("{finding}"));
+        let is_explained = |node: &u64| self.verdict.missing_nodes.contains(node);
+        for (node, reason) in self.silent.iter().filter(|(node, _)| !is_explained(node)) {
             say!("no report from node {node}: {reason}");
         }
         for node in &self.unasked {
@@ -128,7 +130,7 @@ fn judge(
     mut reasons: Reasons,
 ) -> NodeReports<'_> {
     let verdict = Verdict::of(&reports);
-    // The verdict misses no node that has left, or was drained and stopped.
+    // The verdict misses no node that has left, or on which nothing depends.
     let missing = verdict.missing_nodes.iter().filter(|node| !has_report(&reports, **node));
     let mut absent = unreported(&reports, &reports);
     absent.extend(missing);

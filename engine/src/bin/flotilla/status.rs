@@ -1,6 +1,6 @@
 //! `flotilla status`: queries admin ports and derives a verdict from their reports.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -82,11 +82,23 @@ pub fn run(args: &StatusArgs) -> Result<(), Failure> {
         && !reports.is_healthy()
     {
         let wait = humantime::format_duration(wait);
-        return Err(Failure::runtime(format!(
-            "not healthy after {wait}: do not stop another node"
-        )));
+        return Err(Failure::runtime(format!("not healthy after {wait}: {}", next_step(&reports))));
     }
     Ok(())
+}
+
+/// What to do about a cluster that serves, and is not healthy. It must not contradict `flotilla node check`.
+fn next_step(reports: &NodeReports<'_>) -> String {
+    let verdict = &reports.verdict;
+    match reports.unreachable.first() {
+        Some((address, _)) if verdict.is_healthy() && reports.silent.is_empty() => {
+            format!("{address} does not answer: start its node, or leave it out of the addresses")
+        }
+        _ if verdict.survives_losses > Some(0) => {
+            "stop another node only if `flotilla node check NODE` allows it".to_owned()
+        }
+        _ => "do not stop another node".to_owned(),
+    }
 }
 
 /// What to do about shards that cannot serve.
@@ -113,18 +125,23 @@ fn advice(verdict: &Verdict) -> String {
 fn print_tables(reports: &NodeReports<'_>) {
     if !reports.reports.is_empty() {
         say!("{}", reports.verdict);
-        let mut nodes = tables::table(&["node", "cluster", "version", "#replicas", "#leads"]);
+        let zones = &reports.verdict.zones;
+        let mut titles = vec!["node", "cluster", "version", "#replicas", "#leads"];
+        titles.extend((!zones.is_empty()).then_some("zone"));
+        let mut nodes = tables::table(&titles);
         let mut views: Vec<_> = reports.reports.iter().map(|report| &report.view).collect();
         views.sort_by_key(|view| view.node_id);
         for view in views {
             let leads = view.shards.iter().filter(|shard| shard.role == "leader").count();
-            nodes.add_row([
+            let zone = zones.iter().find(|zone| zone.nodes.contains(&view.node_id));
+            let cells = [
                 format!("node {}", view.node_id),
                 view.cluster.clone(),
                 view.version.clone(),
                 view.shards.len().to_string(),
                 leads.to_string(),
-            ]);
+            ];
+            nodes.add_row(cells.into_iter().chain(zone.map(|zone| zone.name.clone())));
         }
         say!("{nodes}");
         say!("{}", tables::shards(&reports.reports));
@@ -132,33 +149,69 @@ fn print_tables(reports: &NodeReports<'_>) {
         let hints: BTreeSet<&String> = hints.collect();
         hints.iter().for_each(|hint| say!("Hint: {hint}."));
     }
-    for note in reports.reports.iter().flat_map(notes) {
+    for note in link_notes(reports).into_iter().chain(reports.reports.iter().flat_map(notes)) {
         say!("{note}");
     }
     reports.say_absent();
+    reports.verdict.zone_advice.iter().for_each(|advice| say!("{advice}"));
 }
 
-/// The problems that a node reports, for people.
+/// The broken connections between nodes that run. The verdict has one finding for each node that is away.
+fn link_notes(asked: &NodeReports<'_>) -> Vec<String> {
+    let NodeReports { reports, verdict, .. } = asked;
+    let is_blamed =
+        |node: &u64| verdict.unlinked_nodes.contains(node) || verdict.missing_nodes.contains(node);
+    let runs = |node: u64| {
+        let mut peers = reports.iter().flat_map(|report| &report.view.nodes);
+        let has_report = reports.iter().any(|report| report.view.node_id == node);
+        let is_connected = peers.any(|peer| peer.node_id == node && peer.connected);
+        let has_left = reports.iter().any(|report| report.view.left.contains(&node));
+        !has_left && (has_report || is_connected && !verdict.missing_nodes.contains(&node))
+    };
+    let mut notes = Vec::new();
+    // For each node that is cut off: from which others, and why.
+    let mut cut_off: BTreeMap<u64, (BTreeSet<u64>, BTreeSet<&str>)> = BTreeMap::new();
+    for report in reports {
+        let (node, links) = (report.view.node_id, report.health.iter().flat_map(|it| &it.links));
+        // A node that calls and cannot be called runs, even if no other sign says so.
+        for link in links.filter(|link| link.heard || runs(link.node_id)) {
+            let (other, reason) = (link.node_id, link.reason.as_deref());
+            let note = match (link.reached, link.heard) {
+                (false, false) => {
+                    let mut pair = [node, other];
+                    pair.sort_by_key(|node| (is_blamed(node), *node));
+                    let (others, reasons) = cut_off.entry(pair[1]).or_default();
+                    others.insert(pair[0]);
+                    reasons.extend(reason);
+                    continue;
+                }
+                (false, true) => {
+                    format!("node {node} cannot connect to node {other}, which is running")
+                }
+                (true, _) => format!(
+                    "node {other} does not connect to node {node}, but node {node} can connect to it"
+                ),
+            };
+            notes.push(with_reasons(note, reason));
+        }
+    }
+    notes.extend(cut_off.into_iter().map(|(node, (others, reasons))| {
+        let others = others.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+        with_reasons(format!("node {node} is not connected with node {others}"), reasons)
+    }));
+    notes
+}
+
+fn with_reasons<'r>(note: String, reasons: impl IntoIterator<Item = &'r str>) -> String {
+    let reasons: Vec<&str> = reasons.into_iter().collect();
+    if reasons.is_empty() { note } else { format!("{note}: {}", reasons.join("; ")) }
+}
+
+/// The other problems that a node reports, for people.
 fn notes(report: &NodeReport) -> Vec<String> {
     let node = report.view.node_id;
     let Some(health) = &report.health else { return Vec::new() };
     let mut notes = Vec::new();
-    for link in &health.links {
-        let other = link.node_id;
-        let mut note = match (link.reached, link.heard) {
-            (false, false) => format!("node {node} and node {other} are not connected"),
-            (false, true) => {
-                format!("node {node} cannot connect to node {other}, which is running")
-            }
-            (true, _) => format!(
-                "node {other} does not connect to node {node}, but node {node} can connect to it"
-            ),
-        };
-        if let Some(reason) = &link.reason {
-            note.push_str(&format!(": {reason}"));
-        }
-        notes.push(note);
-    }
     let entries: u64 = health.behind.iter().map(|lag| lag.entries).sum();
     if entries > 0 {
         notes.push(format!("node {node} has not applied {entries} committed entries yet"));
@@ -184,6 +237,9 @@ fn as_json(reports: &NodeReports<'_>) -> Value {
         "available": verdict.is_available(),
         "healthy": reports.is_healthy(),
         "survives_losses": verdict.survives_losses,
+        "survives_zone_loss": verdict.survives_zone_loss(),
+        "zones": verdict.zones,
+        "findings": verdict.absences.iter().chain(&verdict.zone_advice).collect::<Vec<_>>(),
         "unavailable": verdict.unavailable,
         "lost": verdict.lost,
         "degraded": verdict.degraded,
@@ -195,6 +251,7 @@ fn as_json(reports: &NodeReports<'_>) -> Value {
         "joining_nodes": verdict.joining_nodes,
         "draining_nodes": verdict.draining_nodes,
         "replaced_nodes": verdict.replaced_nodes,
+        "vacated_nodes": verdict.vacated_nodes,
         "unlinked_nodes": verdict.unlinked_nodes,
         "behind_nodes": verdict.behind_nodes,
         "full_nodes": verdict.full_nodes,

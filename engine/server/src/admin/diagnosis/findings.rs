@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 
 use super::lists::StepView;
-use super::overview::{DISK_FULL, DISK_SLOW, NodeOverview, Overview, STALLED};
+use super::overview::{DISK_FULL, DISK_SLOW, NodeOverview, Overview, STALLED, ShardOverview};
 
 /// A sync or a mean write that takes so many milliseconds is slow. Spinning disks need ten.
 const SLOW_MS: f64 = 25.0;
@@ -22,14 +22,16 @@ const BUSY_RATE: f64 = 100.0;
 const HOT_SHARE: f64 = 0.1;
 const MOST_SHARE: f64 = 0.6;
 
-/// The findings, the gravest first.
+/// The findings, the gravest first. Those that the verdict has put into `overview` are among them.
 pub(super) fn of(overview: &Overview) -> Vec<String> {
     let nodes = |rule: fn(&Overview, &NodeOverview) -> Option<String>| {
         overview.nodes.iter().filter_map(move |node| rule(overview, node))
     };
+    let of_shards = [no_majority, leaderless].into_iter().filter_map(|rule| rule(overview));
     let of_nodes = [silent, disk_space, disk_speed, stalled, behind].into_iter().flat_map(nodes);
-    let of_load = [slow_writes, hot_key, hot_shard, busy_client, moves].map(|rule| rule(overview));
-    leaderless(overview).into_iter().chain(of_nodes).chain(of_load.into_iter().flatten()).collect()
+    let of_load = [refusals, slow_writes, hot_key, hot_shard, busy_client, moves];
+    let of_load = of_load.into_iter().filter_map(|rule| rule(overview));
+    of_shards.chain(overview.findings.iter().cloned()).chain(of_nodes).chain(of_load).collect()
 }
 
 /// The step that has taken most of the time.
@@ -58,28 +60,64 @@ fn has(node: &NodeOverview, problem: &str) -> bool {
     node.problems.iter().any(|known| known == problem)
 }
 
-fn leaderless(overview: &Overview) -> Option<String> {
-    let mut shards =
-        overview.shards.iter().filter(|it| !it.leader.is_some_and(|id| overview.runs(id)));
+fn has_majority(overview: &Overview, shard: &ShardOverview) -> bool {
+    let running = shard.replicas.iter().filter(|node| overview.runs(**node)).count();
+    shard.replicas.is_empty() || running > shard.replicas.len() / 2
+}
+
+/// "Shard 3 has" or "5 shards have", and the first of them.
+fn subject<'o>(mut shards: impl Iterator<Item = &'o ShardOverview>) -> Option<(String, u64)> {
     let (first, others) = (shards.next()?.shard, shards.count());
     let which = match others {
         0 => format!("Shard {first} has"),
         _ => format!("{} shards have", others + 1),
     };
+    Some((which, first))
+}
+
+fn no_majority(overview: &Overview) -> Option<String> {
+    let (which, _) = subject(overview.shards.iter().filter(|it| !has_majority(overview, it)))?;
+    let away = overview.nodes.iter().filter(|node| !node.runs && !node.is_unneeded);
+    let away: Vec<String> = away.map(|node| node.node_id.to_string()).collect();
+    Some(match away.is_empty() {
+        true => format!(
+            "{which} no majority without the nodes that were given up: `flotilla status` says what to do."
+        ),
+        false => format!(
+            "{which} no majority: start node {}. If that is impossible, `flotilla recover --lost {}` says how the \
+             others go on.",
+            away.join(", "),
+            away.join(",")
+        ),
+    })
+}
+
+fn leaderless(overview: &Overview) -> Option<String> {
+    let shards = overview.shards.iter().filter(|it| !it.leader.is_some_and(|id| overview.runs(id)));
+    let (which, first) = subject(shards.filter(|it| has_majority(overview, it)))?;
     Some(format!("{which} no leader: `flotilla explain shard {first}` says why."))
 }
 
+/// The verdict has the findings about nodes that do not run.
 fn silent(_: &Overview, node: &NodeOverview) -> Option<String> {
-    let NodeOverview { node_id, replicas, .. } = node;
-    let reason = node.problems.first().filter(|_| !node.answers)?;
-    Some(match node.runs {
-        true => format!(
-            "Node {node_id} is connected, but gives no figures ({reason}): its load is not counted."
-        ),
-        false => format!(
-            "Node {node_id} does not answer ({reason}); it has replicas of {replicas} shards."
-        ),
-    })
+    let reason = node.problems.first().filter(|_| node.runs && !node.answers)?;
+    let id = node.node_id;
+    Some(format!(
+        "Node {id} is connected, but gives no figures ({reason}): its load is not counted."
+    ))
+}
+
+fn refusals(overview: &Overview) -> Option<String> {
+    let (kind, _) = overview.refused.iter().max_by(|one, other| one.1.total_cmp(other.1))?;
+    let why = match kind.as_str() {
+        "try_again" => "`TRYAGAIN`: their shards have not served them in time",
+        "busy" => "`BUSY`: nodes get more than they can do",
+        "in_doubt" => "`INDOUBT`: it is unknown whether these writes take effect",
+        "disk_full" => "`DISKFULL`: there is no room for new data",
+        _ => "internal errors: see the logs of the nodes",
+    };
+    let rate: f64 = overview.refused.values().sum();
+    Some(format!("Commands are refused, {rate:.0} a second, mostly with {why}."))
 }
 
 fn disk_space(_: &Overview, node: &NodeOverview) -> Option<String> {

@@ -55,7 +55,7 @@ async fn overview(
         let overview = Overview::of(gathered);
         [false, true].map(|sees| {
             let json = serde_json::to_vec(&judged(overview.clone(), SeesKeys(sees)));
-            Bytes::from(json.expect("it has no maps"))
+            Bytes::from(json.expect("the keys of its maps are text"))
         })
     };
     let work = async {

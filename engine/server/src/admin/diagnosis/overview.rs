@@ -14,7 +14,7 @@ use crate::admin::measuring::{
     Activity, ClientActivity, DiskView, HOT_MAX, LedShard, SnapshotView, TOTAL,
 };
 use crate::admin::records::{keep_latest, unix_ms};
-use crate::admin::verdict::Verdict;
+use crate::admin::verdict::{Verdict, ZoneVerdict};
 use crate::admin::view::ShardView;
 
 /// The body of `/overview`.
@@ -34,7 +34,9 @@ pub struct Overview {
     pub findings: Vec<String>,
     /// The nodes that have not left, by id.
     pub nodes: Vec<NodeOverview>,
-    /// The shards with a replica on a node that answers, in key order.
+    /// The zones of these nodes, by name.
+    pub zones: Vec<ZoneVerdict>,
+    /// The shards that a node which answers knows, in key order.
     pub shards: Vec<ShardOverview>,
     /// The steps of the mean write; empty if there was none.
     pub waterfall: Vec<StepView>,
@@ -44,6 +46,9 @@ pub struct Overview {
     pub clients: Vec<ClientActivity>,
     /// The commands of all Redis clients.
     pub commands: f64,
+    /// The valid ones that have failed, by the kind of their error: `try_again`, `busy`, `in_doubt`, `disk_full` or
+    /// `internal`. Empty if none has.
+    pub refused: BTreeMap<String, f64>,
     /// The latest events, the oldest first.
     pub events: Vec<EventView>,
     /// Replicas that have to move because nodes join, are drained or were given up.
@@ -64,6 +69,9 @@ pub struct VerdictView {
     pub text: String,
     /// How many more nodes may fail; `null` if some shard cannot serve.
     pub survives_losses: Option<usize>,
+    /// Whether any one zone may fail; `null` with fewer than two zones.
+    #[serde(default)]
+    pub survives_zone_loss: Option<bool>,
 }
 
 /// A node in that second.
@@ -75,6 +83,10 @@ pub struct NodeOverview {
     pub node_id: u64,
     /// `member`, `joining`, `draining` or `lost`.
     pub state: String,
+    /// Its zone; `null` if it has none, or that is unknown.
+    pub zone: Option<String>,
+    /// It is away, and nothing depends on it: it has no replicas left.
+    pub is_unneeded: bool,
     /// If not, most of the rest is unknown.
     pub answers: bool,
     /// It answers, or the nodes that do are connected to it: it may be busy, or run an earlier release.
@@ -89,6 +101,8 @@ pub struct NodeOverview {
     pub reads: f64,
     /// Keys written to them.
     pub writes: f64,
+    /// Valid commands of its Redis clients that have failed.
+    pub refused: f64,
     /// Entries that its replicas lack, of those that are behind.
     pub lag_entries: u64,
     /// The mean time of its journal's syncs; `null` if there was none.
@@ -110,7 +124,7 @@ pub struct ShardOverview {
     pub start: String,
     /// The key behind its last one; `null`: it has the highest keys.
     pub end: Option<String>,
-    /// The node that leads it.
+    /// The node that leads it; `null` also if its replicas still name one that does not run.
     pub leader: Option<u64>,
     /// The nodes of its voters.
     pub replicas: Vec<u64>,
@@ -156,16 +170,16 @@ impl Overview {
         self.shards.iter().map(|shard| shard.reads + shard.writes).sum()
     }
 
+    /// Its findings are only those of the verdict, about nodes that are away and about zones.
     pub(super) fn of(gathered: Gathered<Activity>) -> Overview {
         let all: Vec<Activity> = gathered.answers.into_iter().map(|answer| answer.body).collect();
         let reports: Vec<NodeReport> = all.iter().map(|it| it.report.clone()).collect();
         let Some(own) = reports.first() else { return Overview::default() };
-        let (verdict, (shards, lags)) = (Verdict::of(&reports), shards(&all));
+        let (verdict, (mut shards, lags)) = (Verdict::of(&reports), shards(&all));
         let answering = all.iter().map(|it| NodeOverview::of(it, &lags));
         let silent = gathered.silent.into_iter().map(|silent| NodeOverview {
             node_id: silent.node_id,
             replicas: shards.iter().filter(|it| it.replicas.contains(&silent.node_id)).count(),
-            leaders: shards.iter().filter(|it| it.leader == Some(silent.node_id)).count(),
             runs: is_connected(&reports, silent.node_id)
                 && !verdict.missing_nodes.contains(&silent.node_id),
             problems: vec![silent.reason],
@@ -176,6 +190,7 @@ impl Overview {
         for node in &mut nodes {
             let listed = own.view.nodes.iter().find(|listed| listed.node_id == node.node_id);
             node.state = listed.and_then(|it| it.state.clone()).unwrap_or_else(|| "member".into());
+            node.add_verdict(&verdict, &mut shards);
         }
         let mut events = merged(all.iter().map(|it| (it.report.view.node_id, it.events.clone())));
         keep_latest(&mut events, |event| event.shard);
@@ -184,8 +199,11 @@ impl Overview {
             cluster: own.view.cluster.clone(),
             node_id: own.view.node_id,
             verdict: VerdictView::of(&verdict),
+            findings: verdict.absences.iter().chain(&verdict.zone_advice).cloned().collect(),
             nodes,
+            zones: verdict.zones,
             shards,
+            refused: refused(&all),
             waterfall: waterfall(&all),
             clients: busiest(all.iter().flat_map(|it| it.clients.clone()), |client| client.rate),
             commands: all.iter().map(|it| it.commands).sum(),
@@ -195,7 +213,7 @@ impl Overview {
             backup_at_ms: all.iter().filter_map(|it| it.backup_at_ms).max(),
             ..Overview::default()
         };
-        overview.hot_keys = hot_keys(&all, overview.load());
+        overview.hot_keys = hot_keys(&all, &overview);
         overview
     }
 }
@@ -216,7 +234,9 @@ impl VerdictView {
             () => "degraded",
         };
         let (level, text) = (level.to_owned(), verdict.to_string());
-        VerdictView { level, text, survives_losses: verdict.survives_losses }
+        let (survives_losses, survives_zone_loss) =
+            (verdict.survives_losses, verdict.survives_zone_loss());
+        VerdictView { level, text, survives_losses, survives_zone_loss }
     }
 }
 
@@ -248,11 +268,27 @@ impl NodeOverview {
             leaders: view.shards.iter().filter(|shard| shard.role == "leader").count(),
             reads: activity.led.iter().fold(0.0, |sum, shard| sum + shard.reads),
             writes: activity.led.iter().fold(0.0, |sum, shard| sum + shard.writes),
+            refused: activity.refused.values().fold(0.0, |sum, rate| sum + rate),
             lag_entries: lags.get(&view.node_id).copied().unwrap_or(0),
             sync_ms: activity.sync_ms,
             disk: activity.disk,
             problems: flagged.chain(leads_nothing).collect(),
             ..NodeOverview::default()
+        }
+    }
+
+    /// Adds what only other nodes can tell about this one. If it does not run, it stops being the leader of `shards`:
+    /// followers name a dead leader until their election.
+    fn add_verdict(&mut self, verdict: &Verdict, shards: &mut [ShardOverview]) {
+        let id = self.node_id;
+        let zone = verdict.zones.iter().find(|zone| zone.nodes.contains(&id));
+        self.zone = zone.map(|zone| zone.name.clone());
+        self.is_unneeded = !self.runs && self.replicas == 0 && !verdict.missing_nodes.contains(&id);
+        let led = shards.iter_mut().filter(|shard| shard.leader == Some(id));
+        if !self.runs {
+            led.for_each(|shard| shard.leader = None);
+        } else if !self.answers {
+            self.leaders = led.count();
         }
     }
 }
@@ -300,9 +336,33 @@ fn shards(all: &[Activity]) -> (Vec<ShardOverview>, BTreeMap<u64, u64>) {
         };
         shards.push((&newest.start, shard));
     }
+    shards.extend(unreached(all));
     // Keys in hex sort as they do themselves.
     shards.sort_by_key(|(start, _)| *start);
     (shards.into_iter().map(|(_, shard)| shard).collect(), lags)
+}
+
+/// The shards of which no node that answers has a replica, each with its first key in hex.
+fn unreached(all: &[Activity]) -> Vec<(&String, ShardOverview)> {
+    let mut described: BTreeMap<u64, _> =
+        all.iter().flat_map(|it| &it.unreached).map(|it| (it.shard, it)).collect();
+    for hosted in all.iter().flat_map(|it| &it.report.view.shards) {
+        described.remove(&hosted.group);
+    }
+    let shards = described.into_values().map(|it| {
+        let (start, end) = (key_of(&it.start), (!it.end.is_empty()).then(|| key_of(&it.end)));
+        (
+            &it.start,
+            ShardOverview {
+                shard: it.shard,
+                start,
+                end,
+                replicas: it.nodes.clone(),
+                ..ShardOverview::default()
+            },
+        )
+    });
+    shards.collect()
 }
 
 /// By shard: the nodes that are behind, and its other problems.
@@ -356,14 +416,27 @@ fn waterfall(all: &[Activity]) -> Vec<StepView> {
     steps.into_iter().map(|(step, seconds)| StepView::new(step, seconds)).collect()
 }
 
-fn hot_keys(all: &[Activity], load: f64) -> Vec<HotKeyView> {
+fn refused(all: &[Activity]) -> BTreeMap<String, f64> {
+    let mut sums = BTreeMap::new();
+    for (kind, rate) in all.iter().flat_map(|activity| &activity.refused) {
+        *sums.entry(kind.clone()).or_default() += rate;
+    }
+    sums
+}
+
+fn hot_keys(all: &[Activity], overview: &Overview) -> Vec<HotKeyView> {
     // Several nodes report a key whose shard has changed its leader.
     let mut rates: BTreeMap<(&String, u64), f64> = BTreeMap::new();
     for (key, shard, rate) in all.iter().flat_map(|activity| &activity.hot_keys) {
         *rates.entry((key, *shard)).or_default() += rate;
     }
+    // The sample has every attempt. Those at a shard without a leader are retries of a few requests, and no load.
+    let leaderless = overview.shards.iter().filter(|shard| shard.leader.is_none());
+    let leaderless: BTreeSet<u64> = leaderless.map(|shard| shard.shard).collect();
+    rates.retain(|(_, shard), _| !leaderless.contains(shard));
+    let load = overview.load().max(rates.values().sum());
     let view = |((key, shard), rate): ((&String, u64), f64)| {
-        let share = (rate / load.max(rate) * 1e3).round() / 1e3;
+        let share = (rate / load * 1e3).round() / 1e3;
         HotKeyView { key: key.clone(), shard, rate, share }
     };
     busiest(rates.into_iter().filter(|(_, rate)| *rate > 0.0).map(view), |key| key.rate)

@@ -154,3 +154,40 @@ fn a_node_that_was_drained_and_stopped_does_not_run() {
     });
     assert!(overview.runs(2) && !overview.runs(3));
 }
+
+#[test]
+fn the_shares_of_keys_add_up_and_retries_at_a_shard_without_a_leader_are_no_load() {
+    let (overview, _) = found(|nodes| {
+        nodes[0]["hot_keys"] = json!([["a", 2, 30.0], ["b", 2, 10.0], ["x", 1, 500.0]]);
+        for shard in nodes.iter_mut().map(|node| &mut node["report"]["shards"][0]) {
+            (shard["role"], shard["leader"]) = (json!("candidate"), json!(null));
+        }
+    });
+    let shares: Vec<_> = overview.hot_keys.iter().map(|hot| (&*hot.key, hot.share)).collect();
+    assert_eq!(shares, [("a", 0.75), ("b", 0.25)]);
+}
+
+#[test]
+fn refused_commands_of_all_nodes_are_one_finding() {
+    let (_, findings) = found(|nodes| {
+        nodes[0]["refused"] = json!({ "busy": 30.0, "try_again": 40.0 });
+        nodes[1]["refused"] = json!({ "busy": 30.0 });
+    });
+    assert!(
+        matches!(&findings[..], [only] if only.contains("100 a second, mostly with `BUSY`")),
+        "{findings:?}"
+    );
+}
+
+#[test]
+fn a_shard_whose_replicas_are_all_away_keeps_its_place() {
+    let (overview, findings) = found(|nodes| {
+        nodes.pop();
+        for node in nodes {
+            node["report"]["nodes"][2]["connected"] = json!(false);
+            node["unreached"] = json!([{ "shard": 7, "start": "61", "end": "6d", "nodes": [3] }]);
+        }
+    });
+    assert_eq!(overview.shards.iter().map(|it| it.shard).collect::<Vec<_>>(), [2, 7, 1]);
+    assert!(findings[0].starts_with("Shard 7 has no majority: start node 3."), "{findings:?}");
+}

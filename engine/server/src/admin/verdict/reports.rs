@@ -1,7 +1,9 @@
 //! All reports of a cluster combined, and what they say about each shard.
 
 use super::Verdict;
-use crate::admin::health::{HealthView, NodeReport};
+use super::absences::Absences;
+use super::zones::{Layout, Voters};
+use crate::admin::health::{HealthView, MetaGroupView, NodeReport};
 use crate::admin::view::{NodeView, PeerView};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,6 +58,13 @@ pub(super) struct ClusterReport {
     leads_nothing: BTreeSet<u64>,
     /// Pairs of nodes that are not connected in both directions.
     broken: BTreeSet<(u64, u64)>,
+    /// Why others cannot connect to each node.
+    reasons: BTreeMap<u64, BTreeSet<String>>,
+    /// Members that stay away and have no replicas, according to some node.
+    vacated: BTreeSet<u64>,
+    zones: BTreeMap<u64, String>,
+    /// The newest members of the meta group that were reported.
+    meta: Option<MetaGroupView>,
 }
 
 /// Numbers of a shard's replicas.
@@ -164,6 +173,13 @@ impl ClusterReport {
         }
         for link in &health.links {
             self.broken.insert((node.min(link.node_id), node.max(link.node_id)));
+            self.reasons.entry(link.node_id).or_default().extend(link.reason.clone());
+        }
+        self.vacated.extend(&health.vacated);
+        self.zones.extend(health.zones.iter().map(|listed| (listed.node_id, listed.zone.clone())));
+        let version = |meta: &Option<MetaGroupView>| meta.as_ref().map(|meta| meta.conf_version);
+        if version(&health.meta_group) > version(&self.meta) {
+            self.meta.clone_from(&health.meta_group);
         }
         self.copies = self.copies.max(health.copies);
         if health.claimed.is_some() {
@@ -215,15 +231,30 @@ impl ClusterReport {
             && !shard.suspects.contains(&node)
     }
 
+    /// True if that replica can also stand in for a stopped one without delay.
+    fn steps_in(&self, shard: &Shard, node: u64, unlinked: &BTreeSet<u64>) -> bool {
+        self.works(shard, node)
+            && !unlinked.contains(&node)
+            && !self.stopping.contains(&node)
+            && !shard.behind.contains(&node)
+    }
+
+    /// True if `node` has a voter of a shard or of the meta group.
+    fn hosts(&self, node: u64) -> bool {
+        self.shards.values().any(|shard| shard.nodes.contains(&node))
+            || self.meta.as_ref().is_some_and(|meta| meta.nodes.contains(&node))
+    }
+
+    /// True if `node` may be away without harm: it has no voter, and is drained or stays away.
+    fn is_unneeded(&self, node: u64) -> bool {
+        let stays_away = self.vacated.contains(&node) && self.missing.contains(&node);
+        (self.draining.contains(&node) || stays_away) && !self.hosts(node)
+    }
+
     fn count(&self, shard: &Shard, unlinked: &BTreeSet<u64>) -> ReplicaCounts {
         let works = |node: &&u64| self.works(shard, **node);
         let has_rows = |node: &&u64| works(node) && !shard.without_rows.contains(node);
-        let steps_in = |node: &&u64| {
-            works(node)
-                && !unlinked.contains(node)
-                && !self.stopping.contains(node)
-                && !shard.behind.contains(node)
-        };
+        let steps_in = |node: &&u64| self.steps_in(shard, **node, unlinked);
         let leads =
             |node: &&u64| steps_in(node) && has_rows(node) && !self.leads_nothing.contains(node);
         let count = |holds: &dyn Fn(&&u64) -> bool| shard.nodes.iter().filter(holds).count();
@@ -330,36 +361,93 @@ impl ClusterReport {
             behind.extend(shard.behind.iter().filter(|node| self.works(shard, **node)));
             survives = Some(survives.map_or(spare, |least| least.min(spare)));
         }
-        let hosts = |node: &u64| self.shards.values().any(|shard| shard.nodes.contains(node));
-        let replaced_nodes = self.left.iter().copied().filter(|node| hosts(node)).collect();
-        // A node that was drained may be stopped.
-        let is_idle = |node: &u64| self.draining.contains(node) && !hosts(node);
-        let needed =
-            |nodes: BTreeSet<u64>| nodes.into_iter().filter(|node| !is_idle(node)).collect();
-        Verdict {
+        let needed = |nodes: &BTreeSet<u64>| self.needed(nodes);
+        let verdict = Verdict {
             growing: self.growing(),
             lost: self.lost(),
             unowned: Vec::new(),
             oldest_lock: None,
-            replaced_nodes,
+            replaced_nodes: self.left.iter().copied().filter(|node| self.hosts(*node)).collect(),
             survives_losses: survives.filter(|_| unavailable.is_empty()),
             unavailable,
             degraded,
             read_only,
-            missing_nodes: needed(self.missing.clone()),
-            stopping_nodes: needed(self.stopping.clone()),
-            unlinked_nodes: needed(unlinked),
-            fetching_nodes: self.fetching.into_iter().collect(),
+            missing_nodes: needed(&self.missing),
+            stopping_nodes: needed(&self.stopping),
+            unlinked_nodes: needed(&unlinked),
+            fetching_nodes: self.fetching.iter().copied().collect(),
             behind_nodes: behind.into_iter().collect(),
-            full_nodes: self.full.into_iter().collect(),
-            slow_nodes: needed(self.slow),
-            opening_nodes: self.opening.into_iter().collect(),
+            full_nodes: self.full.iter().copied().collect(),
+            slow_nodes: needed(&self.slow),
+            opening_nodes: self.opening.iter().copied().collect(),
             joining_nodes: self.joining.iter().copied().collect(),
             empty_nodes: self.empty.iter().copied().collect(),
             draining_nodes: self.draining.iter().copied().collect(),
             is_asking: self.is_asking,
             claimed_nodes: self.claimed.iter().copied().collect(),
             shards: self.shards.len(),
+            vacated_nodes: Vec::new(),
+            zones: Vec::new(),
+            zone_advice: None,
+            absences: Vec::new(),
+        };
+        self.explain(verdict, &unlinked, answered)
+    }
+
+    fn needed(&self, nodes: &BTreeSet<u64>) -> Vec<u64> {
+        nodes.iter().copied().filter(|node| !self.is_unneeded(*node)).collect()
+    }
+
+    /// Adds what the verdict says about zones, and about the nodes that are away.
+    fn explain(
+        &self,
+        verdict: Verdict,
+        unlinked: &BTreeSet<u64>,
+        answered: &BTreeSet<u64>,
+    ) -> Verdict {
+        let away: BTreeSet<u64> = self.missing.difference(answered).copied().collect();
+        let layout = self.layout(&away, unlinked);
+        let zones = layout.judge();
+        let (unneeded, missed): (Vec<u64>, Vec<u64>) =
+            away.iter().partition(|node| self.is_unneeded(**node));
+        let vacated_nodes =
+            unneeded.iter().copied().filter(|node| !self.draining.contains(node)).collect();
+        let is_available = verdict.unavailable.is_empty();
+        let (given_up, reasons) = (&verdict.replaced_nodes[..], &self.reasons);
+        let shards_on = |nodes: &[u64]| {
+            self.shards
+                .values()
+                .filter(|shard| nodes.iter().any(|node| shard.nodes.contains(node)))
+                .count()
+        };
+        let absences = Absences { missed, unneeded, given_up, reasons, is_available }
+            .findings(&zones, shards_on);
+        let is_whole = is_available && verdict.shards > 0 && verdict.missing_nodes.is_empty();
+        let zone_advice = layout.advice(&zones).filter(|_| is_whole);
+        Verdict { vacated_nodes, zones, zone_advice, absences, ..verdict }
+    }
+
+    fn layout<'c>(&'c self, away: &'c BTreeSet<u64>, unlinked: &BTreeSet<u64>) -> Layout<'c> {
+        let voters = |shard: &Shard| {
+            let all: Vec<u64> = shard.nodes.iter().copied().collect();
+            let ready =
+                all.iter().copied().filter(|node| self.steps_in(shard, *node, unlinked)).collect();
+            Voters { all, ready }
+        };
+        let meta = self
+            .meta
+            .as_ref()
+            .map(|meta| Shard { nodes: meta.nodes.iter().copied().collect(), ..Shard::default() });
+        let is_member = |node: &u64| self.known.contains(node) && !self.left.contains(node);
+        let zones = self.zones.iter().filter(|(node, _)| is_member(node));
+        let takes =
+            |node: &u64| is_member(node) && !away.contains(node) && !self.draining.contains(node);
+        Layout {
+            zones: zones.map(|(node, zone)| (*node, zone.as_str())).collect(),
+            shards: self.shards.values().map(voters).collect(),
+            meta: meta.as_ref().map(voters),
+            away,
+            hosts: self.known.iter().copied().filter(takes).collect(),
         }
     }
 }

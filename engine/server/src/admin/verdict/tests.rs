@@ -1,7 +1,9 @@
 //! Verdicts on clusters in all kinds of trouble.
 
 use super::*;
-use crate::admin::health::{FollowersView, HealthView, LagView, LeaderlessView, LinkView};
+use crate::admin::health::{
+    FollowersView, HealthView, LagView, LeaderlessView, LinkView, MetaGroupView, NodeZoneView,
+};
 use crate::admin::view::{EpochView, NodeView, PeerView, PlacementView, Readiness, ShardView};
 
 /// The report of node `me` in a cluster of `nodes` nodes. It is connected to those in
@@ -409,4 +411,72 @@ fn a_lock_that_stays_is_named_and_the_cluster_is_not_healthy() {
     let (young, stuck) = (with_lock(3_000, false), with_lock(45_000, true));
     assert!(young.starts_with("Healthy") && young.ends_with("in shard 1, is 3 s old"), "{young}");
     assert!(stuck.starts_with("Degraded") && stuck.ends_with("is 45 s old"), "{stuck}");
+}
+
+/// The report of node 1 of a cluster whose members are in `zones`, with the voters of the meta group and of each shard.
+fn zoned(zones: &[&str], meta: &[u64], voters: &[&[u64]]) -> NodeReport {
+    let mut report = elastic(1, &vec!["member"; zones.len()], voters);
+    let zones = (1..).zip(zones).filter(|(_, zone)| !zone.is_empty());
+    health(&mut report).zones =
+        zones.map(|(node_id, zone)| NodeZoneView { node_id, zone: (*zone).to_owned() }).collect();
+    health(&mut report).meta_group = Some(MetaGroupView { conf_version: 1, nodes: meta.to_vec() });
+    report
+}
+
+#[test]
+fn fewer_than_two_zones_are_not_mentioned() {
+    for zones in [["", "", ""], ["a", "a", "a"], ["a", "a", ""]] {
+        let verdict = Verdict::of(&[zoned(&zones, &[1, 2, 3], &[&[1, 2, 3]])]);
+        assert_eq!(verdict.to_string(), "Healthy: survives the loss of 1 node");
+        assert_eq!((verdict.survives_zone_loss(), verdict.zone_advice), (None, None));
+    }
+}
+
+#[test]
+fn a_zone_is_needed_if_any_group_has_no_majority_without_it() {
+    let (all, spread) = ([1, 2, 3, 4, 5], ["a", "a", "b", "b", "c"]);
+    for (zones, voters, ending, advice) in [
+        (spread, [1, 3, 5], "or of any one zone", ""),
+        (
+            spread,
+            [1, 2, 5],
+            "but not of zone a",
+            "1 of 1 shards without a majority. Replicas move apart",
+        ),
+        (
+            ["a", "a", "a", "b", "c"],
+            [1, 4, 5],
+            "but not of zone a",
+            "leave the lists of nodes and users without a majority. The other zones",
+        ),
+        (["a", "a", "a", "b", "b"], [1, 4, 5], "but not of zone a or b", "Two zones are too few"),
+        (["a", "a", "b", "b", ""], [1, 3, 5], "or of any one zone", ""),
+    ] {
+        let verdict = Verdict::of(&[zoned(&zones, &all, &[&voters])]);
+        assert_eq!(verdict.to_string(), format!("Healthy: survives the loss of 1 node, {ending}"));
+        let given = verdict.zone_advice.unwrap_or_default();
+        assert!(given.contains(advice) && given.is_empty() == advice.is_empty(), "{given}");
+    }
+}
+
+#[test]
+fn a_node_that_stays_away_is_missed_while_any_group_counts_on_it() {
+    let verdict = |meta: &[u64], voters: &[u64], vacated: &[u64]| {
+        let mut report = zoned(&[""; 4], meta, &[voters]);
+        report.view.nodes[3].connected = false;
+        health(&mut report).vacated = vacated.to_vec();
+        Verdict::of(&[report])
+    };
+    let unneeded = verdict(&[1, 2, 3], &[1, 2, 3], &[4]);
+    assert!(unneeded.is_healthy() && unneeded.vacated_nodes == [4], "{unneeded}");
+    assert!(!verdict(&[1, 2, 3], &[1, 2, 3], &[]).is_healthy(), "it may only be restarting");
+    assert!(!verdict(&[1, 2, 4], &[1, 2, 3], &[4]).is_healthy());
+    assert!(!verdict(&[1, 2, 3], &[1, 2, 4], &[4]).is_healthy());
+}
+
+#[test]
+fn a_lost_node_that_holds_only_the_list_of_nodes_is_not_replaced_everywhere() {
+    let mut report = elastic(1, &["member", "member", "lost"], &[&[1]]);
+    health(&mut report).meta_group = Some(MetaGroupView { conf_version: 1, nodes: vec![1, 2, 3] });
+    assert_eq!(Verdict::of(&[report]).replaced_nodes, [3]);
 }

@@ -107,7 +107,7 @@ fn screen(overview: &Overview, rows: usize) -> String {
 }
 
 fn nodes(overview: &Overview) -> Table {
-    let mut nodes = table(&[
+    let mut titles = vec![
         "#node",
         "#shards",
         "#leads",
@@ -117,13 +117,18 @@ fn nodes(overview: &Overview) -> Table {
         "#free",
         "#full in",
         "",
-    ]);
+    ];
+    let has_zones = !overview.zones.is_empty();
+    if has_zones {
+        titles.insert(1, "zone");
+    }
+    let mut nodes = table(&titles);
     for node in &overview.nodes {
         let NodeOverview { node_id, replicas, leaders, reads, writes, disk, .. } = node;
         let known = |text: String| if node.answers { text } else { String::new() };
         let states =
             [&node.state].into_iter().filter(|state| *state != "member").chain(&node.problems);
-        nodes.add_row([
+        let mut cells = vec![
             node_id.to_string(),
             replicas.to_string(),
             leaders.to_string(),
@@ -133,7 +138,11 @@ fn nodes(overview: &Overview) -> Table {
             disk.map(|disk| ByteSize(disk.free_bytes).to_string()).unwrap_or_default(),
             disk.and_then(|disk| disk.full_in_seconds).map(rough_time).unwrap_or_default(),
             states.cloned().collect::<Vec<_>>().join(", "),
-        ]);
+        ];
+        if has_zones {
+            cells.insert(1, node.zone.clone().unwrap_or_default());
+        }
+        nodes.add_row(cells);
     }
     nodes
 }

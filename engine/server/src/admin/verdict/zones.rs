@@ -1,0 +1,124 @@
+//! Whether the cluster survives the loss of a zone, and what to do if it does not.
+//!
+//! The loss of a zone is survived if every Raft group, the meta group too, keeps a majority of its voters in working
+//! order elsewhere. As for the planner, a node without a zone fails alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// A zone of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ZoneVerdict {
+    /// The `placement.zone` of its nodes.
+    pub name: String,
+    /// Its nodes, ascending, without those that were lost or removed.
+    pub nodes: Vec<u64>,
+    /// None of them is reached. Never true for the only zone.
+    pub is_down: bool,
+    /// Every group has a majority without it; `None` if it is the only zone.
+    pub survives_loss: Option<bool>,
+}
+
+/// The voters of a Raft group.
+pub(super) struct Voters {
+    pub(super) all: Vec<u64>,
+    /// Those that count towards a majority now.
+    pub(super) ready: Vec<u64>,
+}
+
+/// Where the nodes and the voters of a cluster are.
+pub(super) struct Layout<'c> {
+    /// The nodes that have a zone, and have not left.
+    pub(super) zones: BTreeMap<u64, &'c str>,
+    pub(super) shards: Vec<Voters>,
+    pub(super) meta: Option<Voters>,
+    /// The nodes that are not reached.
+    pub(super) away: &'c BTreeSet<u64>,
+    /// The nodes to which replicas can move.
+    pub(super) hosts: Vec<u64>,
+}
+
+impl Layout<'_> {
+    /// All zones by name.
+    pub(super) fn judge(&self) -> Vec<ZoneVerdict> {
+        let mut zones: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+        for (node, zone) in &self.zones {
+            zones.entry(zone).or_default().push(*node);
+        }
+        let are_several = zones.len() > 1;
+        let judge = |(name, nodes): (&str, Vec<u64>)| {
+            let keeps_majority = |group: &Voters| {
+                group.ready.iter().filter(|node| !nodes.contains(node)).count()
+                    > group.all.len() / 2
+            };
+            ZoneVerdict {
+                name: name.to_owned(),
+                is_down: are_several && nodes.iter().all(|node| self.away.contains(node)),
+                survives_loss: are_several.then(|| self.groups().all(keeps_majority)),
+                nodes,
+            }
+        };
+        zones.into_iter().map(judge).collect()
+    }
+
+    /// What to do if voters are placed so that a zone is needed even while all of them work.
+    pub(super) fn advice(&self, zones: &[ZoneVerdict]) -> Option<String> {
+        let needs_a_zone = |group: &&Voters| {
+            let has_most = |zone: &ZoneVerdict| {
+                group.all.iter().filter(|node| !zone.nodes.contains(node)).count()
+                    <= group.all.len() / 2
+            };
+            // A group with fewer than three voters does not survive the loss of a node either, which the verdict says.
+            group.all.len() >= 3 && zones.iter().any(has_most)
+        };
+        let crowded: Vec<&Voters> = self.groups().filter(needs_a_zone).collect();
+        if zones.len() < 2 || crowded.is_empty() {
+            return None;
+        }
+        let shards = self.shards.iter().filter(needs_a_zone).count();
+        let what = match (shards, crowded.len() > shards) {
+            (0, _) => "the lists of nodes and users".to_owned(),
+            (_, false) => format!("{shards} of {} shards", self.shards.len()),
+            (_, true) => {
+                format!("{shards} of {} shards and the lists of nodes and users", self.shards.len())
+            }
+        };
+        let remedy = if crowded.iter().all(|group| self.can_spread(group.all.len())) {
+            "Replicas move apart by themselves unless placement is paused: see `flotilla placement plan`"
+        } else if zones.iter().any(|zone| zone.is_down) {
+            "Start the zone that is down, or let a node join in a new one"
+        } else if zones.len() == 2 {
+            "Two zones are too few: let a node join with a third `placement.zone`"
+        } else {
+            "The other zones have too few nodes: let a node join in one of them"
+        };
+        Some(format!(
+            "The loss of zone {} would leave {what} without a majority. {remedy}.",
+            needed(zones)
+        ))
+    }
+
+    fn groups(&self) -> impl Iterator<Item = &Voters> {
+        self.shards.iter().chain(&self.meta)
+    }
+
+    /// True if so many voters fit on the nodes with only a minority in each zone.
+    fn can_spread(&self, voters: usize) -> bool {
+        let mut sizes: BTreeMap<Option<&str>, usize> = BTreeMap::new();
+        for node in &self.hosts {
+            *sizes.entry(self.zones.get(node).copied()).or_default() += 1;
+        }
+        let minority = (voters - 1) / 2;
+        let room =
+            sizes.into_iter().map(|(zone, nodes)| zone.map_or(nodes, |_| nodes.min(minority)));
+        room.sum::<usize>() >= voters
+    }
+}
+
+/// The names of the zones that run, and whose loss is not survived: "a or b".
+pub(super) fn needed(zones: &[ZoneVerdict]) -> String {
+    let needed = zones.iter().filter(|zone| zone.survives_loss == Some(false) && !zone.is_down);
+    needed.map(|zone| zone.name.as_str()).collect::<Vec<_>>().join(" or ")
+}

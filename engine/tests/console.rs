@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::kit::{Node, TestCluster, http, run_with};
+use crate::zones::{await_rest, cluster_in, kill};
 use browser::Browser;
 
 /// In the first shard.
@@ -31,7 +32,7 @@ fn request(node: &Node, line: &str, header: &str) -> String {
 }
 
 #[test]
-fn only_browsers_are_led_to_the_console_and_only_users_get_it() {
+fn the_root_leads_to_the_console_and_only_users_get_it() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::serve(dir.path(), &[]);
     node.await_ready();
@@ -44,8 +45,8 @@ fn only_browsers_are_led_to_the_console_and_only_users_get_it() {
         ("GET /console/mod.rs", browser, " 404 "),
         ("POST /console", browser, " 405 "),
         ("POST /", browser, " 404 "),
-        ("GET /", "Accept: */*", r#""error":"not found""#),
-        ("GET /", "Accept: text/html, image/gif, */*; q=.2", r#""error":"not found""#),
+        ("GET /", "Accept: */*", "\r\nlocation: console\r\n"),
+        ("GET /", "Accept: text/html", "\r\nlocation: console\r\n"),
     ] {
         let response = request(&node, line, header);
         assert!(response.contains(wanted), "{line}, {header}: {response}");
@@ -91,6 +92,80 @@ fn the_console_shows_a_cluster_through_load_a_split_and_failures() {
     browser.await_text("#notice", "Node 1 does not answer. This picture is");
     browser.await_true("document.title.startsWith('No answer')");
     browser.save_screenshot("no-answer");
+}
+
+#[test]
+#[ignore = "needs chromium and chromedriver"]
+fn the_console_shows_a_lost_zone_and_a_lost_majority() {
+    let cluster = cluster_in(&["north", "north", "west", "south", "south"]);
+    let mut nodes = cluster.serve_all();
+    await_rest(&nodes[0]);
+    let browser = Browser::start(&cluster.path().join("browser"));
+    browser.resize(1440, 1000);
+    browser.open(&format!("http://{}/", nodes[0].admin));
+    browser.await_text("#verdict", "survives the loss of 1 node, or of any one zone");
+    browser.await_text("#nodes", "south");
+    browser.await_true(&alarming_rows(&[]));
+
+    kill(nodes.drain(3..));
+    browser.await_text("#verdict", "zone south is down");
+    browser.await_true("!/Node [45]/.test($('#findings').innerText)");
+    browser.await_text("#findings", "Zone south is down");
+    // The rows are ordered by zone: north, south, west.
+    browser.await_true(&alarming_rows(&[2, 3]));
+    browser.save_screenshot("lost-zone");
+
+    kill(nodes.pop());
+    let (running, ended) = mpsc::channel::<()>();
+    let mut client = nodes[0].client();
+    let load = std::thread::spawn(move || {
+        while ended.try_recv() == Err(mpsc::TryRecvError::Empty) {
+            client.write("GET a\r\nGET b\r\nGET c\r\nGET d\r\nGET e\r\n");
+            (0..5).for_each(|_| drop(client.reply()));
+        }
+    });
+    browser.await_text("#findings", "6 shards have no majority: start node 3, 4, 5.");
+    browser.await_true(&alarming_rows(&[2, 3, 4]));
+    browser.await_true("$('#figure-refused.bad') !== null");
+    browser.await_text("#keys", "No key stands out");
+    browser.save_screenshot("lost-majority");
+    drop(running);
+    load.join().unwrap();
+    assert_eq!(browser.errors(), [json!(null); 0]);
+    a_thousand_shards_make_no_pattern(&browser);
+}
+
+/// An expression that is true if exactly these of the five rows of replicas have strong red in them.
+fn alarming_rows(rows: &[usize]) -> String {
+    format!(
+        "(() => {{
+            const {{ width, height }} = $('#strip');
+            const copy = new OffscreenCanvas(width, height).getContext('2d', {{ willReadFrequently: true }});
+            copy.drawImage($('#strip'), 0, 0);
+            const isRed = (row) => copy.getImageData(200, 27 + row * 19, width - 200, 1).data
+                .some((red, at, all) => at % 4 === 0 && red > all[at + 1] + 100 && all[at + 1] < 100);
+            return [0, 1, 2, 3, 4].filter(isRed).join() === {}.join();
+        }})()",
+        json!(rows)
+    )
+}
+
+/// Leaders that take turns must give each node one even colour, however many shards fall into a column.
+fn a_thousand_shards_make_no_pattern(browser: &Browser) {
+    let colours = browser.evaluate(
+        "Promise.all(['history', 'paint'].map((name) => import(`./console/${name}.js`))).then(([{ History }, { Painter }]) => {
+            const nodes = [1, 2, 3].map((node_id) => ({ node_id, runs: true }));
+            const shards = Array.from({ length: 1000 }, (_, at) => ({ shard: at, start: `${1000 + at}`,
+                leader: at % 3 + 1, replicas: [1, 2, 3], behind: [], reads: 0, writes: 0, lag_entries: 0 }));
+            const [overview, history] = [{ nodes, shards, waterfall: [] }, new History()];
+            history.add(overview);
+            const canvas = document.body.appendChild(document.createElement('canvas'));
+            canvas.style.width = '1000px';
+            new Painter(canvas, history).paint(overview, { first: 0, count: 1000, selected: 0, measure: 'reads' });
+            return new Set(new Uint32Array(canvas.getContext('2d').getImageData(250, 27, 740, 1).data.buffer)).size;
+        })",
+    );
+    assert_eq!(colours, 1);
 }
 
 /// Writes the hostile key some hundred times a second, until the result is dropped.

@@ -43,7 +43,7 @@ export class History {
 
   /** Without `followsLast`, the time since the last sample stays empty. */
   add(overview, followsLast) {
-    const { nodes, shards, waterfall } = overview;
+    const { nodes, shards, waterfall, refused = {} } = overview;
     const running = new Set(nodes.filter((node) => node.runs).map((node) => node.node_id));
     // The browser's clock: the node's may differ, and a proxy may change between nodes.
     const to = Date.now();
@@ -62,6 +62,7 @@ export class History {
       totals: {
         reads: sum(shards, (shard) => shard.reads),
         writes: sum(shards, (shard) => shard.writes),
+        refused: sum(Object.values(refused), (rate) => rate),
         writeMs: waterfall.length > 0 ? sum(waterfall, (step) => step.ms) : null,
       },
     });

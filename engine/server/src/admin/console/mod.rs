@@ -20,7 +20,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::http::header;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 
@@ -48,14 +48,14 @@ const FILES: [(&str, &str, &str); 11] = [
     ("/console/strip.js", SCRIPT, include_str!("strip.js")),
 ];
 
-/// The page, its files, and the ways to it. `not_found` is what programs get at `/`.
+/// The page, its files, and the ways to it. `not_found` answers other methods than GET at `/`.
 pub(super) fn routes<F>(not_found: fn() -> F) -> Router<Arc<dyn AdminNode>>
 where
     F: Future<Output = Response> + Send + 'static,
 {
     let ways = Router::new()
         // Other methods get 404, as on every unknown path.
-        .route("/", get(move |headers| root(headers, not_found())).fallback(not_found))
+        .route("/", get(async || Redirect::temporary("console")).fallback(not_found))
         .route("/console/", get(async || Redirect::temporary("../console")));
     FILES.into_iter().fold(ways, |routes, (path, kind, contents)| {
         routes.route(path, get(async move || file(kind, contents)))
@@ -71,18 +71,4 @@ fn file(kind: &'static str, contents: &'static str) -> Response {
         (header::CACHE_CONTROL, "no-cache"),
     ];
     (headers, contents).into_response()
-}
-
-/// Leads browsers to the console.
-async fn root(headers: HeaderMap, not_found: impl Future<Output = Response>) -> Response {
-    let accepted = headers.get(header::ACCEPT).and_then(|kinds| kinds.to_str().ok());
-    // Some HTTP libraries accept HTML by default, but only browsers name XHTML too.
-    let is_browser = accepted
-        .is_some_and(|kinds| kinds.contains("text/html") && kinds.contains("application/xhtml"));
-    let mut response = match is_browser {
-        true => Redirect::temporary("console").into_response(),
-        false => not_found.await,
-    };
-    response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept"));
-    response
 }

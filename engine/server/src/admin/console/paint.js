@@ -2,15 +2,22 @@
 // newest on top. Shards are equally wide.
 //
 // If there are too many, a column stands for several. It shows their highest load and their worst state, so that one
-// hot or leaderless shard among thousands is seen.
+// hot or leaderless shard among thousands is seen. Leaders take turns over the nodes, which narrow columns would turn
+// into a pattern without meaning: then each node's row has one colour, and its numbers.
+//
+// Strong red is kept for the cause of trouble, the replicas on nodes that are down.
 
 import * as format from "./format.js";
 import { KEPT_MS } from "./history.js";
 
-const GUTTER = 54;
+/** The width of the names of nodes. Those of zones stand before them. */
+const NAMES_WIDTH = 54;
+const ZONE_LENGTH_MAX = 14;
 const KEYS_HEIGHT = 24;
 const LOAD_HEIGHT = 180;
 const COLUMN_WIDTH_MIN = 4;
+/** With less room for each shard, single replicas are not painted. */
+const REPLICA_WIDTH_MIN = 8;
 /** The time that the height stands for grows with the history, from this on. */
 const SPAN_MS_MIN = 30_000;
 const SHADES = 64;
@@ -34,7 +41,7 @@ export class Painter {
       this.canvas.style.color = `var(--${name})`;
       return getComputedStyle(this.canvas).color;
     };
-    const names = ["text", "muted", "line", "card", "sunken", "leader", "follower", "behind", "bad", "silent"];
+    const names = ["text", "muted", "line", "card", "sunken", "leader", "follower", "behind", "bad", "leaderless"];
     this.colours = Object.fromEntries(names.map((name) => [name, resolve(name)]));
     const stops = [0, 1, 2, 3, 4, 5].map((stop) => resolve(`heat-${stop}`));
     this.shades = Array.from({ length: SHADES }, (_, shade) => {
@@ -49,9 +56,11 @@ export class Painter {
   /** Paints `view.count` shards from `view.first` on. Returns the value of the strongest colour. */
   paint(overview, view) {
     Object.assign(this, { overview, view });
+    this.nodes = byZone(overview.nodes);
     this.#layOut();
     this.#paintKeys();
-    overview.nodes.forEach((node, row) => this.#paintNode(node, KEYS_HEIGHT + row * this.rowHeight));
+    this.#paintZones();
+    this.nodes.forEach((node, row) => this.#paintNode(node, KEYS_HEIGHT + row * this.rowHeight));
     const scale = this.#paintLoad();
     this.#paintSelection();
     return scale;
@@ -59,7 +68,7 @@ export class Painter {
 
   /** The busiest shard of the column at a point, and the sample there if there is one. */
   at(x, y) {
-    const share = (x - GUTTER) / (this.width - GUTTER);
+    const share = (x - this.gutter) / (this.width - this.gutter);
     const [first, end] = this.#shardsOf(Math.max(0, Math.min(Math.floor(share * this.columns), this.columns - 1)));
     const { samples } = this.history;
     const time = samples.at(-1).to - (y - this.loadTop) / LOAD_HEIGHT * this.spanMs;
@@ -84,8 +93,14 @@ export class Painter {
     canvas.height = Math.round(this.height * devicePixelRatio);
     this.context.scale(devicePixelRatio, devicePixelRatio);
     this.context.textBaseline = "middle";
-    this.columns = Math.max(1, Math.min(view.count, Math.floor((this.width - GUTTER) / COLUMN_WIDTH_MIN)));
-    this.columnWidth = (this.width - GUTTER - 1) / this.columns;
+    this.context.font = this.fonts.text;
+    const zones = this.nodes.filter(({ zone }) => zone).map(({ zone }) => format.shortened(zone, ZONE_LENGTH_MAX));
+    this.zonesWidth = Math.ceil(Math.max(0, ...zones.map((zone) => this.context.measureText(zone).width + 14)));
+    this.gutter = this.zonesWidth + NAMES_WIDTH;
+    // Columns with different numbers of shards would make stripes.
+    const shardsPerColumn = Math.ceil(view.count * COLUMN_WIDTH_MIN / Math.max(this.width - this.gutter, 1));
+    this.columns = Math.ceil(view.count / shardsPerColumn);
+    this.columnWidth = (this.width - this.gutter - 1) / this.columns;
     this.gap = this.columnWidth >= 10 ? 1 : 0;
     const known = history.samples.at(-1).to - history.samples[0].from;
     this.spanMs = Math.max(SPAN_MS_MIN, Math.min(known, KEPT_MS));
@@ -101,7 +116,7 @@ export class Painter {
   }
 
   #left(column) {
-    return snap(GUTTER + column * this.columnWidth);
+    return snap(this.gutter + column * this.columnWidth);
   }
 
   #fill(column, top, bottom, colour) {
@@ -131,30 +146,51 @@ export class Painter {
     }
   }
 
-  #paintNode(node, top) {
-    const { colours } = this;
-    const middle = top + this.rowHeight / 2;
-    this.#write(`node ${node.node_id}`, 0, middle, { colour: node.runs ? colours.muted : colours.bad });
-    for (let column = 0; column < this.columns; column += 1) {
-      const shards = this.overview.shards.slice(...this.#shardsOf(column));
-      const colour = this.#replicaColour(node, shards);
-      this.#fill(column, top, top + this.rowHeight - 1, colour);
-      if (colour === colours.leader && this.columnWidth >= 30) {
-        const centre = this.#left(column) + this.columnWidth / 2;
-        this.#write(shards[0].shard, centre, middle, { colour: colours.card, align: "center" });
-      }
+  /** The name of each zone, and a bracket around the rows of its nodes. */
+  #paintZones() {
+    for (const [zone, nodes] of Map.groupBy(this.nodes, (node) => node.zone)) {
+      if (!zone) continue;
+      const top = KEYS_HEIGHT + this.nodes.indexOf(nodes[0]) * this.rowHeight;
+      const height = nodes.length * this.rowHeight - 1;
+      const colour = nodes.some((node) => node.runs) ? this.colours.muted : this.colours.bad;
+      this.#write(format.shortened(zone, ZONE_LENGTH_MAX), 0, top + height / 2 + 0.5, { colour });
+      this.context.fillRect(this.zonesWidth - 7, top + 2, 1, height - 4);
     }
   }
 
-  #replicaColour({ node_id: id, runs }, shards) {
+  #paintNode(node, top) {
     const { colours } = this;
-    const held = shards.filter((shard) => shard.replicas.includes(id));
-    if (held.length === 0) return colours.sunken;
-    if (!runs) return colours.silent;
-    if (held.some((shard) => shard.leader === null)) return colours.bad;
-    if (held.some((shard) => shard.behind.includes(id))) return colours.behind;
-    const led = held.filter((shard) => shard.leader === id).length;
-    return led === shards.length ? colours.leader : mix(colours.follower, colours.leader, led / shards.length);
+    const colour = node.runs || node.is_unneeded ? colours.muted : colours.bad;
+    this.#write(`node ${node.node_id}`, this.zonesWidth, top + this.rowHeight / 2, { colour });
+    if (this.view.count * REPLICA_WIDTH_MIN > this.width - this.gutter) this.#paintAllReplicas(node, top);
+    else this.#paintEachReplica(node, top);
+  }
+
+  #paintEachReplica({ node_id: id, runs }, top) {
+    const { colours } = this;
+    for (let column = 0; column < this.columns; column += 1) {
+      const shard = this.overview.shards[this.view.first + column];
+      const role = !shard.replicas.includes(id) ? "sunken" : !runs ? "bad"
+        : shard.leader === id ? "leader" : shard.behind.includes(id) ? "behind" : "follower";
+      this.#fill(column, top, top + this.rowHeight - 1, colours[role]);
+      // The cross is for those who do not tell red from grey.
+      const text = { leader: this.columnWidth >= 30 && `${shard.shard}`, bad: this.columnWidth >= 14 && "×" }[role];
+      const centre = this.#left(column) + this.columnWidth / 2;
+      if (text) this.#write(text, centre, top + this.rowHeight / 2, { colour: colours.card, align: "center" });
+    }
+  }
+
+  #paintAllReplicas({ node_id: id, runs }, top) {
+    const { colours, view } = this;
+    const held = this.overview.shards.slice(view.first, view.first + view.count).filter((shard) => shard.replicas.includes(id));
+    const bottom = top + this.rowHeight - 1;
+    for (let column = 0; column < this.columns; column += 1) {
+      const isBehind = this.overview.shards.slice(...this.#shardsOf(column)).some((shard) => shard.behind.includes(id));
+      this.#fill(column, top, bottom, colours[held.length === 0 ? "sunken" : !runs ? "bad" : isBehind ? "behind" : "follower"]);
+    }
+    const state = runs ? `leads ${format.count(held.filter((shard) => shard.leader === id).length)}` : "down";
+    const colour = runs || held.length === 0 ? colours.text : colours.card;
+    this.#write(`${format.plural(held.length, "replica")} · ${state}`, this.gutter + 10, top + this.rowHeight / 2, { colour });
   }
 
   #columnsOf(sample) {
@@ -187,21 +223,21 @@ export class Painter {
     const image = new ImageData(this.columns, LOAD_HEIGHT);
     const pixels = new Uint32Array(image.data.buffer).fill(pixel(colours.sunken));
     const line = new Uint32Array(this.columns);
-    const bad = pixel(colours.bad);
+    const stopped = pixel(colours.leaderless);
     for (const sample of samples) {
       const { values, leaderless } = this.#columnsOf(sample);
       for (let column = 0; column < line.length; column += 1) {
         // The root keeps light load visible beside a hot shard.
-        line[column] = leaderless?.[column] ? bad : this.shades[Math.ceil(Math.sqrt(values[column] / scale) * (SHADES - 1))];
+        line[column] = leaderless?.[column] ? stopped : this.shades[Math.ceil(Math.sqrt(values[column] / scale) * (SHADES - 1))];
       }
       for (let y = yOf(sample.to); y < yOf(sample.from); y += 1) pixels.set(line, y * this.columns);
     }
     this.#stretch(image);
-    this.#write("now", 0, loadTop + 6);
-    this.#write(`−${format.count(spanMs / 2000)} s`, 0, loadTop + LOAD_HEIGHT / 2);
-    this.#write(`−${format.count(spanMs / 1000)} s`, 0, loadTop + LOAD_HEIGHT - 6);
+    this.#write("now", this.zonesWidth, loadTop + 6);
+    this.#write(`−${format.count(spanMs / 2000)} s`, this.zonesWidth, loadTop + LOAD_HEIGHT / 2);
+    this.#write(`−${format.count(spanMs / 1000)} s`, this.zonesWidth, loadTop + LOAD_HEIGHT - 6);
     if (yOf(samples[0].from) < LOAD_HEIGHT - 40) {
-      const centre = (GUTTER + this.width) / 2;
+      const centre = (this.gutter + this.width) / 2;
       this.#write("The history grows while this page is open", centre, loadTop + LOAD_HEIGHT - 18, { align: "center" });
     }
     return scale;
@@ -226,6 +262,11 @@ export class Painter {
     const width = this.#left(column + 1) - left - this.gap;
     this.context.strokeRect(left - 0.5, KEYS_HEIGHT - 1.5, width + 1, this.height - KEYS_HEIGHT + 1);
   }
+}
+
+/** Nodes that may fail together are neighbours; those without a zone come last. */
+export function byZone(nodes) {
+  return nodes.toSorted((one, other) => !one.zone - !other.zone || (one.zone ?? "").localeCompare(other.zone ?? ""));
 }
 
 /** Edges between pixels would be blurred. */

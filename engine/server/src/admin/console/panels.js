@@ -3,10 +3,13 @@
 import { byId, element, show } from "./dom.js";
 import * as format from "./format.js";
 import { sum } from "./history.js";
+import { byZone } from "./paint.js";
 
 /** Rows of hot keys, clients and snapshots. */
 const ROWS_MAX = 8;
 const TREND_MS = 60_000;
+/** Requests that fail at their deadline come in waves, so the figure of refusals is a mean over this time. */
+const REFUSALS_MS = 10_000;
 
 const TONES = { healthy: "good", degraded: "warning", "read-only": "bad", unavailable: "bad" };
 
@@ -34,21 +37,26 @@ export function showPanels(overview, history) {
 }
 
 function showVerdict({ verdict, findings }) {
-  const [, word, rest] = verdict.text.match(/^([^:]*)(.*)$/s);
+  // What follows the second colon or the first semicolon gets a line of its own.
+  const [, word, rest, details] = verdict.text.match(/^([^:]*)(:?[^:;]*)[:; ]*(.*)$/s);
   byId("summary").dataset.tone = TONES[verdict.level] ?? "none";
-  show(byId("verdict"), element("strong", {}, word), rest);
+  show(byId("verdict"), element("strong", {}, word), rest, element("span", {}, details));
   const items = findings.map((finding) => element("li", {}, sentence(finding)));
   show(byId("findings"), items.length > 0 ? items : element("li", { class: "none" }, "Nothing stands out."));
 }
 
 function showFigures(samples) {
-  const figure = (title, name, asText) => element("div", { id: `figure-${name}` },
+  const { totals, to: now } = samples.at(-1);
+  const recent = samples.filter((sample) => sample.to > now - REFUSALS_MS);
+  const refused = sum(recent, (sample) => sample.totals.refused) / recent.length;
+  const figure = (title, name, text, tone) => element("div", { id: `figure-${name}`, class: tone },
     element("dt", {}, title),
-    element("dd", {}, asText(samples.at(-1).totals[name]), trend(samples, name)));
+    element("dd", {}, text, trend(samples, name)));
   show(byId("figures"),
-    figure("Writes/s", "writes", format.count),
-    figure("Reads/s", "reads", format.count),
-    figure("Mean write", "writeMs", format.milliseconds));
+    figure("Writes/s", "writes", format.count(totals.writes)),
+    figure("Reads/s", "reads", format.count(totals.reads)),
+    figure("Refused/s", "refused", format.count(refused), refused > 0 && "bad"),
+    figure("Mean write", "writeMs", format.milliseconds(totals.writeMs)));
 }
 
 /** Up to a minute of a total as a line, from zero up, with gaps where it is unknown. */
@@ -74,9 +82,9 @@ function showTotals(shards) {
 }
 
 export function showShard(shard, nodes, isBusiest) {
+  const isDown = (id) => !nodes.some((node) => node.node_id === id && node.runs);
   const replica = (id) => {
-    const isSilent = nodes.some((node) => node.node_id === id && !node.runs);
-    const role = isSilent ? "silent" : id === shard.leader ? "leader" : shard.behind.includes(id) ? "behind" : "follower";
+    const role = isDown(id) ? "down" : id === shard.leader ? "leader" : shard.behind.includes(id) ? "behind" : "follower";
     return element("span", { class: `replica ${role}`, title: `node ${id}: ${role}` },
       id, element("span", { class: "unseen" }, ` ${role} `));
   };
@@ -91,15 +99,17 @@ export function showShard(shard, nodes, isBusiest) {
       ["Lag", toned(shard.lag_entries > 0 && "warning", format.plural(shard.lag_entries, "entry", "entries"))],
       ["Writes/s", format.count(shard.writes)],
       ["Reads/s", format.count(shard.reads)],
-      ["Data", size(shard.keys, shard.bytes)],
+      ["Data", shard.replicas.every(isDown) ? "–" : size(shard.keys, shard.bytes)],
     ]),
     (shard.problems ?? []).map((problem) => element("p", { class: "warning" }, problem)));
 }
 
 function showNodes(nodes) {
   const measured = (name) => (node) => format.count(node.answers ? node[name] : null);
-  show(byId("nodes"), table(nodes, "No node is known yet.", [
+  const ifAny = (name, column) => nodes.some((node) => node[name]) ? [column] : [];
+  show(byId("nodes"), table(byZone(nodes), "No node is known yet.", [
     ["Node", "name", (node) => [element("i", { class: `dot ${nodeTone(node)}` }), `node ${node.node_id}`]],
+    ...ifAny("zone", ["Zone", "zone", (node) => node.zone ?? "–"]),
     ["State", "state", nodeState],
     ["Leaders", "number", (node) => format.count(node.leaders)],
     ["Replicas", "number", (node) => format.count(node.replicas)],
@@ -113,12 +123,14 @@ function showNodes(nodes) {
 }
 
 function nodeTone(node) {
+  if (node.is_unneeded) return "note";
   if (!node.runs || node.state === "lost") return "bad";
   return node.problems.length > 0 || node.state !== "member" ? "warning" : "good";
 }
 
 function nodeState(node) {
-  const problems = node.answers ? node.problems : [[node.runs ? "no figures" : "silent", ...node.problems].join(": ")];
+  const absence = node.runs ? ["no figures", ...node.problems].join(": ") : node.is_unneeded ? "away, not needed" : "down";
+  const problems = node.answers ? node.problems : [absence];
   const words = node.state === "member" && problems.length > 0 ? problems : [node.state, ...problems];
   return toned(nodeTone(node) !== "good" && nodeTone(node), words.join(", "));
 }

@@ -139,6 +139,7 @@ export class Strip {
     view.first = Math.max(view.first, view.selected - view.count + 1, 0);
     view.first = Math.min(view.first, view.selected, shards.length - view.count);
     const scale = this.#withUnit(this.painter.paint(this.#overview, view));
+    byId("legend").style.setProperty("--gutter", `${this.painter.gutter}px`);
     const part = view.count < shards.length ? ` · ${format.plural(view.count, "shard")} in view` : "";
     show(byId("scale"), scale + part);
     byId("zoom").hidden = shards.length <= SHOWN_MIN;

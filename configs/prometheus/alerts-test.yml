@@ -415,6 +415,40 @@ tests:
           - labels: 'ALERTS{alertname="FlotillaMovesStuck", alertstate="firing", cluster="c", severity="ticket"}'
             value: 1
 
+  # `two` needs its zone `a`, which only one of its nodes sees. `hit` has lost zone `b`. In `cut` one node is isolated,
+  # and `one` has a single zone.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_zone_loss_survived{job="flotilla", cluster="two", instance="x", zone="a"}'
+        values: '0x40'
+      - series: 'flotilla_zone_loss_survived{job="flotilla", cluster="two", instance="y", zone="a"}'
+        values: '1x40'
+      - series: 'flotilla_zone_up{job="flotilla", cluster="two", instance="x", zone="a"}'
+        values: '1x40'
+      - series: 'flotilla_zone_loss_survived{job="flotilla", cluster="hit", instance="x", zone="a"}'
+        values: '0x40'
+      - series: 'flotilla_zone_up{job="flotilla", cluster="hit", instance="x", zone="b"}'
+        values: '0x40'
+      - series: 'flotilla_zone_up{job="flotilla", cluster="cut", instance="x", zone="b"}'
+        values: '0x40'
+      - series: 'flotilla_zone_up{job="flotilla", cluster="cut", instance="y", zone="b"}'
+        values: '1x40'
+      - series: 'flotilla_zone_up{job="flotilla", cluster="one", instance="x", zone="a"}'
+        values: 'NaN NaN NaN NaN NaN NaN'
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaZoneDown", alertstate="firing", cluster="hit", zone="b", severity="page"}'
+            value: 1
+      - expr: ALERTS
+        eval_time: 35m
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaZoneDown", alertstate="firing", cluster="hit", zone="b", severity="page"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaZoneLossNotSurvived", alertstate="firing", cluster="two", zone="a", severity="ticket"}'
+            value: 1
+
   # `load` is full in an hour. `burst` filled as fast for a minute; `slowly` has a week left.
   - interval: 1m
     input_series:

@@ -42,6 +42,27 @@ groups:
           summary: "{{ $labels.cluster }} does not survive the loss of another node"
           description: "For half an hour some shard has had no replica to spare. `flotilla status` says what is missing. Stop no node."
 
+      - alert: FlotillaZoneDown
+        expr: max by (cluster, zone) (flotilla_zone_up) == 0
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "zone {{ $labels.zone }} of {{ $labels.cluster }} is down"
+          description: "No node of the other zones reaches any of its nodes. `flotilla status` says whether all shards serve. Stop no node."
+
+      - alert: FlotillaZoneLossNotSurvived
+        # While a zone is down the others are needed, which is no news. `for` leaves time for replicas to move.
+        expr: |
+          min by (cluster, zone) (flotilla_zone_loss_survived) == 0
+            unless on (cluster) max by (cluster, zone) (flotilla_zone_up) == 0
+        for: 30m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $labels.cluster }} does not survive the loss of zone {{ $labels.zone }}"
+          description: "Some shards, or the lists of nodes and users, have no majority without it. `flotilla status` says what to do."
+
       - alert: FlotillaMovesStuck
         expr: |
           max by (cluster) (flotilla_replicas_to_move) > 0

@@ -12,13 +12,14 @@ use super::rules::Rules;
 use super::scene::Scene;
 
 /// Those with little load first, because they run beside the scene in which no alert may fire.
-pub(super) static SCENES: [&Scene; 12] = [
+pub(super) static SCENES: [&Scene; 13] = [
     &settings::LIMITS,
     &settings::STARTS,
     &settings::DAYS,
     &nodes::STRANGER,
     &nodes::NETWORK,
     &nodes::OUTAGE,
+    &nodes::ZONES,
     &damage::DAMAGE,
     &disks::STORE,
     &disks::BACKLOG,

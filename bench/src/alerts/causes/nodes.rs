@@ -1,4 +1,4 @@
-//! Nodes that are dead, cut off, of another cluster, or have a wrong clock.
+//! Nodes that are dead, cut off, in too few zones, of another cluster, or have a wrong clock.
 
 use anyhow::{Context, ensure};
 use flotilla::server::admin::nodes::NodeOrderView;
@@ -26,6 +26,14 @@ pub(super) static OUTAGE: Scene = Scene {
         "FlotillaNotReady",
     ],
     steps: |props| Box::pin(outage(props)),
+};
+
+pub(super) static ZONES: Scene = Scene {
+    name: "zones",
+    factor: 240,
+    needs: None,
+    alerts: &["FlotillaZoneLossNotSurvived", "FlotillaZoneDown"],
+    steps: |props| Box::pin(zones(props)),
 };
 
 pub(super) static NETWORK: Scene = Scene {
@@ -80,6 +88,19 @@ async fn outage(props: Props) -> anyhow::Result<Fired> {
     ];
     stage.expect("node 2 is killed too", &alerts).await?;
     stage.cluster.kill(2);
+    stage.await_alerts().await?;
+    Ok(stage.fired)
+}
+
+async fn zones(props: Props) -> anyhow::Result<Fired> {
+    let mut stage = Stage::start(props, 3, "placement.zone = 'north'").await?;
+    let alerts = [("FlotillaZoneLossNotSurvived", "zone north")];
+    stage.expect("two of three nodes share a zone", &alerts).await?;
+    stage.restart_with(3, "placement.zone = 'south'").await?;
+    stage.await_alerts().await?;
+
+    stage.expect("the other zone is killed", &[("FlotillaZoneDown", "zone south")]).await?;
+    stage.cluster.kill(3);
     stage.await_alerts().await?;
     Ok(stage.fired)
 }

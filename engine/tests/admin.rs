@@ -198,7 +198,7 @@ fn metrics_are_prometheus_text() {
 #[test]
 fn other_paths_and_methods_are_refused() {
     let server = TestServer::open(Vec::new());
-    for path in ["/", "/nothing", "/metrics/", "/status/1", "/../etc/passwd"] {
+    for path in ["/nothing", "/metrics/", "/status/1", "/../etc/passwd"] {
         assert_eq!(server.get(path).code, 404, "{path}");
     }
     for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {

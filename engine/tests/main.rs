@@ -54,7 +54,11 @@ mod resp_shards;
 mod resp_sorted_sets;
 mod server_ends;
 mod shards;
+#[cfg(feature = "server")]
+mod strangers;
 mod surface;
 mod upgrade;
 #[cfg(feature = "server")]
 mod users;
+#[cfg(feature = "server")]
+mod web_pages;

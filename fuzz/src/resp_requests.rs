@@ -38,6 +38,7 @@ pub fn run(input: &[u8]) {
             argument_bytes_max: 32,
             request_bytes_max: 128,
             arguments_max: 8,
+            ..DecoderLimits::default()
         },
         _ => DecoderLimits { argument_bytes_max: 5, ..DecoderLimits::default() },
     };

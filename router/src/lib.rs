@@ -11,8 +11,8 @@
 //! * [`nodes`] lists the nodes of the cluster, [`users`] its users, which [`change_users`] changes.
 //! * [`bootstrap`] lets the nodes of a new cluster agree on its identity, members and shards.
 //! * [`sockets`] opens and accepts connections, also those of clients; [`tls`] encrypts them, and [`access`] has
-//!   their password.
-//! * [`rarely`] keeps frequent events out of the log.
+//!   their password. [`lobby`] bounds those that have not shown who they are.
+//! * [`rarely`] keeps frequent events out of the log, and [`printable`] control characters.
 //! * [`cut`] and [`restore`] are for backups; [`recovering`] is for the loss of most nodes.
 //! * [`upgrade`] lets them agree on the data format.
 //!
@@ -39,10 +39,12 @@ mod error;
 mod forward;
 mod groups;
 pub mod handover;
+pub mod lobby;
 mod metrics;
 pub mod nodes;
 mod options;
 pub mod peer;
+pub mod printable;
 pub mod questions;
 pub mod rarely;
 pub mod recovering;

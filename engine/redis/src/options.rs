@@ -10,11 +10,14 @@ pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// How long a client may take to log in.
 pub(crate) const LOGIN_TIME: LongWait = LongWait::from_secs(10);
 
-/// Maximum number of clients that have not logged in. More wait.
+/// Maximum number of clients that have not logged in. Newer ones displace them.
 pub(crate) const UNAUTHENTICATED_MAX: usize = 1024;
 
+/// How long each of that many has at least for its login: enough for all of their TLS handshakes.
+pub(crate) const LOGIN_GRACE: Duration = Duration::from_secs(1);
+
 /// Maximum length of a request before the login, as in Redis.
-const LOGIN_BYTES_MAX: usize = 16 << 10;
+pub(crate) const LOGIN_BYTES_MAX: usize = 16 << 10;
 
 /// Maximum number of arguments of a request before the login, as in Redis.
 const LOGIN_ARGUMENTS_MAX: usize = 10;
@@ -95,6 +98,7 @@ impl RespOptions {
                 argument_bytes_max: LOGIN_BYTES_MAX,
                 request_bytes_max: LOGIN_BYTES_MAX,
                 arguments_max: LOGIN_ARGUMENTS_MAX,
+                line_bytes_max: LOGIN_BYTES_MAX,
             };
         }
         DecoderLimits {

@@ -19,6 +19,7 @@ mod port;
 
 mod redis;
 mod shards;
+mod text;
 mod typed;
 
 use std::net::TcpListener;

@@ -2,8 +2,9 @@
 
 use super::agreement::{Agreement, Learned, Source};
 use super::error::BootstrapError;
-use super::view::{View, ViewError};
+use super::view::{View, ViewError, view_bytes_max};
 use super::{BootstrapOptions, BootstrapRecord, BootstrapStore, FORMAT_VERSION, VIEW_BYTES_MAX};
+use crate::lobby::{Displaced, Lobby, Seat};
 use crate::peer::{
     HandshakeError, HandshakeRefusal, Kind, RefusalReason, node_name, read_greeting, refusal_for,
     refuse, without_tls, write_greeting, wrong_certificate,
@@ -29,8 +30,9 @@ const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 /// Interval between two log lines about missing nodes.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
-/// Number of requests that are served at a time.
+/// Number of requests that are served at a time, and how long each has at least while others wait.
 const CALLERS_MAX: usize = 64;
+const CALLER_GRACE: Duration = Duration::from_millis(100);
 
 /// Agrees with the other nodes on the new cluster, or reads the result from the directory.
 ///
@@ -156,10 +158,18 @@ impl Exchange<'_> {
     /// Serves views to other nodes. Returns only if this node's own store fails.
     async fn serve_views(&self, port: Port) -> BootstrapError {
         let mut callers = FuturesUnordered::new();
+        let lobby = Lobby::new(CALLERS_MAX, CALLER_GRACE);
+        let arrive = || async {
+            let (stream, from) = port.accept().await;
+            (stream, lobby.admit(from).await)
+        };
+        // Kept across turns of the loop: it may hold a connection that waits for a seat.
+        let mut arriving = Box::pin(arrive());
         loop {
             tokio::select! {
-                (stream, _) = port.accept(), if callers.len() < CALLERS_MAX => {
-                    callers.push(timeout(EXCHANGE_TIMEOUT, self.answer(stream)));
+                (stream, (seat, displaced)) = &mut arriving => {
+                    arriving.set(arrive());
+                    callers.push(timeout(EXCHANGE_TIMEOUT, self.serve(stream, seat, displaced)));
                 }
                 Some(answered) = callers.next() => match answered {
                     Ok(Err(ExchangeError::Store(error))) => return error,
@@ -172,10 +182,26 @@ impl Exchange<'_> {
         }
     }
 
-    async fn answer(&self, stream: TcpStream) -> Result<(), ExchangeError> {
+    /// Answers one caller, unless newer ones need its seat.
+    async fn serve(
+        &self,
+        stream: TcpStream,
+        seat: Seat,
+        displaced: Displaced,
+    ) -> Result<(), ExchangeError> {
+        tokio::select! {
+            biased;
+            answered = self.answer(stream, seat) => answered,
+            _ = displaced => Err(HandshakeError::TimedOut.into()),
+        }
+    }
+
+    async fn answer(&self, stream: TcpStream, mut seat: Seat) -> Result<(), ExchangeError> {
         stream.set_nodelay(true)?;
+        seat.await_first_byte(&stream).await;
         let mut stream = self.tls.accept(stream, Callers::Nodes).await?;
-        let greeting = match read_greeting(&mut stream, VIEW_BYTES_MAX).await {
+        let bytes_max = view_bytes_max(&self.tls, &stream);
+        let greeting = match read_greeting(&mut stream, bytes_max).await {
             Ok(greeting) => greeting,
             Err(error) => {
                 if let Some(refusal) = refusal_for(&error) {

@@ -39,7 +39,7 @@ pub use check::check_options;
 pub use error::BootstrapError;
 pub use exchange::agree;
 pub use record::{BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION};
-pub(crate) use view::{VIEW_BYTES_MAX, View};
+pub(crate) use view::{VIEW_BYTES_MAX, View, view_bytes_max};
 pub use who::{Answering, Found, who_answers};
 
 use crate::tls::Tls;

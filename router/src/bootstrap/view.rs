@@ -3,12 +3,22 @@
 
 use super::record::{BootstrapRecord, BootstrapState, FORMAT_VERSION, split_keys, text};
 use crate::peer::TransportOptions;
+use crate::tls::{Stream, Tls};
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, NodeId, Reader, Writer};
 use std::collections::BTreeMap;
 
 /// Maximum length of a view. [`check_options`](super::check_options) keeps split keys far below.
 pub(crate) const VIEW_BYTES_MAX: usize = 8 << 20;
+
+/// What is read of a caller that lacks a certificate, only to tell it so.
+const REFUSED_VIEW_BYTES_MAX: usize = 64 << 10;
+
+/// The longest view that is read from the caller on `stream`.
+pub(crate) fn view_bytes_max(tls: &Tls, stream: &Stream) -> usize {
+    let is_refused = tls.is_required() && !stream.is_encrypted();
+    if is_refused { REFUSED_VIEW_BYTES_MAX } else { VIEW_BYTES_MAX }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct View {

@@ -132,6 +132,19 @@ async fn a_greeting_that_never_ends() {
     assert_eq!(metric(&one.metrics, "flotilla_peer_rejected_handshakes_total"), 0.0);
 }
 
+#[tokio::test]
+async fn silent_connections_keep_no_peer_out() {
+    let (listener, _) = listen();
+    let one = start(options(1, &[(2, "")]), listener);
+    let address = one.transport.local_address();
+    let mut silent = Vec::new();
+    for _ in 0..100 {
+        silent.push(tokio::net::TcpStream::connect(address).await.unwrap());
+    }
+    let (_stream, (kind, _)) = greet(address, &Hello::good(2, 1).bytes()).await;
+    assert_eq!(kind, 2, "a welcome");
+}
+
 /// Waits until the node reports why it cannot connect to `peer`.
 async fn complaint(transport: &TcpTransport, peer: u64) -> String {
     eventually_async("the dialer reports an error", async || {

@@ -49,6 +49,11 @@ pub struct Denial {
     pub at: Instant,
 }
 
+impl Denial {
+    /// The most bytes of each name in the description of the client.
+    pub const NAME_BYTES_MAX: usize = OBJECT_BYTES_MAX;
+}
+
 /// The last refusals of a server, the newest first.
 #[derive(Debug, Default)]
 pub struct Denials(Mutex<VecDeque<Denial>>);

@@ -14,9 +14,6 @@
 use super::{Arguments, Span, inline, parse_integer};
 use bytes::{Buf, BytesMut};
 
-/// Maximum length of an inline request or of a length header, as in Redis.
-const LINE_BYTES_MAX: usize = 64 * 1024;
-
 /// No command name is longer.
 const NAME_BYTES_MAX: usize = 32;
 
@@ -33,6 +30,8 @@ pub struct DecoderLimits {
     pub request_bytes_max: usize,
     /// More arguments are a protocol error. 1,048,576 by default.
     pub arguments_max: usize,
+    /// A longer inline request or length header is a protocol error. 64 KiB by default, as in Redis.
+    pub line_bytes_max: usize,
 }
 
 impl Default for DecoderLimits {
@@ -42,6 +41,7 @@ impl Default for DecoderLimits {
             argument_bytes_max: 8 << 20,
             request_bytes_max: 32 << 20,
             arguments_max: 1 << 20,
+            line_bytes_max: 64 << 10,
         }
     }
 }
@@ -386,7 +386,9 @@ impl Decoder {
         too_long: ProtocolError,
     ) -> Result<Option<usize>, ProtocolError> {
         let rest = &input[self.position..];
-        let window = &rest[..rest.len().min(LINE_BYTES_MAX + 1)];
+        let window = &rest[..rest.len().min(self.limits.line_bytes_max + 1)];
+        // The limit may have been lowered in the middle of the line.
+        self.scanned = self.scanned.min(window.len());
         match window[self.scanned..].iter().position(|byte| *byte == end) {
             Some(offset) => {
                 let line = self.scanned + offset;
@@ -397,7 +399,7 @@ impl Decoder {
                 self.scanned = 0;
                 Ok(Some(line))
             }
-            None if window.len() > LINE_BYTES_MAX => Err(too_long),
+            None if window.len() > self.limits.line_bytes_max => Err(too_long),
             None => {
                 self.scanned = window.len();
                 Ok(None)

@@ -19,6 +19,7 @@ fn small_limits() -> DecoderLimits {
         argument_bytes_max: 100,
         request_bytes_max: 300,
         arguments_max: 20,
+        ..DecoderLimits::default()
     }
 }
 

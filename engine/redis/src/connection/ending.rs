@@ -69,10 +69,18 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             Stop::Last => self.linger = true,
             Stop::Not | Stop::Move => {}
         }
-        if self.linger {
-            let _ = tokio::time::timeout(LINGER, self.discard()).await;
-        } else if self.stream.needs_farewell() {
-            let _ = tokio::time::timeout(LINGER, self.stream.shutdown()).await;
+        let closing = async {
+            if self.linger {
+                self.discard().await;
+            } else if self.stream.needs_farewell() {
+                // The client may be gone.
+                let _ = self.stream.shutdown().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = tokio::time::timeout(LINGER, closing) => {}
+            () = client.killed() => {}
         }
         None
     }

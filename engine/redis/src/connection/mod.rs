@@ -29,7 +29,7 @@
 //! * Unread reply bytes count against the node's budget. When all connections together hold too
 //!   many of them, each gets a smaller limit.
 //! * A connection handles a few requests per turn; one whose requests are refused for lack of
-//!   memory pauses before its next turn (see [`throttle`]).
+//!   memory or a login pauses before its next turn (see [`throttle`]).
 //! * After a `WATCH` no request is planned before its result: `EXEC` needs the versions of the
 //!   keys.
 //!
@@ -71,6 +71,7 @@ use crate::state::slow_commands::Asked;
 use access::Access;
 use bytes::BytesMut;
 use dropped::DroppedRequests;
+use flotilla_router::lobby::Seat;
 use flotilla_shard::Operation;
 use intake::Intake;
 use output::Output;
@@ -80,7 +81,6 @@ use socket::Socket;
 use std::sync::Arc;
 use stop::{Moved, Stop};
 use throttle::Throttle;
-use tokio::sync::OwnedSemaphorePermit;
 use upkeep::Upkeep;
 use work::ReplyFormat;
 
@@ -211,8 +211,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 
     /// Keeps a place among the clients that have not logged in until this one has.
-    pub fn with_place(mut self, place: Option<OwnedSemaphorePermit>) -> Self {
-        self.state.place = place;
+    pub fn with_place(mut self, place: Option<Seat>) -> Self {
+        self.state.place = place.filter(|_| self.state.needs_login);
         self
     }
 
@@ -240,6 +240,11 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let mut connection = Connection { state, decoder, input, ..connection };
         connection.take_users();
         connection
+    }
+
+    /// True if the client has yet to log in. While the node starts, that may only be because it does not know its users.
+    fn is_stranger(&self) -> bool {
+        self.state.needs_login && self.context.server.loading.is_none()
     }
 
     /// Takes up changes of the users.

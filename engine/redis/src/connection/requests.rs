@@ -152,10 +152,12 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     fn refuse_unknown(&mut self) {
         if is_http(self.arguments.get(0)) {
             self.context.server.metrics.protocol_errors.inc();
-            tracing::warn!(
-                address = %self.state.client.address,
-                "closing the connection of a Redis client that sends HTTP: the request may come from a web page"
-            );
+            if let Some(unlogged) = self.context.server.http_requests.note() {
+                tracing::warn!(
+                    address = %self.state.client.address, unlogged,
+                    "closing the connection of a Redis client that sends HTTP: the request may come from a web page"
+                );
+            }
             self.closing = true;
             return;
         }
@@ -178,6 +180,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// Replies with an error, in the order of the requests.
     pub(super) fn refuse(&mut self, error: CommandError, format: ReplyFormat) {
         self.context.server.metrics.failed(error.kind);
+        if self.is_stranger() {
+            self.throttle.note_refused();
+        }
         if format.muted {
             return;
         }

@@ -8,6 +8,7 @@
 use super::socket::Socket;
 use super::{Connection, TURN_REQUESTS, WRITE_BYTES};
 use crate::backend::Backend;
+use crate::options::LOGIN_BYTES_MAX;
 use std::task::Context;
 
 /// Requests that a connection has in flight while requests wait for the node.
@@ -77,7 +78,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// Limit on unread reply bytes; small while all connections together hold many.
     pub(super) fn unread_bytes_max(&self) -> usize {
         let options = &self.context.server.options;
-        if self.upkeep.is_scarce() {
+        if self.is_stranger() {
+            LOGIN_BYTES_MAX
+        } else if self.upkeep.is_scarce() {
             options.unread_bytes_max.min(WRITE_BYTES)
         } else {
             options.unread_bytes_max

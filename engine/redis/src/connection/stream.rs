@@ -136,6 +136,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         if self.ended || self.unsent() == 0 {
             return Ok(false);
         }
+        // The memory for this is that of clients with a login.
+        if self.is_stranger() {
+            return Ok(false);
+        }
         if !self.upkeep.has_room_ahead() {
             return Ok(self.start_shedding());
         }

@@ -73,7 +73,7 @@ impl Throttle {
         Throttle { refused, was_refused: false, is_refused: false, timer: None, is_resting: false }
     }
 
-    /// Records that a request was refused for lack of memory.
+    /// Records that a request was refused for lack of memory, or before a login.
     pub fn note_refused(&mut self) {
         self.was_refused = true;
     }

@@ -13,6 +13,9 @@ use std::time::{Duration, Instant};
 /// Bytes that a connection reads before it yields.
 const TURN_BYTES: usize = 256 * 1024;
 
+/// Requests that a client without a login gets in one turn: guessing passwords must not slow others down.
+const STRANGER_TURN_REQUESTS: usize = 2;
+
 /// How long a client may read none of its replies while unread replies use up the memory that other
 /// clients need.
 const UNREAD_TIMEOUT_SCARCE: Duration = Duration::from_secs(5);
@@ -23,7 +26,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     pub(super) fn poll(&mut self, context: &mut std::task::Context<'_>) -> Poll<()> {
         let begun = Instant::now();
         let may_take = !self.throttle.poll_resting(context);
-        let requests = if may_take { TURN_REQUESTS } else { 0 };
+        let share = if self.is_stranger() { STRANGER_TURN_REQUESTS } else { TURN_REQUESTS };
+        let requests = if may_take { share } else { 0 };
         self.turn = Turn { requests, bytes: TURN_BYTES };
         loop {
             if self.is_blocked() && self.poll_blocked(context).is_err() {

@@ -3,11 +3,12 @@
 //! While a node starts, its [`loading`] server asks clients to retry; when the data is open, the
 //! next server takes over its listeners and connections.
 //!
-//! `start` starts the server of an engine, `loading` that of a node that is not ready, and `dead_peers` detects clients
-//! whose machine is gone.
+//! `start` starts the server of an engine, `loading` that of a node that is not ready, `refusals` answers clients that are
+//! not served, and `dead_peers` detects clients whose machine is gone.
 
 mod dead_peers;
 mod loading;
+mod refusals;
 mod start;
 
 pub use loading::LoadingServer;
@@ -26,7 +27,7 @@ use crate::info::{ServerInfo, ServerStart};
 use crate::metrics::RespMetrics;
 use crate::node_questions::{ClusterMode, OwnEndpoint, QuestionResponder};
 use crate::notifications::hub::Hub;
-use crate::options::{KEEPALIVE_IDLE, LOGIN_TIME, RespOptions, UNAUTHENTICATED_MAX};
+use crate::options::{KEEPALIVE_IDLE, LOGIN_GRACE, LOGIN_TIME, RespOptions, UNAUTHENTICATED_MAX};
 use crate::state::clients::ClientCount;
 use crate::state::clients::{Client, Clients};
 use crate::state::known_scripts::KnownScripts;
@@ -34,12 +35,14 @@ use crate::state::queue_memory::QueueMemory;
 use crate::state::server::{Context, ServerState};
 use crate::state::slow_commands::SlowCommands;
 use flotilla_router::access::Protection;
+use flotilla_router::lobby::{Lobby, Seat};
 use flotilla_router::rarely::Rarely;
 use flotilla_router::sockets::Port;
 use flotilla_router::tls::{Callers, Detached, Stream};
 use flotilla_shard::{Budget, NodeId};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
+use refusals::{HANDSHAKE_GRACE, HANDSHAKES_MAX, PLAIN_REFUSED, TOO_MANY, refuse, refuse_surplus};
 use socket2::{SockRef, TcpKeepalive};
 use std::convert::Infallible;
 use std::io::{self, Write};
@@ -50,10 +53,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::{sleep, timeout_at};
 
 /// Size of a connection's receive buffer in the kernel. By default it would grow to several
 /// megabytes each when the server is overloaded: seconds of work outside any budget, and most of it
@@ -179,6 +181,7 @@ impl RespServer {
             protection,
             access,
             refused_logins: Rarely::default(),
+            http_requests: Rarely::default(),
             metrics,
             clients: clients.clone(),
             loading,
@@ -205,7 +208,8 @@ impl RespServer {
             next: AtomicUsize::new(0),
             stopping,
             after,
-            places: Arc::new(Semaphore::new(UNAUTHENTICATED_MAX)),
+            strangers: Lobby::new(UNAUTHENTICATED_MAX, LOGIN_GRACE),
+            surplus: Lobby::new(HANDSHAKES_MAX, HANDSHAKE_GRACE),
             alive,
         });
         for listener in listeners {
@@ -296,12 +300,10 @@ fn keepalive() -> TcpKeepalive {
         .with_retries(4)
 }
 
-/// The reply to a client that sends plain text where it is not permitted.
-const PLAIN_REFUSED: &[u8] =
-    b"-ERR this port takes only TLS: use an address that begins with rediss://, redis-cli --tls, or flotilla --certs DIR\r\n";
-
-/// How long such a client may take to read it.
-const REFUSAL_MAX: Duration = Duration::from_secs(1);
+/// True once a stopping server opens no more connections.
+fn is_over(stop: &Stop) -> bool {
+    matches!(stop, Stop::Closing | Stop::Last | Stop::Now)
+}
 
 /// Completes the TLS handshake of a new connection, if the server has certificates. Until the first byte arrives it is
 /// not known whether there will be one.
@@ -309,6 +311,7 @@ async fn open(
     stream: TcpStream,
     server: &ServerState,
     client: &Client,
+    place: Option<&mut Seat>,
     stopping: &mut watch::Receiver<Stop>,
 ) -> io::Result<Stream> {
     let stream = tokio::net::TcpStream::from_std(stream)?;
@@ -317,7 +320,6 @@ async fn open(
         return Ok(Stream::Plain(stream));
     }
     let stops = || io::Error::other("the server stops");
-    let is_over = |stop: &Stop| matches!(stop, Stop::Closing | Stop::Last | Stop::Now);
     // Clients that have waited are served until then, in plain text where that is permitted.
     let is_due = |stop: &Stop| {
         is_over(stop) || !tls.is_required() && !matches!(stop, Stop::Not | Stop::Move)
@@ -333,6 +335,7 @@ async fn open(
         },
     };
     if begun {
+        place.into_iter().for_each(Seat::note_spoken);
         return tokio::select! {
             opened = tls.shake_hands(stream, Callers::Clients) => opened,
             () = client.killed() => Err(io::ErrorKind::ConnectionAborted.into()),
@@ -340,19 +343,13 @@ async fn open(
         };
     }
     if tls.is_required() {
-        // If it does not arrive, the client learns as much by the end of the connection.
-        let _ = timeout(REFUSAL_MAX, refuse_plain(stream)).await;
+        tokio::select! {
+            () = refuse(Stream::Plain(stream), PLAIN_REFUSED) => {}
+            () = client.killed() => {}
+        }
         return Err(io::Error::other("the client sends plain text"));
     }
     Ok(Stream::Plain(stream))
-}
-
-async fn refuse_plain(mut stream: tokio::net::TcpStream) -> io::Result<()> {
-    stream.write_all(PLAIN_REFUSED).await?;
-    stream.shutdown().await?;
-    // Closing a socket with unread bytes would make the kernel drop the reply.
-    tokio::io::copy(&mut stream.take(1 << 16), &mut tokio::io::sink()).await?;
-    Ok(())
 }
 
 /// Counts a connection until it is dropped.
@@ -383,8 +380,10 @@ struct Acceptor<B> {
     next: AtomicUsize,
     stopping: watch::Receiver<Stop>,
     after: Option<mpsc::UnboundedSender<Moved<Detached>>>,
-    /// Places for clients that have not logged in.
-    places: Arc<Semaphore>,
+    /// The clients that have not logged in.
+    strangers: Lobby,
+    /// The clients beyond the limit on connections that are being told so over TLS.
+    surplus: Lobby,
     /// Held by every task: when the last is dropped, all have ended.
     alive: mpsc::Sender<Infallible>,
 }
@@ -393,17 +392,18 @@ impl<B: Backend> Acceptor<B> {
     async fn accept(self: Arc<Self>, port: Port) {
         let mut stopping = self.stopping.clone();
         loop {
-            // While too many clients have not logged in, others wait in the kernel's queue.
-            let arriving = async { (self.place().await, port.accept().await) };
-            let (place, (stream, address)) = tokio::select! {
-                arrived = arriving => arrived,
+            let (stream, address) = tokio::select! {
+                arrived = port.accept() => arrived,
                 changed = stopping.changed() => match changed {
                     Ok(()) => break,
                     Err(_) => return,
                 },
             };
+            // Meanwhile further clients wait in the kernel's queue.
+            let has_room = self.make_room().await;
             match stream.into_std() {
-                Ok(stream) => self.admit(stream, address, place),
+                Ok(stream) if has_room => self.admit(stream, address),
+                Ok(stream) => self.refuse(stream, address).await,
                 Err(error) => tracing::warn!(%error, "a Redis client was closed when it connected"),
             }
         }
@@ -414,7 +414,10 @@ impl<B: Backend> Acceptor<B> {
         // It refuses new ones from now on.
         let Ok(listener) = port.into_std() else { return };
         while let Ok((stream, address)) = listener.accept() {
-            self.admit(stream, address, None);
+            match self.is_full() {
+                true => self.refuse(stream, address).await,
+                false => self.admit(stream, address),
+            }
         }
     }
 
@@ -446,10 +449,38 @@ impl<B: Backend> Acceptor<B> {
         });
     }
 
-    /// A place among the clients that have not logged in, if they must.
-    async fn place(&self) -> Option<OwnedSemaphorePermit> {
-        let needs_login = self.context.server.access.needs_login();
-        if needs_login { self.places.clone().acquire_owned().await.ok() } else { None }
+    /// Makes room for a new client at the cost of one that has not logged in, if need be. False if there are too many.
+    async fn make_room(&self) -> bool {
+        self.strangers.make_room(|| self.is_full()).await
+    }
+
+    fn is_full(&self) -> bool {
+        self.context.server.clients.len() >= self.context.server.options.connections_max
+    }
+
+    /// Tells a client that there are too many.
+    async fn refuse(&self, mut stream: TcpStream, address: SocketAddr) {
+        let server = &self.context.server;
+        server.metrics.connections_accepted.inc();
+        server.metrics.connections_refused.inc();
+        if !server.protection.tls.is_on() {
+            // Written without waiting, as in Redis. The client may be gone.
+            let _ = stream.set_nonblocking(true).and_then(|()| stream.write_all(TOO_MANY));
+            return;
+        }
+        let (seat, displaced) = self.surplus.admit(address).await;
+        self.spawn(address, move |context, mut stopping| async move {
+            let _seat = seat;
+            stream.set_nonblocking(true)?;
+            let stream = tokio::net::TcpStream::from_std(stream)?;
+            tokio::select! {
+                biased;
+                refused = refuse_surplus(stream, &context.server.protection.tls) => refused?,
+                _ = displaced => {}
+                _ = stopping.wait_for(is_over) => {}
+            }
+            Ok(None)
+        });
     }
 
     /// Serves the clients of the previous server.
@@ -489,9 +520,9 @@ impl<B: Backend> Acceptor<B> {
         }
     }
 
-    /// Accepts a client, or refuses it with an error.
-    fn admit(&self, stream: TcpStream, address: SocketAddr, place: Option<OwnedSemaphorePermit>) {
-        match catch_unwind(AssertUnwindSafe(|| self.greet(stream, address, place))) {
+    /// Starts to serve a client for which there is room.
+    fn admit(&self, stream: TcpStream, address: SocketAddr) {
+        match catch_unwind(AssertUnwindSafe(|| self.greet(stream, address))) {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::debug!(%address, %error, "cannot serve a new Redis connection");
@@ -501,26 +532,20 @@ impl<B: Backend> Acceptor<B> {
         }
     }
 
-    fn greet(
-        &self,
-        mut stream: TcpStream,
-        address: SocketAddr,
-        place: Option<OwnedSemaphorePermit>,
-    ) -> io::Result<()> {
+    fn greet(&self, stream: TcpStream, address: SocketAddr) -> io::Result<()> {
         let server = &self.context.server;
         server.metrics.connections_accepted.inc();
         stream.set_nonblocking(true)?;
-        if server.clients.len() >= server.options.connections_max {
-            server.metrics.connections_refused.inc();
-            // Written without waiting, as in Redis.
-            return stream.write_all(b"-ERR max number of clients reached\r\n");
-        }
         stream.set_nodelay(true)?;
         SockRef::from(&stream).set_tcp_keepalive(&keepalive())?;
         // Added here, so that the limit on connections counts it for the next client.
         let client = server.clients.enter(address, stream.local_addr()?);
+        let mut place = server.access.needs_login().then(|| {
+            let client = client.clone();
+            self.strangers.enter(address, move || client.kill())
+        });
         self.spawn(address, move |context, mut stopping| async move {
-            match open(stream, &context.server, &client, &mut stopping).await {
+            match open(stream, &context.server, &client, place.as_mut(), &mut stopping).await {
                 Ok(stream) => {
                     let user = stream.user().map(str::to_owned);
                     let _plain = Counted::plain(&stream, &context.server);

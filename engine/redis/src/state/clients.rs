@@ -179,11 +179,7 @@ impl Clients {
     pub fn kill(&self, doomed: impl Fn(&Client) -> bool) -> usize {
         let clients = self.by_id.lock();
         let doomed = clients.values().filter(|client| doomed(client));
-        let kill = |client: &Arc<Client>| {
-            client.is_doomed.store(true, Ordering::Release);
-            client.called.notify_one();
-        };
-        doomed.map(kill).count()
+        doomed.inspect(|client| client.kill()).count()
     }
 
     /// Has all connections look at the users: theirs may have changed.
@@ -201,7 +197,7 @@ impl Clients {
         let clients: Vec<Arc<Client>> = self.by_id.lock().values().cloned().collect();
         let mut out = String::new();
         for client in clients.iter().filter(|client| wanted(client)) {
-            client.describe(&name_of, &mut out);
+            client.describe(&name_of, usize::MAX, &mut out);
             out.push('\n');
         }
         out
@@ -259,6 +255,12 @@ impl Client {
         self.called.notify_one();
     }
 
+    /// Has the connection closed.
+    pub fn kill(&self) {
+        self.is_doomed.store(true, Ordering::Release);
+        self.called.notify_one();
+    }
+
     /// Waits until the connection has to look at its state. True if it is to be closed, on request of another client or
     /// the server.
     pub async fn called(&self) -> bool {
@@ -282,8 +284,16 @@ impl Client {
     }
 
     /// Writes the client's line, without a line end. It has only those of Redis's fields that have
-    /// a meaning here.
-    fn describe(&self, name_of: impl Fn(CommandId) -> Option<&'static str>, out: &mut String) {
+    /// a meaning here, and at most `label_bytes_max` bytes of each name.
+    pub fn describe(
+        &self,
+        name_of: impl Fn(CommandId) -> Option<&'static str>,
+        label_bytes_max: usize,
+        out: &mut String,
+    ) {
+        let text = |label: &Bytes| {
+            String::from_utf8_lossy(&label[..label.len().min(label_bytes_max)]).into_owned()
+        };
         let age_ms = self.connected.elapsed().as_millis() as u64;
         let idle_ms = age_ms.saturating_sub(self.active_ms.load(Ordering::Relaxed));
         let last_command = CommandId(self.last_command.load(Ordering::Relaxed));
@@ -316,13 +326,13 @@ impl Client {
             self.id,
             self.address,
             self.local_address,
-            String::from_utf8_lossy(&labels.name),
+            text(&labels.name),
             age_ms / 1000,
             idle_ms / 1000,
-            String::from_utf8_lossy(&labels.user),
+            text(&labels.user),
             self.protocol.load(Ordering::Relaxed),
-            String::from_utf8_lossy(&labels.library_name),
-            String::from_utf8_lossy(&labels.library_version),
+            text(&labels.library_name),
+            text(&labels.library_version),
         )
         .expect("writing to a String cannot fail");
     }

@@ -8,8 +8,8 @@ use crate::database::Database;
 use crate::pubsub::{Interest, Subscriber};
 use crate::tracking::tracker::Tracker;
 use bytes::Bytes;
+use flotilla_router::lobby::Seat;
 use std::sync::{Arc, LazyLock};
-use tokio::sync::OwnedSemaphorePermit;
 
 /// The user of a connection while the users are not known.
 static NOT_KNOWN: LazyLock<Arc<User>> = LazyLock::new(|| Arc::new(User::new(DEFAULT)));
@@ -55,7 +55,7 @@ pub struct ConnectionState {
     /// The client has not logged in yet, and may do nothing else.
     pub needs_login: bool,
     /// Its place among such clients.
-    pub place: Option<OwnedSemaphorePermit>,
+    pub place: Option<Seat>,
     /// Set while the client listens to channels.
     pub subscriber: Option<Subscriber>,
     /// Set while the client tracks keys.

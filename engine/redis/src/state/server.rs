@@ -38,6 +38,8 @@ pub struct ServerState {
     pub access: AccessControl,
     /// Logins that were refused.
     pub refused_logins: Rarely,
+    /// Connections that were closed because they sent HTTP.
+    pub http_requests: Rarely,
     pub metrics: RespMetrics,
     pub clients: Arc<Clients>,
     /// If set, the node is not ready: commands on data are refused with this text.

@@ -58,6 +58,7 @@ fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<Con
         protection: Default::default(),
         access: AccessControl::new(NoFacts.users(), None),
         refused_logins: Default::default(),
+        http_requests: Default::default(),
         metrics: RespMetrics::register(&prometheus::Registry::new()).expect("fresh registry"),
         clients: Arc::default(),
         loading,

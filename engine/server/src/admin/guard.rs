@@ -2,6 +2,8 @@
 //!
 //! They are the users of the cluster, with HTTP Basic. `/healthz` and `/readyz` always answer, also in plain text: load
 //! balancers and container platforms have neither passwords nor authorities, and would end nodes that work.
+//!
+//! Every request passes here, also those for unknown paths, so a new route is guarded without doing anything.
 
 use std::sync::Arc;
 
@@ -18,6 +20,7 @@ use flotilla_router::access::Protection;
 use serde_json::{Value, json};
 
 use super::AdminNode;
+use super::browsers::{Hosts, may_be_form};
 use super::listener::Caller;
 
 /// Paths for everyone.
@@ -44,6 +47,7 @@ pub(super) struct SeesKeys(pub(super) bool);
 #[derive(Clone)]
 struct Guard {
     protection: Protection,
+    hosts: Arc<Hosts>,
     node: Arc<dyn AdminNode>,
 }
 
@@ -51,10 +55,11 @@ struct Guard {
 pub(super) fn protect(
     routes: axum::Router,
     protection: Protection,
+    hosts: Hosts,
     node: Arc<dyn AdminNode>,
 ) -> Service {
     routes
-        .layer(from_fn_with_state(Guard { protection, node }, guard))
+        .layer(from_fn_with_state(Guard { protection, hosts: Arc::new(hosts), node }, guard))
         .into_make_service_with_connect_info::<Caller>()
 }
 
@@ -84,18 +89,17 @@ async fn guard(
             return refuse_login(login, &caller);
         }
     };
+    if let Some(refusal) = guard.refuse_web_page(&request, &caller, &user) {
+        return refusal;
+    }
     let (method, right) = (request.method().clone(), right(request.method(), &path));
     let name = String::from_utf8_lossy(&user.name).into_owned();
-    // Who may change something also needs to see it.
-    let may = match right {
-        READ => ORDERS.iter().chain([&READ]).any(|right| user.may_use(right)),
-        order => user.may_use(order),
-    };
-    if !may {
+    if !has_right(&user, right) {
         tracing::info!(target: "audit", user = name, %address, right, path, "request refused");
         let error = format!("the user {name} lacks a right: flotilla acl setuser {name} +{right}");
         return refuse(StatusCode::FORBIDDEN, &error);
     }
+    caller.admit();
     if method != Method::POST {
         let sees_keys = ORDERS.iter().any(|right| user.may_use(right));
         request.extensions_mut().insert(SeesKeys(sees_keys));
@@ -168,7 +172,39 @@ fn right(method: &Method, path: &str) -> &'static str {
     }
 }
 
+fn has_right(user: &User, right: &str) -> bool {
+    match right {
+        // Who may change something also needs to see it.
+        READ => ORDERS.iter().chain([&READ]).any(|right| user.may_use(right)),
+        order => user.may_use(order),
+    }
+}
+
 impl Guard {
+    /// The refusal of a request that a page of another site may have sent.
+    fn refuse_web_page(&self, request: &Request, caller: &Caller, user: &User) -> Option<Response> {
+        let (address, path) = (caller.address, request.uri().path());
+        // Until the node has opened its data, its own password is checked in place of the user's.
+        let has_password = !user.needs_no_password
+            || self.protection.password.is_some() && self.node.access().is_none();
+        if !has_password
+            && !caller.is_encrypted()
+            && let Some(host) = self.hosts.foreign_name(request)
+        {
+            tracing::info!(target: "audit", %address, path, host, "request refused");
+            let error = format!(
+                "{host} is not known as a name of this node, so the request may come from a web page: use the node's \
+                 IP address, or start it with --admin-hosts {host}, or with a password"
+            );
+            return Some(refuse(StatusCode::FORBIDDEN, &error));
+        }
+        may_be_form(request).then(|| {
+            tracing::info!(target: "audit", %address, path, "request refused");
+            let error = "forms are refused, since any web page can send them: use Content-Type: application/json";
+            refuse(StatusCode::UNSUPPORTED_MEDIA_TYPE, error)
+        })
+    }
+
     /// Who sends a request. Until the node has opened its data, only its own password counts.
     fn user(&self, login: Option<&(Vec<u8>, Vec<u8>)>, certified: Option<&str>) -> Login {
         if let Some(access) = self.node.access() {

@@ -1,4 +1,7 @@
-//! A listener with a limit on connections and on their idle time.
+//! A listener with limits on connections, on their idle time, and on what they send before a login.
+//!
+//! A connection begins in a [`Lobby`], where newer ones can displace it, so that a probe always gets in. It leaves the
+//! lobby with its first permitted request. If there are too many such connections, it is served from the lobby.
 
 use flotilla_shard::long_wait::LongWait;
 use std::future::Future;
@@ -14,23 +17,30 @@ use std::time::Duration;
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
 use futures_util::future::select_all;
+use parking_lot::Mutex;
 #[cfg(target_os = "linux")]
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep};
 
+use flotilla_router::lobby::{Displaced, Lobby, Seat};
 use flotilla_router::sockets::Port;
 use flotilla_router::tls::{Callers, Stream, Tls};
 
-/// Connections open at once; more wait in the kernel's accept queue. A scraper, a few probes and a
-/// few people need far fewer.
-const CONNECTIONS_MAX: usize = 64;
+/// Connections that have not logged in, probes among them, and how long each has at least while others wait. At this
+/// rate a probe passes a thousand others in the kernel's queue in under half a second.
+const STRANGERS_MAX: usize = 128;
+const STRANGER_GRACE: Duration = Duration::from_millis(50);
+/// Connections that are never displaced once they have logged in. A scraper and a few people need far fewer.
+const OPERATORS_MAX: usize = 64;
+/// What is read of a request before its login: its line and headers, with the cookies of a browser.
+const HEAD_BYTES_MAX: usize = 32 << 10;
 /// How long a connection may be idle before it is closed.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// A request of fewer bytes must arrive within [`SHORT_REQUEST_MAX`]. Else a few clients that send a byte now and then
-/// would keep out all probes.
+/// A request of fewer bytes must arrive within [`SHORT_REQUEST_MAX`]. Else a client that sends a byte now and then
+/// would never count as idle.
 const SHORT_REQUEST_BYTES: usize = 16 << 10;
 const SHORT_REQUEST_MAX: LongWait = LongWait::from_secs(10);
 
@@ -42,7 +52,8 @@ const UNREAD_MAX: Duration = Duration::from_secs(60);
 pub(super) struct LimitedListener {
     ports: Vec<Port>,
     tls: Tls,
-    slots: Arc<Semaphore>,
+    strangers: Lobby,
+    operators: Arc<Semaphore>,
 }
 
 impl LimitedListener {
@@ -53,7 +64,13 @@ impl LimitedListener {
     ) -> io::Result<LimitedListener> {
         let ports = listeners.into_iter().map(|listener| Port::open(listener, "operators"));
         let ports = ports.collect::<io::Result<_>>()?;
-        Ok(LimitedListener { ports, tls, slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)) })
+        let strangers = Lobby::new(STRANGERS_MAX, STRANGER_GRACE);
+        Ok(LimitedListener {
+            ports,
+            tls,
+            strangers,
+            operators: Arc::new(Semaphore::new(OPERATORS_MAX)),
+        })
     }
 }
 
@@ -62,20 +79,32 @@ impl axum::serve::Listener for LimitedListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (LimitedStream, SocketAddr) {
-        let slots = Arc::clone(&self.slots);
-        let slot = slots.acquire_owned().await.expect("the semaphore is never closed");
         let accepting = self.ports.iter().map(|port| Box::pin(port.accept()));
         let ((stream, peer), ..) = select_all(accepting).await;
+        let (seat, displaced) = self.strangers.admit(peer).await;
         #[cfg(target_os = "linux")]
         if let Err(error) = SockRef::from(&stream).set_tcp_user_timeout(Some(UNREAD_MAX)) {
             tracing::debug!(%error, "a connection to the admin port may outlive its client");
         }
         let idle = Box::pin(tokio::time::sleep(IDLE_MAX));
-        let (tls, opened) = (self.tls.clone(), Arc::default());
+        let opened = Arc::new(Opened {
+            is_encrypted: AtomicBool::new(false),
+            user: OnceLock::new(),
+            has_logged_in: AtomicBool::new(false),
+            place: Mutex::new(Place::Lobby(seat)),
+            operators: self.operators.clone(),
+        });
+        let (tls, shared) = (self.tls.clone(), opened.clone());
         // The handshake is part of the first read, so that no client keeps others waiting.
-        let opening = Box::pin(async move { tls.accept(stream, Callers::Clients).await });
+        let opening = Box::pin(async move {
+            stream.peek(&mut [0]).await?;
+            if let Place::Lobby(seat) = &mut *shared.place.lock() {
+                seat.note_spoken();
+            }
+            tls.accept(stream, Callers::Clients).await
+        });
         let stream = State::Opening(opening);
-        (LimitedStream { stream, opened, request: None, idle, _slot: slot }, peer)
+        (LimitedStream { stream, opened, request: None, idle, displaced }, peer)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -90,15 +119,36 @@ pub(super) struct Caller {
     opened: Arc<Opened>,
 }
 
-/// What is known of a connection once its first byte has arrived.
-#[derive(Debug, Default)]
+/// What a connection shares with the guard of its requests.
+#[derive(Debug)]
 struct Opened {
     is_encrypted: AtomicBool,
     /// The user whose certificate the client has shown.
     user: OnceLock<String>,
+    has_logged_in: AtomicBool,
+    place: Mutex<Place>,
+    operators: Arc<Semaphore>,
+}
+
+/// The limit towards which a connection counts.
+#[derive(Debug)]
+enum Place {
+    Lobby(Seat),
+    Operators { _permit: OwnedSemaphorePermit },
 }
 
 impl Caller {
+    /// Records that a request was permitted: the connection may send long bodies, and leaves the lobby if it can.
+    pub(super) fn admit(&self) {
+        self.opened.has_logged_in.store(true, Relaxed);
+        let mut place = self.opened.place.lock();
+        if matches!(*place, Place::Lobby(_))
+            && let Ok(_permit) = self.opened.operators.clone().try_acquire_owned()
+        {
+            *place = Place::Operators { _permit };
+        }
+    }
+
     pub(super) fn is_encrypted(&self) -> bool {
         self.opened.is_encrypted.load(Relaxed)
     }
@@ -129,11 +179,14 @@ pub(super) struct LimitedStream {
     /// When the present request began, and its bytes so far.
     request: Option<(Instant, usize)>,
     idle: Pin<Box<Sleep>>,
-    _slot: OwnedSemaphorePermit,
+    displaced: Displaced,
 }
 
 impl LimitedStream {
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
+        if Pin::new(&mut self.displaced).poll(context).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         if let State::Opening(opening) = &mut self.stream {
             let opened = ready!(opening.as_mut().poll(context));
             // A future must not be polled again after its end.
@@ -161,6 +214,27 @@ impl LimitedStream {
         }
     }
 
+    /// Reads into `buffer`; before a login only up to [`HEAD_BYTES_MAX`] of the present request.
+    fn poll_bytes(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.opened.has_logged_in.load(Relaxed) {
+            return self.poll_stream(context, |stream, context| stream.poll_read(context, buffer));
+        }
+        let left = HEAD_BYTES_MAX.saturating_sub(self.request.map_or(0, |(_, bytes)| bytes));
+        if left == 0 {
+            return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
+        }
+        let room = left.min(buffer.remaining());
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
+        ready!(self.poll_stream(context, |stream, context| stream.poll_read(context, &mut part)))?;
+        let bytes = part.filled().len();
+        buffer.advance(bytes);
+        Poll::Ready(Ok(()))
+    }
+
     fn poll_stream<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -179,8 +253,7 @@ impl AsyncRead for LimitedStream {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
-        let read = this.poll_stream(context, |stream, context| stream.poll_read(context, buffer));
-        if let Poll::Ready(result) = read {
+        if let Poll::Ready(result) = this.poll_bytes(context, buffer) {
             this.idle.as_mut().reset(Instant::now() + IDLE_MAX);
             let bytes = buffer.filled().len() - before;
             return Poll::Ready(result.and_then(|()| this.note_received(bytes)));

@@ -23,12 +23,13 @@
 //!
 //! * Only `/nodes`, `/placement`, `/restore`, `/recover`, `/shards` and `/upgrade` change anything, and no key that clients have written.
 //! * Metrics are gathered on a blocking thread and never delay the lanes.
-//! * The number of connections is limited and idle ones are closed, so that probes can always
-//!   connect.
+//! * The number of connections is limited, and new ones displace those that have not logged in, so that probes can
+//!   always connect.
 //!
-//! `guard` has the rights that each request needs.
+//! `guard` has the rights that each request needs, and `browsers` what keeps web pages out.
 
 pub mod backup;
+mod browsers;
 mod client;
 pub mod cluster;
 pub(crate) mod cluster_gauges;
@@ -73,6 +74,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use self::backup::Backups;
+use self::browsers::Hosts;
 use self::cluster::Asker;
 use self::health::{Check, NodeReport};
 use self::listener::LimitedListener;
@@ -139,12 +141,32 @@ impl AdminServer {
         node: Arc<dyn AdminNode>,
         protection: Protection,
     ) -> std::io::Result<AdminServer> {
+        AdminServer::start_named(listeners, node, protection, &[])
+    }
+
+    /// As [`AdminServer::start_protected`], for a node that is also reached under the public host names `hosts`, as in
+    /// the setting `admin_hosts`.
+    ///
+    /// # Errors
+    ///
+    /// As [`AdminServer::start`].
+    ///
+    /// # Panics
+    ///
+    /// Outside a tokio runtime, or without a listener.
+    pub fn start_named(
+        listeners: Vec<std::net::TcpListener>,
+        node: Arc<dyn AdminNode>,
+        protection: Protection,
+        hosts: &[String],
+    ) -> std::io::Result<AdminServer> {
         let address =
             listeners.first().expect("a server has at least one listener").local_addr()?;
+        let hosts = Hosts::new(hosts, !address.ip().is_loopback());
         let listener = LimitedListener::new(listeners, protection.tls.clone())?;
         let asker = Asker::new(&node);
         let routes = routes(node.clone()).layer(Extension(asker.clone()));
-        let routes = guard::protect(routes, protection, node);
+        let routes = guard::protect(routes, protection, hosts, node);
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
             let serve = axum::serve(listener, routes).with_graceful_shutdown(async move {

@@ -4,7 +4,8 @@
 //!
 //! Invariants:
 //!
-//! * A client that is refused over and over fills neither the disk nor the queue: above a limit, refusals are only counted.
+//! * A client that is refused over and over fills neither the disk nor the queue: above a limit, refusals are only counted,
+//!   and what it has sent is cut short.
 //! * The file is opened for each line, so that it can be moved away at any time.
 
 use std::fs::OpenOptions;
@@ -12,6 +13,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
+use flotilla_router::printable;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
@@ -24,6 +26,9 @@ pub(super) const TARGET: &str = "audit";
 
 /// The most refusals in a second that get a line.
 const REFUSALS_MAX: u32 = 100;
+
+/// The most bytes of a field whose text a stranger may have chosen. JSON takes up to six times as many.
+const FIELD_BYTES_MAX: usize = 128;
 
 /// Makes lines of the events.
 pub(super) struct AuditLayer {
@@ -96,7 +101,15 @@ impl<S: Subscriber> Layer<S> for AuditLayer {
                 return;
             }
         }
-        (self.put)(format!("{}\n", Value::Object(fields.0)).as_bytes());
+        // What administrators have changed is recorded whole.
+        for (name, value) in &mut fields.0 {
+            if let Value::String(text) = value
+                && (is_refusal || name == "path")
+            {
+                printable::shorten(text, FIELD_BYTES_MAX);
+            }
+        }
+        (self.put)(printable::json(&format!("{}\n", Value::Object(fields.0))).as_bytes());
     }
 }
 

@@ -15,10 +15,10 @@ pub fn use_small_pages() {
     }
 }
 
-/// Files that a node may need besides its clients' connections: admin connections, three
-/// connections to and from each of eight peers, journal segments, the store and its replacement,
-/// and files of the runtimes.
-const FILES_OF_NODE: u64 = 64 + 48 + 48;
+/// Files that a node may need besides its clients' connections: admin connections before and
+/// after their login, clients that are being refused, handshakes of peers, three connections to and
+/// from each of eight peers, and journal segments, the store and files of the runtimes.
+const FILES_OF_NODE: u64 = 128 + 64 + 32 + 64 + 48 + 48;
 
 /// Files that the runtime of a lane opens.
 const FILES_PER_LANE: u64 = 4;
@@ -76,9 +76,9 @@ mod tests {
     fn the_node_keeps_files_for_itself() {
         for (files, wanted, lanes, fitting) in [
             (1 << 20, 10_000, 1, 10_000),
-            (1024, 10_000, 1, 860),
-            (1024, 10_000, 64, 608),
-            (256, 10_000, 2, 88),
+            (1024, 10_000, 1, 636),
+            (1024, 10_000, 64, 384),
+            (512, 10_000, 2, 120),
             (64, 100, 1, 8),
             (1024, 5, 1, 5),
         ] {

@@ -8,6 +8,7 @@
 //!
 //! * Logging never blocks and never fails, whatever the state of standard error. Panics are logged
 //!   in the same way.
+//! * Control characters are written as escapes, and each event is one line, whatever it quotes.
 
 use parking_lot::{Condvar, Mutex};
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -17,7 +18,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::audit::{self, AuditLayer};
+use super::log_fields::OneLine;
 use super::{Failure, log_filter};
+use flotilla_router::printable;
 use tracing::Level;
 use tracing_subscriber::Layer as _;
 use tracing_subscriber::filter::Targets;
@@ -26,6 +29,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 /// Capacity of the queue of lines to be written.
 const LINES_MAX: usize = 16_384;
+const BYTES_MAX: usize = 16 << 20;
 
 /// How long the end of the process waits for its last lines to be written.
 const LAST_LINES_WAIT: Duration = Duration::from_secs(3);
@@ -45,6 +49,8 @@ struct Log {
 
 struct LogQueue {
     lines: VecDeque<Vec<u8>>,
+    /// The length of all `lines`.
+    bytes: usize,
     lost: u64,
     is_started: bool,
     /// The writer thread is writing a line.
@@ -53,18 +59,24 @@ struct LogQueue {
 
 impl LogQueue {
     const fn new() -> LogQueue {
-        LogQueue { lines: VecDeque::new(), lost: 0, is_started: false, is_writing: false }
+        LogQueue { lines: VecDeque::new(), bytes: 0, lost: 0, is_started: false, is_writing: false }
+    }
+
+    fn take(&mut self) -> Option<Vec<u8>> {
+        self.lines.pop_front().inspect(|line| self.bytes -= line.len())
     }
 }
 
 impl Log {
     fn put(&self, line: &[u8]) {
         let mut queue = self.queue.lock();
-        if queue.lines.len() == LINES_MAX {
-            // Drop the oldest: the last lines say why a process ended.
-            queue.lines.pop_front();
+        // Drop the oldest: the last lines say why a process ended.
+        while (queue.lines.len() == LINES_MAX || queue.bytes + line.len() > BYTES_MAX)
+            && queue.take().is_some()
+        {
             queue.lost += 1;
         }
+        queue.bytes += line.len();
         queue.lines.push_back(line.to_vec());
         self.changed.notify_all();
     }
@@ -73,7 +85,7 @@ impl Log {
     fn write(&self, write: impl Fn(&[u8]) -> io::Result<()>, lost_line: impl Fn(u64) -> String) {
         let mut queue = self.queue.lock();
         loop {
-            let Some(line) = queue.lines.pop_front() else {
+            let Some(line) = queue.take() else {
                 self.changed.wait(&mut queue);
                 continue;
             };
@@ -129,6 +141,7 @@ pub(super) fn start_logs(filter: &str, audit: &Path) -> Result<(), Failure> {
     let filter = log_filter(filter)?.add_directive(off);
     let is_audited = !audit.as_os_str().is_empty();
     let events = tracing_subscriber::fmt::layer()
+        .fmt_fields(OneLine)
         .with_writer(|| Line)
         .with_ansi(io::stderr().is_terminal())
         .with_filter(filter);
@@ -174,9 +187,10 @@ pub fn finish_logging() {
     LOG.finish(LAST_LINES_WAIT);
 }
 
-/// Writes a line for people to standard error, after all earlier log lines. Errors are ignored.
+/// Writes a line for people to standard error, after all earlier log lines. Control characters other than line ends
+/// are written as escapes. Errors are ignored.
 pub fn complain(line: impl std::fmt::Display) {
-    let line = format!("{line}\n");
+    let line = printable::lines(line) + "\n";
     if LOG.queue.lock().is_started {
         LOG.put(line.as_bytes());
     } else {

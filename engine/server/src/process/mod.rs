@@ -11,6 +11,7 @@ mod arguments;
 mod audit;
 mod failure;
 mod limits;
+mod log_fields;
 mod log_filter;
 mod logging;
 mod node;

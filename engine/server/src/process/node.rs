@@ -312,11 +312,14 @@ impl RunningNode {
         let unregistered = |error| Failure::runtime(format!("cannot register metrics: {error}"));
         flotilla_engine::host::register_process(&access.starting).map_err(unregistered)?;
         register(&access.starting).map_err(unregistered)?;
-        let admin =
-            AdminServer::start_protected(listeners.admin, access.clone(), protection.clone())
-                .map_err(|error| {
-                    Failure::runtime(format!("cannot serve the admin port: {error}"))
-                })?;
+        let hosts = settings.admin_names();
+        let admin = AdminServer::start_named(
+            listeners.admin,
+            access.clone(),
+            protection.clone(),
+            &hosts,
+        )
+        .map_err(|error| Failure::runtime(format!("cannot serve the admin port: {error}")))?;
         let connections_max = fitting_connections(settings.limits.connections_max, settings.lanes);
         let loading = start_loading(settings, listeners.resp, connections_max, &protection)
             .map_err(|error| Failure::runtime(format!("cannot serve Redis clients: {error}")))?;

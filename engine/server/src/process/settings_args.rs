@@ -46,6 +46,10 @@ pub struct SettingsArgs {
     #[arg(long, value_name = "HOST:PORT")]
     admin_addr: Option<String>,
 
+    /// Public host names under which the admin port answers without TLS and a password.
+    #[arg(long, value_name = "NAME,...")]
+    admin_hosts: Option<String>,
+
     /// All nodes of the cluster, this one included: 1=host:port,2=host:port,...
     #[arg(long, value_name = "PEERS")]
     peers: Option<String>,
@@ -118,6 +122,7 @@ impl SettingsArgs {
             ("resp_addr", &self.resp_addr),
             ("resp_announce", &self.resp_announce),
             ("admin_addr", &self.admin_addr),
+            ("admin_hosts", &self.admin_hosts),
             ("peers", &self.peers),
             ("join", &join),
             ("copies", &self.copies),

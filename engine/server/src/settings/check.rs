@@ -77,6 +77,13 @@ impl Settings {
         self.exposed_addresses().into_iter().filter(|(key, _)| is_open(key)).collect()
     }
 
+    /// The hosts under which the admin port answers: `admin_hosts`, and those of the node's own addresses.
+    pub(crate) fn admin_names(&self) -> Vec<String> {
+        let own = [&self.admin_addr, &self.resp_addr, &self.resp_announce, &self.peer_addr];
+        let listed = self.peers.get(self.node_id).map(str::to_owned);
+        own.into_iter().chain(&self.admin_hosts).cloned().chain(listed).collect()
+    }
+
     /// The host and port that Redis clients get; `None`: those where the node listens.
     pub(crate) fn resp_announced(&self) -> Option<(&str, u16)> {
         let (host, port) = split_address(&self.resp_announce)?;

@@ -103,6 +103,7 @@ pub(super) fn example(key: &str) -> String {
         "peer_addr" => PEER_ADDR_DEFAULT.to_owned(),
         "peers" => "1=127.0.0.1:7101,2=127.0.0.1:7102".to_owned(),
         "join" => "10.0.0.1:7101".to_owned(),
+        "admin_hosts" => "db-1.example.com".to_owned(),
         "copies" => "3".to_owned(),
         "shards" => "8".to_owned(),
         "split_at" => "g,n,t".to_owned(),

@@ -60,6 +60,24 @@ pub(super) fn peer_addresses<'de, D: Deserializer<'de>>(
     typed::addresses(&listed, PEER_PORT).map_err(de::Error::custom)
 }
 
+/// Deserializes host names, each of which may begin with `*.` or be `*`. Ports are dropped.
+pub(super) fn host_names<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<String>, D::Error> {
+    let name = |written: &str| {
+        let port = written.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+        let name = port.map_or(written, |(name, _)| name).trim_end_matches('.');
+        let rest = name.strip_prefix("*.").unwrap_or(name);
+        let is_name = rest.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+        match name == "*" || is_name && !rest.is_empty() {
+            true => Ok(name.to_ascii_lowercase()),
+            false => Err(de::Error::custom(format!("{written:?} is not a host name"))),
+        }
+    };
+    let listed = list_or_text(deserializer)?;
+    listed.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).map(name).collect()
+}
+
 /// Deserializes a list of strings, or one string with commas between its items.
 pub(super) fn list_or_text<'de, D: Deserializer<'de>>(
     deserializer: D,

@@ -47,6 +47,10 @@ pub struct Settings {
     /// chooses a free one.
     #[serde(deserialize_with = "text::text")]
     pub admin_addr: String,
+    /// Public host names under which the admin port answers requests that have neither TLS nor a password.
+    /// `*.example.com` stands for all below that name, and `*` for any.
+    #[serde(deserialize_with = "text::host_names")]
+    pub admin_hosts: Vec<String>,
     /// All nodes of the cluster, this one included, with their peer addresses. Empty: a cluster of this
     /// node alone.
     pub peers: Peers,
@@ -227,7 +231,7 @@ pub struct LimitSettings {
 }
 
 /// All keys with their sections, in the order in which they are printed.
-pub(super) const KEYS: [&str; 50] = [
+pub(super) const KEYS: [&str; 51] = [
     "cluster_name",
     "node_id",
     "data_dir",
@@ -236,6 +240,7 @@ pub(super) const KEYS: [&str; 50] = [
     "resp_cluster",
     "resp_announce",
     "admin_addr",
+    "admin_hosts",
     "peers",
     "join",
     "copies",
@@ -291,6 +296,7 @@ impl Default for Settings {
             resp_cluster: false,
             resp_announce: String::new(),
             admin_addr: "127.0.0.1:7201".to_owned(),
+            admin_hosts: Vec::new(),
             peers: Peers::default(),
             join: Vec::new(),
             copies: None,

@@ -7,6 +7,7 @@ use clap::Args;
 use flotilla::server::local::connect;
 use flotilla::server::process::Failure;
 use flotilla::splits::escape_key;
+use flotilla_router::printable;
 use serde_json::Value;
 
 use crate::client::{Client, Reply};
@@ -130,7 +131,7 @@ fn show(reply: &Reply, depth: usize) {
     let indent = "  ".repeat(depth);
     match reply {
         Reply::Simple(text) | Reply::Bulk(Some(text)) => {
-            say!("{indent}{}", String::from_utf8_lossy(text));
+            say!("{indent}{}", printable::line(String::from_utf8_lossy(text)));
         }
         Reply::Error(text) => say!("{indent}{text}"),
         Reply::Integer(number) => say!("{indent}{number}"),

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use flotilla::server::certs::{AUTHORITIES, CERTIFICATE, KEY};
+use flotilla_router::printable;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType,
@@ -334,11 +335,11 @@ fn show(certs: &Path, format: Format) -> Result<(), Failure> {
                 Some(left) => format!("in {} days", left.whole_days()),
                 None => "has ended".to_owned(),
             };
-            table.add_row([
+            table.add_tall_row([
                 name.to_owned(),
-                certificate.subject().to_string(),
-                certificate.issuer().to_string(),
-                names.join("\n"),
+                printable::line(certificate.subject()),
+                printable::line(certificate.issuer()),
+                names.iter().map(printable::line).collect::<Vec<_>>().join("\n"),
                 ends,
             ]);
             found.push(as_json(&path, &certificate, &names));

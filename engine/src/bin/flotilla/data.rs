@@ -14,11 +14,12 @@ use std::time::Duration;
 use clap::Args;
 use flotilla::settings::{RESP_PORT, typed};
 use flotilla::splits::{SplitError, escape_key, parse_key};
+use flotilla_router::printable;
 
 use crate::client::{Client, ClientError, Reply, encode};
 use crate::context::destination::{Destination, Port};
 use crate::databases::db_number;
-use crate::output::Format;
+use crate::output::{Format, write_line};
 use crate::port::{Row, kind_named, write_start};
 use flotilla::server::process::Failure;
 use flotilla_shard::collection::Kind;
@@ -270,7 +271,7 @@ pub fn get(args: &GetArgs) -> Result<(), Failure> {
         Reply::Error(error) => Err(connection.refused(&error)),
         Reply::Bulk(Some(value)) if args.format.is_json() => {
             let object = args.place.json(key.to_vec(), Content::Value(value));
-            say!("{}", String::from_utf8_lossy(&object));
+            write_line(&printable::json(&String::from_utf8_lossy(&object)));
             Ok(())
         }
         Reply::Bulk(Some(value)) => write_raw(&value),

@@ -4,13 +4,15 @@
 //! configuration, 3 if the result lacks keys, as was permitted with `--partial`. Results go to standard output, everything else to standard error.
 #![forbid(unsafe_code)]
 
-/// Writes a line to standard output. Ignores a closed pipe, as in `flotilla status | head -1`,
-/// where `println!` would panic.
+/// Writes text for people to standard output, with escapes for control characters other than line ends. Where a line
+/// quotes what others have written, pass that through `printable::line`; tables do so by themselves.
 macro_rules! say {
-    ($($words:tt)*) => {{
-        use std::io::Write as _;
-        let _ = writeln!(std::io::stdout().lock(), $($words)*);
-    }};
+    () => {
+        crate::output::write_line("")
+    };
+    ($($words:tt)*) => {
+        crate::output::write_line(&flotilla_router::printable::lines(format_args!($($words)*)))
+    };
 }
 
 mod acl;

@@ -4,9 +4,11 @@
 //! same in both formats.
 
 use std::fmt;
+use std::io::Write;
 
 use clap::{Args, ValueEnum};
 use flotilla::server::process::{Failure, complain};
+use flotilla_router::printable;
 use serde::Serialize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -47,6 +49,12 @@ impl Format {
 }
 
 pub fn print_json(value: &impl Serialize) -> Result<(), Failure> {
-    say!("{}", serde_json::to_string_pretty(value).map_err(Failure::runtime)?);
+    write_line(&printable::json(&serde_json::to_string_pretty(value).map_err(Failure::runtime)?));
     Ok(())
+}
+
+/// Writes a line to standard output as it is. Ignores a closed pipe, as in `flotilla status | head -1`, where `println!`
+/// would panic.
+pub fn write_line(line: &str) {
+    let _ = writeln!(std::io::stdout().lock(), "{line}");
 }

@@ -14,6 +14,7 @@ use flotilla::server::admin::cluster::Gathered;
 use flotilla::server::admin::health::NodeReport;
 use flotilla::server::admin::{Verdict, get};
 use flotilla::server::process::Failure;
+use flotilla_router::printable;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -38,10 +39,10 @@ impl NodeReports<'_> {
     /// A line for each node without a report.
     pub fn say_absent(&self) {
         for (address, reason) in &self.unreachable {
-            say!("no answer from {address}: {reason}");
+            say!("no answer from {address}: {}", printable::line(reason));
         }
         for (node, reason) in &self.silent {
-            say!("no report from node {node}: {reason}");
+            say!("no report from node {node}: {}", printable::line(reason));
         }
         for node in &self.unasked {
             say!(

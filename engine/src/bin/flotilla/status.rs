@@ -8,6 +8,7 @@ use flotilla::server::admin::Verdict;
 use flotilla::server::admin::health::{LeaderlessView, NodeReport};
 use flotilla::server::process::Failure;
 use flotilla::settings::typed;
+use flotilla_router::printable;
 use serde_json::{Value, json};
 
 use crate::context::destination::AdminAddr;
@@ -112,7 +113,7 @@ fn advice(verdict: &Verdict) -> String {
 
 fn print_tables(reports: &NodeReports<'_>) {
     if !reports.reports.is_empty() {
-        say!("{}", reports.verdict);
+        say!("{}", printable::line(&reports.verdict));
         let mut nodes = tables::table(&["node", "cluster", "version", "#replicas", "#leads"]);
         let mut views: Vec<_> = reports.reports.iter().map(|report| &report.view).collect();
         views.sort_by_key(|view| view.node_id);
@@ -130,10 +131,10 @@ fn print_tables(reports: &NodeReports<'_>) {
         say!("{}", tables::shards(&reports.reports));
         let hints = reports.reports.iter().flat_map(|report| &report.view.hints);
         let hints: BTreeSet<&String> = hints.collect();
-        hints.iter().for_each(|hint| say!("Hint: {hint}."));
+        hints.iter().for_each(|hint| say!("Hint: {}.", printable::line(hint)));
     }
     for note in reports.reports.iter().flat_map(notes) {
-        say!("{note}");
+        say!("{}", printable::line(note));
     }
     reports.say_absent();
 }

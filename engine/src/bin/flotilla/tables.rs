@@ -1,17 +1,55 @@
 //! Tables for people.
 
-use comfy_table::presets::UTF8_BORDERS_ONLY;
-use comfy_table::{CellAlignment, Table};
+use std::fmt::{self, Display};
+
+use comfy_table::CellAlignment;
+use comfy_table::presets::{NOTHING, UTF8_BORDERS_ONLY};
 use flotilla::server::admin::health::NodeReport;
 use flotilla::server::admin::view::ShardView;
 use flotilla::splits::escape_key;
+use flotilla_router::printable;
 
 /// Maximum number of rows in a table; further ones are only counted.
 const ROWS_MAX: usize = 64;
 
+/// A table whose cells have escapes for control characters: they often hold what clients, nodes or files have said.
+pub struct Table(comfy_table::Table);
+
+impl Table {
+    /// Adds a row of one line.
+    pub fn add_row(&mut self, cells: impl IntoIterator<Item: Display>) {
+        self.0.add_row(cells.into_iter().map(printable::line));
+    }
+
+    /// Adds a row whose cells may have several lines.
+    pub fn add_tall_row(&mut self, cells: impl IntoIterator<Item: Display>) {
+        self.0.add_row(cells.into_iter().map(printable::lines));
+    }
+
+    pub fn without_borders(mut self) -> Table {
+        self.0.load_style(NOTHING);
+        self
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The text without spaces at the ends of its lines.
+    pub fn trim_fmt(&self) -> String {
+        self.0.trim_fmt()
+    }
+}
+
+impl Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 /// A table with these columns; a title that begins with `#` marks a column of numbers.
 pub fn table(titles: &[&str]) -> Table {
-    let mut table = Table::new();
+    let mut table = comfy_table::Table::new();
     table.load_style(UTF8_BORDERS_ONLY);
     table.set_header(titles.iter().map(|title| title.trim_start_matches('#')));
     for (column, title) in table.column_iter_mut().zip(titles) {
@@ -19,7 +57,7 @@ pub fn table(titles: &[&str]) -> Table {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
-    table
+    Table(table)
 }
 
 /// The shards of a cluster, from the reports of one or more nodes: each as reported by its leader,

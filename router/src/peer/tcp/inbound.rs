@@ -7,7 +7,7 @@
 //! Invariants:
 //!
 //! * Until its handshake succeeds, a connection costs a bounded number of bytes and seconds, and there are
-//!   at most [`GREETING_MAX`] such connections.
+//!   at most [`GREETING_MAX`] such connections. Newer ones displace them, so that strangers keep no peer out.
 //! * A connection buffers at most one frame and one read.
 //! * An invalid frame closes its connection and is counted. Other connections are not affected.
 //! * Port checks and connections with another protocol do not count as refused peers.
@@ -24,7 +24,8 @@ use super::peers::Peer;
 use super::pulse::Pulse;
 use super::rivals::Way;
 use super::serving;
-use crate::bootstrap::VIEW_BYTES_MAX;
+use crate::bootstrap::view_bytes_max;
+use crate::lobby::{Lobby, Seat};
 use crate::peer::admission::JoinRequest;
 use crate::peer::metrics::Counted;
 use crate::peer::settings;
@@ -44,6 +45,7 @@ use bytes::{Buf, BytesMut};
 use flotilla_shard::{Format, NodeId, supervise};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -51,6 +53,8 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// Maximum number of connections in their handshake.
 const GREETING_MAX: usize = 64;
+/// How long each of them has at least while others wait.
+const GREETING_GRACE: Duration = Duration::from_millis(100);
 /// Maximum number of nodes of which is known that their refusal was logged.
 const UNLISTED_MAX: usize = 1000;
 /// Buffer space for one read.
@@ -110,20 +114,23 @@ impl TransportCore {
 
 /// Accepts connections until it is cancelled.
 pub(crate) async fn accept(shared: Arc<TransportCore>, port: Port, scope: TaskScope) {
-    let greeting = Arc::new(tokio::sync::Semaphore::new(GREETING_MAX));
+    let greeting = Lobby::new(GREETING_MAX, GREETING_GRACE);
     let foreign = Arc::new(ForeignTraffic::default());
     loop {
         let (stream, from) = port.accept().await;
-        let Ok(permit) = greeting.clone().try_acquire_owned() else {
-            shared.metrics.rejected_handshakes.inc();
-            continue;
-        };
+        let (seat, displaced) = greeting.admit(from).await;
         let shared = shared.clone();
         let scope = scope.clone();
         let foreign = foreign.clone();
         tokio::spawn(scope.clone().run(async move {
-            let greeted = greet(&shared, stream).await;
-            drop(permit);
+            let greeted = tokio::select! {
+                biased;
+                greeted = greet(&shared, stream, seat) => greeted,
+                _ = displaced => {
+                    shared.metrics.rejected_handshakes.inc();
+                    Err(HandshakeError::TimedOut)
+                }
+            };
             match greeted {
                 Ok((Greeted::Peer(peer, class, pulse), stream)) => {
                     hand_over(shared, peer, class, pulse, stream, scope);
@@ -163,9 +170,11 @@ enum Greeted {
 async fn greet(
     shared: &TransportCore,
     stream: TcpStream,
+    mut seat: Seat,
 ) -> Result<(Greeted, Stream), HandshakeError> {
     stream.set_nodelay(true)?;
     let conversation = timeout(shared.timing().handshake_timeout, async {
+        seat.await_first_byte(&stream).await;
         let accepted = shared.options.tls.accept(stream, Callers::Nodes).await;
         let mut stream = accepted.inspect_err(|_| shared.metrics.rejected_handshakes.inc())?;
         Ok((converse(shared, &mut stream).await?, stream))
@@ -195,7 +204,8 @@ async fn converse(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted
 /// Reads the first message of the handshake and responds, unless the peer must be refused.
 async fn answer(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted, HandshakeError> {
     const MISPLACED: HandshakeError = HandshakeError::Malformed("a response instead of a request");
-    let greeting = match read_greeting(stream, VIEW_BYTES_MAX).await {
+    let bytes_max = view_bytes_max(&shared.options.tls, stream);
+    let greeting = match read_greeting(stream, bytes_max).await {
         Err(HandshakeError::Refused(_)) => return Err(MISPLACED),
         greeting => greeting?,
     };

@@ -167,8 +167,8 @@ fn record(
     user: Bytes,
 ) {
     let name_of = |id| commands.get(id).map(|command| command.name);
-    let client = server.clients.describe(name_of, |it| it.id == connection.client.id);
-    let (client, at) = (client.trim_end().to_owned(), Instant::now());
+    let (mut client, at) = (String::new(), Instant::now());
+    connection.client.describe(name_of, Denial::NAME_BYTES_MAX, &mut client);
     server.access.denials.add(Denial { count: 1, reason, place, object, user, client, at });
 }
 

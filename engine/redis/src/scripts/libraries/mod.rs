@@ -101,6 +101,8 @@ fn fill_redis(lua: &Lua, library: &Table) -> Result<()> {
         }
         let words = words.join(&b' ');
         let message = String::from_utf8_lossy(&words[..words.len().min(LOGGED_BYTES_MAX)]);
+        // Also here, since a program that embeds the engine has a log of its own.
+        let message = flotilla_router::printable::line(message);
         match level {
             0.0 => tracing::debug!(target: "flotilla::script", "{message}"),
             1.0 | 2.0 => tracing::info!(target: "flotilla::script", "{message}"),

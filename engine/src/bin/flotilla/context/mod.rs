@@ -11,6 +11,7 @@ mod file;
 use clap::{Args, Subcommand};
 use flotilla::server::process::Failure;
 use flotilla::settings::{ADMIN_PORT, RESP_PORT, typed};
+use flotilla_router::printable;
 use serde_json::{Value, json};
 
 use self::destination::LoginArgs;
@@ -186,12 +187,12 @@ fn list(file: &ContextFile, login: &LoginArgs, format: Format) -> Result<(), Fai
         }
         let mut table = tables::table(&["", "context", "admin addresses", "Redis address", "user"]);
         for (name, context) in &contexts.contexts {
-            table.add_row([
+            table.add_tall_row([
                 if selected.as_ref() == Some(name) { "*" } else { "" },
-                name,
-                &context.admin_addr.join("\n"),
-                context.resp_addr.as_deref().unwrap_or(""),
-                context.user.as_deref().unwrap_or(""),
+                &printable::line(name),
+                &context.admin_addr.iter().map(printable::line).collect::<Vec<_>>().join("\n"),
+                &printable::line(context.resp_addr.as_deref().unwrap_or("")),
+                &printable::line(context.user.as_deref().unwrap_or("")),
             ]);
         }
         say!("{table}");
@@ -222,7 +223,7 @@ fn show(
             ("--user", &context.user),
             ("--password-file", &context.password_file),
         ] {
-            value.iter().for_each(|value| say!("  {flag:<15} {value}"));
+            value.iter().for_each(|value| say!("  {flag:<15} {}", printable::line(value)));
         }
     })?;
     destination::warn_of_variables();

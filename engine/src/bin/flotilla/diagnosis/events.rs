@@ -6,6 +6,7 @@ use std::io::Write;
 use clap::Args;
 use flotilla::server::admin::diagnosis::{EVENT_KINDS, EventView, EventsView};
 use flotilla::server::process::{Failure, complain};
+use flotilla_router::printable;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -90,8 +91,13 @@ fn is_read_after_pause() -> bool {
 
 fn print(event: &EventView, format: Format) -> std::io::Result<()> {
     let line = match format.is_json() {
-        true => serde_json::to_string(event)?,
-        false => format!("{}  {:<8}  {}", time_text(event.at_ms), event.kind, event.text),
+        true => printable::json(&serde_json::to_string(event)?),
+        false => printable::line(format_args!(
+            "{}  {:<8}  {}",
+            time_text(event.at_ms),
+            event.kind,
+            event.text
+        )),
     };
     writeln!(std::io::stdout().lock(), "{line}")
 }

@@ -7,6 +7,7 @@ use flotilla::server::admin::diagnosis::{EventsView, Overview, ShardOverview, Sl
 use flotilla::server::process::Failure;
 use flotilla::splits::parse_key;
 use flotilla_redis::stored_key;
+use flotilla_router::printable;
 use serde_json::json;
 
 use super::slow::summary;
@@ -82,7 +83,9 @@ pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
             .extend(latest.iter().map(|it| format!("At {} {}.", time_text(it.at_ms), it.text)));
     }
     let result = json!({ "verdict": overview.verdict, "shard": shard, "sentences": sentences });
-    args.format.print(&result, || sentences.iter().for_each(|sentence| say!("{sentence}")))
+    args.format.print(&result, || {
+        sentences.iter().for_each(|sentence| say!("{}", printable::line(sentence)))
+    })
 }
 
 fn find<'o>(

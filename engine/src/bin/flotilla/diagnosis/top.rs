@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::Args;
-use comfy_table::Table;
-use comfy_table::presets::NOTHING;
 use flotilla::server::admin::diagnosis::{NodeOverview, Overview, ShardOverview};
 use flotilla::server::process::Failure;
+use flotilla_router::printable;
 
 use super::{ms_text, nodes_text, overview, steps_text, time_text};
 use crate::order::Asked;
 use crate::output::{Format, print_json};
-use crate::tables;
+use crate::tables::{self, Table};
 
 /// Goes to the upper left corner of a terminal, and erases all.
 const CLEAR: &str = "\x1b[H\x1b[2J";
@@ -70,7 +69,7 @@ fn draw(text: &str) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     let size = rustix::termios::tcgetwinsize(&out).ok().filter(|it| it.ws_row > 0 && it.ws_col > 0);
     let (rows, columns) = size.map_or((usize::MAX, 1), |it| (it.ws_row.into(), it.ws_col.into()));
-    write!(out, "{CLEAR}{}", fitting(text, rows, columns))?;
+    write!(out, "{CLEAR}{}", fitting(&printable::lines(text), rows, columns))?;
     out.flush()
 }
 
@@ -85,9 +84,7 @@ fn fitting(text: &str, mut rows: usize, columns: usize) -> String {
 
 /// Without borders, which would take a third of a small terminal.
 fn table(titles: &[&str]) -> Table {
-    let mut table = tables::table(titles);
-    table.load_style(NOTHING);
-    table
+    tables::table(titles).without_borders()
 }
 
 fn screen(overview: &Overview, rows: usize) -> String {
@@ -98,6 +95,7 @@ fn screen(overview: &Overview, rows: usize) -> String {
         let total = ms_text(waterfall.iter().map(|step| step.ms).sum());
         lines.push(format!("A write takes {total} ms: {}", steps_text(waterfall)));
     }
+    let mut lines: Vec<String> = lines.iter().map(printable::line).collect();
     let tables =
         [nodes(overview), shards(overview, rows), keys(overview, rows), clients(overview, rows)];
     lines.extend(

@@ -42,7 +42,7 @@ fn show(view: &RecoverView, order: &RecoverOrder, gone: usize) {
             _ => tables::key_text(&shard.start),
         };
         let fate = fate(shard, order);
-        table.add_row([
+        table.add_tall_row([
             shard.group.to_string(),
             first,
             listed(&shard.voters),

@@ -8,6 +8,7 @@ use flotilla::server::admin::Verdict;
 use flotilla::server::admin::health::{LeaderlessView, NodeReport};
 use flotilla::server::process::Failure;
 use flotilla::settings::typed;
+use flotilla_router::printable;
 use serde_json::{Value, json};
 
 use crate::context::destination::AdminAddr;
@@ -124,7 +125,7 @@ fn advice(verdict: &Verdict) -> String {
 
 fn print_tables(reports: &NodeReports<'_>) {
     if !reports.reports.is_empty() {
-        say!("{}", reports.verdict);
+        say!("{}", printable::line(&reports.verdict));
         let zones = &reports.verdict.zones;
         let mut titles = vec!["node", "cluster", "version", "#replicas", "#leads"];
         titles.extend((!zones.is_empty()).then_some("zone"));
@@ -147,13 +148,13 @@ fn print_tables(reports: &NodeReports<'_>) {
         say!("{}", tables::shards(&reports.reports));
         let hints = reports.reports.iter().flat_map(|report| &report.view.hints);
         let hints: BTreeSet<&String> = hints.collect();
-        hints.iter().for_each(|hint| say!("Hint: {hint}."));
+        hints.iter().for_each(|hint| say!("Hint: {}.", printable::line(hint)));
     }
     for note in link_notes(reports).into_iter().chain(reports.reports.iter().flat_map(notes)) {
-        say!("{note}");
+        say!("{}", printable::line(note));
     }
     reports.say_absent();
-    reports.verdict.zone_advice.iter().for_each(|advice| say!("{advice}"));
+    reports.verdict.zone_advice.iter().for_each(|advice| say!("{}", printable::line(advice)));
 }
 
 /// The broken connections between nodes that run. The verdict has one finding for each node that is away.

@@ -163,7 +163,8 @@ fn large_values_pass_and_larger_ones_are_refused() {
     client.check("STRLEN big", ":8388608\r\n");
     client.check("GET big", [b"$8388608\r\n".as_slice(), &value, b"\r\n"].concat());
     client
-        .check("APPEND big y", "-ERR string exceeds maximum allowed size (proto-max-bulk-len)\r\n");
+        .check("APPEND big y", "-ERR string exceeds maximum allowed size (proto-max-bulk-len), which is limits.value_bytes_max here\r\n");
+    assert!(client.ask("SETRANGE big 100000000 y").contains("limits.value_bytes_max"));
     let larger = vec![b'x'; (8 << 20) + 1];
     client.send_words(&[&b"SET"[..], b"big", &larger]);
     client.expect("-ERR an argument of 8388609 bytes exceeds the limit of 8388608\r\n", "SET");

@@ -2,7 +2,8 @@
 
 use crate::engine::Engine;
 use crate::host::Host;
-use flotilla_redis::{NodeAccess, ServedNode, ServerFacts, ServerInfo, Subscriptions};
+use crate::upgrade::UpgradeStatus;
+use flotilla_redis::{NodeAccess, ServedNode, ServerFacts, ServerInfo, Subscriptions, UserScoping};
 use flotilla_router::users::Users;
 use flotilla_shard::diagnosis::Diagnosis;
 use flotilla_shard::{FORMAT_10, FORMAT_20, FORMAT_WITH_USERS, Format, Role, ShardStatus};
@@ -64,6 +65,21 @@ impl ServerInfo for Engine {
 
     fn has_users(&self) -> bool {
         self.upgrade_status().iter().all(|node| node.is_new || node.risen >= FORMAT_WITH_USERS)
+    }
+
+    fn user_scoping(&self) -> UserScoping {
+        let nodes = self.upgrade_status();
+        if nodes.iter().all(|node| node.risen >= FORMAT_20) {
+            let since_ms = nodes.iter().map(|node| node.shared_sessions_until_ms).max();
+            return UserScoping::On { since_ms: since_ms.unwrap_or(0) };
+        }
+        // No member rises before all are marked, but a node that has just joined was not among them.
+        let has_joined =
+            |node: &UpgradeStatus| !node.is_informed && node.marked < FORMAT_WITH_USERS;
+        match nodes.iter().any(|node| node.marked >= FORMAT_20 || node.is_new || has_joined(node)) {
+            true => UserScoping::Changing,
+            false => UserScoping::Off,
+        }
     }
 
     fn has_calls(&self) -> bool {

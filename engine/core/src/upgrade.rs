@@ -33,6 +33,8 @@ pub struct UpgradeStatus {
     pub members: Vec<(NodeId, Option<u8>)>,
     /// What the next step waits for, as text; `None`: the node has the newest format.
     pub waiting_for: Option<String>,
+    /// Until when users may have shared their sessions, in milliseconds since the Unix epoch; 0: never.
+    pub(crate) shared_sessions_until_ms: u64,
 }
 
 /// An operator's order about the next format.

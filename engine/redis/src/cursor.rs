@@ -12,11 +12,14 @@
 //!   numbers as doubles can hold.
 //! * At most `cursors_max` positions are stored; the least recently used one is dropped first.
 //! * Using a cursor does not remove it: a client that lost a response may repeat the request.
+//! * Cursors can be guessed. The position of a user who may know only some keys is stored with its
+//!   owner, and such a user can continue no other scan: its own keys would show where that one stands.
 //!
 //! What is absent: patterns and counts, which clients send with each call, and requests to other
 //! nodes (the router's `cursors`).
 
 use bytes::Bytes;
+use flotilla_router::access::hash;
 use flotilla_router::cursors::{ISSUER_BITS, Positions, issuer_bits};
 use flotilla_shard::NodeId;
 use parking_lot::Mutex;
@@ -25,6 +28,12 @@ use std::collections::{BTreeMap, HashMap};
 /// Bits of the sequence number. Above them are the bits of the run, then those of the node.
 const SEQUENCE_BITS: u32 = 31;
 const BOOT_BITS: u32 = 12;
+
+/// A position with an owner begins with this. No scan stands there, since these keys are reserved for pages.
+const OWNED: &[u8] = b"\xff\xffredis\xffcursor";
+
+/// Bytes of the hash of an owner's name.
+const OWNER_BYTES: usize = 32;
 
 /// The positions of the cursors that this node has issued.
 #[derive(Debug)]
@@ -101,6 +110,22 @@ impl Cursors {
 pub fn issuer(cursor: u64) -> Option<u64> {
     let bits = cursor >> (SEQUENCE_BITS + BOOT_BITS);
     (bits < 1 << ISSUER_BITS).then_some(bits)
+}
+
+/// The position `next` with the name of the user who owns it.
+pub fn with_owner(user: &[u8], next: &[u8]) -> Vec<u8> {
+    [OWNED, &hash(user), next].concat()
+}
+
+/// True if this user owns the position.
+pub fn is_owner(user: &[u8], position: &[u8]) -> bool {
+    position.starts_with(&with_owner(user, b""))
+}
+
+/// The next key of a position, which may have an owner.
+pub fn without_owner(position: &Bytes) -> Bytes {
+    let next = position.strip_prefix(OWNED).and_then(|rest| rest.get(OWNER_BYTES..));
+    position.slice_ref(next.unwrap_or(position))
 }
 
 impl Positions for Cursors {

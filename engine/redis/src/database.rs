@@ -166,6 +166,12 @@ impl Parts {
         }
     }
 
+    /// Only the keys that also lie in one of `ranges`, which are in order and do not overlap.
+    pub fn within(self, ranges: &[KeyRange]) -> Parts {
+        let clipped = self.0.iter().flat_map(|part| ranges.iter().filter_map(|it| part.clip(it)));
+        Parts(clipped.collect())
+    }
+
     /// Skips the keys before `start`.
     pub fn skip_to(&mut self, start: &Bytes) {
         for range in &mut self.0 {

@@ -88,6 +88,11 @@ impl CommandError {
          adjust.",
     );
 
+    /// The rights of the user have changed while its request waited.
+    pub const RIGHTS_LOST: CommandError = CommandError::fixed(
+        "NOPERM this user has no permissions for this command or its arguments any more",
+    );
+
     /// The request was dropped because its client sends without reading replies.
     pub const SHED: CommandError = CommandError {
         kind: ErrorKind::Busy,

@@ -37,6 +37,11 @@ pub trait ServerInfo: Send + Sync + 'static {
         true
     }
 
+    /// Whether all nodes keep the sessions and cursors of each user apart from those of the others.
+    fn user_scoping(&self) -> UserScoping {
+        UserScoping::On { since_ms: 0 }
+    }
+
     /// True if shards can log what their leaders have executed.
     fn has_calls(&self) -> bool {
         true
@@ -76,6 +81,21 @@ pub trait ServerInfo: Send + Sync + 'static {
     fn end_scripts(&self) -> bool {
         false
     }
+}
+
+/// Whether sessions of `FLOTILLA.ONCE` and cursors of `SCAN` belong to one user. All nodes must treat them alike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum UserScoping {
+    /// All users share them, as on the nodes of earlier releases that the cluster may still have.
+    Off,
+    /// Other nodes may have turned it on already.
+    Changing,
+    /// Each user has its own.
+    On {
+        /// Until then users may have shared sessions, in milliseconds since the Unix epoch; 0: never.
+        since_ms: u64,
+    },
 }
 
 /// The state of a node at one time.

@@ -35,7 +35,7 @@ mod tracking;
 pub use acl::{AccessControl, Login, User};
 pub use backend::Backend;
 pub use database::{DATABASES, split_stored_key, stored_key};
-pub use info::{ServerFacts, ServerInfo};
+pub use info::{ServerFacts, ServerInfo, UserScoping};
 pub use metrics::RespMetrics;
 pub use node_questions::ClusterMode;
 pub use options::RespOptions;

@@ -23,8 +23,10 @@ pub enum Limit {
     KeyOfPages,
     #[error("the value of {bytes} bytes exceeds the limit of {bytes_max}")]
     Value { bytes: usize, bytes_max: usize },
-    /// In the words of Redis, whose limit is higher.
-    #[error("string exceeds maximum allowed size (proto-max-bulk-len)")]
+    /// Begins with the words of Redis, whose limit is higher.
+    #[error(
+        "string exceeds maximum allowed size (proto-max-bulk-len), which is limits.value_bytes_max here"
+    )]
     GrownValue,
     #[error("the name of a channel exceeds the limit of {bytes_max} bytes")]
     Channel { bytes_max: usize },

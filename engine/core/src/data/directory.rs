@@ -5,7 +5,7 @@
 //! renamed, and the directory synced. Once the directory is marked, it also names the formats that the
 //! directory may contain; a release that does not read them refuses it. The empty file `upgrade-held` marks a node that
 //! an operator holds at its present format, and `upgrade-at-once` one whose cluster is new; older releases
-//! ignore them, and the file `lineage` too. On a full disk the journal frees space for `node`, because data can only be deleted after a
+//! ignore them, and the files `lineage` and `shared-sessions-until` too. On a full disk the journal frees space for `node`, because data can only be deleted after a
 //! start.
 //!
 //! Invariants:
@@ -47,6 +47,11 @@ const VERSION_WITHOUT_FORMATS: u32 = 1;
 const HELD_FILE: &str = "upgrade-held";
 /// Marks a directory that was created by a release which rises to its newest format at once, until it has.
 const NEW_FILE: &str = "upgrade-at-once";
+/// Has the time until which users may have shared sessions, as decimal milliseconds since the Unix epoch.
+const SHARED_SESSIONS_FILE: &str = "shared-sessions-until";
+
+/// The copy of the directory from which an encrypted backup is made while the node is stopped.
+pub(crate) const BACKUP_COPY: &str = "backup.copy";
 
 /// Marks a directory that a restore is still filling.
 pub(crate) const RESTORING_FILE: &str = "restoring";
@@ -83,7 +88,7 @@ impl Directory {
                 problem: problem.to_owned(),
             });
         }
-        Directory::open_incomplete(path, node)
+        Directory::open_incomplete(path, node).inspect(|_| remove_backup_copy(path))
     }
 
     /// The same for a directory that a restore fills.
@@ -224,6 +229,19 @@ impl Directory {
         self.is_new
     }
 
+    /// Until when users of this cluster may have shared their sessions; 0: never.
+    pub(crate) fn shared_sessions_until_ms(&self) -> u64 {
+        let bytes = read(&*self.fs, &self.path.join(SHARED_SESSIONS_FILE)).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).parse().unwrap_or(0)
+    }
+
+    /// Stores that time durably.
+    pub(crate) fn set_shared_sessions_until(&self, ms: u64) -> Result<(), Error> {
+        replace(&*self.fs, &self.path, SHARED_SESSIONS_FILE, ms.to_string().as_bytes()).map_err(
+            |error| storage(&self.path.join(SHARED_SESSIONS_FILE), "cannot be written", &error),
+        )
+    }
+
     /// The formats that the directory may contain.
     pub(crate) fn marks(&self) -> Marks {
         self.record.marks
@@ -283,6 +301,17 @@ impl Directory {
 
     fn replace(&self) -> io::Result<()> {
         replace(&*self.fs, &self.path, FILE, &encode(&self.record))
+    }
+}
+
+/// Deletes the copy that a killed backup has left. One that is locked is still being read.
+fn remove_backup_copy(path: &Path) {
+    let copy = path.join(BACKUP_COPY);
+    if copy.is_dir()
+        && !matches!(RealFs.try_lock(&copy), Err(LockError::Held { .. }))
+        && let Err(error) = std::fs::remove_dir_all(&copy)
+    {
+        tracing::warn!(directory = %copy.display(), %error, "an interrupted backup has left a copy of all data: delete it");
     }
 }
 

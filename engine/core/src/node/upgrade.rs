@@ -20,7 +20,9 @@ use crate::upgrade::{UpgradeOrder, UpgradeStatus, words};
 use flotilla_router::peer::{PeerMessage, Transport};
 use flotilla_router::upgrade::{Marks, Upgrade};
 use flotilla_router::{Router, TransportSlot};
-use flotilla_shard::{FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_USERS, Format, Lanes, NodeId};
+use flotilla_shard::{
+    FORMAT_20, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_USERS, Format, Lanes, NodeId,
+};
 use parking_lot::Mutex;
 use prometheus::{IntGauge, IntGaugeVec, Opts, Registry};
 use std::collections::BTreeSet;
@@ -29,7 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// The time between two turns: after a change, and at most. It doubles in between.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -99,6 +101,8 @@ struct Driver {
     is_unknown: bool,
     /// The lowest format of this node's shards, as of a value of [`Lanes::changes`].
     lowest: (u64, Format),
+    /// As the directory has it.
+    shared_sessions_until_ms: u64,
 }
 
 impl Upgrades {
@@ -114,7 +118,8 @@ impl Upgrades {
         let upgrade = Upgrade::new(FORMAT_NEWEST, parts.after, marks, boot, is_new, others);
         announce(&parts.router, &upgrade);
         let started = Instant::now();
-        let status = status(parts.node, &upgrade, 0, Duration::ZERO);
+        let shared_sessions_until_ms = directory.shared_sessions_until_ms();
+        let status = status(parts.node, &upgrade, 0, Duration::ZERO, shared_sessions_until_ms);
         let status = Arc::new(Mutex::new(status));
         let mut driver = Driver {
             parts,
@@ -125,6 +130,7 @@ impl Upgrades {
             started,
             is_unknown: false,
             lowest: (0, 0),
+            shared_sessions_until_ms,
         };
         let (orders, received) = channel();
         let thread = std::thread::Builder::new()
@@ -251,8 +257,22 @@ impl Driver {
             let _ = self.parts.transport.send(*node, vec![report]);
         }
         self.gauges.show(self.parts.node, lowest, &self.upgrade);
-        *self.status.lock() = status(self.parts.node, &self.upgrade, lowest, now);
+        *self.status.lock() =
+            status(self.parts.node, &self.upgrade, lowest, now, self.shared_sessions_until_ms);
         lowest
+    }
+
+    /// Users share their sessions in formats 14 to 19. This node ends that when it is marked with a later one, and all
+    /// nodes have when it rises: the time is stored before both steps.
+    fn note_shared_sessions(&mut self, before: Marks, marks: Marks) -> Result<(), Error> {
+        let were_shared = (FORMAT_WITH_USERS..FORMAT_20).contains(&before.marked)
+            || self.shared_sessions_until_ms > 0;
+        if were_shared && before.risen < FORMAT_20 && marks.marked >= FORMAT_20 {
+            let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+            self.directory.set_shared_sessions_until(now_ms)?;
+            self.shared_sessions_until_ms = now_ms;
+        }
+        Ok(())
     }
 
     fn write(&mut self, marks: Marks) -> Result<(), Error> {
@@ -265,7 +285,8 @@ impl Driver {
                 .map_err(|error| Error::Storage(format!("the list of users: {error}"))),
             false => Ok(()),
         };
-        match founded.and_then(|()| self.directory.set_marks(marks)) {
+        let noted = founded.and_then(|()| self.note_shared_sessions(before, marks));
+        match noted.and_then(|()| self.directory.set_marks(marks)) {
             Ok(()) => {
                 if marks.marked > before.marked {
                     let format = marks.marked;
@@ -303,7 +324,13 @@ fn announce(router: &Router, upgrade: &Upgrade) {
     router.cluster().note_rising(upgrade.is_new() || !upgrade.is_informed() || marked > risen);
 }
 
-fn status(node: NodeId, upgrade: &Upgrade, shards: u8, now: Duration) -> UpgradeStatus {
+fn status(
+    node: NodeId,
+    upgrade: &Upgrade,
+    shards: u8,
+    now: Duration,
+    shared_sessions_until_ms: u64,
+) -> UpgradeStatus {
     let Marks { marked, risen, is_held } = upgrade.marks();
     let rising = (shards < risen).then(|| "the shards are rising".to_owned());
     UpgradeStatus {
@@ -317,6 +344,7 @@ fn status(node: NodeId, upgrade: &Upgrade, shards: u8, now: Duration) -> Upgrade
         is_new: upgrade.is_new(),
         members: upgrade.members(),
         waiting_for: words(&upgrade.waiting(now)).or(rising),
+        shared_sessions_until_ms,
     }
 }
 

@@ -35,6 +35,11 @@ impl CommandSet {
         permitted.is_some_and(|all| all.iter().any(|it| it.eq_ignore_ascii_case(argument)))
     }
 
+    /// True if a command that is not in the set may be used with some first argument.
+    pub fn has_arguments_for(&self, id: NameId) -> bool {
+        self.first_arguments.contains_key(&id)
+    }
+
     fn set_bit(&mut self, id: NameId, is_in: bool) {
         let (word, bit) = (&mut self.bits[usize::from(id / 64)], 1 << (id % 64));
         *word = if is_in { *word | bit } else { *word & !bit };

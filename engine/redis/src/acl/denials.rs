@@ -1,5 +1,6 @@
 //! The last refusals, for `ACL LOG`. Repeated ones count together.
 
+use super::user::User;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -47,6 +48,17 @@ pub struct Denial {
     /// The client, as in `CLIENT LIST`.
     pub client: String,
     pub at: Instant,
+}
+
+impl Denial {
+    /// The object; empty if it is a key that `reader` may not know and has not named itself.
+    pub fn object_for(&self, reader: &User) -> &[u8] {
+        // Patterns cannot be matched against a key that was shortened.
+        let is_known = self.object.len() < OBJECT_BYTES_MAX && reader.may_know(&self.object);
+        let is_shown =
+            self.reason != "key" || is_known || reader.may_know_all() || self.user == reader.name;
+        if is_shown { &self.object } else { &[] }
+    }
 }
 
 /// The last refusals of a server, the newest first.

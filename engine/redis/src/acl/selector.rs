@@ -144,6 +144,11 @@ impl Selector {
         self.commands.contains(id)
     }
 
+    /// True if it permits this command, at least with some first argument.
+    pub fn has_command_at_all(&self, id: NameId) -> bool {
+        self.commands.contains(id) || self.commands.has_arguments_for(id)
+    }
+
     /// Whether it permits a request.
     pub fn check(&self, request: &Touched<'_>) -> Result<(), Denied> {
         let is_permitted = request.command.needs_no_right
@@ -180,6 +185,17 @@ impl Selector {
         patterns.iter().any(|it| it.access & access == access && it.pattern.glob.matches(key))
     }
 
+    /// Whether it permits something about every key.
+    pub fn permits_all_keys(&self) -> bool {
+        self.keys.as_ref().is_none_or(|patterns| patterns.iter().any(|it| it.pattern.text == "*"))
+    }
+
+    /// Every key that it permits begins with one of these.
+    pub fn key_prefixes(&self) -> Vec<Vec<u8>> {
+        let Some(patterns) = &self.keys else { return vec![Vec::new()] };
+        patterns.iter().map(|it| it.pattern.glob.literal_prefix()).collect()
+    }
+
     /// Whether every key may be read. As in Redis, no pattern but `*` counts.
     pub fn permits_reading_all(&self) -> bool {
         let Some(patterns) = &self.keys else { return true };
@@ -193,11 +209,6 @@ impl Selector {
             true => it.text == channel,
             false => it.glob.matches(channel),
         })
-    }
-
-    /// True if both permit the same channels.
-    pub fn has_same_channels(&self, other: &Selector) -> bool {
-        self.channels == other.channels
     }
 
     /// The rules about commands.

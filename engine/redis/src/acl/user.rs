@@ -174,6 +174,19 @@ impl User {
         self.is_free || self.selectors.iter().any(|selector| selector.permits_key(key, 0))
     }
 
+    /// True if there is no key whose name is kept from the user.
+    pub fn may_know_all(&self) -> bool {
+        self.is_free || self.selectors.iter().any(Selector::permits_all_keys)
+    }
+
+    /// Every key that the user may know begins with one of these. They are sorted, and none begins with another.
+    pub fn key_prefixes(&self) -> Vec<Vec<u8>> {
+        let mut prefixes: Vec<_> = self.selectors.iter().flat_map(Selector::key_prefixes).collect();
+        prefixes.sort();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        prefixes
+    }
+
     /// True if the user may read the value of the key with this command.
     pub fn may_read(&self, key: &[u8], command: &str) -> bool {
         let command = NAMES.find(command.as_bytes());
@@ -189,20 +202,22 @@ impl User {
         self.is_free || self.selectors.iter().any(permits)
     }
 
-    /// True if the user may know all keys.
+    /// True if the user may do everything.
     pub fn is_free(&self) -> bool {
         self.is_free
     }
 
-    /// True if some selector permits to listen to this.
+    /// True if some selector permits to subscribe to this.
     pub fn may_listen(&self, channel: &[u8], is_pattern: bool) -> bool {
-        self.selectors.iter().any(|selector| selector.permits_channel(channel, is_pattern))
+        let command = NAMES.of(if is_pattern { "psubscribe" } else { "subscribe" }, None);
+        let has_command = |it: &Selector| it.has_command_at_all(command);
+        self.selectors.iter().any(|it| has_command(it) && it.permits_channel(channel, is_pattern))
     }
 
-    /// True if both may use the same channels.
-    pub fn has_same_channels(&self, other: &User) -> bool {
-        self.selectors.len() == other.selectors.len()
-            && self.selectors.iter().zip(&other.selectors).all(|(a, b)| a.has_same_channels(b))
+    /// True if the user may turn `CLIENT TRACKING` on.
+    pub fn may_track(&self) -> bool {
+        let command = NAMES.of("client", Some(b"tracking".as_slice()));
+        self.selectors.iter().any(|it| it.has_command_at_all(command))
     }
 
     /// Its flags.

@@ -5,6 +5,7 @@ use super::arguments::integer;
 use super::command::{Command, NO_KEYS, READ, data, stateful};
 use super::living::{lacking, silent_shard};
 use super::plan::{Compound, KeysForm, Plan, Scan, ScriptNeed, Viewer};
+use super::visible::{Visible, limited, narrowed, read_visible};
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::Arguments;
@@ -12,6 +13,7 @@ use crate::cursor;
 use crate::database::{Database, Parts, Scope};
 use crate::error::CommandError;
 use crate::glob::Glob;
+use crate::info::UserScoping;
 use crate::state::server::Context;
 use bytes::Bytes;
 use flotilla_router::{PageOptions, RouteError};
@@ -48,7 +50,7 @@ const RANDOM_DEPTH: u32 = 64;
 #[rustfmt::skip]
 pub const COMMANDS: &[Command] = &[
     data("dbsize", 1, READ, NO_KEYS, &["@keyspace", "@read", "@fast"],
-        |scope, _| Ok(Plan::Compound(Compound::Count(scope.database.keys()))))
+        |scope, _| Ok(Plan::Compound(Compound::Count(scope.database.keys(), scope.viewer.cloned()))))
         .documented("server", "1.0.0", "O(N) with N keys: they are counted", "Counts the keys.")
         .of_all_shards()
         .in_scripts(|_, _| keys_in_script(None, KeysForm::Count)),
@@ -156,50 +158,76 @@ pub async fn run_scan<B: Backend>(
     scan: Scan,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
-    let Scan { database, cursor, pattern, kind, mut rows_max, viewer } = scan;
+    let Scan { database, cursor, pattern, kind, rows_max, viewer } = scan;
+    let user = limited(&viewer);
+    // Nodes of earlier releases would take the owner for a part of the position.
+    let owner =
+        user.filter(|_| matches!(context.server.info.user_scoping(), UserScoping::On { .. }));
     let prefix = pattern.as_ref().map(Glob::literal_prefix).unwrap_or_default();
-    let mut parts = database.keys_with(&prefix);
+    let mut parts = narrowed(database.keys_with(&prefix), database, user);
     if cursor != 0 {
-        parts.skip_to(&position(&context, cursor, deadline).await?);
+        parts.skip_to(&position(&context, cursor, owner, deadline).await?);
     }
-    let mut keys = Vec::new();
-    let mut pages = 0;
+    let Visible { rows, next, failure } = match user {
+        Some(user) => {
+            let options = page_options(rows_max, false);
+            read_visible(&context.backend, (database, user), parts, options, deadline).await
+        }
+        None => read_all(&context, (database, parts), rows_max, deadline).await?,
+    };
+    if let Some(unread) = failure {
+        return Err(CommandError::of_route(&unread.error, false));
+    }
+    let found =
+        rows.into_iter().filter(|(_, row)| kind.as_ref().is_none_or(|it| it == row.kind.name()));
+    let mut keys: Vec<Bytes> = found.map(|(key, _)| key).collect();
+    if let Some(pattern) = &pattern {
+        keys = matching(keys, pattern, deadline).await?;
+    }
+    let cursor = match (next, owner) {
+        (None, _) => 0,
+        (Some(next), None) => context.server.cursors.issue(&next),
+        (Some(next), Some(it)) => {
+            context.server.cursors.issue(&cursor::with_owner(&it.name, &next))
+        }
+    };
+    Ok(CompoundAnswer::ScannedKeys { cursor, keys })
+}
+
+/// The next rows of a scan, for a user who may know all keys.
+async fn read_all<B: Backend>(
+    context: &Context<B>,
+    (database, mut parts): (Database, Parts),
+    mut rows_max: u32,
+    deadline: Instant,
+) -> Result<Visible, CommandError> {
+    let (mut rows, mut pages) = (Vec::new(), 0);
     while rows_max > 0
         && pages < SCAN_PAGES_MAX
         && let Some(range) = parts.take(false)
     {
-        let (found, rest) = page_of_rows(&context, range, rows_max, false, deadline).await?;
+        let (found, rest) = page_of_rows(context, (range, None), rows_max, false, deadline).await?;
         parts.put_back(rest, false);
         pages += 1;
         rows_max = rows_max.saturating_sub(found.len() as u32);
-        let found = found
-            .into_iter()
-            .filter(|(_, row)| kind.as_ref().is_none_or(|it| it == row.kind.name()));
-        let found = found.map(|(key, _)| database.shown(key));
-        let found = found.filter(|key| is_visible(key, &viewer));
-        match &pattern {
-            Some(pattern) => keys.extend(matching(found, pattern, deadline).await?),
-            None => keys.extend(found),
-        }
+        rows.extend(found.into_iter().map(|(key, row)| (database.shown(key), row)));
     }
-    let cursor = parts.start().map_or(0, |next| context.server.cursors.issue(next));
-    Ok(CompoundAnswer::ScannedKeys { cursor, keys })
+    Ok(Visible { rows, next: parts.start().cloned(), failure: None })
 }
 
-/// The next key of a scan, which may have begun at another node.
+/// The next key of a scan, which may have begun at another node. With an `owner`, the cursors of others are unknown.
 async fn position<B: Backend>(
     context: &Context<B>,
     cursor: u64,
+    owner: Option<&User>,
     deadline: Instant,
 ) -> Result<Bytes, CommandError> {
-    if let Some(next) = context.server.cursors.resume(cursor) {
-        return Ok(next);
-    }
-    let asked = match cursor::issuer(cursor) {
-        Some(issuer) => context.backend.position(cursor, issuer, deadline).await,
-        None => None,
+    let found = match (context.server.cursors.resume(cursor), cursor::issuer(cursor)) {
+        (None, Some(issuer)) => context.backend.position(cursor, issuer, deadline).await,
+        (here, _) => here,
     };
-    asked.ok_or_else(|| {
+    let found = found.filter(|found| owner.is_none_or(|it| cursor::is_owner(&it.name, found)));
+    found.as_ref().map(cursor::without_owner).ok_or_else(|| {
         CommandError::request(format!(
             "ERR cursor {cursor} is not known here: the node that issued it cannot be asked, has been \
              restarted since, or issued it too long ago; begin again with cursor 0"
@@ -217,12 +245,14 @@ pub async fn run_keys<B: Backend>(
     let bytes_max = context.server.options.reply_bytes_max;
     let mut keys: Vec<Bytes> = Vec::new();
     let mut bytes = 0;
-    let mut parts = database.keys_with(&pattern.literal_prefix());
+    let user = limited(&viewer);
+    let mut parts = narrowed(database.keys_with(&pattern.literal_prefix()), database, user);
     while let Some(range) = parts.take(false) {
-        let (found, rest) = page_of_keys(&context, range, PAGE_KEYS, false, deadline).await?;
+        let (found, rest) =
+            page_of_keys(&context, (range, user), PAGE_KEYS, false, deadline).await?;
         parts.put_back(rest, false);
         let found = found.into_iter().map(|key| database.shown(key));
-        let found = found.filter(|key| is_visible(key, &viewer));
+        let found = found.filter(|key| user.is_none_or(|user| user.may_know(key)));
         for key in matching(found, &pattern, deadline).await? {
             bytes += key.len() + size_of::<Bytes>();
             keys.push(key);
@@ -234,11 +264,6 @@ pub async fn run_keys<B: Backend>(
         }
     }
     Ok(CompoundAnswer::Keys(keys))
-}
-
-/// True if the user may know that there is such a key.
-fn is_visible(key: &[u8], viewer: &Viewer) -> bool {
-    viewer.as_ref().is_none_or(|user| user.may_know(key))
 }
 
 /// The matching ones of `keys`. Long keys may take milliseconds each, so the task yields in
@@ -271,29 +296,33 @@ async fn matching(
 
 async fn page_of_keys<B: Backend>(
     context: &Context<B>,
-    range: KeyRange,
+    (range, user): (KeyRange, Option<&User>),
     rows_max: u32,
     reverse: bool,
     deadline: Instant,
 ) -> Result<(Vec<Bytes>, Option<KeyRange>), CommandError> {
-    let (rows, rest) = page_of_rows(context, range, rows_max, reverse, deadline).await?;
+    let (rows, rest) = page_of_rows(context, (range, user), rows_max, reverse, deadline).await?;
     Ok((rows.into_iter().map(|(key, _)| key).collect(), rest))
 }
 
-/// Without their values.
+fn page_options(rows_max: u32, reverse: bool) -> PageOptions {
+    PageOptions { rows_max, bytes_max: SCAN_PAGE_BYTES, reverse, keys_only: true }
+}
+
+/// Without their values. The `user` is one who may know only some keys, but all are returned.
 async fn page_of_rows<B: Backend>(
     context: &Context<B>,
-    range: KeyRange,
+    (range, user): (KeyRange, Option<&User>),
     rows_max: u32,
     reverse: bool,
     deadline: Instant,
 ) -> Result<(Vec<(Bytes, flotilla_shard::Entry)>, Option<KeyRange>), CommandError> {
-    let options = PageOptions { rows_max, bytes_max: SCAN_PAGE_BYTES, reverse, keys_only: true };
+    let options = page_options(rows_max, reverse);
     let start = range.start.clone();
     let page =
         context.backend.page(range, options, deadline).await.map_err(
             |error| match silent_shard(&context.backend, &start, &error).filter(|_| !reverse) {
-                Some(shard) => lacking(&error, &[shard]),
+                Some(shard) => lacking(&error, &[shard], user),
                 None => CommandError::of_route(&error, false),
             },
         )?;
@@ -303,7 +332,7 @@ async fn page_of_rows<B: Backend>(
 /// The first keys there, or the last ones if `reverse`, and whether these are all.
 async fn some_keys<B: Backend>(
     context: &Context<B>,
-    mut parts: Parts,
+    (mut parts, user): (Parts, Option<&User>),
     keys_max: u32,
     reverse: bool,
     deadline: Instant,
@@ -314,7 +343,8 @@ async fn some_keys<B: Backend>(
         if missing == 0 {
             return Ok((keys, false));
         }
-        let (found, rest) = page_of_keys(context, range, missing, reverse, deadline).await?;
+        let (found, rest) =
+            page_of_keys(context, (range, user), missing, reverse, deadline).await?;
         keys.extend(found);
         parts.put_back(rest, reverse);
     }
@@ -323,16 +353,18 @@ async fn some_keys<B: Backend>(
 
 /// A random key. While there are too many keys, their range is split at a random value of the first
 /// differing byte, and the search continues in one part.
-pub async fn random_key<B: Backend>(
-    context: Arc<Context<B>>,
+async fn random_key<B: Backend>(
+    context: &Context<B>,
     database: Database,
+    user: Option<&User>,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
     let mut range = KeyRange::whole();
     let mut chosen = None;
     for _ in 0..RANDOM_DEPTH {
         let ask = |range, keys_max, reverse| {
-            some_keys(&context, database.parts(range), keys_max, reverse, deadline)
+            let parts = narrowed(database.parts(range), database, user);
+            some_keys(context, (parts, user), keys_max, reverse, deadline)
         };
         let (mut keys, all) = ask(range.clone(), RANDOM_KEYS, false).await?;
         if keys.is_empty() {
@@ -366,11 +398,13 @@ pub async fn random_key<B: Backend>(
 pub async fn random_visible_key<B: Backend>(
     context: Arc<Context<B>>,
     database: Database,
-    viewer: Arc<User>,
+    viewer: Viewer,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
+    let user = limited(&viewer);
+    let Some(viewer) = user else { return random_key(&context, database, None, deadline).await };
     for _ in 0..RANDOM_TRIES {
-        let chosen = random_key(context.clone(), database, deadline).await?;
+        let chosen = random_key(&context, database, user, deadline).await?;
         let is_found = match &chosen {
             CompoundAnswer::Key(Some(key)) => viewer.may_know(key),
             _ => true,
@@ -379,9 +413,10 @@ pub async fn random_visible_key<B: Backend>(
             return Ok(chosen);
         }
     }
-    let mut parts = database.keys();
+    let mut parts = narrowed(database.keys(), database, user);
     while let Some(range) = parts.take(false) {
-        let (found, rest) = page_of_keys(&context, range, PAGE_KEYS, false, deadline).await?;
+        let (found, rest) =
+            page_of_keys(&context, (range, user), PAGE_KEYS, false, deadline).await?;
         parts.put_back(rest, false);
         let mut found = found.into_iter().map(|key| database.shown(key));
         if let Some(key) = found.find(|key| viewer.may_know(key)) {

@@ -5,6 +5,9 @@
 //! What is absent: reading the rows of the other shards (`range`).
 
 use super::answer::CompoundAnswer;
+use super::plan::Viewer;
+use super::visible::limited;
+use crate::acl::User;
 use crate::backend::Backend;
 use crate::database::Parts;
 use crate::error::CommandError;
@@ -24,9 +27,13 @@ pub fn silent_shard(backend: &impl Backend, key: &[u8], error: &RouteError) -> O
     is_silent.then(|| backend.shard_range(key)).flatten()
 }
 
-/// The `error` of a read that needs these shards, with what can be done without them.
-pub fn lacking(error: &RouteError, shards: &[KeyRange]) -> CommandError {
+/// The `error` of a read that needs these shards, with what can be done without them. The borders of shards are
+/// names of keys, so a `limited` user is not told them.
+pub fn lacking(error: &RouteError, shards: &[KeyRange], limited: Option<&User>) -> CommandError {
     let mut error = CommandError::of_route(error, false);
+    if limited.is_some() {
+        return error;
+    }
     let name = |shard: &KeyRange| {
         let end = shard.end.as_deref().unwrap_or_default();
         format!("from \"{}\" to \"{}\"", shard.start.escape_ascii(), end.escape_ascii())
@@ -46,7 +53,7 @@ pub fn lacking(error: &RouteError, shards: &[KeyRange]) -> CommandError {
 /// Counts the keys of all shards at once. If `is_partial`, those that do not respond are left out, and named.
 pub fn count<B: Backend>(
     context: Arc<Context<B>>,
-    mut parts: Parts,
+    (mut parts, viewer): (Parts, Viewer),
     is_partial: bool,
     deadline: Instant,
 ) -> impl Future<Output = Result<CompoundAnswer, CommandError>> + Send + use<B> {
@@ -76,7 +83,7 @@ pub fn count<B: Backend>(
         missing.dedup();
         match failure {
             _ if is_partial => Ok(CompoundAnswer::Counted { keys, missing }),
-            Some(error) => Err(lacking(&error, &missing)),
+            Some(error) => Err(lacking(&error, &missing, limited(&viewer))),
             None => Ok(CompoundAnswer::Number(keys)),
         }
     }

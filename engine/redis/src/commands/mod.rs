@@ -21,7 +21,7 @@
 //! has the plans. `run` executes those that need more than a single operation, among them transactions and scripts
 //! (`atomic`, `steps`) and commands that wait (`blocking`), and `answer` has their results.
 //!
-//! `notifying` sends commands to the leader for their keyspace events.
+//! `notifying` sends commands to the leader for their keyspace events. `visible` lists keys for users with limited patterns.
 //!
 //! Invariants:
 //!
@@ -63,6 +63,7 @@ mod steps;
 mod strings;
 mod times;
 mod transaction;
+mod visible;
 
 use crate::codec::Arguments;
 use crate::error::CommandError;

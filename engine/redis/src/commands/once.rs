@@ -1,12 +1,18 @@
 //! `FLOTILLA.ONCE`: a write with an id from the client, which can be retried over another
 //! connection or by another process and takes effect at most once.
+//!
+//! Shards know sessions by their numbers alone. So the number of a named user's session is replaced by a hash of name
+//! and number. The user `default` keeps its numbers, which are those of earlier releases and of embedding programs.
 
 use super::arguments::integer;
 use super::command::{Command, NO_KEYS, ONE_WRITE, Planner, Request, stateful};
 use super::plan::{Compound, Plan};
 use super::reply::{self, ReplyWriter};
-use crate::error::CommandError;
-use flotilla_shard::{Operation, Origin, Write};
+use crate::acl::DEFAULT;
+use crate::error::{CommandError, ErrorKind};
+use crate::info::UserScoping;
+use flotilla_router::access::hash;
+use flotilla_shard::{CommandFailure, Operation, Origin, Write};
 
 /// The commands of this file.
 #[rustfmt::skip]
@@ -18,6 +24,39 @@ pub const COMMANDS: &[Command] = &[
 
 /// Index of the wrapped command's name.
 pub const COMMAND_INDEX: usize = 5;
+
+/// Set in the sessions of named users. Clients can name only numbers without it.
+const SCOPED_BIT: u64 = 1 << 63;
+
+/// The name under which shards know the write of this connection's user.
+fn scoped(request: &Request<'_>, origin: Origin) -> Result<Origin, CommandError> {
+    let name = &request.connection.user.name;
+    if name == DEFAULT || request.connection.is_local {
+        return Ok(origin);
+    }
+    match request.server.info.user_scoping() {
+        UserScoping::Off => Ok(origin),
+        UserScoping::Changing => Err(CommandError {
+            kind: ErrorKind::TryAgain,
+            text: b"TRYAGAIN the cluster is completing an upgrade; it may be retried"
+                .as_slice()
+                .into(),
+        }),
+        // It may have written under its shared number, and would write again under the new one.
+        UserScoping::On { since_ms: watermark_ms } if origin.session_born_ms <= watermark_ms => {
+            Err(CommandError::of_failure(CommandFailure::SessionExpired { watermark_ms }))
+        }
+        UserScoping::On { .. } => {
+            Ok(Origin { session: session_of(name, origin.session), ..origin })
+        }
+    }
+}
+
+/// Shards store the result, so it must never change.
+fn session_of(user: &[u8], session: u64) -> u64 {
+    let digest = hash(&[&session.to_le_bytes(), user].concat());
+    u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes")) | SCOPED_BIT
+}
 
 fn once(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     let arguments = request.arguments;
@@ -49,6 +88,7 @@ fn once(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         Planner::Data(plan) => Some(plan(request.scope(), &wrapped)?),
         Planner::Stateful(_) | Planner::Leader(_) => None,
     };
+    let origin = scoped(request, origin)?;
     match planned {
         Some(Plan::Single { operation: operation @ Operation::Write(_), reply }) => {
             Ok(Plan::Once { origin, operation, reply })
@@ -67,5 +107,15 @@ fn once(request: &mut Request<'_>) -> Result<Plan, CommandError> {
             "ERR {} is not one write and cannot be done once",
             command.name
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_session_of_a_user_keeps_its_bytes() {
+        assert_eq!(session_of(b"ann", 7), 0xf5a4_b6b2_ecde_ddb5);
     }
 }

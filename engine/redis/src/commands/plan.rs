@@ -70,7 +70,7 @@ pub enum Compound {
     /// Waits for all earlier requests, then returns this number.
     Wait(u64),
     /// The number of keys.
-    Count(Parts),
+    Count(Parts, Viewer),
     /// The same without the shards that do not respond.
     CountLiving(Parts),
     /// Removes all keys there.
@@ -84,7 +84,7 @@ pub enum Compound {
     /// Where the nodes of the cluster are.
     Cluster(ClusterRequest),
     /// A question about subscribers, to all nodes.
-    Pubsub(Question),
+    Pubsub(Question, Viewer),
     /// A change of the cluster's users.
     Users(UsersChange),
     /// A change of keyspace notifications, or the beginning of tracking.
@@ -276,12 +276,12 @@ impl Compound {
             | Compound::Watch(keys)
             | Compound::Lcs { keys, .. } => Some(keys),
             Compound::Atomic(atomic) => atomic.has_known_effects().then_some(&atomic.keys),
-            Compound::KnownScripts(_) | Compound::Pubsub(_) | Compound::Cluster(_) => Some(&[]),
+            Compound::KnownScripts(_) | Compound::Pubsub(..) | Compound::Cluster(_) => Some(&[]),
             Compound::Scan(_)
             | Compound::Range(_)
             | Compound::Keys { .. }
             | Compound::RandomKey(..)
-            | Compound::Count(_)
+            | Compound::Count(..)
             | Compound::CountLiving(_)
             | Compound::Clear(_)
             | Compound::Info(_)

@@ -5,13 +5,15 @@
 use super::answer::CompoundAnswer;
 use super::arguments::{Subcommand, check_subcommand, help, subcommand, value};
 use super::command::{Command, NO_KEYS, Request, stateful};
-use super::plan::{Compound, Plan, ScriptNeed, Subscription};
+use super::plan::{Compound, Plan, ScriptNeed, Subscription, Viewer};
+use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::database::Scope;
 use crate::error::CommandError;
 use crate::limit::Limit;
 use crate::node_questions::{Question, counts_of, names_of};
+use crate::notifications::classes::notified_key;
 use crate::options::RespOptions;
 use crate::pubsub::{Interest, Message, Subscriber, name_bytes};
 use crate::state::connection::ConnectionState;
@@ -183,8 +185,17 @@ fn name_of(interest: &Interest, is_pattern: bool) -> Option<Bytes> {
     }
 }
 
-/// Writes a message to a subscriber.
-pub fn write_message(pattern: Option<&Bytes>, message: &Message, replies: &mut Replies<'_>) {
+/// Writes a message to a subscriber, unless it is a notification about a key that its user may not know.
+pub fn write_message(
+    user: &User,
+    pattern: Option<&Bytes>,
+    message: &Message,
+    replies: &mut Replies<'_>,
+) {
+    if notified_key(&message.channel, Some(&message.payload)).is_some_and(|key| !user.may_know(key))
+    {
+        return;
+    }
     match pattern {
         None => {
             replies.push(3);
@@ -239,15 +250,20 @@ fn pubsub(request: &mut Request<'_>) -> Result<Plan, CommandError> {
             return Ok(Plan::Replied);
         }
     };
-    Ok(Plan::Compound(Compound::Pubsub(question)))
+    Ok(Plan::Compound(Compound::Pubsub(question, request.scope().viewer.cloned())))
 }
 
 /// Asks all nodes about their subscriptions.
 pub async fn ask<B: Backend>(
     context: Arc<Context<B>>,
     question: Question,
+    viewer: Viewer,
     deadline: Instant,
 ) -> CompoundAnswer {
+    let is_shown = |channel: &[u8]| match (&viewer, notified_key(channel, None)) {
+        (Some(user), Some(key)) => user.may_know(key),
+        _ => true,
+    };
     let mut out = BytesMut::new();
     let mut replies = Replies::new(&mut out, Protocol::Resp2);
     // Clients that know the cluster's nodes add the listeners up themselves.
@@ -264,15 +280,16 @@ pub async fn ask<B: Backend>(
             replies.array(2 * channels.len());
             for (at, channel) in channels.iter().enumerate() {
                 replies.bulk(channel);
-                replies
-                    .integer(counts.iter().filter_map(|counts| counts.get(at)).sum::<u64>() as i64);
+                let count: u64 = counts.iter().filter_map(|counts| counts.get(at)).sum();
+                replies.integer(if is_shown(channel) { count as i64 } else { 0 });
             }
         }
         _ => {
-            let names: BTreeSet<Bytes> = answers.into_iter().flat_map(names_of).collect();
+            let mut names: BTreeSet<Bytes> = answers.into_iter().flat_map(names_of).collect();
             if question == Question::Patterns {
                 replies.integer(names.len() as i64);
             } else {
+                names.retain(|name| is_shown(name));
                 replies.array(names.len());
                 names.iter().for_each(|name| replies.bulk(name));
             }

@@ -6,6 +6,7 @@
 //!   contain fewer rows than requested, even none, although more follow.
 //! * Each page is a linearizable read of one shard; the pages of a reply are not one snapshot.
 //! * Keys are left out only if the client permits it, and only those of a whole shard, which the reply names.
+//! * A user learns no key that it may not know: neither as the next key, nor as the border of a shard.
 //!
 //! What is absent: cursors in the server's memory. The next position is a key, which is valid at
 //! any node and at any time.
@@ -15,6 +16,8 @@ use super::arguments::integer;
 use super::command::{Command, NO_KEYS, data};
 use super::living::silent_shard;
 use super::plan::{Compound, Plan, RangeRead};
+use super::visible::{Unread, Visible, limited, narrowed, read_visible};
+use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::Arguments;
 use crate::database::Scope;
@@ -22,6 +25,7 @@ use crate::error::CommandError;
 use crate::state::server::Context;
 use bytes::Bytes;
 use flotilla_router::PageOptions;
+use flotilla_shard::KeyRange;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -80,7 +84,7 @@ fn range(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> 
             ));
         }
         _ if is_partial => return Ok(Plan::Compound(Compound::CountLiving(parts))),
-        _ => return Ok(Plan::Compound(Compound::Count(parts))),
+        _ => return Ok(Plan::Compound(Compound::Count(parts, None))),
     }
     let rows_max = rows.unwrap_or(ROWS_DEFAULT).min(ROWS_MAX) as u32;
     let (database, viewer) = (scope.database, scope.viewer.cloned());
@@ -104,6 +108,9 @@ pub async fn run_range<B: Backend>(
     read: RangeRead,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
+    if let Some(user) = limited(&read.viewer) {
+        return run_limited(&context.backend, &read, user, deadline).await;
+    }
     let RangeRead { database, mut parts, mut rows_max, is_partial, viewer } = read;
     let mut missing = None;
     let mut rows = Vec::new();
@@ -146,10 +153,43 @@ pub async fn run_range<B: Backend>(
         parts.put_back(page.rest, false);
     }
     let next = parts.start().map(|next| database.shown(next.clone()));
-    let next = next.map(|next| match (&viewer, rows.last()) {
-        // The next key may be one that the user must not know.
-        (Some(_), Some((last, _))) => [last, &b"\0"[..]].concat().into(),
-        _ => next,
-    });
     Ok(CompoundAnswer::Rows { next, rows, missing })
+}
+
+/// The same for a user who may know only some keys.
+async fn run_limited(
+    backend: &impl Backend,
+    read: &RangeRead,
+    user: &User,
+    deadline: Instant,
+) -> Result<CompoundAnswer, CommandError> {
+    let RangeRead { database, rows_max, is_partial, .. } = *read;
+    let mut parts = narrowed(read.parts.clone(), database, Some(user));
+    let bytes_max = BYTES_MAX as u64;
+    let options = PageOptions { rows_max, bytes_max, reverse: false, keys_only: false };
+    let Visible { mut rows, mut next, failure } =
+        read_visible(backend, (database, user), parts.clone(), options, deadline).await;
+    let mut missing = None;
+    // After some rows the next reply decides, as for other users.
+    if let Some(Unread { error, range, was_late }) =
+        failure.filter(|_| !is_partial || rows.is_empty())
+    {
+        let shard = silent_shard(backend, &range.start, &error).filter(|_| is_partial && !was_late);
+        let Some(end) = shard.and_then(|shard| shard.clip(&range)).map(|lacking| lacking.end)
+        else {
+            return Err(CommandError::of_route(&error, false));
+        };
+        let border = end.clone().filter(|_| end != range.end);
+        if border.is_some_and(|border| !user.may_know(&database.shown(border))) {
+            return Err(CommandError::fixed(
+                "NOPERM a shard does not respond, and this user may not know the key at which it ends: retry \
+                 later, or ask as a user who may know all keys",
+            ));
+        }
+        let lacking = KeyRange { start: next.unwrap_or_default(), end };
+        parts.skip(&lacking);
+        (next, missing) = (parts.start().cloned(), Some(lacking));
+    }
+    rows.retain(|(key, _)| user.may_read(key, "flotilla.range"));
+    Ok(CompoundAnswer::Rows { next: next.map(|next| database.shown(next)), rows, missing })
 }

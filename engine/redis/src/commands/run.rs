@@ -5,7 +5,7 @@
 use super::answer::{CompoundAnswer, CompoundFuture};
 use super::atomic::run_atomic;
 use super::background::blocking;
-use super::keyspace::{random_key, random_visible_key, run_keys, run_scan};
+use super::keyspace::{random_visible_key, run_keys, run_scan};
 use super::lcs::{self, LcsOptions};
 use super::management::{acl, notifications};
 use super::many::{count_existing, read_many, watch};
@@ -45,13 +45,16 @@ pub fn run_compound<B: Backend>(
         }
         Compound::Scan(scan) => Box::pin(run_scan(context, scan, deadline)),
         Compound::Range(read) => Box::pin(run_range(context, read, deadline)),
-        Compound::Count(parts) => Box::pin(living::count(context, parts, false, deadline)),
-        Compound::CountLiving(parts) => Box::pin(living::count(context, parts, true, deadline)),
+        Compound::Count(parts, viewer) => {
+            Box::pin(living::count(context, (parts, viewer), false, deadline))
+        }
+        Compound::CountLiving(parts) => {
+            Box::pin(living::count(context, (parts, None), true, deadline))
+        }
         Compound::Keys { database, pattern, viewer } => {
             Box::pin(run_keys(context, database, (pattern, viewer), deadline))
         }
-        Compound::RandomKey(database, None) => Box::pin(random_key(context, database, deadline)),
-        Compound::RandomKey(database, Some(viewer)) => {
+        Compound::RandomKey(database, viewer) => {
             Box::pin(random_visible_key(context, database, viewer, deadline))
         }
         Compound::Users(change) => Box::pin(acl::run_change(context, change, deadline)),
@@ -74,8 +77,8 @@ pub fn run_compound<B: Backend>(
             Box::pin(async move { Ok(CompoundAnswer::Number(sent.await)) })
         }
         Compound::Cluster(request) => Box::pin(cluster::ask(context, request, deadline).map(Ok)),
-        Compound::Pubsub(question) => {
-            let asked = pubsub::ask(context, question, deadline);
+        Compound::Pubsub(question, viewer) => {
+            let asked = pubsub::ask(context, question, viewer, deadline);
             Box::pin(async move { Ok(asked.await) })
         }
         Compound::Clear(parts) => {

@@ -91,12 +91,12 @@ impl Steps {
             | Compound::Range(_)
             | Compound::Keys { .. }
             | Compound::RandomKey(..)
-            | Compound::Count(_)
+            | Compound::Count(..)
             | Compound::CountLiving(_)
             | Compound::Clear(_)
             | Compound::Watch(_)
             | Compound::Atomic(_)
-            | Compound::Pubsub(_)
+            | Compound::Pubsub(..)
             | Compound::KnownScripts(_) => {
                 unreachable!("the command is refused when it is queued")
             }

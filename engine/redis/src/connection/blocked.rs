@@ -25,8 +25,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             && self.poll_store(context)?
         {}
         let blocked = &self.state.client.blocked;
-        if self.ended || self.closing && self.stop != Stop::Last {
+        if self.ended {
             blocked.interrupt(Interrupt::Gone);
+        } else if self.closing && self.stop != Stop::Last {
+            blocked.interrupt(Interrupt::Dismissed);
         } else if self.refuses() || self.stop == Stop::Last {
             blocked.interrupt(Interrupt::Stopping);
         }

@@ -2,6 +2,7 @@
 
 use super::Connection;
 use super::socket::Socket;
+use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::{Protocol, Replies};
 use crate::commands::command::Command;
@@ -29,7 +30,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
         let before = self.unsent();
         if let Some(invalid) = self.state.client.redirected.take() {
-            self.write_invalid(&invalid);
+            self.write_invalid(&known_to(&self.state.user, invalid));
         }
         if let Some(tracker) = &mut self.state.tracker {
             let mut invalid = tracker.take_due(self.pipeline.replied(), context.waker());
@@ -37,6 +38,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             if invalid.is_broadcast {
                 invalid.keys.retain(|key| self.state.user.may_know(key));
             }
+            let invalid = known_to(&self.state.user, invalid);
             match tracker.redirect {
                 _ if invalid.is_empty() => {}
                 Some(id) => self.redirect(id, &invalid),
@@ -81,6 +83,14 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             keys.iter().for_each(|key| replies.bulk(key));
         }
     }
+}
+
+/// Invalidates everything instead of naming a key that the user may not know, or no longer: it may be cached.
+fn known_to(user: &User, mut invalid: Invalid) -> Invalid {
+    if invalid.keys.iter().any(|key| !user.may_know(key)) {
+        invalid.add_all();
+    }
+    invalid
 }
 
 fn write_head(protocol: Protocol, replies: &mut Replies<'_>) {

@@ -16,7 +16,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let Some(subscriber) = &self.state.subscriber else { return };
         while let Some((pattern, message)) = subscriber.take_next() {
             let mut replies = Replies::new(self.output.buffer(), self.state.protocol);
-            write_message(pattern.as_ref(), &message, &mut replies);
+            write_message(&self.state.user, pattern.as_ref(), &message, &mut replies);
         }
     }
 
@@ -31,7 +31,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             && let Some((pattern, message)) = subscriber.poll_next(context)
         {
             let mut replies = Replies::new(self.output.buffer(), self.state.protocol);
-            write_message(pattern.as_ref(), &message, &mut replies);
+            write_message(&self.state.user, pattern.as_ref(), &message, &mut replies);
             progressed = true;
         }
         // All connections together may hold only so much.

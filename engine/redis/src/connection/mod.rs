@@ -15,6 +15,7 @@
 //! | `start` | starting their operations |
 //! | `pipeline`, `access`, `work`, `waiting`, `merged`, `gathered`, `key_uses` | the requests in flight |
 //! | `blocked` | a client that waits in a blocking command |
+//! | `rights` | what ends when the rights of the user change |
 //! | `messages`, `invalidations` | messages to a subscriber, and to a client that tracks keys |
 //! | `room`, `intake`, `throttle`, `upkeep` | limits on what a connection uses |
 //! | `shedding`, `dropped` | dropping requests of a client that reads no replies |
@@ -49,6 +50,7 @@ mod output;
 mod pipeline;
 mod read_ahead;
 mod requests;
+mod rights;
 mod room;
 mod shedding;
 mod socket;
@@ -69,7 +71,7 @@ use crate::state::connection::ConnectionState;
 use crate::state::server::Context;
 use crate::state::slow_commands::Asked;
 use access::Access;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use dropped::DroppedRequests;
 use flotilla_shard::Operation;
 use intake::Intake;
@@ -117,6 +119,8 @@ pub struct Connection<B: Backend, S> {
     stalled: Option<Stalled>,
     /// Why no request is accepted before the last one has its reply.
     awaited: Awaited,
+    /// The blocking command that is awaited, for checking its rights again.
+    blocking_request: Vec<Bytes>,
     /// Operations of the pipeline that are not started yet.
     batch: Vec<Operation>,
     /// A later request waits, perhaps for one of these.
@@ -196,6 +200,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             pipeline: Pipeline::new(),
             stalled: None,
             awaited: Awaited::Nothing,
+            blocking_request: Vec::new(),
             batch: Vec::new(),
             has_repeated: false,
             output: Output::default(),
@@ -240,16 +245,6 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let mut connection = Connection { state, decoder, input, ..connection };
         connection.take_users();
         connection
-    }
-
-    /// Takes up changes of the users.
-    fn take_users(&mut self) {
-        let server = &self.context.server;
-        let needed_login = self.state.needs_login;
-        self.closing |= !self.state.take_users(&server.access);
-        if needed_login != self.state.needs_login {
-            self.decoder.limit(server.options.decoder_limits(self.state.needs_login));
-        }
     }
 }
 

@@ -43,6 +43,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
             Plan::Compound(Compound::Atomic(atomic)) if may_block(&atomic) => {
                 self.awaited = Awaited::Blocking;
+                self.blocking_request = atomic.sole_command().unwrap_or_default().to_vec();
                 Work::Compound(run_blocking(&self.context, &self.state.client, *atomic))
             }
             Plan::Compound(compound) => {

@@ -26,6 +26,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let requests = if may_take { TURN_REQUESTS } else { 0 };
         self.turn = Turn { requests, bytes: TURN_BYTES };
         loop {
+            // The call that announces a change may come after a message or an element that followed it.
+            if self.is_listening() {
+                self.take_users();
+            }
             if self.is_blocked() && self.poll_blocked(context).is_err() {
                 return Poll::Ready(());
             }
@@ -155,7 +159,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             if self.pipeline.is_empty() {
                 match std::mem::take(&mut self.awaited) {
                     Awaited::Nothing | Awaited::Users => {}
-                    Awaited::Blocking => self.closing |= self.state.client.blocked.end(),
+                    Awaited::Blocking => {
+                        self.blocking_request = Vec::new();
+                        self.closing |= self.state.client.blocked.end();
+                    }
                     Awaited::Watch => self.state.note_watched(finished.watched),
                     Awaited::Exec => self.state.note_executed(!finished.is_void && !has_failed),
                 }

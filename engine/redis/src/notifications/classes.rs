@@ -13,6 +13,18 @@ const ALL: u32 = (1 << 10) - 1;
 /// The first letter that is listed beside `A`.
 const BESIDE_ALL: usize = 11;
 
+/// The key that a keyspace notification on `channel` is about; `None` for other channels. Where the key is the payload,
+/// there is none without one.
+pub fn notified_key<'a>(channel: &'a [u8], payload: Option<&'a [u8]>) -> Option<&'a [u8]> {
+    let rest = channel.strip_prefix(b"__key")?;
+    if rest.starts_with(b"event@") {
+        return payload;
+    }
+    let rest = rest.strip_prefix(b"space@")?;
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    rest[digits..].strip_prefix(b"__:")
+}
+
 /// The classes of events that are published, and on which channels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Classes(pub u32);

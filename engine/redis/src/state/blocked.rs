@@ -11,9 +11,13 @@ pub enum Interrupt {
     Timeout,
     /// `CLIENT UNBLOCK` with `ERROR`.
     Error,
+    /// The user may no longer send this request.
+    Denied,
     /// The server stops.
     Stopping,
-    /// The client has closed its end, or may no longer be served.
+    /// The connection is closed without a reply, unless an attempt under way has one.
+    Dismissed,
+    /// The client has closed its end.
     Gone,
 }
 

@@ -101,13 +101,25 @@ impl ConnectionState {
         }
     }
 
+    /// True if the users have not changed since [`ConnectionState::take_users`].
+    pub fn knows_users(&self, access: &AccessControl) -> bool {
+        access.serial() == self.users_serial || self.is_local
+    }
+
     /// Takes up changes of the users. False: the connection must end, because its user is gone, or may no longer listen
-    /// to what it listens to.
+    /// to what it listens to or track keys. It gets no further message then.
     pub fn take_users(&mut self, access: &AccessControl) -> bool {
-        let serial = access.serial();
-        if serial == self.users_serial || self.is_local {
-            return true;
+        let goes_on = self.knows_users(access) || self.take_user(access) && self.may_listen();
+        if !goes_on {
+            self.subscriber = None;
+            self.set_tracker(None);
         }
+        goes_on
+    }
+
+    /// False if the user is gone.
+    fn take_user(&mut self, access: &AccessControl) -> bool {
+        let serial = access.serial();
         // Read before the list, which may only be newer: then they are compared again.
         let jumps = access.jumps();
         let Some(users) = access.users() else { return true };
@@ -122,22 +134,27 @@ impl ConnectionState {
             // It has logged in by an old list.
             return false;
         }
-        let may_listen = user.has_same_channels(&self.user) || self.may_listen(user);
         self.user = user.clone();
         self.needs_login &= users.need_login();
         if !self.needs_login {
             self.place = None;
         }
-        may_listen
+        true
     }
 
-    fn may_listen(&self, user: &User) -> bool {
+    /// True if the user could begin the subscriptions and the tracking that the connection has.
+    fn may_listen(&self) -> bool {
+        let user = (!self.needs_login).then_some(&self.user);
+        if user.is_some_and(|user| user.is_free()) {
+            return true;
+        }
         let interests = self.subscriber.iter().flat_map(|subscriber| subscriber.interests());
         let mut interests = interests.map(|interest| match interest {
             Interest::Channel(name) => (name, false),
             Interest::Pattern(name) => (name, true),
         });
-        interests.all(|(name, is_pattern)| user.may_listen(name, is_pattern))
+        interests.all(|(name, is_pattern)| user.is_some_and(|it| it.may_listen(name, is_pattern)))
+            && (self.tracker.is_none() || user.is_some_and(|it| it.may_track()))
     }
 
     /// The client has shown the certificate of a user who is not known here.

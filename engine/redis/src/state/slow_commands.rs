@@ -39,6 +39,11 @@ impl Asked {
         Asked { command, key_length: key.map(|key| key.len() as u32), key: kept, others }
     }
 
+    /// The key, if all of it was kept.
+    pub fn whole_key(&self) -> Option<&[u8]> {
+        self.key.get(..self.key_length? as usize)
+    }
+
     /// The key, shortened as by Redis.
     pub fn key(&self) -> Option<Vec<u8>> {
         let length = self.key_length? as usize;

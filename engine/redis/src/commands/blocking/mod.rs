@@ -9,7 +9,8 @@
 //!
 //! * Only an attempt takes an element, and it is an ordinary named write. None begins once a client that has waited
 //!   is known to be gone.
-//! * An attempt under way is awaited before the timeout, `CLIENT UNBLOCK` or the end of the server is answered.
+//! * An attempt under way is awaited before the timeout, `CLIENT UNBLOCK`, lost rights or the end of the server are
+//!   answered.
 //! * While others wait for one of its keys, the command takes only in its turn.
 //! * It times out only after it has found nothing.
 //!
@@ -114,7 +115,10 @@ pub fn run_blocking<B: Backend>(
             Err(End::Failed(error)) => return Err(error),
             Err(End::Interrupted(Interrupt::Error)) => return Err(UNBLOCKED),
             Err(End::Interrupted(Interrupt::Stopping)) => return Err(CommandError::STOPPING),
-            Err(End::Interrupted(Interrupt::Gone)) => waiter.client.blocked.note_abandoned(),
+            Err(End::Interrupted(Interrupt::Denied)) => return Err(CommandError::RIGHTS_LOST),
+            Err(End::Interrupted(Interrupt::Dismissed | Interrupt::Gone)) => {
+                waiter.client.blocked.note_abandoned();
+            }
             Err(End::Interrupted(Interrupt::Timeout)) => {
                 Replies::new(&mut out, waiter.scripts.request.protocol).null_array();
             }

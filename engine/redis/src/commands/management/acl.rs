@@ -105,6 +105,7 @@ fn acl(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     };
     let which = subcommand("acl", &SUBCOMMANDS, arguments)?;
     let by = (request.connection.user.name.clone(), request.connection.client.address);
+    let reader = request.connection.user.clone();
     let mut replies = request.replies();
     match which {
         AclSubcommand::Cat => cat(arguments, &mut replies)?,
@@ -133,7 +134,7 @@ fn acl(request: &mut Request<'_>) -> Result<Plan, CommandError> {
                 "ERR This Redis instance is not configured to use an ACL file: all nodes keep the users that ACL SETUSER creates",
             ));
         }
-        AclSubcommand::Log => log(server, arguments, &mut replies)?,
+        AclSubcommand::Log => log(server, &reader, arguments, &mut replies)?,
         AclSubcommand::SetUser => {
             let edit = set_user(&users, arguments)?;
             return change(server, UsersChange { edit, begins, by });
@@ -387,6 +388,7 @@ fn dry_run(
 /// `ACL LOG`.
 fn log(
     server: &ServerState,
+    reader: &User,
     arguments: &Arguments,
     replies: &mut Replies<'_>,
 ) -> Result<(), CommandError> {
@@ -410,7 +412,7 @@ fn log(
         for (name, text) in [
             ("reason", entry.reason.as_bytes()),
             ("context", entry.place.name().as_bytes()),
-            ("object", &entry.object),
+            ("object", entry.object_for(reader)),
             ("username", &entry.user),
         ] {
             replies.bulk(name.as_bytes());

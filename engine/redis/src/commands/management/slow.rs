@@ -1,5 +1,6 @@
 //! `SLOWLOG` and `LATENCY`: the slow commands of this node's clients, and the longest times of each second.
 
+use crate::acl::User;
 use crate::codec::{Arguments, Replies};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
 use crate::commands::command::{Command, NO_KEYS, Request, stateful};
@@ -75,10 +76,12 @@ fn slowlog(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     match subcommand("slowlog", &SLOWLOG, arguments)? {
         Slowlog::Get => {
             let (count, all, table) = (wanted(arguments)?, latest.all(), request.commands);
+            let user = request.connection.user.clone();
             let mut replies = request.replies();
             replies.array(all.len().min(count));
             let name_of = |id| table.get(id).map_or("", |command| command.name);
-            all.iter().rev().take(count).for_each(|it| write_entry(it, name_of, &mut replies));
+            let newest = all.iter().rev().take(count);
+            newest.for_each(|it| write_entry(it, &user, name_of, &mut replies));
         }
         Slowlog::Help => help("SLOWLOG", &SLOWLOG_HELP, &mut request.replies()),
         Slowlog::Length => request.replies().integer(latest.all().len() as i64),
@@ -104,6 +107,7 @@ fn wanted(arguments: &Arguments) -> Result<usize, CommandError> {
 
 fn write_entry(
     slow: &SlowCommand,
+    user: &User,
     name_of: impl Fn(CommandId) -> &'static str,
     replies: &mut Replies<'_>,
 ) {
@@ -112,9 +116,14 @@ fn write_entry(
     replies.integer(slow.at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64));
     replies.integer(slow.took.as_micros() as i64);
     let mut words = vec![name_of(slow.asked.command).to_ascii_uppercase().into_bytes()];
-    words.extend(slow.asked.key());
-    if slow.asked.others > 0 {
-        words.push(format!("... ({} more arguments)", slow.asked.others).into_bytes());
+    // Patterns cannot be matched against a key that was shortened.
+    let is_shown =
+        user.may_know_all() || slow.asked.whole_key().is_some_and(|it| user.may_know(it));
+    let key = slow.asked.key();
+    let others = slow.asked.others + u32::from(key.is_some() && !is_shown);
+    words.extend(key.filter(|_| is_shown));
+    if others > 0 {
+        words.push(format!("... ({others} more arguments)").into_bytes());
     }
     replies.array(words.len());
     words.iter().for_each(|word| replies.bulk(word));

@@ -1,0 +1,153 @@
+//! Reads keys in order for a user who may know only some of them.
+//!
+//! Invariants:
+//!
+//! * Foreign keys count against no limit, and the position to continue from is derived from the user's own keys and
+//!   patterns. So a reply is the same with and without foreign keys.
+//! * The exception is a read that runs out of time within a long run of foreign keys. Its position is the prefix that
+//!   at least [`RUN_MIN`] of them share, and one more byte.
+//!
+//! What is absent: the commands (`keyspace`, `range`).
+
+use super::plan::Viewer;
+use crate::acl::User;
+use crate::backend::Backend;
+use crate::database::{Database, Parts};
+use bytes::Bytes;
+use flotilla_router::{PageOptions, RouteError};
+use flotilla_shard::{Entry, KeyRange};
+use std::time::Instant;
+
+/// The fewest consecutive foreign keys within which a read may stop.
+const RUN_MIN: u32 = 10_000;
+
+/// A page is enlarged by the number of foreign keys seen so far, but by no more than this.
+const EXTRA_ROWS_MAX: u32 = 4096;
+
+/// The user, if there may be keys whose names it must not learn.
+pub fn limited(viewer: &Viewer) -> Option<&User> {
+    viewer.as_deref().filter(|user| !user.may_know_all())
+}
+
+/// The parts in which keys of the user can lie.
+pub fn narrowed(parts: Parts, database: Database, user: Option<&User>) -> Parts {
+    let Some(user) = user else { return parts };
+    let range = |prefix: Vec<u8>| KeyRange::prefix(database.stored(prefix.into()));
+    parts.within(&user.key_prefixes().into_iter().map(range).collect::<Vec<_>>())
+}
+
+/// The result of [`read_visible`].
+pub struct Visible {
+    /// With the keys as clients see them.
+    pub rows: Vec<(Bytes, Entry)>,
+    /// The stored key to continue from; `None` at the end.
+    pub next: Option<Bytes>,
+    /// Set if a page could not be read.
+    pub failure: Option<Unread>,
+}
+
+/// A page that could not be read.
+pub struct Unread {
+    pub error: RouteError,
+    /// What was asked for. Its start may be a foreign key.
+    pub range: KeyRange,
+    /// Earlier pages had used most of the time, so the shard may be healthy.
+    pub was_late: bool,
+}
+
+/// Consecutive foreign keys.
+#[derive(Default)]
+struct Run {
+    first: Bytes,
+    last: Bytes,
+    count: u32,
+}
+
+impl Run {
+    fn add(&mut self, key: Bytes) {
+        if self.count == 0 {
+            self.first = key.clone();
+        }
+        (self.last, self.count) = (key, self.count.saturating_add(1));
+    }
+
+    /// The shortest position behind the first key that is not behind the last one, if the run is long enough.
+    fn position(&self) -> Option<Bytes> {
+        let shared = self.first.iter().zip(&self.last).take_while(|(a, b)| a == b).count();
+        (self.count >= RUN_MIN).then(|| self.last.slice(..=shared))
+    }
+}
+
+/// Reads the first rows of `parts` that the user may know, up to the limits of `options`.
+pub async fn read_visible(
+    backend: &impl Backend,
+    (database, user): (Database, &User),
+    mut parts: Parts,
+    options: PageOptions,
+    deadline: Instant,
+) -> Visible {
+    let late = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+    let start = parts.start().cloned();
+    let mut read = Visible { rows: Vec::new(), next: start.clone(), failure: None };
+    let (mut run, mut extra_rows, mut bytes) = (Run::default(), 0, 0);
+    // After a page of foreign rows, values are not read until the next key of the user is found.
+    let mut is_seeking = false;
+    while let Some(range) = parts.take(false) {
+        let was_late = Instant::now() > late;
+        if was_late {
+            read.next = run.position().map(|key| database.stored(key)).max(read.next);
+            if read.next != start {
+                return read;
+            }
+        }
+        let rows_max = options.rows_max - read.rows.len() as u32 + extra_rows;
+        let asked = PageOptions { rows_max, keys_only: options.keys_only || is_seeking, ..options };
+        let mut page = match backend.page(range.clone(), asked, deadline).await {
+            Ok(page) => page,
+            Err(error) => {
+                return Visible { failure: Some(Unread { error, range, was_late }), ..read };
+            }
+        };
+        let mut has_own = false;
+        for (stored, entry) in page.rows {
+            let key = database.shown(stored);
+            if !user.may_know(&key) {
+                extra_rows = (extra_rows + 1).min(EXTRA_ROWS_MAX);
+                run.add(key);
+                continue;
+            }
+            (has_own, run) = (true, Run::default());
+            if is_seeking {
+                page.rest = Some(KeyRange { start: database.stored(key), end: range.end });
+                break;
+            }
+            bytes += (key.len() + entry.value.len()) as u64;
+            read.next = Some(database.stored(KeyRange::successor(&key)));
+            read.rows.push((key, entry));
+            if read.rows.len() as u32 == options.rows_max || bytes >= options.bytes_max {
+                return read;
+            }
+        }
+        is_seeking = !options.keys_only && !has_own && run.count > 0;
+        match page.rest {
+            None => read.next = parts.start().cloned(),
+            rest => parts.put_back(rest, false),
+        }
+    }
+    read
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_run_has_a_position_and_that_is_a_shared_prefix() {
+        let mut run = Run::default();
+        for number in 0..RUN_MIN {
+            assert_eq!(run.position(), None);
+            run.add(format!("session:{number:04}-token").into());
+        }
+        assert_eq!(run.position(), Some("session:9".into()));
+    }
+}

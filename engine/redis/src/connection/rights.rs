@@ -1,0 +1,70 @@
+//! A change of the users ends what a connection has begun and may no longer do.
+//!
+//! Invariants:
+//!
+//! * A blocking command makes no new attempt once its rights are gone. An attempt under way is awaited and answered,
+//!   because it may have taken an element.
+//! * A request that waits for earlier ones, and would go on for ever once it starts, is checked again.
+//!
+//! What is absent: subscriptions and tracking that have begun (`ConnectionState::take_users`), and queued commands,
+//! which `EXEC` checks.
+
+use super::Connection;
+use super::socket::Socket;
+use crate::acl::{Touched, User};
+use crate::backend::Backend;
+use crate::codec::Arguments;
+use crate::commands::COMMANDS;
+use crate::commands::blocking::may_block;
+use crate::commands::plan::{Compound, Plan};
+use crate::error::CommandError;
+use crate::state::blocked::Interrupt;
+use bytes::Bytes;
+
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Takes up changes of the users.
+    pub(super) fn take_users(&mut self) {
+        let server = &self.context.server;
+        if self.state.knows_users(&server.access) {
+            return;
+        }
+        let needed_login = self.state.needs_login;
+        let goes_on = self.state.take_users(&server.access);
+        self.closing |= !goes_on;
+        if needed_login != self.state.needs_login {
+            self.decoder.limit(server.options.decoder_limits(self.state.needs_login));
+        }
+        let user = (goes_on && !self.state.needs_login).then_some(&*self.state.user);
+        if self.is_blocked() && !user.is_some_and(|user| permits(user, &self.blocking_request)) {
+            let interrupt = if goes_on { Interrupt::Denied } else { Interrupt::Dismissed };
+            self.state.client.blocked.interrupt(interrupt);
+        }
+        if let Some(stalled) = self.stalled.take_if(|it| !may_start(user, &it.plan)) {
+            self.refuse(CommandError::RIGHTS_LOST, stalled.format);
+        }
+    }
+
+    /// True if the client may get replies or messages long after it has asked for them.
+    pub(super) fn is_listening(&self) -> bool {
+        self.is_blocked() || self.state.subscriber.is_some() || self.state.tracker.is_some()
+    }
+}
+
+/// False for a subscription or a blocking command that the user may not begin. `None` has no rights.
+fn may_start(user: Option<&User>, plan: &Plan) -> bool {
+    match plan {
+        Plan::Subscription(change) if change.begins => user.is_some_and(|user| {
+            change.names.iter().all(|name| user.may_listen(name, change.is_pattern))
+        }),
+        Plan::Compound(Compound::Atomic(atomic)) if may_block(atomic) => {
+            user.is_some_and(|user| permits(user, atomic.sole_command().unwrap_or_default()))
+        }
+        _ => true,
+    }
+}
+
+fn permits(user: &User, request: &[Bytes]) -> bool {
+    let command = request.first().and_then(|name| COMMANDS.find(name));
+    let arguments = Arguments::of(request);
+    command.is_some_and(|it| user.check(&Touched::new(it.shape(), 0, &arguments)).is_ok())
+}

@@ -18,6 +18,7 @@ mod packages;
 mod port;
 
 mod redis;
+mod secrets;
 mod shards;
 mod typed;
 

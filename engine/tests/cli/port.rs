@@ -247,3 +247,37 @@ fn files_for_other_commands_are_refused_with_advice() {
     }
     assert!(!Path::new(&new).exists());
 }
+
+#[test]
+fn a_dry_run_counts_what_the_import_would_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir.path().join("node"), "1");
+    let file = dir.path().join("lines");
+    let lines = r#"{"key":"new","value":"v"}
+{"key":"new","value":"again"}
+{"key":"old","value":"v"}
+{"key":"hash","type":"hash","items":[["a","1"],["b","2"]]}
+{"key":"set","type":"set","items":["a","b"],"more":true}
+{"key":"set","type":"set","items":["c"],"part":1}
+{"key":"scores","type":"zset","items":[["a",1]]}
+{"key":"list","type":"list","items":["a"],"more":true}
+{"key":"list","type":"list","items":["b"],"part":1}
+{"key":"other","type":"set","items":["a"]}
+"#;
+    std::fs::write(&file, lines).unwrap();
+    for flag in ["--merge", "--if-absent"] {
+        node.redis("FLUSHALL\r\nMSET old v other v\r\nHSET hash a 0\r\nSADD set a");
+        node.redis("ZADD scores 0 a\r\nRPUSH list z");
+        let totals = |more: &[&str]| {
+            let words = ["import", file.to_str().unwrap(), flag, "-o", "json"];
+            let ended = call(&node, &[&words[..], more].concat());
+            let mut totals: serde_json::Value = serde_json::from_str(&ended.stdout).unwrap();
+            totals["dry_run"].take();
+            (ended.code, totals)
+        };
+        let before = call(&node, &["export"]).stdout;
+        let dry = totals(&["--dry-run"]);
+        assert_eq!(call(&node, &["export"]).stdout, before);
+        assert_eq!(dry, totals(&[]), "{flag}");
+    }
+}

@@ -137,7 +137,7 @@ fn keys_of_a_redis_are_copied_and_the_rest_is_named() {
     };
     let copied = import("open sesame\n", &redis);
     let totals = "imported 3 keys\nleft out: 1 ReJSON-RL, 1 refused (named above)\n";
-    assert_eq!((copied.code, &copied.stdout[..]), (Some(0), totals), "{copied:?}");
+    assert_eq!((copied.code, &copied.stdout[..]), (Some(3), totals), "{copied:?}");
     assert!(copied.stderr.contains("left out `kkk"), "{copied:?}");
     assert_eq!(call(&node, &["scan"]).stdout, "hash\t\t(hash)\nplain\tvalue\nshort\tvalue\n");
     assert_eq!([node.redis("HLEN hash"), node.redis("PERSIST hash")], [":2\r\n", ":1\r\n"]);
@@ -154,7 +154,7 @@ fn keys_of_a_redis_are_copied_and_the_rest_is_named() {
     assert_eq!(none.code, Some(2), "{none:?}");
     assert!(none.stderr.contains("--redis-password-file"), "{none:?}");
     let by_variable = run(flotilla(&words).env("REDISCLI_AUTH", "open sesame"));
-    assert_eq!(by_variable.code, Some(0), "{by_variable:?}");
+    assert_eq!(by_variable.code, Some(3), "{by_variable:?}");
     let itself = import("open sesame", &node.resp);
     assert_eq!(itself.code, Some(2), "{itself:?}");
     assert!(itself.stderr.contains("is a Flotilla node"), "{itself:?}");
@@ -305,4 +305,76 @@ fn what_a_redis_refuses_is_explained() {
         assert_eq!(refused.code, Some(1), "{refused:?}");
         assert!(refused.stderr.contains(advice), "{refused:?}");
     }
+}
+
+/// What a server replies to the commands that begin with these words, instead of what [`strings`] would.
+type Replies = Vec<(&'static str, String)>;
+
+fn serve_with(replies: Replies) -> String {
+    serve(move || {
+        let replies = replies.clone();
+        strings(&[("0", "a")], move |words| {
+            let found = replies.iter().find(|(start, _)| words.join(" ").starts_with(start));
+            found.map(|(_, reply)| reply.clone())
+        })
+    })
+}
+
+#[test]
+fn one_member_is_not_taken_for_a_whole_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir.path().join("node"), "1");
+    let error = |text: &str| format!("-{text}\r\n");
+    let table: [(Replies, i32, &str); 4] = [
+        (vec![("INFO server", bulk("server_mode:cluster\r\n"))], 1, "--redis-only"),
+        (
+            vec![
+                ("INFO server", bulk("redis_mode:cluster\r\n")),
+                ("CLUSTER", error("ERR unknown command")),
+            ],
+            1,
+            "--redis-only",
+        ),
+        (vec![("INFO", error("NOPERM no")), ("EXISTS", error("CROSSSLOT no"))], 1, "--redis-only"),
+        (vec![("INFO server", bulk("server_mode:sentinel\r\n"))], 2, "Sentinel"),
+    ];
+    for (replies, code, words) in table {
+        let ended = call(&node, &["import", "--redis", &serve_with(replies)]);
+        assert!(ended.code == Some(code) && ended.stderr.contains(words), "{ended:?}");
+    }
+    assert_eq!(node.redis("DBSIZE"), ":0\r\n");
+}
+
+#[test]
+fn an_import_that_is_not_whole_says_so() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(&dir.path().join("node"), "1");
+    let text = |reply: &str| format!("{reply}\r\n");
+    let hash = |times: &str| {
+        let page = format!("*2\r\n{}*2\r\n{}{}", bulk("0"), bulk("f"), bulk("v"));
+        vec![("TYPE", text("+hash")), ("HSCAN", page), ("HPTTL", text(times))]
+    };
+    let moving = "a 127.0.0.1:1@1 myself,master - 0 0 1 connected 0-9 [5->-b]\n";
+    let table: [(Replies, &str); 10] = [
+        (hash("*1\r\n:5000"), "`a` has fields that expire"),
+        (hash("-NOPERM no"), "whether fields of hashes expire"),
+        (vec![("TYPE", text("+vectorset"))], "vectorset"),
+        (vec![("STRLEN", text(":100000000"))], "too large"),
+        (vec![("INFO memory", bulk("number_of_functions:2\r\n"))], "2 functions"),
+        (vec![("FT._LIST", text("*1\r\n+books"))], "search index"),
+        (vec![("INFO replication", bulk("master_link_status:down\r\n"))], "replica"),
+        (vec![("CLUSTER NODES", bulk(moving))], "slots"),
+        (vec![("INFO keyspace", text("-NOPERM no")), ("SELECT", text("-NOPERM no"))], "database 0"),
+        (vec![("INFO server", text("-NOPERM no"))], "member of a Redis cluster"),
+    ];
+    let whole = call(&node, &["import", "--redis", &serve_with(hash("*1\r\n:-1"))]);
+    assert_eq!((whole.code, &whole.stderr[..]), (Some(0), ""), "{whole:?}");
+    let mut silent = Vec::new();
+    for (replies, words) in table {
+        let ended = call(&node, &["import", "--redis", &serve_with(replies)]);
+        if ended.code != Some(3) || !format!("{}{}", ended.stdout, ended.stderr).contains(words) {
+            silent.push((words, ended));
+        }
+    }
+    assert!(silent.is_empty(), "{silent:?}");
 }

@@ -4,7 +4,7 @@
 //! interrupted attempt has left is used by the next one, which need not read the same rows from the cluster again.
 
 use super::encryption::{Encrypted, is_encrypted};
-use super::folder::{BackupFile, Chain, EXTENSION, list, open};
+use super::folder::{BackupFile, Chain, EXTENSION, list_unauthenticated, open};
 use super::layers::Layers;
 use super::source::Source;
 use super::write::{Older, Progress, write};
@@ -165,7 +165,7 @@ impl Place {
             return Ok(Place { unfinished: path.clone(), path, created, base: None });
         }
         std::fs::create_dir_all(target).map_err(|error| BackupError::from(error).at(target))?;
-        let others = list(target)?;
+        let others = list_unauthenticated(target)?;
         let is_locked = |other: &BackupFile| matches!(&other.info, Err(BackupError::Locked(_)));
         if let Some(locked) = others.iter().find(|other| is_locked(other)) {
             // This one would be readable for everyone.
@@ -192,7 +192,8 @@ fn base(
     source: &dyn Source,
     options: BackupOptions,
 ) -> Result<Option<Chain>, BackupError> {
-    let Some(newest) = list(folder)?.into_iter().rfind(BackupFile::may_be_whole) else {
+    let Some(newest) = list_unauthenticated(folder)?.into_iter().rfind(BackupFile::may_be_whole)
+    else {
         return Ok(None);
     };
     let Ok(chain) = Chain::of(&newest.path) else { return Ok(None) };

@@ -14,6 +14,7 @@ use std::fs::File;
 use std::io::{self, Cursor, ErrorKind, Read, Write};
 use std::num::NonZeroU32;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The first bytes of an encrypted file.
 const MAGIC: &[u8; 16] = b"FLOTILLA SECRET\n";
@@ -35,6 +36,9 @@ type Salt = [u8; SALT_BYTES];
 
 /// The secrets of this process.
 static SECRETS: Mutex<Vec<Secret>> = Mutex::new(Vec::new());
+
+/// See [`refuse_plain`].
+static REFUSES_PLAIN: AtomicBool = AtomicBool::new(false);
 
 struct Secret {
     text: Vec<u8>,
@@ -66,6 +70,12 @@ pub fn use_secret(secret: &[u8]) {
         None => Secret { text: secret.to_vec(), derived: Vec::new() },
     };
     secrets.push(secret);
+}
+
+/// From now on this process reads only backups and exports that are encrypted with one of its [secrets](use_secret).
+/// Only these are authenticated: whoever can write to their place can put a plain file there.
+pub fn refuse_plain() {
+    REFUSES_PLAIN.store(true, Ordering::Relaxed);
 }
 
 /// The key of a file.
@@ -177,11 +187,26 @@ pub(super) fn is_encrypted(path: &Path) -> io::Result<bool> {
 ///
 /// # Errors
 ///
-/// Those of `input`, and [`ErrorKind::PermissionDenied`] if no [secret](use_secret) fits.
-pub fn decrypted(mut input: impl Read + 'static) -> io::Result<Box<dyn Read>> {
+/// Those of `input`, and [`ErrorKind::PermissionDenied`] if no [secret](use_secret) fits, or it is plain after
+/// [`refuse_plain`].
+pub fn decrypted(input: impl Read + 'static) -> io::Result<Box<dyn Read>> {
+    decrypt(input, !REFUSES_PLAIN.load(Ordering::Relaxed))
+}
+
+/// The same, also for a plain file that is refused: for deciding which file to read.
+pub(super) fn unauthenticated(input: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
+    decrypt(input, true)
+}
+
+fn decrypt(mut input: impl Read + 'static, accepts_plain: bool) -> io::Result<Box<dyn Read>> {
     let mut first = Vec::new();
     (&mut input).take(MAGIC.len() as u64).read_to_end(&mut first)?;
     if first != MAGIC {
+        if !accepts_plain {
+            let text = "it is not encrypted, so the secret does not prove where it comes from: if you trust it, add \
+                        --allow-plain";
+            return Err(io::Error::new(ErrorKind::PermissionDenied, text));
+        }
         return Ok(Box::new(Cursor::new(first).chain(input)));
     }
     let mut header = [0; HEADER_BYTES];

@@ -55,7 +55,8 @@ pub enum BackupError {
     /// The file ends too early.
     #[error("it is cut off: the backup was interrupted, or the copy is incomplete")]
     Cut,
-    /// It is encrypted, and no secret of [`use_secret`](super::use_secret) fits.
+    /// It is encrypted, and no secret of [`use_secret`](super::use_secret) fits; or it is not, after
+    /// [`refuse_plain`](super::refuse_plain).
     #[error("{0}")]
     Locked(String),
     /// The content was altered.

@@ -5,7 +5,7 @@
 //! A pipe or device can stand for a file with a full backup. It is opened and read once.
 
 use super::earlier_keys::Renaming;
-use super::encryption::decrypted;
+use super::encryption::{decrypted, unauthenticated};
 use super::format::{Decoder, unread};
 use super::kind::FileKind;
 use super::layers::{Input, Layers};
@@ -26,6 +26,9 @@ pub(super) const EXTENSION: &str = "backup";
 
 const READ_BYTES: usize = 256 << 10;
 
+/// Gives the content of a file that may be encrypted.
+type Decrypt = fn(Box<dyn Read>) -> std::io::Result<Box<dyn Read>>;
+
 /// A file with a backup.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -41,10 +44,9 @@ pub struct BackupFile {
 }
 
 impl BackupFile {
-    pub(super) fn read(path: &Path) -> BackupFile {
+    fn read(path: &Path, decrypt: Decrypt) -> BackupFile {
         let file_bytes = path.metadata().map_or(0, |found| found.len());
-        let decrypt = |input| decrypted(input).map_err(unread);
-        let begin = open(path).and_then(decrypt);
+        let begin = open(path).and_then(|input| decrypt(Box::new(input)).map_err(unread));
         let begin = begin.and_then(|input| Decoder::new(input).begin());
         let info = begin.map(|begin| BackupInfo::of(&begin));
         BackupFile { path: path.to_owned(), file_bytes, info, replaced: None }
@@ -70,15 +72,25 @@ impl BackupFile {
 ///
 /// [`BackupError::Io`] if there is no such file or folder.
 pub fn list(path: &Path) -> Result<Vec<BackupFile>, BackupError> {
+    list_by(path, decrypted)
+}
+
+/// The same with the times of plain files that are refused. If the newest backup is one of them, that is an error when it
+/// is opened, and no older one is taken in silence.
+pub(super) fn list_unauthenticated(path: &Path) -> Result<Vec<BackupFile>, BackupError> {
+    list_by(path, unauthenticated)
+}
+
+fn list_by(path: &Path, decrypt: Decrypt) -> Result<Vec<BackupFile>, BackupError> {
     let failed = |error: std::io::Error| BackupError::from(error).at(path);
     if !path.metadata().map_err(failed)?.is_dir() {
-        return Ok(vec![BackupFile::read(path)]);
+        return Ok(vec![BackupFile::read(path, decrypt)]);
     }
     let mut found = Vec::new();
     for entry in path.read_dir().map_err(failed)? {
         let path = entry.map_err(failed)?.path();
         if path.extension().is_some_and(|extension| extension == EXTENSION) {
-            found.push(BackupFile::read(&path));
+            found.push(BackupFile::read(&path, decrypt));
         }
     }
     let created = |file: &BackupFile| file.info.as_ref().ok().map(|info| info.created);
@@ -243,7 +255,7 @@ impl Chain {
         if !path.is_dir() {
             return Chain::of_file(path);
         }
-        let found = list(path)?;
+        let found = list_unauthenticated(path)?;
         let clusters = found.iter().filter_map(|file| Some(file.info.as_ref().ok()?.cluster_id));
         if clusters.collect::<HashSet<_>>().len() > 1 {
             return Err(BackupError::Clusters.at(path));
@@ -257,11 +269,11 @@ impl Chain {
     }
 
     fn of_file(path: &Path) -> Result<Chain, BackupError> {
-        let mut files = vec![BackupFile::read(path)];
+        let mut files = vec![BackupFile::read(path, unauthenticated)];
         let mut others = Vec::new();
         while let Some(base) = files.last().and_then(BackupFile::base) {
             if files.len() == 1 {
-                others = list(
+                others = list_unauthenticated(
                     path.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new(".")),
                 )?;
             }

@@ -59,7 +59,7 @@ mod tests;
 mod write;
 
 pub use create::{BackupOptions, create};
-pub use encryption::{Encrypted, decrypted, use_secret};
+pub use encryption::{Encrypted, decrypted, refuse_plain, use_secret};
 pub use error::BackupError;
 pub use flotilla_storage::store::PinnedChunk;
 pub use folder::{

@@ -1,7 +1,7 @@
 //! A copy of a data directory that is deleted after use, so that the original is only read.
 
 use super::{BackupError, aside};
-use crate::data::directory::{JOURNAL, STORE};
+use crate::data::directory::{BACKUP_COPY, JOURNAL, STORE};
 use flotilla_storage::fs::{DirectoryLock, FileSystem, LOCK_FILE, LockError, RealFs, free_bytes};
 use std::ffi::OsString;
 use std::fs;
@@ -26,8 +26,21 @@ impl Scratch {
         if !directory.is_dir() {
             return Err(BackupError::Refused("it is no directory".to_owned()).at(directory));
         }
+        Scratch::copy_to(directory, place(directory, target)?)
+    }
+
+    /// Copies it to a folder of its own, so that its rows reach no place that did not have them. A copy that an
+    /// interrupted attempt has left beside `target` is deleted.
+    pub(super) fn copy_within(directory: &Path, target: &Path) -> Result<Scratch, BackupError> {
+        let beside = place(directory, target)?;
+        if beside.join(MARK).exists() {
+            remove_unused(&beside)?;
+        }
+        Scratch::copy_to(directory, directory.join(BACKUP_COPY))
+    }
+
+    fn copy_to(directory: &Path, path: PathBuf) -> Result<Scratch, BackupError> {
         let _original = lock(directory)?;
-        let path = place(directory, target)?;
         let failed = |error: io::Error| BackupError::from(error).at(&path);
         // What an interrupted attempt has left: an empty folder if it had no mark yet, or no longer.
         if path.exists() && fs::remove_dir(&path).is_err() {
@@ -35,8 +48,7 @@ impl Scratch {
                 let text = "the data directory is copied to there first, but it exists, and is no such copy: move it away";
                 return Err(BackupError::Refused(text.to_owned()).at(&path));
             }
-            let _unused = lock(&path)?;
-            remove(&path).map_err(failed)?;
+            remove_unused(&path)?;
         }
         create_private(&path).map_err(failed)?;
         let scratch = Scratch { path };
@@ -72,6 +84,12 @@ impl Drop for Scratch {
             tracing::warn!(directory = %self.path.display(), %error, "the copy cannot be deleted");
         }
     }
+}
+
+/// Deletes a copy, unless a process reads it.
+fn remove_unused(path: &Path) -> Result<(), BackupError> {
+    let _unused = lock(path)?;
+    remove(path).map_err(|error| BackupError::from(error).at(path))
 }
 
 /// Deletes a copy. The mark goes last, so that the next attempt knows what an interruption leaves.
@@ -145,6 +163,7 @@ fn content(directory: &Path) -> io::Result<Vec<(OsString, fs::Metadata)>> {
         let name = entry?.file_name();
         if name == LOCK_FILE
             || name == aside::FOLDER
+            || name == BACKUP_COPY
             || name.to_string_lossy().starts_with(MOVED_ASIDE)
         {
             continue;

@@ -73,7 +73,30 @@ impl Survivor {
         accepts_loss: bool,
     ) -> Result<Survivor, BackupError> {
         let record = record(directory)?;
-        let copy = Scratch::copy(directory, target)?;
+        Survivor::start(directory, &record, Scratch::copy(directory, target)?, accepts_loss)
+    }
+
+    /// The same for a `target` where no plain rows may be written, as that of an encrypted backup. The copy is the folder
+    /// `backup.copy` in the data directory. If the process is killed, the next call or the node deletes it.
+    ///
+    /// # Errors
+    ///
+    /// As [`Survivor::open`].
+    pub fn open_within(
+        directory: &Path,
+        target: &Path,
+        accepts_loss: bool,
+    ) -> Result<Survivor, BackupError> {
+        let record = record(directory)?;
+        Survivor::start(directory, &record, Scratch::copy_within(directory, target)?, accepts_loss)
+    }
+
+    fn start(
+        directory: &Path,
+        record: &BootstrapRecord,
+        copy: Scratch,
+        accepts_loss: bool,
+    ) -> Result<Survivor, BackupError> {
         let lacks_users = accepts_loss && lists::former_users(copy.path()).serial() == 0;
         if lacks_users {
             // A lost list must not let every client in. That of the meta group replaces it, if it is there.

@@ -13,8 +13,8 @@ use clap::{Args, Subcommand};
 use flotilla::KeyRange;
 use flotilla::backup::{
     BackupError, BackupFile, BackupInfo, BackupOptions, Encrypted, Progress, Source, Survivor,
-    create, has_others, list, open_stopped, read_rows, read_stream_rows, verify, verify_stream,
-    write_to,
+    create, has_others, list, open_stopped, read_rows, read_stream_rows, refuse_plain, verify,
+    verify_stream, write_to,
 };
 use flotilla::server::admin::backup::{RemoteSource, disk_of};
 use flotilla::server::process::{Failure, complain};
@@ -33,7 +33,7 @@ use crate::context::destination::AdminAddr;
 use crate::databases::db_number;
 use crate::output::{Format, print_json};
 use crate::port::{Row, Selection, StoredCollection};
-use crate::secret::SecretArgs;
+use crate::secret::{ReadSecretArgs, SecretArgs};
 use crate::streams::{self, is_output, is_stdin};
 use crate::tables;
 
@@ -81,6 +81,11 @@ struct CreateArgs {
     #[arg(long, value_name = "DIR", conflicts_with = "admin_addr")]
     data_dir: Option<PathBuf>,
 
+    /// Make the plain working copy of that data directory in this folder. By default it lies beside the target, or with a
+    /// secret in the data directory itself.
+    #[arg(long, value_name = "DIR", requires = "data_dir")]
+    copy_dir: Option<PathBuf>,
+
     /// Leave out the keys of shards that have no majority, or no usable copy in the data directory. The command names
     /// them, and ends with exit code 3.
     #[arg(long)]
@@ -123,7 +128,7 @@ struct TargetArgs {
     format: Format,
 
     #[command(flatten)]
-    secret: SecretArgs,
+    secret: ReadSecretArgs,
 }
 
 /// Write the keys of a backup as lines of JSON, to look into it, or to import some into a running cluster.
@@ -152,7 +157,7 @@ struct ExportArgs {
     below: Option<String>,
 
     #[command(flatten)]
-    secret: SecretArgs,
+    secret: ReadSecretArgs,
 }
 
 impl ExportArgs {
@@ -215,8 +220,8 @@ fn rate(text: &str) -> Result<Size, String> {
 pub fn run(args: &BackupArgs) -> Result<(), Failure> {
     match &args.action {
         Action::Create(args) => args.run(),
-        Action::Verify(args) => args.secret.apply().and_then(|_| args.verify()),
-        Action::List(args) => args.secret.apply().and_then(|_| args.list()),
+        Action::Verify(args) => args.secret.apply().and_then(|()| args.verify()),
+        Action::List(args) => args.secret.apply().and_then(|()| args.list()),
         Action::Restore(args) => args.run(),
         Action::Export(args) => args.run(),
     }
@@ -229,13 +234,18 @@ impl CreateArgs {
                 "the backup takes standard output: name a file, or leave out -o json",
             ));
         }
+        let is_encrypted = self.secret.apply()?;
+        if is_encrypted {
+            // No row of a plain file that an attempt has left gets into the new one.
+            refuse_plain();
+        }
         if let Some(directory) = &self.data_dir {
-            return self.run_stopped(directory);
+            return self.run_stopped(directory, is_encrypted);
         }
         let mut attempt = 1;
         loop {
             let back_up = |mut source: RemoteSource| {
-                self.write(&mut source)?;
+                self.write(&mut source, is_encrypted)?;
                 source.report_done();
                 Ok(())
             };
@@ -286,16 +296,16 @@ impl CreateArgs {
     }
 
     /// Opens the node in this process, without its ports.
-    fn run_stopped(&self, directory: &Path) -> Result<(), Failure> {
+    fn run_stopped(&self, directory: &Path, is_encrypted: bool) -> Result<(), Failure> {
         self.check_disk(
             disk_of(directory).is_some_and(|disk| Some(disk) == disk_of(&self.target)),
         )?;
         if has_others(directory).map_err(Failure::usage)? {
-            return self.run_survivor(directory);
+            return self.run_survivor(directory, is_encrypted);
         }
         let engine = open_stopped(directory).map_err(Failure::usage)?;
         let written = match engine.take_cut() {
-            Ok(mut source) => self.write(&mut source),
+            Ok(mut source) => self.write(&mut source, is_encrypted),
             Err(error) => Err(Stop::Backup(error)),
         };
         let stopped = engine.shutdown().map_err(Failure::runtime);
@@ -307,15 +317,24 @@ impl CreateArgs {
     }
 
     /// Reads a copy of the directory of a node whose cluster has others.
-    fn run_survivor(&self, directory: &Path) -> Result<(), Failure> {
+    fn run_survivor(&self, directory: &Path, is_encrypted: bool) -> Result<(), Failure> {
         let place = match is_output(&self.target) {
             true => std::env::temp_dir().join("flotilla"),
             false => std::path::absolute(&self.target).map_err(Failure::usage)?,
         };
-        let survivor = Survivor::open(directory, &place, self.partial);
-        let survivor = survivor.map_err(|error| failed(&error))?;
+        let survivor = match &self.copy_dir {
+            Some(folder) => Survivor::open(directory, &folder.join("flotilla"), self.partial),
+            None if is_encrypted => Survivor::open_within(directory, &place, self.partial),
+            None => Survivor::open(directory, &place, self.partial),
+        };
+        let survivor = survivor.map_err(|error| match error.cause() {
+            BackupError::Io(_) | BackupError::Unstored(_) => Failure::runtime(format!(
+                "{error}\n--copy-dir names another folder for the working copy, which is not encrypted"
+            )),
+            _ => failed(&error),
+        })?;
         let written = match survivor.take_cut() {
-            Ok(mut source) => self.write(&mut source),
+            Ok(mut source) => self.write(&mut source, is_encrypted),
             Err(error) => Err(Stop::Backup(error)),
         };
         written.map_err(|stop| match stop {
@@ -327,7 +346,7 @@ impl CreateArgs {
         Ok(())
     }
 
-    fn write(&self, source: &mut dyn Source) -> Result<(), Stop> {
+    fn write(&self, source: &mut dyn Source, is_encrypted: bool) -> Result<(), Stop> {
         let bar = progress(true);
         let begun = Instant::now();
         let mut on_progress = |progress: &Progress| {
@@ -339,14 +358,14 @@ impl CreateArgs {
             }
         };
         if is_output(&self.target) {
-            let info = self.write_stream(source, &mut on_progress)?;
+            let info = self.write_stream(source, is_encrypted, &mut on_progress)?;
             bar.finish_and_clear();
             complain(format_args!("wrote {}", keys(info.keys)));
             say_missing(&info.missing);
             return Ok(self.format.print(&info_json(&info), || ())?);
         }
         let options = BackupOptions::default().full(self.full).replacing(self.force);
-        let options = options.encrypted(self.secret.apply()?);
+        let options = options.encrypted(is_encrypted);
         let file = create(source, &self.target, options, &mut on_progress)?;
         bar.finish_and_clear();
         let result = file_json(&file);
@@ -366,6 +385,7 @@ impl CreateArgs {
     fn write_stream(
         &self,
         source: &mut dyn Source,
+        is_encrypted: bool,
         on_progress: &mut dyn FnMut(&Progress),
     ) -> Result<BackupInfo, Stop> {
         let unwritten = |error: BackupError| -> Stop {
@@ -382,7 +402,7 @@ impl CreateArgs {
             return Err(Failure::usage(text).into());
         }
         let mut out = io::BufWriter::with_capacity(1 << 20, out);
-        let info = match self.secret.apply()? {
+        let info = match is_encrypted {
             true => {
                 let mut out = Encrypted::new(&mut out).map_err(|error| unwritten(error.into()))?;
                 let info = write_to(source, &mut out, on_progress).map_err(unwritten)?;

@@ -25,7 +25,7 @@ use crate::context::destination::{AdminAddr, Origin};
 use crate::databases::db_number;
 use crate::output::Format;
 use crate::port::into_databases;
-use crate::secret::SecretArgs;
+use crate::secret::ReadSecretArgs;
 use crate::streams::{is_input, is_stdin};
 
 /// Restore a backup: as a new cluster, or into one that runs.
@@ -81,7 +81,7 @@ pub struct RestoreArgs {
     cluster_name: Option<String>,
 
     #[command(flatten)]
-    secret: SecretArgs,
+    secret: ReadSecretArgs,
 
     #[command(flatten)]
     format: Format,

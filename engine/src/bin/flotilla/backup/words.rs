@@ -88,6 +88,12 @@ pub fn say_lost(shards: usize) {
     }
 }
 
+/// The result is not whole, for a reason that is named already.
+pub fn say_incomplete(words: &str) {
+    complain(words);
+    LACKS_KEYS.store(true, Ordering::Relaxed);
+}
+
 /// True if the result lacks keys.
 pub fn lacks_keys() -> bool {
     LACKS_KEYS.load(Ordering::Relaxed)

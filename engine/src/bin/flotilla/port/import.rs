@@ -19,10 +19,11 @@ use super::line::Line;
 use super::redis::{Redis, RedisArgs};
 use super::selection::Selection;
 use super::writer::{Refused, WriteOptions, Writer};
+use crate::backup::words::say_incomplete;
 use crate::data::TargetArgs;
 use crate::databases::db_number;
 use crate::output::Format;
-use crate::secret::SecretArgs;
+use crate::secret::ReadSecretArgs;
 use crate::streams::is_stdin;
 
 /// What a file is shows within these.
@@ -39,7 +40,8 @@ const BAD_LINES_MAX: u64 = 20;
 /// "type" and "items" instead of "value". Existing keys are overwritten. Keys whose time is
 /// over are left out.
 ///
-/// A Redis is copied with all its databases, and a Redis cluster with all its members.
+/// A Redis is copied with all its databases, and a Redis cluster with all its members. If anything is left out that
+/// you have not excluded, the command names it and ends with exit code 3.
 ///
 /// The import can be repeated, for example after it was interrupted: the result is the same.
 #[derive(Debug, Args)]
@@ -73,7 +75,7 @@ pub struct ImportArgs {
     dry_run: bool,
 
     #[command(flatten)]
-    secret: SecretArgs,
+    secret: ReadSecretArgs,
 
     #[command(flatten)]
     redis: RedisArgs,
@@ -111,6 +113,13 @@ pub fn import(args: &ImportArgs) -> Result<(), Failure> {
         import_lines(&name, lines, &selection, &mut writer)?;
         writer.finish()
     };
+    if !totals.is_whole() {
+        say_incomplete(if args.dry_run {
+            "the import would not be whole"
+        } else {
+            "the import is not whole"
+        });
+    }
     args.format.print(&totals.json(), || say!("{totals}"))
 }
 

@@ -3,10 +3,11 @@
 //! A collection of one part is a row like others. The parts of a larger one are stored one after the other, and meanwhile
 //! a key beside it marks it as incomplete: so `--if-absent` does not keep what an interrupted import has left.
 
+mod dry_run;
 mod merge;
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 
 use flotilla::server::process::{Failure, complain};
@@ -67,14 +68,20 @@ pub struct Writer<'a> {
     length: Option<u64>,
     /// The collection whose next part follows, if it is merged.
     merging: Option<merge::Merging>,
+    /// The databases of the source from which keys have come.
+    sources: BTreeSet<u8>,
     progress: ProgressBar,
     totals: Totals,
 }
 
 /// Rows for one database, and the connection that has selected it.
+#[derive(Default)]
 struct Batch<'a> {
-    /// `None` in a dry run.
+    /// `None` in a dry run that need not or cannot ask which keys exist.
     pipeline: Option<Pipeline<'a>>,
+    is_dry_run: bool,
+    /// Hashes of the absent keys that a dry run has counted: a later line for the same key would find it.
+    predicted: HashSet<u64>,
     commands: Vec<Request>,
     names: Vec<Name>,
     keys: HashSet<Vec<u8>>,
@@ -98,15 +105,16 @@ struct Stored {
 }
 
 impl Batch<'_> {
-    fn store(&mut self) -> Result<Stored, Failure> {
+    /// Sends the commands. `if_absent`: they keep the keys that exist.
+    fn store(&mut self, if_absent: bool) -> Result<Stored, Failure> {
+        let Some(pipeline) = self.pipeline.as_mut().filter(|_| !self.is_dry_run) else {
+            return self.predict(if_absent);
+        };
         let (commands, names) =
             (std::mem::take(&mut self.commands), std::mem::take(&mut self.names));
         self.keys.clear();
         let mut parts = std::mem::take(&mut self.parts);
         let mut stored = Stored::default();
-        let Some(pipeline) = &mut self.pipeline else {
-            return Ok(Stored { written: commands.len() as u64, ..stored });
-        };
         for ((number, key, filling), reply) in names.into_iter().zip(pipeline.request(&commands)?) {
             let filled = match (reply, filling) {
                 (Reply::Simple(_), None) => Some(Filled::Stored { unclaimed: 0 }),
@@ -138,10 +146,13 @@ impl Batch<'_> {
         Ok(stored)
     }
 
-    /// Executes a command at once. True if it replies with a number above 0, which it never does in a dry run, or for a
-    /// key that cannot be.
+    /// Executes a command at once. True if it replies with a number above 0, which it never does for a key that cannot
+    /// be. A dry run executes only `EXISTS`.
     fn ask(&mut self, words: &[&[u8]]) -> Result<bool, Failure> {
-        let Some(pipeline) = &mut self.pipeline else { return Ok(false) };
+        let is_executed = !self.is_dry_run || words[0] == b"EXISTS";
+        let Some(pipeline) = self.pipeline.as_mut().filter(|_| is_executed) else {
+            return Ok(false);
+        };
         match pipeline.call(&[encode(words)])?.pop() {
             Some(Reply::Error(error)) if permanent(&error).is_none() => {
                 Err(pipeline.refused(&error))
@@ -152,13 +163,30 @@ impl Batch<'_> {
 }
 
 impl<'a> Writer<'a> {
-    /// Connects to the node, except for a dry run.
-    pub fn connect(target: &'a Target, options: WriteOptions) -> Result<Writer<'a>, Failure> {
+    /// Connects to the node. A dry run does so only to ask which keys exist, and also works without it.
+    pub fn connect(target: &'a Target, mut options: WriteOptions) -> Result<Writer<'a>, Failure> {
+        if options.is_dry_run
+            && options.if_absent
+            && let Err(failure) = target.connect()
+        {
+            complain(format_args!("{failure}\nThe keys are counted as if none of them existed"));
+            (options.if_absent, options.merges) = (false, false);
+        }
         let totals = Totals { is_dry_run: options.is_dry_run, ..Totals::default() };
-        let (batches, progress) = (BTreeMap::new(), progress(true));
+        let (batches, sources, progress) = (BTreeMap::new(), BTreeSet::new(), progress(true));
         let (rows, bytes, length, merging) = (0, 0, None, None);
-        let mut writer =
-            Writer { target, options, batches, rows, bytes, length, merging, progress, totals };
+        let mut writer = Writer {
+            target,
+            options,
+            batches,
+            rows,
+            bytes,
+            length,
+            merging,
+            sources,
+            progress,
+            totals,
+        };
         writer.batch(writer.options.db.unwrap_or(0))?;
         Ok(writer)
     }
@@ -173,14 +201,25 @@ impl<'a> Writer<'a> {
         Ok(match self.batches.entry(db) {
             Entry::Occupied(found) => found.into_mut(),
             Entry::Vacant(missing) => {
-                let pipeline = match self.options.is_dry_run {
+                let WriteOptions { is_dry_run, if_absent, .. } = self.options;
+                let pipeline = match is_dry_run && !if_absent {
                     true => None,
                     false => Some(Pipeline::connect(self.target, db)?),
                 };
-                let (commands, names, keys) = (Vec::new(), Vec::new(), HashSet::new());
-                missing.insert(Batch { pipeline, commands, names, keys, parts: HashMap::new() })
+                missing.insert(Batch { pipeline, is_dry_run, ..Batch::default() })
             }
         })
+    }
+
+    /// The database into which the keys of database `source` go.
+    fn destination(&mut self, source: u8) -> u8 {
+        let Some(db) = self.options.db else { return source };
+        if self.sources.insert(source) && self.sources.len() == 2 {
+            self.complain(format_args!(
+                "the keys of several databases go into database {db}: of those with the same name only one is kept"
+            ));
+        }
+        db
     }
 
     /// Stores a row, at the latest with the next [`flush`](Writer::flush). Returns earlier rows that
@@ -200,13 +239,14 @@ impl<'a> Writer<'a> {
             words.push(b"NX");
         }
         let request = Request { bytes: encode(&words), commands: 1 };
-        self.add(self.options.db.unwrap_or(row.db), request, (number, row.key, None))
+        let db = self.destination(row.db);
+        self.add(db, request, (number, row.key, None))
     }
 
     /// As [`Writer::put`], for the next part of a collection.
     pub fn put_part(&mut self, number: u64, mut part: Part) -> Result<Vec<Refused>, Failure> {
         part.key.splice(..0, self.options.under.iter().copied());
-        part.db = self.options.db.unwrap_or(part.db);
+        part.db = self.destination(part.db);
         if part.number == 0 && part.expires_at_ms.is_some_and(|time| time <= now_ms()) {
             (self.length, self.merging) = (None, None);
             self.leave_out("expired", 1);
@@ -220,7 +260,7 @@ impl<'a> Writer<'a> {
             }
             return Ok(refused);
         }
-        if self.options.merges && !self.options.is_dry_run && is_mergeable(part.kind) {
+        if self.options.merges && is_mergeable(part.kind) {
             return self.merge_part(number, part);
         }
         let mut refused = self.flush()?;
@@ -233,7 +273,7 @@ impl<'a> Writer<'a> {
         let (length, batch) = (filling.length, self.batch(part.db)?);
         batch.commands.push(request);
         batch.names.push((number, part.key.clone(), Some(filling)));
-        let stored = batch.store()?;
+        let stored = batch.store(false)?;
         let is_refused = !stored.refused.is_empty();
         if is_refused && part.number > 0 {
             batch.ask(&[b"DEL", &part.key])?;
@@ -284,10 +324,10 @@ impl<'a> Writer<'a> {
     /// Waits until all rows are stored. Returns those that were refused.
     pub fn flush(&mut self) -> Result<Vec<Refused>, Failure> {
         (self.rows, self.bytes) = (0, 0);
-        let mut refused = Vec::new();
+        let (mut refused, if_absent) = (Vec::new(), self.options.if_absent);
         for db in self.batches.keys().copied().collect::<Vec<_>>() {
             let batch = self.batch(db)?;
-            let (count, mut stored) = (batch.commands.len() as u64, batch.store()?);
+            let (count, mut stored) = (batch.commands.len() as u64, batch.store(if_absent)?);
             refused.extend(self.merge_whole(db, std::mem::take(&mut stored.to_merge))?);
             self.progress.inc(count);
             refused.extend(self.count(db, stored));
@@ -302,12 +342,26 @@ impl<'a> Writer<'a> {
             *self.totals.written.entry(db).or_default() += stored.written;
         }
         self.leave_out("existing", stored.existing);
-        self.leave_out("pending but deleted from a stream", stored.unclaimed);
+        self.lose("pending but deleted from a stream", stored.unclaimed);
         stored.refused
     }
 
-    /// Counts keys that are not stored, by a reason or their type.
-    pub fn leave_out(&mut self, what: &str, count: u64) {
+    /// Counts what should have been stored and is not, by a reason or its type.
+    pub fn lose(&mut self, what: &str, count: u64) {
+        self.totals.has_lost |= count > 0;
+        self.leave_out(what, count);
+    }
+
+    /// Reports something else that the copy lacks, or may lack.
+    pub fn note_omission(&mut self, reason: String) {
+        if !self.totals.omissions.contains(&reason) {
+            self.complain(&reason);
+            self.totals.omissions.push(reason);
+        }
+    }
+
+    /// Counts keys that are not to be stored, by a reason.
+    fn leave_out(&mut self, what: &str, count: u64) {
         if count > 0 {
             *self.totals.left_out.entry(what.to_owned()).or_default() += count;
         }
@@ -323,7 +377,7 @@ impl<'a> Writer<'a> {
         for Refused { key, reason, .. } in refused {
             self.name_left_out(key, reason);
         }
-        self.leave_out("refused (named above)", refused.len() as u64);
+        self.lose("refused (named above)", refused.len() as u64);
     }
 
     fn name_left_out(&self, key: &[u8], reason: &str) {
@@ -358,9 +412,18 @@ pub struct Totals {
     merged: (u64, u64),
     /// By reason or type.
     left_out: BTreeMap<String, u64>,
+    /// Some of these should have been stored.
+    has_lost: bool,
+    /// What else the copy lacks, as sentences.
+    omissions: Vec<String>,
 }
 
 impl Totals {
+    /// False if the copy lacks something that the options have not excluded.
+    pub fn is_whole(&self) -> bool {
+        !self.has_lost && self.omissions.is_empty()
+    }
+
     pub fn json(&self) -> serde_json::Value {
         let mut json = serde_json::json!({
             "keys": self.written.values().sum::<u64>(), "databases": self.written,
@@ -368,6 +431,10 @@ impl Totals {
         });
         if let (keys @ 1.., elements) = self.merged {
             json["merged"] = serde_json::json!({ "keys": keys, "elements": elements });
+        }
+        if !self.is_whole() {
+            json["incomplete"] = true.into();
+            json["omissions"] = self.omissions.clone().into();
         }
         json
     }
@@ -383,7 +450,8 @@ impl fmt::Display for Totals {
         }
         if let (merged @ 1.., elements) = self.merged {
             let plural = if elements == 1 { "" } else { "s" };
-            write!(f, "\nmerged {elements} element{plural} into {}", keys(merged))?;
+            let verb = if self.is_dry_run { "would merge" } else { "merged" };
+            write!(f, "\n{verb} {elements} element{plural} into {}", keys(merged))?;
         }
         for (at, (what, count)) in self.left_out.iter().enumerate() {
             write!(f, "{}{count} {what}", if at == 0 { "\nleft out: " } else { ", " })?;

@@ -3,6 +3,8 @@
 //! It changes no element that is there, so it can be repeated. Lists and streams are never merged: an element of a list has
 //! no name by which it could be recognized, and a stream takes no entry below its last id.
 
+use std::collections::BTreeSet;
+
 use flotilla_shard::collection::Kind;
 
 use super::part::Part;
@@ -57,6 +59,30 @@ pub fn request(part: &Part) -> Request {
     }
     commands.push(encode(&[b"EXEC"]));
     Request { bytes: commands.concat(), commands: commands.len() }
+}
+
+/// The transaction of a dry run, which only asks whether each element is there.
+pub fn question(part: &Part) -> Request {
+    let name: &[u8] = match part.kind {
+        Kind::Hash => b"HEXISTS",
+        Kind::SortedSet => b"ZSCORE",
+        _ => b"SISMEMBER",
+    };
+    let elements: BTreeSet<&Vec<u8>> = part.items.iter().filter_map(|item| item.first()).collect();
+    let mut commands = vec![encode(&[b"MULTI"]), encode(&[b"TYPE", &part.key])];
+    commands.extend(elements.into_iter().map(|element| encode(&[name, &part.key, element])));
+    commands.push(encode(&[b"EXEC"]));
+    Request { bytes: commands.concat(), commands: commands.len() }
+}
+
+/// Turns the replies to a [`question`] into those that the [`request`] would get: 1 for each absent element.
+pub fn as_if_merged(replies: Vec<Reply>) -> Vec<Reply> {
+    let added = |reply| match reply {
+        Reply::Integer(0) | Reply::Bulk(None) => Reply::Integer(1),
+        Reply::Integer(_) | Reply::Bulk(_) => Reply::Integer(0),
+        other => other,
+    };
+    replies.into_iter().map(added).collect()
 }
 
 /// Judges the elements of the reply to `EXEC`; `None` if they are not those of the transaction.

@@ -34,6 +34,14 @@ pub trait Server {
 
     /// False for a Redis before 7.0, which lacks `PEXPIRETIME`.
     fn has_expire_time(&self) -> bool;
+
+    /// Called with the fields of a hash before they are passed on.
+    fn check_fields(&mut self, _key: &[u8], _items: &[Item]) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Called when a collection has changed while it was read, so that its copy is missing or wrong.
+    fn note_changed(&mut self) {}
 }
 
 /// Collections of one database that are to be read.
@@ -206,7 +214,7 @@ impl<E: From<Failure>> Reading<'_, '_, E> {
     }
 
     /// The elements of a reply; `None` if the key or group is gone.
-    fn list_in(&self, reply: Reply) -> Result<Option<Vec<Reply>>, Failure> {
+    fn list_in(&mut self, reply: Reply) -> Result<Option<Vec<Reply>>, Failure> {
         match reply {
             Reply::List(list) => Ok(Some(list)),
             Reply::Error(error) if error.starts_with("WRONGTYPE") => {
@@ -226,7 +234,8 @@ impl<E: From<Failure>> Reading<'_, '_, E> {
         self.list_in(reply)
     }
 
-    fn warn(&self, words: &str) {
+    fn warn(&mut self, words: &str) {
+        self.server.note_changed();
         complain(format_args!("`{}` {words}", escape_key(self.key)));
     }
 
@@ -288,6 +297,9 @@ impl<E: From<Failure>> Reading<'_, '_, E> {
                 (entries, next)
             }
         };
+        if self.kind == Kind::Hash {
+            self.server.check_fields(self.key, &items)?;
+        }
         items.into_iter().try_for_each(|item| self.parts.push(item))?;
         Ok(next)
     }

@@ -8,6 +8,12 @@ pub fn primaries(list: &str, own: &str) -> Vec<String> {
     list.lines().filter_map(|line| primary(line, own)).collect()
 }
 
+/// The slots of the member that replies. Those in brackets are being moved.
+pub fn own_slots(list: &str) -> Option<String> {
+    let is_own = |line: &&str| line.split(' ').nth(2).is_some_and(|flags| flags.contains("myself"));
+    Some(list.lines().find(is_own)?.splitn(9, ' ').nth(8)?.to_owned())
+}
+
 fn primary(line: &str, own: &str) -> Option<String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let [_, address, flags, _, _, _, _, _, _slot, ..] = words[..] else { return None };

@@ -11,7 +11,7 @@ use super::server::Server;
 use crate::client::{Reply, encode};
 use crate::data::{parts_of, pattern_of};
 use crate::port::clock::now_ms;
-use crate::port::collections::part::kind_named;
+use crate::port::collections::part::{Item, kind_named};
 use crate::port::collections::reading::{self, Collections, Server as _};
 use crate::port::line::Row;
 use crate::port::writer::{Refused, Writer};
@@ -74,7 +74,7 @@ impl Server<'_> {
                 [Reply::Simple(kind), _] => {
                     match kind_named(kind) {
                         Some(kind) => collections.push((key, kind)),
-                        None => writer.leave_out(&String::from_utf8_lossy(kind), 1),
+                        None => writer.lose(&String::from_utf8_lossy(kind), 1),
                     }
                     continue;
                 }
@@ -151,7 +151,7 @@ impl Server<'_> {
                 // It has vanished.
                 [_, Some(Reply::Bulk(None)), _] => continue,
                 [_, Some(Reply::Error(error)), _] if error.starts_with("WRONGTYPE") => {
-                    writer.leave_out("of a changed type", 1);
+                    writer.lose("of a changed type", 1);
                     continue;
                 }
                 [Some(Reply::Error(error)), ..]
@@ -182,6 +182,14 @@ impl reading::Server for Server<'_> {
 
     fn has_expire_time(&self) -> bool {
         self.has_expire_time
+    }
+
+    fn check_fields(&mut self, key: &[u8], items: &[Item]) -> Result<(), Failure> {
+        self.check_expiries(key, items)
+    }
+
+    fn note_changed(&mut self) {
+        self.omissions.changed += 1;
     }
 
     fn call_all(&mut self, commands: &[Vec<u8>]) -> Result<Vec<Reply>, Failure> {

@@ -3,6 +3,7 @@
 //! * [`server`]: a connection to one Redis, and what it lacks when it refuses something.
 //! * [`cluster`]: the members of a Redis cluster.
 //! * [`keys`]: the keys of one database.
+//! * [`omissions`]: what else a copy lacks.
 //!
 //! All members are found and asked for their databases before the first key is stored. `SCAN` returns every key that
 //! exists all the time, some of them twice.
@@ -11,6 +12,7 @@
 
 mod cluster;
 mod keys;
+mod omissions;
 mod server;
 
 use std::path::PathBuf;
@@ -66,12 +68,16 @@ impl RedisArgs {
 pub struct Redis<'a> {
     args: &'a RedisArgs,
     members: Vec<Member>,
+    /// Why these may not be all members and databases.
+    doubts: Vec<String>,
 }
 
 /// A Redis that has keys.
 struct Member {
     target: Target,
     databases: Vec<u32>,
+    /// Its slots before the first key was read, if it is a primary of a Redis cluster.
+    slots: Option<String>,
 }
 
 impl<'a> Redis<'a> {
@@ -92,13 +98,18 @@ impl<'a> Redis<'a> {
         }
         let addresses =
             if args.redis_only { vec![named.addr.clone()] } else { server.members()? };
-        let mut redis = Redis { args, members: Vec::new() };
+        let mut redis = Redis { args, members: Vec::new(), doubts: Vec::new() };
+        let mut look = |server: &mut Server<'_>| -> Result<_, Failure> {
+            let found = (server.databases(args.redis_db)?, server.slots()?);
+            redis.doubts.append(&mut server.omissions.reasons);
+            Ok(found)
+        };
         for addr in addresses {
             let target = Target { addr, timeout: node.timeout, is_node: false };
-            let databases = match target.addr == named.addr {
-                true => server.databases(args.redis_db)?,
+            let (databases, slots) = match target.addr == named.addr {
+                true => look(&mut server)?,
                 false => Server::connect(&target, args)
-                    .and_then(|mut other| other.databases(args.redis_db))
+                    .and_then(|mut other| look(&mut other))
                     .map_err(|failure| unreachable_member(&named, &failure))?,
             };
             if options.db.is_none()
@@ -107,24 +118,47 @@ impl<'a> Redis<'a> {
                 let words = "copy one after the other, each with --redis-db N and --db M";
                 return Err(Failure::usage(format!("{}: {missing}; {words}", target.addr)));
             }
-            redis.members.push(Member { target, databases });
+            redis.members.push(Member { target, databases, slots });
         }
         Ok(redis)
     }
 
     /// Copies the keys that have this prefix.
     pub fn copy(self, prefix: &[u8], writer: &mut Writer<'_>) -> Result<(), Failure> {
-        for Member { target, databases } in &self.members {
+        self.doubts.iter().for_each(|doubt| writer.note_omission(doubt.clone()));
+        for (at, Member { target, databases, .. }) in self.members.iter().enumerate() {
             let mut server = Server::connect(target, self.args)?;
+            server.check_link()?;
+            // All members have the same. Who asks for some keys expects no more.
+            if at == 0 && prefix.is_empty() && self.args.redis_db.is_none() {
+                server.check_beside_keys()?;
+            }
             for db in databases {
                 server.select(*db)?;
+                server.count_expiring_hashes(*db)?;
                 // Others have been refused, or all keys go into one that exists.
                 let number = u8::try_from(*db).unwrap_or(0);
                 server.copy_database(number, prefix, writer)?;
             }
+            server.omissions.report(writer);
         }
         let refused = writer.flush()?;
         writer.name_refused(&refused);
+        self.check_slots(writer)
+    }
+
+    /// A key that has moved to a member which was read already is in no scan.
+    fn check_slots(&self, writer: &mut Writer<'_>) -> Result<(), Failure> {
+        for Member { target, slots, .. } in &self.members {
+            let Some(before) = slots else { continue };
+            if before.contains('[') || Server::connect(target, self.args)?.slots()? != *slots {
+                writer.note_omission(format!(
+                    "{} has given or taken slots meanwhile, whose keys may be missing: repeat the import when its \
+                     cluster has stopped moving them",
+                    target.addr
+                ));
+            }
+        }
         Ok(())
     }
 }

@@ -11,7 +11,8 @@ use flotilla::server::resp::DATABASES;
 use flotilla::settings::typed;
 
 use super::RedisArgs;
-use super::cluster::primaries;
+use super::cluster::{own_slots, primaries};
+use super::omissions::Omissions;
 use crate::client::Reply;
 use crate::data::{Connection, Target};
 
@@ -20,6 +21,8 @@ const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 /// How long a Redis may stand still while it loads its data, and how often to look.
 const LOADING_PATIENCE: Duration = Duration::from_secs(60);
 const LOADING_PAUSE: Duration = Duration::from_millis(200);
+/// So many databases are tried if the Redis does not tell which have keys.
+const DATABASES_TRIED: u32 = 1 << 16;
 
 /// A connection to a Redis, logged in.
 pub struct Server<'a> {
@@ -27,6 +30,7 @@ pub struct Server<'a> {
     /// Redis before 7.0 lacks `PEXPIRETIME`.
     pub(super) has_expire_time: bool,
     selected: u32,
+    pub(super) omissions: Omissions,
 }
 
 /// True if the server is a node of this program.
@@ -36,7 +40,7 @@ pub fn is_flotilla(connection: &mut Connection<'_>) -> Result<bool, Failure> {
 }
 
 /// Facts about the server; `None` if it tells them only after a login, or not to this user.
-fn info(connection: &mut Connection<'_>, section: &[u8]) -> Result<Option<String>, Failure> {
+pub fn info(connection: &mut Connection<'_>, section: &[u8]) -> Result<Option<String>, Failure> {
     Ok(match connection.ask(&[b"INFO", section])? {
         Reply::Bulk(Some(text)) => Some(String::from_utf8_lossy(&text).into_owned()),
         Reply::Error(error) if error.starts_with("DENIED") || error.starts_with("ERR max") => {
@@ -44,6 +48,12 @@ fn info(connection: &mut Connection<'_>, section: &[u8]) -> Result<Option<String
         }
         _ => None,
     })
+}
+
+/// True if the facts about a server name this mode. Valkey has another word for it than Redis.
+fn has_mode(facts: &str, mode: &str) -> bool {
+    let mut fields = facts.lines().filter_map(|line| line.split_once(':'));
+    fields.any(|(name, value)| matches!(name, "redis_mode" | "server_mode") && value == mode)
 }
 
 /// The failure for an error reply, with advice.
@@ -87,7 +97,7 @@ impl<'a> Server<'a> {
         }
         log_in(&mut connection, args)?;
         let facts = info(&mut connection, b"server")?;
-        if facts.is_some_and(|facts| facts.contains("redis_mode:sentinel")) {
+        if facts.is_some_and(|facts| has_mode(&facts, "sentinel")) {
             return Err(Failure::usage(format!(
                 "{} is a Redis Sentinel, which has no keys: ask it for the Redis, with `SENTINEL MASTERS`",
                 target.addr
@@ -106,7 +116,7 @@ impl<'a> Server<'a> {
             Reply::Error(error) => error.starts_with("MOVED"),
             _ => true,
         };
-        Ok(Server { connection, has_expire_time, selected: 0 })
+        Ok(Server { connection, has_expire_time, selected: 0, omissions: Omissions::default() })
     }
 
     /// The failure for an error reply, with advice.
@@ -143,17 +153,22 @@ impl<'a> Server<'a> {
             return Ok(found.into_iter().collect());
         }
         // This user may not ask which have keys.
-        for db in 1..u32::from(DATABASES) {
+        for db in 1..DATABASES_TRIED {
             match self.ask_select(db)? {
-                Reply::Error(error) if error.starts_with("NOPERM") => {
-                    let addr = &self.connection.target.addr;
-                    complain(format_args!("only database 0 is copied: {addr} replied: {error}"));
+                Reply::Error(error)
+                    if error.starts_with("NOPERM") || error.contains("unknown command") =>
+                {
+                    self.omit(&format!("refuses SELECT, so only database 0 is copied; --redis-db 0 asks for no more: {error}"));
                     break;
                 }
                 Reply::Error(_) => break,
                 _ => self.selected = db,
             }
-            found.insert(db);
+            // Those that a node does not have matter only if they have keys.
+            if db < u32::from(DATABASES) || self.connection.ask(&[b"DBSIZE"])? != Reply::Integer(0)
+            {
+                found.insert(db);
+            }
         }
         Ok(found.into_iter().collect())
     }
@@ -161,29 +176,52 @@ impl<'a> Server<'a> {
     /// Its own address; in a Redis cluster those of all primaries.
     pub fn members(&mut self) -> Result<Vec<String>, Failure> {
         let addr = self.connection.target.addr.clone();
-        match self.connection.ask(&[b"CLUSTER", b"NODES"])? {
+        let error = match self.connection.ask(&[b"CLUSTER", b"NODES"])? {
             Reply::Bulk(Some(list)) => {
                 let found = primaries(&String::from_utf8_lossy(&list), &addr);
                 // Without slots there are no keys, which the member itself shows.
-                Ok(if found.is_empty() { vec![addr] } else { found })
+                return Ok(if found.is_empty() { vec![addr] } else { found });
             }
-            Reply::Error(error) if error.starts_with("NOPERM") => {
-                match info(&mut self.connection, b"server")? {
-                    Some(facts) if facts.contains("redis_mode:cluster") => {
-                        Err(self.refused(&error))
-                    }
-                    Some(_) => Ok(vec![addr]),
-                    None => {
-                        complain(format_args!(
-                            "{addr} does not tell this user whether it is a member of a Redis cluster: of one, only its own \
-                             keys are copied"
-                        ));
-                        Ok(vec![addr])
-                    }
-                }
+            Reply::Error(error) if !error.contains("cluster support disabled") => error,
+            _ => return Ok(vec![addr]),
+        };
+        match self.is_member()? {
+            Some(true) => {
+                return Err(Failure::runtime(format!(
+                    "{addr} is a member of a Redis cluster, and does not name the others: {error}\nAdvice: the user needs \
+                     the right `+cluster`; or copy from each primary by itself, with --redis-only"
+                )));
             }
-            _ => Ok(vec![addr]),
+            Some(false) => {}
+            None => self.omit(
+                "does not tell this user whether it is a member of a Redis cluster: of one, only its own keys are \
+                 copied. Give the user `+info +cluster`, or add --redis-only",
+            ),
         }
+        Ok(vec![addr])
+    }
+
+    /// Whether it is a member of a Redis cluster; `None` if it does not show that.
+    fn is_member(&mut self) -> Result<Option<bool>, Failure> {
+        if let Some(facts) = info(&mut self.connection, b"server")? {
+            return Ok(Some(has_mode(&facts, "cluster")));
+        }
+        // These keys have different slots.
+        Ok(match self.connection.ask(&[b"EXISTS", b"a", b"b"])? {
+            Reply::Error(error) => ["CROSSSLOT", "CLUSTERDOWN", "MOVED"]
+                .iter()
+                .any(|code| error.starts_with(code))
+                .then_some(true),
+            _ => Some(false),
+        })
+    }
+
+    /// Its [slots](own_slots), if it is a primary of a Redis cluster.
+    pub fn slots(&mut self) -> Result<Option<String>, Failure> {
+        Ok(match self.connection.ask(&[b"CLUSTER", b"NODES"])? {
+            Reply::Bulk(Some(list)) => own_slots(&String::from_utf8_lossy(&list)),
+            _ => None,
+        })
     }
 }
 

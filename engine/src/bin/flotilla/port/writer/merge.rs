@@ -21,7 +21,9 @@ pub(super) struct Merging {
 impl Batch<'_> {
     fn merge(&mut self, parts: &[&Part]) -> Result<Vec<Merged>, Failure> {
         let Some(pipeline) = &mut self.pipeline else { return Ok(Vec::new()) };
-        let requests: Vec<_> = parts.iter().map(|part| merging::request(part)).collect();
+        let is_dry_run = self.is_dry_run;
+        let request = if is_dry_run { merging::question } else { merging::request };
+        let requests: Vec<_> = parts.iter().map(|part| request(part)).collect();
         let replies = pipeline.request(&requests)?;
         let judge = |(part, reply): (&&Part, Reply)| match reply {
             Reply::Error(error) => match permanent(&error) {
@@ -29,6 +31,7 @@ impl Batch<'_> {
                 None => Err(pipeline.refused(&error)),
             },
             Reply::List(replies) => {
+                let replies = if is_dry_run { merging::as_if_merged(replies) } else { replies };
                 merging::judge(part.kind, &replies).ok_or_else(|| pipeline.confused("a merge"))
             }
             _ => Err(pipeline.confused("a merge")),

@@ -73,7 +73,7 @@ pub fn use_secret(secret: &[u8]) {
 }
 
 /// From now on this process reads only backups and exports that are encrypted with one of its [secrets](use_secret).
-/// Only these are authenticated: whoever can write to their place can put a plain file there.
+/// Only these are authenticated: any process that can write to their place can put a plain file there.
 pub fn refuse_plain() {
     REFUSES_PLAIN.store(true, Ordering::Relaxed);
 }

@@ -78,8 +78,7 @@ pub fn run_compound<B: Backend>(
         }
         Compound::Cluster(request) => Box::pin(cluster::ask(context, request, deadline).map(Ok)),
         Compound::Pubsub(question, viewer) => {
-            let asked = pubsub::ask(context, question, viewer, deadline);
-            Box::pin(async move { Ok(asked.await) })
+            Box::pin(pubsub::ask(context, question, viewer, deadline).map(Ok))
         }
         Compound::Clear(parts) => {
             let asked = parts.into_iter().map(|range| backend.delete_range(range, deadline));

@@ -5,25 +5,10 @@
 use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
 
-use super::server::{Server, info};
+use super::server::{Omissions, Server, info};
 use crate::client::Reply;
 use crate::port::collections::part::Item;
 use crate::port::writer::Writer;
-
-/// What was found at one Redis, and is not reported yet.
-#[derive(Default)]
-pub struct Omissions {
-    /// Each is a sentence.
-    pub reasons: Vec<String>,
-    /// Collections that changed while they were read. They are named already.
-    pub changed: u64,
-    /// Fields of hashes that were copied without their expiry.
-    expiring_fields: u64,
-    /// The last hash that was named for these.
-    named: Option<Vec<u8>>,
-    /// The hashes of the selected database with fields that expire; `None` if the Redis does not count them.
-    expiring_hashes: Option<u64>,
-}
 
 impl Omissions {
     /// Passes them on to the totals of the import.
@@ -40,11 +25,6 @@ fn number_behind(text: &str, name: &str) -> Option<u64> {
 }
 
 impl Server<'_> {
-    /// Notes a sentence that begins with the address of this Redis.
-    pub(super) fn omit(&mut self, words: &str) {
-        self.omissions.reasons.push(format!("{} {words}", self.connection.target.addr));
-    }
-
     /// Looks for what belongs to no key.
     pub fn check_beside_keys(&mut self) -> Result<(), Failure> {
         let memory = info(&mut self.connection, b"memory")?.unwrap_or_default();

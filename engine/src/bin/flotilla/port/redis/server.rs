@@ -12,7 +12,6 @@ use flotilla::settings::typed;
 
 use super::RedisArgs;
 use super::cluster::{own_slots, primaries};
-use super::omissions::Omissions;
 use crate::client::Reply;
 use crate::data::{Connection, Target};
 
@@ -31,6 +30,21 @@ pub struct Server<'a> {
     pub(super) has_expire_time: bool,
     selected: u32,
     pub(super) omissions: Omissions,
+}
+
+/// What was found at one Redis, and is not reported yet.
+#[derive(Default)]
+pub struct Omissions {
+    /// Each is a sentence.
+    pub reasons: Vec<String>,
+    /// Collections that changed while they were read. They are named already.
+    pub changed: u64,
+    /// Fields of hashes that were copied without their expiry.
+    pub expiring_fields: u64,
+    /// The last hash that was named for these.
+    pub named: Option<Vec<u8>>,
+    /// The hashes of the selected database with fields that expire; `None` if the Redis does not count them.
+    pub expiring_hashes: Option<u64>,
 }
 
 /// True if the server is a node of this program.
@@ -122,6 +136,11 @@ impl<'a> Server<'a> {
     /// The failure for an error reply, with advice.
     pub fn refused(&self, error: &str) -> Failure {
         refused(self.connection.target, error)
+    }
+
+    /// Notes a sentence that begins with the address of this Redis.
+    pub(super) fn omit(&mut self, words: &str) {
+        self.omissions.reasons.push(format!("{} {words}", self.connection.target.addr));
     }
 
     /// Uses this database for what follows.

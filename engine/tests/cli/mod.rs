@@ -19,6 +19,7 @@ mod packages;
 mod port;
 
 mod redis;
+mod secrets;
 mod shards;
 mod text;
 mod typed;

@@ -1,5 +1,6 @@
 //! The last refusals, for `ACL LOG`. Repeated ones count together.
 
+use super::user::User;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -52,6 +53,15 @@ pub struct Denial {
 impl Denial {
     /// The most bytes of each name in the description of the client.
     pub const NAME_BYTES_MAX: usize = OBJECT_BYTES_MAX;
+
+    /// The object; empty if it is a key that `reader` may not know and has not named itself.
+    pub fn object_for(&self, reader: &User) -> &[u8] {
+        // Patterns cannot be matched against a key that was shortened.
+        let is_known = self.object.len() < OBJECT_BYTES_MAX && reader.may_know(&self.object);
+        let is_shown =
+            self.reason != "key" || is_known || reader.may_know_all() || self.user == reader.name;
+        if is_shown { &self.object } else { &[] }
+    }
 }
 
 /// The last refusals of a server, the newest first.

@@ -225,15 +225,16 @@ tests:
     promql_expr_test:
       - expr: ALERTS
         eval_time: 59m
-        exp_samples: []
-      - expr: ALERTS
-        eval_time: 62m
         exp_samples:
-          - labels: 'ALERTS{alertname="FlotillaInsecure", alertstate="firing", instance="since", severity="ticket"}'
+          - labels: 'ALERTS{alertname="FlotillaInsecure", alertstate="firing", instance="always", severity="ticket"}'
             value: 1
       - expr: ALERTS
         eval_time: 26h
-        exp_samples: []
+        exp_samples:
+          - labels: 'ALERTS{alertname="FlotillaInsecure", alertstate="firing", instance="always", severity="ticket"}'
+            value: 1
+          - labels: 'ALERTS{alertname="FlotillaInsecure", alertstate="firing", instance="since", severity="ticket"}'
+            value: 1
 
   # One in ten commands of `busy` is refused for ten minutes. Those of `wrong` are invalid. `stops` refuses
   # many in the second before its restart.
@@ -313,7 +314,7 @@ tests:
           - exp_labels: { severity: ticket, instance: soon }
             exp_annotations:
               summary: "the certificate of soon ends in 10d 0h 0m 0s"
-              description: "Clients will refuse it then, and other nodes a month later. Run `flotilla cert renew`."
+              description: "Clients will refuse it then, and other nodes a month later. `flotilla status` says whether to renew it, an intermediate or the authority."
 
   # The backups of `c` end after the first one, and the node that made it is restarted. `d` never had any.
   - interval: 15m

@@ -1,17 +1,27 @@
 # Alert rules. Severity `page`: data or service is at risk now; `ticket`: within the week.
 #
 #   promtool check rules configs/prometheus/alerts.yml
-#   promtool test rules configs/prometheus/alerts-test.yml
+#   promtool test rules configs/prometheus/*-test.yml
 #
 # docs/operations.md#alerts says what to do about each alert, and docs/monitoring.md how `flotilla-bench alerts` checks
 # them. That takes each multiple of 60 in an expression for seconds.
 #
 # increase() ignores what a counter has at its first scrape, such as damage that was found while the node started. So
 # alerts about single events also match counters above 0 of processes that started within the same period.
+# Alerts about states fire for as long as the state lasts, also if it was there at the first scrape.
 
 groups:
   - name: flotilla
     rules:
+      - record: cluster:flotilla_backup_timestamp_seconds:max
+        # Nodes forget their last backup when they restart. This series feeds on itself, and so remembers it for as long
+        # as the cluster is scraped.
+        expr: |
+          max by (cluster) (
+            max_over_time(flotilla_backup_timestamp_seconds[1w])
+              or max_over_time(cluster:flotilla_backup_timestamp_seconds:max[1w])
+          ) and on (cluster) max_over_time(flotilla_backup_timestamp_seconds[1w])
+
       - alert: FlotillaNodeDown
         expr: up{job="flotilla"} == 0
         for: 1m
@@ -31,10 +41,12 @@ groups:
           description: "Shards without a majority of their replicas serve nothing until nodes come back."
 
       - alert: FlotillaNoLossSurvived
-        # A cluster that never survived a loss, such as a single node, is not meant.
+        # Meant are clusters of three nodes or more, and those that were so lately, unless they keep a single copy.
         expr: |
           min by (cluster) (flotilla_losses_survived) < 1
-            and max by (cluster) (max_over_time(flotilla_losses_survived[1w])) >= 1
+            and (count by (cluster) (up{job="flotilla"}) >= 3
+              or max by (cluster) (max_over_time(flotilla_losses_survived[1w])) >= 1)
+            unless max by (cluster) (flotilla_copies) == 1
         for: 30m
         labels:
           severity: page
@@ -284,30 +296,39 @@ groups:
           description: "More clients than limits.connections_max."
 
       - alert: FlotillaInsecure
-        # Nodes on several machines cannot do otherwise. This is about one that could, until a day ago.
-        expr: max by (instance) (flotilla_insecure) == 1 and max by (instance) (min_over_time(flotilla_insecure[1d])) == 0
+        expr: max by (instance) (flotilla_insecure) == 1
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $labels.instance }} has begun to listen beyond loopback, without protection"
-          description: "Restarted with --insecure: anyone who reaches its ports can read and change all data."
+          summary: "{{ $labels.instance }} listens beyond loopback without protection"
+          description: "It runs with --insecure: anyone who reaches its ports can read and change all data."
 
       - alert: FlotillaCertificateEnds
+        # Also for its intermediates and its authority.
         expr: (min by (instance) (flotilla_certificate_expiry_seconds) > 0) - time() < 14 * 86400
         labels:
           severity: ticket
         annotations:
           summary: "the certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: "Clients will refuse it then, and other nodes a month later. Run `flotilla cert renew`."
+          description: "Clients will refuse it then, and other nodes a month later. `flotilla status` says whether to renew it, an intermediate or the authority."
 
       - alert: FlotillaBackupOld
-        # A day and a half: for backups that are made once a day. A cluster without any is not meant.
-        expr: time() - max by (cluster) (max_over_time(flotilla_backup_timestamp_seconds[1w]) > 0) > 1.5 * 86400
+        # A day and a half: for backups that are made once a day.
+        expr: time() - (cluster:flotilla_backup_timestamp_seconds:max > 0) > 1.5 * 86400
         labels:
           severity: ticket
         annotations:
           summary: "the last backup of {{ $labels.cluster }} is {{ $value | humanizeDuration }} old"
           description: "What was written since would be lost with the cluster. Run `flotilla backup create`, and see why its schedule did not."
+
+      - alert: FlotillaBackupMissing
+        expr: cluster:flotilla_backup_timestamp_seconds:max == 0
+        for: 3d
+        labels:
+          severity: ticket
+        annotations:
+          summary: "no backup of {{ $labels.cluster }} is known"
+          description: "All data would be lost with the cluster. Schedule `flotilla backup create`, or see why its schedule has never worked."
 
       - alert: FlotillaKeysClosed
         expr: max by (instance) (flotilla_shards_restoring) > 0

@@ -37,8 +37,10 @@ pub(super) struct Series {
 pub(super) struct Rule {
     pub(super) name: String,
     pub(super) query: String,
-    /// Its `for:`, in seconds.
+    /// Its `for:`, in seconds. Recording rules have none, and no alerts.
+    #[serde(default)]
     pub(super) duration: f64,
+    #[serde(default)]
     pub(super) alerts: Vec<Alert>,
     #[serde(default, rename = "lastError")]
     last_error: String,

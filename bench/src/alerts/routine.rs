@@ -31,8 +31,9 @@ const ARCHIVE: &str = "engine/tests/released/6954a67/three-nodes.tar.gz";
 const NAME: &str = "flotilla";
 const BORDERS: &str = "k,t";
 
-/// They are about the disk of this machine, which other programs fill too.
-const NOT_JUDGED: [&str; 2] = ["FlotillaDiskFilling", "FlotillaDiskFullSoon"];
+/// Two are about the disk of this machine, which other programs fill too. The third is right: the scene makes no backup.
+const NOT_JUDGED: [&str; 3] =
+    ["FlotillaDiskFilling", "FlotillaDiskFullSoon", "FlotillaBackupMissing"];
 
 async fn steps(props: Props) -> anyhow::Result<Fired> {
     let data = scratch_directory("flotilla-alerts-", None)?;

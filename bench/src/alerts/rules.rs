@@ -23,7 +23,10 @@ impl Rules {
                 format!("cannot read {}: name the repository with --repository", path.display())
             })
         };
-        Ok(Rules { text: read("alerts.yml")?, tests: read("alerts-test.yml")? })
+        Ok(Rules {
+            text: read("alerts.yml")?,
+            tests: read("alerts-test.yml")? + &read("alerts-days-test.yml")?,
+        })
     }
 
     /// The names of the alerts.

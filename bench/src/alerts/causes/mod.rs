@@ -28,7 +28,8 @@ pub(super) static SCENES: [&Scene; 12] = [
 ];
 
 /// Alerts whose causes are not made, and why.
-pub(super) const NOT_MADE: [(&str, &str); 3] = [
+pub(super) const NOT_MADE: [(&str, &str); 4] = [
+    ("FlotillaBackupMissing", "its cause is only that days pass"),
     (
         "FlotillaKeysLocked",
         "its cause is the loss of a majority within the milliseconds of a transaction",

@@ -78,7 +78,10 @@ pub enum RouteError {
     #[error("corrupt data: {0}")]
     Corrupt(String),
     /// The disk of the shard's leader is full; it serves reads and deletions only. Without effect.
-    #[error("the disk of the shard's leader is full: only reads and deletes are served")]
+    #[error(
+        "the disk of the shard's leader is full, or has less free than its reserve: only reads and deletes are served; \
+         free some space, or lower the setting storage.disk_reserve"
+    )]
     DiskFull,
     /// A backup is being restored there. Without effect.
     #[error("{}", Refusal::Restoring)]

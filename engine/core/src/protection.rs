@@ -2,6 +2,7 @@
 //!
 //! Both are read again every few seconds by those who use them.
 
+use crate::error::quoted_os_error;
 use flotilla_router::access::Password;
 use flotilla_router::tls::{AUTHORITIES, CERTIFICATE, CertsError, Contents, KEY, Tls};
 use std::io;
@@ -19,16 +20,18 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub fn certificates(folder: &Path, cluster: &str, permits_plain: bool) -> Result<Tls, String> {
     let (folder, place) = (folder.to_owned(), folder.to_owned());
     let read = move || {
+        // A renewed key that the next start would refuse is refused now.
+        if exposure(&folder.join(KEY)) == Exposure::Curable {
+            return Err(CertsError { file: KEY, problem: readable_by_all(&folder.join(KEY)) });
+        }
         Ok(Contents {
             authorities: read_certs(&folder, AUTHORITIES)?,
             certificate: read_certs(&folder, CERTIFICATE)?,
             key: read_certs(&folder, KEY)?,
         })
     };
-    let loaded = Tls::new(Arc::new(read), cluster, permits_plain);
-    let tls = loaded.map_err(|error| explain(&place, &error))?;
     check_privacy(&place.join(KEY))?;
-    Ok(tls)
+    Tls::new(Arc::new(read), cluster, permits_plain).map_err(|error| explain(&place, &error))
 }
 
 /// The file of authorities in `folder`, which may have no other.
@@ -60,6 +63,11 @@ pub fn explain(folder: &Path, error: &CertsError) -> String {
     let (path, problem) = (folder.join(error.file), &error.problem);
     let (path, folder) = (path.display(), folder.display());
     let advice = match error.file {
+        _ if quoted_os_error(problem)
+            .is_some_and(|it| it.kind() == io::ErrorKind::PermissionDenied) =>
+        {
+            format!("give the folder to the user of this process: chown -R USER {folder}")
+        }
         AUTHORITIES => format!(
             "copy it from where the cluster's authority was created, or create one with `flotilla cert ca --certs {folder}`"
         ),
@@ -138,29 +146,50 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     std::fs::read(path)
 }
 
-/// Refuses a secret that every user can read, if this process could change that. Mounted secrets often have such
-/// modes, on file systems that only the container sees.
-#[cfg(unix)]
-fn check_privacy(key: &Path) -> Result<(), String> {
-    use std::os::unix::fs::MetadataExt;
-    const OTHERS_READ: u32 = 0o004;
-    let Ok(found) = std::fs::metadata(key) else { return Ok(()) };
-    if found.mode() & OTHERS_READ == 0 {
-        return Ok(());
+/// Whether every user can read a secret.
+#[derive(PartialEq, Eq)]
+enum Exposure {
+    Private,
+    /// Yes, and this process could change that.
+    Curable,
+    /// Yes. Mounted secrets often have such modes, on file systems that only the container sees.
+    Incurable,
+}
+
+/// Refuses a secret that every user can read, if this process could change that.
+fn check_privacy(secret: &Path) -> Result<(), String> {
+    let file = secret.display();
+    match exposure(secret) {
+        Exposure::Private => {}
+        Exposure::Curable => return Err(format!("{file} {}", readable_by_all(secret))),
+        Exposure::Incurable => {
+            tracing::warn!(%file, "every user of this machine can read this secret");
+        }
     }
-    let is_writable = rustix::fs::statvfs(key)
-        .is_ok_and(|mount| !mount.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY));
-    let key = key.display();
-    if is_writable && found.uid() == rustix::process::geteuid().as_raw() {
-        return Err(format!("{key} can be read by every user of this machine: chmod 600 {key}"));
-    }
-    tracing::warn!(file = %key, "every user of this machine can read this secret");
     Ok(())
 }
 
+fn readable_by_all(secret: &Path) -> String {
+    format!("can be read by every user of this machine: chmod 600 {}", secret.display())
+}
+
+#[cfg(unix)]
+fn exposure(secret: &Path) -> Exposure {
+    use std::os::unix::fs::MetadataExt;
+    const OTHERS_READ: u32 = 0o004;
+    let found = std::fs::metadata(secret).ok().filter(|found| found.mode() & OTHERS_READ != 0);
+    let Some(found) = found else { return Exposure::Private };
+    let is_writable = rustix::fs::statvfs(secret)
+        .is_ok_and(|mount| !mount.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY));
+    match is_writable && found.uid() == rustix::process::geteuid().as_raw() {
+        true => Exposure::Curable,
+        false => Exposure::Incurable,
+    }
+}
+
 #[cfg(not(unix))]
-fn check_privacy(_: &Path) -> Result<(), String> {
-    Ok(())
+fn exposure(_: &Path) -> Exposure {
+    Exposure::Private
 }
 
 #[cfg(test)]

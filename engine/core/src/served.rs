@@ -32,6 +32,10 @@ impl ServerInfo for Engine {
         self.scripts().map(|scripts| scripts.0.subscriptions().clone()).unwrap_or_default()
     }
 
+    fn disk_reserve_bytes(&self) -> Option<u64> {
+        self.first_node().map(|node| node.disk_reserve_bytes)
+    }
+
     fn diagnosis(&self) -> Arc<Diagnosis> {
         self.lanes().map(|lanes| lanes.diagnosis().clone()).unwrap_or_default()
     }

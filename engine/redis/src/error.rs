@@ -217,6 +217,19 @@ impl CommandError {
         CommandError { kind, text: Cow::Owned(text) }
     }
 
+    /// Adds the size of the reserve to `DISKFULL`. The leader's refusal has none, so it is that of this node.
+    pub fn with_disk_reserve(
+        mut self,
+        reserve_bytes: impl FnOnce() -> Option<u64>,
+    ) -> CommandError {
+        if self.kind == ErrorKind::DiskFull
+            && let Some(bytes) = reserve_bytes()
+        {
+            self.text.to_mut().extend(format!(" ({} MiB on this node)", bytes >> 20).bytes());
+        }
+        self
+    }
+
     /// A committed command failed and changed nothing.
     pub fn of_failure(failure: CommandFailure) -> CommandError {
         match failure {

@@ -72,6 +72,11 @@ pub trait ServerInfo: Send + Sync + 'static {
         Arc::default()
     }
 
+    /// The free space below which the node refuses new data; `None` if it is not known.
+    fn disk_reserve_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Ends the scripts that run on the node. False: there is none.
     fn end_scripts(&self) -> bool {
         false

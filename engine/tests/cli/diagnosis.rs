@@ -163,6 +163,29 @@ fn a_full_disk_is_a_finding_and_an_event_and_the_log_names_keys_on_request() {
     node.process.await_log("key=\"refused-key\"");
 }
 
+/// A reserve above the free space stands for a volume that is too small for the default one.
+#[test]
+fn a_small_volume_is_explained_by_the_reserve_its_size_and_its_setting() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = rustix::fs::statvfs(dir.path()).unwrap();
+    if disk.f_bavail * disk.f_frsize >= 1 << 40 {
+        return eprintln!("skipped: no reserve is as large as the free space of this disk");
+    }
+    let reserve = ("FLOTILLA_STORAGE__DISK_RESERVE", "1TiB");
+    let mut check = flotilla(&["config", "check", "--data-dir"]);
+    let checked = crate::kit::run(check.arg(dir.path()).envs([reserve])).stderr;
+    let node = Node::of(Process::start(serve(dir.path(), &[]).envs([reserve])));
+    let words = ["reserve", "1048576 MiB", "storage.disk_reserve"];
+    for request in ["SET k v", "RPUSH l v", "EVAL \"return redis.call('set', KEYS[1], 1)\" 1 k"] {
+        let reply = node.redis(request);
+        assert!(words.iter().all(|word| reply.contains(word)), "{request}: {reply}");
+    }
+    node.process.await_log("a reserve of 1048576 MiB (storage.disk_reserve)");
+    await_answer(&node, "explain", &words);
+    await_answer(&node, "status", &["reserve of 1TiB (storage.disk_reserve)"]);
+    assert!(checked.contains("writes would be refused"), "{checked}");
+}
+
 #[test]
 fn a_user_who_may_only_watch_reads_no_keys() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,6 +1,6 @@
-//! Reads the end of a certificate's validity (RFC 5280, section 4.1), for warnings and metrics.
+//! Reads the end of a certificate's validity, its issuer and its subject (RFC 5280, section 4.1), for warnings and metrics.
 //!
-//! rustls does not expose it, and a parser of whole certificates would add 23 crates to every program.
+//! rustls does not expose them, and a parser of whole certificates would add 23 crates to every program.
 //!
 //! What is absent: any decision about trust. rustls verifies certificates, and their times, by itself.
 
@@ -13,17 +13,28 @@ const GENERALIZED_TIME: u8 = 0x18;
 const SEQUENCE: u8 = 0x30;
 const VERSION: u8 = 0xa0;
 
-/// The field `notAfter` of a certificate in DER. `None` if that is malformed, or before 1970.
-pub(super) fn expiry(mut certificate: &[u8]) -> Option<SystemTime> {
+/// The contents of the fields `issuer`, `validity` and `subject` of a certificate in DER.
+fn fields(mut certificate: &[u8]) -> Option<[&[u8]; 3]> {
     let mut signed = take(&mut certificate, SEQUENCE)?;
     let mut fields = take(&mut signed, SEQUENCE)?;
     // Version 1 has no such field.
     take(&mut fields, VERSION);
-    // Serial number, algorithm, issuer.
-    for tag in [INTEGER, SEQUENCE, SEQUENCE] {
+    // Serial number, algorithm.
+    for tag in [INTEGER, SEQUENCE] {
         take(&mut fields, tag)?;
     }
-    let mut validity = take(&mut fields, SEQUENCE)?;
+    let mut next = || take(&mut fields, SEQUENCE);
+    Some([next()?, next()?, next()?])
+}
+
+/// The encoded names of a certificate in DER. `None` if that is malformed.
+pub(super) fn issuer_and_subject(certificate: &[u8]) -> Option<(&[u8], &[u8])> {
+    fields(certificate).map(|[issuer, _, subject]| (issuer, subject))
+}
+
+/// The field `notAfter` of a certificate in DER. `None` if that is malformed, or before 1970.
+pub(super) fn expiry(certificate: &[u8]) -> Option<SystemTime> {
+    let [_, mut validity, _] = fields(certificate)?;
     take(&mut validity, UTC_TIME).or_else(|| take(&mut validity, GENERALIZED_TIME))?;
     let (year, rest) = match take(&mut validity, UTC_TIME) {
         Some(time) => {

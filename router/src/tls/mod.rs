@@ -2,7 +2,7 @@
 //!
 //! A node has a certificate, its key, and the authorities that it trusts: see [`contents`]. Between
 //! nodes both sides show a certificate ([`nodes`]); clients verify that of the node, and may show one of a user
-//! ([`users`]).
+//! ([`users`]). A node verifies its own as they will ([`own`]), also before it takes up a new one ([`renewal`]).
 //!
 //! Invariants:
 //!
@@ -18,18 +18,23 @@ mod contents;
 mod errors;
 mod expiry;
 mod nodes;
+mod own;
+mod renewal;
 mod stream;
 mod users;
 
-pub use contents::{AUTHORITIES, CERTIFICATE, CertsError, Contents, KEY};
+pub use contents::{AUTHORITIES, CERTIFICATE, CertsError, Contents, KEY, plain_pem, signing_key};
 pub use errors::explain;
+pub use own::{Check, Holder, Objection};
 pub use stream::{Detached, ReadHalf, Stream, WriteHalf};
 
 use crate::sockets;
 use arc_swap::ArcSwap;
 use contents::Certificates;
+use flotilla_shard::NodeId;
+use own::OwnCertificate;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{ServerName, UnixTime};
+use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 use std::fmt;
 use std::io;
@@ -41,8 +46,6 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use users::Guests;
 
-/// Interval of looking for new certificates.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// A TLS session begins with this byte, and no other protocol of the node does.
 const HANDSHAKE: u8 = 0x16;
 /// How long a client may take for its handshake.
@@ -62,14 +65,14 @@ struct Certified {
     cluster: String,
     permits_plain: bool,
     current: ArcSwap<Configs>,
+    /// See [`Tls::warnings`].
+    warnings: ArcSwap<Vec<String>>,
 }
 
 /// What follows from the present certificates.
 struct Configs {
     contents: Contents,
-    expires: SystemTime,
-    /// Why other nodes will refuse the certificate, if they will: it may be one for clients alone.
-    doubt: Option<String>,
+    own: OwnCertificate,
     /// For nodes that call.
     nodes: Arc<ServerConfig>,
     /// For calls to other nodes.
@@ -102,14 +105,13 @@ impl Tls {
         permits_plain: bool,
     ) -> Result<Tls, CertsError> {
         let current = Configs::new(read()?, cluster)?;
-        if let Some(error) = &current.doubt {
-            tracing::warn!(error, "other nodes will refuse this node's certificate");
-        }
+        current.log_objections();
         let certified = Certified {
             read,
             cluster: cluster.to_owned(),
             permits_plain,
             current: ArcSwap::from_pointee(current),
+            warnings: ArcSwap::default(),
         };
         Ok(Tls(Some(Arc::new(certified))))
     }
@@ -124,39 +126,24 @@ impl Tls {
         self.0.is_some()
     }
 
-    /// The end of the validity of the node's certificate.
+    /// The earliest end among the node's certificate, its intermediates and its authority.
     pub fn expires(&self) -> Option<SystemTime> {
-        Some(self.0.as_ref()?.current.load().expires)
+        Some(self.0.as_ref()?.current.load().own.expires())
     }
 
-    /// Takes up new certificates soon after they are written, for as long as it is polled. Files that do not belong
-    /// together change nothing: they are usually replaced one after the other.
-    pub async fn watch(self) {
-        let Some(certified) = self.0 else { return };
-        let mut refused: Option<(Contents, bool)> = None;
-        loop {
-            tokio::time::sleep(RELOAD_INTERVAL).await;
-            let read = certified.clone();
-            let Ok(renewed) = tokio::task::spawn_blocking(move || read.renewed()).await else {
-                return;
-            };
-            match renewed {
-                Ok(None) => refused = None,
-                Ok(Some(configs)) => {
-                    tracing::info!("took up new certificates");
-                    certified.current.store(Arc::new(configs));
-                    refused = None;
-                }
-                Err((contents, error)) => {
-                    let is_repeated = refused.as_ref().is_some_and(|(known, _)| *known == contents);
-                    let is_logged = refused.as_ref().is_some_and(|(_, is_logged)| *is_logged);
-                    if is_repeated && !is_logged {
-                        tracing::error!(%error, "new certificates are not used, and the former ones still are");
-                    }
-                    refused = Some((contents, is_repeated));
-                }
-            }
-        }
+    /// A sentence for the operator if that end is near.
+    pub fn reminder(&self) -> Option<String> {
+        self.0.as_ref()?.current.load().own.reminder()
+    }
+
+    /// All reasons for which other nodes or clients would refuse the certificate now, if `node` shows it.
+    pub fn objections(&self, node: Option<NodeId>) -> Vec<Objection> {
+        self.0.as_ref().map(|it| it.current.load().own.objections(node)).unwrap_or_default()
+    }
+
+    /// True if the node has a certificate, and that is not valid for `host`, a name or an address.
+    pub fn lacks_host(&self, host: &str) -> bool {
+        self.0.as_ref().is_some_and(|it| !it.current.load().own.names_host(host))
     }
 
     /// Takes a connection that was accepted. Plain text is returned as it is: if it is not permitted, the caller
@@ -241,38 +228,18 @@ impl Certified {
         let session = session.map_err(explain)?;
         Ok(Session::new(session.into(), &self.cluster).into())
     }
-
-    /// The configurations for new contents of the files; `None` if they are the present ones.
-    fn renewed(&self) -> Result<Option<Configs>, (Contents, CertsError)> {
-        let current = self.current.load();
-        let contents = match (self.read)() {
-            Ok(contents) if contents == current.contents => return Ok(None),
-            Ok(contents) => contents,
-            Err(error) => return Err((Contents::default(), error)),
-        };
-        let renewed = Configs::new(contents.clone(), &self.cluster);
-        let judged = renewed.and_then(|renewed| match &renewed.doubt {
-            // Open connections would hide that until the next restart.
-            Some(error) if current.doubt.is_none() => Err(CertsError {
-                file: CERTIFICATE,
-                problem: format!("would be refused by other nodes: {error}"),
-            }),
-            _ => Ok(renewed),
-        });
-        judged.map(Some).map_err(|error| (contents, error))
-    }
 }
 
 impl Configs {
     fn new(contents: Contents, cluster: &str) -> Result<Configs, CertsError> {
-        let Certificates { chain, key, authorities, expires } = contents.parse()?;
+        let certificates = contents.parse()?;
         let unusable = |error: rustls::Error| CertsError::unusable(&error);
         let provider = provider();
-        let roots = Arc::new(authorities);
+        let roots = Arc::new(certificates.authorities.clone());
         let verifier = nodes::Verifier::new(&roots, &provider, cluster).map_err(unusable)?;
         let verifier = Arc::new(verifier);
-        let verified = verifier.verify(&chain[0], &chain[1..], UnixTime::now());
-        let doubt = verified.err().map(|error| error.to_string());
+        let own = OwnCertificate::new(&certificates, verifier.clone(), &provider, cluster);
+        let Certificates { chain, key, .. } = certificates;
         let mut nodes = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(unusable)?
@@ -297,7 +264,13 @@ impl Configs {
             .map_err(unusable)?;
         let [nodes, clients] = [nodes, clients].map(Arc::new);
         let calls = Arc::new(calls);
-        Ok(Configs { contents, expires, doubt, nodes, calls, clients, guests })
+        Ok(Configs { contents, own, nodes, calls, clients, guests })
+    }
+
+    fn log_objections(&self) {
+        for objection in self.own.objections(None) {
+            tracing::warn!("the certificate {objection}");
+        }
     }
 }
 
@@ -368,7 +341,10 @@ mod tests {
         let certified = tls.0.unwrap();
         let renewed = |contents: Contents| {
             *present.lock() = contents;
-            certified.renewed().map(|configs| configs.is_some()).map_err(|(_, error)| error.file)
+            certified
+                .renewed(Holder::ANY)
+                .map(|configs| configs.is_some())
+                .map_err(|(_, error)| error.file)
         };
         assert_eq!(renewed(own.clone()), Ok(false), "nothing is new");
         let other = files("flotilla://shop/node");

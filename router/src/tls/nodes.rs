@@ -54,22 +54,34 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        let (roots, algorithms) = (&self.roots, self.algorithms.all);
-        leniently(now, |now| {
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                roots,
-                intermediates,
-                now,
-                algorithms,
-            )
-        })?;
+        self.verify_chain(end_entity, intermediates, now)?;
         self.check_name(end_entity)
     }
 
+    /// Verifies that an authority has signed a certificate for a server, whatever its names.
+    pub(super) fn verify_chain(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        leniently(now, |now| self.verify_chain_at(end_entity, intermediates, now))
+    }
+
+    /// The same as clients do it: all of the chain must be valid at `now`.
+    pub(super) fn verify_chain_at(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let (roots, algorithms) = (&self.roots, self.algorithms.all);
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)
+    }
+
     /// Refuses certificates that the authority has given to others than nodes of the cluster.
-    fn check_name(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+    pub(super) fn check_name(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         match names(certificate)?.iter().any(|name| place(&self.name, name).is_some()) {
             true => Ok(()),
             false => Err(Error::InvalidCertificate(CertificateError::NotValidForName)),

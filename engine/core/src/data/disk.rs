@@ -313,6 +313,7 @@ impl DiskMonitor {
             let events = judge.observe(&reading);
             for event in events.into_iter().chain(judge.observe_scarcity(&reading)) {
                 match event {
+                    DiskEvent::Full => log_shortage(&reading, options.reserve_bytes),
                     DiskEvent::Slow => metrics.slow.set(1),
                     DiskEvent::Fast => metrics.slow.set(0),
                     _ => {}
@@ -360,6 +361,18 @@ impl Drop for DiskMonitor {
             let _ = thread.join();
         }
     }
+}
+
+/// A disk that counts as full mostly has space left, which is puzzling without these figures.
+fn log_shortage(reading: &Reading, reserve_bytes: u64) {
+    let mib = |bytes: u64| format!("{} MiB", bytes >> 20);
+    let free = reading.free_bytes.map_or_else(|| "an unknown amount".to_owned(), mib);
+    tracing::error!(
+        "the disk has {free} free, and the node keeps a reserve of {} (storage.disk_reserve), or room for its {} of \
+         rows in memory if that is more: free some space, or use the settings for small volumes in docs/run.md",
+        mib(reserve_bytes),
+        mib(reading.unwritten_bytes)
+    );
 }
 
 /// The probe of a running node.

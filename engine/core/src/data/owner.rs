@@ -4,6 +4,7 @@ use crate::data::directory::Directory;
 use crate::data::lists;
 use crate::error::Error;
 use flotilla_router::bootstrap::BootstrapState;
+use flotilla_router::tls::Holder;
 use flotilla_shard::NodeId;
 use std::path::Path;
 
@@ -33,6 +34,14 @@ impl Owner {
             }
         };
         Ok(Some(Owner { node, was_always_alone: all <= 1, has_others: present > 1 }))
+    }
+
+    /// The owner of `directory` as the holder of a certificate.
+    pub(crate) fn holder(directory: &Path) -> Holder {
+        match Owner::of(directory) {
+            Ok(Some(owner)) => Holder { node: Some(owner.node), has_peers: owner.has_others },
+            Ok(None) | Err(_) => Holder::ANY,
+        }
     }
 }
 

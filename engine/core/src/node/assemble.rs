@@ -158,6 +158,8 @@ pub(super) async fn assemble(
         port: port.clone(),
         health,
         is_temporary: options.temporary.is_some(),
+        #[cfg(feature = "redis")]
+        disk_reserve_bytes: options.disk_reserve_bytes,
         parts: Mutex::new(Some(NodeHandles { upgrade: upgrades.handle(), changes, opener })),
         running: Mutex::new(Some(Running {
             router,

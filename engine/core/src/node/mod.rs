@@ -92,6 +92,9 @@ pub(crate) struct Node {
     /// The process ends after the shutdown: see [`stop`].
     ends_with_process: AtomicBool,
     is_temporary: bool,
+    /// With less free space it refuses new data.
+    #[cfg(feature = "redis")]
+    pub(crate) disk_reserve_bytes: u64,
 }
 
 /// Handles to parts of a running node, for its operators.

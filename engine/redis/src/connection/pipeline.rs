@@ -282,6 +282,7 @@ impl<B: Backend> Pipeline<B> {
             _ => unreachable!("a request that is ready has its result"),
         };
         if let Err(error) = written {
+            let error = error.with_disk_reserve(|| server.server.info.disk_reserve_bytes());
             replies.error(&error.text);
             finished.error = Some(error);
         }

@@ -20,6 +20,7 @@ pub(crate) struct AdminGauges {
     starting: IntGaugeVec,
     backup: IntGauge,
     certificate: IntGauge,
+    copies: IntGauge,
 }
 
 impl AdminGauges {
@@ -36,20 +37,25 @@ impl AdminGauges {
         let starting = "1 while the node starts and waits for what the label says.";
         let backup = "Moment of the last complete backup that was read from this node since its start, in seconds \
                       since the Unix epoch; 0: none.";
-        let certificate = "End of the validity of the node's certificate, in seconds since the Unix epoch; 0: it has none.";
+        let certificate = "Earliest end among the node's certificate, its intermediates and its authority, in seconds \
+                           since the Unix epoch; 0: it has none.";
+        let copies =
+            "Copies that the cluster is to keep of each shard; 0 until the node knows that.";
         registry.register(Box::new(AdminGauges {
             node,
             ready: IntGauge::new("flotilla_ready", ready)?,
             starting: IntGaugeVec::new(Opts::new("flotilla_starting", starting), &["waits_for"])?,
             backup: IntGauge::new("flotilla_backup_timestamp_seconds", backup)?,
             certificate: IntGauge::new("flotilla_certificate_expiry_seconds", certificate)?,
+            copies: IntGauge::new("flotilla_copies", copies)?,
         }))
     }
 }
 
 impl Collector for AdminGauges {
     fn desc(&self) -> Vec<&Desc> {
-        let gauges = [&self.ready, &self.backup, &self.certificate].map(Collector::desc);
+        let gauges =
+            [&self.ready, &self.backup, &self.certificate, &self.copies].map(Collector::desc);
         gauges.into_iter().flatten().chain(self.starting.desc()).collect()
     }
 
@@ -59,6 +65,7 @@ impl Collector for AdminGauges {
             self.backup.set(seconds(node.last_backup()));
             self.certificate.set(seconds(node.certificate_end()));
             let report = NodeReport::new(node.view(), node.health());
+            self.copies.set(report.health.as_ref().map_or(0, |health| health.copies as i64));
             awaited = report.awaits();
             is_ready = Readiness::judge(&report, node.failure(), &[]).ready;
         }
@@ -67,7 +74,8 @@ impl Collector for AdminGauges {
             let value = i64::from(awaited == Some(what));
             self.starting.with_label_values(&[name]).set(value);
         }
-        let gauges = [&self.ready, &self.backup, &self.certificate].map(Collector::collect);
+        let gauges =
+            [&self.ready, &self.backup, &self.certificate, &self.copies].map(Collector::collect);
         gauges.into_iter().flatten().chain(self.starting.collect()).collect()
     }
 }

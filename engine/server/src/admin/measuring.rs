@@ -10,6 +10,7 @@ use bytes::Bytes;
 use flotilla_engine::host::Host;
 use flotilla_engine::splits::escape_key;
 use flotilla_redis::ClientCount;
+use flotilla_redis::ServerInfo;
 use flotilla_shard::diagnosis::StepSums;
 use flotilla_shard::{Lanes, ShardReading};
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,8 @@ pub(super) struct Activity {
     pub(super) events: NodeEvents,
     pub(super) replicas_to_move: usize,
     pub(super) backup_at_ms: Option<u64>,
+    #[serde(default)]
+    pub(super) certificate_warnings: Vec<String>,
 }
 
 /// Stands for all steps together.
@@ -88,6 +91,8 @@ pub struct DiskView {
     pub size_bytes: u64,
     /// The time until new data is refused, at the recent pace; `null`: it is not filling.
     pub full_in_seconds: Option<u64>,
+    /// With less free space new data is refused; `null` from earlier releases.
+    pub reserve_bytes: Option<u64>,
 }
 
 /// A snapshot on its way.
@@ -209,6 +214,7 @@ impl Activity {
             free_bytes: disk.free_bytes,
             size_bytes: disk.size_bytes,
             full_in_seconds: disk.full_in.map(|time| time.as_secs()),
+            reserve_bytes: node.engine().and_then(|engine| engine.disk_reserve_bytes()),
         });
         Activity {
             report,
@@ -225,6 +231,7 @@ impl Activity {
             events,
             replicas_to_move: node.engine().map_or(0, |engine| engine.replicas_to_move()),
             backup_at_ms: node.last_backup().map(unix_ms),
+            certificate_warnings: node.certificate_warnings(),
         }
     }
 }

@@ -59,9 +59,14 @@ pub trait AdminNode: Send + Sync + 'static {
         None
     }
 
-    /// The end of the validity of the node's certificate; `None` without one.
+    /// The earliest end among the node's certificate, its intermediates and its authority; `None` without one.
     fn certificate_end(&self) -> Option<SystemTime> {
         None
+    }
+
+    /// What the operator should do about the node's certificates, a sentence each.
+    fn certificate_warnings(&self) -> Vec<String> {
+        Vec::new()
     }
 
     /// The nodes of the cluster; `None` while unknown. May block for some seconds.

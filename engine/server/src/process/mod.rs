@@ -10,6 +10,7 @@
 mod arguments;
 mod audit;
 mod failure;
+mod files;
 mod limits;
 mod log_filter;
 mod logging;
@@ -21,6 +22,7 @@ mod signals;
 
 pub use arguments::arguments;
 pub use failure::Failure;
+pub use files::{FileReport, check_files};
 pub use log_filter::log_filter;
 pub use logging::{complain, finish_logging, start_logging};
 pub use node::{Listeners, RunningNode, bind};

@@ -22,14 +22,14 @@ use crate::admin::upgrade::UpgradeView;
 use crate::admin::view::NodeView;
 use crate::admin::{AdminNode, AdminServer};
 use crate::local;
-use crate::settings::{Settings, flag_of};
+use crate::settings::{Settings, Size, flag_of};
 use flotilla_engine::host::Owner;
 use flotilla_engine::host::check_not_removed;
 use flotilla_engine::host::{self, Host};
 use flotilla_engine::{Engine, Error, NodeOrder, UpgradeOrder};
 use flotilla_redis::{
     AccessControl, ClientCount, ClusterMode, LoadingServer, RespOptions, RespServer, ServerFacts,
-    informed,
+    ServerInfo, informed,
 };
 use flotilla_router::access::Protection;
 use flotilla_router::sockets::listen;
@@ -120,10 +120,6 @@ fn explain<T>(key: &str, address: &str, bound: io::Result<T>) -> Result<T, Failu
     })
 }
 
-/// Other nodes accept it for another 30 days.
-const CERTIFICATE_ENDED: &str = "the certificate of this node has ended, and clients refuse it: renew it with `flotilla cert \
-                                 renew`";
-
 /// The node as the admin server sees it: starting, and then with its engine.
 struct NodeAccess {
     /// 0 while the node joins a cluster, which gives it an id.
@@ -188,11 +184,19 @@ impl AdminNode for NodeAccess {
         let Some(engine) = self.engine.get() else {
             return NodeView::unborn(self.node_id, &self.cluster);
         };
-        let mut view = NodeView::of(&engine.status());
+        let status = engine.status();
+        let mut view = NodeView::of(&status);
         view.hints.extend(self.hint.clone());
-        if self.protection.tls.expires().is_some_and(|end| end <= SystemTime::now()) {
-            view.hints.push(CERTIFICATE_ENDED.to_owned());
-        }
+        let reserve = engine.disk_reserve_bytes().filter(|_| status.health.is_disk_full);
+        let full = reserve.map(|bytes| {
+            format!(
+                "its disk must have more free than the reserve of {} (storage.disk_reserve): delete keys, enlarge the \
+                 volume, or use the settings for small ones in docs/run.md",
+                Size::bytes(bytes)
+            )
+        });
+        let own = full.into_iter().chain(self.certificate_warnings());
+        view.hints.extend(own.map(|hint| format!("node {}: {hint}", status.node_id)));
         view
     }
 
@@ -261,6 +265,10 @@ impl AdminNode for NodeAccess {
         self.protection.tls.expires()
     }
 
+    fn certificate_warnings(&self) -> Vec<String> {
+        self.protection.tls.warnings()
+    }
+
     fn nodes(&self) -> Option<NodesView> {
         let nodes = self.engine.get()?.blocking().nodes().ok()?;
         Some(NodesView::of(self.engine.get()?.status().node_id, &nodes))
@@ -300,7 +308,7 @@ impl RunningNode {
         if let Some(closed) = &listeners.closed {
             tracing::info!("{closed}");
         }
-        let protection = protection(settings)?;
+        let protection = super::files::prepare_start(settings)?;
         let access = NodeAccess::new(settings, listeners.closed, protection.clone());
         let access = Arc::new(access);
         let exposed = !settings.open_addresses().is_empty();
@@ -445,24 +453,6 @@ fn start_loading(
     };
     let users = host::former_users(&settings.data_dir);
     LoadingServer::start(listeners, options, protection.clone(), (facts, users), reason)
-}
-
-/// Reads certificates and password.
-fn protection(settings: &Settings) -> Result<Protection, Failure> {
-    let mut protection = Protection::default();
-    if !settings.certs.as_os_str().is_empty() {
-        let (certs, cluster) = (&settings.certs, &settings.cluster_name);
-        let loaded = host::protection::certificates(certs, cluster, settings.insecure);
-        protection.tls = loaded.map_err(|error| Failure::usage(format!("certs: {error}")))?;
-    }
-    let file = &settings.password_file;
-    if !file.as_os_str().is_empty() {
-        let loaded = host::protection::password(file).map_err(|error| {
-            Failure::usage(format!("cannot read password_file {}: {error}", file.display()))
-        })?;
-        protection.password = Some(loaded);
-    }
-    Ok(protection)
 }
 
 async fn start_engine(

@@ -6,25 +6,25 @@
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use flotilla::server::certs::{AUTHORITIES, CERTIFICATE, KEY};
+use flotilla::settings::check_cluster_name;
+use flotilla_router::tls::{Check, Contents, Tls, plain_pem};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, SanType,
 };
 use serde_json::{Value, json};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
-use x509_parser::pem::Pem;
 
+use crate::authority::{AUTHORITY_KEY, Authority, invalid, parse};
 use crate::output::Format;
 use crate::tables;
-use flotilla::server::process::Failure;
-
-/// The key of the authority.
-const AUTHORITY_KEY: &str = "ca.key";
+use flotilla::server::process::{Failure, complain};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const AUTHORITY_DAYS: u32 = 3650;
@@ -134,9 +134,10 @@ fn create_authority(folder: &Path, next: bool, format: Format) -> Result<(), Fai
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let signed = params.self_signed(&pair).map_err(Failure::runtime)?;
     fs::create_dir_all(folder).map_err(|error| failed("create", folder, &error))?;
+    ignore_in_git(folder)?;
     write(&key, pair.serialize_pem().as_bytes(), true)?;
     // The newest one signs: it is the first.
-    write(&certificate, &[signed.pem().as_bytes(), &known].concat(), false)?;
+    write(&certificate, &[signed.pem().as_bytes(), &plain_pem(&known)].concat(), false)?;
     format.remark(format_args!("created {} and {}", certificate.display(), key.display()));
     if next {
         format.remark(format_args!(
@@ -145,10 +146,24 @@ fn create_authority(folder: &Path, next: bool, format: Format) -> Result<(), Fai
         ));
     } else {
         format.remark(format_args!(
-            "Keep {AUTHORITY_KEY} secret: who has it can let nodes into the cluster."
+            "Keep {AUTHORITY_KEY} secret: who has it can let nodes into the cluster. Git ignores it; if images are built \
+             from a folder around it, add **/{AUTHORITY_KEY} to their .dockerignore."
         ));
     }
     Ok(())
+}
+
+/// Keeps the keys in `folder` out of a repository around it.
+fn ignore_in_git(folder: &Path) -> Result<(), Failure> {
+    let path = folder.join(".gitignore");
+    let known = fs::read_to_string(&path).unwrap_or_default();
+    if known.lines().any(|line| line == AUTHORITY_KEY) {
+        return Ok(());
+    }
+    let gap = if known.is_empty() || known.ends_with('\n') { "" } else { "\n" };
+    let opened = fs::OpenOptions::new().create(true).append(true).open(&path);
+    let written = opened.and_then(|mut file| writeln!(file, "{gap}{AUTHORITY_KEY}\n{KEY}"));
+    written.map_err(|error| failed("write", &path, &error))
 }
 
 /// Returns the folder of the certificate.
@@ -157,6 +172,7 @@ fn create_node<'a>(
     args: &'a NodeArgs,
     format: Format,
 ) -> Result<&'a Path, Failure> {
+    check_cluster_name(&args.cluster_name).map_err(Failure::usage)?;
     let folder = args.out.as_deref().unwrap_or(certs);
     let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
@@ -190,6 +206,7 @@ fn create_node<'a>(
 }
 
 fn create_client(certs: &Path, args: &ClientArgs, format: Format) -> Result<(), Failure> {
+    check_cluster_name(&args.cluster_name).map_err(Failure::usage)?;
     let (user, folder) = (&args.user, &args.out);
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
     if user.is_empty() || !user.chars().all(is_plain) {
@@ -237,33 +254,43 @@ fn renew(certs: &Path, folder: &Path, format: Format) -> Result<(), Failure> {
 
 /// Creates a key and its certificate with these names in `folder`, signed by the authority in `certs`.
 fn sign(certs: &Path, folder: &Path, names: Vec<SanType>) -> Result<(), Failure> {
-    let (authority, key) = (certs.join(AUTHORITIES), certs.join(AUTHORITY_KEY));
-    let read = |path: &Path| {
-        fs::read_to_string(path).map_err(|error| {
-            let advice =
-                "create an authority with `flotilla cert ca`, or name its folder with --certs";
-            Failure::usage(format!("cannot read {}: {error}: {advice}", path.display()))
-        })
-    };
-    let authorities = read(&authority)?;
-    let signing = KeyPair::from_pem(&read(&key)?).map_err(|error| invalid(&key, error))?;
-    let issuer = Issuer::from_ca_cert_pem(&authorities, signing)
-        .map_err(|error| invalid(&authority, error))?;
+    let authority = Authority::read(certs)?;
     let pair = KeyPair::generate().map_err(Failure::runtime)?;
     let mut params = params(NODE_DAYS, "Flotilla")?;
     params.subject_alt_names = names;
-    params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let signed = params.signed_by(&pair, &issuer).map_err(Failure::runtime)?;
+    let certificate = authority.sign(params, &pair)?.into_bytes();
+    let key = pair.serialize_pem().into_bytes();
+    let contents = Contents { certificate, key, authorities: authority.trusted };
+    verify(&contents).map_err(|problem| invalid(&certs.join(AUTHORITIES), problem))?;
     fs::create_dir_all(folder).map_err(|error| failed("create", folder, &error))?;
-    write(&folder.join(KEY), pair.serialize_pem().as_bytes(), true)?;
-    write(&folder.join(CERTIFICATE), signed.pem().as_bytes(), false)?;
+    write(&folder.join(KEY), &contents.key, true)?;
+    write(&folder.join(CERTIFICATE), &contents.certificate, false)?;
     if folder != certs {
-        write(&folder.join(AUTHORITIES), authorities.as_bytes(), false)?;
+        write(&folder.join(AUTHORITIES), &contents.authorities, false)?;
+    }
+    if authority.days_left < i64::from(NODE_DAYS) {
+        complain(format_args!(
+            "flotilla: warning: the authority ends in {} days, and clients refuse its certificates then: exchange it \
+             before, beginning with `flotilla cert ca --next`",
+            authority.days_left
+        ));
     }
     Ok(())
+}
+
+/// Verifies a new certificate as nodes will. An authority may be limited to other names, for example.
+fn verify(contents: &Contents) -> Result<(), String> {
+    let contents = contents.clone();
+    let tls = Tls::new(Arc::new(move || Ok(contents.clone())), "", false);
+    let objections = tls.map_err(|error| error.to_string())?.objections(None);
+    // Certificates of users are not for nodes of any cluster.
+    match objections.into_iter().find(|objection| objection.check != Check::Cluster) {
+        Some(objection) => Err(format!("what it signs {}", objection.problem())),
+        None => Ok(()),
+    }
 }
 
 /// The parameters of a certificate for so many days from yesterday on: clocks differ.
@@ -359,14 +386,6 @@ fn as_json(path: &Path, certificate: &X509Certificate<'_>, names: &[String]) -> 
         "file": path.to_string_lossy(), "names": names, "expires_at_ms": end.saturating_mul(1000),
         "subject": certificate.subject().to_string(), "issuer": certificate.issuer().to_string(),
     })
-}
-
-fn parse(path: &Path, pem: &[u8]) -> Result<Vec<Pem>, Failure> {
-    Pem::iter_from_buffer(pem).collect::<Result<_, _>>().map_err(|error| invalid(path, error))
-}
-
-fn invalid(path: &Path, error: impl std::fmt::Display) -> Failure {
-    Failure::usage(format!("cannot use {}: {error}", path.display()))
 }
 
 fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use flotilla::settings::Loaded;
 
-use flotilla::server::process::{Failure, SettingsArgs, complain};
+use flotilla::server::process::{Failure, SettingsArgs, check_files, complain};
 use serde_json::{Map, Value, json};
 
 use crate::output::{Format, print_json};
@@ -20,7 +20,7 @@ pub struct ConfigArgs {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Check file, environment and flags; exit code 2 if they are wrong.
+    /// Check file, environment and flags, and the files that they name; exit code 2 if they are wrong.
     Check(SettingsArgs),
     /// Print all effective settings as TOML, with the source of each value.
     Print(SettingsArgs),
@@ -33,6 +33,13 @@ pub fn run(args: &ConfigArgs) -> Result<(), Failure> {
             let loaded = settings.load()?;
             warn(&loaded);
             let settings = &loaded.settings;
+            let report = check_files(settings);
+            for warning in &report.warnings {
+                complain(format_args!("flotilla: warning: {warning}"));
+            }
+            if !report.problems.is_empty() {
+                return Err(Failure::usage(report.problems.join("\n")));
+            }
             let nodes = settings.peers.len().max(1);
             let (node, cluster) = (settings.node_id, &settings.cluster_name);
             let result = json!({ "node_id": node, "nodes": nodes, "cluster_name": cluster });

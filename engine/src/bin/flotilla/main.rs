@@ -14,6 +14,7 @@ macro_rules! say {
 }
 
 mod acl;
+mod authority;
 mod backup;
 mod cert;
 mod client;
@@ -29,6 +30,7 @@ mod manual;
 mod node;
 mod order;
 mod output;
+mod ownership;
 mod placement;
 mod port;
 mod recover;

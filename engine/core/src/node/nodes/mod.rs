@@ -41,6 +41,7 @@ use self::planning::Planning;
 use self::users::{AtStart, KeptUsers};
 use crate::background::wait;
 use crate::data::lists;
+use crate::data::owner::Owner;
 use crate::error::Error;
 use crate::node::agreed;
 use crate::node::ancestry::Ancestry;
@@ -239,7 +240,9 @@ impl NodesParts {
         let settings = std::mem::take(&mut self.settings);
         let comparing =
             runtime.spawn(agreed::compare(settings, self.tls.clone(), self.port.clone()));
-        let watching = runtime.spawn(self.tls.clone().watch());
+        let directory = self.directory.clone();
+        let watching = self.tls.clone().watch_for(Arc::new(move || Owner::holder(&directory)));
+        let watching = runtime.spawn(watching);
         let mut tasks = vec![comparing.abort_handle(), watching.abort_handle()];
         let seeds = std::mem::take(&mut self.seeds);
         if let Some(port) = self.port.get()

@@ -27,7 +27,8 @@ pub(super) fn of(overview: &Overview) -> Vec<String> {
     let nodes = |rule: fn(&Overview, &NodeOverview) -> Option<String>| {
         overview.nodes.iter().filter_map(move |node| rule(overview, node))
     };
-    let of_nodes = [silent, disk_space, disk_speed, stalled, behind].into_iter().flat_map(nodes);
+    let of_nodes =
+        [silent, disk_space, disk_speed, stalled, behind, certificates].into_iter().flat_map(nodes);
     let of_load = [slow_writes, hot_key, hot_shard, busy_client, moves].map(|rule| rule(overview));
     leaderless(overview).into_iter().chain(of_nodes).chain(of_load.into_iter().flatten()).collect()
 }
@@ -87,14 +88,21 @@ fn disk_space(_: &Overview, node: &NodeOverview) -> Option<String> {
     let free =
         node.disk.map(|disk| format!(" ({} free)", ByteSize(disk.free_bytes))).unwrap_or_default();
     if has(node, DISK_FULL) {
+        let size = node.disk.and_then(|disk| disk.reserve_bytes);
+        let size = size.map(|bytes| format!(" of {} MiB", bytes >> 20)).unwrap_or_default();
         return Some(format!(
-            "The disk of node {id} is full{free}: it takes no new data. Make room beyond storage.disk_reserve, or \
-             delete keys."
+            "The disk of node {id} is full{free}: it takes no new data. Make room beyond its reserve{size} \
+             (storage.disk_reserve), or delete keys."
         ));
     }
     let left = node.disk?.full_in_seconds.filter(|left| *left < FULL_SOON.as_secs())?;
     let left = humantime::format_duration(Duration::from_secs(left.div_ceil(60).max(1) * 60));
     Some(format!("The disk of node {id}{free} is full in {left} at the present pace."))
+}
+
+fn certificates(_: &Overview, node: &NodeOverview) -> Option<String> {
+    let warnings = node.certificate_warnings.join("; ");
+    (!warnings.is_empty()).then(|| format!("On node {} {warnings}.", node.node_id))
 }
 
 fn disk_speed(_: &Overview, node: &NodeOverview) -> Option<String> {

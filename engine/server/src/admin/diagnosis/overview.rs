@@ -95,6 +95,9 @@ pub struct NodeOverview {
     pub sync_ms: Option<f64>,
     /// The disk of its data directory.
     pub disk: Option<DiskView>,
+    /// What to do about its certificates, a sentence each.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub certificate_warnings: Vec<String>,
     /// A few words each, such as `disk full`.
     pub problems: Vec<String>,
 }
@@ -251,6 +254,7 @@ impl NodeOverview {
             lag_entries: lags.get(&view.node_id).copied().unwrap_or(0),
             sync_ms: activity.sync_ms,
             disk: activity.disk,
+            certificate_warnings: activity.certificate_warnings.clone(),
             problems: flagged.chain(leads_nothing).collect(),
             ..NodeOverview::default()
         }

@@ -32,6 +32,7 @@ use self::words::{
 use crate::context::destination::AdminAddr;
 use crate::databases::db_number;
 use crate::output::{Format, print_json};
+use crate::ownership::KeptOwner;
 use crate::port::{Row, Selection, StoredCollection};
 use crate::secret::SecretArgs;
 use crate::streams::{self, is_output, is_stdin};
@@ -230,6 +231,7 @@ impl CreateArgs {
             ));
         }
         if let Some(directory) = &self.data_dir {
+            let _owner = KeptOwner::of(directory);
             return self.run_stopped(directory);
         }
         let mut attempt = 1;

@@ -24,6 +24,7 @@ use super::words::{
 use crate::context::destination::{AdminAddr, Origin};
 use crate::databases::db_number;
 use crate::output::Format;
+use crate::ownership::KeptOwner;
 use crate::port::into_databases;
 use crate::secret::SecretArgs;
 use crate::streams::{is_input, is_stdin};
@@ -123,6 +124,7 @@ impl RestoreArgs {
             check_cluster_name(name).map_err(Failure::usage)?;
             options = options.cluster_name(name.clone());
         }
+        let _owner = KeptOwner::of(directory);
         let info = with_progress(|on_progress| match is_stdin(target) {
             true => restore(io::stdin(), directory, &options, on_progress),
             false => restore_from(target, directory, &options, on_progress),

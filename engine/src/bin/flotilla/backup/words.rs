@@ -100,7 +100,8 @@ pub fn say_start(cluster_name: &str, directory: &Path, format: Format) {
         false => format!(" --cluster-name {cluster_name}"),
     };
     format.remark(format_args!(
-        "start it with `flotilla serve --data-dir {}{name}`, and other nodes with --join",
+        "start it with `flotilla serve --data-dir {}{name}` or with that data_dir in its configuration, and other \
+         nodes with --join",
         directory.display()
     ));
 }

@@ -18,6 +18,7 @@ use crate::backup::words::{
 };
 use crate::context::destination::AdminAddr;
 use crate::output::Format;
+use crate::ownership::KeptOwner;
 
 /// Go on with what is left when most copies of some shards are lost for good. If most are left, use `flotilla node
 /// replace` instead.
@@ -116,6 +117,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     if args.dry_run {
         return try_out(data_dir, into, args.format);
     }
+    let _owner = KeptOwner::like(into, data_dir);
     let recovered =
         with_progress(|on_progress| recover(data_dir, into, args.partial, &options, on_progress));
     let recovered = recovered?;

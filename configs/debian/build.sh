@@ -17,6 +17,7 @@ flotilla=${CARGO_TARGET_DIR:-target}/$folder/flotilla
 out=$(dirname "$flotilla")/package
 rm -rf "$out"
 mkdir -p "$out/man"
+configs/debian/settings.sh > "$out/flotilla.toml"
 "$flotilla" man --out "$out/man"
 gzip -9n "$out"/man/*.1
 for shell in bash zsh fish; do

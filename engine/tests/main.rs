@@ -2,6 +2,8 @@
 
 mod admin;
 mod backup;
+#[cfg(feature = "server")]
+mod certificates;
 mod cli;
 mod config;
 #[cfg(feature = "server")]
@@ -28,6 +30,8 @@ mod leases;
 mod meeting;
 mod nodes;
 mod old_copies;
+#[cfg(all(feature = "server", target_os = "linux"))]
+mod pages;
 mod placement;
 #[cfg(feature = "server")]
 mod protection;

@@ -33,7 +33,7 @@ const PORTS: [(&str, &str); 3] = [
 
 /// The names that the manual has for this machine, and for a second one. There is no other cluster to copy from or to.
 const HOSTS: [&[&str]; 2] =
-    [&["127.0.0.1", "10.0.0.1", "db-1.example.com", "db-1", "other", "old"], &["10.0.0.2", "db-2"]];
+    [&["127.0.0.1", "10.0.0.1", "db-1.example.com", "db-1", "other"], &["10.0.0.2", "db-2"]];
 
 const MARK: &str = "or put `<!-- not run: REASON -->` above the block";
 
@@ -128,11 +128,9 @@ impl Machine {
         let is_port = |it: &str| it.len() == 4 && it.parse::<u16>().is_ok();
         let is_host = word.parse::<std::net::IpAddr>().is_ok() || word.ends_with(".example.com");
         let found = match word.rsplit_once(':').filter(|(_, port)| is_port(port)) {
-            Some((host, port)) => {
-                // A node answers as a Redis does.
-                let port = port_at(if port == "6379" { "7001" } else { port });
-                host_at(host).zip(port).map(|(host, port)| self.addresses[host][port].clone())
-            }
+            Some((host, port)) => host_at(host)
+                .zip(port_at(port))
+                .map(|(host, port)| self.addresses[host][port].clone()),
             None if is_host => host_at(word).map(|_| "127.0.0.1".to_owned()),
             None if is_port(word) && (word.starts_with('7') || word.starts_with("63")) => {
                 port_at(word).map(|port| port_of(&self.addresses[0][port]).to_owned())

@@ -18,6 +18,9 @@ use crate::settings::{Settings, Size};
 /// The names of data directories in the samples and in the manuals of this and earlier releases.
 const USUAL_NAMES: [&str; 2] = ["flotilla-data", "data"];
 
+/// The last part of `/var/lib/flotilla`.
+const STATE_FOLDER: &str = "flotilla";
+
 /// A new journal takes so many files at once.
 const FIRST_SEGMENTS: u64 = 2;
 
@@ -145,17 +148,21 @@ fn holds_node(directory: &Path) -> bool {
     directory.join(JOURNAL).is_dir()
 }
 
-/// Refuses to found an empty cluster beside data under the other usual name, or above data under either. That is a
-/// restored backup or a former directory, and the empty cluster would look healthy.
+/// Refuses to found an empty cluster in the service's folder while that has data under another usual name. That is a
+/// restored backup or a former directory, and the empty cluster would look healthy. Elsewhere, directories of several
+/// clusters lie side by side on purpose.
 fn check_not_misplaced(settings: &Settings) -> Result<(), String> {
     let directory = &settings.data_dir;
     if holds_node(directory) || !settings.join.is_empty() {
         return Ok(());
     }
-    let is_usual = USUAL_NAMES.iter().any(|name| directory.ends_with(name));
-    let beside = USUAL_NAMES.map(|name| directory.with_file_name(name));
-    let below = USUAL_NAMES.map(|name| directory.join(name));
-    let mut places = beside.into_iter().filter(|_| is_usual).chain(below);
+    let Ok(whole) = std::path::absolute(directory) else { return Ok(()) };
+    let is_usual = USUAL_NAMES.iter().any(|name| whole.ends_with(name));
+    let folder = whole.parent().filter(|_| is_usual).unwrap_or(&whole);
+    if !folder.ends_with(STATE_FOLDER) {
+        return Ok(());
+    }
+    let mut places = USUAL_NAMES.iter().map(|name| folder.join(name));
     let Some(found) = places.find(|place| holds_node(place)) else { return Ok(()) };
     let (directory, found) = (directory.display(), found.display());
     Err(format!(

@@ -28,7 +28,8 @@ pub(super) fn of(overview: &Overview) -> Vec<String> {
         overview.nodes.iter().filter_map(move |node| rule(overview, node))
     };
     let of_shards = [no_majority, leaderless].into_iter().filter_map(|rule| rule(overview));
-    let of_nodes = [silent, disk_space, disk_speed, stalled, behind].into_iter().flat_map(nodes);
+    let of_nodes =
+        [silent, disk_space, disk_speed, stalled, behind, certificates].into_iter().flat_map(nodes);
     let of_load = [refusals, slow_writes, hot_key, hot_shard, busy_client, moves];
     let of_load = of_load.into_iter().filter_map(|rule| rule(overview));
     of_shards.chain(overview.findings.iter().cloned()).chain(of_nodes).chain(of_load).collect()
@@ -125,14 +126,21 @@ fn disk_space(_: &Overview, node: &NodeOverview) -> Option<String> {
     let free =
         node.disk.map(|disk| format!(" ({} free)", ByteSize(disk.free_bytes))).unwrap_or_default();
     if has(node, DISK_FULL) {
+        let size = node.disk.and_then(|disk| disk.reserve_bytes);
+        let size = size.map(|bytes| format!(" of {} MiB", bytes >> 20)).unwrap_or_default();
         return Some(format!(
-            "The disk of node {id} is full{free}: it takes no new data. Make room beyond storage.disk_reserve, or \
-             delete keys."
+            "The disk of node {id} is full{free}: it takes no new data. Make room beyond its reserve{size} \
+             (storage.disk_reserve), or delete keys."
         ));
     }
     let left = node.disk?.full_in_seconds.filter(|left| *left < FULL_SOON.as_secs())?;
     let left = humantime::format_duration(Duration::from_secs(left.div_ceil(60).max(1) * 60));
     Some(format!("The disk of node {id}{free} is full in {left} at the present pace."))
+}
+
+fn certificates(_: &Overview, node: &NodeOverview) -> Option<String> {
+    let warnings = node.certificate_warnings.join("; ");
+    (!warnings.is_empty()).then(|| format!("On node {} {warnings}.", node.node_id))
 }
 
 fn disk_speed(_: &Overview, node: &NodeOverview) -> Option<String> {

@@ -32,6 +32,7 @@ use self::words::{
 use crate::context::destination::AdminAddr;
 use crate::databases::db_number;
 use crate::output::{Format, print_json};
+use crate::ownership::KeptOwner;
 use crate::port::{Row, Selection, StoredCollection};
 use crate::secret::{ReadSecretArgs, SecretArgs};
 use crate::streams::{self, is_output, is_stdin};
@@ -240,6 +241,7 @@ impl CreateArgs {
             refuse_plain();
         }
         if let Some(directory) = &self.data_dir {
+            let _owner = KeptOwner::of(directory);
             return self.run_stopped(directory, is_encrypted);
         }
         let mut attempt = 1;

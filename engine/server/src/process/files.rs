@@ -97,6 +97,11 @@ fn password(settings: &Settings) -> Result<Option<Password>, String> {
 fn holder(settings: &Settings) -> Holder {
     // What cannot be read is reported when the directory is opened.
     let owner = Owner::of(&settings.data_dir).ok().flatten();
+    if !settings.founders.is_empty() && !host::has_cluster(&settings.data_dir).unwrap_or(false) {
+        let is_own = |address: &String| address.eq_ignore_ascii_case(settings.peer_public_addr());
+        let node = settings.founders.iter().position(is_own).map(|at| NodeId(at as u64 + 1));
+        return Holder { node, has_peers: node.is_none() || settings.founders.len() > 1 };
+    }
     let joins = owner.is_none() && !settings.join.is_empty();
     let has_peers = joins || settings.peers.len() > 1 || owner.is_some_and(|it| it.has_others);
     Holder { node: (!joins).then_some(NodeId(settings.node_id)), has_peers }

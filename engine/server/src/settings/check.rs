@@ -83,7 +83,12 @@ impl Settings {
     pub(crate) fn admin_names(&self) -> Vec<String> {
         let own = [&self.admin_addr, &self.resp_addr, &self.resp_announce, &self.peer_addr];
         let listed = self.peers.get(self.node_id).map(str::to_owned);
-        own.into_iter().chain(&self.admin_hosts).cloned().chain(listed).collect()
+        own.into_iter()
+            .chain([&self.peer_announce])
+            .chain(&self.admin_hosts)
+            .cloned()
+            .chain(listed)
+            .collect()
     }
 
     /// The host and port that Redis clients get; `None`: those where the node listens.

@@ -383,6 +383,7 @@ fn founders_need_an_own_address_and_no_other_identity() {
         (&[founders, own, ("FLOTILLA_NODE_ID", "4")], "leave node_id out"),
         (&[founders, own, ("FLOTILLA_PEERS", "1=db-1:7101")], "give one of them"),
         (&[("FLOTILLA_FOUNDERS", "db-1:7101,DB-1:7101"), own], "twice"),
+        (&[("FLOTILLA_FOUNDERS", "db-1:7101"), own], "a single founder"),
     ] {
         let refused = refusal(from_environment(variables));
         assert!(refused.contains(words), "{variables:?}: {refused}");

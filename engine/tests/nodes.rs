@@ -157,3 +157,19 @@ fn a_node_that_joins_while_most_members_restart_waits_for_them() {
     nodes.extend([cluster.serve(2), cluster.serve(3)]);
     crate::kit::Node::of(joining).await_reply("GET key", "value");
 }
+
+/// For example, it has got a copy of the other's settings.
+#[cfg(feature = "server")]
+#[test]
+fn a_node_that_only_claims_the_address_of_a_stopped_one_does_not_take_its_place() {
+    use crate::kit::{Process, serve};
+    let cluster = TestCluster::new(3);
+    let mut nodes = cluster.serve_all();
+    nodes[0].await_reply("HSET key field value", ":");
+    nodes.pop();
+    let founders = [1, 2, 3].map(|id| cluster.address(id)).join(",");
+    let flags = ["--founders", &founders, "--peer-announce", cluster.address(3)];
+    let impostor = Process::start(&mut serve(&cluster.dir(4), &flags));
+    impostor.await_log("is the address of node 3");
+    cluster.serve(3).await_reply("HGET key field", "value");
+}

@@ -21,8 +21,11 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// The least time that a connection gets.
-const GRACE_MIN: Duration = Duration::from_millis(50);
+/// The least part of its time that a connection gets. With less, honest clients would displace each other at a full port.
+const GRACE_PART_MIN: f64 = 0.25;
+
+/// A node opens so many connections at once. Many groups of this size are no flood.
+const HONEST_MAX: usize = 3;
 
 /// Connections outside the largest group get this many times as long.
 const MINORITY_FACTOR: u32 = 10;
@@ -94,7 +97,7 @@ impl Lobby {
                 }
                 // With fewer seats in use, the queue must move as fast.
                 let filled = seats.count as f64 / self.0.capacity as f64;
-                let grace = self.0.grace.mul_f64(filled).max(GRACE_MIN);
+                let grace = self.0.grace.mul_f64(filled.max(GRACE_PART_MIN));
                 let Some((due, group, id)) = seats.next_to_go(grace) else { return false };
                 if due <= Instant::now()
                     && let Some(occupant) = seats.remove(group, id)
@@ -139,9 +142,10 @@ impl Seats {
     /// The connection whose time is over first, and when that is.
     fn next_to_go(&self, grace: Duration) -> Option<(Instant, Group, u64)> {
         let largest = self.groups.values().map(BTreeMap::len).max()?;
+        let is_flood = largest > HONEST_MAX || largest * 4 > self.count;
         let oldest = self.groups.iter().filter_map(|(group, members)| {
             let (id, occupant) = members.first_key_value()?;
-            let factor = if members.len() == largest { 1 } else { MINORITY_FACTOR };
+            let factor = if is_flood && members.len() == largest { 1 } else { MINORITY_FACTOR };
             Some((occupant.entered + grace * factor, *group, *id))
         });
         oldest.min()

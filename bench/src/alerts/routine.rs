@@ -26,6 +26,9 @@ pub(super) static SCENE: Scene = Scene {
     steps: |props| Box::pin(steps(props)),
 };
 
+/// Prometheus drops empty labels, so without a zone no series would have the label that the rules about zones use.
+const ZONE: &str = "placement.zone = 'north'";
+
 /// Directories of three nodes in format 1, their cluster's name, and the borders of its shards.
 const ARCHIVE: &str = "engine/tests/released/6954a67/three-nodes.tar.gz";
 const NAME: &str = "flotilla";
@@ -47,7 +50,7 @@ async fn steps(props: Props) -> anyhow::Result<Fired> {
         server_args: vec!["--cluster-name".to_owned(), NAME.to_owned()],
         ..props.cluster()
     };
-    let mut stage = Stage::start_at(props, &args, placement, "").await?;
+    let mut stage = Stage::start_at(props, &args, placement, ZONE).await?;
     let clients = Traffic::LIGHT.send(&stage.cluster.resp_addresses());
 
     restart(&mut stage).await?;
@@ -79,7 +82,7 @@ async fn upgrade(stage: &Stage) -> anyhow::Result<()> {
 }
 
 async fn join(stage: &mut Stage, args: &ClusterArgs) -> anyhow::Result<()> {
-    let place = stage.announce(4).await?;
+    let place = stage.announce(4, ZONE).await?;
     stage.cluster.start_joining(args, place)?;
     stage.cluster.wait_ready(READY_TIMEOUT).await?;
     let patience = Patience::new();

@@ -144,11 +144,11 @@ impl Stage {
     }
 
     /// The place of a node that is to join. Returns when Prometheus tries to scrape it.
-    pub(super) async fn announce(&self, id: u64) -> anyhow::Result<NodePlace> {
+    pub(super) async fn announce(&self, id: u64, settings: &str) -> anyhow::Result<NodePlace> {
         let targets = (1..=id).map(|id| (id, self.props.addresses(id).admin));
         self.prometheus.set_targets(&targets.collect())?;
         self.until(&format!("count(up) == {id}")).await?;
-        let wrapper = configure(self.directory(), id, "")?;
+        let wrapper = configure(self.directory(), id, settings)?;
         Ok(NodePlace { addresses: self.props.addresses(id), data: None, wrapper })
     }
 

@@ -96,6 +96,13 @@ fn a_killed_backup_of_a_stopped_node_leaves_no_plain_copy() {
     assert_eq!(files_in(&data), before);
     fs::remove_file(&target).unwrap();
     kill();
-    let _node = cluster.spawn(1);
-    eventually("the copy is gone", || !data.join("backup.copy").exists());
+    let (node, copy) = (cluster.serve(1), data.join("backup.copy"));
+    eventually("the copy is gone", || !copy.exists());
+    drop(node);
+
+    // A folder of that name which is no working copy stays.
+    fs::create_dir(&copy).unwrap();
+    fs::write(copy.join("mine"), "").unwrap();
+    let _node = cluster.serve(1);
+    assert!(copy.join("mine").exists());
 }

@@ -204,6 +204,12 @@ async fn ask_all(
             }
         }
     }
+    // Members of this release admit the node later, in which case the others need not.
+    if request.0 == Kind::JoinInPlace
+        && errors.iter().any(|it| matches!(it, JoinError::NotReady { .. }))
+    {
+        errors.retain(|error| !matches!(error, JoinError::OlderRelease { .. }));
+    }
     Err(summary(errors))
 }
 

@@ -1,15 +1,12 @@
 //! A copy of a data directory that is deleted after use, so that the original is only read.
 
 use super::{BackupError, aside};
-use crate::data::directory::{BACKUP_COPY, JOURNAL, STORE};
+use crate::data::directory::{BACKUP_COPY, COPY_MARK as MARK, JOURNAL, STORE, is_copy};
 use flotilla_storage::fs::{DirectoryLock, FileSystem, LOCK_FILE, LockError, RealFs, free_bytes};
 use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-
-/// Marks the copy. Nothing else is ever deleted.
-const MARK: &str = "copy-that-can-be-deleted";
 
 /// Damaged files that a node has moved aside begin with this.
 const MOVED_ASIDE: &str = "store.redb.damaged";
@@ -33,7 +30,7 @@ impl Scratch {
     /// interrupted attempt has left beside `target` is deleted.
     pub(super) fn copy_within(directory: &Path, target: &Path) -> Result<Scratch, BackupError> {
         let beside = place(directory, target)?;
-        if beside.join(MARK).exists() {
+        if is_copy(&beside) {
             remove_unused(&beside)?;
         }
         Scratch::copy_to(directory, directory.join(BACKUP_COPY))
@@ -44,7 +41,7 @@ impl Scratch {
         let failed = |error: io::Error| BackupError::from(error).at(&path);
         // What an interrupted attempt has left: an empty folder if it had no mark yet, or no longer.
         if path.exists() && fs::remove_dir(&path).is_err() {
-            if !path.join(MARK).exists() {
+            if !is_copy(&path) {
                 let text = "the data directory is copied to there first, but it exists, and is no such copy: move it away";
                 return Err(BackupError::Refused(text.to_owned()).at(&path));
             }

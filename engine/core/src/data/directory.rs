@@ -53,6 +53,9 @@ const SHARED_SESSIONS_FILE: &str = "shared-sessions-until";
 /// The copy of the directory from which an encrypted backup is made while the node is stopped.
 pub(crate) const BACKUP_COPY: &str = "backup.copy";
 
+/// Marks a working copy of a directory. Nothing else is ever deleted.
+pub(crate) const COPY_MARK: &str = "copy-that-can-be-deleted";
+
 /// Marks a directory that a restore is still filling.
 pub(crate) const RESTORING_FILE: &str = "restoring";
 
@@ -324,10 +327,15 @@ impl Directory {
     }
 }
 
+/// True for a working copy. A link is none: its owner could have root delete any folder.
+pub(crate) fn is_copy(path: &Path) -> bool {
+    !path.is_symlink() && path.join(COPY_MARK).exists()
+}
+
 /// Deletes the copy that a killed backup has left. One that is locked is still being read.
 fn remove_backup_copy(path: &Path) {
     let copy = path.join(BACKUP_COPY);
-    if copy.is_dir()
+    if is_copy(&copy)
         && !matches!(RealFs.try_lock(&copy), Err(LockError::Held { .. }))
         && let Err(error) = std::fs::remove_dir_all(&copy)
     {

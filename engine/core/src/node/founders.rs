@@ -7,7 +7,7 @@
 //! | is empty | yes | joins it, in the place of the node that had its address, if there is one |
 //!
 //! Invariant: a cluster is founded only by all founders together, each with an empty directory. So a founder that has lost
-//! its directory never founds a second one, whatever it could not reach at its start.
+//! its directory never founds a second one while another founder has its own, whatever it could not reach at its start.
 //!
 //! What is absent: the [bootstrap](super::bootstrap) and [joining](super::join) themselves.
 
@@ -22,12 +22,17 @@ use flotilla_router::tls::Tls;
 use flotilla_shard::{Lanes, NodeId};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::net::lookup_host;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Longest time for resolving a name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A founder that has answered with the record of a cluster runs by then, unless that cluster never came up.
+const MEMBER_AWAITED: Duration = Duration::from_secs(10);
+
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// Makes the directory part of a cluster unless it is one, and sets the node's id. Returns the open directory with the
 /// record if the node has founded the cluster now.
@@ -47,7 +52,7 @@ pub(super) async fn enter_cluster(
     let founder = founders.iter().find(|(_, address)| is_own(address)).map(|(node, _)| *node);
     let others = options.founders.iter().chain(seeds).filter(|address| !is_own(address));
     let others: Vec<String> = others.cloned().collect();
-    let running = run_on(lanes, running_members(&options.tls, &others)).await;
+    let mut running = run_on(lanes, running_members(&options.tls, &others)).await;
     // The founders that have committed count on one that has promised to take part.
     let has_promised = matches!(known, Some((_, BootstrapState::Prepared(_))));
     let may_found = has_promised || (running.is_empty() && !join::has_asked(&options.directory));
@@ -57,8 +62,14 @@ pub(super) async fn enter_cluster(
         let mut directory = Directory::open(&options.directory, node)?;
         match agree(options, &mut directory, lanes, listener, &founders).await {
             Ok(record) => return Ok(Some((directory, record))),
-            // A founder that was down knows the cluster.
-            Err(BootstrapError::OtherIncarnation { .. }) if !has_promised => directory.discard()?,
+            // A founder that was down knows the cluster, or an earlier attempt to found it.
+            Err(error @ BootstrapError::OtherIncarnation { .. }) if !has_promised => {
+                running = run_on(lanes, await_members(&options.tls, &others)).await;
+                if running.is_empty() {
+                    return Err(Error::Cluster(error.to_string()));
+                }
+                directory.discard()?;
+            }
             Err(error) => return Err(Error::Cluster(error.to_string())),
         }
     } else if let Some((node, _)) = known {
@@ -78,6 +89,18 @@ pub(super) async fn enter_cluster(
     let members = [running, others].concat();
     options.node_id = join::join_cluster(options, listener, &members, lanes).await?;
     Ok(None)
+}
+
+/// As [`running_members`], but waits a while for the first one.
+async fn await_members(tls: &Tls, addresses: &[String]) -> Vec<String> {
+    let until = Instant::now() + MEMBER_AWAITED;
+    loop {
+        let running = running_members(tls, addresses).await;
+        if !running.is_empty() || Instant::now() >= until {
+            return running;
+        }
+        sleep(PAUSE).await;
+    }
 }
 
 /// The addresses at which members of a cluster answer. A name stands for all its addresses.

@@ -12,9 +12,10 @@ use crate::error::Error;
 use crate::node_options::NodeOptions;
 use flotilla_router::peer::{JoinError, JoinRequest, join, join_in_place, removal_notice};
 use flotilla_shard::{FRAMES_NEWEST, Lanes, NodeId, Reader};
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
+use tokio::net::lookup_host;
 
 use super::agreed;
 use super::bootstrap::run_on;
@@ -65,16 +66,24 @@ pub(super) async fn join_cluster(
     let (mut pause, mut said) = (PAUSE_MIN, String::new());
     let answer = loop {
         run_on(lanes, agreed::check_joining(options, members)).await?;
-        let answer = match options.founders.is_empty() {
-            true => run_on(lanes, join(&options.tls, members, request.clone())).await,
-            false => run_on(lanes, join_in_place(&options.tls, members, request.clone())).await,
+        // A node with the copied settings of another one must not have that given up while it restarts.
+        let has_founders = !options.founders.is_empty();
+        let takes_place = has_founders && run_on(lanes, leads_to(&request.address, listener)).await;
+        let answer = match takes_place {
+            true => run_on(lanes, join_in_place(&options.tls, members, request.clone())).await,
+            false => run_on(lanes, join(&options.tls, members, request.clone())).await,
+        };
+        // The name of a machine that was just replaced may still resolve to the old one.
+        let may_pass = |error: &JoinError| {
+            error.is_retryable()
+                || (has_founders && !takes_place && matches!(error, JoinError::Refused { .. }))
         };
         if let Err(JoinError::NotReady { .. }) = answer {
             answered_at = Instant::now();
         }
         match answer {
             Ok(answer) => break answer,
-            Err(error) if error.is_retryable() && answered_at.elapsed() < TIMEOUT => {
+            Err(error) if may_pass(&error) && answered_at.elapsed() < TIMEOUT => {
                 // Each cause once.
                 if said != error.to_string() {
                     said = error.to_string();
@@ -99,6 +108,16 @@ pub(super) fn own_address(options: &NodeOptions, listener: &TcpListener) -> Resu
     let listening = || listener.local_addr().map(|address| address.to_string());
     let address = options.announced.clone().map_or_else(listening, Ok);
     address.map_err(|error| Error::Cluster(error.to_string()))
+}
+
+/// True if `address` resolves to an address of this machine, and to the port of `listener`.
+async fn leads_to(address: &str, listener: &TcpListener) -> bool {
+    let (Ok(own), Ok(mut targets)) = (listener.local_addr(), lookup_host(address).await) else {
+        return false;
+    };
+    let is_here =
+        |ip| ip == own.ip() || (own.ip().is_unspecified() && UdpSocket::bind((ip, 0)).is_ok());
+    targets.any(|target| target.port() == own.port() && is_here(target.ip()))
 }
 
 /// True if an earlier start has asked to join with this directory.

@@ -106,6 +106,11 @@ impl Builder {
                 "a node with founders that listens on all addresses must know its own: give announce",
             );
         }
+        if founders.len() == 1 {
+            return refuse(
+                "a single founder that lost its directory would found a second cluster: list three",
+            );
+        }
         let mut seen = BTreeSet::new();
         match founders.iter().find(|address| !seen.insert(address.to_ascii_lowercase())) {
             Some(twice) => refuse(format!("{twice} is listed twice among the founders")),

@@ -5,7 +5,8 @@
 //! * Foreign keys count against no limit, and the position to continue from is derived from the user's own keys and
 //!   patterns. So a reply is the same with and without foreign keys.
 //! * The exception is a read that runs out of time within a long run of foreign keys. Its position is the prefix that
-//!   at least [`RUN_MIN`] of them share, and one more byte.
+//!   at least [`RUN_MIN`] of them share, and one more byte. Likewise after [`PAGES_MIN`] pages without progress, as over
+//!   many empty shards: the position then differs from the start in its last byte only.
 //!
 //! What is absent: the commands (`keyspace`, `range`).
 
@@ -20,6 +21,9 @@ use std::time::Instant;
 
 /// The fewest consecutive foreign keys within which a read may stop.
 const RUN_MIN: u32 = 10_000;
+
+/// The fewest pages after which a read may stop although it has found nothing to continue from.
+const PAGES_MIN: u32 = 64;
 
 /// A page is enlarged by the number of foreign keys seen so far, but by no more than this.
 const EXTRA_ROWS_MAX: u32 = 4096;
@@ -73,9 +77,14 @@ impl Run {
 
     /// The shortest position behind the first key that is not behind the last one, if the run is long enough.
     fn position(&self) -> Option<Bytes> {
-        let shared = self.first.iter().zip(&self.last).take_while(|(a, b)| a == b).count();
-        (self.count >= RUN_MIN).then(|| self.last.slice(..=shared))
+        (self.count >= RUN_MIN).then(|| shortest_between(&self.first, &self.last))?
     }
+}
+
+/// The shortest key after `first` that is not after `last`.
+fn shortest_between(first: &[u8], last: &Bytes) -> Option<Bytes> {
+    let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+    (first < &last[..]).then(|| last.slice(..=shared))
 }
 
 /// Reads the first rows of `parts` that the user may know, up to the limits of `options`.
@@ -89,17 +98,22 @@ pub async fn read_visible(
     let late = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
     let start = parts.start().cloned();
     let mut read = Visible { rows: Vec::new(), next: start.clone(), failure: None };
-    let (mut run, mut extra_rows, mut bytes) = (Run::default(), 0, 0);
+    let (mut run, mut extra_rows, mut bytes, mut pages) = (Run::default(), 0, 0, 0);
     // After a page of foreign rows, values are not read until the next key of the user is found.
     let mut is_seeking = false;
     while let Some(range) = parts.take(false) {
         let was_late = Instant::now() > late;
         if was_late {
             read.next = run.position().map(|key| database.stored(key)).max(read.next);
+            if read.next == start && pages >= PAGES_MIN {
+                let passed = start.as_ref().and_then(|it| shortest_between(it, &range.start));
+                read.next = passed.max(read.next);
+            }
             if read.next != start {
                 return read;
             }
         }
+        pages += 1;
         let rows_max = options.rows_max - read.rows.len() as u32 + extra_rows;
         let asked = PageOptions { rows_max, keys_only: options.keys_only || is_seeking, ..options };
         let mut page = match backend.page(range.clone(), asked, deadline).await {

@@ -35,7 +35,11 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         while self.stop != Stop::Now {
             tokio::select! {
                 biased;
-                () = poll_fn(|context| self.poll(context)) => break,
+                () = poll_fn(|context| {
+                    // A displaced client must not log in and start writes whose replies it would never get.
+                    let is_displaced = self.state.needs_login && client.is_doomed();
+                    if is_displaced { std::task::Poll::Pending } else { self.poll(context) }
+                }) => break,
                 is_doomed = client.called() => {
                     if is_doomed {
                         return None;

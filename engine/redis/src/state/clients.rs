@@ -265,6 +265,11 @@ impl Client {
     /// the server.
     pub async fn called(&self) -> bool {
         self.called.notified().await;
+        self.is_doomed()
+    }
+
+    /// True if the connection is to be closed.
+    pub fn is_doomed(&self) -> bool {
         self.is_doomed.load(Ordering::Acquire)
     }
 

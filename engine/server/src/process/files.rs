@@ -100,7 +100,7 @@ fn holder(settings: &Settings) -> Holder {
     if !settings.founders.is_empty() && !host::has_cluster(&settings.data_dir).unwrap_or(false) {
         let is_own = |address: &String| address.eq_ignore_ascii_case(settings.peer_public_addr());
         let node = settings.founders.iter().position(is_own).map(|at| NodeId(at as u64 + 1));
-        return Holder { node, has_peers: node.is_none() || settings.founders.len() > 1 };
+        return Holder { node, has_peers: true };
     }
     let joins = owner.is_none() && !settings.join.is_empty();
     let has_peers = joins || settings.peers.len() > 1 || owner.is_some_and(|it| it.has_others);
@@ -158,7 +158,7 @@ fn holds_node(directory: &Path) -> bool {
 /// clusters lie side by side on purpose.
 fn check_not_misplaced(settings: &Settings) -> Result<(), String> {
     let directory = &settings.data_dir;
-    if holds_node(directory) || !settings.join.is_empty() {
+    if holds_node(directory) || (!settings.join.is_empty() && settings.founders.is_empty()) {
         return Ok(());
     }
     let Ok(whole) = std::path::absolute(directory) else { return Ok(()) };

@@ -196,6 +196,9 @@ impl Settings {
             problems
                 .push("founders and peers both list the first nodes: give one of them".to_owned());
         }
+        if self.founders.len() == 1 {
+            problems.push("a single founder that lost its directory would found a second cluster: list three in founders".to_owned());
+        }
         let mut seen = BTreeSet::new();
         if let Some(twice) = self.founders.iter().find(|it| !seen.insert(it.to_ascii_lowercase())) {
             problems.push(format!("founders lists {twice} twice: name each node once"));

@@ -117,10 +117,11 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     if args.dry_run {
         return try_out(data_dir, into, args.format);
     }
-    let _owner = KeptOwner::like(into, data_dir);
     let recovered =
         with_progress(|on_progress| recover(data_dir, into, args.partial, &options, on_progress));
     let recovered = recovered?;
+    // Not before: a directory that was refused may be that of another node.
+    drop(KeptOwner::like(into, data_dir));
     let info = &recovered.info;
     let mut result = restored_json(info, info.keys);
     result["newest_write"] = recovered.newest_write.map(time).into();

@@ -159,3 +159,20 @@ fn what_is_left_to_move_agrees_with_the_replicas_that_are_listed() {
     assert!(refused.stderr.contains("node 3 still holds 4 replicas"), "{refused:?}");
     await_output(&nodes[0], "status", "`flotilla node list` says what they wait for");
 }
+
+#[test]
+fn node_check_says_when_only_the_list_of_nodes_needs_a_node() {
+    let cluster = TestCluster::new(3).flags(&["--copies", "1"]);
+    let mut nodes = cluster.serve_all();
+    let holder = eventually("the shard has one copy", || {
+        let shards = nodes[0].get("/shards").json();
+        let voters = shards["shards"][0]["voters"].as_array().cloned().unwrap_or_default();
+        such_that(voters, |voters| voters.len() == 1)
+    });
+    let holder = nodes.remove(holder[0].as_u64().unwrap() as usize - 1);
+    let other = nodes[0].get("/status").json()["node_id"].as_u64().unwrap();
+    let check = format!("node check {other}");
+    assert!(!await_output(&holder, &check, "may be stopped").stdout.contains("But the list"));
+    kill(nodes.pop());
+    await_output(&holder, &check, "But the list of nodes has no majority without it");
+}

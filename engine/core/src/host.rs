@@ -10,7 +10,7 @@ pub use crate::data::takeover::{Ending, bind, take_port};
 pub use crate::error::quoted_os_error;
 pub use crate::memory::Sizes;
 pub use crate::metrics::{register_insecure, register_process};
-pub use crate::node::check_not_removed;
+pub use crate::node::{check_not_removed, has_asked_to_join};
 pub use crate::node_options::{LOAD_PERIODS, NodeOptions, ZONE_BYTES_MAX, segment_bytes_min};
 pub use crate::options::VALUE_BYTES_LIMIT;
 pub use crate::recovering::Recovering;

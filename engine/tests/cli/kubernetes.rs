@@ -136,8 +136,11 @@ fn a_pod_without_its_volume_waits_until_the_others_have_a_majority() {
     // It cannot know that a cluster exists, and waits for the other founders.
     set.start(2);
     set.running[&2].await_log("waits for other nodes");
+    let status = |set: &StatefulSet| run(&mut set.exec(2, &["status"])).stdout;
+    assert!(status(&set).starts_with("Not bootstrapped yet"), "{}", status(&set));
     set.start(3);
     set.running[&2].await_log("cannot join yet");
+    assert!(status(&set).starts_with("Joining"), "{}", status(&set));
     await_code(&set.addresses[&2][2], "/readyz", 503);
     set.start(1);
     set.await_ready(2);

@@ -121,7 +121,7 @@ async fn leads_to(address: &str, listener: &TcpListener) -> bool {
 }
 
 /// True if an earlier start has asked to join with this directory.
-pub(super) fn has_asked(directory: &Path) -> bool {
+pub fn has_asked(directory: &Path) -> bool {
     directory.join(JOINING).exists()
 }
 

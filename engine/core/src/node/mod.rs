@@ -51,7 +51,7 @@ use flotilla_router::bootstrap::BootstrapRecord;
 use flotilla_router::nodes::MemberState;
 use flotilla_router::peer::PeerStatus;
 use flotilla_shard::{GroupId, KeyRange, Lanes, META_GROUP, NodeId, ShardStatus};
-pub use join::check_not_removed;
+pub use join::{check_not_removed, has_asked as has_asked_to_join};
 use nodes::PeerPort;
 pub(crate) use nodes::change::NodeChanges;
 pub(crate) use nodes::placing::Placing;

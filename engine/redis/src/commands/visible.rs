@@ -87,6 +87,10 @@ fn shortest_between(first: &[u8], last: &Bytes) -> Option<Bytes> {
     (first < &last[..]).then(|| last.slice(..=shared))
 }
 
+fn halfway_to(deadline: Instant) -> Instant {
+    Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2
+}
+
 /// Reads the first rows of `parts` that the user may know, up to the limits of `options`.
 pub async fn read_visible(
     backend: &impl Backend,
@@ -95,8 +99,7 @@ pub async fn read_visible(
     options: PageOptions,
     deadline: Instant,
 ) -> Visible {
-    let late = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
-    let start = parts.start().cloned();
+    let (late, start) = (halfway_to(deadline), parts.start().cloned());
     let mut read = Visible { rows: Vec::new(), next: start.clone(), failure: None };
     let (mut run, mut extra_rows, mut bytes, mut pages) = (Run::default(), 0, 0, 0);
     // After a page of foreign rows, values are not read until the next key of the user is found.
@@ -105,10 +108,8 @@ pub async fn read_visible(
         let was_late = Instant::now() > late;
         if was_late {
             read.next = run.position().map(|key| database.stored(key)).max(read.next);
-            if read.next == start && pages >= PAGES_MIN {
-                let passed = start.as_ref().and_then(|it| shortest_between(it, &range.start));
-                read.next = passed.max(read.next);
-            }
+            let stuck_at = start.as_ref().filter(|_| read.next == start && pages >= PAGES_MIN);
+            read.next = stuck_at.and_then(|at| shortest_between(at, &range.start)).max(read.next);
             if read.next != start {
                 return read;
             }

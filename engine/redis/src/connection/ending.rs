@@ -15,6 +15,7 @@ use super::stop::{Moved, Stop};
 use crate::backend::Backend;
 use crate::options::LOGIN_TIME;
 use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
@@ -35,11 +36,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         while self.stop != Stop::Now {
             tokio::select! {
                 biased;
-                () = poll_fn(|context| {
-                    // A displaced client must not log in and start writes whose replies it would never get.
-                    let is_displaced = self.state.needs_login && client.is_doomed();
-                    if is_displaced { std::task::Poll::Pending } else { self.poll(context) }
-                }) => break,
+                () = poll_fn(|context| self.poll_unless_displaced(context)) => break,
                 is_doomed = client.called() => {
                     if is_doomed {
                         return None;
@@ -87,6 +84,12 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             () = client.killed() => {}
         }
         None
+    }
+
+    /// A displaced client must not log in and start writes whose replies it would never get.
+    fn poll_unless_displaced(&mut self, context: &mut std::task::Context<'_>) -> Poll<()> {
+        let is_displaced = self.state.needs_login && self.state.client.is_doomed();
+        if is_displaced { Poll::Pending } else { self.poll(context) }
     }
 
     /// True if requests are refused because the server stops.

@@ -53,7 +53,7 @@ pub(super) struct Activity {
     pub(super) events: NodeEvents,
     pub(super) replicas_to_move: usize,
     pub(super) backup_at_ms: Option<u64>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) certificate_warnings: Vec<String>,
 }
 

@@ -98,9 +98,7 @@ fn holder(settings: &Settings) -> Holder {
     // What cannot be read is reported when the directory is opened.
     let owner = Owner::of(&settings.data_dir).ok().flatten();
     if !settings.founders.is_empty() && !host::has_cluster(&settings.data_dir).unwrap_or(false) {
-        let is_own = |address: &String| address.eq_ignore_ascii_case(settings.peer_public_addr());
-        let node = settings.founders.iter().position(is_own).map(|at| NodeId(at as u64 + 1));
-        return Holder { node, has_peers: true };
+        return Holder { node: settings.founder_id().map(NodeId), has_peers: true };
     }
     let joins = owner.is_none() && !settings.join.is_empty();
     let has_peers = joins || settings.peers.len() > 1 || owner.is_some_and(|it| it.has_others);

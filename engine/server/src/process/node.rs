@@ -125,6 +125,8 @@ fn explain<T>(key: &str, address: &str, bound: io::Result<T>) -> Result<T, Failu
 struct NodeAccess {
     /// 0 while the node joins a cluster, which gives it an id.
     node_id: u64,
+    /// The id of a founder that has no cluster yet, and its directory.
+    founder: Option<(u64, PathBuf)>,
     cluster: String,
     /// Set once, when the engine runs.
     engine: OnceLock<Engine>,
@@ -157,6 +159,10 @@ impl NodeAccess {
         let former = AccessControl::new(users, protection.password.clone());
         NodeAccess {
             node_id: if joins(settings) { 0 } else { settings.node_id },
+            founder: settings
+                .founder_id()
+                .filter(|_| joins(settings))
+                .map(|id| (id, settings.data_dir.clone())),
             cluster: settings.cluster_name.clone(),
             engine: OnceLock::new(),
             starting: Registry::new(),
@@ -171,6 +177,12 @@ impl NodeAccess {
             former: Arc::new(former.while_starting()),
             protection,
         }
+    }
+
+    /// The node's id until its engine runs. A founder has its own unless it has found a cluster to join.
+    fn starting_id(&self) -> u64 {
+        let founding = self.founder.as_ref().filter(|(_, it)| !host::has_asked_to_join(it));
+        founding.map_or(self.node_id, |(id, _)| *id)
     }
 
     /// The engine and its Redis server run.
@@ -195,7 +207,7 @@ fn joins(settings: &Settings) -> bool {
 impl AdminNode for NodeAccess {
     fn view(&self) -> NodeView {
         let Some(engine) = self.engine.get() else {
-            return NodeView::unborn(self.node_id, &self.cluster);
+            return NodeView::unborn(self.starting_id(), &self.cluster);
         };
         let status = engine.status();
         let mut view = NodeView::of(&status);
@@ -215,7 +227,7 @@ impl AdminNode for NodeAccess {
 
     fn health(&self) -> Option<HealthView> {
         let Some(engine) = self.engine.get() else {
-            let joining = self.node_id == 0;
+            let joining = self.starting_id() == 0;
             return Some(HealthView { opening: self.had_data, joining, ..HealthView::default() });
         };
         let status = engine.status();
@@ -454,6 +466,10 @@ fn start_loading(
         .map(|(id, address)| format!("{id}={address}"))
         .collect();
     let reason = match others.is_empty() {
+        true if joins(settings) && settings.founder_id().is_some() => format!(
+            "the node waits until all founders are up, or joins their cluster: {}; try again soon",
+            settings.founders.join(", ")
+        ),
         true if joins(settings) => "the node joins a cluster; try again soon".to_owned(),
         true => "the node opens its data; try again soon".to_owned(),
         false => format!(

@@ -401,6 +401,12 @@ impl Settings {
         given.map(String::as_str).or(self.peers.get(self.node_id)).unwrap_or(PEER_ADDR_DEFAULT)
     }
 
+    /// The id that this node gets if it founds the cluster; `None` unless `founders` lists it.
+    pub fn founder_id(&self) -> Option<u64> {
+        let is_own = |address: &String| address.eq_ignore_ascii_case(self.peer_public_addr());
+        self.founders.iter().position(is_own).map(|at| at as u64 + 1)
+    }
+
     /// The address that other nodes get for this one, unless `peers` has it: from `peer_announce`, or where it listens.
     pub fn peer_public_addr(&self) -> &str {
         if self.peer_announce.is_empty() { self.peer_listen_addr() } else { &self.peer_announce }

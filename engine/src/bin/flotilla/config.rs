@@ -43,7 +43,16 @@ pub fn run(args: &ConfigArgs) -> Result<(), Failure> {
             let nodes = settings.peers.len().max(settings.founders.len()).max(1);
             let (node, cluster) = (settings.node_id, &settings.cluster_name);
             let result = json!({ "node_id": node, "nodes": nodes, "cluster_name": cluster });
-            args.format.print(&result, || say!("ok: node {node} of {nodes} in cluster {cluster}"))
+            let own = settings.peer_public_addr();
+            args.format.print(&result, || match settings.founder_id() {
+                _ if settings.founders.is_empty() => {
+                    say!("ok: node {node} of {nodes} in cluster {cluster}")
+                }
+                Some(_) => say!("ok: {own} is one of the {nodes} founders of cluster {cluster}"),
+                None => say!(
+                    "ok: {own} is none of the {nodes} founders of cluster {cluster}, and joins them"
+                ),
+            })
         }
         ConfigCommand::Print(settings) => {
             let loaded = settings.load()?;

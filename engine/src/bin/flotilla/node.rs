@@ -84,9 +84,11 @@ fn check(args: &CheckArgs, format: Format) -> Result<(), Failure> {
     let uncertain = lack_of_reports(&asked, node);
     let is_needed = uncertain.is_none() && !waiting.is_empty();
     let objection = uncertain.or_else(|| is_needed.then(|| needed(verdict, node, waiting.len())));
+    let stops_changes = is_needed_for_changes(&asked, node);
     let mut result = json!({
         "node_id": node, "may_stop": objection.is_none(), "reason": objection,
         "verdict": verdict.to_string(), "shards": verdict.shards, "waiting_shards": waiting,
+        "stops_changes": stops_changes,
     });
     asked.add_absent(&mut result);
     format.print(&result, || {
@@ -95,9 +97,24 @@ fn check(args: &CheckArgs, format: Format) -> Result<(), Failure> {
             say!("{verdict}");
         } else if objection.is_none() {
             say!("node {node} may be stopped: all {} shards serve without it", verdict.shards);
+            if stops_changes {
+                say!(
+                    "But the list of nodes has no majority without it: until a node returns, none can join or be \
+                     replaced, and no shard moves or splits."
+                );
+            }
         }
     })?;
     objection.map_or(Ok(()), |reason| Err(Failure::runtime(reason)))
+}
+
+/// True if the voters of the meta group that have reported are no majority without `node`, which is one of its voters.
+fn is_needed_for_changes(asked: &NodeReports<'_>, node: u64) -> bool {
+    let groups = asked.reports.iter().filter_map(|it| it.health.as_ref()?.meta_group.as_ref());
+    let Some(meta) = groups.max_by_key(|meta| meta.conf_version) else { return false };
+    let stays =
+        |voter: &&u64| **voter != node && asked.reports.iter().any(|it| it.view.node_id == **voter);
+    meta.nodes.contains(&node) && meta.nodes.iter().filter(stays).count() <= meta.nodes.len() / 2
 }
 
 /// Why the reports do not suffice to decide about `node`. Each other node that is connected must have sent one: only it

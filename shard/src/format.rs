@@ -20,7 +20,7 @@
 //! | 17 | batches with counters; watched ranges and their latest changes in logs and shard records; clients without data |
 //! | 18 | frames only: questions of admin servers to each other |
 //! | 19 | collections: their heads and pages in logs, stores and frames; clients that wait for keys |
-//! | 20 | a commit needs the lock of its anchor; mended ranges keep no locks outside; a step that exceeds a size fails its transaction; takers that withdraw; aliases of keys; the peak size in stores. Frames: questions of a recovery about handovers |
+//! | 20 | a commit needs the lock of its anchor; mended ranges keep no locks outside; a step that exceeds a size fails its transaction; takers that withdraw; aliases of keys; the peak size in stores; sessions and cursors by user. Frames: questions of a recovery about handovers; joining in place |
 //!
 //! No release reads 2 to 9 as its newest format, and shards rise from 1 to 10 in one step.
 //! [`FORMAT_FOUNDED`] is the only one of them in data.

@@ -7,7 +7,7 @@
 #   SCENE    journal-flip row-flip header-flip sync-error full slow; default: all of them
 #
 # Three nodes with eight shards, 20,000 keys. Each scene injects a fault into the disk of one node and
-# checks the behaviour described in the manual (docs/repair.md): the others serve every key in the
+# checks the behaviour described in the manual (docs/operate/repair.md): the others serve every key in the
 # meantime, the node reports the fault, and no acknowledged write is missing at the end.
 #
 # Needs redis-cli and curl; sync-error and slow need strace, full needs root for a loop mount.

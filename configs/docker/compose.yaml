@@ -1,4 +1,4 @@
-# Three nodes on one machine, with TLS and a password that the first start creates: docs/packages.md
+# Three nodes on one machine, with TLS and a password that the first start creates: docs/operate/packages.md
 #
 #   docker compose up --build --wait
 #   docker compose exec node1 flotilla status

@@ -1,5 +1,5 @@
 # Three nodes or more with TLS and a password, for Kubernetes 1.28 or newer. They need the secret `flotilla` and your build of
-# the image: docs/packages.md
+# the image: docs/operate/packages.md
 
 # A name for each node: for the others, which must find it before it is ready, and for Prometheus.
 apiVersion: v1

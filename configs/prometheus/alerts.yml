@@ -3,7 +3,7 @@
 #   promtool check rules configs/prometheus/alerts.yml
 #   promtool test rules configs/prometheus/*-test.yml
 #
-# docs/operations.md#alerts says what to do about each alert, and docs/monitoring.md how `flotilla-bench alerts` checks
+# docs/operate/runbook.md#alerts says what to do about each alert, and docs/operate/monitoring.md how `flotilla-bench alerts` checks
 # them. That takes each multiple of 60 in an expression for seconds.
 #
 # increase() ignores what a counter has at its first scrape, such as damage that was found while the node started. So

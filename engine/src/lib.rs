@@ -71,7 +71,7 @@ pub mod server {
     }
 
     /// The server for Redis clients: clients in any language can use the cluster through any node.
-    /// `docs/redis-commands.md` lists the differences from Redis.
+    /// `docs/redis/commands.md` lists the differences from Redis.
     pub mod resp {
         #[doc(inline)]
         pub use flotilla_redis::{
@@ -91,20 +91,20 @@ struct Readme;
 
 /// The examples of the embedder's guide, compiled and run as tests.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/embedding.md")]
+#[doc = include_str!("../../docs/rust/guide.md")]
 struct EmbeddingGuide;
 
 /// The same for its reference.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/embedding-reference.md")]
+#[doc = include_str!("../../docs/rust/reference.md")]
 struct EmbeddingReference;
 
 /// The example of the page about clients without data, compiled as a test.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/client.md")]
+#[doc = include_str!("../../docs/rust/client.md")]
 struct ClientGuide;
 
 /// The example of the page about serving Redis clients, compiled and run as a test.
 #[cfg(all(doctest, feature = "server"))]
-#[doc = include_str!("../../docs/redis-server.md")]
+#[doc = include_str!("../../docs/rust/redis-server.md")]
 struct RedisServerGuide;

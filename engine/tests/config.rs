@@ -61,7 +61,7 @@ fn the_commented_sample_is_exactly_the_defaults_and_complete() {
 
 #[test]
 fn the_reference_lists_every_key_with_its_default() {
-    let page = std::fs::read_to_string(repository("docs/configuration.md")).unwrap();
+    let page = std::fs::read_to_string(repository("docs/reference/settings.md")).unwrap();
     let printed = load(&Layers::default()).unwrap().to_toml();
     let mut section = String::new();
     for line in printed.lines().filter(|line| !line.is_empty()) {
@@ -79,7 +79,7 @@ fn the_reference_lists_every_key_with_its_default() {
                 format!("| `{section}{key}` | not set |")
             }
         };
-        assert!(page.contains(&row), "docs/configuration.md lacks {row}");
+        assert!(page.contains(&row), "docs/reference/settings.md lacks {row}");
     }
 }
 

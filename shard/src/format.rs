@@ -4,7 +4,7 @@
 //! Releases differ in the formats that they read, and replicas that apply one log by different
 //! rules diverge. So each shard has its own format, which is stored with its rows and raised by an
 //! entry in its own log: every replica changes its rules at the same index. Before that
-//! all members of the cluster agree on it (the router's `upgrade`); `docs/upgrading.md` describes
+//! all members of the cluster agree on it (the router's `upgrade`); `docs/operate/upgrading.md` describes
 //! the whole procedure.
 //!
 //! | format | what it added |

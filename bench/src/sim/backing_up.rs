@@ -95,7 +95,7 @@ pub(super) async fn read(router: Router, deadline: std::time::Instant) -> Result
     Ok(rows)
 }
 
-/// The number in a stored row; `docs/store-format.md` has the layout.
+/// The number in a stored row; `docs/internals/formats/store.md` has the layout.
 fn number(stored: &[u8]) -> i64 {
     bank::number(if stored[4] == 0 { &stored[14..] } else { &stored[22..] })
 }

@@ -1,4 +1,4 @@
-//! Engines without data: clients of a cluster that runs elsewhere. `docs/client.md` is their manual.
+//! Engines without data: clients of a cluster that runs elsewhere. `docs/rust/client.md` is their manual.
 
 use crate::background::wait;
 use crate::blocking::BlockingEngine;

@@ -12,7 +12,7 @@
 //!   they, end with `_total`.
 //! * No label contains a shard or a key, so that the number of series does not grow with the data. The
 //!   status has the state of single shards.
-//! * Every metric is listed in `docs/metrics.md`.
+//! * Every metric is listed in `docs/reference/metrics.md`.
 
 mod process;
 

@@ -7,7 +7,7 @@ use flotilla_router::upgrade::Waiting;
 use flotilla_shard::{Format, NodeId};
 use std::fmt::Write;
 
-/// A node's progress towards the newest data format that its release reads: see `docs/upgrading.md`.
+/// A node's progress towards the newest data format that its release reads: see `docs/operate/upgrading.md`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UpgradeStatus {

@@ -4,7 +4,7 @@
 //! it, the connection's `pipeline` keeps its place among the requests of the same connection,
 //! `backend` executes it, and `commands` writes the reply. `connection` drives all of it, one task
 //! per client; `server` accepts clients and spreads them over the lanes, and `pubsub`
-//! carries messages from clients to clients. `acl` knows who may do what. `docs/redis-commands.md`
+//! carries messages from clients to clients. `acl` knows who may do what. `docs/redis/commands.md`
 //! lists the differences from Redis for users.
 //!
 //! What is absent: types other than strings, transactions over several shards, and encryption.

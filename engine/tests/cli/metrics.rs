@@ -1,4 +1,4 @@
-//! Naming rules of metrics, and the completeness of `docs/metrics.md`.
+//! Naming rules of metrics, and the completeness of `docs/reference/metrics.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -50,9 +50,9 @@ pub fn check_names(text: &str) {
     }
 }
 
-/// Fails unless `docs/metrics.md` lists exactly the metrics of `text`, with their types.
+/// Fails unless `docs/reference/metrics.md` lists exactly the metrics of `text`, with their types.
 pub fn check_list(text: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md");
     let page = std::fs::read_to_string(path).unwrap();
     let listed: BTreeMap<String, String> = page
         .lines()
@@ -65,7 +65,7 @@ pub fn check_list(text: &str) {
         .collect();
     let mut served = types(text);
     served.entry(BUSIEST.to_owned()).or_insert_with(|| "gauge".to_owned());
-    assert_eq!(listed, served, "docs/metrics.md against /metrics");
+    assert_eq!(listed, served, "docs/reference/metrics.md against /metrics");
 }
 
 /// Fails unless `text`, from a fresh node, has every series that an alert rule uses: `increase()`

@@ -1,4 +1,4 @@
-//! Clients and nodes that are written by the bytes of `docs/peer-protocol.md`, and break its rules.
+//! Clients and nodes that are written by the bytes of `docs/internals/formats/peer-protocol.md`, and break its rules.
 
 use super::{assert_refused, connect, metric};
 use crate::kit::{REQUEST_TIMEOUT, TestCluster, eventually_async, shut_down};

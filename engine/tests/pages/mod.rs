@@ -13,16 +13,8 @@ mod machine;
 use machine::Machine;
 use std::path::{Path, PathBuf};
 
-/// Pages for programmers and contributors, whose commands build, test and measure. All others are run.
-const NOT_FOR_OPERATORS: [&str; 7] = [
-    "benchmarking.md",
-    "console.md",
-    "notifications.md",
-    "redis-commands.md",
-    "releasing.md",
-    "simulation.md",
-    "testing.md",
-];
+/// The folders of `docs/` whose pages are run. The commands of the others build, test and measure.
+const OPERATOR_FOLDERS: [&str; 2] = ["operate", "reference"];
 
 fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
@@ -66,9 +58,9 @@ fn run_page(name: &str, blocks: &[(usize, String)]) {
 #[test]
 fn the_commands_of_the_operators_pages_run() {
     let mut pages = Vec::new();
-    for entry in repository("docs").read_dir().unwrap() {
-        let name = entry.unwrap().file_name().into_string().unwrap();
-        if name.ends_with(".md") && !NOT_FOR_OPERATORS.contains(&name.as_str()) {
+    for folder in OPERATOR_FOLDERS {
+        for entry in repository("docs").join(folder).read_dir().unwrap() {
+            let name = format!("{folder}/{}", entry.unwrap().file_name().display());
             let text = std::fs::read_to_string(repository("docs").join(&name)).unwrap();
             pages.push((name, blocks(&text)));
         }

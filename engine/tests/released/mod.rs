@@ -1,7 +1,7 @@
 //! Data directories of released versions open in this version without loss.
 //!
 //! Each folder beside this file but `states` is named after a release and holds data directories that it wrote,
-//! compressed, with their rows as text and the repeatable writes with ids. `docs/releasing.md`
+//! compressed, with their rows as text and the repeatable writes with ids. `docs/contributing/releasing.md`
 //! explains how to create the next one. The directories of this file hold strings; `states` has those with collections,
 //! unfinished transactions and the like, and backups.
 

@@ -1,7 +1,7 @@
 //! What a new node and a member of its cluster say to each other when it joins, and their bytes.
 //!
 //! A new node asks any member by [`join`](super::join()). The member's [`Admission`] adds it to the node list
-//! and returns what a member must know. The format is specified in `docs/peer-protocol.md`.
+//! and returns what a member must know. The format is specified in `docs/internals/formats/peer-protocol.md`.
 //!
 //! What is absent: the change of the node list, which is a write to group 0.
 

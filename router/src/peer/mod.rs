@@ -5,7 +5,7 @@
 //! waits behind a large value, and neither waits behind a snapshot. On the data connection, long messages
 //! are sent in pieces, with other messages in between. Each write sends all queued messages as one frame:
 //! batches grow with load, and an idle connection adds no delay. The format is specified in
-//! `docs/peer-protocol.md`.
+//! `docs/internals/formats/peer-protocol.md`.
 //!
 //! * [`Transport`] and [`Inbound`] (`transport`) are the two directions between the router and a transport.
 //! * [`TcpTransport`] (`tcp/`) connects processes, [`LocalNetwork`] (`local`) the nodes of one process. A

@@ -1,7 +1,7 @@
 //! Transactions: writes whose keys lie in several shards, and closures that must not be overtaken.
 //!
 //! The router of the caller's node coordinates them. [`TransactionStep`](flotilla_shard::TransactionStep) has the
-//! protocol, and `docs/transactions.md` its reasons.
+//! protocol, and `docs/internals/transactions.md` its reasons.
 //!
 //! | file | subject |
 //! | --- | --- |

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 
 pub const CLUSTER: u128 = 0xC1A5_7E12;
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
-/// The protocol version that `docs/peer-protocol.md` describes.
+/// The protocol version that `docs/internals/formats/peer-protocol.md` describes.
 pub const VERSION: u16 = 4;
 
 /// Fails a test that hangs.
@@ -244,7 +244,7 @@ pub fn ids(messages: &[PeerMessage]) -> Vec<u64> {
         .collect()
 }
 
-/// Encodes a handshake message as `docs/peer-protocol.md` specifies it.
+/// Encodes a handshake message as `docs/internals/formats/peer-protocol.md` specifies it.
 pub fn envelope(version: u16, kind: u8, payload: &[u8]) -> Vec<u8> {
     envelope_of(version, kind, 0, payload)
 }

@@ -56,7 +56,7 @@
 //! | `replication/` | appends and probes to followers |
 //! | `quorum/` | members and their majorities, reads, leases, quiescence |
 //!
-//! `docs/consensus.md` describes the algorithm as a whole, `docs/pitfalls.md` known mistakes of
+//! `docs/internals/consensus.md` describes the algorithm as a whole, `docs/contributing/pitfalls.md` known mistakes of
 //! other implementations and the tests that guard against them.
 //!
 //! # What is absent

@@ -1,4 +1,4 @@
-//! The bytes of a head, as `docs/collections.md` has them, and the kinds of values.
+//! The bytes of a head, as `docs/redis/collections.md` has them, and the kinds of values.
 
 use super::node::{Node, put_bytes, put_number, take_bytes, take_number};
 use crate::codec::DecodeError;

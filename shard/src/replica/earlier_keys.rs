@@ -43,7 +43,7 @@ impl Replica {
         tracing::warn!(
             group = self.group.0,
             keys = keys.len(),
-            "renaming keys of an earlier release that begin with \\xff\\xffredis\\xff: see docs/upgrading.md"
+            "renaming keys of an earlier release that begin with \\xff\\xffredis\\xff: see docs/operate/upgrading.md"
         );
         for (from, to) in keys.into_iter().filter_map(names) {
             let mut write = Write::Rename { from, to, only_if_absent: true };

@@ -84,9 +84,12 @@ mod tests {
 
     #[test]
     fn the_manual_says_what_to_do_about_every_alert() {
-        let manual = include_str!("../../../../docs/operations.md");
+        let manual = include_str!("../../../../docs/operate/runbook.md");
         for alert in shipped().names() {
-            assert!(manual.contains(&format!("`{alert}`")), "{alert} is not in docs/operations.md");
+            assert!(
+                manual.contains(&format!("`{alert}`")),
+                "{alert} is not in docs/operate/runbook.md"
+            );
         }
     }
 }

@@ -10,7 +10,7 @@
 //! connection.
 //!
 //! The proxies know only the greetings and the lengths of frames in the peer protocol
-//! (`docs/peer-protocol.md`).
+//! (`docs/internals/formats/peer-protocol.md`).
 //!
 //! What is absent: nodes that join. They announce the address on which they listen.
 

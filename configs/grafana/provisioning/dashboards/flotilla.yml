@@ -1,4 +1,4 @@
-# Loads the dashboards into a folder of Grafana: docs/monitoring.md#dashboards
+# Loads the dashboards into a folder of Grafana: docs/operate/monitoring.md#dashboards
 apiVersion: 1
 
 providers:

@@ -3,7 +3,7 @@
 //! The content is cut into pieces, each encrypted and authenticated (AES-256-GCM) with its number and whether it is the
 //! last one: none can be changed, moved or left out. Each file has a key of its own, which is derived from the secret: with
 //! PBKDF2, so that words are guessed slowly, and then with HKDF. The files of a folder share the slow step.
-//! `docs/backup-format.md` specifies the bytes.
+//! `docs/internals/formats/backup.md` specifies the bytes.
 //!
 //! What is absent: encryption of data directories.
 

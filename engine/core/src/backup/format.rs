@@ -1,4 +1,4 @@
-//! The bytes of one backup; `docs/backup-format.md` specifies them.
+//! The bytes of one backup; `docs/internals/formats/backup.md` specifies them.
 //!
 //! A backup is a sequence of blocks, so that it can be written into a pipe. The checksum of each block covers
 //! its number, too: none can be missing, repeated or moved. The last block says that the backup is whole.

@@ -3,7 +3,7 @@
 //! A backup is full, or has only what changed since another one, its base. [`Engine::backup_to`] keeps a folder
 //! of them, [`Engine::backup`] returns the bytes of a full one, [`restore`] makes a data directory, and
 //! [`Engine::restore_backup`] restores into the running cluster.
-//! `docs/backup-format.md` specifies the bytes.
+//! `docs/internals/formats/backup.md` specifies the bytes.
 //!
 //! | file | subject |
 //! | --- | --- |

@@ -87,7 +87,7 @@ impl RespServer {
     }
 
     /// As [`RespServer::start`], but also for clients that take the addresses of several nodes and ask for the slots
-    /// of the cluster: see `docs/redis-commands.md`.
+    /// of the cluster: see `docs/redis/commands.md`.
     ///
     /// # Errors
     ///

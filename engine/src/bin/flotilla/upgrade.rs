@@ -1,5 +1,5 @@
 //! `flotilla upgrade`: shows and controls the upgrade of running nodes to the next data format.
-//! `docs/upgrading.md` explains when to use which action.
+//! `docs/operate/upgrading.md` explains when to use which action.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -2,7 +2,7 @@
 //!
 //! The dialer sends its identity, and the id and incarnation that it expects; the acceptor welcomes or
 //! refuses it. Nothing else is read before, and the handshake is bounded in bytes and time. The format is
-//! specified in `docs/peer-protocol.md`.
+//! specified in `docs/internals/formats/peer-protocol.md`.
 //!
 //! Invariants:
 //!

@@ -2,7 +2,7 @@
 //! what an old copy of a data directory has forgotten.
 //!
 //! An inquiry is a request of its own, or an acceptor's question to a dialer before the welcome. The format is
-//! specified in `docs/peer-protocol.md`.
+//! specified in `docs/internals/formats/peer-protocol.md`.
 
 use super::handshake::{Greeting, HandshakeError, Identity, Kind, write_greeting};
 use crate::peer::starts::Start;

@@ -1,7 +1,7 @@
 //! The bytes of a peer connection: the greeting that opens it, then frames of messages.
 //!
 //! [`handshake`] is the greeting, [`client`] that of a client, [`inquiry`] a question before it is accepted, [`frame`] the frames,
-//! [`message`] the messages within them, [`field`] their fields. The format is specified in `docs/peer-protocol.md`.
+//! [`message`] the messages within them, [`field`] their fields. The format is specified in `docs/internals/formats/peer-protocol.md`.
 
 pub(crate) mod client;
 mod field;

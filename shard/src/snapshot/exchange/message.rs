@@ -1,6 +1,6 @@
 //! The messages between two nodes about a snapshot, and their encoding.
 //!
-//! `docs/peer-protocol.md` lists the bytes. Rows inside a chunk are opaque here: the store encodes
+//! `docs/internals/formats/peer-protocol.md` lists the bytes. Rows inside a chunk are opaque here: the store encodes
 //! and decodes them.
 //!
 //! Invariants:

@@ -3,7 +3,7 @@
 //! A node hosts thousands of groups but has one disk, so all groups append to one stream of segment
 //! files and share each fsync. [`Journal`] is the synchronous core: `write` adds a round of changes
 //! to a batch, `sync` makes it durable. [`JournalThread`] runs it and commits the writes of all
-//! lanes together. [`JournalReader`] reads entries from any thread. `docs/journal-format.md`
+//! lanes together. [`JournalReader`] reads entries from any thread. `docs/internals/formats/journal.md`
 //! specifies the bytes and the rules of recovery.
 //!
 //! Invariants:

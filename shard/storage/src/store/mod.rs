@@ -27,7 +27,7 @@
 //! until the disk recovers.
 //!
 //! What is absent: the log, leadership, the meaning of terms (labels here), and clocks: callers
-//! pass in the time. `docs/store-format.md` describes the bytes on disk.
+//! pass in the time. `docs/internals/formats/store.md` describes the bytes on disk.
 //!
 //! * `core`: what all shards have in common.
 //! * `shard`, `stack`, `view`, `cursor`, `keys_cursor`, `row`: one shard for its writer and its readers.

@@ -3,7 +3,7 @@
 //!
 //! redb verifies its page checksums only during a repair, so each row has its own. It covers the
 //! key too: a row found under another key is as wrong as a flipped bit. The layout is fixed in
-//! `docs/store-format.md`.
+//! `docs/internals/formats/store.md`.
 //!
 //! What is absent: clocks. An expired row is still a row here; readers pass in the time.
 

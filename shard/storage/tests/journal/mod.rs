@@ -1,5 +1,5 @@
 //! Tests of the journal: a model with random crashes, and a test for each rule of
-//! `docs/journal-format.md`.
+//! `docs/internals/formats/journal.md`.
 
 mod damage;
 mod flips;

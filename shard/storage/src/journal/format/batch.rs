@@ -1,4 +1,4 @@
-//! Encoding of a batch: header, directory, footer. `docs/journal-format.md` is the specification.
+//! Encoding of a batch: header, directory, footer. `docs/internals/formats/journal.md` is the specification.
 //!
 //! Pure functions over byte slices. Decoding accepts any bytes, damaged or hostile: it checks
 //! everything and never panics.

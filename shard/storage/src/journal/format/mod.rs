@@ -1,4 +1,4 @@
-//! The bytes of a batch, as specified in `docs/journal-format.md`.
+//! The bytes of a batch, as specified in `docs/internals/formats/journal.md`.
 //!
 //! `batch` has header, directory and footer, `record` the entries within a payload. `stage` assembles a batch
 //! in memory; `body` holds its payloads without copying large ones.

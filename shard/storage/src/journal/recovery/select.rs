@@ -1,5 +1,5 @@
 //! Chooses the batches of the log: their boots, the beginning of the log, corruption, and the torn
-//! tail. `docs/journal-format.md` states the rules.
+//! tail. `docs/internals/formats/journal.md` states the rules.
 //!
 //! Pure: works on the results of the scan.
 

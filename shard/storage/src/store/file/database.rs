@@ -21,7 +21,7 @@ use crate::store::StoreOptions;
 use crate::store::error::{StoreError, guarded};
 use crate::store::panics::shield_hook;
 
-/// The newest format of the file; see `docs/store-format.md`.
+/// The newest format of the file; see `docs/internals/formats/store.md`.
 pub const FORMAT_VERSION: u32 = 3;
 
 /// The format of a file without levels, which earlier releases read, too.

@@ -3,7 +3,7 @@
 //! An extent is a table and a clip: the keys of the table that belong to the shard. Table numbers
 //! come from a durable counter and are never reused, so that a row can only be reached through an
 //! extent of some record. The record is written in the same commit as the rows; its bytes are fixed
-//! in `docs/store-format.md`.
+//! in `docs/internals/formats/store.md`.
 //!
 //! The extents of a large shard form levels: see [`levels`](super::levels).
 

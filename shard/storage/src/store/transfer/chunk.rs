@@ -2,7 +2,7 @@
 //!
 //! A chunk contains rows in key order, each as the length of its key, the length of its stored form
 //! (both u32), the key and the stored form, whose checksum covers the key. The stored form includes
-//! version, flags and expiry. The layout is fixed in `docs/store-format.md`.
+//! version, flags and expiry. The layout is fixed in `docs/internals/formats/store.md`.
 //!
 //! The digest detects rows that are missing, repeated or out of order; their content is covered by
 //! their checksums, which both ends verify.

@@ -27,42 +27,31 @@
 #![forbid(unsafe_code)]
 
 pub mod admission;
-pub mod birth;
 pub mod calls;
-mod clock;
 pub mod codec;
 pub mod collection;
 pub mod command;
-mod demand;
+mod compat;
 pub mod descriptor;
 pub mod diagnosis;
+pub mod forced_recovery;
 pub mod format;
-mod grant;
 pub mod heartbeats;
-pub mod inventory;
-pub mod lane;
 pub mod lanes;
 pub mod lifecycle;
-pub mod long_wait;
 pub mod machine;
 pub mod members;
 pub mod metrics;
 pub mod outbox;
-mod postponed;
-pub mod recovery;
+pub mod process;
 pub mod replica;
 pub mod request;
 pub mod snapshot;
 pub mod status;
-mod supervise;
-pub mod survivors;
 mod throttle;
-pub mod usage;
 
 pub use admission::queue::{Admission, Waiting};
-pub use admission::responses::{charge_response, detach_value, is_counted};
 pub use admission::{Account, Budget, Pace, Part, Permit, Rule};
-pub use birth::Birth;
 pub use codec::{DecodeError, Reader, Writer};
 pub use collection::Kind;
 pub use command::{
@@ -88,17 +77,18 @@ pub use heartbeats::{
     Contact, Cover, Departures, LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness,
     LivenessOptions, Offer,
 };
-pub use inventory::{Found, Inventory, LatestReplica, Presence, Present};
-pub use lane::Wiring;
-pub use lanes::{LaneCompletion, LaneOptions, Lanes, Leadership, ShardReading};
+pub use lanes::{LaneCompletion, LaneOptions, Lanes, Leadership, Postponed, ShardReading, Wiring};
+pub use lifecycle::creation_record::Birth;
+pub use lifecycle::inventory::{Found, Inventory, LatestReplica, Presence, Present};
 pub use lifecycle::{
     Lifecycle, LifecycleHandle, LifecycleOptions, LifecycleService, LifecycleStep, SaveInventory,
 };
 pub use members::{Members, Placement, ReplicaNews, ReplicaNote, ShardReport};
 pub use metrics::ShardMetrics;
 pub use outbox::{GroupMessage, OutboundMessage, Outbox, Piggyback};
-pub use postponed::Postponed;
+pub use process::supervise::supervise;
 pub use replica::effects;
+pub use replica::reads::responses::{charge_response, detach_value, is_counted};
 pub use replica::reads::{ColdRead, ColdReadOutcome};
 pub use replica::{
     ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, Inspector, Overdue, Replica, ReplicaOptions,
@@ -113,5 +103,7 @@ pub use snapshot::{
     Snapshots,
 };
 pub use status::{Role, ShardLag, ShardStatus};
-pub use supervise::supervise;
 pub use throttle::WriteAccount;
+
+#[doc(hidden)]
+pub use compat::root::*;

@@ -4,7 +4,7 @@
 //! Mailboxes, channels and caches have no bounds of their own: everything in them was paid for at
 //! admission, so they are bounded together, and no queue refuses an admitted request. Later it can
 //! be refused only for other reasons: by its replica, for example while the disk is full
-//! (`replica::writes`), or because its response is large ([`responses`]).
+//! (`replica::writes`), or because its response is large (`replica::reads::responses`).
 //!
 //! Memory that grows elsewhere because of requests (caches of logs, outboxes, replies that a slow
 //! client has not read) is counted in accounts, and stops admission when the total is too large.
@@ -35,7 +35,6 @@
 
 mod pace;
 pub mod queue;
-pub mod responses;
 
 pub use pace::Pace;
 

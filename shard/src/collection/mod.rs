@@ -21,7 +21,6 @@
 
 mod edit;
 mod head;
-mod items;
 mod node;
 #[cfg(test)]
 mod tests;

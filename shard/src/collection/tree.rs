@@ -1,10 +1,11 @@
 //! A collection that is open: looking up its items, and what saving it writes.
 
-use super::head::{Head, Kind};
-use super::node::{Link, Node, Slot};
+use crate::collection::head::{Head, Kind};
+use crate::collection::node::{Link, Node, Slot};
 use bytes::Bytes;
 use flotilla_storage::pages::{self, OWNER};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// Where a collection finds its pages.
 pub trait Source {
@@ -168,6 +169,31 @@ impl<S: Source> Collection<S> {
         self.items(tree, rank..rank.saturating_add(1), false).next().transpose()
     }
 
+    /// The items with these ranks, as far as there are any.
+    pub fn items(
+        &self,
+        tree: Tree,
+        ranks: Range<u64>,
+        reverse: bool,
+    ) -> impl Iterator<Item = Result<Item, S::Error>> {
+        let mut work = Vec::new();
+        unfold((self.root(tree), 0), &ranks, reverse, &mut work);
+        std::iter::from_fn(move || {
+            loop {
+                match work.pop()? {
+                    Work::Item(item) => return Some(Ok(item)),
+                    Work::Child(parent, link, first) => match self.child(&parent, link) {
+                        Ok(node) => unfold((&node, first), &ranks, reverse, &mut work),
+                        Err(error) => {
+                            work.clear();
+                            return Some(Err(error));
+                        }
+                    },
+                }
+            }
+        })
+    }
+
     /// What has to be written; `None` if nothing has changed. Only a stream stays without items.
     pub fn save(self) -> Option<Saved> {
         if !self.is_changed && self.written.is_empty() {
@@ -239,5 +265,40 @@ pub(super) fn descend<'a, 'b>(inner: &'a Node, place: Place<'b>) -> (Slot<'a>, u
     match place {
         Place::Key(_) => (found, before, place),
         Place::Rank(rank) => (found, before, Place::Rank(rank - before)),
+    }
+}
+
+/// What is left to do; the last comes first.
+enum Work {
+    Item(Item),
+    /// A child of this node, and the rank of its first item.
+    Child(Node, Link, u64),
+}
+
+/// Adds the slots of `node`, whose first item has the rank `first`, that have some of `ranks`.
+fn unfold(
+    (node, mut first): (&Node, u64),
+    ranks: &Range<u64>,
+    reverse: bool,
+    work: &mut Vec<Work>,
+) {
+    let start = work.len();
+    for slot in node.slots() {
+        if first >= ranks.end || ranks.is_empty() {
+            break;
+        }
+        let link = (node.level() > 0).then(|| slot.link());
+        let behind = first + link.map_or(1, |link| link.count);
+        if behind > ranks.start {
+            let part = |part| node.bytes().slice_ref(part);
+            work.push(match link {
+                Some(link) => Work::Child(node.clone(), link, first),
+                None => Work::Item(Item { key: part(slot.key), value: part(slot.value) }),
+            });
+        }
+        first = behind;
+    }
+    if !reverse {
+        work[start..].reverse();
     }
 }

@@ -1,6 +1,6 @@
 //! What has happened on a node, each with its reason.
 
-use super::newest::Newest;
+use super::Newest;
 use flotilla_storage::GroupId;
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts, Registry};

@@ -18,14 +18,12 @@
 
 mod events;
 mod hot_keys;
-mod newest;
 mod slow;
 mod spikes;
 mod steps;
 
 pub use events::{EventKind, Events, NodeEvent};
 pub use hot_keys::{HotKey, KeySample};
-pub use newest::Newest;
 pub use slow::{KEY_BYTES_MAX, SLOW_AFTER, SlowLog, SlowRequest, SlowWrite};
 pub use spikes::{Spike, SpikeHistory, Spikes};
 pub use steps::{Step, StepSums, StepTimes, Steps, WriteName, WriteTiming};
@@ -35,6 +33,7 @@ use flotilla_storage::GroupId;
 use flotilla_storage::journal::JournalHealth;
 use parking_lot::Mutex;
 use prometheus::Registry;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Of one node.
@@ -111,5 +110,36 @@ impl Diagnosis {
         if is_spike {
             Step::AT_LEADER.iter().for_each(|step| self.spikes.note(step.name(), steps[*step]));
         }
+    }
+}
+
+/// The last `MAX` items that were added, by any thread.
+#[derive(Debug)]
+pub struct Newest<T, const MAX: usize>(Mutex<VecDeque<T>>);
+
+impl<T, const MAX: usize> Default for Newest<T, MAX> {
+    fn default() -> Self {
+        Newest(Mutex::default())
+    }
+}
+
+impl<T: Clone, const MAX: usize> Newest<T, MAX> {
+    /// Adds an item.
+    pub fn push(&self, item: T) {
+        let mut items = self.0.lock();
+        if items.len() == MAX {
+            items.pop_front();
+        }
+        items.push_back(item);
+    }
+
+    /// All items, the oldest first.
+    pub fn all(&self) -> Vec<T> {
+        self.0.lock().iter().cloned().collect()
+    }
+
+    /// Forgets all items.
+    pub fn clear(&self) {
+        self.0.lock().clear();
     }
 }

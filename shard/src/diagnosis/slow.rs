@@ -3,7 +3,7 @@
 //! The node that has received a request knows its key and its whole time; its leader knows the steps in the middle.
 //! Each keeps its part, and the admin server, which reads both, puts them together by the write's name. So replies carry nothing extra.
 
-use super::newest::Newest;
+use super::Newest;
 use super::steps::{Step, Steps, WriteName};
 use bytes::Bytes;
 use flotilla_storage::GroupId;

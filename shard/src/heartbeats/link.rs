@@ -7,8 +7,8 @@
 //! * Every replica whose cover the other side ends is woken, and so is every replica of a link that
 //!   stays silent.
 
+use super::generations::Succession;
 use super::message::{LaneGeneration, LaneGenerations, LaneHeartbeat};
-use super::succession::Succession;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Time;
 use flotilla_storage::GroupId;

@@ -9,7 +9,7 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `message` | what lanes send |
-//! | `succession` | a lane's own generations |
+//! | `generations` | a lane's own generations |
 //! | `link` | another lane, and the replicas that rely on it |
 //!
 //! A **generation** identifies a period of a lane in which no replica that the other side relies on
@@ -40,9 +40,9 @@
 //! What is absent: terms, votes and leases (`flotilla_raft`), and how a replica joins
 //! (`replica::quiescence`).
 
+mod generations;
 mod link;
 mod message;
-mod succession;
 #[cfg(test)]
 mod tests;
 
@@ -52,12 +52,12 @@ pub use message::{Departures, LaneGeneration, LaneGenerations, LaneHeartbeat};
 use crate::descriptor::NodeId;
 use flotilla_raft::Time;
 use flotilla_storage::GroupId;
+use generations::Succession;
 use link::Link;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
-use succession::Succession;
 
 /// Heartbeats to a node stop after this long without a generation offered to it, unless a leader
 /// relies on it or waits for it.

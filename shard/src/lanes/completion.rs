@@ -6,7 +6,7 @@
 use super::Lanes;
 use super::control;
 use super::shared::LanesShared;
-use crate::lane::{Inbox, LaneEvent};
+use crate::lanes::lane::{Inbox, LaneEvent};
 use crate::replica::effects::Event;
 use flotilla_raft::Position;
 use flotilla_storage::GroupId;

@@ -1,7 +1,5 @@
 //! What the replicas of a lane hold.
 
-use super::log_sizes::LogSizes;
-
 /// The resources that one replica holds: see [`Load`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Held {
@@ -57,6 +55,124 @@ impl std::ops::Add for Load {
             logs: self.logs + other.logs,
             log_cache_bytes: self.log_cache_bytes + other.log_cache_bytes,
             stalled: self.stalled + other.stalled,
+        }
+    }
+}
+
+/// Sizes below this share the first class.
+const FIRST_CLASS_BYTES: u64 = 64 << 10;
+/// The last class begins at 32 TiB.
+const CLASSES: usize = 30;
+
+/// Sizes of logs, by class.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogSizes {
+    counts: [u64; CLASSES],
+    bytes: [u64; CLASSES],
+}
+
+fn class_of(bytes: u64) -> usize {
+    let class = (bytes / FIRST_CLASS_BYTES).checked_ilog2().map_or(0, |power| power + 1);
+    (class as usize).min(CLASSES - 1)
+}
+
+impl LogSizes {
+    /// Adds one log.
+    pub(crate) fn count(&mut self, bytes: u64) {
+        self.counts[class_of(bytes)] += 1;
+        self.bytes[class_of(bytes)] += bytes;
+    }
+
+    /// Removes one log that was added with this size.
+    pub(crate) fn discount(&mut self, bytes: u64) {
+        self.counts[class_of(bytes)] -= 1;
+        self.bytes[class_of(bytes)] -= bytes;
+    }
+
+    /// The total size of all logs.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.bytes.iter().sum()
+    }
+
+    /// The number of logs.
+    pub(crate) fn groups(&self) -> u64 {
+        self.counts.iter().sum()
+    }
+
+    /// The limit for each log so that all together hold no more than `bytes_max`. Logs of one class
+    /// are treated alike: the limit is never too high, and too low by at most the bytes that the
+    /// smallest logs of its class leave unused.
+    pub(crate) fn limit_bytes(&self, bytes_max: u64) -> u64 {
+        if self.total_bytes() <= bytes_max {
+            return u64::MAX;
+        }
+        let (mut groups, mut below) = (self.groups(), 0);
+        for class in 0..CLASSES {
+            if groups == 0 {
+                break;
+            }
+            // Each log of this class and above is compacted to this size.
+            let line = bytes_max.saturating_sub(below) / groups;
+            let end = FIRST_CLASS_BYTES << class;
+            if line < end {
+                return line;
+            }
+            groups -= self.counts[class];
+            below += self.bytes[class];
+        }
+        u64::MAX
+    }
+}
+
+impl std::ops::Add for LogSizes {
+    type Output = LogSizes;
+
+    fn add(mut self, other: LogSizes) -> LogSizes {
+        for class in 0..CLASSES {
+            self.counts[class] += other.counts[class];
+            self.bytes[class] += other.bytes[class];
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn sizes(logs: &[u64]) -> LogSizes {
+        logs.iter().fold(LogSizes::default(), |mut sizes, bytes| {
+            sizes.count(*bytes);
+            sizes
+        })
+    }
+
+    fn cut(logs: &[u64], line: u64) -> u64 {
+        logs.iter().map(|bytes| line.min(*bytes)).sum()
+    }
+
+    #[test]
+    fn the_largest_logs_are_limited_and_small_ones_are_kept() {
+        let mut logs = vec![100 << 10; 50];
+        logs.push(1 << 30);
+        let line = sizes(&logs).limit_bytes(64 << 20);
+        assert!(line > 50 << 20, "{line}");
+        assert!(cut(&logs, line) <= 64 << 20);
+        assert_eq!(sizes(&logs).limit_bytes(2 << 30), u64::MAX, "all fit");
+        assert_eq!(sizes(&[]).limit_bytes(0), u64::MAX);
+        assert_eq!(sizes(&[1, 1 << 40]).limit_bytes(0), 0);
+    }
+
+    proptest! {
+        #[test]
+        fn logs_at_the_limit_fit_the_budget(
+            logs in proptest::collection::vec(0u64..1 << 36, 0..100),
+            bytes_max in 0u64..1 << 40,
+        ) {
+            let line = sizes(&logs).limit_bytes(bytes_max);
+            prop_assert!(cut(&logs, line) <= bytes_max);
+            prop_assert_eq!(sizes(&logs).total_bytes(), logs.iter().sum::<u64>());
         }
     }
 }

@@ -23,28 +23,21 @@
 
 mod completion;
 mod control;
-pub(crate) mod load;
-mod log_sizes;
-mod options;
-mod readings;
-mod reasons;
-pub(crate) mod shared;
+pub(crate) mod lane;
+mod load;
+mod shared;
 mod stalls;
 
 pub use completion::LaneCompletion;
 pub use control::Leadership;
-pub use options::LaneOptions;
-pub use readings::ShardReading;
-use shared::LanesShared;
+pub use lane::{Postponed, Wiring};
 
-use crate::clock;
 use crate::descriptor::{Descriptor, Epoch, META_GROUP, NodeId};
-use crate::diagnosis::SnapshotProgress;
-use crate::heartbeats::LaneHeartbeat;
-use crate::lane::lifecycle_events::LifecycleEvents;
-use crate::lane::{Inbox, Lane, LaneEvent, Wiring};
+use crate::diagnosis::{Diagnosis, SnapshotProgress};
+use crate::heartbeats::{LaneHeartbeat, LivenessOptions};
 use crate::members::ShardReport;
 use crate::outbox::GroupMessage;
+use crate::process::clock;
 use crate::replica::ReplicaStart;
 use crate::replica::effects::Event;
 use crate::request::{Answer, Operation, Request};
@@ -53,12 +46,18 @@ use crate::status::{Role, ShardLag, ShardStatus, SharedStatus};
 use bytes::Bytes;
 use flotilla_raft::ReplicaId;
 use flotilla_storage::GroupId;
+use flotilla_storage::journal::JournalHealth;
+use lane::lifecycle::LifecycleEvents;
+use lane::{Inbox, Lane, LaneEvent};
 use parking_lot::Mutex;
+use shared::LanesShared;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -75,6 +74,52 @@ struct LanesInner {
 #[derive(Clone)]
 pub struct Lanes {
     inner: Arc<LanesInner>,
+}
+
+/// The counters of a shard at its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardReading {
+    /// The shard.
+    pub group: GroupId,
+    /// The version of its range.
+    pub version: u64,
+    /// About how many bytes its keys and values have.
+    pub bytes: u64,
+    /// Keys that were read since the replica was opened.
+    pub read: u64,
+    /// Keys that were written since then.
+    pub written: u64,
+    /// It gives or takes keys, or its new size is not known yet.
+    pub is_handing_over: bool,
+}
+
+/// Number and timing of lanes, and limits for memtables and logs.
+#[derive(Clone, Copy, Debug)]
+pub struct LaneOptions {
+    /// Number of threads that host groups. At least 1.
+    pub lanes: usize,
+    /// How often a lane checks the timers of its groups.
+    pub tick_interval: Duration,
+    /// How often a lane sends heartbeats to other nodes.
+    pub heartbeat_interval: Duration,
+    /// Groups elect another leader after this long without a heartbeat.
+    pub election_timeout: Duration,
+    /// The largest memtables are frozen for a checkpoint when together all hold this many bytes, or
+    /// when a restart would have to apply too much again: see
+    /// [`ReplicaOptions::replay_weight`](crate::ReplicaOptions::replay_weight).
+    pub memtable_bytes_max: u64,
+    /// The same happens this long after the last time.
+    pub checkpoint_age_max: Duration,
+    /// Bytes of log that all replicas together keep for followers that lag behind. Less while the
+    /// journal's files exceed their limit.
+    pub log_retain_bytes: u64,
+}
+
+impl LaneOptions {
+    /// The timing of the heartbeats of lane `lane`.
+    pub(crate) fn liveness(&self, lane: usize) -> LivenessOptions {
+        LivenessOptions::new(lane, self.heartbeat_interval, self.election_timeout)
+    }
 }
 
 impl Lanes {
@@ -403,6 +448,46 @@ impl Lanes {
             }
         }
         lanes.into_iter().enumerate().filter(|(_, items)| !items.is_empty())
+    }
+
+    /// What the node remembers for its operators.
+    pub fn diagnosis(&self) -> &Arc<Diagnosis> {
+        &self.inner.shared.diagnosis
+    }
+
+    /// The state of the journal; `None` before [`Lanes::open`].
+    pub fn journal(&self) -> Option<&JournalHealth> {
+        self.inner.shared.journal()
+    }
+
+    /// The counters of the shards that are led here, ordered by group.
+    pub fn readings(&self) -> Vec<ShardReading> {
+        let reading = |entry: &SharedStatus| {
+            let (read, written) = entry.status.demand.counts();
+            let (group, version) = (entry.descriptor.group, entry.descriptor.epoch.version);
+            let (bytes, is_handing_over) =
+                (entry.status.bytes_estimate(), entry.status.is_handing_over());
+            ShardReading { group, version, bytes, read, written, is_handing_over }
+        };
+        let statuses = self.inner.shared.statuses.load();
+        let led = statuses.values().filter(|entry| entry.status.role() == Role::Leader);
+        led.filter(|entry| entry.is_shard()).map(reading).collect()
+    }
+
+    /// Returns the keys of requests to `group` that were sampled since the last call, and samples the `next` ones.
+    pub fn sample_keys(&self, group: GroupId, next: u32) -> Vec<Bytes> {
+        let statuses = self.inner.shared.statuses.load();
+        statuses.get(&group).map_or_else(Vec::new, |entry| entry.status.demand.sample(next))
+    }
+
+    /// True while the disk is full, or will soon be.
+    pub fn lacks_space(&self) -> bool {
+        self.is_disk_full() || self.inner.shared.is_disk_scarce.load(Relaxed)
+    }
+
+    /// The number of lanes.
+    pub fn count(&self) -> usize {
+        self.inner.inboxes.len()
     }
 }
 

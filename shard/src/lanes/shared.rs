@@ -7,15 +7,15 @@
 //!
 //! What is absent: the consequences for replicas (`replica::compact`, `replica::writes`).
 
+use super::LaneOptions;
+use super::control::Reasons;
 use super::load::Load;
-use super::options::LaneOptions;
-use super::reasons::Reasons;
 use super::stalls::Stalls;
 use crate::admission::{Account, Budget, Part};
-use crate::clock;
 use crate::diagnosis::Diagnosis;
-use crate::lane::lifecycle_events::LifecycleEvents;
+use crate::lanes::lane::lifecycle::LifecycleEvents;
 use crate::metrics::ShardMetrics;
+use crate::process::clock;
 use crate::replica::Overdue;
 use crate::replica::effects::Conditions;
 use crate::status::SharedStatus;
@@ -454,7 +454,7 @@ fn permille(bytes: u64, permille: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::log_sizes::LogSizes;
+    use super::super::load::LogSizes;
     use super::*;
 
     fn shared(lanes: usize) -> LanesShared {

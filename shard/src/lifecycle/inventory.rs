@@ -9,9 +9,9 @@
 //!
 //! What is absent: the file (the engine's), and the data of replicas.
 
-use crate::birth::Birth;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::descriptor::{Descriptor, META_GROUP, NodeId};
+use crate::lifecycle::creation_record::Birth;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::ReplicaId;
 use flotilla_storage::GroupId;

@@ -11,12 +11,15 @@
 //!
 //! What is absent: why replicas come and go (`replica::membership`).
 
+pub mod creation_record;
+pub mod inventory;
+pub mod recovery;
 mod service;
 
 pub use service::{LifecycleHandle, LifecycleOptions, LifecycleService, SaveInventory};
 
 use crate::descriptor::NodeId;
-use crate::inventory::{Inventory, Presence};
+use crate::lifecycle::inventory::{Inventory, Presence};
 use crate::machine::ShardMeta;
 use crate::members::{ReplicaNews, ReplicaNote};
 use flotilla_mutation::{Mutation, planted};

@@ -8,10 +8,10 @@
 //! What is absent: reading the journal's bytes (`flotilla_storage`), the decision to accept a
 //! permanent loss (the engine's), and running replicas.
 
-use crate::birth::Birth;
 use crate::command::{Command, MembersChange, configuration_in};
 use crate::descriptor::{Descriptor, Epoch, NodeId};
-use crate::inventory::Present;
+use crate::lifecycle::creation_record::Birth;
+use crate::lifecycle::inventory::Present;
 use crate::machine::ShardMeta;
 use crate::replica::{ReplicaOptions, ReplicaStart};
 use flotilla_mutation::{Mutation, planted};

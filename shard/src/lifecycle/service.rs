@@ -3,15 +3,15 @@
 //! What is absent: the decisions ([`Lifecycle`]).
 
 use super::{Lifecycle, LifecycleStep};
-use crate::birth::Birth;
 use crate::descriptor::{Descriptor, NodeId};
-use crate::inventory::Inventory;
-use crate::lane::lifecycle_events::LifecycleEvents;
 use crate::lanes::Lanes;
+use crate::lanes::lane::lifecycle::LifecycleEvents;
+use crate::lifecycle::creation_record::Birth;
+use crate::lifecycle::inventory::Inventory;
+use crate::lifecycle::recovery::{StartOptions, new_learner};
 use crate::machine::ShardMeta;
 use crate::members::ReplicaNote;
 use crate::outbox::{OutboundMessage, Outbox};
-use crate::recovery::{StartOptions, new_learner};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use flotilla_raft::ReplicaId;
 use flotilla_storage::GroupId;

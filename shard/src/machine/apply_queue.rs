@@ -244,7 +244,7 @@ impl ApplyQueue {
     }
 
     /// One of the rows for the request `serial` is damaged, and no other replica has it. Waiting would
-    /// block the shard forever, so the next command goes on without it: see `lost_rows`.
+    /// block the shard forever, so the next command goes on without it: see `damaged_rows`.
     pub fn met_damage(&mut self, serial: u64) {
         if self.parked != Some(serial) {
             return;

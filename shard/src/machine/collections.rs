@@ -4,7 +4,7 @@
 //! Deleting or overwriting a head needs nothing: the leader finds its pages later (`replica::sweep`).
 
 use super::Machine;
-use super::run::{Expires, Missing, Run};
+use super::execution::{Expires, Missing, Run};
 use crate::collection::{Head, Kind, Node};
 use crate::command::{Entry, HandoverRole, WriteOutcome};
 use bytes::Bytes;

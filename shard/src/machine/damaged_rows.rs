@@ -15,7 +15,7 @@
 //! What is absent: commands that are refused before they are proposed, because they need a damaged row
 //! (`replica::writes::row_checks`).
 
-use super::run::{Expires, Missing, Run};
+use super::execution::{Expires, Missing, Run};
 use super::{Fetched, Machine};
 use crate::command::{Entry, Expiry, Guard, Write};
 use bytes::Bytes;

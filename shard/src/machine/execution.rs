@@ -14,7 +14,7 @@
 //! What is absent: sessions, and keys outside the shard (the machine has checked both).
 
 use super::Fetched;
-use super::trial::Trial;
+use super::overlay::Trial;
 use crate::collection::Kind;
 use crate::command::{
     BatchChange, Called, CalledRow, CommandFailure, Condition, Entry, Expect, Expiry, Guard,
@@ -90,7 +90,7 @@ pub(super) struct Run<'a> {
     changes: Vec<RowChange>,
     /// The write takes a version although it changes nothing.
     pub(super) takes_version: bool,
-    /// A row was needed that is damaged: see `lost_rows`.
+    /// A row was needed that is damaged: see `damaged_rows`.
     has_met_lost: Cell<bool>,
     /// For each key the position of its last change in `changes`; kept only while several steps
     /// share the run.

@@ -10,7 +10,7 @@
 //!
 //! What is absent: anything but sums.
 
-use super::natural::Natural;
+use super::big_uint::Natural;
 
 /// Longer text is no number, as in Redis.
 const TEXT_BYTES_MAX: usize = 5 * 1024;

@@ -3,7 +3,6 @@
 
 use super::sessions::SessionTable;
 use super::{Handovers, History, Machine, ShardMeta, Transactions};
-use crate::birth::Birth;
 use crate::codec::Reader;
 use crate::collection::Kind;
 use crate::command::{
@@ -12,6 +11,7 @@ use crate::command::{
 };
 use crate::descriptor::{Descriptor, Epoch, NodeId, ReplicaDescriptor};
 use crate::format::{FORMAT_NEWEST, Format, is_readable};
+use crate::lifecycle::creation_record::Birth;
 use crate::members::Members;
 use bytes::Bytes;
 use flotilla_raft::{Index, ReplicaId};
@@ -48,7 +48,7 @@ fn transactions() -> Transactions {
     let transaction =
         |id| Transaction { name: origin(id), anchor: "anchor".into(), lifetime_ms: 12 };
     let mut transactions = Transactions::default();
-    super::unfinished::RecentWrites::default().note_all(&mut transactions, 13);
+    super::transaction_table::RecentWrites::default().note_all(&mut transactions, 13);
     transactions.lock(&Lock {
         transaction: transaction(14),
         keys: vec!["written".into()],
@@ -140,6 +140,9 @@ fn records_of_all_formats_keep_their_bytes() {
         pin_sessions_of_pieces(file);
         pin_withdrawn_handover(file);
         // A forced recovery writes this key to advance the version counter.
-        file.bytes("recovery_key", crate::survivors::skipping_key(&descriptor().range).unwrap());
+        file.bytes(
+            "recovery_key",
+            crate::forced_recovery::skipping_key(&descriptor().range).unwrap(),
+        );
     });
 }

@@ -1,7 +1,7 @@
 //! Writes that treat all values alike: removing, moving, expiring.
 
 use super::collections::Carried;
-use super::run::{Expires, Missing, Run, failed, is_collection};
+use super::execution::{Expires, Missing, Run, failed, is_collection};
 use crate::command::{CommandFailure, Entry, ExpireCondition, Expiry, WriteOutcome};
 use bytes::Bytes;
 

@@ -13,7 +13,7 @@
 //! | `collections` | moving and copying the pages of collections |
 //! | `float`, `natural` | decimal numbers as Redis computes them |
 //! | `sessions` | recognizing retries |
-//! | `lost_rows` | damaged rows that no other replica has |
+//! | `damaged_rows` | damaged rows that no other replica has |
 //! | `restoring` | a backup that is being restored |
 //! | `transactions`, `unfinished`, `locks` | the steps of writes over several shards, and what is kept between them |
 //! | `handovers` | keys that leave for a neighbour, or come from one |
@@ -31,7 +31,10 @@
 //! What is absent: Raft, and replies to clients (`replica` matches outcomes to requests).
 
 pub mod apply_queue;
+mod big_uint;
 mod collections;
+mod damaged_rows;
+mod execution;
 mod float;
 #[cfg(test)]
 mod golden;
@@ -39,29 +42,25 @@ mod handovers;
 mod history;
 mod keys;
 mod locks;
-mod lost_rows;
 mod meta;
-mod natural;
-mod restoring;
-mod run;
+mod overlay;
+mod restore;
 pub mod sessions;
 mod strings;
-mod touched;
+mod transaction_table;
 mod transactions;
-mod trial;
-mod unfinished;
 
+pub(crate) use damaged_rows::{is_lost, lost_row};
+pub use execution::ATOMIC_BYTES_MAX;
 pub use float::Float;
 pub use history::{History, WATCHED_FOR_MS};
 pub use locks::Locks;
 pub(crate) use locks::hash;
-pub(crate) use lost_rows::{is_lost, lost_row};
 pub use meta::Handovers;
 pub use meta::ShardMeta;
-pub use run::ATOMIC_BYTES_MAX;
+pub use overlay::{LockedRows, Trial, TrialClock, TrialError, Unlocked};
 pub use strings::parse_integer;
-pub use trial::{LockedRows, Trial, TrialClock, TrialError, Unlocked};
-pub use unfinished::Transactions;
+pub use transaction_table::Transactions;
 
 use crate::codec::Writer;
 use crate::command::{
@@ -70,17 +69,16 @@ use crate::command::{
 };
 use crate::descriptor::Descriptor;
 use crate::format::{FORMAT_10, FORMAT_20, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format};
-use crate::machine::sessions::{SessionLookup, SessionTable};
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
+use execution::{Missing, Run};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Index;
 use flotilla_storage::store::{Row, RowChange, Shard};
 use flotilla_storage::{KeyRange, pages};
-use run::{Missing, Run};
+use sessions::{SessionLookup, SessionTable};
 use std::collections::BTreeMap;
-use touched::Touched;
-use unfinished::RecentWrites;
+use transaction_table::RecentWrites;
 
 /// Rows that were read from below the memtables for waiting commands.
 pub type Fetched = BTreeMap<Bytes, Option<Row>>;
@@ -534,5 +532,35 @@ impl Machine {
     /// The part of `range` that this shard holds.
     pub fn clip(&self, range: &KeyRange) -> Option<KeyRange> {
         range.clip(&self.descriptor.range)
+    }
+}
+
+/// See the module's documentation.
+#[derive(Debug, Default)]
+pub(crate) struct Touched {
+    pub(crate) is_on: bool,
+    pub(crate) keys: Vec<Bytes>,
+    pub(crate) ranges: Vec<KeyRange>,
+}
+
+impl Touched {
+    fn note(&mut self, changes: &[RowChange]) {
+        if !self.is_on {
+            return;
+        }
+        for change in changes {
+            match change {
+                RowChange::Put { key, .. }
+                | RowChange::Restore { key, .. }
+                | RowChange::Delete { key } => self.keys.push(key.clone()),
+                RowChange::DeleteRange(range) => self.note_range(range),
+            }
+        }
+    }
+
+    fn note_range(&mut self, range: &KeyRange) {
+        if self.is_on {
+            self.ranges.push(range.clone());
+        }
     }
 }

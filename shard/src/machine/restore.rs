@@ -12,7 +12,7 @@
 
 use super::Machine;
 use crate::command::{CommandFailure, RestoreStep, Restores, Restoring, Write, WriteOutcome};
-use crate::survivors::skipping_key;
+use crate::forced_recovery::skipping_key;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, OWNER, PageId};

@@ -1,7 +1,7 @@
 //! Writes that compute a new value from the old one: sums and parts of strings.
 
+use super::execution::{Missing, Run, failed, is_collection};
 use super::float::Float;
-use super::run::{Missing, Run, failed, is_collection};
 use crate::command::{CommandFailure, Entry, WriteOutcome};
 use bytes::{Bytes, BytesMut};
 

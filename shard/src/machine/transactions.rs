@@ -12,7 +12,7 @@
 //!
 //! What is absent: the order of the steps (the router's), and time (`replica::locks`).
 
-use super::run::{ATOMIC_BYTES_MAX, Expires, Missing, Run};
+use super::execution::{ATOMIC_BYTES_MAX, Expires, Missing, Run};
 use super::sessions::SessionLookup;
 use super::{Fetched, Machine, Transactions};
 use crate::command::{

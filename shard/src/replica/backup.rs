@@ -17,12 +17,15 @@ use super::Replica;
 use crate::command::{Transaction, TransactionId};
 use crate::machine::{Handovers, ShardMeta, Transactions};
 use crate::replica::effects::{Effects, Now, answer, refuse};
+use crate::replica::locks::Waiter;
 use crate::replica::reads::{ColdRead, ReadRequest};
-use crate::replica::state::cuts::{CHECK_INTERVAL, Drain, Hold, Pin};
-use crate::replica::state::locking::Waiter;
 use crate::request::{Answer, Consistency, CutAnswer, CutStep, Operation, PinnedShard, Refusal};
+use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
+use flotilla_raft::{Index, Term, Time};
+use flotilla_storage::KeyRange;
 use flotilla_storage::store::PinnedRows;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +40,52 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// Backups at the same time.
 const PINS_MAX: usize = 16;
+
+/// How often the room for kept rows is checked.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The moments that backups have asked for, by their numbers.
+#[derive(Default)]
+pub(super) struct Cuts {
+    pub(super) drain: Option<Drain>,
+    pub(super) hold: Option<Hold>,
+    pub(super) pins: BTreeMap<u64, Pin>,
+    pub(super) checked_at: Time,
+}
+
+/// New locks are refused for this moment.
+pub(super) struct Drain {
+    pub(super) cut: u64,
+    pub(super) until: Time,
+    /// See [`CutStep::Drain`](crate::CutStep::Drain).
+    pub(super) lost: Vec<KeyRange>,
+}
+
+/// Writes are held back for this moment.
+pub(super) struct Hold {
+    pub(super) cut: u64,
+    /// The leadership in which it began.
+    pub(super) term: Term,
+    /// Everything that was proposed before it.
+    pub(super) index: Index,
+    pub(super) until: Time,
+}
+
+pub(super) struct Pin {
+    pub(super) rows: Arc<PinnedRows>,
+    pub(super) record: Bytes,
+    pub(super) pinned: PinnedShard,
+    pub(super) asked_at: Time,
+}
+
+impl Cuts {
+    /// When the replica needs a tick for this; never if nothing is kept.
+    pub(super) fn next_tick(&self) -> Option<Time> {
+        let held = self.hold.as_ref().map(|hold| hold.until);
+        let kept = (!self.pins.is_empty()).then(|| self.checked_at + CHECK_INTERVAL);
+        held.into_iter().chain(kept).min()
+    }
+}
 
 impl Replica {
     /// True while new writes have to wait for a backup.

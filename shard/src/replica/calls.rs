@@ -22,21 +22,18 @@
 //!
 //! What is absent: the programs (the engine's).
 
-mod repeats;
-
 use super::Replica;
 use crate::calls::{CallBatch, CallEnd, CallsRan, NO_INTERPRETER};
 use crate::command::{Call, CalledRow, CommandFailure, Origin, Write, WriteOutcome};
 use crate::format::FORMAT_10;
 use crate::machine::TrialClock;
-use crate::machine::sessions::SessionLookup;
+use crate::machine::sessions::{SessionLookup, SessionTable};
 use crate::replica::effects::{Effects, Now, answer, refuse};
-use crate::replica::state::calls::{Batch, Calls, Proposed};
 use crate::request::{Answer, Operation, Refusal, Request};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_raft::{Index, Position, Time};
-use std::collections::BTreeSet;
+use flotilla_raft::{Index, Position, Term, Time};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,10 +65,117 @@ const RISE_MARGIN: Duration = Duration::from_secs(2);
 /// reaches the next one on the node.
 const SERIAL_BITS: u32 = 40;
 
+/// Longer replies are not kept. Scripts that lock or claim something have short ones.
+const REPLY_BYTES_MAX: u64 = 1 << 10;
+
 fn call_of(request: &Request) -> &Call {
     match &request.operation {
         Operation::Write(Write::Call(call)) => call,
         other => unreachable!("{other:?} is no call"),
+    }
+}
+
+/// The replies that a leader has given without an entry in the log, in its present term.
+#[derive(Default)]
+pub(super) struct Unlogged {
+    pub(super) term: Term,
+    pub(super) replies: SessionTable,
+}
+
+impl Unlogged {
+    /// The call of `origin` was answered with `outcome`.
+    pub(super) fn record(
+        &mut self,
+        now: Time,
+        term: Term,
+        origin: &Origin,
+        outcome: &WriteOutcome,
+    ) {
+        if self.term != term {
+            *self = Unlogged { term, replies: SessionTable::default() };
+        }
+        let is_short = outcome.payload_bytes() <= REPLY_BYTES_MAX;
+        if is_short && self.replies.look_up(origin) == SessionLookup::Never {
+            self.replies.record(origin, now.0 / 1_000_000, outcome);
+        }
+    }
+
+    /// The reply to an earlier attempt.
+    pub(super) fn find(&self, term: Term, origin: &Origin) -> Option<&WriteOutcome> {
+        match self.replies.look_up(origin) {
+            SessionLookup::Answered(outcome) if self.term == term => Some(outcome),
+            _ => None,
+        }
+    }
+}
+
+/// The calls of this leader.
+#[derive(Default)]
+pub(super) struct Calls {
+    pub(super) waiting: VecDeque<Request>,
+    /// Those that take long, until some others have ended.
+    pub(super) long: VecDeque<Request>,
+    pub(super) running: BTreeMap<u64, Batch>,
+    /// By the position of their entries. After a change of leader later ones may have lower indices.
+    pub(super) proposed: BTreeMap<(Index, Term), Proposed>,
+    /// The number of batches so far.
+    pub(super) batches: u64,
+    pub(super) unlogged: Unlogged,
+    /// Attempts in vain since the last success, of short and of long calls.
+    pub(super) conflicts: [u32; 2],
+    /// Other writes wait until then; true: for a long call.
+    pub(super) held_until: Option<(Time, bool)>,
+}
+
+/// Calls that are being run.
+pub(super) struct Batch {
+    pub(super) requests: Vec<Request>,
+    pub(super) begun: Time,
+    pub(super) is_long: bool,
+    /// The leadership, and the end of its log, when they were started.
+    pub(super) term: Term,
+    pub(super) last: Index,
+    /// Everything in the log was applied then.
+    pub(super) is_exact: bool,
+    /// There was a lease then.
+    pub(super) is_current: bool,
+    /// Some were refused meanwhile: the others have to be run again.
+    pub(super) is_void: bool,
+    /// Of the rows.
+    pub(super) generation: u64,
+    /// The version of the range and the last restore. Rows that come back keep their versions, but collections get
+    /// other numbers: no guard notices that.
+    pub(super) arrivals: (u64, u64),
+}
+
+/// Calls whose entry is in the log.
+pub(super) struct Proposed {
+    pub(super) begun: Time,
+    pub(super) is_long: bool,
+    pub(super) answers: Vec<(Request, Bytes)>,
+}
+
+impl Calls {
+    /// True if a request waits for its reply.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+            || !self.long.is_empty()
+            || !self.running.is_empty()
+            || !self.proposed.is_empty()
+    }
+
+    /// True if the next batch has to wait for the last one, or until it is certain which calls took effect.
+    pub(super) fn is_busy(&self, term: Term) -> bool {
+        self.running.values().any(|batch| !batch.is_long)
+            || self.proposed.keys().any(|(_, of)| *of == term)
+    }
+
+    pub(super) fn take_all(&mut self) -> Vec<Request> {
+        let running = std::mem::take(&mut self.running).into_values();
+        let running = running.flat_map(|batch| batch.requests);
+        let all = self.waiting.drain(..).chain(self.long.drain(..)).chain(running).collect();
+        self.held_until = None;
+        all
     }
 }
 
@@ -184,7 +288,7 @@ impl Replica {
     /// Drops the earlier attempts at a call that begins now.
     fn replace_earlier(&mut self, request: &Request, effects: &mut Effects) {
         let Calls { long, running, .. } = &mut self.calls;
-        for earlier in repeats::take_earlier(&request.origin, long, running) {
+        for earlier in take_earlier(&request.origin, long, running) {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(earlier.reply, earlier.permit, refusal, effects);
         }
@@ -580,4 +684,32 @@ pub(super) fn answer_call(request: Request, outcome: WriteOutcome, effects: &mut
     let Request { reply, permit, .. } = request;
     drop(permit);
     answer(reply, Ok(Answer::Written(outcome)), effects);
+}
+
+/// Takes earlier attempts of the call `origin` out of `long`, and of those in `running`, which then have no
+/// effect. Attempts that do not take long are never under way when another one begins.
+pub(super) fn take_earlier(
+    origin: &Origin,
+    long: &mut VecDeque<Request>,
+    running: &mut BTreeMap<u64, Batch>,
+) -> Vec<Request> {
+    let Origin { session, session_born_ms, sequence, .. } = *origin;
+    let is_same = |request: &Request| {
+        let other = &request.origin;
+        (other.session, other.session_born_ms, other.sequence)
+            == (session, session_born_ms, sequence)
+    };
+    let mut earlier = Vec::new();
+    if session == 0 {
+        return earlier;
+    }
+    while let Some(at) = long.iter().position(is_same) {
+        earlier.extend(long.remove(at));
+    }
+    for batch in running.values_mut().filter(|batch| batch.is_long) {
+        let count = earlier.len();
+        earlier.extend(batch.requests.extract_if(.., |request| is_same(request)));
+        batch.is_void |= earlier.len() > count;
+    }
+    earlier
 }

@@ -3,16 +3,32 @@
 //! What is absent: the meaning of commands (`machine`), and performing effects (`lane`).
 
 use super::Replica;
-use super::compact::compaction;
+use crate::command::{Write, WriteOutcome};
+use crate::descriptor::NodeId;
 use crate::diagnosis::WriteTiming;
+use crate::machine::Machine;
 use crate::machine::apply_queue::ApplyStep;
-use crate::outbox::{GroupMessage, OutboundMessage};
+use crate::outbox::{GroupMessage, OutboundMessage, Piggyback};
+use crate::replica::compaction::compaction;
 use crate::replica::effects::{Effects, LogRead, Now, Observed, RowRead, answer, refuse};
+use crate::replica::quiescence::ReceivedGenerations;
+use crate::replica::writes::absent_keys::AbsentKeys;
 use crate::replica::writes::proposals::{PendingProposal, Place};
 use crate::request::{Answer, Refusal};
-use flotilla_raft::{self as raft, HardState};
+use flotilla_raft::{
+    self as raft, HardState, Index, Message, Position, ReplicaId, Role, Term, Time,
+};
 use flotilla_storage::journal::{Change, LogEntry, Write as JournalWrite};
 use std::time::Instant;
+
+/// Sees each write that a replica applies, and cannot change it.
+pub trait Inspector {
+    /// `write` is applied next. Called again if the write has had to wait for its rows.
+    fn before(&mut self, machine: &Machine, write: &Write);
+
+    /// The write of the last call of [`Inspector::before`] was applied, as a part of the entry at `position`.
+    fn after(&mut self, machine: &Machine, position: Position, outcome: &WriteOutcome);
+}
 
 impl Replica {
     /// Handles Raft's output, except for entries to apply, which are queued. True if something was
@@ -151,6 +167,206 @@ impl Replica {
         self.note_lasting_damage(effects);
         proposed
     }
+
+    /// Handles a message of another replica, with the data that travels with it.
+    pub(super) fn receive(&mut self, now: &Now, message: GroupMessage, effects: &mut Effects) {
+        if message.group != self.group || message.to != self.id {
+            return;
+        }
+        if self.lacks_room_for(now, &message.message) {
+            return;
+        }
+        let GroupMessage { from, message, generations, piggyback, .. } = message;
+        let (named, context) =
+            (ReceivedGenerations::of(&message, generations), self.context_of(&message));
+        match message {
+            Message::Append { .. } | Message::Heartbeat { .. } => {
+                self.note_leader_message(now.time)
+            }
+            // Its node may be back, and it must not wait for its turn to be woken.
+            Message::RequestVote { .. } => self.note_absent(now.time),
+            Message::TimeoutNow { term } => self.noted.asked_in = Some(term),
+            _ => {}
+        }
+        self.raft.step(now.time, raft::Event::Receive { from, message });
+        if let Some(named) = named {
+            self.receive_generations(now.time, from, named);
+        }
+        if let Some(piggyback) = piggyback {
+            self.receive_piggyback(now, from, context, piggyback, effects);
+        }
+        self.needs_turn |= self.raft.has_ready();
+    }
+
+    /// True if the log is as long as it may be and cannot be compacted, because its entries wait for memory.
+    /// To the leader the message is lost, and it sends the entries again.
+    fn lacks_room_for(&self, now: &Now, message: &Message) -> bool {
+        let brings_entries =
+            matches!(message, Message::Append { entries, .. } if !entries.is_empty());
+        self.holds_apply && brings_entries && self.log.bytes() > now.conditions.log_keep_bytes
+    }
+
+    /// The data that travels with `message` to `to`.
+    pub(super) fn piggyback(
+        &mut self,
+        now: &Now,
+        to: ReplicaId,
+        message: &Message,
+    ) -> Option<Piggyback> {
+        let acknowledged = match message {
+            Message::Heartbeat { .. } | Message::Append { .. } if self.leads_settled() => {
+                self.raft.acknowledged_by(to)?
+            }
+            // A new leader that was restarted learns the time from its voters.
+            Message::Vote { .. } if self.expiring.knows_time() => Index(0),
+            _ => return None,
+        };
+        Some(Piggyback { clock_ms: self.stamp_ms(now), acknowledged })
+    }
+
+    /// Handles the data that travelled with a message. `contact_before` is the time of the leader's
+    /// last known contact before Raft handled the message.
+    fn receive_piggyback(
+        &mut self,
+        now: &Now,
+        from: ReplicaId,
+        context: MessageContext,
+        piggyback: Piggyback,
+        effects: &mut Effects,
+    ) {
+        let MessageContext { is_vote, term, contact_before } = context;
+        if is_vote {
+            if !self.expiring.knows_time() {
+                self.expiring.clock.sync(now, piggyback.clock_ms, None);
+            }
+            return;
+        }
+        let follows = self.raft.role() == Role::Follower && self.raft.leader() == Some(from);
+        if !follows || self.raft.term() != term {
+            return;
+        }
+        // Only a message that advances the contact time is known to be no older than that.
+        let contact = self.last_contact().filter(|at| Some(*at) > contact_before);
+        self.expiring.clock.sync(now, piggyback.clock_ms, contact.map(|at| now.time.since(at)));
+        if self.raft.has_lost(piggyback.acknowledged) {
+            tracing::error!(
+                group = self.group.0,
+                last = self.raft.last().index.0,
+                acknowledged = piggyback.acknowledged.0,
+                "this replica has acknowledged more than its log holds: its disk is an old copy"
+            );
+            effects.is_old_copy = true;
+            self.mark_old_copy(effects);
+        }
+    }
+
+    /// The last time at which the leader is known to have sent a message.
+    fn last_contact(&self) -> Option<Time> {
+        self.raft.leader_commit().map(|(at, _)| at)
+    }
+
+    /// The facts about a message that are needed after Raft has consumed it.
+    fn context_of(&self, message: &Message) -> MessageContext {
+        let is_vote = matches!(message, Message::Vote { .. });
+        MessageContext { is_vote, term: message.term(), contact_before: self.last_contact() }
+    }
+
+    pub(super) fn role_changed(&mut self, change: &raft::RoleChange, effects: &mut Effects) {
+        let leads = change.role == Role::Leader;
+        let index = self.raft.last().index;
+        self.settled_at = leads.then_some(raft::Position { index, term: change.term });
+        self.expiring.restart();
+        self.sweeping.restart();
+        self.absent_keys = AbsentKeys::default();
+        self.proposals.orphan();
+        self.cuts.drain = None;
+        self.handing.given_at = Index(0);
+        self.reset_locking(&self.not_leader(change.leader), effects);
+        self.refuse_watchers(&self.not_leader(change.leader), effects);
+        self.refuse_waiters(&self.not_leader(change.leader), effects);
+        for read in self.reads.take_timed() {
+            refuse(read.reply, read.permit, self.not_leader(change.leader), effects);
+        }
+        self.stop_sending(effects);
+        self.forget_plan();
+        if change.leader.is_some() {
+            effects.observed.push(Observed::LeaderChange);
+        }
+    }
+
+    /// True if this replica leads, as far as it knows.
+    pub(super) fn leads(&self) -> bool {
+        self.raft.role() == Role::Leader
+    }
+
+    /// False for a new leader that has not yet applied all earlier entries, or does not know the
+    /// shard's clock. That includes a leadership won in this turn, whose `settled_at` is not set
+    /// yet.
+    pub(super) fn is_settled(&self) -> bool {
+        !self.leads() || self.expiring.knows_time() && self.has_applied_past()
+    }
+
+    /// True for a leader that has applied its log as of its election.
+    pub(super) fn has_applied_past(&self) -> bool {
+        let applied = self.apply_queue.applied().index;
+        self.settled_at.is_some_and(|at| at.term == self.raft.term() && at.index <= applied)
+    }
+
+    /// Transfers the leadership to the replica on `to`, or to the most up-to-date one, if this
+    /// replica leads.
+    pub(super) fn transfer(&mut self, now: &Now, to: Option<NodeId>) {
+        let replica = to.and_then(|node| self.member_on(node));
+        if to.is_some() && replica.is_none() {
+            tracing::warn!(
+                group = self.group.0,
+                ?to,
+                "cannot transfer the leadership: no replica on that node"
+            );
+            return;
+        }
+        if self.leads() && replica != Some(self.id) && self.has_others() {
+            self.raft.step(now.time, raft::Event::Transfer { to: replica });
+        }
+    }
+
+    /// Transfers the leadership to the replica on `to` if this replica leads and that one can take
+    /// over at once.
+    pub(super) fn transfer_if_ready(&mut self, now: &Now, to: NodeId) {
+        if let Some(to) = self.member_on(to).filter(|to| *to != self.id) {
+            self.raft.step(now.time, raft::Event::TransferIfReady { to });
+        }
+    }
+
+    /// Sets whether this replica may lead.
+    pub(super) fn set_may_lead(&mut self, now: &Now, may_lead: bool) {
+        self.may_lead = may_lead;
+        self.apply_may_lead(now);
+    }
+
+    /// Tells Raft whether this replica may lead. The sole voter of a group always may.
+    pub(super) fn apply_may_lead(&mut self, now: &Now) {
+        let may_lead = self.may_lead || !self.has_others();
+        self.raft.step(now.time, raft::Event::MayLead(may_lead));
+    }
+
+    /// Shows all further writes to `inspector`.
+    pub fn attach_inspector(&mut self, inspector: Box<dyn Inspector>) {
+        self.inspector = Some(inspector);
+    }
+
+    pub(super) fn inspect_next_write(&mut self) {
+        if let Some(inspector) = &mut self.inspector
+            && let Some(write) = self.apply_queue.next_write()
+        {
+            inspector.before(&self.machine, write);
+        }
+    }
+
+    pub(super) fn inspect_applied(&mut self, position: Position, outcome: Option<&WriteOutcome>) {
+        if let (Some(inspector), Some(outcome)) = (&mut self.inspector, outcome) {
+            inspector.after(&self.machine, position, outcome);
+        }
+    }
 }
 
 /// The times of a write that is applied `now`.
@@ -162,4 +378,12 @@ fn observed(write: &PendingProposal, committed: Option<Instant>, now: &Now) -> O
 
 fn to_journal(entry: raft::Entry) -> LogEntry {
     LogEntry { index: entry.index.0, term: entry.term.0, payload: entry.payload }
+}
+
+/// Facts about a received message.
+#[derive(Clone, Copy)]
+struct MessageContext {
+    is_vote: bool,
+    term: Term,
+    contact_before: Option<Time>,
 }

@@ -1,10 +1,10 @@
 //! Words for what a replica does that operators ask about. Only leaders report, so that each event exists once.
 
 use super::Replica;
-use super::effects::{Effects, Happening};
 use crate::descriptor::{META_GROUP, NodeId, ReplicaDescriptor};
 use crate::diagnosis::EventKind;
 use crate::members::Members;
+use crate::replica::effects::{Effects, Happening};
 use flotilla_raft::{ReplicaId, Role, RoleChange, Term};
 
 /// How far a snapshot is.
@@ -12,6 +12,23 @@ use flotilla_raft::{ReplicaId, Role, RoleChange, Term};
 pub(super) enum SnapshotStage {
     Begun,
     Installed,
+}
+
+/// What it has noted.
+#[derive(Debug)]
+pub(super) struct Noted {
+    /// The last leader of its group; 0, which no replica has, until one is known.
+    pub(super) leader: ReplicaId,
+    /// The last term in which a leader has asked this replica to take over.
+    pub(super) asked_in: Option<Term>,
+    /// It has damaged rows that no other replica can replace.
+    pub(super) has_damage: bool,
+}
+
+impl Default for Noted {
+    fn default() -> Noted {
+        Noted { leader: ReplicaId(0), asked_in: None, has_damage: false }
+    }
 }
 
 impl Replica {

@@ -9,8 +9,9 @@
 //! What is absent: the effects of the steps (`machine::handovers`), and their order (the router's `handover`).
 
 use super::Replica;
-use crate::command::{Claim, WriteOutcome};
-use crate::command::{HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep, Lock};
+use crate::command::{
+    Claim, HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep, Lock, WriteOutcome,
+};
 use crate::replica::effects::{Effects, Now, answer};
 use crate::replica::reads::{ColdRead, ReadRequest};
 use crate::replica::writes::absent_keys::AbsentKeys;
@@ -35,6 +36,19 @@ const SAME_CLOCK_MS: u64 = 2;
 
 /// …and the piece seems to have been on its way for no longer than this.
 const TRANSIT_MAX_MS: i64 = 1_000;
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct Handing {
+    /// Keys that are about to be given: until this time they get no new locks.
+    pub(super) leaving: Option<(KeyRange, Time)>,
+    /// The last entry of this leadership that gives keys.
+    pub(super) given_at: Index,
+    /// When the router of this node is reminded of the shard next; `None`: not decided yet.
+    pub(super) remind_at: Option<Time>,
+    /// The entry that has deleted the rows of given keys. The shard's size is not known before its checkpoint.
+    pub(super) deleted_at: Index,
+}
 
 impl Replica {
     /// The shard's part in handovers.

@@ -14,21 +14,23 @@
 //! What is absent: resolving a transaction, which the router of this node does.
 
 use super::Replica;
-use super::calls::answer_call;
 use crate::command::{
-    Claim, CommandFailure, Lock, TransactionId, TransactionOutcome, TransactionStep, Write,
-    WriteOutcome,
+    Claim, CommandFailure, Lock, Origin, Transaction, TransactionId, TransactionOutcome,
+    TransactionStep, Write, WriteOutcome,
 };
+use crate::format::FORMAT_20;
 use crate::machine::Locks;
+use crate::replica::calls::answer_call;
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::ReadRequest;
 use crate::replica::reads::queue::AtLocks;
-use crate::replica::state::locking::{Due, InLog, Locking, Overdue, Waiter};
 use crate::request::{Answer, Operation, Refusal, Request};
 use flotilla_mutation::{Mutation, planted};
-use flotilla_raft::{Index, Time};
+use flotilla_raft::{Index, ProposeError, Time};
+use flotilla_storage::KeyRange;
 use std::cell::LazyCell;
-use std::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
 
 /// How often a leader looks at the age of unfinished transactions.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -45,6 +47,92 @@ const CALL_WAITS_MAX: Duration = Duration::from_millis(250);
 
 /// Stands for the calls that go first, among the transactions that requests wait for. No session has this id.
 const CALLS: TransactionId = TransactionId { session: 0, sequence: 0 };
+
+/// See the module's documentation. Reset when the leadership changes.
+#[derive(Default)]
+pub(super) struct Locking {
+    /// Steps that end locks, until the end of the turn.
+    pub(super) ends: VecDeque<Request>,
+    /// The steps in the log that are not applied yet.
+    pub(super) steps: VecDeque<(Index, TransactionId)>,
+    /// Their transactions.
+    pub(super) in_log: BTreeMap<TransactionId, InLog>,
+    /// The locks that they take.
+    pub(super) proposed: Locks,
+    /// By the transaction that they wait for, in the order of their arrival.
+    pub(super) waiting: BTreeMap<TransactionId, Vec<Waiter>>,
+    /// When each unfinished transaction is reported, or was first.
+    pub(super) overdue_at: BTreeMap<TransactionId, Due>,
+    pub(super) checked_at: Time,
+    /// The transaction that had locks for the longest time then, and since when.
+    pub(super) oldest: Option<(Time, TransactionId)>,
+    /// Calls have waited for a lock that ends: no new one is taken until a batch with a higher number has run.
+    pub(super) calls_first: Option<u64>,
+}
+
+/// The steps of one transaction that are not applied yet.
+#[derive(Clone, Copy, Default)]
+pub(super) struct InLog {
+    pub(super) last: Index,
+    /// One of them ends its locks.
+    pub(super) ends: bool,
+}
+
+pub(super) struct Due {
+    pub(super) at: Time,
+    /// When this leader first saw the transaction.
+    pub(super) seen_at: Time,
+    pub(super) was_reported: bool,
+}
+
+/// A request that has met a lock.
+pub(super) enum Waiter {
+    Write(Request),
+    Read(ReadRequest),
+}
+
+impl Waiter {
+    pub(super) fn is_call(&self) -> bool {
+        matches!(self.operation(), Operation::Write(Write::Call(_)))
+    }
+
+    pub(super) fn operation(&self) -> &Operation {
+        match self {
+            Waiter::Write(request) => &request.operation,
+            Waiter::Read(read) => &read.operation,
+        }
+    }
+
+    pub(super) fn entered(&self) -> Instant {
+        match self {
+            Waiter::Write(request) => request.entered,
+            Waiter::Read(read) => read.entered,
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Instant {
+        match self {
+            Waiter::Write(request) => request.deadline,
+            Waiter::Read(read) => read.deadline,
+        }
+    }
+}
+
+impl Locking {
+    /// True if a request waits for its reply.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.ends.is_empty() || !self.waiting.is_empty()
+    }
+}
+
+/// A transaction that has outlived its lifetime in a shard: its router may be gone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Overdue {
+    /// The keys of the shard.
+    pub shard: KeyRange,
+    /// The transaction.
+    pub transaction: Transaction,
+}
 
 impl Replica {
     /// True while transactions have locks here, or the shard owes rows to others.
@@ -341,6 +429,70 @@ impl Replica {
         for waiter in ends.into_iter().map(Waiter::Write).chain(waiting.into_values().flatten()) {
             refuse_waiter(waiter, refusal.clone(), effects);
         }
+    }
+
+    /// True if `lock` would give a transaction its anchor again, and the state machine would grant that.
+    pub(super) fn locks_anchor_again(&self, lock: &Lock) -> bool {
+        self.name_without_anchor(lock.transaction.id()).is_some()
+            && lock.has_anchor()
+            && !planted(Mutation::LockAnchorAgain)
+    }
+
+    /// Prepares a step that ends locks for the log.
+    pub(super) fn prepare_end(&mut self, now: &Now, write: &mut Write) -> Result<(), ProposeError> {
+        let Write::Transaction { range, step } = write else { return Ok(()) };
+        let (own, locks) = (&self.descriptor().range, self.machine.transactions().locks());
+        match &**step {
+            // The commit still follows: as a repetition it has to return the first reply.
+            TransactionStep::Commit { id, .. } if !planted(Mutation::CommitWithoutAnchor) => {
+                if let Some(name) = self.name_without_anchor(*id) {
+                    self.propose_step(now, range.clone(), TransactionStep::Resolve { name })?;
+                }
+            }
+            // A release is refused if its range misses a lock, and no router names keys outside of the shard.
+            TransactionStep::Release { name, .. }
+                if range.covers(own) && !locks.lie_in(TransactionId::of(name), own) =>
+            {
+                *range = KeyRange::whole();
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Drops the rows that are owed for an anchor outside of the range. Routers ask the anchor's present shard, and never
+    /// have this one forget them.
+    pub(super) fn forget_strays(&mut self, now: &Now) {
+        let own = &self.descriptor().range;
+        let strays = self.machine.transactions().owed_outside(own);
+        if !strays.is_empty() {
+            // The next check tries again.
+            let _ = self.propose_step(now, own.clone(), TransactionStep::Forget(strays));
+            self.needs_turn = true;
+        }
+    }
+
+    /// The name of a transaction that has locks here, or is about to, but not that of its anchor. `None` also if the
+    /// state machine checks that itself.
+    fn name_without_anchor(&self, id: TransactionId) -> Option<Origin> {
+        if self.machine.format() >= FORMAT_20 || !self.machine.has_changed_range() {
+            return None;
+        }
+        let applied = self.machine.transactions().locks();
+        let transaction = applied.transaction(id).or(self.locking.proposed.transaction(id))?;
+        (!applied.has_anchor(id)).then_some(transaction.name)
+    }
+
+    fn propose_step(
+        &mut self,
+        now: &Now,
+        range: KeyRange,
+        step: TransactionStep,
+    ) -> Result<(), ProposeError> {
+        let write = Write::Transaction { range, step: Box::new(step.clone()) };
+        let position = self.propose_unshifted(now, &write)?;
+        self.step_proposed(&step, position.index);
+        Ok(())
     }
 }
 

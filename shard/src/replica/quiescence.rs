@@ -14,10 +14,9 @@
 
 use super::Replica;
 use crate::descriptor::NodeId;
-use crate::heartbeats::{LaneGeneration, LaneGenerations, Liveness, PAUSE_MIN};
+use crate::heartbeats::{Cover, LaneGeneration, LaneGenerations, Liveness, Offer, PAUSE_MIN};
 use crate::replica::effects::Now;
-use crate::replica::state::quiescence::{Leader, Offered};
-use flotilla_raft::{Message, ReplicaId, Role, Term, Time};
+use flotilla_raft::{Index, Message, ReplicaId, Role, Term, Time};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -39,6 +38,44 @@ const BUSY_FOR: Duration = Duration::from_secs(3);
 
 /// Messages of the leader are such a sign once they have gone on for this long.
 const BUSY_AFTER: Duration = Duration::from_millis(1500);
+
+/// The leader whose contact with this follower goes through its lane.
+pub(super) struct Leader {
+    pub(super) id: ReplicaId,
+    pub(super) term: Term,
+    pub(super) cover: Cover,
+    pub(super) received_at: Time,
+    /// The lane is trusted until then, unless the leader sends a heartbeat of its own.
+    pub(super) trusted_until: Time,
+}
+
+/// A leader that has put its lane's generation on its heartbeats.
+pub(super) struct Offered {
+    pub(super) term: Term,
+    /// The index of the configuration whose members it leads.
+    pub(super) members: Index,
+    pub(super) _offer: Offer,
+}
+
+/// The lanes that exchange heartbeats on behalf of this replica.
+#[derive(Default)]
+pub(super) struct Quiescence {
+    pub(super) liveness: Option<Rc<Liveness>>,
+    pub(super) offered: Option<Offered>,
+    /// The lanes of its followers.
+    pub(super) followers: Vec<(ReplicaId, Cover)>,
+    /// The generation on the heartbeats of this term's leader.
+    pub(super) leader_generation: Option<(ReplicaId, Term, LaneGeneration)>,
+    pub(super) leader: Option<Leader>,
+    pub(super) bounded_reads_until: Time,
+    /// When the last request arrived.
+    pub(super) requested_at: Time,
+    /// The first and the last of the latest series of messages from leaders.
+    pub(super) messages_at: (Time, Time),
+    pub(super) busy_until: Time,
+    /// This leader was sleeping after its last event.
+    pub(super) sleeps: bool,
+}
 
 impl Replica {
     /// Attaches the heartbeats of the lane, which cover this replica while it is idle.

@@ -2,8 +2,8 @@
 
 use crate::command::MembersChange;
 use crate::format::{FORMAT_NEWEST, Format};
-use crate::long_wait::LongWait;
 use crate::machine::ShardMeta;
+use crate::process::long_wait::LongWait;
 use flotilla_raft::{self as raft, Position};
 use flotilla_storage::store::Shard;
 use std::time::Duration;

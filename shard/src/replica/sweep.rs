@@ -13,14 +13,14 @@
 //! What is absent: when a lane lets a replica search (as for expired rows).
 
 use super::Replica;
-use super::earlier_keys::{KEYS_MAX, can_rename};
 use crate::command::{Claim, Origin, Write};
+use crate::format::{FORMAT_20, Format};
 use crate::replica::effects::{DeadPages, Effects, Event, Now, PageScan};
-use crate::replica::state::sweeping::Round;
 use bytes::Bytes;
-use flotilla_raft::Time;
+use flotilla_raft::{Index, Time};
+use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, OWNER, PageId};
-use flotilla_storage::store::{PageOptions, StoreError};
+use flotilla_storage::store::{PageOptions, StoreError, View};
 use std::time::Duration;
 
 /// The most collections that one search looks at, and the most pages that it finds.
@@ -29,6 +29,61 @@ const PAGES_MAX: usize = 8192;
 
 /// The pause after a round that has found dead pages.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// The most keys that one search finds. Each takes an entry of the log.
+const LEGACY_KEYS_MAX: usize = 1024;
+
+/// The aliases of `key` and of its [new name](pages::renamed).
+fn names(key: Bytes) -> Option<(Bytes, Bytes)> {
+    let to = pages::renamed(&key).map(pages::alias)?;
+    Some((pages::alias(key), to))
+}
+
+/// True if a shard with this range and format can rename `key`. The search passes over all others, or they would hide the
+/// pages behind them.
+pub(super) fn can_rename(
+    key: &Bytes,
+    (range, format): (&KeyRange, Format),
+    view: &View,
+) -> Result<bool, StoreError> {
+    let Some((from, to)) = names(key.clone()) else { return Ok(false) };
+    let is_early = format < FORMAT_20 && pages::is_alias(&from);
+    Ok(!is_early && range.contains(&from) && range.contains(&to) && view.get(&to)?.is_none())
+}
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct Sweeping {
+    pub(super) is_searching: bool,
+    /// The round that is under way.
+    pub(super) round: Option<Round>,
+    /// The shard's version and time when the last round began: nothing dies while both stay the same.
+    pub(super) searched: Option<(u64, u64)>,
+    /// The log index of the last proposed removal.
+    pub(super) removed_at: Index,
+    /// The end of the pause after a round.
+    pub(super) search_at: Option<Time>,
+}
+
+/// One pass through all collections that have pages.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Round {
+    /// The number of the next one.
+    pub(super) next: u128,
+    /// The shard's version and time when it began.
+    pub(super) begun: (u64, u64),
+    pub(super) has_met_pages: bool,
+    pub(super) has_met_dead: bool,
+    /// It has met keys of an earlier release that can be renamed.
+    pub(super) has_met_keys: bool,
+}
+
+impl Sweeping {
+    /// Resets the state of a leadership that has changed. A search that is under way finds no round, and is dropped.
+    pub(super) fn restart(&mut self) {
+        *self = Sweeping { is_searching: self.is_searching, ..Sweeping::default() };
+    }
+}
 
 impl Replica {
     /// True if the search should continue.
@@ -117,6 +172,31 @@ impl Replica {
             self.machine.had_no_pages_at(round.begun.0);
         }
     }
+
+    /// Proposes to give `keys` their new names. A later round finds those again whose write fails.
+    pub(super) fn rename_earlier_keys(&mut self, now: &Now, keys: Vec<Bytes>, round: &mut Round) {
+        if keys.is_empty() {
+            return;
+        }
+        (round.has_met_dead, round.has_met_keys) = (true, true);
+        tracing::warn!(
+            group = self.group.0,
+            keys = keys.len(),
+            "renaming keys of an earlier release that begin with \\xff\\xffredis\\xff: see docs/operate/upgrading.md"
+        );
+        for (from, to) in keys.into_iter().filter_map(names) {
+            let mut write = Write::Rename { from, to, only_if_absent: true };
+            let Ok(position) = self.propose_write(now, &Origin::default(), &mut write) else {
+                return;
+            };
+            self.sweeping.removed_at = position.index;
+        }
+    }
+
+    /// True if `keys` must not leave yet: a handover would pass over those among them that are still to be renamed.
+    pub(super) fn hides_earlier_keys_in(&self, keys: &KeyRange) -> bool {
+        self.machine.may_hide_keys() && keys.clip(&pages::range()).is_some()
+    }
 }
 
 impl PageScan {
@@ -148,7 +228,8 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
             found.has_met_pages = true;
             can_rename(key, (range, *format), view)
         };
-        let next = view.next_collection(collection, (&mut found.keys, KEYS_MAX), is_wanted)?;
+        let next =
+            view.next_collection(collection, (&mut found.keys, LEGACY_KEYS_MAX), is_wanted)?;
         let Some((id, owner)) = next else { break };
         (found.has_met_pages, found.next) = (true, id.collection.checked_add(1));
         // Without its first page nothing can be proved.

@@ -8,12 +8,12 @@
 //! What is absent: which changes are kept (`machine::history`), and watchers of several shards (the router's `watch`).
 
 use super::Replica;
-use crate::command::Changes;
+use crate::command::{Changes, Seen};
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::ReadRequest;
-use crate::replica::state::watchers::{Keepers, Share, Watcher};
-use crate::request::{Answer, Operation, Refusal};
-use flotilla_raft::Time;
+use crate::request::{Answer, Operation, Refusal, Reply};
+use flotilla_raft::{Position, Time};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -25,6 +25,67 @@ const LANE_BYTES_MAX: usize = 64 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const WAITING_MAX: usize = 65_536;
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct Watchers {
+    pub(super) waiting: Vec<Watcher>,
+    /// When the first of them gets its answer in any case.
+    pub(super) due: Option<Time>,
+    /// The version of the newest change and that of the shard's range, when they last looked.
+    pub(super) looked: (u64, u64),
+    /// The last entry of this replica that begins or renews a watch.
+    pub(super) proposed: Position,
+    pub(super) share: Share,
+}
+
+/// The replicas of a lane that keep changes, and the bytes of these.
+#[derive(Default)]
+pub(crate) struct Keepers {
+    replicas: Cell<usize>,
+    bytes: Cell<usize>,
+}
+
+/// What one replica adds to the [`Keepers`], until it is dropped.
+#[derive(Default)]
+pub(super) struct Share {
+    keepers: Rc<Keepers>,
+    bytes: Option<usize>,
+}
+
+impl Share {
+    pub(super) fn of(keepers: Rc<Keepers>) -> Share {
+        Share { keepers, bytes: None }
+    }
+
+    /// `None`: the replica is not watched.
+    pub(super) fn set(&mut self, bytes: Option<usize>) {
+        let (Keepers { replicas, bytes: all }, old) = (&*self.keepers, self.bytes);
+        replicas.set(replicas.get() + usize::from(bytes.is_some()) - usize::from(old.is_some()));
+        all.set(all.get() + bytes.unwrap_or(0) - old.unwrap_or(0));
+        self.bytes = bytes;
+    }
+
+    /// What the others leave of `bytes`, but at least an equal part: they trim only when they are written.
+    pub(super) fn part_of(&self, bytes: usize) -> usize {
+        let of_others = self.keepers.bytes.get() - self.bytes.unwrap_or(0);
+        bytes.saturating_sub(of_others).max(bytes / self.keepers.replicas.get().max(1))
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.set(None);
+    }
+}
+
+/// A request for changes. It holds no memory of the budget: it may wait for long, and would count as work that does not end.
+pub(super) struct Watcher {
+    pub(super) seen: Box<Seen>,
+    pub(super) bytes_max: usize,
+    pub(super) until: Time,
+    pub(super) reply: Reply,
+}
 
 impl Replica {
     /// Has the replica share the memory for changes with all others that got the same `keepers`.
@@ -110,5 +171,23 @@ impl Replica {
         for watcher in self.watchers.waiting.drain(..) {
             answer(watcher.reply, Err(refusal.clone()), effects);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_gets_what_the_others_leave_but_at_least_an_equal_part() {
+        let keepers = Rc::<Keepers>::default();
+        let mut shares = [(); 4].map(|()| Share::of(keepers.clone()));
+        shares.iter_mut().for_each(|share| share.set(Some(10)));
+        assert_eq!(shares[0].part_of(100), 70);
+        shares[1].set(Some(70));
+        assert_eq!(shares[0].part_of(100), 25);
+        let [first, second, ..] = shares;
+        drop(second);
+        assert_eq!(first.part_of(100), 80);
     }
 }

@@ -1,6 +1,6 @@
 //! The interface of the snapshot service for the rest of the node. Its functions never block.
 
-use super::exchange::action::Key;
+use super::exchange::Key;
 use super::exchange::message::{SnapshotMessage, TransferId};
 use crate::descriptor::NodeId;
 

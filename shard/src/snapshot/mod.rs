@@ -25,7 +25,6 @@ mod event;
 mod exchange;
 mod handle;
 mod metrics;
-mod options;
 mod service;
 
 pub use event::{SnapshotEvent, SnapshotSink};
@@ -34,5 +33,54 @@ pub use exchange::message::{
 };
 pub use handle::SnapshotHandle;
 pub use metrics::SnapshotMetrics;
-pub use options::{FreeDisk, SnapshotOptions};
 pub use service::{Clock, SnapshotWork, Snapshots};
+
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Returns the number of bytes on the disk that snapshots may use. Called on the service's thread.
+pub type FreeDisk = Arc<dyn Fn() -> u64 + Send + Sync>;
+
+/// Limits of one node's snapshot service.
+#[derive(Clone)]
+pub struct SnapshotOptions {
+    /// The run of this node's data directory: transfers of an earlier one are void.
+    pub boot: u64,
+    /// The most snapshots that this node sends at a time.
+    pub outgoing_max: usize,
+    /// The most snapshots that this node receives at a time.
+    pub incoming_max: usize,
+    /// Rows are divided into chunks of about this size; a single row may be larger.
+    pub chunk_bytes: usize,
+    /// The most chunks in flight, per transfer.
+    pub window_chunks: usize,
+    /// The most bytes that all transfers of this node together may send in a second.
+    pub bytes_per_second: u64,
+    /// A transfer ends when its other end has not replied for this long.
+    pub resume_timeout: Duration,
+    /// A transfer also ends when it made no progress for this long, even if the other end replies:
+    /// exports and received rows must not be kept forever.
+    pub standstill_max: Duration,
+    /// The delay before a retry that a busy receiver requests from the sender.
+    pub retry_after: Duration,
+    /// The free space for snapshots. Checked at each offer and each chunk.
+    pub free_disk: FreeDisk,
+}
+
+impl SnapshotOptions {
+    /// The default limits for run `boot` of a data directory.
+    pub fn new(boot: u64) -> SnapshotOptions {
+        SnapshotOptions {
+            boot,
+            outgoing_max: 2,
+            incoming_max: 2,
+            chunk_bytes: 256 << 10,
+            window_chunks: 4,
+            bytes_per_second: 64 << 20,
+            resume_timeout: Duration::from_secs(30),
+            standstill_max: Duration::from_secs(300),
+            retry_after: Duration::from_secs(1),
+            free_disk: Arc::new(|| u64::MAX),
+        }
+    }
+}

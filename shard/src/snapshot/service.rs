@@ -6,14 +6,14 @@
 //!
 //! What is absent: decisions, which `exchange` makes.
 
+use super::SnapshotOptions;
 use super::event::{SnapshotEvent, SnapshotSink};
 use super::exchange::Exchange;
-use super::exchange::action::{Action, Key};
 use super::exchange::message::{AbortReason, Summary, TransferId};
 use super::exchange::outgoing::{Pinned, Rows, Unreadable};
+use super::exchange::{Action, Key};
 use super::handle::{Command, Input, SnapshotHandle};
 use super::metrics::SnapshotMetrics;
-use super::options::SnapshotOptions;
 use crate::machine::ShardMeta;
 use crate::outbox::{OutboundMessage, Outbox};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};

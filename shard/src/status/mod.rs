@@ -3,12 +3,15 @@
 //! Routers look up the leader here without a lock; status pages read the rest. Each field was exact
 //! at some recent moment, but not all fields at the same moment.
 
-use crate::demand::Demand;
+pub(crate) mod direct_reads;
+mod request_counters;
+
 use crate::descriptor::{Descriptor, Epoch, META_GROUP, NodeId};
 use crate::format::Format;
-use crate::grant::GrantPlace;
 use crate::members::{Members, ShardReport};
 use crate::request::{Answer, Operation};
+use crate::status::direct_reads::GrantPlace;
+use crate::status::request_counters::Demand;
 use flotilla_raft::{Index, Raft, ReplicaId, Role as RaftRole, Time};
 use flotilla_storage::store::Shard;
 use flotilla_storage::{GroupId, KeyRange};

@@ -11,7 +11,7 @@
 //!
 //! What is absent: the group's logic (`replica`), and performing effects (`perform`).
 
-use crate::lane::{GroupSlot, Lane};
+use crate::lanes::lane::{GroupSlot, Lane};
 use crate::replica::Replica;
 use crate::replica::effects::{Event, Now};
 use actix::{Actor, ActorContext, ActorFuture, AsyncContext, Context, Handler, Message};

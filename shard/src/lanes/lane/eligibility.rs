@@ -6,7 +6,7 @@
 //! Invariant: a replica that gets a tick, and so may campaign, gets it before.
 
 use super::{Batches, GroupSlot, Lane};
-use crate::lane::actor::Events;
+use crate::lanes::lane::actor::Events;
 use crate::replica::effects::{Event, Now};
 
 /// Idle replicas that get it at once.

@@ -2,7 +2,7 @@
 
 use crate::descriptor::NodeId;
 use crate::heartbeats::LaneHeartbeat;
-use crate::lane::Wiring;
+use crate::lanes::lane::Wiring;
 use crate::outbox::GroupMessage;
 use crate::replica::ReplicaStart;
 use crate::replica::effects::Event;

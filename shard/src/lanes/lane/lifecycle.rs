@@ -10,13 +10,32 @@
 //! What is absent: when replicas begin and end (`lifecycle` in the crate's root).
 
 use super::Lane;
-use crate::lane::actor::Close;
-use crate::lane::inbox::DEATH;
+use crate::descriptor::{Descriptor, NodeId};
+use crate::lanes::lane::actor::Close;
+use crate::lanes::lane::inbox::DEATH;
+use crate::members::ReplicaNote;
 use crate::replica::ReplicaStart;
 use bytes::Bytes;
+use flotilla_raft::ReplicaId;
 use flotilla_storage::GroupId;
 use flotilla_storage::journal::{Change, Write};
 use std::rc::Rc;
+
+/// Decides about replicas that begin or end on this node. Called on lanes: must not block.
+pub(crate) trait LifecycleEvents: Send + Sync {
+    /// `from` has sent a Raft message to a replica that this node does not host.
+    fn addressed(&self, from: NodeId, group: GroupId, replica: ReplicaId);
+    /// `from` has sent a note about a group that has no replica here.
+    fn noted(&self, from: NodeId, note: ReplicaNote);
+    /// A new group begins with its only replica here.
+    fn founded(&self, descriptor: Descriptor);
+    /// The group has removed its replica on this node.
+    fn removed(&self, group: GroupId, replica: ReplicaId);
+    /// The journal has recorded the death of the group's replica.
+    fn journal_done(&self, group: GroupId);
+    /// The store has removed the rows of the group.
+    fn store_done(&self, group: GroupId);
+}
 
 impl Lane {
     /// Starts a replica that has never lived, with `record` as its first one in the journal.

@@ -29,38 +29,36 @@
 mod actor;
 mod elections;
 mod eligibility;
-mod freeze;
 mod inbox;
-mod lifecycle;
-pub(crate) mod lifecycle_events;
+pub(crate) mod lifecycle;
 pub(crate) mod perform;
+mod postponed;
 mod schedule;
 mod slot;
 mod tick;
-mod timer;
-mod wiring;
 
 pub(crate) use inbox::{Inbox, LaneEvent};
+pub use perform::Wiring;
+pub use postponed::Postponed;
 pub(crate) use slot::GroupSlot;
-pub use wiring::Wiring;
 
 use elections::Elections;
 use schedule::Schedule;
 
-use crate::admission::responses::LargeResponse;
-use crate::clock;
 use crate::descriptor::NodeId;
 use crate::heartbeats::{LaneHeartbeat, Liveness};
-use crate::lane::actor::{Close, Events, ReplicaActor};
+use crate::lanes::lane::actor::{Close, Events, ReplicaActor};
 use crate::lanes::load::Load;
 use crate::lanes::shared::LanesShared;
 use crate::outbox::OutboundMessage;
+use crate::process::clock;
+use crate::process::supervise::supervise;
 use crate::replica::effects::{self, Effects, Event, Now};
+use crate::replica::reads::responses::LargeResponse;
 use crate::replica::reads::{ColdRead, ReadRequest};
 use crate::replica::{Keepers, Replica, ReplicaStart};
 use crate::request::{Refusal, SharedReply};
 use crate::status::SharedStatus;
-use crate::supervise::supervise;
 use actix::Actor;
 use flotilla_raft::{self as raft, Ticket, Time};
 use flotilla_storage::GroupId;

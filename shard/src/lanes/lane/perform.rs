@@ -5,18 +5,22 @@
 //! so no message waits for it here. Messages that must wait for the disk are still held back by
 //! Raft.
 
-use crate::admission::responses::{LargeResponse, charge_response, is_large};
+use super::{Inbox, LaneEvent};
 use crate::admission::{Budget, Part};
-use crate::calls::CallBatch;
+use crate::calls::{CallBatch, RunCalls};
 use crate::descriptor::{META_GROUP, NodeId};
 use crate::diagnosis::Diagnosis;
-use crate::lane::{Inbox, LaneEvent, Wiring};
+use crate::metrics::ShardMetrics;
 use crate::outbox::{OutboundMessage, Outbox};
 use crate::replica::effects::{
     Effects, Event, ExpiredScan, Happening, LogRead, Observed, PageScan, RowRead, SnapshotOrder,
 };
+use crate::replica::reads::responses::{LargeResponse, charge_response, is_large};
 use crate::replica::reads::{ColdRead, ColdReadOutcome};
 use crate::request::{Operation, Refusal};
+use crate::snapshot::SnapshotHandle;
+use flotilla_storage::journal::{JournalHandle, JournalReader};
+use flotilla_storage::store::{CheckpointHandle, ReadPool};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +34,29 @@ const SCANNED_ROWS_MAX: usize = 512;
 
 /// The delay before a retry, for a read that was deferred for too long.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// The services that a lane uses to perform effects.
+#[derive(Clone)]
+pub struct Wiring {
+    /// Appends to the journal.
+    pub journal: JournalHandle,
+    /// Reads the log.
+    pub reader: JournalReader,
+    /// Merges frozen memtables.
+    pub checkpoints: CheckpointHandle,
+    /// Reads rows below the memtables.
+    pub pool: Arc<ReadPool>,
+    /// Runs programs of clients; `None`: this node runs none.
+    pub calls: Option<Arc<dyn RunCalls>>,
+    /// Sends messages to other nodes.
+    pub outbox: Arc<dyn Outbox>,
+    /// Sends and receives snapshots.
+    pub snapshots: SnapshotHandle,
+    /// The node's memory budget, which also counts what lanes hold.
+    pub budget: Budget,
+    /// The node's metrics for shards.
+    pub metrics: ShardMetrics,
+}
 
 pub(crate) fn perform(
     lane: usize,

@@ -2,12 +2,12 @@
 
 use crate::descriptor::{Epoch, NodeId};
 use crate::format::Format;
-use crate::lane::actor::{Events, ReplicaActor};
-use crate::lane::elections::Urgency;
-use crate::lane::freeze::{FREEZE_ROUNDS_MAX, Freeze};
 use crate::lanes::LaneOptions;
+use crate::lanes::lane::Postponed;
+use crate::lanes::lane::actor::{Events, ReplicaActor};
+use crate::lanes::lane::elections::Urgency;
+use crate::lanes::lane::tick::{FREEZE_ROUNDS_MAX, Freeze};
 use crate::lanes::load::Held;
-use crate::postponed::Postponed;
 use crate::replica::Replica;
 use crate::replica::effects::{Conditions, Now};
 use crate::status::{PublishedStatus, Role};

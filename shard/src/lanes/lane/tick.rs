@@ -1,20 +1,29 @@
 //! What a lane does from time to time: ticks, freezes and other events for replicas that need them, reads
 //! past their deadline, and an old copy of the node's data.
 
-use super::freeze::{Freeze, least_of_largest};
 use super::{GroupSlot, Lane};
-use crate::lane::actor::Events;
+use crate::lanes::lane::actor::Events;
 use crate::replica::Replica;
 use crate::replica::effects::{self, Event, Now};
 use crate::request::Refusal;
-use flotilla_raft as raft;
+use flotilla_raft::{self as raft, Time};
 use flotilla_storage::GroupId;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+use tokio::time::MissedTickBehavior;
 
 /// How often groups are asked to compact their logs while these are too large.
 const TRIM_INTERVAL: Duration = Duration::from_millis(500);
+
+/// After a request on any lane, all ticks take place for this long: they pace admission and writes.
+const REQUESTS_EXPECTED: Duration = Duration::from_millis(200);
+
+/// When memtables are full, the largest are frozen: one part in this many of all rows, or a little more.
+const FREEZE_PARTS: u64 = 8;
+
+/// Each memtable is frozen after this many rounds at the latest. Until then the journal keeps its commands.
+pub(super) const FREEZE_ROUNDS_MAX: u64 = 16;
 
 /// What the replicas get at a tick.
 struct Visit {
@@ -31,6 +40,36 @@ impl Visit {
     fn concerns_all(&self) -> bool {
         self.trim || self.freeze.bytes_min.is_some()
     }
+}
+
+/// The memtables that a lane freezes now.
+pub(super) struct Freeze {
+    /// The number of the present round.
+    pub(super) round: u64,
+    /// In a new round: those with at least this need for a checkpoint.
+    pub(super) bytes_min: Option<u64>,
+    /// Those that are older than this.
+    pub(super) age_max: Duration,
+}
+
+impl Freeze {
+    /// True for a memtable with this need for a checkpoint. One that is only old waits while an earlier one
+    /// of its shard is being merged: a full one may need that place, and its writes would have to wait.
+    pub(super) fn takes(&self, bytes: u64, is_old: bool, is_merging: bool) -> bool {
+        self.bytes_min.is_some_and(|min| bytes >= min) || is_old && !is_merging
+    }
+}
+
+/// The least of the largest `sizes` that together are one part in [`FREEZE_PARTS`] of all; at least 1.
+pub(super) fn least_of_largest(mut sizes: Vec<u64>) -> u64 {
+    sizes.sort_unstable_by(|a, b| b.cmp(a));
+    let mut wanted = sizes.iter().sum::<u64>() / FREEZE_PARTS;
+    let last = sizes.into_iter().find(|bytes| {
+        let is_last = *bytes >= wanted;
+        wanted = wanted.saturating_sub(*bytes);
+        is_last
+    });
+    last.unwrap_or(0).max(1)
 }
 
 impl Lane {
@@ -180,5 +219,81 @@ impl Lane {
             }
             false
         });
+    }
+
+    pub(super) async fn tick_forever(self: Rc<Self>, tick_interval: Duration) {
+        let mut interval = tokio::time::interval(tick_interval);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let is_late = interval.tick().await.elapsed() > tick_interval;
+            let now = crate::process::clock::now();
+            self.tick(is_late);
+            let until = self.next_work(now);
+            if until > now + tick_interval {
+                self.dozes_until.set(until);
+                // Elapsed or not, the next tick follows.
+                let _ = tokio::time::timeout(until.since(now), self.roused.notified()).await;
+                self.dozes_until.set(Time(0));
+                interval.reset_immediately();
+            }
+        }
+    }
+
+    /// When the next tick is needed unless something happens; a heartbeat interval from `now` at most.
+    fn next_work(&self, now: Time) -> Time {
+        if self.has_requests.take() {
+            self.shared.expect_requests(now + REQUESTS_EXPECTED);
+        }
+        let schedule = self.schedule.borrow();
+        let needs_ticks = self.shared.expects_requests(now)
+            || schedule.is_reaping()
+            || self.elections.borrow().has_waiting()
+            || !self.untold.borrow().is_empty()
+            || !self.deferred_reads.borrow().is_empty()
+            || !self.cold_replies.borrow().is_empty();
+        if needs_ticks { now } else { schedule.earliest().min(self.liveness.next_tick()) }
+    }
+
+    /// A tick is needed at `at`.
+    pub(super) fn rouse(&self, at: Time) {
+        if at < self.dozes_until.get() {
+            self.dozes_until.set(Time(0));
+            self.roused.notify_one();
+        }
+    }
+
+    /// Requests have arrived.
+    pub(super) fn note_requests(&self) {
+        self.has_requests.set(true);
+        self.rouse(Time(0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_memtable_is_frozen_beside_another_one_for_its_size_and_not_for_its_age() {
+        let freeze = |bytes_min| Freeze { round: 1, bytes_min, age_max: Duration::from_secs(60) };
+        for (bytes_min, is_old, is_merging, takes) in [
+            (None, false, false, false),
+            (None, true, false, true),
+            (None, true, true, false),
+            (Some(11), true, true, false),
+            (Some(10), false, true, true),
+        ] {
+            let taken = freeze(bytes_min).takes(10, is_old, is_merging);
+            assert_eq!(taken, takes, "{bytes_min:?}, old: {is_old}, merging: {is_merging}");
+        }
+    }
+
+    #[test]
+    fn the_largest_memtables_are_frozen_first() {
+        assert_eq!(least_of_largest(vec![]), 1);
+        assert_eq!(least_of_largest(vec![0, 0]), 1, "those without changes never are");
+        assert_eq!(least_of_largest(vec![5]), 5);
+        assert_eq!(least_of_largest(vec![10, 80, 10]), 80);
+        assert_eq!(least_of_largest((1..=100).collect()), 94, "94 to 100 are 679 of 5,050");
     }
 }

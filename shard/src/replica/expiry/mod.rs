@@ -31,8 +31,9 @@ use crate::replica::reads::queue::ReadRequest;
 use crate::request::Operation;
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_raft::Time;
+use flotilla_raft::{Index, Time};
 use flotilla_storage::{KeyRange, pages};
+use log_clock::LogClock;
 use std::time::Duration;
 
 /// A leader that does not know the shard's clock waits at most this long for the wall clocks to be
@@ -53,6 +54,43 @@ const IDLE_PAUSE: Duration = Duration::from_secs(30);
 
 /// Pause after one that found expired rows.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// The clock and the search of a replica.
+#[derive(Default)]
+pub(super) struct Expiring {
+    pub(super) clock: LogClock,
+    /// Since when this leader has been waiting for the clock.
+    pub(super) waiting_since: Option<Time>,
+    /// When the offset from the wall clocks was last checked.
+    pub(super) looked_at: Time,
+    /// The offset that this leader has proposed last.
+    pub(super) ahead_ms: Option<i64>,
+    /// A search is in progress.
+    pub(super) is_searching: bool,
+    /// The keys that the next search starts with; `None`: the whole shard.
+    pub(super) rest: Option<KeyRange>,
+    pub(super) found: usize,
+    /// The log index of the last proposed removal.
+    pub(super) removed_at: Index,
+    /// The end of the pause after a search; `None`: there is no pause.
+    pub(super) search_at: Option<Time>,
+}
+
+impl Expiring {
+    /// Resets the state of a leadership that has changed.
+    pub(super) fn restart(&mut self) {
+        self.waiting_since = None;
+        self.ahead_ms = None;
+        self.rest = None;
+        self.search_at = None;
+        self.removed_at = Index(0);
+    }
+
+    /// True if the shard's clock is known.
+    pub(super) fn knows_time(&self) -> bool {
+        self.clock.is_set()
+    }
+}
 
 impl Replica {
     /// The shard's clock, for a stamp. Only for a leader that is settled; proposals of others are

@@ -23,21 +23,25 @@
 //! What is absent: where replicas should be (the planner), births and deaths on a node (`lane`), and
 //! consensus about members (`flotilla_raft`).
 
-mod alone;
-pub(super) mod next;
+mod next_step;
 
 use super::Replica;
-use crate::command::{Change, Command, MembersChange, Origin};
+use crate::command::{Change, Command, MembersChange, Origin, RestoreStep, Write};
 use crate::descriptor::{NodeId, ReplicaDescriptor};
-use crate::format::FORMAT_OLDEST;
+use crate::forced_recovery::{Condition, GoOnAlone, PinnedCopy, Survivor, skipping_key};
+use crate::format::{FORMAT_10, FORMAT_OLDEST, Format};
 use crate::machine::ShardMeta;
 use crate::members::{Members, Placement, ReplicaNews, ReplicaNote, ShardReport};
 use crate::outbox::OutboundMessage;
 use crate::replica::effects::{Effects, Now};
 use crate::request::Refusal;
+use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Message, ReplicaId, Time};
-use next::{Goal, are_mostly, final_members, next_members, previous_members};
+use flotilla_storage::KeyRange;
+use flotilla_storage::store::Row;
+use next_step::{Goal, are_mostly, final_members, next_members, previous_members};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How often a leader on the way to other members looks whether it can take the next step. A learner
@@ -46,6 +50,65 @@ const STEP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often a replica that knows of its removal asks whether it may end.
 const QUESTION_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Restores count up from the latest in steps of 2³². This one is far above those that the lost voters may have seen.
+const RESTORES_SKIPPED: u64 = 1 << 48;
+
+/// The members that a replica knows, and a leader's plan for them.
+#[derive(Default)]
+pub(super) struct Membership {
+    /// The node of each replica that was ever named here: a replica never moves.
+    pub(super) nodes: BTreeMap<ReplicaId, NodeId>,
+    goal: Option<Goal>,
+    /// Members that have reported the loss of their state to this leader.
+    pub(super) lost: BTreeSet<ReplicaId>,
+    pub(super) next_step_at: Time,
+    /// The applied members are final and do not include this replica.
+    pub(super) is_removed: bool,
+    /// It has ended, and only waits for its lane to drop it.
+    pub(super) has_died: bool,
+    /// The highest version of members that was ever in the log.
+    pub(super) version: u64,
+    /// The last members that came into the log, and their index. Another leader may have removed the entry.
+    pub(super) logged: Option<(Index, Members)>,
+    /// The commit index at the previous look; `None` if this leader has not looked since it got its plan.
+    pub(super) committed_before: Option<Index>,
+}
+
+impl Membership {
+    /// What replica `id` knows of the members of `meta`, and of those in later entries of the log.
+    pub(super) fn new(id: ReplicaId, meta: &ShardMeta, later: &[MembersChange]) -> Membership {
+        let members = meta.current_members();
+        let mut membership =
+            Membership { is_removed: members.has_removed(id), ..Membership::default() };
+        membership.learn(&members);
+        later.iter().for_each(|change| membership.learn_change(change));
+        membership
+    }
+
+    pub(super) fn learn_change(&mut self, change: &MembersChange) {
+        self.version = self.version.max(change.conf_version);
+        self.learn(&change.members);
+        self.logged = Some((change.at, change.members.clone()));
+    }
+
+    /// Notes where these members are.
+    pub(super) fn learn(&mut self, members: &Members) {
+        self.nodes.extend(members.all().into_iter().map(|member| (member.replica, member.node)));
+    }
+
+    /// A message has shown where a replica is. The log may have had another one of this id, whose
+    /// addition was never committed.
+    pub(super) fn learn_node(&mut self, replica: ReplicaId, node: NodeId) {
+        self.nodes.insert(replica, node);
+    }
+
+    /// When the next step of a leader, or the next question of a removed replica, is due.
+    pub(super) fn next_tick(&self) -> Time {
+        let has_plan = self.goal.is_some() || !self.lost.is_empty();
+        if has_plan || self.is_removed { self.next_step_at } else { Time::NEVER }
+    }
+}
 
 impl Replica {
     /// The node of a replica of this group, whether it is a member or not.
@@ -391,5 +454,120 @@ impl Replica {
         if matches!(message, Message::Heartbeat { .. } | Message::Append { .. }) {
             self.tell(node, self.id, ReplicaNews::Lost, effects);
         }
+    }
+
+    /// What this replica has, on this `node`.
+    pub(super) fn describe(&self, now: &Now, node: NodeId) -> Survivor {
+        let descriptor = self.descriptor().clone();
+        let condition = if self.suspect {
+            Condition::Suspect
+        } else if self.raft.installing().is_some() {
+            Condition::Installing
+        } else if self.rows_lost {
+            Condition::LacksRows
+        } else {
+            Condition::Whole
+        };
+        // The published status forgets no leader while the replica may not campaign, for example on a full disk.
+        let apart_ms = now.time.since(self.raft.took_part_until()).as_millis() as u64;
+        let had_leader = self.status.lag(now.time, &descriptor).had_leader;
+        // Also a replica that lags behind hears from its leader.
+        let had_all = self.raft.commit() >= self.lag.committed().max(self.raft.known_commit());
+        let contact_ms =
+            if had_leader && had_all { now.wall_ms.saturating_sub(apart_ms) } else { 0 };
+        Survivor {
+            node,
+            replica: self.id,
+            format: self.machine.format(),
+            members: self.members_in_use().unwrap_or_else(|| self.members()),
+            conf_version: self.membership.version.max(descriptor.epoch.conf_version),
+            descriptor,
+            before_giving: self.handover_role().before_giving().cloned(),
+            term: self.raft.term(),
+            base: self.raft.base(),
+            runs: self.raft.term_starts().collect(),
+            last: self.raft.last(),
+            commit: self.raft.commit(),
+            version: self.version(),
+            condition,
+            leads: self.leads(),
+            leaderless_ms: if self.leads() { 0 } else { apart_ms },
+            complete_until_ms: contact_ms.max(self.machine.stamp_ms()),
+        }
+    }
+
+    /// The rows of `keys`, as far as this replica has applied its log.
+    pub(super) fn pin_copy(&self, keys: Vec<KeyRange>) -> PinnedCopy {
+        let view = self.machine.shard().view().at(self.machine.stamp_ms());
+        let pin = |range: KeyRange| (range.clone(), view.pin_rows().within(range));
+        PinnedCopy {
+            descriptor: self.descriptor().clone(),
+            replica: self.id,
+            format: self.machine.format(),
+            version: self.version(),
+            expiring_until_ms: self.machine.meta().expiring_until_ms,
+            parts: keys.into_iter().map(pin).collect(),
+        }
+    }
+
+    /// Becomes the only voter, unless the log has changed since the order was given.
+    pub(super) fn go_on_alone(&mut self, now: &Now, order: GoOnAlone) {
+        let GoOnAlone { voter, last, format, learners, term, conf_version, .. } = order;
+        if voter.replica != self.id || self.raft.last() != last || self.raft.installing().is_some()
+        {
+            return;
+        }
+        let members = {
+            let next_replica = order.next_replica;
+            Members { voters: vec![voter], outgoing: Vec::new(), learners, next_replica }
+        };
+        // The entry that raises the shard may be in the log, and not applied without a leader.
+        let rise = Change::RaiseFormat { format };
+        let (at, previous) = (last.index.next().next(), self.raft.configuration_index());
+        let change = MembersChange { at, previous, conf_version, members };
+        let changes = [rise, Change::Members(Box::new(change))];
+        // It cannot know the writes of earlier sessions.
+        let refuse_until_ms = (last.index == Index(0)).then_some(now.wall_ms);
+        let changes = changes.into_iter().chain(self.skip(format, order.version, refuse_until_ms));
+        let encode = |change| {
+            let (origin, stamp_ms) = (Origin::default(), 0);
+            let value_bytes_max = self.options.value_bytes_max;
+            Command { origin, stamp_ms, value_bytes_max, change }.encode()
+        };
+        let payloads = changes.map(encode).collect();
+        if self.raft.go_on_alone(now.time, term, payloads) {
+            tracing::warn!(
+                group = self.group.0,
+                last = last.index.0,
+                "most voters are lost for good: this replica goes on without them"
+            );
+        }
+    }
+
+    /// Restores a row with a high version, and deletes it again. Then a restore of nothing refuses sessions.
+    fn skip(&self, format: Format, version: u64, refuse_until_ms: Option<u64>) -> Vec<Change> {
+        if format < FORMAT_10 {
+            return Vec::new();
+        }
+        let mut changes = Vec::new();
+        let mut restore = self.machine.restores().latest.saturating_add(RESTORES_SKIPPED);
+        let mut add = |range: KeyRange, steps: Vec<RestoreStep>| {
+            let begin = RestoreStep::Begin { backup: !restore, range: range.clone() };
+            for step in [begin].into_iter().chain(steps) {
+                let (range, step) = (range.clone(), Box::new(step));
+                changes.push(Change::Write(Write::Restore { restore, range, step }));
+            }
+            restore = restore.saturating_add(1);
+        };
+        let range = &self.descriptor().range;
+        if let Some(key) = skipping_key(range).filter(|_| !planted(Mutation::ReuseVersions)) {
+            let row = Row { version, flags: 0, expires_at_ms: None, value: Bytes::new() };
+            let only = KeyRange::new(key.clone(), Some(KeyRange::successor(&key)));
+            add(only, vec![RestoreStep::Rows(vec![(key, row)]), RestoreStep::Cancel]);
+        }
+        if let Some(refuse_until_ms) = refuse_until_ms {
+            add(range.clone(), vec![RestoreStep::Open { refuse_until_ms }]);
+        }
+        changes
     }
 }

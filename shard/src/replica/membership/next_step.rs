@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 
 /// The nodes that should host a shard's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::replica) struct Goal {
-    pub(in crate::replica) voters: BTreeSet<NodeId>,
-    pub(in crate::replica) learners: BTreeSet<NodeId>,
+pub(super) struct Goal {
+    pub(super) voters: BTreeSet<NodeId>,
+    pub(super) learners: BTreeSet<NodeId>,
 }
 
 impl Goal {

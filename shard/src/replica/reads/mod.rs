@@ -22,21 +22,81 @@
 //!
 //! What is absent: looking up rows (`serve`).
 
-mod handed;
+mod handover_pieces;
 pub(super) mod queue;
+pub(crate) mod responses;
 pub(super) mod serve;
 
 pub use queue::{AtLocks, ReadRequest, Reads};
 pub use serve::{ColdRead, ColdReadOutcome};
 
 use super::Replica;
+use crate::command::Write;
 use crate::replica::effects::{Effects, Now, Observed, answer, refuse};
 use crate::replica::expiry::read_clock::ReadClock;
-use crate::replica::state::freshness::Unconfirmed;
 use crate::request::{Consistency, Marks, Operation, Refusal, Reply};
+use crate::status::direct_reads::Grant;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_raft::{self as raft, Index};
+use flotilla_raft::{self as raft, Index, Time};
 use serve::Served;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The longest grant. Then a read comes through the lane again, which keeps the group awake.
+const GRANT_MAX: Duration = Duration::from_millis(500);
+
+/// The shard's clock advances by less than this during a grant, also when it is corrected.
+const ADVANCE_MAX_MS: u64 = 1_000;
+
+/// The most commit indexes that are remembered while they are not applied.
+const COMMITS_MAX: usize = 64;
+
+/// A read that needs no confirmation from other replicas.
+pub(super) struct Unconfirmed {
+    pub(super) read: ReadRequest,
+    /// The greatest staleness allowed; `None`: any.
+    pub(super) lag_max: Option<Duration>,
+}
+
+/// How current the rows of a follower are.
+#[derive(Default)]
+pub(super) struct Freshness {
+    /// Commit indexes of the leader with their times; not applied here yet.
+    pub(super) commits: VecDeque<(Time, Index)>,
+    /// Everything that the leader had committed at this time is applied.
+    pub(super) as_of: Option<Time>,
+}
+
+impl Freshness {
+    /// Records that the leader had committed everything through `commit` at `at`.
+    pub(super) fn leader_committed(&mut self, at: Time, commit: Index) {
+        if self.commits.len() < COMMITS_MAX
+            && self.commits.back().is_none_or(|(last, _)| *last < at)
+        {
+            self.commits.push_back((at, commit));
+        }
+    }
+
+    /// Records that everything through `applied` is applied.
+    pub(super) fn applied(&mut self, applied: Index) {
+        while let Some((at, commit)) = self.commits.front() {
+            if *commit > applied {
+                break;
+            }
+            self.as_of = Some(*at);
+            self.commits.pop_front();
+        }
+    }
+
+    /// The rows were replaced, possibly by older ones.
+    pub(super) fn forget(&mut self) {
+        *self = Freshness::default();
+    }
+
+    pub(super) fn is_within(&self, now: Time, lag_max: Duration) -> bool {
+        self.as_of.is_some_and(|as_of| as_of + lag_max >= now)
+    }
+}
 
 impl Replica {
     pub(super) fn read(
@@ -216,5 +276,66 @@ impl Replica {
             raft::ReadError::NotLeader { leader } => self.not_leader(*leader),
             raft::ReadError::Busy => Refusal::Busy { retry_after: self.options.retry_after },
         }
+    }
+
+    /// A read is being served under the lease, by `clock`.
+    pub(super) fn grant_if_wanted(&mut self, now: &Now, clock: ReadClock) {
+        let (true, Some(clock_ms)) = (self.status.grant.is_wanted(), clock.clock_ms) else {
+            return;
+        };
+        let until = self.grantable_until().min(now.time + GRANT_MAX);
+        if now.time < until {
+            self.granted_until = Some(until);
+            self.status.grant.replace(Some(Grant {
+                rows: self.machine.shard().reader(),
+                range: self.descriptor().range.clone(),
+                until,
+                revealed_ms: clock.revealed_ms,
+                unreached_ms: clock_ms.max(self.machine.clock_floor_ms()) + ADVANCE_MAX_MS,
+                shift_ms: clock.shift_ms,
+                is_revoked: false.into(),
+            }));
+        }
+    }
+
+    fn grantable_until(&self) -> Time {
+        let shows_all = self.raft.commit() <= self.apply_queue.applied().index
+            && self.machine.transactions().locks().is_empty()
+            && self.machine.restoring().is_none()
+            && !self.is_replacing_rows();
+        self.raft.lease().filter(|_| shows_all).unwrap_or(Time(0))
+    }
+
+    /// The next entry is about to be applied.
+    pub(super) fn check_grant_before_entry(&mut self) {
+        if self.granted_until.is_some()
+            && let Some(Write::Transaction { .. } | Write::Handover(_) | Write::Restore { .. }) =
+                self.apply_queue.next_write()
+            && !planted(Mutation::KeepGrant)
+        {
+            self.revoke_grant();
+        }
+    }
+
+    /// A turn ends.
+    pub(super) fn check_grant(&mut self) {
+        if self.granted_until.is_some_and(|until| self.grantable_until() < until)
+            && !planted(Mutation::KeepGrant)
+        {
+            self.revoke_grant();
+        }
+    }
+
+    pub(super) fn revoke_grant(&mut self) {
+        if self.granted_until.take().is_some() {
+            self.status.grant.replace(None);
+        }
+    }
+}
+
+impl Drop for Replica {
+    /// The status may outlive the replica, and must not keep its store open.
+    fn drop(&mut self) {
+        self.revoke_grant();
     }
 }

@@ -7,12 +7,12 @@
 //! What is absent: confirming that the read is current; Raft has done that before.
 
 use crate::admission::Part;
-use crate::admission::responses::{LargeResponse, charge_response, is_large};
 use crate::command::{Entry, Guard, HandedPiece};
 use crate::machine::Machine;
 use crate::replica::expiry::read_clock::ReadClock;
-use crate::replica::reads::handed::{find_middle, read_pages, read_piece};
+use crate::replica::reads::handover_pieces::{find_middle, read_pages, read_piece};
 use crate::replica::reads::queue::{AtLocks, ReadRequest};
+use crate::replica::reads::responses::{LargeResponse, charge_response, is_large};
 use crate::request::{
     Answer, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, Operation, Refusal, Reply,
     SharedReply,
@@ -628,10 +628,11 @@ mod tests {
             let Served::Cold(mut cold) = serve_now(operation) else { panic!("it was answered") };
             assert!(
                 cold.is_large
-                    && crate::lane::perform::answer_cold(&mut cold, &budget, false).is_none()
+                    && crate::lanes::lane::perform::answer_cold(&mut cold, &budget, false)
+                        .is_none()
             );
             answers.sub(25_000);
-            let answer = crate::lane::perform::answer_cold(&mut cold, &budget, true);
+            let answer = crate::lanes::lane::perform::answer_cold(&mut cold, &budget, true);
             let Some(ColdReadOutcome::Answered(Ok(answer))) = answer else { panic!("{answer:?}") };
             assert!(is_large(&answer));
             answers.add(25_000);
@@ -648,7 +649,7 @@ mod tests {
                 panic!("{key} is in memory")
             };
             assert!(!cold.is_large);
-            let answer = crate::lane::perform::answer_cold(&mut cold, &budget, false);
+            let answer = crate::lanes::lane::perform::answer_cold(&mut cold, &budget, false);
             assert_eq!((answer.is_none(), cold.is_large), (is_large, is_large));
         }
         answers.sub(25_000);

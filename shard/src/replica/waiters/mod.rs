@@ -9,15 +9,359 @@
 
 use super::Replica;
 use crate::collection::{Head, Kind};
+use crate::descriptor::NodeId;
 use crate::machine::Machine;
 use crate::replica::effects::{Effects, Now, answer, refuse};
-use crate::request::{Operation, Refusal, Request};
+use crate::request::{Answer, Operation, Refusal, Reply, Request, Standing, Turn, Wait, WaitStep};
 use bytes::Bytes;
+use flotilla_raft::Time;
+use flotilla_storage::KeyRange;
 use flotilla_storage::store::Lookup;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The longest wait of a request, whatever its deadline is.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// A waiter that does not report on its turn within this time is passed over: its node may be dead.
+const TURN_MAX: Duration = Duration::from_millis(500);
+
+/// A waiter keeps its places for this long after an answer.
+const RETURN_MAX: Duration = Duration::from_secs(5);
+
+/// So many turns in a row are given one at a time, so that the elements go out in the order of the waiters. After that
+/// turns overlap, or a busy queue would hand out one element for each commit.
+const SINGLE_TURNS: usize = 4;
+
+/// The most memory for the waiters of a shard, and what a place takes besides its names.
+const BYTES_MAX: usize = 64 << 20;
+const PLACE_BYTES: usize = 256;
+
+/// A key, and the name of one of its queues.
+type QueueName = (Bytes, Bytes);
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct Waiters {
+    by_id: BTreeMap<u64, Waiter>,
+    queues: BTreeMap<QueueName, Queue>,
+    /// The queues that may have turns to give.
+    stirred: BTreeSet<QueueName>,
+    /// Each waiter once, by [`Waiter::due`].
+    timers: BTreeSet<(Time, u64)>,
+    /// The highest ticket or number of a turn that was given or seen.
+    last_number: u64,
+    bytes: usize,
+    /// The version of the shard's range when the keys were last checked against it.
+    pub(super) range_version: u64,
+    /// To be sent.
+    pub(super) answers: Vec<(Reply, Result<Answer, Refusal>)>,
+}
+
+struct Waiter {
+    keys: Vec<Bytes>,
+    queue: Bytes,
+    takes: u32,
+    ticket: u64,
+    /// Its node, if that is another process.
+    node: Option<NodeId>,
+    reply: Option<Reply>,
+    /// When it gets its answer; without `reply`, when it is forgotten.
+    until: Time,
+    /// By the positions of their keys: the number, and [`Queue::changes`] at the beginning.
+    turns: BTreeMap<u32, (u64, u64)>,
+    /// Counts only while it has turns.
+    turns_until: Time,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Those without a turn, by ticket and id, with the position of this key among theirs.
+    waiting: BTreeMap<(u64, u64), u32>,
+    turns: usize,
+    /// The elements that these turns may take.
+    claimed: u64,
+    changes: u64,
+    is_open: bool,
+    /// The waiters that have left in their turn since it was last closed.
+    served: usize,
+}
+
+impl Waiter {
+    fn due(&self) -> Time {
+        if self.turns.is_empty() { self.until } else { self.until.min(self.turns_until) }
+    }
+
+    fn name(&self, at: u32) -> QueueName {
+        (self.keys[at as usize].clone(), self.queue.clone())
+    }
+}
+
+impl Queue {
+    fn close(&mut self) {
+        (self.is_open, self.served) = (false, 0);
+    }
+
+    fn end_turn(&mut self, takes: u32) {
+        self.turns -= 1;
+        self.claimed -= u64::from(takes);
+    }
+
+    /// True if a waiter that `takes` so much may begin a turn. `elements` is `None` if their number is unknown.
+    fn has_turn(&self, takes: u32, elements: Option<u64>) -> bool {
+        let has_more = takes == 0 || elements.is_some_and(|elements| self.claimed < elements);
+        self.turns == 0 || (self.served >= SINGLE_TURNS && self.turns < self.served && has_more)
+    }
+}
+
+fn bytes_of(keys: &[Bytes], queue: &Bytes) -> usize {
+    keys.iter().map(|key| key.len() + PLACE_BYTES).sum::<usize>() + queue.len()
+}
+
+impl Waiters {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    /// When [`Waiters::expire`] is needed next.
+    pub(super) fn next_tick(&self) -> Time {
+        self.timers.first().map_or(Time::NEVER, |(due, _)| *due)
+    }
+
+    /// True if the waiter has its places already, or there is memory for them.
+    pub(super) fn has_room(&self, wait: &Wait) -> bool {
+        wait.step == WaitStep::Leave
+            || self.by_id.contains_key(&wait.waiter)
+            || self.bytes + bytes_of(&wait.keys, &wait.queue) <= BYTES_MAX
+    }
+
+    /// Takes a request that may wait `until` then. New tickets follow the wall clock, so that those of earlier leaders
+    /// are lower.
+    pub(super) fn request(
+        &mut self,
+        (now, wall_ms): (Time, u64),
+        wait: &Wait,
+        reply: Reply,
+        until: Time,
+    ) {
+        let is_known = self.by_id.contains_key(&wait.waiter);
+        let has_queue = |key: &Bytes| self.queues.contains_key(&(key.clone(), wait.queue.clone()));
+        let (ticket, tried, waits) = match wait.step {
+            WaitStep::Stay { ticket, tried, waits } => (ticket, tried, waits),
+            WaitStep::Arrive if is_known || wait.keys.iter().any(has_queue) => (0, 0, false),
+            WaitStep::Arrive | WaitStep::Leave => {
+                self.remove(wait.waiter, true, None);
+                return self.answers.push((reply, Ok(Answer::Standing(Standing::default()))));
+            }
+        };
+        self.last_number =
+            self.last_number.max(wall_ms.saturating_mul(1000)).max(ticket).max(tried);
+        if !is_known {
+            self.enter(wait, ticket, now);
+        }
+        self.found_nothing(wait.waiter, tried, now);
+        self.change(wait.waiter, |waiter, answers| {
+            // An earlier copy of the request.
+            answers.extend(waiter.answer(now));
+            waiter.node = if let Reply::Peer { node, .. } = reply { Some(node) } else { None };
+            waiter.reply = Some(reply);
+            waiter.until = if waits && waiter.turns.is_empty() { until } else { now };
+        });
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last_number = self.last_number.saturating_add(1);
+        self.last_number
+    }
+
+    fn enter(&mut self, wait: &Wait, ticket: u64, now: Time) {
+        // Slices would keep whole frames in memory.
+        let keys = wait.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
+        let waiter = Waiter {
+            keys,
+            queue: Bytes::copy_from_slice(&wait.queue),
+            takes: wait.takes,
+            ticket: if ticket == 0 { self.next_number() } else { ticket },
+            node: None,
+            reply: None,
+            until: now,
+            turns: BTreeMap::new(),
+            turns_until: now,
+        };
+        for at in 0..waiter.keys.len() as u32 {
+            let new = || Queue { is_open: true, ..Queue::default() };
+            let queue = self.queues.entry(waiter.name(at)).or_insert_with(new);
+            queue.waiting.entry((waiter.ticket, wait.waiter)).or_insert(at);
+            self.stirred.insert(waiter.name(at));
+        }
+        self.bytes += bytes_of(&waiter.keys, &waiter.queue);
+        self.timers.insert((waiter.due(), wait.waiter));
+        self.by_id.insert(wait.waiter, waiter);
+    }
+
+    /// Changes a waiter, and its timer with it.
+    fn change(
+        &mut self,
+        id: u64,
+        change: impl FnOnce(&mut Waiter, &mut Vec<(Reply, Result<Answer, Refusal>)>),
+    ) {
+        let Some(waiter) = self.by_id.get_mut(&id) else { return };
+        self.timers.remove(&(waiter.due(), id));
+        change(waiter, &mut self.answers);
+        self.timers.insert((waiter.due(), id));
+    }
+
+    /// Ends the turn with the number `tried`, if the waiter still has it.
+    fn found_nothing(&mut self, id: u64, tried: u64, now: Time) {
+        let Some(waiter) = self.by_id.get(&id) else { return };
+        let turn = waiter.turns.iter().find(|(_, (number, _))| *number == tried);
+        let Some((&at, &(_, changes))) = turn else { return };
+        if let Some(queue) = self.queues.get_mut(&waiter.name(at)) {
+            queue.end_turn(waiter.takes);
+            queue.waiting.insert((waiter.ticket, id), at);
+            if queue.changes == changes {
+                queue.close();
+            }
+        }
+        self.stirred.insert(waiter.name(at));
+        self.change(id, |waiter, _| {
+            waiter.turns.remove(&at);
+            waiter.turns_until = now + TURN_MAX;
+        });
+    }
+
+    /// Forgets a waiter. A request of it that waits gets `refusal`, or its ticket, with which it can come again.
+    fn remove(&mut self, id: u64, has_left: bool, refusal: Option<&Refusal>) {
+        let Some(mut waiter) = self.by_id.remove(&id) else { return };
+        self.timers.remove(&(waiter.due(), id));
+        self.bytes -= bytes_of(&waiter.keys, &waiter.queue);
+        for at in 0..waiter.keys.len() as u32 {
+            let name = waiter.name(at);
+            let Some(queue) = self.queues.get_mut(&name) else { continue };
+            queue.waiting.remove(&(waiter.ticket, id));
+            if waiter.turns.contains_key(&at) {
+                queue.end_turn(waiter.takes);
+                queue.served += usize::from(has_left);
+            }
+            if queue.turns == 0 && queue.waiting.is_empty() {
+                self.queues.remove(&name);
+                self.stirred.remove(&name);
+            } else {
+                self.stirred.insert(name);
+            }
+        }
+        let standing = Answer::Standing(Standing { ticket: waiter.ticket, turn: None });
+        let result = refusal.cloned().map_or(Ok(standing), Err);
+        self.answers.extend(waiter.reply.take().map(|reply| (reply, result)));
+    }
+
+    /// Refuses the waiters that have a key for which `is_refused` is true.
+    pub(super) fn refuse(&mut self, refusal: &Refusal, is_refused: impl Fn(&Bytes) -> bool) {
+        let refused = self.by_id.iter().filter(|(_, waiter)| waiter.keys.iter().any(&is_refused));
+        for id in refused.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.remove(id, false, Some(refusal));
+        }
+    }
+
+    /// Opens the queues of a key that has changed.
+    pub(super) fn key_changed(&mut self, key: &Bytes) {
+        self.open(key, |other| other == key);
+    }
+
+    /// Opens the queues of all keys in a range.
+    pub(super) fn range_changed(&mut self, range: &KeyRange) {
+        self.open(&range.start, |key| range.contains(key));
+    }
+
+    fn open(&mut self, first: &Bytes, is_changed: impl Fn(&Bytes) -> bool) {
+        let queues = self.queues.range_mut((first.clone(), Bytes::new())..);
+        for (name, queue) in queues.take_while(|((key, _), _)| is_changed(key)) {
+            queue.changes += 1;
+            queue.is_open = true;
+            self.stirred.insert(name.clone());
+        }
+    }
+
+    /// Passes over the waiters whose turns have lasted too long, and forgets those that have not come again.
+    pub(super) fn expire(&mut self, now: Time) {
+        let due = self.timers.iter().take_while(|(due, _)| *due <= now);
+        for id in due.map(|(_, id)| *id).collect::<Vec<_>>() {
+            let Some(waiter) = self.by_id.get(&id).filter(|it| it.reply.is_none()) else {
+                continue;
+            };
+            // If its node is dead, the others of that node would each take as long. If it lives, they come again.
+            let queues = waiter.turns.keys().filter_map(|at| self.queues.get(&waiter.name(*at)));
+            let others = queues.flat_map(|queue| queue.waiting.keys().map(|(_, id)| *id));
+            let is_beside = |other: &u64| {
+                waiter.node.is_some()
+                    && self.by_id.get(other).is_some_and(|it| it.node == waiter.node)
+            };
+            for id in others.filter(is_beside).chain([id]).collect::<Vec<_>>() {
+                self.remove(id, false, None);
+            }
+        }
+    }
+
+    /// Gives the turns that are due, and answers the requests that have one or wait no longer. `elements` returns the
+    /// number of elements of a key, or `None` if that is unknown.
+    pub(super) fn give_turns(&mut self, now: Time, elements: impl Fn(&Bytes) -> Option<u64>) {
+        while let Some(name) = self.stirred.pop_first() {
+            if self.queues.get(&name).is_some_and(|queue| queue.is_open) {
+                let elements = elements(&name.0);
+                while self.give_turn(now, &name, elements) {}
+            }
+        }
+        // Only now, so that a waiter whose keys were filled together begins with the one that it prefers.
+        let due = self.timers.iter().take_while(|(due, _)| *due <= now);
+        for id in due.map(|(_, id)| *id).collect::<Vec<_>>() {
+            self.change(id, |waiter, answers| answers.extend(waiter.answer(now)));
+        }
+    }
+
+    /// False if the queue has no more turns to give.
+    fn give_turn(&mut self, now: Time, name: &QueueName, elements: Option<u64>) -> bool {
+        let Some(queue) = self.queues.get_mut(name) else { return false };
+        let Some((&(ticket, id), &at)) = queue.waiting.first_key_value() else { return false };
+        let Some(waiter) = self.by_id.get(&id) else { return false };
+        if waiter.takes > 0 && elements == Some(0) {
+            queue.close();
+            return false;
+        }
+        if waiter.reply.as_ref().is_some_and(Reply::is_abandoned) {
+            self.remove(id, false, None);
+            return true;
+        }
+        if !queue.has_turn(waiter.takes, elements) {
+            return false;
+        }
+        queue.waiting.remove(&(ticket, id));
+        queue.turns += 1;
+        queue.claimed += u64::from(waiter.takes);
+        let changes = queue.changes;
+        let number = self.next_number();
+        self.change(id, |waiter, _| {
+            if waiter.turns.is_empty() {
+                waiter.turns_until = now + TURN_MAX;
+            }
+            waiter.turns.insert(at, (number, changes));
+            if waiter.reply.is_some() {
+                waiter.until = now;
+            }
+        });
+        true
+    }
+}
+
+impl Waiter {
+    /// The answer to its request, if one waits.
+    fn answer(&mut self, now: Time) -> Option<(Reply, Result<Answer, Refusal>)> {
+        let reply = self.reply.take()?;
+        self.until = now + RETURN_MAX;
+        let turn = self.turns.first_key_value();
+        let turn = turn.map(|(key, (number, _))| Turn { key: *key, number: *number });
+        Some((reply, Ok(Answer::Standing(Standing { ticket: self.ticket, turn }))))
+    }
+}
 
 impl Replica {
     /// Takes the request of a waiter, whose keys lie in the shard.
@@ -88,3 +432,6 @@ fn elements(machine: &Machine, key: &Bytes) -> Option<u64> {
         Lookup::Below => None,
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -16,31 +16,114 @@
 //! What is absent: outcomes (`apply`), and serving reads (`reads`).
 
 pub mod absent_keys;
-mod bundles;
 pub mod proposals;
-pub(super) mod row_checks;
 
 use super::{ENTRY_OVERHEAD_BYTES, Replica, ReplicaOptions};
 use crate::command::{
-    BUNDLED_WRITES_MAX, Command, Guard, HandoverOutcome, HandoverStep, Origin, TransactionStep,
-    Write, WriteOutcome,
+    BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Change, Command, CommandFailure, Guard,
+    HandoverOutcome, HandoverStep, Origin, TransactionStep, Write, WriteOutcome,
 };
 use crate::descriptor::META_GROUP;
-use crate::format::{FORMAT_10, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS};
-use crate::replica::effects::{Effects, Now, answer, refuse};
+use crate::format::{FORMAT_10, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_SPLITS, Format};
+use crate::machine::sessions::SessionLookup;
+use crate::machine::{Fetched, is_lost, lost_row};
+use crate::replica::effects::{Effects, Now, RowRead, RowsUnread, answer, refuse};
 use crate::replica::reads::ReadRequest;
-use crate::replica::writes::proposals::{PendingProposal, Place};
 use crate::request::{Answer, CutStep, Operation, Refusal, Request, Target};
+use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_raft::{self as raft, ReplicaId};
+use flotilla_raft::{self as raft, Index, ReplicaId, Term, Time};
+use flotilla_storage::store::Lookup;
+use proposals::{PendingProposal, Place};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The bits of an absence above its index tell so many logs apart.
 const LOG_MARK_SHIFT: u32 = 46;
 const LOG_MARKS: u64 = (1 << 17) - 2;
 
+/// Bytes of a write in a bundle beyond its key and value, about.
+const WRITE_OVERHEAD_BYTES: usize = 48;
+
+/// Larger writes have an entry of their own: memtables do not copy large values, and one of them would
+/// keep the whole bundle in memory.
+const BUNDLED_WRITE_BYTES_MAX: u64 = 8 << 10;
+
+/// The most keys whose rows are read at the same time.
+const CHECKED_KEYS_MAX: usize = 256;
+
+/// The most reads at the same time. While they are under way, nothing is looked up for writes that arrive.
+const ROW_READS_MAX: usize = 2;
+
+/// The most queued writes that are looked at behind one that waits for its rows.
+const LOOK_AHEAD_WRITES: usize = 256;
+
+/// The pause after rows could not be read.
+const ROW_READ_PAUSE: Duration = Duration::from_millis(20);
+
+/// The serials of these reads have this bit; those of the apply queue do not.
+pub(super) const OWN_SERIALS: u64 = 1 << 63;
+
 /// True for the steps of a backup that do not choose its rows.
 fn is_past_pin(operation: &Operation) -> bool {
     matches!(operation, Operation::Cut { step, .. } if !matches!(step, CutStep::Pin))
+}
+
+/// What has to happen before the next queued writes can be proposed.
+#[derive(Default)]
+struct Needed {
+    /// So many can be proposed now.
+    ready: usize,
+    /// The keys of rows that are not being read yet.
+    keys: BTreeSet<Bytes>,
+    /// The number of writes that wait for rows.
+    waiting: usize,
+    /// The first of the others needs a damaged row.
+    is_damaged: bool,
+}
+
+/// The reads for queued writes.
+#[derive(Default)]
+pub(super) struct RowChecks {
+    /// The number of reads so far.
+    pub(super) reads: u64,
+    /// Those under way, by serial.
+    pub(super) reading: BTreeMap<u64, Reading>,
+    /// No read before this time, because the last one failed.
+    pub(super) retry_at: Time,
+    /// One of the rows is damaged: they are read one by one.
+    pub(super) one_by_one: bool,
+    /// The number of queued writes that wait for rows, as far as they were looked at.
+    pub(super) waiting: usize,
+}
+
+/// A read under way.
+pub(super) struct Reading {
+    pub(super) keys: Vec<Bytes>,
+    /// The last freeze before it.
+    pub(super) frozen_through: Index,
+}
+
+impl RowChecks {
+    /// True if the read with this serial is for queued writes.
+    pub(super) fn is_own(serial: u64) -> bool {
+        serial & OWN_SERIALS != 0
+    }
+
+    /// The number of queued writes that wait for rows.
+    pub(super) fn waiting(&self) -> usize {
+        if self.reading.is_empty() { 0 } else { self.waiting }
+    }
+
+    pub(super) fn is_reading(&self, key: &Bytes) -> bool {
+        self.reading.values().any(|reading| reading.keys.binary_search(key).is_ok())
+    }
+}
+
+/// The last format that this replica proposed, and its term.
+#[derive(Default)]
+pub(super) struct Raising {
+    pub(super) proposed: Option<(Term, Format)>,
 }
 
 impl Replica {
@@ -399,5 +482,249 @@ impl Replica {
     pub(super) fn not_leader(&self, leader: Option<ReplicaId>) -> Refusal {
         let leader = leader.filter(|leader| *leader != self.id);
         Refusal::NotLeader { leader: leader.and_then(|leader| self.node_of(leader)) }
+    }
+
+    /// How many of the next queued writes can share an entry.
+    pub(super) fn bundled(&self, now: &Now) -> usize {
+        if self.machine.format() < FORMAT_10 || now.conditions.is_disk_full {
+            return 1;
+        }
+        let mut bytes = 0;
+        let fits = |request: &&Request| {
+            let Operation::Write(write) = &request.operation else { return false };
+            let write_bytes = write.payload_bytes();
+            bytes += write_bytes;
+            bytes <= BUNDLED_BYTES_MAX
+                && write_bytes <= BUNDLED_WRITE_BYTES_MAX
+                && write.may_share_entry()
+                && !self.machine.is_closed_for(write)
+                && self.blocker(write).is_none()
+        };
+        self.queued_writes.iter().take(BUNDLED_WRITES_MAX).take_while(fits).count()
+    }
+
+    /// About how many bytes the next `count` queued writes have as one entry.
+    fn bundle_bytes(&self, count: usize) -> usize {
+        let bytes = self.queued_writes.iter().take(count).map(|request| match &request.operation {
+            Operation::Write(write) => write.payload_bytes() as usize + WRITE_OVERHEAD_BYTES,
+            _ => 0,
+        });
+        bytes.sum::<usize>() + 2 * WRITE_OVERHEAD_BYTES
+    }
+
+    /// Proposes the next `count` queued writes as one entry. True if that is possible; else they are
+    /// refused.
+    pub(super) fn propose_bundle(
+        &mut self,
+        now: &Now,
+        count: usize,
+        effects: &mut Effects,
+    ) -> bool {
+        let (stamp_ms, shift_ms) = (self.stamp_ms(now), self.shift_ms(now));
+        let begun_ms = self.expiring.clock.begun_ms();
+        let bytes = self.bundle_bytes(count);
+        let mut bundle = Bundle::new(stamp_ms, self.options.value_bytes_max, bytes);
+        let (mut waiting, mut watched) = (Vec::with_capacity(count), Vec::new());
+        let first = self.queued_writes.front().map(|request| request.origin);
+        for request in self.queued_writes.drain(..count) {
+            let Request { operation, mut origin, deadline, entered, sent, permit, reply, .. } =
+                request;
+            if planted(Mutation::ShareOrigin) {
+                origin = first.unwrap_or_default();
+            }
+            let Operation::Write(mut write) = operation else {
+                unreachable!("only writes are queued")
+            };
+            if shift_ms != 0 {
+                write.shift_times(shift_ms);
+            }
+            write.prolong(begun_ms);
+            bundle.push(&origin, &write);
+            if self.absent_keys.is_watching() {
+                watched.push(write);
+            }
+            let (name, proposed) = (origin.name(), now.instant);
+            let write = PendingProposal { reply, deadline, entered, sent, name, proposed, permit };
+            waiting.push(write);
+        }
+        match self.raft.propose(now.time, bundle.finish()) {
+            Ok(position) => {
+                self.share.take(count, bytes as u64);
+                for write in watched {
+                    self.absent_keys.proposed(now.time, &write, position.index);
+                }
+                for (part, waiting) in (0..).zip(waiting) {
+                    let place = Place { index: position.index.0, term: position.term.0, part };
+                    self.proposals.push(place, waiting);
+                }
+                true
+            }
+            Err(error) => {
+                let refusal = self.write_refusal(error);
+                for waiting in waiting {
+                    refuse(waiting.reply, waiting.permit, refusal.clone(), effects);
+                }
+                false
+            }
+        }
+    }
+
+    /// The number of queued writes, from the first on, that may be proposed now. Has the rows read that the
+    /// others need.
+    pub(super) fn checked_writes(&mut self, now: &Now, effects: &mut Effects) -> usize {
+        if self.has_others() || !self.leads() {
+            return self.queued_writes.len();
+        }
+        if self.row_checks.reading.len() >= ROW_READS_MAX {
+            return 0;
+        }
+        loop {
+            let needed = self.needed_rows();
+            self.row_checks.waiting = needed.waiting;
+            if needed.is_damaged && needed.ready == 0 && self.has_applied_all() {
+                if let Some(request) = self.queued_writes.pop_front() {
+                    self.fail_for_damage(request, effects);
+                }
+                continue;
+            }
+            self.read_needed(now, needed.keys, effects);
+            return needed.ready;
+        }
+    }
+
+    fn read_needed(&mut self, now: &Now, keys: BTreeSet<Bytes>, effects: &mut Effects) {
+        let checks = &mut self.row_checks;
+        let under_way: usize = checks.reading.values().map(|reading| reading.keys.len()).sum();
+        if keys.is_empty() && under_way == 0 {
+            checks.one_by_one = false;
+        }
+        let room = if checks.one_by_one { 1 } else { CHECKED_KEYS_MAX };
+        let keys: Vec<Bytes> = keys.into_iter().take(room.saturating_sub(under_way)).collect();
+        if keys.is_empty() || now.time < checks.retry_at {
+            return;
+        }
+        checks.reads += 1;
+        let (serial, frozen_through) = (OWN_SERIALS | checks.reads, self.frozen_through);
+        checks.reading.insert(serial, Reading { keys: keys.clone(), frozen_through });
+        let view = self.machine.shard().view();
+        effects.row_reads.push(RowRead { group: self.group, serial, view, keys });
+    }
+
+    fn has_applied_all(&self) -> bool {
+        self.apply_queue.applied().index == self.raft.last().index
+    }
+
+    fn needed_rows(&mut self) -> Needed {
+        let known = self.apply_queue.read_before();
+        let (shard, value_bytes_max) = (self.machine.shard(), self.options.value_bytes_max);
+        let mut needed = Needed::default();
+        for (at, request) in self.queued_writes.iter().enumerate() {
+            let Operation::Write(write) = &request.operation else { continue };
+            let (mut waits, mut may_fail) = (false, false);
+            write.for_each_read(&mut |key| {
+                // A write with many cold rows comes here once for each read.
+                let has_enough = waits && needed.keys.len() >= CHECKED_KEYS_MAX;
+                if !has_enough && matches!(shard.lookup(key), Lookup::Below) {
+                    match known.get(key) {
+                        Some(row) => may_fail |= row.as_ref().is_some_and(is_lost),
+                        None => {
+                            waits = true;
+                            if !self.row_checks.is_reading(key) {
+                                needed.keys.insert(key.clone());
+                            }
+                        }
+                    }
+                }
+            });
+            needed.waiting += usize::from(waits);
+            if needed.waiting == 0 {
+                if may_fail && self.machine.needs_lost(write, known, value_bytes_max) {
+                    needed.is_damaged = true;
+                    break;
+                }
+                needed.ready += 1;
+            } else if needed.keys.len() >= CHECKED_KEYS_MAX
+                || at >= needed.ready + LOOK_AHEAD_WRITES
+            {
+                break;
+            }
+        }
+        needed
+    }
+
+    /// The write needs a row that is damaged. An earlier attempt may have been applied when it was sound.
+    fn fail_for_damage(&self, request: Request, effects: &mut Effects) {
+        let outcome = match self.machine.look_up(&request.origin) {
+            SessionLookup::Never => WriteOutcome::Failed(CommandFailure::RowDamaged),
+            SessionLookup::Answered(outcome) => outcome.clone(),
+            SessionLookup::Refused(failure) => WriteOutcome::Failed(failure),
+        };
+        let Request { reply, permit, .. } = request;
+        drop(permit);
+        answer(reply, Ok(Answer::Written(outcome)), effects);
+    }
+
+    /// Handles the rows for queued writes.
+    pub(super) fn rows_checked(
+        &mut self,
+        now: &Now,
+        (serial, generation): (u64, u64),
+        rows: Result<Fetched, RowsUnread>,
+        effects: &mut Effects,
+    ) {
+        let reading = self.row_checks.reading.remove(&serial);
+        let Some(Reading { keys, frozen_through }) = reading else { return };
+        let is_outdated =
+            generation < self.machine.shard().generation() || frozen_through != self.frozen_through;
+        match rows {
+            _ if is_outdated => {}
+            Ok(rows) => self.apply_queue.read_before().extend(rows),
+            Err(RowsUnread::Damaged(error)) if self.has_others() => {
+                self.rows_damaged(now, generation, &error, effects);
+            }
+            Err(RowsUnread::Damaged(error)) => match <[Bytes; 1]>::try_from(keys) {
+                Ok([key]) => {
+                    tracing::error!(group = self.group.0, %error, "a write needs a damaged row");
+                    self.has_damage = true;
+                    self.apply_queue.read_before().insert(key, Some(lost_row()));
+                }
+                Err(_) => self.row_checks.one_by_one = true,
+            },
+            Err(RowsUnread::Unavailable(error)) => {
+                tracing::error!(group = self.group.0, %error, "cannot read rows that writes need; trying again");
+                self.row_checks.retry_at = now.time + ROW_READ_PAUSE;
+            }
+        }
+    }
+
+    /// Drops the rows that no write needed after all.
+    pub(super) fn forget_read_rows(&mut self) {
+        if !self.apply_queue.read_before().is_empty() && self.has_applied_all() {
+            self.apply_queue.read_before().clear();
+        }
+    }
+
+    /// Proposes `format` if this replica leads and its shard has a lower one. To be called again
+    /// until the shard has risen: the leadership may change.
+    pub(super) fn raise_format(&mut self, now: &Now, format: Format) {
+        let proposing = Some((self.raft.term(), format));
+        let is_needed = self.machine.format() < format && self.raising.proposed != proposing;
+        if !is_needed || !self.leads() || !self.is_settled() || self.is_replacing_rows() {
+            return;
+        }
+        let command = Command {
+            origin: Origin::default(),
+            stamp_ms: self.stamp_ms(now),
+            value_bytes_max: self.options.value_bytes_max,
+            change: Change::RaiseFormat { format },
+        };
+        if self.raft.propose(now.time, command.encode()).is_ok() {
+            self.raising.proposed = proposing;
+        }
+    }
+
+    /// The shard's format, as of the last applied entry.
+    pub fn format(&self) -> Format {
+        self.machine.format()
     }
 }

@@ -8,14 +8,14 @@
 //!
 //! What is absent: the disk and the clock.
 
-use super::action::{Action, Key};
 use super::message::{AbortReason, DeclineReason, Offer, SnapshotMessage};
 use super::receiver::{Outcome, Receiver, ReceiverAction};
 use super::sender::Bounds;
+use super::{Action, Key};
 use crate::descriptor::NodeId;
+use crate::snapshot::FreeDisk;
 use crate::snapshot::event::SnapshotEvent;
 use crate::snapshot::metrics::{IN, INSTALL_FAILED, SnapshotMetrics};
-use crate::snapshot::options::FreeDisk;
 use flotilla_raft::Position;
 use flotilla_storage::GroupId;
 use std::collections::{BTreeMap, VecDeque};

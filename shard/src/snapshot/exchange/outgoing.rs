@@ -8,7 +8,7 @@
 //!
 //! What is absent: reading, sending, and the clock.
 
-use super::action::Action;
+use super::Action;
 use super::message::{AbortReason, DeclineReason, Offer, SnapshotMessage, TransferId};
 use super::rate::Rate;
 use super::sender::{Bounds, Ending, Sender, SenderStep};

@@ -2,14 +2,14 @@
 //! stores that are lists of chunks, replicas that accept any newer snapshot, and crashes.
 
 use super::Exchange;
-use super::action::{Action, Key};
 use super::message::{AbortReason, SnapshotMessage, Summary, TransferId};
 use super::outgoing::{Pinned, Rows, Unreadable};
+use super::{Action, Key};
 use crate::descriptor::NodeId;
+use crate::snapshot::SnapshotOptions;
 use crate::snapshot::event::SnapshotEvent;
 use crate::snapshot::handle::Command;
 use crate::snapshot::metrics::SnapshotMetrics;
-use crate::snapshot::options::SnapshotOptions;
 use bytes::Bytes;
 use flotilla_raft::{Index, Position, ReplicaId, Term};
 use flotilla_storage::{GroupId, KeyRange};

@@ -2,10 +2,10 @@
 //! and neither end keeps anything else.
 
 use super::message::{AbortReason, DeclineReason, SnapshotMessage};
-use super::world::{CHUNK, Content, TERM, Tweak, World};
+use super::test_network::{CHUNK, Content, TERM, Tweak, World};
 use crate::descriptor::NodeId;
+use crate::snapshot::SnapshotOptions;
 use crate::snapshot::handle::Command;
-use crate::snapshot::options::SnapshotOptions;
 use flotilla_raft::{ReplicaId, Term};
 use flotilla_storage::GroupId;
 use std::sync::atomic::Ordering;

@@ -7,7 +7,7 @@
 
 use crate::command::{Call, Called, TransactionId};
 use crate::format::Format;
-use crate::machine::{Locks, Trial, TrialClock};
+use crate::machine::{Locks, OverlayContext, Trial, TrialClock};
 use bytes::Bytes;
 use flotilla_storage::store::PinnedRows;
 use flotilla_storage::{GroupId, KeyRange};
@@ -121,9 +121,18 @@ impl CallBatch {
     /// Runs the calls. May take long.
     pub fn run(self, runner: &dyn RunCalls) -> CallsRan {
         let CallBatch { rows, locks, range, closed, version, clock, calls, is_long, .. } = self;
-        let shard = (range, closed, version);
-        let limits = (self.value_bytes_max, self.entry_bytes_max);
-        let mut trial = Trial::new((rows, locks), shard, clock, limits, (self.serial, self.format));
+        let CallBatch { format, value_bytes_max, entry_bytes_max, serial, .. } = self;
+        let context = OverlayContext {
+            range,
+            closed,
+            version,
+            format,
+            clock,
+            value_bytes_max,
+            entry_bytes_max,
+            serial,
+        };
+        let mut trial = Trial::new(rows, locks, context);
         let (begun, mut ends) = (runner.now(), Vec::with_capacity(calls.len()));
         let (mut reply_bytes, mut rewritten) = (0, Vec::new());
         for call in &calls {

@@ -177,13 +177,13 @@ impl<S: Source> Collection<S> {
         reverse: bool,
     ) -> impl Iterator<Item = Result<Item, S::Error>> {
         let mut work = Vec::new();
-        unfold((self.root(tree), 0), &ranks, reverse, &mut work);
+        unfold(self.root(tree), 0, &ranks, reverse, &mut work);
         std::iter::from_fn(move || {
             loop {
                 match work.pop()? {
                     Work::Item(item) => return Some(Ok(item)),
                     Work::Child(parent, link, first) => match self.child(&parent, link) {
-                        Ok(node) => unfold((&node, first), &ranks, reverse, &mut work),
+                        Ok(node) => unfold(&node, first, &ranks, reverse, &mut work),
                         Err(error) => {
                             work.clear();
                             return Some(Err(error));
@@ -276,12 +276,7 @@ enum Work {
 }
 
 /// Adds the slots of `node`, whose first item has the rank `first`, that have some of `ranks`.
-fn unfold(
-    (node, mut first): (&Node, u64),
-    ranks: &Range<u64>,
-    reverse: bool,
-    work: &mut Vec<Work>,
-) {
+fn unfold(node: &Node, mut first: u64, ranks: &Range<u64>, reverse: bool, work: &mut Vec<Work>) {
     let start = work.len();
     for slot in node.slots() {
         if first >= ranks.end || ranks.is_empty() {

@@ -166,7 +166,8 @@ impl StepTimes {
     }
 
     /// True if this write is to be timed. The node that has received it and its leader choose the same ones.
-    pub fn samples(&self, (_, sequence): WriteName) -> bool {
+    pub fn samples(&self, name: WriteName) -> bool {
+        let (_, sequence) = name;
         sequence.is_multiple_of(SAMPLED_EVERY) || self.lookers.load(Relaxed) > 0
     }
 

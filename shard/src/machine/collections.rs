@@ -30,7 +30,8 @@ impl Run<'_> {
     /// shard, that takes one write.
     pub(super) fn carry_pages(
         &mut self,
-        (from, source): (&Bytes, &Entry),
+        from: &Bytes,
+        source: &Entry,
         to: &Bytes,
         copies: bool,
     ) -> Result<Carried, Missing> {

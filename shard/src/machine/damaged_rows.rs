@@ -60,7 +60,7 @@ impl Run<'_> {
     ) -> Result<(), Missing> {
         if expires == Expires::Passed || !current.is_some_and(Entry::is_lost) {
             let kind = current.map(|entry| entry.kind).unwrap_or_default();
-            self.put_of_kind(key, (value, kind), expires);
+            self.put_of_kind(key, value, kind, expires);
             return Ok(());
         }
         self.takes_version = true;

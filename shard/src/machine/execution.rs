@@ -404,7 +404,7 @@ impl<'a> Run<'a> {
                 CalledRow::Deleted => self.delete(key),
                 CalledRow::Put { value, expires_at_ms, kind } => {
                     let expiry = expires_at_ms.map_or(Expiry::Never, Expiry::At);
-                    self.put_of_kind(key, (value.clone(), *kind), self.expires(expiry, None));
+                    self.put_of_kind(key, value.clone(), *kind, self.expires(expiry, None));
                 }
             }
         }
@@ -513,16 +513,11 @@ impl<'a> Run<'a> {
 
     /// Adds a put of a string to the changes.
     pub(super) fn put(&mut self, key: &Bytes, value: Bytes, expires: Expires) {
-        self.put_of_kind(key, (value, Kind::String), expires);
+        self.put_of_kind(key, value, Kind::String, expires);
     }
 
     /// Adds a put to the changes.
-    pub(super) fn put_of_kind(
-        &mut self,
-        key: &Bytes,
-        (value, kind): (Bytes, Kind),
-        expires: Expires,
-    ) {
+    pub(super) fn put_of_kind(&mut self, key: &Bytes, value: Bytes, kind: Kind, expires: Expires) {
         let expires_at_ms = match expires {
             Expires::Never => None,
             Expires::At(at_ms) => {

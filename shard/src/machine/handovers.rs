@@ -129,7 +129,7 @@ impl Machine {
     fn take(&mut self, handover: &Handover, piece: &HandedPiece, stamp_ms: u64) -> HandoverOutcome {
         let rest = handover.rest(&self.descriptor.range);
         if piece.range.is_empty() {
-            return self.take_pages(handover, (piece, &rest), stamp_ms);
+            return self.take_pages(handover, piece, &rest, stamp_ms);
         }
         let is_next = self.handovers.role.takes(handover) && handover.begins(&rest, &piece.range);
         if !is_next && planted(Mutation::TakePieceAgain) && self.has_range(&piece.range) {
@@ -157,7 +157,8 @@ impl Machine {
     fn take_pages(
         &mut self,
         handover: &Handover,
-        (piece, rest): (&HandedPiece, &KeyRange),
+        piece: &HandedPiece,
+        rest: &KeyRange,
         stamp_ms: u64,
     ) -> HandoverOutcome {
         let is_due = |key: &[u8]| rest.contains(key) || planted(Mutation::TakePagesLate);

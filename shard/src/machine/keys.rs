@@ -54,7 +54,7 @@ impl Run<'_> {
         if only_if_absent && self.present(to)?.is_some() {
             return Ok(WriteOutcome::Renamed { version, renamed: false });
         }
-        if let Some(failure) = self.put_elsewhere((from, &source), to, false)? {
+        if let Some(failure) = self.put_elsewhere(from, &source, to, false)? {
             return failed(failure);
         }
         self.delete(from);
@@ -71,7 +71,7 @@ impl Run<'_> {
         let taken = !replace && self.present(to)?.is_some();
         match source {
             Some(source) if !taken && from != to => {
-                if let Some(failure) = self.put_elsewhere((from, &source), to, true)? {
+                if let Some(failure) = self.put_elsewhere(from, &source, to, true)? {
                     return failed(failure);
                 }
                 Ok(WriteOutcome::Copied { version: self.version, copied: true })
@@ -83,12 +83,13 @@ impl Run<'_> {
     /// Gives `to` the value of another key, with its expiry and its pages.
     fn put_elsewhere(
         &mut self,
-        source: (&Bytes, &Entry),
+        from: &Bytes,
+        source: &Entry,
         to: &Bytes,
         copies: bool,
     ) -> Result<Option<CommandFailure>, Missing> {
-        match self.carry_pages(source, to, copies)? {
-            Carried::Value(value) => self.put_keeping(to, value, Some(source.1))?,
+        match self.carry_pages(from, source, to, copies)? {
+            Carried::Value(value) => self.put_keeping(to, value, Some(source))?,
             Carried::TooLarge => return Ok(Some(CommandFailure::TooLarge)),
             Carried::Broken => {
                 // It did where the page was sound.

@@ -58,6 +58,7 @@ pub use locks::Locks;
 pub(crate) use locks::hash;
 pub use meta::Handovers;
 pub use meta::ShardMeta;
+pub(crate) use overlay::OverlayContext;
 pub use overlay::{LockedRows, Trial, TrialClock, TrialError, Unlocked};
 pub use strings::parse_integer;
 pub use transaction_table::Transactions;
@@ -356,7 +357,7 @@ impl Machine {
     ) -> Result<WriteOutcome, Missing> {
         self.expect_format(write.format());
         if let Write::Transaction { step, .. } = write {
-            return self.transaction_step(command, (write, step), stamp_ms, fetched);
+            return self.transaction_step(command, write, step, stamp_ms, fetched);
         }
         if let Write::Handover(step) = write {
             return Ok(WriteOutcome::Handover(self.handover_step(step, stamp_ms)));

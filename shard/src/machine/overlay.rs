@@ -164,7 +164,23 @@ impl Source {
     }
 }
 
-/// See the module's documentation.
+/// The state of the shard below an overlay, and the limits for its writes.
+pub(crate) struct OverlayContext {
+    /// The keys of the shard.
+    pub(crate) range: KeyRange,
+    /// The keys into which a backup is being restored.
+    pub(crate) closed: Option<KeyRange>,
+    /// The version of the rows.
+    pub(crate) version: u64,
+    pub(crate) format: Format,
+    pub(crate) clock: TrialClock,
+    pub(crate) value_bytes_max: u64,
+    pub(crate) entry_bytes_max: usize,
+    /// Unique among the overlays of the shard. The numbers of new collections are derived from it.
+    pub(crate) serial: u64,
+}
+
+/// Uncommitted writes on top of a fixed version of the rows.
 pub struct Trial {
     rows: Source,
     /// The expiry times that came from a time to live.
@@ -204,36 +220,30 @@ pub struct Trial {
 }
 
 impl Trial {
-    /// A trial over `rows`, which are those of `range` at `version`.
-    pub(crate) fn new(
-        (rows, locks): (Arc<PinnedRows>, Arc<Locks>),
-        shard: (KeyRange, Option<KeyRange>, u64),
-        clock: TrialClock,
-        limits: (u64, usize),
-        (serial, format): (u64, Format),
-    ) -> Trial {
-        Trial { serial, format, ..Trial::over(Source::Pinned(rows, locks), shard, clock, limits) }
+    /// An overlay over the pinned `rows` of a shard, which had `locks` at that version.
+    pub(crate) fn new(rows: Arc<PinnedRows>, locks: Arc<Locks>, context: OverlayContext) -> Trial {
+        Trial::over(Source::Pinned(rows, locks), context)
     }
 
-    /// A trial over the rows of a transaction, which may write `bytes_max` bytes.
+    /// An overlay over the rows that a transaction has locked. It may write `bytes_max` bytes.
     pub fn over_locked(rows: Arc<LockedRows>, bytes_max: usize) -> Trial {
         let LockedRows { version, now_ms, value_bytes_max, .. } = *rows;
-        let clock = TrialClock { now_ms, begun_nanos: 0, revealed_ms: now_ms, shift_ms: 0 };
-        let all = (KeyRange::whole(), None, version.saturating_sub(1));
-        Trial::over(
-            Source::Locked(rows, RefCell::default()),
-            all,
-            clock,
-            (value_bytes_max, bytes_max),
-        )
+        let context = OverlayContext {
+            range: KeyRange::whole(),
+            closed: None,
+            version: version.saturating_sub(1),
+            format: FORMAT_NEWEST,
+            clock: TrialClock { now_ms, begun_nanos: 0, revealed_ms: now_ms, shift_ms: 0 },
+            value_bytes_max,
+            entry_bytes_max: bytes_max,
+            serial: 0,
+        };
+        Trial::over(Source::Locked(rows, RefCell::default()), context)
     }
 
-    fn over(
-        rows: Source,
-        (range, closed, version): (KeyRange, Option<KeyRange>, u64),
-        clock: TrialClock,
-        (value_bytes_max, entry_bytes_max): (u64, usize),
-    ) -> Trial {
+    fn over(rows: Source, context: OverlayContext) -> Trial {
+        let OverlayContext { range, closed, version, format, clock, .. } = context;
+        let OverlayContext { value_bytes_max, entry_bytes_max, serial, .. } = context;
         Trial {
             rows,
             relative: BTreeSet::new(),
@@ -250,9 +260,9 @@ impl Trial {
             kept_pages: WrittenPages::new(),
             own_pages: WrittenPages::new(),
             stores: false,
-            serial: 0,
+            serial,
             draws: Cell::new(0),
-            format: FORMAT_NEWEST,
+            format,
             read: RefCell::default(),
             read_bytes: Cell::new(0),
             meets_unlogged: Cell::new(false),

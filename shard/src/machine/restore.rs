@@ -127,7 +127,8 @@ impl Machine {
     }
 
     fn add_restored(&mut self, restore: u64, rows: &[(Bytes, Row)], stamp_ms: u64) {
-        let rows: Vec<_> = rows.iter().cloned().map(|row| renumbered(restore, row)).collect();
+        let rows: Vec<_> =
+            rows.iter().cloned().map(|(key, row)| renumbered(restore, key, row)).collect();
         let changes = self.restoring_changes(&rows, stamp_ms);
         if !changes.is_empty() {
             self.shard.apply(changes);
@@ -158,7 +159,7 @@ impl Machine {
 }
 
 /// A row of a backup as `restore` stores it. A collection's key may have got a prefix, which its first page must name too.
-fn renumbered(restore: u64, (mut key, mut row): (Bytes, Row)) -> (Bytes, Row) {
+fn renumbered(restore: u64, mut key: Bytes, mut row: Row) -> (Bytes, Row) {
     let is_page = pages::is_name(&key);
     if !is_page && row.flags == 0 {
         return (key, row);

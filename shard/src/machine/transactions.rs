@@ -54,7 +54,8 @@ impl Machine {
     pub(super) fn transaction_step(
         &mut self,
         command: &Command,
-        (write, step): (&Write, &TransactionStep),
+        write: &Write,
+        step: &TransactionStep,
         stamp_ms: u64,
         fetched: &Fetched,
     ) -> Result<WriteOutcome, Missing> {
@@ -78,7 +79,7 @@ impl Machine {
                 }
             }
             TransactionStep::Commit { id, rows, owed, reply } => {
-                self.commit(&command.origin, *id, (rows, owed, reply), stamp_ms)
+                self.commit(&command.origin, *id, rows, owed, reply, stamp_ms)
             }
             TransactionStep::Resolve { name } => {
                 self.transactions.unlock(TransactionId::of(name));
@@ -185,7 +186,9 @@ impl Machine {
         &mut self,
         origin: &Origin,
         id: TransactionId,
-        (rows, owed, reply): (&[NewRow], &Decision, &WriteOutcome),
+        rows: &[NewRow],
+        owed: &Decision,
+        reply: &WriteOutcome,
         stamp_ms: u64,
     ) -> WriteOutcome {
         let is_aborted = self.lacks_anchor(id) && !planted(Mutation::CommitWithoutAnchor);

@@ -85,6 +85,11 @@ impl Cuts {
         let kept = (!self.pins.is_empty()).then(|| self.checked_at + CHECK_INTERVAL);
         held.into_iter().chain(kept).min()
     }
+
+    /// True while new locks are refused for a backup.
+    pub(super) fn is_draining(&self, now: &Now) -> bool {
+        self.drain.as_ref().is_some_and(|drain| now.time < drain.until)
+    }
 }
 
 impl Replica {
@@ -93,11 +98,6 @@ impl Replica {
         self.cuts.hold.as_ref().is_some_and(|hold| {
             now.time < hold.until && self.leads() && self.raft.term() == hold.term
         })
-    }
-
-    /// True while new locks are refused for a backup.
-    pub(super) fn is_draining(&self, now: &Now) -> bool {
-        self.cuts.drain.as_ref().is_some_and(|drain| now.time < drain.until)
     }
 
     /// A transaction whose locks keep `cut` from pinning.
@@ -121,7 +121,7 @@ impl Replica {
             return refuse(read.reply, read.permit, refusal, effects);
         }
         match self.unfinished(cut) {
-            Some(id) => self.wait_for_lock(id, Waiter::Read(read), effects),
+            Some(id) => self.locking.wait_for_lock(id, Waiter::Read(read), effects),
             None => answer(read.reply, Ok(Answer::Cut(CutAnswer::Done)), effects),
         }
     }
@@ -134,7 +134,7 @@ impl Replica {
         let cut = *cut;
         match step {
             // At once, so that a `Release` behind it ends it. `Pin` finds locks that a new leader has not applied yet.
-            CutStep::Drain { lost } if self.leads() && !self.is_draining(now) => {
+            CutStep::Drain { lost } if self.leads() && !self.cuts.is_draining(now) => {
                 let (until, lost) = (now.time + DRAIN_MAX, lost.clone());
                 self.cuts.drain = Some(Drain { cut, until, lost });
                 self.serve_cut(now, read, effects);

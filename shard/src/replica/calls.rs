@@ -177,6 +177,41 @@ impl Calls {
         self.held_until = None;
         all
     }
+
+    /// Drops the earlier attempts at a call that begins now.
+    fn replace_earlier(&mut self, request: &Request, effects: &mut Effects) {
+        for earlier in take_earlier(&request.origin, &mut self.long, &mut self.running) {
+            let refusal = Refusal::Timeout { maybe_committed: true };
+            refuse(earlier.reply, earlier.permit, refusal, effects);
+        }
+    }
+
+    fn long_calls(&self) -> usize {
+        self.running.values().filter(|batch| batch.is_long).count()
+    }
+
+    /// A snapshot has replaced everything through `index`: whether it contains their effects is unknown.
+    pub(super) fn pass_calls(&mut self, index: Index, effects: &mut Effects) {
+        while self.proposed.keys().next().is_some_and(|(first, _)| *first <= index) {
+            let answers = self.proposed.pop_first().map(|(_, first)| first.answers);
+            for (request, _) in answers.into_iter().flatten() {
+                let refusal = Refusal::Timeout { maybe_committed: true };
+                refuse(request.reply, request.permit, refusal, effects);
+            }
+        }
+    }
+
+    /// Completes all calls: see [`Replica::close`].
+    pub(super) fn refuse_calls(&mut self, refusal: &Refusal, effects: &mut Effects) {
+        for request in self.take_all() {
+            refuse(request.reply, request.permit, refusal.clone(), effects);
+        }
+        let proposed = std::mem::take(&mut self.proposed).into_values();
+        for (request, _) in proposed.flat_map(|proposed| proposed.answers) {
+            let refusal = Refusal::Timeout { maybe_committed: true };
+            refuse(request.reply, request.permit, refusal, effects);
+        }
+    }
 }
 
 impl Replica {
@@ -216,14 +251,14 @@ impl Replica {
             // The writes that are under way see to it that this comes true.
             return;
         }
-        while self.long_calls() < LONG_MAX
+        while self.calls.long_calls() < LONG_MAX
             && let Some(request) = self.calls.long.pop_front()
         {
             if let Some(request) = self.new_call(now, request, effects) {
                 self.run_calls(now, vec![request], true, effects);
             }
         }
-        let is_for_long = held.is_some_and(|(_, is_long)| is_long) && self.long_calls() > 0;
+        let is_for_long = held.is_some_and(|(_, is_long)| is_long) && self.calls.long_calls() > 0;
         if self.calls.is_busy(self.raft.term()) || is_for_long {
             return;
         }
@@ -239,7 +274,7 @@ impl Replica {
                 continue;
             }
             if let Some(request) = self.new_call(now, request, effects) {
-                self.replace_earlier(&request, effects);
+                self.calls.replace_earlier(&request, effects);
                 requests.push(request);
             }
         }
@@ -283,15 +318,6 @@ impl Replica {
         };
         refuse(request.reply, request.permit, refusal, effects);
         None
-    }
-
-    /// Drops the earlier attempts at a call that begins now.
-    fn replace_earlier(&mut self, request: &Request, effects: &mut Effects) {
-        let Calls { long, running, .. } = &mut self.calls;
-        for earlier in take_earlier(&request.origin, long, running) {
-            let refusal = Refusal::Timeout { maybe_committed: true };
-            refuse(earlier.reply, earlier.permit, refusal, effects);
-        }
     }
 
     fn run_calls(
@@ -486,7 +512,7 @@ impl Replica {
         } else if (reads_ranges && !called.rows.is_empty() && !was_alone)
             || rewritten.iter().any(|key| self.may_be_watched(key))
         {
-            self.call_again(now, (batch.is_long, batch.begun), answers);
+            self.call_again(now, batch.is_long, batch.begun, answers);
         } else if stores && now.conditions.is_disk_full {
             for (request, _) in answers {
                 refuse(request.reply, request.permit, Refusal::DiskFull, effects);
@@ -499,18 +525,15 @@ impl Replica {
                 called.guards.clear();
             }
             let write = Write::Called(Box::new(called));
-            self.propose_called(now, (batch.is_long, batch.begun), write, answers, effects);
+            self.propose_called(now, batch.is_long, batch.begun, write, answers, effects);
         }
-    }
-
-    fn long_calls(&self) -> usize {
-        self.calls.running.values().filter(|batch| batch.is_long).count()
     }
 
     fn propose_called(
         &mut self,
         now: &Now,
-        (is_long, begun): (bool, Time),
+        is_long: bool,
+        begun: Time,
         write: Write,
         answers: Vec<(Request, Bytes)>,
         effects: &mut Effects,
@@ -534,7 +557,8 @@ impl Replica {
     fn call_again(
         &mut self,
         now: &Now,
-        (is_long, begun): (bool, Time),
+        is_long: bool,
+        begun: Time,
         answers: Vec<(Request, Bytes)>,
     ) {
         self.needs_turn = true;
@@ -581,7 +605,7 @@ impl Replica {
                     WriteOutcome::Batch { written: false, .. }
                     | WriteOutcome::Failed(CommandFailure::Locked),
                 ) => {
-                    self.call_again(now, (is_long, begun), answers);
+                    self.call_again(now, is_long, begun, answers);
                 }
                 _ => {
                     let failure = match outcome {
@@ -592,17 +616,6 @@ impl Replica {
                         answer_call(request, WriteOutcome::Failed(failure), effects);
                     }
                 }
-            }
-        }
-    }
-
-    /// A snapshot has replaced everything through `index`: whether it contains their effects is unknown.
-    pub(super) fn pass_calls(&mut self, index: Index, effects: &mut Effects) {
-        while self.calls.proposed.keys().next().is_some_and(|(first, _)| *first <= index) {
-            let answers = self.calls.proposed.pop_first().map(|(_, first)| first.answers);
-            for (request, _) in answers.into_iter().flatten() {
-                let refusal = Refusal::Timeout { maybe_committed: true };
-                refuse(request.reply, request.permit, refusal, effects);
             }
         }
     }
@@ -663,18 +676,6 @@ impl Replica {
         }
         for (request, maybe_committed) in late {
             let refusal = Refusal::Timeout { maybe_committed };
-            refuse(request.reply, request.permit, refusal, effects);
-        }
-    }
-
-    /// Completes all calls: see [`Replica::close`].
-    pub(super) fn refuse_calls(&mut self, refusal: &Refusal, effects: &mut Effects) {
-        for request in self.calls.take_all() {
-            refuse(request.reply, request.permit, refusal.clone(), effects);
-        }
-        let proposed = std::mem::take(&mut self.calls.proposed).into_values();
-        for (request, _) in proposed.flat_map(|proposed| proposed.answers) {
-            let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(request.reply, request.permit, refusal, effects);
         }
     }

@@ -23,7 +23,6 @@ use crate::descriptor::NodeId;
 use crate::format::{FORMAT_20, FORMAT_WITH_LEVELS};
 use crate::machine::{Machine, ShardMeta};
 use crate::replica::effects::{Effects, Now, Observed, SnapshotOrder, refuse};
-use crate::replica::events::SnapshotStage;
 use crate::request::Refusal;
 use crate::snapshot::{SnapshotEvent, TransferId};
 use bytes::Bytes;
@@ -87,7 +86,8 @@ impl Replica {
         // ends before its own log begins: the next attempt should find a newer checkpoint.
         self.freeze_for_snapshot();
         if self.snapshots.sending.insert(follower) {
-            self.note_snapshot(follower, SnapshotStage::Begun, effects);
+            let is_learner = self.members().learners.iter().any(|it| it.replica == follower);
+            self.noted.snapshot_begun(node, is_learner, effects);
         }
         if self.snapshots.ordered_at.is_none() && self.snapshots.pinned.is_none() {
             let base = Position { index: self.checkpointed, term: raft::Term(0) };
@@ -123,7 +123,9 @@ impl Replica {
             }
             SnapshotEvent::Sent { to, position, .. } => {
                 if self.snapshots.ended(to) {
-                    self.note_snapshot(to, SnapshotStage::Installed, effects);
+                    if let Some(node) = self.node_of(to) {
+                        self.noted.snapshot_installed(node, effects);
+                    }
                     self.raft.step(now.time, raft::Event::SnapshotSent { to, position });
                 }
             }
@@ -232,7 +234,7 @@ impl Replica {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);
         }
-        self.pass_calls(position.index, effects);
+        self.calls.pass_calls(position.index, effects);
         let known = meta.is_some();
         let meta = meta.unwrap_or_else(|| self.machine.meta());
         self.membership.learn(&meta.current_members());
@@ -303,7 +305,7 @@ impl Replica {
         self.end_quiescence();
         self.frozen = None;
         effects.observed.push(Observed::RowsLost);
-        self.note_damage(reason, effects);
+        self.noted.rows_lost(reason, effects);
         self.answer_all(&Refusal::Damaged, effects);
         self.raft.step(now.time, raft::Event::RowsLost);
     }

@@ -40,7 +40,7 @@ impl Replica {
         effects: &mut Effects,
     ) -> bool {
         if let Some(change) = ready.role_changed {
-            self.note_leader(&change, effects);
+            self.noted.role_changed(&change, self.machine.descriptor(), &self.membership, effects);
             self.role_changed(&change, effects);
         }
         if let Some(persist) = ready.persist {
@@ -103,7 +103,7 @@ impl Replica {
             self.share.take(entries.len(), bytes);
         }
         for entry in &entries {
-            self.note_members(&entry.payload);
+            self.membership.note_members(&entry.payload);
             self.log.append(entry.index, entry.payload.len());
         }
         effects.journal.push(JournalWrite {
@@ -163,8 +163,8 @@ impl Replica {
             }
         }
         self.tend_watchers(now, effects);
-        self.tend_waiters(now, effects);
-        self.note_lasting_damage(effects);
+        self.waiters.poll(now, &mut self.machine, effects);
+        self.noted.set_unrepairable(self.has_damage && !self.has_others(), effects);
         proposed
     }
 
@@ -181,11 +181,11 @@ impl Replica {
             (ReceivedGenerations::of(&message, generations), self.context_of(&message));
         match message {
             Message::Append { .. } | Message::Heartbeat { .. } => {
-                self.note_leader_message(now.time)
+                self.quiescence.note_leader_message(now.time)
             }
             // Its node may be back, and it must not wait for its turn to be woken.
             Message::RequestVote { .. } => self.note_absent(now.time),
-            Message::TimeoutNow { term } => self.noted.asked_in = Some(term),
+            Message::TimeoutNow { term } => self.noted.transfer_requested(term),
             _ => {}
         }
         self.raft.step(now.time, raft::Event::Receive { from, message });
@@ -281,14 +281,15 @@ impl Replica {
         self.proposals.orphan();
         self.cuts.drain = None;
         self.handing.given_at = Index(0);
-        self.reset_locking(&self.not_leader(change.leader), effects);
-        self.refuse_watchers(&self.not_leader(change.leader), effects);
-        self.refuse_waiters(&self.not_leader(change.leader), effects);
+        let refusal = self.not_leader(change.leader);
+        self.locking.reset_locking(&refusal, effects);
+        self.watchers.refuse_watchers(&refusal, effects);
+        self.waiters.refuse_all(&refusal, &mut self.machine, effects);
         for read in self.reads.take_timed() {
-            refuse(read.reply, read.permit, self.not_leader(change.leader), effects);
+            refuse(read.reply, read.permit, refusal.clone(), effects);
         }
         self.stop_sending(effects);
-        self.forget_plan();
+        self.membership.forget_plan();
         if change.leader.is_some() {
             effects.observed.push(Observed::LeaderChange);
         }

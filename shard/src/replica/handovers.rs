@@ -50,6 +50,18 @@ pub(super) struct Handing {
     pub(super) deleted_at: Index,
 }
 
+impl Handing {
+    /// True if `lock` needs keys that wait for their locks to end. Else busy keys would never leave.
+    pub(super) fn locks_leaving_keys(&self, now: &Now, lock: &Lock) -> bool {
+        let leaving = self.leaving.as_ref().filter(|(_, until)| now.time < *until);
+        leaving.is_some_and(|(keys, _)| {
+            let mut claims =
+                lock.all_keys().map(Claim::Key).chain(lock.ranges.iter().map(Claim::Range));
+            claims.any(|claim| claim.touches(keys))
+        })
+    }
+}
+
 impl Replica {
     /// The shard's part in handovers.
     pub fn handover_role(&self) -> &HandoverRole {
@@ -84,16 +96,6 @@ impl Replica {
     /// True while this leader has given keys that are still in its range as applied.
     pub(super) fn is_giving_keys(&self) -> bool {
         self.handing.given_at > self.apply_queue.applied().index
-    }
-
-    /// True if `lock` needs keys that wait for their locks to end. Else busy keys would never leave.
-    pub(super) fn locks_leaving_keys(&self, now: &Now, lock: &Lock) -> bool {
-        let leaving = self.handing.leaving.as_ref().filter(|(_, until)| now.time < *until);
-        leaving.is_some_and(|(keys, _)| {
-            let mut claims =
-                lock.all_keys().map(Claim::Key).chain(lock.ranges.iter().map(Claim::Range));
-            claims.any(|claim| claim.touches(keys))
-        })
     }
 
     /// The entry at `index` was applied.

@@ -123,6 +123,50 @@ impl Locking {
     pub(super) fn has_waiting(&self) -> bool {
         !self.ends.is_empty() || !self.waiting.is_empty()
     }
+
+    fn is_overdue(&self, id: TransactionId) -> bool {
+        self.overdue_at.get(&id).is_some_and(|due| due.was_reported)
+    }
+
+    /// The transaction that an earlier request waits for, if that also needs keys of `lock`. Requests for a single key
+    /// need no such help: they are the first when its lock ends.
+    fn earlier_waiter(&self, request: &Request, lock: &Lock) -> Option<TransactionId> {
+        let wanted = LazyCell::new(|| {
+            let mut wanted = Locks::default();
+            wanted.insert(lock);
+            wanted
+        });
+        let overlaps = |waiter: &Waiter| {
+            waiter.entered() < request.entered
+                && claims_several(waiter.operation())
+                && waiter.operation().find_claim(|claim| wanted.holder(claim, |_| true)).is_some()
+        };
+        let mut waiting =
+            self.waiting.iter().filter(|(id, _)| **id != CALLS && !self.is_overdue(**id));
+        waiting.find(|(_, waiters)| waiters.iter().any(overlaps)).map(|(id, _)| *id)
+    }
+
+    pub(super) fn wait_for_lock(
+        &mut self,
+        blocker: TransactionId,
+        waiter: Waiter,
+        effects: &mut Effects,
+    ) {
+        let is_stuck = self.is_overdue(blocker);
+        let waiters = self.waiting.entry(blocker).or_default();
+        match is_stuck && waiters.len() >= STUCK_WAITERS_MAX {
+            true => refuse_waiter(waiter, Refusal::Locked, effects),
+            false => waiters.push(waiter),
+        }
+    }
+
+    /// Refuses all that waits, and forgets what this leadership knew.
+    pub(super) fn reset_locking(&mut self, refusal: &Refusal, effects: &mut Effects) {
+        let Locking { ends, waiting, .. } = std::mem::take(self);
+        for waiter in ends.into_iter().map(Waiter::Write).chain(waiting.into_values().flatten()) {
+            refuse_waiter(waiter, refusal.clone(), effects);
+        }
+    }
 }
 
 /// A transaction that has outlived its lifetime in a shard: its router may be gone.
@@ -163,12 +207,13 @@ impl Replica {
         let mut blocker = self.blocker(write);
         if let Some(lock) = write.as_lock() {
             let is_first = !self.machine.transactions().locks().has(lock.transaction.id());
-            blocker = blocker.or_else(|| is_first.then(|| self.earlier_waiter(&request, lock))?);
+            blocker = blocker
+                .or_else(|| is_first.then(|| self.locking.earlier_waiter(&request, lock))?);
             // None waits for an overdue transaction: it would keep its other keys for long.
-            let gives_up = blocker.is_some_and(|id| !lock.waits || self.is_overdue(id));
+            let gives_up = blocker.is_some_and(|id| !lock.waits || self.locking.is_overdue(id));
             if gives_up
-                || is_first && self.is_draining(now)
-                || self.locks_leaving_keys(now, lock)
+                || is_first && self.cuts.is_draining(now)
+                || self.handing.locks_leaving_keys(now, lock)
                 || self.locks_anchor_again(lock)
             {
                 let conflict = WriteOutcome::Transaction(TransactionOutcome::Conflict);
@@ -178,30 +223,8 @@ impl Replica {
             blocker = blocker.or(self.locking.calls_first.map(|_| CALLS));
         }
         let Some(blocker) = blocker else { return Some(request) };
-        self.wait_for_lock(blocker, Waiter::Write(request), effects);
+        self.locking.wait_for_lock(blocker, Waiter::Write(request), effects);
         None
-    }
-
-    fn is_overdue(&self, id: TransactionId) -> bool {
-        self.locking.overdue_at.get(&id).is_some_and(|due| due.was_reported)
-    }
-
-    /// The transaction that an earlier request waits for, if that also needs keys of `lock`. Requests for a single key
-    /// need no such help: they are the first when its lock ends.
-    fn earlier_waiter(&self, request: &Request, lock: &Lock) -> Option<TransactionId> {
-        let wanted = LazyCell::new(|| {
-            let mut wanted = Locks::default();
-            wanted.insert(lock);
-            wanted
-        });
-        let overlaps = |waiter: &Waiter| {
-            waiter.entered() < request.entered
-                && claims_several(waiter.operation())
-                && waiter.operation().find_claim(|claim| wanted.holder(claim, |_| true)).is_some()
-        };
-        let mut waiting =
-            self.locking.waiting.iter().filter(|(id, _)| **id != CALLS && !self.is_overdue(**id));
-        waiting.find(|(_, waiters)| waiters.iter().any(overlaps)).map(|(id, _)| *id)
     }
 
     /// A call has met a lock of `holder`. It waits here like other writes, so that calls on a busy key stay in batches.
@@ -216,7 +239,7 @@ impl Replica {
             // Its router runs it as a transaction, under the same name.
             answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
         } else if self.machine.transactions().locks().has(holder) {
-            self.wait_for_lock(holder, Waiter::Write(request), effects);
+            self.locking.wait_for_lock(holder, Waiter::Write(request), effects);
         } else {
             self.resume(vec![Waiter::Write(request)]);
         }
@@ -255,24 +278,10 @@ impl Replica {
         // It would give way to later locks if it looked again.
         read.at_locks = AtLocks::WaitForAll;
         match self.leads() {
-            true => self.wait_for_lock(blocker, Waiter::Read(read), effects),
+            true => self.locking.wait_for_lock(blocker, Waiter::Read(read), effects),
             false => refuse(read.reply, read.permit, self.not_leader(self.raft.leader()), effects),
         }
         None
-    }
-
-    pub(super) fn wait_for_lock(
-        &mut self,
-        blocker: TransactionId,
-        waiter: Waiter,
-        effects: &mut Effects,
-    ) {
-        let is_stuck = self.is_overdue(blocker);
-        let waiters = self.locking.waiting.entry(blocker).or_default();
-        match is_stuck && waiters.len() >= STUCK_WAITERS_MAX {
-            true => refuse_waiter(waiter, Refusal::Locked, effects),
-            false => waiters.push(waiter),
-        }
     }
 
     /// Proposes the steps that end locks. True if there were any.
@@ -420,14 +429,6 @@ impl Replica {
                 self.reads.wait_for(self.apply_queue.applied().index, read);
             }
             self.needs_turn = true;
-        }
-    }
-
-    /// Refuses all that waits, and forgets what this leadership knew.
-    pub(super) fn reset_locking(&mut self, refusal: &Refusal, effects: &mut Effects) {
-        let Locking { ends, waiting, .. } = std::mem::take(&mut self.locking);
-        for waiter in ends.into_iter().map(Waiter::Write).chain(waiting.into_values().flatten()) {
-            refuse_waiter(waiter, refusal.clone(), effects);
         }
     }
 

@@ -100,7 +100,7 @@ use reads::{Freshness, Unconfirmed};
 use sweep::Sweeping;
 use waiters::Waiters;
 use watchers::Watchers;
-use writes::Raising;
+use writes::FormatProposal;
 use writes::RowChecks;
 
 /// The reason to replace rows whose damage the store has reported.
@@ -143,7 +143,8 @@ pub struct Replica {
     expiring: Expiring,
     sweeping: Sweeping,
     absent_keys: AbsentKeys,
-    raising: Raising,
+    /// The last format that this replica has proposed.
+    proposed_format: Option<FormatProposal>,
     snapshots: Snapshots,
     quiescence: Quiescence,
     lag: Lag,
@@ -177,12 +178,13 @@ impl Replica {
         let ReplicaStart { meta, shard, applied, raft, restored, .. } = start;
         let ReplicaStart { later_members, log_bytes, options, .. } = start;
         let membership = Membership::new(raft.id, &meta, &later_members);
-        let (id, suspect) = (raft.id, raft.suspect && !planted(Mutation::SuspectVotes));
+        let (group, id) = (meta.descriptor.group, raft.id);
+        let suspect = raft.suspect && !planted(Mutation::SuspectVotes);
         let (rows_lost, is_level) = (restored.needs_snapshot, restored.applied == applied.index);
         assert!(rows_lost || is_level, "Raft applies from the index at which the rows end");
         let log = LogSize::new(restored.base.index, restored.last_index, log_bytes);
         let mut replica = Replica {
-            group: meta.descriptor.group,
+            group,
             id,
             raft: Raft::new(raft, restored, now.time),
             machine: Machine::new(meta, shard).of_release(options.format_newest),
@@ -202,11 +204,11 @@ impl Replica {
             log,
             log_cache_bytes_max: u64::MAX,
             settled_at: None,
-            noted: Noted::default(),
+            noted: Noted::new(group, id),
             expiring: Expiring::default(),
             sweeping: Sweeping::default(),
             absent_keys: AbsentKeys::default(),
-            raising: Raising::default(),
+            proposed_format: None,
             snapshots: Snapshots::default(),
             quiescence: Quiescence::default(),
             lag: Lag::default(),
@@ -260,8 +262,10 @@ impl Replica {
         let membership = if self.suspect { Time::NEVER } else { self.membership.next_tick() };
         let own = self.raft_tick().min(self.clock_tick()).min(membership).min(self.locks_tick());
         let own = if self.suspect { Time::NEVER } else { own.min(self.lag.next_tick()) };
-        let own =
-            own.min(self.handover_tick()).min(self.watchers_tick()).min(self.waiters.next_tick());
+        let own = own
+            .min(self.handover_tick())
+            .min(self.watchers.watchers_tick())
+            .min(self.waiters.next_tick());
         self.cuts.next_tick().map_or(own, |moments| own.min(moments))
     }
 
@@ -336,7 +340,7 @@ impl Replica {
         self.check_locks(now, effects);
         self.expire(now, effects);
         self.tend_watchers(now, effects);
-        self.tend_waiters(now, effects);
+        self.waiters.poll(now, &mut self.machine, effects);
         self.needs_turn |= self.raft.has_ready()
             || had_waiting
             || self.clock_needs_turn(now)
@@ -380,7 +384,7 @@ impl Replica {
                 self.raft.step(now.time, raft::Event::FetchFailed { from });
             }
             Event::RowsRead { serial, generation, rows } => {
-                self.rows_read(now, (serial, generation), rows, effects);
+                self.rows_read(now, serial, generation, rows, effects);
             }
             Event::ReadDamaged { generation, reply, error } => {
                 self.read_damaged(now, generation, reply, error, effects);
@@ -440,13 +444,14 @@ impl Replica {
     fn rows_read(
         &mut self,
         now: &Now,
-        (serial, generation): (u64, u64),
+        serial: u64,
+        generation: u64,
         rows: Result<Fetched, RowsUnread>,
         effects: &mut Effects,
     ) {
         match rows {
             rows if RowChecks::is_own(serial) => {
-                self.rows_checked(now, (serial, generation), rows, effects)
+                self.rows_checked(now, serial, generation, rows, effects)
             }
             // For a replica that has ended here, or from before a snapshot was installed.
             _ if generation < self.machine.shard().generation() => {}
@@ -546,8 +551,8 @@ impl Replica {
     /// do not.
     fn answer_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
         self.revoke_grant();
-        self.refuse_watchers(refusal, effects);
-        self.refuse_waiters(refusal, effects);
+        self.watchers.refuse_watchers(refusal, effects);
+        self.waiters.refuse_all(refusal, &mut self.machine, effects);
         for waiting in self.proposals.drain() {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);
@@ -559,8 +564,8 @@ impl Replica {
         for request in self.queued_writes.drain(..) {
             refuse(request.reply, request.permit, refusal.clone(), effects);
         }
-        self.refuse_calls(refusal, effects);
-        self.reset_locking(refusal, effects);
+        self.calls.refuse_calls(refusal, effects);
+        self.locking.reset_locking(refusal, effects);
     }
 
     /// Makes this replica suspect: it may have forgotten a vote or an entry that it acknowledged,

@@ -77,6 +77,28 @@ pub(super) struct Quiescence {
     pub(super) sleeps: bool,
 }
 
+impl Quiescence {
+    /// The group is in use: if its leader is lost now, the election must not wait for those of idle
+    /// groups.
+    fn note_busy(&mut self, now: Time) {
+        self.busy_until = now + BUSY_FOR;
+        if let Some(leader) = &self.leader {
+            leader.cover.set_busy_until(self.busy_until);
+        }
+    }
+
+    /// The leader has sent an append or a heartbeat. A few of them are no sign of use: each election
+    /// ends with some, and a sleeping leader sends one now and then.
+    pub(super) fn note_leader_message(&mut self, now: Time) {
+        let (first, last) = self.messages_at;
+        let first = if now.since(last) < BUSY_FOR { first } else { now };
+        self.messages_at = (first, now);
+        if now.since(first) >= BUSY_AFTER {
+            self.note_busy(now);
+        }
+    }
+}
+
 impl Replica {
     /// Attaches the heartbeats of the lane, which cover this replica while it is idle.
     pub fn attach_liveness(&mut self, liveness: Rc<Liveness>) {
@@ -194,32 +216,12 @@ impl Replica {
         self.leads() && !self.raft.is_asleep()
     }
 
-    /// The group is in use: if its leader is lost now, the election must not wait for those of idle
-    /// groups.
-    fn note_busy(&mut self, now: Time) {
-        self.quiescence.busy_until = now + BUSY_FOR;
-        if let Some(leader) = &self.quiescence.leader {
-            leader.cover.set_busy_until(self.quiescence.busy_until);
-        }
-    }
-
-    /// The leader has sent an append or a heartbeat. A few of them are no sign of use: each election
-    /// ends with some, and a sleeping leader sends one now and then.
-    pub(super) fn note_leader_message(&mut self, now: Time) {
-        let (first, last) = self.quiescence.messages_at;
-        let first = if now.since(last) < BUSY_FOR { first } else { now };
-        self.quiescence.messages_at = (first, now);
-        if now.since(first) >= BUSY_AFTER {
-            self.note_busy(now);
-        }
-    }
-
     /// A request has arrived. Followers see nothing of reads under a lease, so a leader that has
     /// more than an occasional one stays awake: its heartbeats show them that the group is busy.
     pub(super) fn note_request(&mut self, now: Time) {
         let before = std::mem::replace(&mut self.quiescence.requested_at, now);
         if !self.leads() || now.since(before) < PAUSE_MIN {
-            self.note_busy(now);
+            self.quiescence.note_busy(now);
             if self.quiescence.sleeps {
                 self.set_pause(now);
             }

@@ -43,7 +43,8 @@ fn names(key: Bytes) -> Option<(Bytes, Bytes)> {
 /// pages behind them.
 pub(super) fn can_rename(
     key: &Bytes,
-    (range, format): (&KeyRange, Format),
+    range: &KeyRange,
+    format: Format,
     view: &View,
 ) -> Result<bool, StoreError> {
     let Some((from, to)) = names(key.clone()) else { return Ok(false) };
@@ -83,6 +84,11 @@ impl Sweeping {
     pub(super) fn restart(&mut self) {
         *self = Sweeping { is_searching: self.is_searching, ..Sweeping::default() };
     }
+
+    /// When the pause after a round ends.
+    pub(super) fn sweep_tick(&self) -> Time {
+        self.search_at.unwrap_or(Time::NEVER)
+    }
 }
 
 impl Replica {
@@ -100,11 +106,6 @@ impl Replica {
 
     fn version_and_time(&self) -> (u64, u64) {
         (self.version(), self.machine.stamp_ms())
-    }
-
-    /// When the pause after a round ends.
-    pub(super) fn sweep_tick(&self) -> Time {
-        self.sweeping.search_at.unwrap_or(Time::NEVER)
     }
 
     /// Searches the next collections.
@@ -226,7 +227,7 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
         let is_wanted = |key: &Bytes| {
             // A later format may rename it.
             found.has_met_pages = true;
-            can_rename(key, (range, *format), view)
+            can_rename(key, range, *format, view)
         };
         let next =
             view.next_collection(collection, (&mut found.keys, LEGACY_KEYS_MAX), is_wanted)?;

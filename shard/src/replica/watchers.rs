@@ -87,6 +87,21 @@ pub(super) struct Watcher {
     pub(super) reply: Reply,
 }
 
+impl Watchers {
+    /// When [`Replica::tend_watchers`] is needed next, unless entries are applied.
+    pub(super) fn watchers_tick(&self) -> Time {
+        self.due.unwrap_or(Time::NEVER)
+    }
+
+    /// Refuses all watchers that wait.
+    pub(super) fn refuse_watchers(&mut self, refusal: &Refusal, effects: &mut Effects) {
+        self.due = None;
+        for watcher in self.waiting.drain(..) {
+            answer(watcher.reply, Err(refusal.clone()), effects);
+        }
+    }
+}
+
 impl Replica {
     /// Has the replica share the memory for changes with all others that got the same `keepers`.
     pub(crate) fn attach_keepers(&mut self, keepers: &Rc<Keepers>) {
@@ -127,7 +142,7 @@ impl Replica {
             // The next look begins here.
             let range = watcher.seen.range().clone();
             watcher.seen.raise(&range, version);
-            self.watchers.due = Some(watcher.until.min(self.watchers_tick()));
+            self.watchers.due = Some(watcher.until.min(self.watchers.watchers_tick()));
             return self.watchers.waiting.push(watcher);
         }
         let clock = self.read_clock(now, true);
@@ -143,11 +158,6 @@ impl Replica {
             || self.machine.history().is_watched(key)
     }
 
-    /// When [`Replica::tend_watchers`] is needed next, unless entries are applied.
-    pub(super) fn watchers_tick(&self) -> Time {
-        self.watchers.due.unwrap_or(Time::NEVER)
-    }
-
     /// Answers the watchers for which there is news, or whose time is over. Then drops the changes that exceed the limit.
     pub(super) fn tend_watchers(&mut self, now: &Now, effects: &mut Effects) {
         if self.machine.history().is_empty() && self.watchers.waiting.is_empty() {
@@ -155,7 +165,7 @@ impl Replica {
         }
         let state = (self.machine.history().latest(), self.descriptor().epoch.version);
         let has_news = std::mem::replace(&mut self.watchers.looked, state) != state;
-        if has_news || self.watchers_tick() <= now.time {
+        if has_news || self.watchers.watchers_tick() <= now.time {
             self.watchers.due = None;
             for watcher in std::mem::take(&mut self.watchers.waiting) {
                 self.serve_watcher(now, watcher, effects);
@@ -163,14 +173,6 @@ impl Replica {
         }
         self.machine.trim_history(self.watchers.share.part_of(LANE_BYTES_MAX).min(KEPT_BYTES_MAX));
         self.watchers.share.set(Some(self.machine.history().bytes()));
-    }
-
-    /// Refuses all watchers that wait.
-    pub(super) fn refuse_watchers(&mut self, refusal: &Refusal, effects: &mut Effects) {
-        self.watchers.due = None;
-        for watcher in self.watchers.waiting.drain(..) {
-            answer(watcher.reply, Err(refusal.clone()), effects);
-        }
     }
 }
 

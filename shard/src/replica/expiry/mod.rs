@@ -247,7 +247,7 @@ impl Replica {
             }
             _ => Time::NEVER,
         };
-        clock.min(self.expiring.search_at.unwrap_or(Time::NEVER)).min(self.sweep_tick())
+        clock.min(self.expiring.search_at.unwrap_or(Time::NEVER)).min(self.sweeping.sweep_tick())
     }
 
     fn tracks_offset(&self) -> bool {

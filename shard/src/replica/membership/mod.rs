@@ -92,6 +92,11 @@ impl Membership {
         self.logged = Some((change.at, change.members.clone()));
     }
 
+    /// The node of a replica of the group, whether it is a member or not.
+    pub(super) fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
+        self.nodes.get(&replica).copied()
+    }
+
     /// Notes where these members are.
     pub(super) fn learn(&mut self, members: &Members) {
         self.nodes.extend(members.all().into_iter().map(|member| (member.replica, member.node)));
@@ -108,12 +113,27 @@ impl Membership {
         let has_plan = self.goal.is_some() || !self.lost.is_empty();
         if has_plan || self.is_removed { self.next_step_at } else { Time::NEVER }
     }
+
+    /// An entry with other members is in the log now.
+    pub(super) fn note_members(&mut self, payload: &[u8]) {
+        if let Some(change) = MembersChange::of(payload) {
+            self.learn_change(&change);
+        }
+    }
+
+    /// Another leader, or none: plans and reports were for the previous one.
+    pub(super) fn forget_plan(&mut self) {
+        self.goal = None;
+        self.lost.clear();
+        self.committed_before = None;
+        self.next_step_at = Time(0);
+    }
 }
 
 impl Replica {
     /// The node of a replica of this group, whether it is a member or not.
     pub(crate) fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
-        self.membership.nodes.get(&replica).copied()
+        self.membership.node_of(replica)
     }
 
     /// The member on `node`, by the configuration in use.
@@ -139,21 +159,6 @@ impl Replica {
     /// The shard as its leader describes it to other nodes.
     pub fn report(&self) -> ShardReport {
         ShardReport { descriptor: self.descriptor().clone(), members: self.members() }
-    }
-
-    /// An entry with other members is in the log now.
-    pub(super) fn note_members(&mut self, payload: &[u8]) {
-        if let Some(change) = MembersChange::of(payload) {
-            self.membership.learn_change(&change);
-        }
-    }
-
-    /// Another leader, or none: plans and reports were for the previous one.
-    pub(super) fn forget_plan(&mut self) {
-        self.membership.goal = None;
-        self.membership.lost.clear();
-        self.membership.committed_before = None;
-        self.membership.next_step_at = Time(0);
     }
 
     /// Takes a plan for this shard, unless it was made for other members.
@@ -292,7 +297,10 @@ impl Replica {
                 learners = ?nodes(&members.learners),
                 "the replicas of the shard are on these nodes now"
             );
-            self.note_members_changed(before, &members, effects);
+            // Changes from earlier terms were reported by the leader that made them.
+            if self.has_applied_past() {
+                self.noted.members_changed(before, &members, effects);
+            }
         }
         if !self.may_lead {
             self.apply_may_lead(now);

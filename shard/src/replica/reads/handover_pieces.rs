@@ -29,7 +29,7 @@ pub(super) fn read_piece(
     let (mut rows, mut bytes, mut is_full) = (Vec::with_capacity(found.len()), 0, false);
     for (key, row) in found {
         let (room, key) = (bytes_max.saturating_sub(bytes), pages::alias(key));
-        let own = if is_full { None } else { all_pages(view, (&key, &row), room)? };
+        let own = if is_full { None } else { all_pages(view, &key, &row, room)? };
         if own.is_none() && !rows.is_empty() {
             let (KeyRange { start, end }, key) = (piece.range.clone(), pages::into_unaliased(key));
             more = Some(match reverse {
@@ -55,7 +55,8 @@ pub(super) fn read_piece(
 /// The pages of a row, which most have none of; `None` if they have more than `bytes_max`.
 fn all_pages(
     view: &View,
-    (key, row): (&Bytes, &Row),
+    key: &Bytes,
+    row: &Row,
     bytes_max: usize,
 ) -> Result<Option<Vec<(Bytes, Row)>>, StoreError> {
     let Some(number) = pages::number_in(row) else { return Ok(Some(Vec::new())) };

@@ -7,7 +7,6 @@
 //!
 //! What is absent: who gets a turn (`state::waiters`), and what a waiter does in it.
 
-use super::Replica;
 use crate::collection::{Head, Kind};
 use crate::descriptor::NodeId;
 use crate::machine::Machine;
@@ -95,6 +94,15 @@ impl Waiter {
     fn name(&self, at: u32) -> QueueName {
         (self.keys[at as usize].clone(), self.queue.clone())
     }
+
+    /// The answer to its request, if one waits.
+    fn answer(&mut self, now: Time) -> Option<(Reply, Result<Answer, Refusal>)> {
+        let reply = self.reply.take()?;
+        self.until = now + RETURN_MAX;
+        let turn = self.turns.first_key_value();
+        let turn = turn.map(|(key, (number, _))| Turn { key: *key, number: *number });
+        Some((reply, Ok(Answer::Standing(Standing { ticket: self.ticket, turn }))))
+    }
 }
 
 impl Queue {
@@ -119,6 +127,73 @@ fn bytes_of(keys: &[Bytes], queue: &Bytes) -> usize {
 }
 
 impl Waiters {
+    /// Takes the request of a waiter. The replica leads, and the keys lie in its shard. `retry_after` is the delay
+    /// that is suggested to the client if there is no memory for another waiter.
+    pub(super) fn serve(
+        &mut self,
+        now: &Now,
+        request: Request,
+        machine: &mut Machine,
+        retry_after: Duration,
+        effects: &mut Effects,
+    ) {
+        let Request { operation: Operation::Wait(wait), reply, permit, deadline, .. } = request
+        else {
+            unreachable!("only waiters come here")
+        };
+        if !self.has_room(&wait) {
+            return refuse(reply, permit, Refusal::Busy { retry_after }, effects);
+        }
+        // A quarter of the time is left for the reply to reach the client.
+        let hold = (deadline.saturating_duration_since(now.instant) / 4 * 3).min(WAIT_MAX);
+        self.request(now.time, now.wall_ms, &wait, reply, now.time + hold);
+        self.wake(now, machine, effects);
+    }
+
+    /// Answers the waiters whose keys have changed, or whose time is over.
+    pub(super) fn poll(&mut self, now: &Now, machine: &mut Machine, effects: &mut Effects) {
+        if !self.is_empty() {
+            self.wake(now, machine, effects);
+        }
+    }
+
+    /// Refuses all waiters.
+    pub(super) fn refuse_all(
+        &mut self,
+        refusal: &Refusal,
+        machine: &mut Machine,
+        effects: &mut Effects,
+    ) {
+        self.refuse(refusal, |_| true);
+        self.send_answers(machine, effects);
+    }
+
+    fn wake(&mut self, now: &Now, machine: &mut Machine, effects: &mut Effects) {
+        let descriptor = machine.descriptor();
+        let version = descriptor.epoch.version;
+        if std::mem::replace(&mut self.range_version, version) != version {
+            let refusal = Refusal::OutOfRange { descriptor: descriptor.clone() };
+            self.refuse(&refusal, |key| !descriptor.range.contains(key));
+        }
+        let changed = machine.touched();
+        changed.keys.drain(..).for_each(|key| self.key_changed(&key));
+        changed.ranges.drain(..).for_each(|range| self.range_changed(&range));
+        self.expire(now.time);
+        self.give_turns(now.time, |key| elements(machine, key));
+        self.send_answers(machine, effects);
+    }
+
+    /// Sends the pending answers. The state machine records changed keys only while there are waiters.
+    fn send_answers(&mut self, machine: &mut Machine, effects: &mut Effects) {
+        for (reply, result) in self.answers.drain(..) {
+            answer(reply, result, effects);
+        }
+        match self.is_empty() {
+            true => *machine.touched() = Default::default(),
+            false => machine.touched().is_on = true,
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
@@ -139,7 +214,8 @@ impl Waiters {
     /// are lower.
     pub(super) fn request(
         &mut self,
-        (now, wall_ms): (Time, u64),
+        now: Time,
+        wall_ms: u64,
         wait: &Wait,
         reply: Reply,
         until: Time,
@@ -349,77 +425,6 @@ impl Waiters {
             }
         });
         true
-    }
-}
-
-impl Waiter {
-    /// The answer to its request, if one waits.
-    fn answer(&mut self, now: Time) -> Option<(Reply, Result<Answer, Refusal>)> {
-        let reply = self.reply.take()?;
-        self.until = now + RETURN_MAX;
-        let turn = self.turns.first_key_value();
-        let turn = turn.map(|(key, (number, _))| Turn { key: *key, number: *number });
-        Some((reply, Ok(Answer::Standing(Standing { ticket: self.ticket, turn }))))
-    }
-}
-
-impl Replica {
-    /// Takes the request of a waiter, whose keys lie in the shard.
-    pub(super) fn serve_waiter(&mut self, now: &Now, request: Request, effects: &mut Effects) {
-        let Request { operation: Operation::Wait(wait), reply, permit, deadline, .. } = request
-        else {
-            unreachable!("only waiters come here")
-        };
-        if !self.leads() {
-            return refuse(reply, permit, self.not_leader(self.raft.leader()), effects);
-        }
-        if !self.waiters.has_room(&wait) {
-            let busy = Refusal::Busy { retry_after: self.options.retry_after };
-            return refuse(reply, permit, busy, effects);
-        }
-        // The rest is for the way back.
-        let hold = (deadline.saturating_duration_since(now.instant) / 4 * 3).min(WAIT_MAX);
-        self.waiters.request((now.time, now.wall_ms), &wait, reply, now.time + hold);
-        self.wake_waiters(now, effects);
-    }
-
-    /// Answers the waiters whose keys have changed, or whose time is over.
-    pub(super) fn tend_waiters(&mut self, now: &Now, effects: &mut Effects) {
-        if !self.waiters.is_empty() {
-            self.wake_waiters(now, effects);
-        }
-    }
-
-    fn wake_waiters(&mut self, now: &Now, effects: &mut Effects) {
-        let Replica { waiters, machine, .. } = self;
-        let descriptor = machine.descriptor();
-        let version = descriptor.epoch.version;
-        if std::mem::replace(&mut waiters.range_version, version) != version {
-            let refusal = Refusal::OutOfRange { descriptor: descriptor.clone() };
-            waiters.refuse(&refusal, |key| !descriptor.range.contains(key));
-        }
-        let touched = machine.touched();
-        touched.keys.drain(..).for_each(|key| waiters.key_changed(&key));
-        touched.ranges.drain(..).for_each(|range| waiters.range_changed(&range));
-        waiters.expire(now.time);
-        waiters.give_turns(now.time, |key| elements(machine, key));
-        self.answer_waiters(effects);
-    }
-
-    /// Refuses all waiters.
-    pub(super) fn refuse_waiters(&mut self, refusal: &Refusal, effects: &mut Effects) {
-        self.waiters.refuse(refusal, |_| true);
-        self.answer_waiters(effects);
-    }
-
-    fn answer_waiters(&mut self, effects: &mut Effects) {
-        for (reply, result) in self.waiters.answers.drain(..) {
-            answer(reply, result, effects);
-        }
-        match self.waiters.is_empty() {
-            true => *self.machine.touched() = Default::default(),
-            false => self.machine.touched().is_on = true,
-        }
     }
 }
 

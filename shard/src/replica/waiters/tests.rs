@@ -26,7 +26,7 @@ impl Scene {
         let (keys, takes) = (self.keys.clone(), self.takes);
         let wait = Wait { waiter, keys, queue: Bytes::new(), takes, step };
         let reply = Reply::Peer { node: NodeId(waiter / 100), id: waiter };
-        self.waiters.request((self.now, 1), &wait, reply, self.now + Duration::from_secs(15));
+        self.waiters.request(self.now, 1, &wait, reply, self.now + Duration::from_secs(15));
         self.answers()
     }
 

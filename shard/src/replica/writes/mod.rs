@@ -120,10 +120,11 @@ impl RowChecks {
     }
 }
 
-/// The last format that this replica proposed, and its term.
-#[derive(Default)]
-pub(super) struct Raising {
-    pub(super) proposed: Option<(Term, Format)>,
+/// A proposal to raise the shard's format. One per term is enough: a leader loses no entry of its own term.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct FormatProposal {
+    term: Term,
+    format: Format,
 }
 
 impl Replica {
@@ -139,7 +140,15 @@ impl Replica {
             // Proposed at the end of the turn, together with those that come meanwhile.
             self.queued_writes.push_back(request);
         } else if matches!(request.operation, Operation::Wait(_)) {
-            self.serve_waiter(now, request, effects);
+            if !self.leads() {
+                return refuse(
+                    request.reply,
+                    request.permit,
+                    self.not_leader(self.raft.leader()),
+                    effects,
+                );
+            }
+            self.waiters.serve(now, request, &mut self.machine, self.options.retry_after, effects);
         } else {
             let consistency = request.consistency;
             let read = ReadRequest::of(request);
@@ -312,7 +321,7 @@ impl Replica {
         // A backup needs each key in some shard.
         if let Write::Handover(step) = &write
             && let HandoverStep::Give(_, keys) = &**step
-            && (self.is_draining(now) || self.leads() && self.hides_earlier_keys_in(keys))
+            && (self.cuts.is_draining(now) || self.leads() && self.hides_earlier_keys_in(keys))
         {
             answer(
                 reply,
@@ -668,7 +677,8 @@ impl Replica {
     pub(super) fn rows_checked(
         &mut self,
         now: &Now,
-        (serial, generation): (u64, u64),
+        serial: u64,
+        generation: u64,
         rows: Result<Fetched, RowsUnread>,
         effects: &mut Effects,
     ) {
@@ -707,8 +717,8 @@ impl Replica {
     /// Proposes `format` if this replica leads and its shard has a lower one. To be called again
     /// until the shard has risen: the leadership may change.
     pub(super) fn raise_format(&mut self, now: &Now, format: Format) {
-        let proposing = Some((self.raft.term(), format));
-        let is_needed = self.machine.format() < format && self.raising.proposed != proposing;
+        let proposing = Some(FormatProposal { term: self.raft.term(), format });
+        let is_needed = self.machine.format() < format && self.proposed_format != proposing;
         if !is_needed || !self.leads() || !self.is_settled() || self.is_replacing_rows() {
             return;
         }
@@ -719,7 +729,7 @@ impl Replica {
             change: Change::RaiseFormat { format },
         };
         if self.raft.propose(now.time, command.encode()).is_ok() {
-            self.raising.proposed = proposing;
+            self.proposed_format = proposing;
         }
     }
 

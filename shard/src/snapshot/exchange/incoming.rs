@@ -97,7 +97,8 @@ impl Incoming {
         }
     }
 
-    fn reply_unknown(&self, (from, transfer): Key, out: &mut Vec<Action>) {
+    fn reply_unknown(&self, key: Key, out: &mut Vec<Action>) {
+        let (from, transfer) = key;
         let reason = AbortReason::Unknown;
         let message = SnapshotMessage::Abort { transfer, by_sender: false, reason };
         out.push(Action::Send(from, message));

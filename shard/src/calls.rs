@@ -5,9 +5,12 @@
 //!
 //! What is absent: when a batch is run, and what becomes of it (`replica::calls`).
 
+#[doc(hidden)]
+pub use crate::compat::in_calls::*;
+
 use crate::command::{Call, Called, TransactionId};
 use crate::format::Format;
-use crate::machine::{Locks, OverlayContext, Trial, TrialClock};
+use crate::machine::{Locks, Overlay, OverlayClock, OverlayContext};
 use bytes::Bytes;
 use flotilla_storage::store::PinnedRows;
 use flotilla_storage::{GroupId, KeyRange};
@@ -42,7 +45,7 @@ pub trait RunCalls: Send + Sync {
     }
 
     /// Runs a call until `deadline`; `None`: as long as calls may take.
-    fn run(&self, call: &Call, trial: &mut Trial, deadline: Option<Instant>) -> CallEnd;
+    fn run(&self, call: &Call, overlay: &mut Overlay, deadline: Option<Instant>) -> CallEnd;
 }
 
 /// How a call ended.
@@ -87,7 +90,7 @@ pub struct CallBatch {
     /// The shard's format.
     pub format: Format,
     /// The times by which rows expire.
-    pub clock: TrialClock,
+    pub clock: OverlayClock,
     /// The longest value.
     pub value_bytes_max: u64,
     /// The longest entry of the log.
@@ -100,7 +103,7 @@ pub struct CallBatch {
 
 /// What a batch would do.
 #[derive(Debug, Default)]
-pub struct CallsRan {
+pub struct CallBatchResult {
     /// How the first calls ended; the others were not run.
     pub ends: Vec<CallEnd>,
     /// What they would write, without replies.
@@ -119,7 +122,7 @@ pub struct CallsRan {
 
 impl CallBatch {
     /// Runs the calls. May take long.
-    pub fn run(self, runner: &dyn RunCalls) -> CallsRan {
+    pub fn run(self, runner: &dyn RunCalls) -> CallBatchResult {
         let CallBatch { rows, locks, range, closed, version, clock, calls, is_long, .. } = self;
         let CallBatch { format, value_bytes_max, entry_bytes_max, serial, .. } = self;
         let context = OverlayContext {
@@ -132,37 +135,37 @@ impl CallBatch {
             entry_bytes_max,
             serial,
         };
-        let mut trial = Trial::new(rows, locks, context);
+        let mut overlay = Overlay::new(rows, locks, context);
         let (begun, mut ends) = (runner.now(), Vec::with_capacity(calls.len()));
         let (mut reply_bytes, mut rewritten) = (0, Vec::new());
         for call in &calls {
             let deadline = (!is_long).then(|| runner.now() + SHORT);
-            let end = runner.run(call, &mut trial, deadline);
+            let end = runner.run(call, &mut overlay, deadline);
             if let CallEnd::Done(reply) | CallEnd::Read(reply) = &end {
                 reply_bytes += reply.len();
             }
             let is_watched = |key: &Bytes| self.watched.iter().any(|range| range.contains(key));
-            let is_full = !ends.is_empty() && trial.bytes() + reply_bytes > BYTES_MAX;
-            if is_full || trial.rewritten().any(is_watched) {
+            let is_full = !ends.is_empty() && overlay.bytes() + reply_bytes > BYTES_MAX;
+            if is_full || overlay.rewritten().any(is_watched) {
                 // Run again with the next batch.
-                trial.forget();
+                overlay.forget();
                 break;
             }
             match end {
                 CallEnd::Done(_) => {
-                    rewritten.extend(trial.rewritten().cloned());
-                    trial.keep();
+                    rewritten.extend(overlay.rewritten().cloned());
+                    overlay.keep();
                 }
-                _ => trial.forget(),
+                _ => overlay.forget(),
             }
             ends.push(end);
             if runner.now() - begun >= BATCH_MAX {
                 break;
             }
         }
-        let (meets_unlogged, reads_ranges) = (trial.meets_unlogged(), trial.reads_ranges());
-        let (damage, stores) = (trial.damage(), trial.stores());
-        let called = trial.into_called();
-        CallsRan { ends, called, stores, meets_unlogged, reads_ranges, rewritten, damage }
+        let (meets_unlogged, reads_ranges) = (overlay.meets_unlogged(), overlay.reads_ranges());
+        let (damage, stores) = (overlay.damage(), overlay.stores());
+        let called = overlay.into_called();
+        CallBatchResult { ends, called, stores, meets_unlogged, reads_ranges, rewritten, damage }
     }
 }

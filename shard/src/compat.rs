@@ -1,7 +1,84 @@
-//! Old paths.
+//! Public paths of earlier releases, kept so that dependent code still compiles. Nothing in this workspace should use them.
+//!
+//! Each module here is re-exported, hidden from the documentation, by the module that its name refers to.
 
 pub(crate) mod root {
-    pub use crate::forced_recovery as survivors;
-    pub use crate::lifecycle::{creation_record as birth, inventory, recovery};
+    pub use super::in_lanes::*;
+    pub use crate::lanes::PostponedEvents as Postponed;
+    pub use crate::lifecycle::creation_record::CreationRecord as Birth;
+    pub use crate::lifecycle::inventory::{LocalReplica as Present, StoredGroups as Found};
     pub use crate::process::{long_wait, usage};
+    pub use crate::replica::OverdueTransaction as Overdue;
+
+    /// Now `lifecycle::creation_record`.
+    pub mod birth {
+        pub use super::Birth;
+    }
+
+    /// Now `lifecycle::inventory`.
+    pub mod inventory {
+        pub use super::{Found, Present};
+        pub use crate::lifecycle::inventory::*;
+    }
+
+    /// Now `lanes`.
+    pub mod lane {
+        pub use crate::lanes::Wiring;
+    }
+
+    /// Now `lifecycle::recovery`.
+    pub mod recovery {
+        pub use crate::lifecycle::recovery::{StoredReplica as Remains, *};
+    }
+
+    /// Now `forced_recovery`.
+    pub mod survivors {
+        pub use crate::forced_recovery::{ForcedReconfiguration as GoOnAlone, *};
+    }
+}
+
+pub(crate) mod in_admission {
+    /// Now in the crate's root.
+    pub mod responses {
+        pub use crate::{charge_response, detach_value, is_counted};
+    }
+}
+
+pub(crate) mod in_calls {
+    pub use crate::calls::CallBatchResult as CallsRan;
+}
+
+pub(crate) mod in_collection {
+    pub use crate::collection::CollectionWrite as Saved;
+}
+
+pub(crate) mod in_diagnosis {
+    pub use crate::diagnosis::RingBuffer as Newest;
+}
+
+pub(crate) mod in_effects {
+    pub use crate::effects::OperatorEvent as Happening;
+}
+
+pub(crate) mod in_lanes {
+    pub use crate::lanes::ShardCounters as ShardReading;
+}
+
+pub(crate) mod in_machine {
+    pub use crate::machine::{
+        Overlay as Trial, OverlayClock as TrialClock, OverlayError as TrialError,
+        UnlockedReads as Unlocked,
+    };
+}
+
+pub(crate) mod in_proposals {
+    pub use crate::replica::writes::proposals::ProposalId as Place;
+}
+
+pub(crate) mod in_reads {
+    pub use crate::replica::reads::LockPolicy as AtLocks;
+}
+
+pub(crate) mod in_replica {
+    pub use crate::replica::OverdueTransaction as Overdue;
 }

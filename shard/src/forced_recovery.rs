@@ -191,7 +191,7 @@ impl Survivor {
 
 /// A replica becomes the only voter of its shard. With one that [is newborn](Survivor::is_newborn) the shard begins empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GoOnAlone {
+pub struct ForcedReconfiguration {
     /// The replica.
     pub voter: ReplicaDescriptor,
     /// Where its log ends. If it has changed since, another replica may be the better one.
@@ -210,7 +210,7 @@ pub struct GoOnAlone {
     pub version: u64,
 }
 
-impl GoOnAlone {
+impl ForcedReconfiguration {
     /// Appends its bytes to `out`.
     pub fn encode(&self, out: &mut Writer<'_>) {
         out.u64(self.voter.node.0);
@@ -228,19 +228,19 @@ impl GoOnAlone {
         out.u64(self.version);
     }
 
-    /// Reads the bytes that [`GoOnAlone::encode`] wrote.
+    /// Reads the bytes that [`ForcedReconfiguration::encode`] wrote.
     ///
     /// # Errors
     ///
     /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<GoOnAlone, DecodeError> {
+    pub fn decode(input: &mut Reader) -> Result<ForcedReconfiguration, DecodeError> {
         let replica = |input: &mut Reader| -> Result<ReplicaDescriptor, DecodeError> {
             Ok(ReplicaDescriptor { node: NodeId(input.u64()?), replica: ReplicaId(input.u64()?) })
         };
         let (voter, last, format) = (replica(input)?, read_position(input)?, input.u8()?);
         let count = input.count(16)?;
         let learners = (0..count).map(|_| replica(input)).collect::<Result<_, _>>()?;
-        Ok(GoOnAlone {
+        Ok(ForcedReconfiguration {
             voter,
             last,
             format,
@@ -312,7 +312,7 @@ mod tests {
     #[test]
     fn what_is_encoded_is_decoded() {
         let survivor = survivor();
-        let order = GoOnAlone {
+        let order = ForcedReconfiguration {
             voter: survivor.members.voters[0],
             last: survivor.last,
             format: 10,
@@ -328,11 +328,12 @@ mod tests {
         let bytes = buffer.freeze();
         let mut input = Reader::new(bytes.clone());
         assert_eq!(Survivor::decode(&mut input), Ok(survivor));
-        assert_eq!(GoOnAlone::decode(&mut input), Ok(order));
+        assert_eq!(ForcedReconfiguration::decode(&mut input), Ok(order));
         input.finish().unwrap();
         for length in 0..bytes.len() {
             let mut input = Reader::new(bytes.slice(..length));
-            let both = Survivor::decode(&mut input).and_then(|_| GoOnAlone::decode(&mut input));
+            let both = Survivor::decode(&mut input)
+                .and_then(|_| ForcedReconfiguration::decode(&mut input));
             assert!(both.is_err(), "cut at {length}");
         }
     }

@@ -77,9 +77,11 @@ pub use heartbeats::{
     Contact, Cover, Departures, LaneGeneration, LaneGenerations, LaneHeartbeat, Liveness,
     LivenessOptions, Offer,
 };
-pub use lanes::{LaneCompletion, LaneOptions, Lanes, Leadership, Postponed, ShardReading, Wiring};
-pub use lifecycle::creation_record::Birth;
-pub use lifecycle::inventory::{Found, Inventory, LatestReplica, Presence, Present};
+pub use lanes::{
+    LaneCompletion, LaneOptions, Lanes, Leadership, PostponedEvents, ShardCounters, Wiring,
+};
+pub use lifecycle::creation_record::CreationRecord;
+pub use lifecycle::inventory::{Inventory, LatestReplica, LocalReplica, Presence, StoredGroups};
 pub use lifecycle::{
     Lifecycle, LifecycleHandle, LifecycleOptions, LifecycleService, LifecycleStep, SaveInventory,
 };
@@ -91,7 +93,7 @@ pub use replica::effects;
 pub use replica::reads::responses::{charge_response, detach_value, is_counted};
 pub use replica::reads::{ColdRead, ColdReadOutcome};
 pub use replica::{
-    ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, Inspector, Overdue, Replica, ReplicaOptions,
+    ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, Inspector, OverdueTransaction, Replica, ReplicaOptions,
     ReplicaStart,
 };
 pub use request::{

@@ -38,8 +38,11 @@ pub mod queue;
 
 pub use pace::Pace;
 
+#[doc(hidden)]
+pub use crate::compat::in_admission::*;
+
 use flotilla_storage::GroupId;
-use pace::{Measured, STUCK_WINDOWS, WINDOW_MIN};
+use pace::{STUCK_WINDOWS, Throughput, WINDOW_MIN};
 use parking_lot::Mutex;
 use queue::Queue;
 use std::sync::Arc;
@@ -141,7 +144,7 @@ pub struct Budget {
 #[derive(Debug)]
 struct BudgetShared {
     parts: [AtomicU64; Part::ALL.len()],
-    groups: Vec<Group>,
+    groups: Vec<GroupUsage>,
     bytes_max: u64,
     /// `None`: only the rule of bytes applies.
     pace: Option<Pace>,
@@ -166,7 +169,7 @@ struct BudgetShared {
 
 /// The counters of a group, or of several that share them.
 #[derive(Debug, Default)]
-struct Group {
+struct GroupUsage {
     held_bytes: AtomicU64,
     /// Something was finished since the last sample.
     moved: AtomicBool,
@@ -178,7 +181,7 @@ struct Group {
 struct Sampler {
     at: Option<Instant>,
     finished_bytes: u64,
-    measured: Measured,
+    throughput: Throughput,
     /// For each group: consecutive windows without anything finished although there was work.
     still: Vec<u8>,
 }
@@ -228,7 +231,7 @@ impl BudgetShared {
     }
 
     /// Checks a request of `bytes` beside `before` admitted bytes, and adds it to those of its group.
-    fn check(&self, group: Option<&Group>, before: u64, bytes: u64) -> Result<(), Rule> {
+    fn check(&self, group: Option<&GroupUsage>, before: u64, bytes: u64) -> Result<(), Rule> {
         let sum_bytes = before.saturating_add(self.accounts_bytes());
         // Requests of other nodes never stop coming, and have a limit of their own: a large request would wait
         // for ever for the moment without any, and all that wait behind it too.
@@ -275,8 +278,8 @@ impl Budget {
     }
 
     fn make(bytes_max: u64, pace: Option<Pace>) -> Budget {
-        let groups = (0..GROUP_COUNTERS).map(|_| Group::default()).collect();
-        let limit_bytes = pace.map_or(u64::MAX, |pace| Measured::default().limit_bytes(&pace));
+        let groups = (0..GROUP_COUNTERS).map(|_| GroupUsage::default()).collect();
+        let limit_bytes = pace.map_or(u64::MAX, |pace| Throughput::default().limit_bytes(&pace));
         Budget {
             shared: Arc::new(BudgetShared {
                 parts: Default::default(),
@@ -371,8 +374,8 @@ impl Budget {
         let finished_now = finished_bytes - sampler.finished_bytes;
         sampler.at = Some(now);
         sampler.finished_bytes = finished_bytes;
-        sampler.measured.note(elapsed, finished_now);
-        shared.limit_bytes.store(sampler.measured.limit_bytes(pace), Relaxed);
+        sampler.throughput.note(elapsed, finished_now);
+        shared.limit_bytes.store(sampler.throughput.limit_bytes(pace), Relaxed);
         sampler.still.resize(shared.groups.len(), 0);
         let mut stuck_bytes = 0;
         for (group, still) in shared.groups.iter().zip(&mut sampler.still) {

@@ -50,11 +50,11 @@ impl Pace {
 
 /// Recent throughput, by window.
 #[derive(Debug, Default)]
-pub(super) struct Measured {
+pub(super) struct Throughput {
     bytes_per_second: VecDeque<f64>,
 }
 
-impl Measured {
+impl Throughput {
     /// Records that `bytes` were finished within `elapsed` since the last call.
     pub(super) fn note(&mut self, elapsed: Duration, bytes: u64) {
         if self.bytes_per_second.len() == WINDOWS {
@@ -79,38 +79,38 @@ mod tests {
 
     #[test]
     fn a_cold_node_takes_the_floor() {
-        let mut measured = Measured::default();
-        assert_eq!(measured.limit_bytes(&PACE), 1000);
-        measured.note(WINDOW_MIN, 0);
-        assert_eq!(measured.limit_bytes(&PACE), 1000);
+        let mut throughput = Throughput::default();
+        assert_eq!(throughput.limit_bytes(&PACE), 1000);
+        throughput.note(WINDOW_MIN, 0);
+        assert_eq!(throughput.limit_bytes(&PACE), 1000);
     }
 
     #[test]
     fn the_best_of_the_last_second_counts() {
-        let mut measured = Measured::default();
-        measured.note(WINDOW_MIN, 10_000);
-        assert_eq!(measured.limit_bytes(&PACE), 20_000, "half a second at 40,000 per second");
+        let mut throughput = Throughput::default();
+        throughput.note(WINDOW_MIN, 10_000);
+        assert_eq!(throughput.limit_bytes(&PACE), 20_000, "half a second at 40,000 per second");
         for _ in 1..WINDOWS {
-            measured.note(WINDOW_MIN, 0);
-            assert_eq!(measured.limit_bytes(&PACE), 20_000);
+            throughput.note(WINDOW_MIN, 0);
+            assert_eq!(throughput.limit_bytes(&PACE), 20_000);
         }
-        measured.note(WINDOW_MIN, 2_500);
-        assert_eq!(measured.limit_bytes(&PACE), 5_000);
+        throughput.note(WINDOW_MIN, 2_500);
+        assert_eq!(throughput.limit_bytes(&PACE), 5_000);
     }
 
-    /// A queue in front of a server of a fixed pace with endless demand: the limit approaches the
+    /// A queue in front of a server of a fixed pace with endless requests: the limit approaches the
     /// pace from below, and work is finished within the stated time.
     #[test]
     fn work_in_hand_settles_at_the_stated_time() {
-        let mut measured = Measured::default();
+        let mut throughput = Throughput::default();
         let served_per_window = 25_000;
         let mut in_hand = 0;
         for _ in 0..20 {
-            in_hand += measured.limit_bytes(&PACE).saturating_sub(in_hand);
+            in_hand += throughput.limit_bytes(&PACE).saturating_sub(in_hand);
             // Several rounds per window: what is finished makes room for more at once, so a queue
             // that never runs empty is served at full pace; round trips take 50 ms.
             let served = served_per_window.min(in_hand * 5);
-            measured.note(WINDOW_MIN, served);
+            throughput.note(WINDOW_MIN, served);
         }
         assert_eq!(in_hand, 50_000, "half a second at 100,000 per second");
     }

@@ -4,7 +4,7 @@
 //! one is joined with a neighbour if both fit into one.
 
 use super::node::{Link, NODE_BYTES_MAX, Node, Slot, put_slot};
-use super::tree::{Collection, Place, Source, Tree, descend};
+use super::tree::{Collection, Locator, Source, Tree, descend};
 use bytes::Bytes;
 use std::ops::Range;
 
@@ -23,27 +23,27 @@ enum Change<'a> {
 }
 
 /// A node after a change, `None` if it is the same; and the value before.
-type Edited = (Option<Node>, Option<Bytes>);
+type EditResult = (Option<Node>, Option<Bytes>);
 
 impl<S: Source> Collection<S> {
     /// Sets the value of `key`, and returns the one before.
     pub fn put(&mut self, tree: Tree, key: &[u8], value: &[u8]) -> Result<Option<Bytes>, S::Error> {
-        self.change(tree, Place::Key(key), Change::Put(value))
+        self.change(tree, Locator::Key(key), Change::Put(value))
     }
 
     /// Removes `key`, and returns its value.
     pub fn remove(&mut self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>, S::Error> {
-        self.change(tree, Place::Key(key), Change::Remove)
+        self.change(tree, Locator::Key(key), Change::Remove)
     }
 
     /// Adds an item to a sequence, with `rank` items before it, or at its end.
     pub fn insert_at(&mut self, tree: Tree, rank: u64, value: &[u8]) -> Result<(), S::Error> {
-        self.change(tree, Place::Rank(rank), Change::Insert(value)).map(drop)
+        self.change(tree, Locator::Rank(rank), Change::Insert(value)).map(drop)
     }
 
     /// Replaces the value of the item with this rank, if there is one.
     pub fn set_at(&mut self, tree: Tree, rank: u64, value: &[u8]) -> Result<(), S::Error> {
-        self.change(tree, Place::Rank(rank), Change::Put(value)).map(drop)
+        self.change(tree, Locator::Rank(rank), Change::Put(value)).map(drop)
     }
 
     /// Removes the items with these ranks. Leaves that go as a whole are not read.
@@ -59,10 +59,10 @@ impl<S: Source> Collection<S> {
     fn change(
         &mut self,
         tree: Tree,
-        place: Place<'_>,
+        locator: Locator<'_>,
         change: Change<'_>,
     ) -> Result<Option<Bytes>, S::Error> {
-        let (root, before) = self.edit(&self.root(tree).clone(), place, change)?;
+        let (root, before) = self.edit(&self.root(tree).clone(), locator, change)?;
         root.map_or(Ok(()), |root| self.set_root(tree, root))?;
         Ok(before)
     }
@@ -70,13 +70,13 @@ impl<S: Source> Collection<S> {
     fn edit(
         &mut self,
         node: &Node,
-        place: Place<'_>,
+        locator: Locator<'_>,
         change: Change<'_>,
-    ) -> Result<Edited, S::Error> {
+    ) -> Result<EditResult, S::Error> {
         if node.level() == 0 {
-            return Ok(edit_leaf(node, place, change));
+            return Ok(edit_leaf(node, locator, change));
         }
-        let (slot, _, within) = descend(node, place);
+        let (slot, _, within) = descend(node, locator);
         let (child, before) = self.edit(&self.child(node, slot.link())?, within, change)?;
         let Some(child) = child else { return Ok((None, before)) };
         let edited = self.replace_child(node, &slot, child)?;
@@ -87,13 +87,13 @@ impl<S: Source> Collection<S> {
     fn cut(&mut self, node: &Node, ranks: Range<u64>) -> Result<Node, S::Error> {
         if node.level() == 0 {
             let mut gone = node.slots().take(ranks.end as usize).skip(ranks.start as usize);
-            let first = gone.next().map_or(1..1, |slot| slot.place);
-            let end = gone.last().map_or(first.end, |slot| slot.place.end);
+            let first = gone.next().map_or(1..1, |slot| slot.locator);
+            let end = gone.last().map_or(first.end, |slot| slot.locator.end);
             return Ok(node.splice(first.start..end, &[]));
         }
         let (mut node, mut left) = (node.clone(), ranks.end - ranks.start);
         while left > 0 && !node.is_empty() {
-            let (slot, before, _) = descend(&node, Place::Rank(ranks.start));
+            let (slot, before, _) = descend(&node, Locator::Rank(ranks.start));
             let (link, start) = (slot.link(), ranks.start - before);
             let count = left.min(link.count - start);
             let child = match count == link.count && node.level() == 1 {
@@ -122,7 +122,7 @@ impl<S: Source> Collection<S> {
         } else {
             self.store(page, slot.key, child, &mut links);
         }
-        Ok(parent.splice(slot.place.clone(), &links))
+        Ok(parent.splice(slot.locator.clone(), &links))
     }
 
     /// `parent` after the `child` in `slot` was joined with its smaller neighbour; `None` if there is no room.
@@ -132,14 +132,15 @@ impl<S: Source> Collection<S> {
         slot: &Slot<'_>,
         child: &Node,
     ) -> Result<Option<Node>, S::Error> {
-        let touches =
-            |it: &Slot<'_>| it.place.end == slot.place.start || it.place.start == slot.place.end;
+        let touches = |it: &Slot<'_>| {
+            it.locator.end == slot.locator.start || it.locator.start == slot.locator.end
+        };
         let other = parent.slots().filter(touches).min_by_key(|it| it.link().bytes);
         let Some(other) = other.filter(|it| may_fit(parent, it.link(), child.bytes().len())) else {
             return Ok(None);
         };
         let neighbour = self.child(parent, other.link())?;
-        let (low, high, joined) = match other.place.start < slot.place.start {
+        let (low, high, joined) = match other.locator.start < slot.locator.start {
             true => (&other, slot, neighbour.join(slot.key, child)),
             false => (slot, &other, child.join(other.key, &neighbour)),
         };
@@ -149,7 +150,7 @@ impl<S: Source> Collection<S> {
         let mut links = Vec::new();
         self.written.insert(high.link().page, None);
         self.store(low.link().page, low.key, joined, &mut links);
-        Ok(Some(parent.splice(low.place.start..high.place.end, &links)))
+        Ok(Some(parent.splice(low.locator.start..high.locator.end, &links)))
     }
 
     /// Writes `node` into `page`, and into new ones what does not fit. Appends the slots for their parent to `links`.
@@ -202,27 +203,27 @@ fn may_fit(parent: &Node, link: Link, bytes: usize) -> bool {
     parent.level() > 1 || link.bytes as usize + bytes <= JOINED_BYTES_MAX
 }
 
-fn edit_leaf(leaf: &Node, place: Place<'_>, change: Change<'_>) -> Edited {
-    let next = match place {
-        Place::Key(key) => leaf.slots().find(|slot| slot.key >= key),
-        Place::Rank(rank) => leaf.slots().nth(usize::try_from(rank).unwrap_or(usize::MAX)),
+fn edit_leaf(leaf: &Node, locator: Locator<'_>, change: Change<'_>) -> EditResult {
+    let next = match locator {
+        Locator::Key(key) => leaf.slots().find(|slot| slot.key >= key),
+        Locator::Rank(rank) => leaf.slots().nth(usize::try_from(rank).unwrap_or(usize::MAX)),
     };
-    let start = next.as_ref().map_or(leaf.bytes().len(), |slot| slot.place.start);
-    let found = next.filter(|slot| match (place, change) {
-        (Place::Key(key), _) => slot.key == key,
-        (Place::Rank(_), change) => !matches!(change, Change::Insert(_)),
+    let start = next.as_ref().map_or(leaf.bytes().len(), |slot| slot.locator.start);
+    let found = next.filter(|slot| match (locator, change) {
+        (Locator::Key(key), _) => slot.key == key,
+        (Locator::Rank(_), change) => !matches!(change, Change::Insert(_)),
     });
     let mut new = Vec::new();
-    match (change, &found, place) {
+    match (change, &found, locator) {
         (Change::Put(value), Some(slot), _) if slot.value == value => {
             return (None, Some(leaf.bytes().slice_ref(slot.value)));
         }
         (Change::Put(value), Some(slot), _) => put_slot(&mut new, slot.key, value),
-        (Change::Put(value), None, Place::Key(key)) => put_slot(&mut new, key, value),
+        (Change::Put(value), None, Locator::Key(key)) => put_slot(&mut new, key, value),
         (Change::Insert(value), ..) => put_slot(&mut new, &[], value),
         (Change::Remove, Some(_), _) => {}
         (Change::Put(_) | Change::Remove, None, _) => return (None, None),
     }
-    let end = found.as_ref().map_or(start, |slot| slot.place.end);
+    let end = found.as_ref().map_or(start, |slot| slot.locator.end);
     (Some(leaf.splice(start..end, &new)), found.map(|slot| leaf.bytes().slice_ref(slot.value)))
 }

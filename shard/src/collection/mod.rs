@@ -29,4 +29,7 @@ mod tree;
 pub(crate) use head::Head;
 pub use head::Kind;
 pub(crate) use node::Node;
-pub use tree::{Collection, Item, Saved, Source, Tree};
+pub use tree::{Collection, CollectionWrite, Item, Source, Tree};
+
+#[doc(hidden)]
+pub use crate::compat::in_collection::*;

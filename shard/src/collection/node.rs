@@ -18,7 +18,7 @@ pub(crate) struct Node(Bytes);
 #[derive(Clone, Debug)]
 pub(super) struct Slot<'a> {
     /// Its bytes in the node.
-    pub place: Range<usize>,
+    pub locator: Range<usize>,
     pub key: &'a [u8],
     pub value: &'a [u8],
 }
@@ -102,7 +102,7 @@ impl Node {
     /// `None` unless the bytes are those of a node.
     pub(crate) fn read(bytes: Bytes) -> Option<Node> {
         let node = Node(bytes);
-        let end = node.slots().last().map_or(1, |slot| slot.place.end);
+        let end = node.slots().last().map_or(1, |slot| slot.locator.end);
         (end == node.0.len() && (node.level() == 0 || !node.is_empty())).then_some(node)
     }
 
@@ -136,7 +136,7 @@ impl Node {
         std::iter::from_fn(move || {
             let start = length - rest.len();
             let (key, value) = (take_bytes(&mut rest)?, take_bytes(&mut rest)?);
-            Some(Slot { place: start..length - rest.len(), key, value })
+            Some(Slot { locator: start..length - rest.len(), key, value })
         })
     }
 
@@ -145,9 +145,9 @@ impl Node {
         self.slots().take_while(|_| self.level() > 0).map(|slot| slot.link().page)
     }
 
-    /// The node with `slots` instead of those at `place`.
-    pub(super) fn splice(&self, place: Range<usize>, slots: &[u8]) -> Node {
-        Node::of(self.level(), &[&self.0[1..place.start], slots, &self.0[place.end..]])
+    /// The node with `slots` instead of those at `locator`.
+    pub(super) fn splice(&self, locator: Range<usize>, slots: &[u8]) -> Node {
+        Node::of(self.level(), &[&self.0[1..locator.start], slots, &self.0[locator.end..]])
     }
 
     /// What its parent has to know if it lies in `page`.
@@ -173,11 +173,11 @@ impl Node {
         let slots: Vec<Slot<'_>> = self.slots().collect();
         let least = if self.level() == 0 { 1 } else { 2 };
         let places = least..(slots.len() + 1).saturating_sub(least);
-        let at = places.min_by_key(|at| slots[*at].place.start.abs_diff(self.0.len() / 2))?;
+        let at = places.min_by_key(|at| slots[*at].locator.start.abs_diff(self.0.len() / 2))?;
         let (last, first) = (slots[at - 1].key, slots[at].key);
         let common = last.iter().zip(first).take_while(|(one, other)| one == other).count();
         let key = if self.level() == 0 { &first[..first.len().min(common + 1)] } else { first };
-        let (low, high) = self.0[1..].split_at(slots[at].place.start - 1);
+        let (low, high) = self.0[1..].split_at(slots[at].locator.start - 1);
         let half = |slots| Node::of(self.level(), &[slots]);
         Some((half(low), self.0.slice_ref(key), half(high)))
     }

@@ -43,7 +43,7 @@ impl Rows {
 
     /// Returns the bytes that were written.
     fn save(&self, collection: Collection<&Rows>) -> usize {
-        let Some(Saved { key, head, pages, .. }) = collection.save() else { return 0 };
+        let Some(CollectionWrite { key, head, pages, .. }) = collection.save() else { return 0 };
         let (mut rows, mut bytes) = (self.rows.borrow_mut(), 0);
         for (key, value) in pages.into_iter().chain([(key, head)]) {
             bytes += value.as_ref().map_or(0, Bytes::len);

@@ -41,7 +41,7 @@ pub struct Item {
 
 /// What saving a collection writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Saved {
+pub struct CollectionWrite {
     /// Its key.
     pub key: Bytes,
     /// Its kind.
@@ -56,7 +56,7 @@ pub struct Saved {
 
 /// How an item is looked for.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Place<'a> {
+pub(super) enum Locator<'a> {
     Key(&'a [u8]),
     Rank(u64),
 }
@@ -153,14 +153,14 @@ impl<S: Source> Collection<S> {
     ///
     /// Those of the source, here and wherever pages are read.
     pub fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>, S::Error> {
-        let (leaf, _) = self.leaf(tree, Place::Key(key))?;
+        let (leaf, _) = self.leaf(tree, Locator::Key(key))?;
         let slot = leaf.slots().find(|slot| slot.key == key);
         Ok(slot.map(|slot| leaf.bytes().slice_ref(slot.value)))
     }
 
     /// The number of items with smaller keys.
     pub fn rank(&self, tree: Tree, key: &[u8]) -> Result<u64, S::Error> {
-        let (leaf, before) = self.leaf(tree, Place::Key(key))?;
+        let (leaf, before) = self.leaf(tree, Locator::Key(key))?;
         Ok(before + leaf.slots().take_while(|slot| slot.key < key).count() as u64)
     }
 
@@ -181,8 +181,8 @@ impl<S: Source> Collection<S> {
         std::iter::from_fn(move || {
             loop {
                 match work.pop()? {
-                    Work::Item(item) => return Some(Ok(item)),
-                    Work::Child(parent, link, first) => match self.child(&parent, link) {
+                    PendingSlot::Item(item) => return Some(Ok(item)),
+                    PendingSlot::Child(parent, link, first) => match self.child(&parent, link) {
                         Ok(node) => unfold(&node, first, &ranks, reverse, &mut work),
                         Err(error) => {
                             work.clear();
@@ -195,7 +195,7 @@ impl<S: Source> Collection<S> {
     }
 
     /// What has to be written; `None` if nothing has changed. Only a stream stays without items.
-    pub fn save(self) -> Option<Saved> {
+    pub fn save(self) -> Option<CollectionWrite> {
         if !self.is_changed && self.written.is_empty() {
             return None;
         }
@@ -211,19 +211,25 @@ impl<S: Source> Collection<S> {
             };
             changed.extend(written.into_iter().map(row));
         }
-        Some(Saved { key, kind, head: stays.then(|| head.encode()), existed, pages: changed })
+        Some(CollectionWrite {
+            key,
+            kind,
+            head: stays.then(|| head.encode()),
+            existed,
+            pages: changed,
+        })
     }
 
     pub(super) fn root(&self, tree: Tree) -> &Node {
         self.head.roots.get(tree.0).unwrap_or(&EMPTY)
     }
 
-    /// The leaf for `place`, and the number of items before it.
-    fn leaf(&self, tree: Tree, place: Place<'_>) -> Result<(Node, u64), S::Error> {
-        let (mut node, mut place, mut before) = (self.root(tree).clone(), place, 0);
+    /// The leaf for `locator`, and the number of items before it.
+    fn leaf(&self, tree: Tree, locator: Locator<'_>) -> Result<(Node, u64), S::Error> {
+        let (mut node, mut locator, mut before) = (self.root(tree).clone(), locator, 0);
         while node.level() > 0 {
-            let (slot, skipped, within) = descend(&node, place);
-            (node, place, before) = (self.child(&node, slot.link())?, within, before + skipped);
+            let (slot, skipped, within) = descend(&node, locator);
+            (node, locator, before) = (self.child(&node, slot.link())?, within, before + skipped);
         }
         Ok((node, before))
     }
@@ -249,34 +255,43 @@ impl<S: Source> Collection<S> {
     }
 }
 
-/// The slot of the child for `place`, the number of items before it, and the place within it. The rank behind all items
+/// The slot of the child for `locator`, the number of items before it, and the place within it. The rank behind all items
 /// belongs to the last child.
-pub(super) fn descend<'a, 'b>(inner: &'a Node, place: Place<'b>) -> (Slot<'a>, u64, Place<'b>) {
+pub(super) fn descend<'a, 'b>(
+    inner: &'a Node,
+    locator: Locator<'b>,
+) -> (Slot<'a>, u64, Locator<'b>) {
     let mut slots = inner.slots();
     let (mut found, mut before) = (slots.next().expect("an inner node has a child"), 0);
     for slot in slots {
         let through = before + found.link().count;
-        match place {
-            Place::Key(key) if key < slot.key => break,
-            Place::Rank(rank) if rank < through => break,
+        match locator {
+            Locator::Key(key) if key < slot.key => break,
+            Locator::Rank(rank) if rank < through => break,
             _ => (found, before) = (slot, through),
         }
     }
-    match place {
-        Place::Key(_) => (found, before, place),
-        Place::Rank(rank) => (found, before, Place::Rank(rank - before)),
+    match locator {
+        Locator::Key(_) => (found, before, locator),
+        Locator::Rank(rank) => (found, before, Locator::Rank(rank - before)),
     }
 }
 
 /// What is left to do; the last comes first.
-enum Work {
+enum PendingSlot {
     Item(Item),
     /// A child of this node, and the rank of its first item.
     Child(Node, Link, u64),
 }
 
 /// Adds the slots of `node`, whose first item has the rank `first`, that have some of `ranks`.
-fn unfold(node: &Node, mut first: u64, ranks: &Range<u64>, reverse: bool, work: &mut Vec<Work>) {
+fn unfold(
+    node: &Node,
+    mut first: u64,
+    ranks: &Range<u64>,
+    reverse: bool,
+    work: &mut Vec<PendingSlot>,
+) {
     let start = work.len();
     for slot in node.slots() {
         if first >= ranks.end || ranks.is_empty() {
@@ -287,8 +302,8 @@ fn unfold(node: &Node, mut first: u64, ranks: &Range<u64>, reverse: bool, work: 
         if behind > ranks.start {
             let part = |part| node.bytes().slice_ref(part);
             work.push(match link {
-                Some(link) => Work::Child(node.clone(), link, first),
-                None => Work::Item(Item { key: part(slot.key), value: part(slot.value) }),
+                Some(link) => PendingSlot::Child(node.clone(), link, first),
+                None => PendingSlot::Item(Item { key: part(slot.key), value: part(slot.value) }),
             });
         }
         first = behind;

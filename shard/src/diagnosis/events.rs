@@ -1,6 +1,6 @@
 //! What has happened on a node, each with its reason.
 
-use super::Newest;
+use super::RingBuffer;
 use flotilla_storage::GroupId;
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts, Registry};
@@ -61,10 +61,10 @@ pub struct NodeEvent {
 #[derive(Debug)]
 pub struct Events {
     /// Apart, so that the elections after a failure do not push out the failure.
-    of_node: Newest<NodeEvent, 256>,
-    of_shards: Newest<NodeEvent, 1024>,
+    of_node: RingBuffer<NodeEvent, 256>,
+    of_shards: RingBuffer<NodeEvent, 1024>,
     counts: IntCounterVec,
-    logged: Mutex<Logged>,
+    logged: Mutex<LogRateLimit>,
 }
 
 impl Default for Events {
@@ -114,13 +114,13 @@ impl Events {
 
 /// The events that the log has got lately.
 #[derive(Debug, Default)]
-struct Logged {
+struct LogRateLimit {
     since: Option<Instant>,
     count: u32,
     omitted: u64,
 }
 
-impl Logged {
+impl LogRateLimit {
     /// `Some` if the log takes another event: the number of those that it has not taken before.
     fn admit(&mut self, now: Instant) -> Option<u64> {
         if self.since.is_none_or(|since| now >= since + LOGGED_PERIOD) {
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn the_log_says_how_many_it_has_left_out() {
-        let (mut logged, now) = (Logged::default(), Instant::now());
+        let (mut logged, now) = (LogRateLimit::default(), Instant::now());
         let taken = (0..LOGGED_MAX + 7).filter_map(|_| logged.admit(now)).count();
         assert_eq!(taken, LOGGED_MAX as usize);
         assert_eq!(logged.admit(now + LOGGED_PERIOD), Some(7));

@@ -28,6 +28,9 @@ pub use slow::{KEY_BYTES_MAX, SLOW_AFTER, SlowLog, SlowRequest, SlowWrite};
 pub use spikes::{Spike, SpikeHistory, Spikes};
 pub use steps::{Step, StepSums, StepTimes, Steps, WriteName, WriteTiming};
 
+#[doc(hidden)]
+pub use crate::compat::in_diagnosis::*;
+
 use crate::descriptor::NodeId;
 use flotilla_storage::GroupId;
 use flotilla_storage::journal::JournalHealth;
@@ -115,15 +118,15 @@ impl Diagnosis {
 
 /// The last `MAX` items that were added, by any thread.
 #[derive(Debug)]
-pub struct Newest<T, const MAX: usize>(Mutex<VecDeque<T>>);
+pub struct RingBuffer<T, const MAX: usize>(Mutex<VecDeque<T>>);
 
-impl<T, const MAX: usize> Default for Newest<T, MAX> {
+impl<T, const MAX: usize> Default for RingBuffer<T, MAX> {
     fn default() -> Self {
-        Newest(Mutex::default())
+        RingBuffer(Mutex::default())
     }
 }
 
-impl<T: Clone, const MAX: usize> Newest<T, MAX> {
+impl<T: Clone, const MAX: usize> RingBuffer<T, MAX> {
     /// Adds an item.
     pub fn push(&self, item: T) {
         let mut items = self.0.lock();

@@ -3,7 +3,7 @@
 //! The node that has received a request knows its key and its whole time; its leader knows the steps in the middle.
 //! Each keeps its part, and the admin server, which reads both, puts them together by the write's name. So replies carry nothing extra.
 
-use super::Newest;
+use super::RingBuffer;
 use super::steps::{Step, Steps, WriteName};
 use bytes::Bytes;
 use flotilla_storage::GroupId;
@@ -57,9 +57,9 @@ pub struct SlowLog {
     /// In microseconds; `u64::MAX`: none is slow.
     after_us: AtomicU64,
     logs_keys: AtomicBool,
-    requests: Newest<SlowRequest, 128>,
+    requests: RingBuffer<SlowRequest, 128>,
     /// Many more, since they belong to the requests of all nodes.
-    writes: Newest<SlowWrite, 2048>,
+    writes: RingBuffer<SlowWrite, 2048>,
     count: IntCounter,
     logged_at: Mutex<Option<Instant>>,
 }
@@ -71,8 +71,8 @@ impl Default for SlowLog {
         SlowLog {
             after_us: AtomicU64::new(SLOW_AFTER.as_micros() as u64),
             logs_keys: AtomicBool::new(false),
-            requests: Newest::default(),
-            writes: Newest::default(),
+            requests: RingBuffer::default(),
+            writes: RingBuffer::default(),
             count: IntCounter::new("flotilla_slow_requests_total", help)
                 .expect("name and help are valid"),
             logged_at: Mutex::default(),

@@ -131,7 +131,7 @@ pub struct StepTimes {
     steps: Vec<Histogram>,
     total: Histogram,
     /// While there are any, all writes are timed.
-    lookers: AtomicU32,
+    observers: AtomicU32,
 }
 
 /// The writes that were timed so far: their number and their seconds.
@@ -155,7 +155,7 @@ impl Default for StepTimes {
             .expect("name and help are valid");
         let measured = &Step::ALL[..Step::Reply as usize];
         let steps = measured.iter().map(|step| family.with_label_values(&[step.name()])).collect();
-        StepTimes { family, steps, total, lookers: AtomicU32::new(0) }
+        StepTimes { family, steps, total, observers: AtomicU32::new(0) }
     }
 }
 
@@ -168,7 +168,7 @@ impl StepTimes {
     /// True if this write is to be timed. The node that has received it and its leader choose the same ones.
     pub fn samples(&self, name: WriteName) -> bool {
         let (_, sequence) = name;
-        sequence.is_multiple_of(SAMPLED_EVERY) || self.lookers.load(Relaxed) > 0
+        sequence.is_multiple_of(SAMPLED_EVERY) || self.observers.load(Relaxed) > 0
     }
 
     /// Records a write that this node has received.
@@ -185,14 +185,14 @@ impl StepTimes {
 
     /// Times all writes until the result is dropped, so that a second is enough for a mean.
     pub fn time_all(&self) -> impl Drop + Send + '_ {
-        struct Looker<'t>(&'t AtomicU32);
-        impl Drop for Looker<'_> {
+        struct Observer<'t>(&'t AtomicU32);
+        impl Drop for Observer<'_> {
             fn drop(&mut self) {
                 self.0.fetch_sub(1, Relaxed);
             }
         }
-        self.lookers.fetch_add(1, Relaxed);
-        Looker(&self.lookers)
+        self.observers.fetch_add(1, Relaxed);
+        Observer(&self.observers)
     }
 
     /// The writes that were timed so far.

@@ -19,7 +19,7 @@ const GROUPS_MAX: usize = 4096;
 
 /// See the module's documentation.
 #[derive(Debug)]
-pub(super) struct Succession {
+pub(super) struct GenerationLog {
     present: LaneGeneration,
     /// Since the last message.
     departed: BTreeSet<GroupId>,
@@ -28,9 +28,9 @@ pub(super) struct Succession {
     messages: u64,
 }
 
-impl Succession {
-    pub(super) fn new(present: LaneGeneration) -> Succession {
-        Succession { present, departed: BTreeSet::new(), ended: VecDeque::new(), messages: 0 }
+impl GenerationLog {
+    pub(super) fn new(present: LaneGeneration) -> GenerationLog {
+        GenerationLog { present, departed: BTreeSet::new(), ended: VecDeque::new(), messages: 0 }
     }
 
     /// The generation that the last message named.

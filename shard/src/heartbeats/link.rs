@@ -7,7 +7,7 @@
 //! * Every replica whose cover the other side ends is woken, and so is every replica of a link that
 //!   stays silent.
 
-use super::generations::Succession;
+use super::generations::GenerationLog;
 use super::message::{LaneGeneration, LaneGenerations, LaneHeartbeat};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Time;
@@ -27,7 +27,7 @@ pub struct Contact {
 
 /// What a link and a [`Cover`] share.
 #[derive(Debug, Default)]
-struct Covered {
+struct CoverState {
     /// The last contact that counts, once later ones do not.
     ended: Cell<Option<Contact>>,
     busy_until: Cell<Time>,
@@ -39,18 +39,22 @@ pub(super) struct Link {
     /// The other lane's generation.
     pub(super) remote: Cell<LaneGeneration>,
     /// On the side of the followers: the generations of their replies.
-    pub(super) own: Option<RefCell<Succession>>,
+    pub(super) own: Option<RefCell<GenerationLog>>,
     pub(super) contact: Cell<Contact>,
     pub(super) is_silent: Cell<bool>,
     /// The other lane lists its departures.
     lists: Cell<bool>,
-    covered: RefCell<BTreeMap<GroupId, Rc<Covered>>>,
+    covered: RefCell<BTreeMap<GroupId, Rc<CoverState>>>,
     /// Groups that have not yet been woken because of the silence.
     pub(super) unwoken: RefCell<Vec<GroupId>>,
 }
 
 impl Link {
-    pub(super) fn new(remote: LaneGeneration, own: Option<Succession>, contact: Contact) -> Link {
+    pub(super) fn new(
+        remote: LaneGeneration,
+        own: Option<GenerationLog>,
+        contact: Contact,
+    ) -> Link {
         Link {
             remote: Cell::new(remote),
             own: own.map(RefCell::new),
@@ -114,7 +118,7 @@ impl Link {
     /// Later contacts count for the replica of `group`.
     pub(super) fn cover(self: &Rc<Link>, group: GroupId) -> Cover {
         self.uncover(group);
-        let covered = Rc::new(Covered::default());
+        let covered = Rc::new(CoverState::default());
         self.covered.borrow_mut().insert(group, covered.clone());
         Cover { link: self.clone(), group, covered }
     }
@@ -136,7 +140,7 @@ impl Link {
 pub struct Cover {
     link: Rc<Link>,
     group: GroupId,
-    covered: Rc<Covered>,
+    covered: Rc<CoverState>,
 }
 
 impl Cover {

@@ -52,7 +52,7 @@ pub use message::{Departures, LaneGeneration, LaneGenerations, LaneHeartbeat};
 use crate::descriptor::NodeId;
 use flotilla_raft::Time;
 use flotilla_storage::GroupId;
-use generations::Succession;
+use generations::GenerationLog;
 use link::Link;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -101,7 +101,7 @@ impl LivenessOptions {
 /// A leader's announcement that its lane sends heartbeats for it. The leader departs by dropping it.
 #[derive(Debug)]
 pub struct Offer {
-    leading: Rc<RefCell<Succession>>,
+    leading: Rc<RefCell<GenerationLog>>,
     group: GroupId,
 }
 
@@ -117,7 +117,7 @@ pub struct Liveness {
     options: LivenessOptions,
     /// The generation that was handed out last.
     last: Cell<LaneGeneration>,
-    leading: Rc<RefCell<Succession>>,
+    leading: Rc<RefCell<GenerationLog>>,
     pause: Cell<Duration>,
     inner: RefCell<LivenessState>,
 }
@@ -154,7 +154,7 @@ impl Liveness {
         Liveness {
             options,
             last: Cell::new(first),
-            leading: Rc::new(RefCell::new(Succession::new(first))),
+            leading: Rc::new(RefCell::new(GenerationLog::new(first))),
             pause: Cell::new(PAUSE_MIN),
             inner: RefCell::default(),
         }
@@ -264,7 +264,7 @@ impl Liveness {
         let contact = Contact { sent_at: now, received_at: now };
         let known = inner.followed.get(&place);
         if !known.is_some_and(|link| link.succeed(leader, heartbeat, &mut inner.woken)) {
-            let own = Succession::new(self.next_generation());
+            let own = GenerationLog::new(self.next_generation());
             inner.followed.insert(place, Rc::new(Link::new(leader, Some(own), contact)));
         }
         let link = &inner.followed[&place];

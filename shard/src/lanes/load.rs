@@ -1,8 +1,8 @@
 //! What the replicas of a lane hold.
 
-/// The resources that one replica holds: see [`Load`].
+/// The resources that one replica holds: see [`LaneLoad`].
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct ReplicaLoad {
     pub(crate) pressure_bytes: u64,
     pub(crate) memtable_bytes: u64,
     pub(crate) log_bytes: u64,
@@ -12,7 +12,7 @@ pub(crate) struct Held {
 
 /// The resources that all groups of a lane hold.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Load {
+pub(crate) struct LaneLoad {
     /// The need for a checkpoint: see [`Replica::checkpoint_pressure_bytes`](crate::Replica::checkpoint_pressure_bytes).
     pub(crate) pressure_bytes: u64,
     /// Rows in memtables.
@@ -25,9 +25,9 @@ pub(crate) struct Load {
     pub(crate) stalled: u64,
 }
 
-impl Load {
+impl LaneLoad {
     /// Counts one more replica.
-    pub(crate) fn include(&mut self, held: &Held) {
+    pub(crate) fn include(&mut self, held: &ReplicaLoad) {
         self.pressure_bytes += held.pressure_bytes;
         self.memtable_bytes += held.memtable_bytes;
         self.logs.count(held.log_bytes);
@@ -35,8 +35,8 @@ impl Load {
         self.stalled += u64::from(held.is_stalled);
     }
 
-    /// Takes back [`Load::include`].
-    pub(crate) fn exclude(&mut self, held: &Held) {
+    /// Takes back [`LaneLoad::include`].
+    pub(crate) fn exclude(&mut self, held: &ReplicaLoad) {
         self.pressure_bytes -= held.pressure_bytes;
         self.memtable_bytes -= held.memtable_bytes;
         self.logs.discount(held.log_bytes);
@@ -45,11 +45,11 @@ impl Load {
     }
 }
 
-impl std::ops::Add for Load {
-    type Output = Load;
+impl std::ops::Add for LaneLoad {
+    type Output = LaneLoad;
 
-    fn add(self, other: Load) -> Load {
-        Load {
+    fn add(self, other: LaneLoad) -> LaneLoad {
+        LaneLoad {
             pressure_bytes: self.pressure_bytes + other.pressure_bytes,
             memtable_bytes: self.memtable_bytes + other.memtable_bytes,
             logs: self.logs + other.logs,

@@ -30,7 +30,10 @@ mod stalls;
 
 pub use completion::LaneCompletion;
 pub use control::Leadership;
-pub use lane::{Postponed, Wiring};
+pub use lane::{PostponedEvents, Wiring};
+
+#[doc(hidden)]
+pub use crate::compat::in_lanes::*;
 
 use crate::descriptor::{Descriptor, Epoch, META_GROUP, NodeId};
 use crate::diagnosis::{Diagnosis, SnapshotProgress};
@@ -78,7 +81,7 @@ pub struct Lanes {
 
 /// The counters of a shard at its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardReading {
+pub struct ShardCounters {
     /// The shard.
     pub group: GroupId,
     /// The version of its range.
@@ -151,7 +154,7 @@ impl Lanes {
     pub async fn open(&self, wiring: Wiring, replicas: Vec<ReplicaStart>) {
         let _ = self.inner.snapshots.set(wiring.snapshots.clone());
         let (journal, checkpoints) = (wiring.journal.health(), wiring.checkpoints.clone());
-        self.inner.shared.count_in(&wiring.budget, &wiring.metrics, journal, Some(checkpoints));
+        self.inner.shared.set_accounts(&wiring.budget, &wiring.metrics, journal, Some(checkpoints));
         let mut by_lane: Vec<Vec<ReplicaStart>> =
             self.inner.inboxes.iter().map(|_| Vec::new()).collect();
         for start in replicas {
@@ -238,18 +241,18 @@ impl Lanes {
     }
 
     /// Starts a replica that has never lived, with `record` as its first one in the journal.
-    pub(crate) fn begin(&self, record: Bytes, start: ReplicaStart) {
+    pub(crate) fn start_replica(&self, record: Bytes, start: ReplicaStart) {
         let lane = self.lane_of(start.meta.descriptor.group);
-        self.inner.inboxes[lane].put(LaneEvent::Birth(record, Box::new(start)));
+        self.inner.inboxes[lane].put(LaneEvent::StartReplica(record, Box::new(start)));
     }
 
     /// Ends the replica of `group`, and deletes its data.
-    pub(crate) fn end(&self, group: GroupId) {
-        self.inner.inboxes[self.lane_of(group)].put(LaneEvent::Death(group));
+    pub(crate) fn remove_replica(&self, group: GroupId) {
+        self.inner.inboxes[self.lane_of(group)].put(LaneEvent::RemoveReplica(group));
     }
 
     /// Takes the transactions that leaders here have reported since the last call.
-    pub fn take_overdue(&self) -> Vec<crate::replica::Overdue> {
+    pub fn take_overdue(&self) -> Vec<crate::replica::OverdueTransaction> {
         std::mem::take(&mut self.inner.shared.overdue.lock())
     }
 
@@ -461,13 +464,13 @@ impl Lanes {
     }
 
     /// The counters of the shards that are led here, ordered by group.
-    pub fn readings(&self) -> Vec<ShardReading> {
+    pub fn readings(&self) -> Vec<ShardCounters> {
         let reading = |entry: &SharedStatus| {
-            let (read, written) = entry.status.demand.counts();
+            let (read, written) = entry.status.requests.counts();
             let (group, version) = (entry.descriptor.group, entry.descriptor.epoch.version);
             let (bytes, is_handing_over) =
                 (entry.status.bytes_estimate(), entry.status.is_handing_over());
-            ShardReading { group, version, bytes, read, written, is_handing_over }
+            ShardCounters { group, version, bytes, read, written, is_handing_over }
         };
         let statuses = self.inner.shared.statuses.load();
         let led = statuses.values().filter(|entry| entry.status.role() == Role::Leader);
@@ -477,7 +480,7 @@ impl Lanes {
     /// Returns the keys of requests to `group` that were sampled since the last call, and samples the `next` ones.
     pub fn sample_keys(&self, group: GroupId, next: u32) -> Vec<Bytes> {
         let statuses = self.inner.shared.statuses.load();
-        statuses.get(&group).map_or_else(Vec::new, |entry| entry.status.demand.sample(next))
+        statuses.get(&group).map_or_else(Vec::new, |entry| entry.status.requests.sample(next))
     }
 
     /// True while the disk is full, or will soon be.
@@ -521,12 +524,12 @@ fn tell_all(inboxes: &[Arc<Inbox>], event: impl Fn() -> Event + Clone + Send + '
     inboxes.iter().for_each(|inbox| inbox.put(LaneEvent::AllReplicas(Box::new(event.clone()))));
 }
 
-type Started = (actix::System, Vec<Handle>);
+type SystemHandles = (actix::System, Vec<Handle>);
 
 fn run_system(
     shared: Arc<LanesShared>,
     inboxes: Vec<Arc<Inbox>>,
-    report: std::sync::mpsc::Sender<Started>,
+    report: std::sync::mpsc::Sender<SystemHandles>,
 ) {
     let runner = actix::System::new();
     let system = actix::System::current();

@@ -9,17 +9,17 @@
 
 use super::LaneOptions;
 use super::control::Reasons;
-use super::load::Load;
-use super::stalls::Stalls;
+use super::load::LaneLoad;
+use super::stalls::WriteStalls;
 use crate::admission::{Account, Budget, Part};
 use crate::diagnosis::Diagnosis;
 use crate::lanes::lane::lifecycle::LifecycleEvents;
 use crate::metrics::ShardMetrics;
 use crate::process::clock;
-use crate::replica::Overdue;
+use crate::replica::OverdueTransaction;
 use crate::replica::effects::Conditions;
 use crate::status::SharedStatus;
-use crate::throttle::{Filling, Throttle, WriteAccount, full_bytes};
+use crate::throttle::{MemtableFill, Throttle, WriteAccount, full_bytes};
 use arc_swap::ArcSwap;
 use flotilla_raft::Time;
 use flotilla_storage::GroupId;
@@ -101,7 +101,7 @@ pub(crate) struct LanesShared {
     /// Until this time lanes leave out no ticks.
     requests_until: AtomicU64,
     /// Until the router takes them.
-    pub(crate) overdue: Mutex<Vec<Overdue>>,
+    pub(crate) overdue: Mutex<Vec<OverdueTransaction>>,
     pub(crate) handovers: Mutex<Vec<crate::descriptor::Descriptor>>,
     halted: AtomicBool,
     on_halt: Mutex<OnHalt>,
@@ -109,9 +109,9 @@ pub(crate) struct LanesShared {
     pressure_bytes: Vec<AtomicU64>,
     freeze_round: AtomicU64,
     /// By lane: the rest of the last report.
-    loads: Mutex<Vec<Load>>,
+    loads: Mutex<Vec<LaneLoad>>,
     accounts: OnceLock<Accounts>,
-    stalls: Mutex<Stalls>,
+    stalls: Mutex<WriteStalls>,
     pub(super) is_disk_full: AtomicBool,
     pub(super) is_disk_scarce: AtomicBool,
     is_memory_full: AtomicBool,
@@ -164,7 +164,7 @@ impl LanesShared {
             on_halt: Mutex::default(),
             pressure_bytes: (0..options.lanes).map(|_| AtomicU64::new(0)).collect(),
             freeze_round: AtomicU64::new(0),
-            loads: Mutex::new(vec![Load::default(); options.lanes]),
+            loads: Mutex::new(vec![LaneLoad::default(); options.lanes]),
             accounts: OnceLock::new(),
             stalls: Mutex::default(),
             is_disk_full: AtomicBool::new(false),
@@ -195,7 +195,7 @@ impl LanesShared {
     }
 
     /// Sets the accounts and metrics for the load of lanes.
-    pub(super) fn count_in(
+    pub(super) fn set_accounts(
         &self,
         budget: &Budget,
         metrics: &ShardMetrics,
@@ -347,7 +347,7 @@ impl LanesShared {
     }
 
     /// Adds to the account what may be written until the next tick.
-    fn refill_account(&self, sum: &Load) {
+    fn refill_account(&self, sum: &LaneLoad) {
         let checkpoints = self.accounts.get().and_then(|accounts| accounts.checkpoints.as_ref());
         let Some(checkpoints) = checkpoints else { return };
         let progress = checkpoints.progress();
@@ -357,7 +357,7 @@ impl LanesShared {
         rate.refilled_at = now;
         rate.throttle.measure(elapsed, checkpoints.is_merging(), progress.written_bytes());
         let (commit_written_bytes, commit_left_bytes) = progress.commit_bytes();
-        let bytes_per_second = rate.throttle.writes(&Filling {
+        let bytes_per_second = rate.throttle.writes(&MemtableFill {
             limit_bytes: self.options.memtable_bytes_max,
             held_bytes: sum.memtable_bytes,
             pressure_bytes: sum.pressure_bytes,
@@ -369,7 +369,7 @@ impl LanesShared {
     }
 
     /// Takes the load of a lane's groups, without the need for a checkpoint of those that freeze now.
-    pub(crate) fn report(&self, lane: usize, load: Load) {
+    pub(crate) fn report(&self, lane: usize, load: LaneLoad) {
         self.report_pressure(lane, load.pressure_bytes);
         let mut loads = self.loads.lock();
         let before = std::mem::replace(&mut loads[lane], load);
@@ -380,14 +380,14 @@ impl LanesShared {
             accounts.log_caches.sub(before.log_cache_bytes);
         }
         if lane == 0 {
-            let sum = loads.iter().fold(Load::default(), |sum, load| sum + *load);
+            let sum = loads.iter().fold(LaneLoad::default(), |sum, load| sum + *load);
             drop(loads);
             self.conclude(sum);
         }
     }
 
     /// Derives the conditions of the node from the load of all lanes.
-    fn conclude(&self, sum: Load) {
+    fn conclude(&self, sum: LaneLoad) {
         // Rows that are overwritten again and again take no memory, but the log of them grows.
         let waiting_bytes = sum.memtable_bytes.max(sum.pressure_bytes);
         self.is_memory_full
@@ -469,8 +469,8 @@ mod tests {
         })
     }
 
-    fn pressure(pressure_bytes: u64) -> Load {
-        Load { pressure_bytes, ..Load::default() }
+    fn pressure(pressure_bytes: u64) -> LaneLoad {
+        LaneLoad { pressure_bytes, ..LaneLoad::default() }
     }
 
     #[test]
@@ -496,14 +496,14 @@ mod tests {
             sizes.iter().for_each(|bytes| logs.count(*bytes));
             logs
         };
-        let load = Load { logs: logs([200; 2]), memtable_bytes: 150, ..Load::default() };
+        let load = LaneLoad { logs: logs([200; 2]), memtable_bytes: 150, ..LaneLoad::default() };
         shared.report(1, load);
         shared.report(0, load);
         let conditions = shared.conditions(Time(0), 0);
         assert_eq!((conditions.log_keep_bytes, conditions.log_share_bytes), (u64::MAX, 250));
         assert!(!conditions.is_memory_full && !shared.must_trim());
         let logs = logs([200, 1200]);
-        shared.report(1, Load { logs, memtable_bytes: 151, ..load });
+        shared.report(1, LaneLoad { logs, memtable_bytes: 151, ..load });
         shared.report(0, load);
         let conditions = shared.conditions(Time(0), 0);
         assert_eq!(conditions.log_keep_bytes, 200, "a quarter of eight tenths of 1,000");
@@ -514,12 +514,12 @@ mod tests {
     fn caches_of_logs_shrink_and_grow_with_the_budget() {
         let shared = shared(1);
         let budget = Budget::new(8 << 20);
-        shared.count_in(&budget, &ShardMetrics::new(), Arc::default(), None);
-        shared.report(0, Load { log_cache_bytes: 2 << 20, ..Load::default() });
+        shared.set_accounts(&budget, &ShardMetrics::new(), Arc::default(), None);
+        shared.report(0, LaneLoad { log_cache_bytes: 2 << 20, ..LaneLoad::default() });
         assert_eq!(budget.part_bytes(Part::LogCaches), 2 << 20);
         assert_eq!(shared.conditions(Time(0), 0).log_cache_bytes_max, LOG_CACHE_BYTES_MAX / 2);
         assert!(shared.must_trim());
-        shared.report(0, Load::default());
+        shared.report(0, LaneLoad::default());
         assert_eq!(budget.total_bytes(), 0);
         assert_eq!(shared.conditions(Time(0), 0).log_cache_bytes_max, LOG_CACHE_BYTES_MAX);
         assert!(!shared.must_trim());

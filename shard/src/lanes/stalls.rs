@@ -16,14 +16,14 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The waits of one node.
 #[derive(Default)]
-pub(super) struct Stalls {
+pub(super) struct WriteStalls {
     /// Set while writes wait: the time up to which their wait is counted.
     counted_until: Option<Instant>,
     unreported: Duration,
     reported_at: Option<Instant>,
 }
 
-impl Stalls {
+impl WriteStalls {
     /// The writes of `shards` shards wait at `now`. Returns the time that has to be counted: that since the
     /// last call, if writes waited then.
     pub(super) fn observe(&mut self, now: Instant, shards: u64, events: &Events) -> Duration {
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn time_counts_while_writes_of_any_shard_wait() {
-        let (mut stalls, start) = (Stalls::default(), Instant::now());
+        let (mut stalls, start) = (WriteStalls::default(), Instant::now());
         let mut counted = |ms, shards| {
             stalls
                 .observe(start + Duration::from_millis(ms), shards, &Events::default())
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn the_log_gets_a_line_when_waits_add_up_and_no_more_than_one_a_minute() {
-        let (mut stalls, start) = (Stalls::default(), Instant::now());
+        let (mut stalls, start) = (WriteStalls::default(), Instant::now());
         let mut reported = |ms, waited_ms| {
             stalls.unreported += Duration::from_millis(waited_ms);
             stalls.due_report(start + Duration::from_millis(ms)).map(|waited| waited.as_millis())

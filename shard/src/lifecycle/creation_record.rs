@@ -17,7 +17,7 @@ const BY_ORDER: u8 = 128;
 
 /// A replica's birth record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Birth {
+pub struct CreationRecord {
     /// The replica, if a leader ordered its birth; `None` for replicas of the cluster's bootstrap,
     /// whose id is in the descriptor.
     pub replica: Option<ReplicaId>,
@@ -25,7 +25,7 @@ pub struct Birth {
     pub meta: ShardMeta,
 }
 
-impl Birth {
+impl CreationRecord {
     /// The bytes of the record.
     pub fn encode(&self) -> Bytes {
         let meta = self.meta.encode();
@@ -38,21 +38,21 @@ impl Birth {
         buffer.freeze()
     }
 
-    /// Reads the bytes that [`Birth::encode`] wrote.
+    /// Reads the bytes that [`CreationRecord::encode`] wrote.
     ///
     /// # Errors
     ///
     /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(bytes: Bytes) -> Result<Birth, DecodeError> {
+    pub fn decode(bytes: Bytes) -> Result<CreationRecord, DecodeError> {
         if bytes.first() != Some(&BY_ORDER) {
-            return Ok(Birth { replica: None, meta: ShardMeta::decode(bytes)? });
+            return Ok(CreationRecord { replica: None, meta: ShardMeta::decode(bytes)? });
         }
         let mut input = Reader::new(bytes);
         input.u8()?;
         let replica = Some(ReplicaId(input.u64()?));
         let meta = ShardMeta::decode(input.bytes()?)?;
         input.finish()?;
-        Ok(Birth { replica, meta })
+        Ok(CreationRecord { replica, meta })
     }
 }
 
@@ -73,10 +73,10 @@ mod tests {
         };
         let meta = ShardMeta::new(descriptor);
         for replica in [None, Some(ReplicaId(9))] {
-            let birth = Birth { replica, meta: meta.clone() };
-            assert_eq!(Birth::decode(birth.encode()), Ok(birth));
+            let birth = CreationRecord { replica, meta: meta.clone() };
+            assert_eq!(CreationRecord::decode(birth.encode()), Ok(birth));
         }
-        assert_eq!(Birth { replica: None, meta: meta.clone() }.encode(), meta.encode());
-        assert!(Birth::decode(Bytes::new()).is_err());
+        assert_eq!(CreationRecord { replica: None, meta: meta.clone() }.encode(), meta.encode());
+        assert!(CreationRecord::decode(Bytes::new()).is_err());
     }
 }

@@ -11,7 +11,7 @@
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::descriptor::{Descriptor, META_GROUP, NodeId};
-use crate::lifecycle::creation_record::Birth;
+use crate::lifecycle::creation_record::CreationRecord;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::ReplicaId;
 use flotilla_storage::GroupId;
@@ -132,16 +132,16 @@ impl Inventory {
 
 /// The groups whose data are in a directory, by what is to become of them.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct StoredGroups {
     /// Replicas that live here, in the order of their groups.
-    pub present: Vec<Present>,
+    pub present: Vec<LocalReplica>,
     /// Groups whose data are to be deleted: their replicas were removed, or nothing is left of them.
     pub ended: Vec<GroupId>,
 }
 
 /// A replica that lives in a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Present {
+pub struct LocalReplica {
     /// Its id.
     pub replica: ReplicaId,
     /// Its shard, as first described, or as in the last checkpoint if that is lost.
@@ -161,17 +161,17 @@ impl Inventory {
         founded: Vec<Descriptor>,
         journal: &Recovery,
         stored: impl Fn(GroupId) -> Option<Descriptor>,
-    ) -> Found {
-        let mut described: BTreeMap<GroupId, Present> = BTreeMap::new();
+    ) -> StoredGroups {
+        let mut described: BTreeMap<GroupId, LocalReplica> = BTreeMap::new();
         for (group, recovered) in &journal.groups {
-            let present = match Birth::decode(recovered.birth.clone()) {
-                Ok(Birth { replica: None, .. }) => continue,
-                Ok(Birth { replica: Some(replica), meta }) => {
-                    Some(Present { replica, descriptor: meta.descriptor })
+            let present = match CreationRecord::decode(recovered.birth.clone()) {
+                Ok(CreationRecord { replica: None, .. }) => continue,
+                Ok(CreationRecord { replica: Some(replica), meta }) => {
+                    Some(LocalReplica { replica, descriptor: meta.descriptor })
                 }
                 // The record is lost, and the group is suspect.
                 Err(_) => stored(*group).and_then(|descriptor| {
-                    Some(Present { replica: descriptor.replica_on(node)?, descriptor })
+                    Some(LocalReplica { replica: descriptor.replica_on(node)?, descriptor })
                 }),
             };
             if let Some(present) = present {
@@ -184,7 +184,7 @@ impl Inventory {
         for descriptor in founded {
             if let Some(replica) = descriptor.replica_on(node) {
                 self.found(descriptor.group, replica);
-                let founder = Present { replica, descriptor };
+                let founder = LocalReplica { replica, descriptor };
                 described.entry(founder.descriptor.group).or_insert(founder);
             }
         }
@@ -194,11 +194,12 @@ impl Inventory {
             // again: if too many founders were lost that way, the meta group could never elect a leader.
             self.replicas.remove(&META_GROUP);
         }
-        let mut found = Found::default();
+        let mut found = StoredGroups::default();
         for (group, latest) in &mut self.replicas {
             let replica = latest.replica;
             let born = described.remove(group).filter(|present| present.replica == replica);
-            let present = born.or_else(|| Some(Present { replica, descriptor: stored(*group)? }));
+            let present =
+                born.or_else(|| Some(LocalReplica { replica, descriptor: stored(*group)? }));
             match present.filter(|_| !latest.is_dead) {
                 Some(present) => found.present.push(present),
                 None => {
@@ -236,7 +237,7 @@ mod tests {
         let mut recovery = Recovery::default();
         for (group, replica) in births {
             let meta = ShardMeta::new(descriptor(*group));
-            let birth = Birth { replica: replica.map(ReplicaId), meta }.encode();
+            let birth = CreationRecord { replica: replica.map(ReplicaId), meta }.encode();
             let recovered = RecoveredGroup { birth, ..RecoveredGroup::default() };
             recovery.groups.insert(GroupId(*group), recovered);
         }
@@ -246,7 +247,7 @@ mod tests {
     #[test]
     fn the_disk_says_what_lives_here() {
         let founded = || vec![descriptor(1), descriptor(2), descriptor(3)];
-        let groups = |found: &Found| {
+        let groups = |found: &StoredGroups| {
             let present: Vec<u64> = found.present.iter().map(|it| it.descriptor.group.0).collect();
             (present, found.ended.iter().map(|group| group.0).collect::<Vec<u64>>())
         };

@@ -56,7 +56,7 @@ impl LifecycleStep {
 
 /// The end of a replica: what is still under way.
 #[derive(Clone, Copy, Debug, Default)]
-struct Ending {
+struct PendingRemoval {
     journal_done: bool,
     store_done: bool,
 }
@@ -65,7 +65,7 @@ struct Ending {
 #[derive(Debug, Default)]
 pub struct Lifecycle {
     inventory: Inventory,
-    ending: BTreeMap<GroupId, Ending>,
+    ending: BTreeMap<GroupId, PendingRemoval>,
 }
 
 impl Lifecycle {
@@ -126,7 +126,7 @@ impl Lifecycle {
         }
         self.inventory.found(group, replica);
         self.inventory.end(group);
-        self.ending.insert(group, Ending::default());
+        self.ending.insert(group, PendingRemoval::default());
         Some(LifecycleStep::End(group))
     }
 
@@ -145,7 +145,7 @@ impl Lifecycle {
         self.part_done(group, |ending| ending.store_done = true);
     }
 
-    fn part_done(&mut self, group: GroupId, done: impl FnOnce(&mut Ending)) {
+    fn part_done(&mut self, group: GroupId, done: impl FnOnce(&mut PendingRemoval)) {
         let Some(ending) = self.ending.get_mut(&group) else { return };
         done(ending);
         if ending.journal_done && ending.store_done {

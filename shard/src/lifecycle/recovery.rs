@@ -10,8 +10,8 @@
 
 use crate::command::{Command, MembersChange, configuration_in};
 use crate::descriptor::{Descriptor, Epoch, NodeId};
-use crate::lifecycle::creation_record::Birth;
-use crate::lifecycle::inventory::Present;
+use crate::lifecycle::creation_record::CreationRecord;
+use crate::lifecycle::inventory::LocalReplica;
 use crate::machine::ShardMeta;
 use crate::replica::{ReplicaOptions, ReplicaStart};
 use flotilla_mutation::{Mutation, planted};
@@ -107,8 +107,13 @@ impl StartOptions {
 }
 
 /// The start state of a replica that has never lived: a learner without rows and log.
-pub fn new_learner(birth: Birth, options: &StartOptions, seed: u64, store: &Store) -> ReplicaStart {
-    let Birth { replica, meta } = birth;
+pub fn new_learner(
+    birth: CreationRecord,
+    options: &StartOptions,
+    seed: u64,
+    store: &Store,
+) -> ReplicaStart {
+    let CreationRecord { replica, meta } = birth;
     let replica = replica.expect("a replica that is born by order has an id");
     let shard = store.create_shard(meta.descriptor.group, KeyRange::whole(), meta.encode());
     let mut raft = options.raft(replica, &meta, seed, Term(0));
@@ -206,14 +211,15 @@ pub fn mark_suspect(
 ///
 /// [`RecoveryError::Journal`] if that state could not be written.
 pub fn take_group(
-    present: &Present,
+    present: &LocalReplica,
     journal: &mut Journal,
     recovery: &mut Recovery,
 ) -> Result<RecoveredGroup, RecoveryError> {
     let group = present.descriptor.group;
     // Replicas of the bootstrap have the records of the first release.
     let replica = (present.descriptor.epoch != Epoch::FIRST).then_some(present.replica);
-    let meta = Birth { replica, meta: ShardMeta::new(present.descriptor.clone()) }.encode();
+    let meta =
+        CreationRecord { replica, meta: ShardMeta::new(present.descriptor.clone()) }.encode();
     if let Some(mut recovered) = recovery.groups.remove(&group) {
         if recovered.birth.is_empty() {
             // Lost; the group is suspect.
@@ -228,7 +234,7 @@ pub fn take_group(
 }
 
 /// The data of a shard that is left on disk.
-pub struct Remains {
+pub struct StoredReplica {
     bootstrap: Descriptor,
     /// The replica that lives here.
     replica: Option<ReplicaId>,
@@ -248,7 +254,7 @@ pub struct Remains {
     suspect: bool,
 }
 
-impl Remains {
+impl StoredReplica {
     /// Matches rows and journal. `bootstrap` is the shard's first descriptor, `state` the store's
     /// data of the shard, `damage` an error in its record there.
     ///
@@ -260,10 +266,12 @@ impl Remains {
         group: RecoveredGroup,
         state: Option<ShardState>,
         damage: Option<&String>,
-    ) -> Result<Remains, RecoveryError> {
+    ) -> Result<StoredReplica, RecoveryError> {
         let mut rows_lost = damage.map(|error| format!("its record in the store: {error}"));
         // A birth that cannot be read was checked by the journal: the group is suspect then.
-        let birth = Birth::decode(group.birth.clone()).ok().filter(|birth| birth.replica.is_some());
+        let birth = CreationRecord::decode(group.birth.clone())
+            .ok()
+            .filter(|birth| birth.replica.is_some());
         let replica = birth.as_ref().and_then(|birth| birth.replica);
         let mut meta = birth.map_or_else(|| ShardMeta::new(bootstrap.clone()), |birth| birth.meta);
         let mut knows_members = false;
@@ -283,14 +291,14 @@ impl Remains {
                 let problem = format!("{problem}; restore a backup");
                 RecoveryError::Corrupt { group: bootstrap.group, problem }
             })?;
-        if fit == Fit::RowsMissing {
+        if fit == LogMatch::RowsMissing {
             rows_lost.get_or_insert_with(|| match &state {
                 Some(_) => "its rows end before its log begins".to_owned(),
                 None => "the store has no record of it".to_owned(),
             });
         }
-        let suspect = group.suspect || fit == Fit::Suspect;
-        Ok(Remains {
+        let suspect = group.suspect || fit == LogMatch::Suspect;
+        Ok(StoredReplica {
             bootstrap,
             replica,
             group,
@@ -300,7 +308,7 @@ impl Remains {
             knows_members,
             rows_lost,
             restored,
-            restarts: fit == Fit::Restarts,
+            restarts: fit == LogMatch::Restarts,
             suspect,
         })
     }
@@ -354,7 +362,7 @@ impl Remains {
         journal: &mut Journal,
     ) -> Result<ReplicaStart, RecoveryError> {
         let id = self.bootstrap.group;
-        let Remains { meta, state, rows_lost, mut restored, mut suspect, .. } = self;
+        let StoredReplica { meta, state, rows_lost, mut restored, mut suspect, .. } = self;
         if self.is_damaged && rows_lost.is_none() {
             // All rows are rebuilt from the log.
             store.abandon(id)?;
@@ -486,7 +494,7 @@ fn configurations(meta: &ShardMeta, later: &[MembersChange]) -> Vec<(Index, Conf
 
 /// How rows and journal match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fit {
+enum LogMatch {
     /// The log continues where the rows end.
     Fits,
     /// A snapshot replaced the rows, and the log starts behind it.
@@ -502,7 +510,7 @@ fn restored(
     group: &RecoveredGroup,
     applied: Position,
     are_rows_lost: bool,
-) -> Result<(Recovered, Fit), String> {
+) -> Result<(Recovered, LogMatch), String> {
     let hard_state = match &group.state {
         Some(bytes) => {
             HardState::decode(bytes).map_err(|error| format!("its vote cannot be read: {error}"))?
@@ -519,14 +527,14 @@ fn restored(
         configurations: Vec::new(),
     };
     if !are_rows_lost && !group.suspect && restored.resume_after_swap(applied) {
-        return Ok((restored, Fit::Restarts));
+        return Ok((restored, LogMatch::Restarts));
     }
     if restored.base.index > applied.index {
         restored.needs_snapshot = true;
     }
     let agrees = restored.needs_snapshot || restored.term_at(applied.index) == Some(applied.term);
     if !group.suspect && agrees && restored.validate().is_ok() {
-        let fit = if restored.needs_snapshot { Fit::RowsMissing } else { Fit::Fits };
+        let fit = if restored.needs_snapshot { LogMatch::RowsMissing } else { LogMatch::Fits };
         return Ok((restored, fit));
     }
     // The log differs from the one that the replica once acknowledged. It restarts behind its rows,
@@ -541,7 +549,7 @@ fn restored(
         needs_snapshot: restored.needs_snapshot,
         configurations: Vec::new(),
     };
-    Ok((suspect, Fit::Suspect))
+    Ok((suspect, LogMatch::Suspect))
 }
 
 /// Writes to the journal durably, before any replica runs.
@@ -594,7 +602,7 @@ mod tests {
                 epoch: Epoch::FIRST,
                 replicas: vec![founder],
             });
-            let birth = Birth { replica: Some(ReplicaId(replica)), meta };
+            let birth = CreationRecord { replica: Some(ReplicaId(replica)), meta };
             let start = new_learner(birth, &options, 1, &store);
             assert_eq!(start.raft.campaign_from > Term(0), is_old);
         }
@@ -619,7 +627,7 @@ mod tests {
     fn rows_and_log_that_match_make_a_healthy_replica() {
         let group = group(9, &[(1, 1), (5, 3)], 3);
         let (restored, fit) = restored(&group, at(6, 3), false).expect("rows and log match");
-        assert_eq!(fit, Fit::Fits);
+        assert_eq!(fit, LogMatch::Fits);
         assert_eq!((restored.last_index, restored.applied), (Index(9), Index(6)));
     }
 
@@ -631,7 +639,7 @@ mod tests {
             (group(0, &[], 1), at(6, 1)),
         ] {
             let (restored, fit) = restored(&group, applied, false).expect("the rows are whole");
-            assert_eq!(fit, Fit::Suspect);
+            assert_eq!(fit, LogMatch::Suspect);
             assert_eq!((restored.base, restored.last_index), (applied, applied.index));
             restored.validate().expect("the log of a suspect replica is valid");
         }
@@ -657,15 +665,15 @@ mod tests {
             replicas: replicas.collect(),
         };
         let (mut journal, mut recovery) = open();
-        let present = Present { replica: ReplicaId(2), descriptor };
+        let present = LocalReplica { replica: ReplicaId(2), descriptor };
         let taken = take_group(&present, &mut journal, &mut recovery);
         let group = taken.expect("a healthy disk");
-        assert_eq!(restored(&group, at(6, 2), false).expect("whole rows").1, Fit::Suspect);
+        assert_eq!(restored(&group, at(6, 2), false).expect("whole rows").1, LogMatch::Suspect);
         drop(journal);
         let (_, recovery) = open();
         let again = &recovery.groups[&GroupId(4)];
         assert!(again.suspect);
-        assert_eq!(restored(again, at(6, 2), false).expect("whole rows").1, Fit::Suspect);
+        assert_eq!(restored(again, at(6, 2), false).expect("whole rows").1, LogMatch::Suspect);
     }
 
     #[test]
@@ -673,7 +681,7 @@ mod tests {
         let group = RecoveredGroup { base: (5, 1), ..group(9, &[(6, 1)], 1) };
         for (applied, are_rows_lost) in [(at(3, 1), false), (at(0, 0), true)] {
             let (restored, fit) = restored(&group, applied, are_rows_lost).expect("a whole log");
-            assert_eq!(fit, Fit::RowsMissing);
+            assert_eq!(fit, LogMatch::RowsMissing);
             assert!(restored.needs_snapshot);
             assert_eq!((restored.base, restored.last_index), (at(5, 1), Index(9)));
             restored.validate().expect("its acknowledged entries are there");
@@ -692,20 +700,20 @@ mod tests {
         // The swap took place, and the log ends before it.
         let swapped = installing(&group, at(20, 3));
         let (begun, fit) = restored(&swapped, at(20, 3), false).expect("rows and log match");
-        assert_eq!((fit, begun.base, begun.last_index), (Fit::Restarts, at(20, 3), Index(20)));
+        assert_eq!((fit, begun.base, begun.last_index), (LogMatch::Restarts, at(20, 3), Index(20)));
         begun.validate().expect("the state is valid");
         // It did not take place.
         let (old, fit) = restored(&swapped, at(6, 1), false).expect("rows and log match");
-        assert_eq!((fit, old.applied, old.last_index), (Fit::Fits, Index(6), Index(9)));
+        assert_eq!((fit, old.applied, old.last_index), (LogMatch::Fits, Index(6), Index(9)));
         // The log continues from there.
         let inside = installing(&group, at(8, 1));
         let (held, fit) = restored(&inside, at(8, 1), false).expect("rows and log match");
-        assert_eq!((fit, held.applied, held.last_index), (Fit::Fits, Index(8), Index(9)));
+        assert_eq!((fit, held.applied, held.last_index), (LogMatch::Fits, Index(8), Index(9)));
         // Rows that end before the log begins: the log's entries were acknowledged, and stay.
         let below = RecoveredGroup { base: (7, 1), term_starts: vec![(8, 1)], ..group.clone() };
         let below = installing(&below, at(5, 1));
         let (kept, fit) = restored(&below, at(5, 1), false).expect("a snapshot will come");
-        assert_eq!((fit, kept.base, kept.last_index), (Fit::RowsMissing, at(7, 1), Index(9)));
+        assert_eq!((fit, kept.base, kept.last_index), (LogMatch::RowsMissing, at(7, 1), Index(9)));
         assert!(kept.needs_snapshot);
     }
 }

@@ -6,7 +6,7 @@ use super::{Lifecycle, LifecycleStep};
 use crate::descriptor::{Descriptor, NodeId};
 use crate::lanes::Lanes;
 use crate::lanes::lane::lifecycle::LifecycleEvents;
-use crate::lifecycle::creation_record::Birth;
+use crate::lifecycle::creation_record::CreationRecord;
 use crate::lifecycle::inventory::Inventory;
 use crate::lifecycle::recovery::{StartOptions, new_learner};
 use crate::machine::ShardMeta;
@@ -68,7 +68,7 @@ impl LifecycleHandle {
 enum Message {
     Founded(ReplicaId, Box<ShardMeta>),
     Addressed(NodeId, GroupId, ReplicaId),
-    Noted(ReplicaNote),
+    Note(ReplicaNote),
     Removed(GroupId, ReplicaId),
     JournalDone(GroupId),
     StoreDone(GroupId),
@@ -124,7 +124,7 @@ impl Worker {
                 Message::Addressed(from, group, replica) => {
                     self.lifecycle.addressed(from, group, replica)
                 }
-                Message::Noted(note) => self.lifecycle.noted(note),
+                Message::Note(note) => self.lifecycle.noted(note),
                 Message::Founded(replica, meta) => self.lifecycle.founded(replica, *meta),
                 Message::Removed(group, replica) => self.lifecycle.removed(group, replica),
                 Message::JournalDone(group) => {
@@ -169,15 +169,15 @@ impl Worker {
             LifecycleStep::Begin { replica, meta } => {
                 let group = meta.descriptor.group;
                 tracing::info!(group = group.0, replica = replica.0, "a replica begins here");
-                let birth = Birth { replica: Some(replica), meta: *meta };
-                let record = birth.encode();
+                let creation = CreationRecord { replica: Some(replica), meta: *meta };
+                let record = creation.encode();
                 let start =
-                    new_learner(birth, &self.options.start, rand::random(), &self.options.store);
-                self.lanes.begin(record, start);
+                    new_learner(creation, &self.options.start, rand::random(), &self.options.store);
+                self.lanes.start_replica(record, start);
             }
             LifecycleStep::End(group) => {
                 tracing::info!(group = group.0, "a replica ends here, and its data are deleted");
-                self.lanes.end(group);
+                self.lanes.remove_replica(group);
             }
             LifecycleStep::Send(..) => {}
         }
@@ -208,7 +208,7 @@ impl LifecycleEvents for Queue {
     }
 
     fn noted(&self, _: NodeId, note: ReplicaNote) {
-        self.offer(Message::Noted(note));
+        self.offer(Message::Note(note));
     }
 
     fn founded(&self, descriptor: Descriptor) {

@@ -58,7 +58,7 @@ pub enum ApplyStep {
 }
 
 /// A committed entry, or a write of one that contains several.
-struct Queued {
+struct QueuedCommand {
     position: Position,
     part: u32,
     /// No other write of the entry follows.
@@ -69,7 +69,7 @@ struct Queued {
     payload_bytes: usize,
 }
 
-impl Queued {
+impl QueuedCommand {
     fn write(&self) -> Option<&Write> {
         match &self.command.as_ref()?.change {
             Change::Write(write) => Some(write),
@@ -80,7 +80,7 @@ impl Queued {
 
 /// The queue between commit and state machine.
 pub struct ApplyQueue {
-    queue: VecDeque<Queued>,
+    queue: VecDeque<QueuedCommand>,
     applied: Position,
     /// The serial of the request for rows that the queue is parked for.
     parked: Option<u64>,
@@ -90,7 +90,7 @@ pub struct ApplyQueue {
     next_pause_ticks: u32,
     /// One of the requested rows is damaged: those of the next command are requested one by one,
     /// since the damage may concern another key, or a later command.
-    alone: bool,
+    one_by_one: bool,
     /// The key of the row that was requested alone.
     asked: Option<Bytes>,
     serial: u64,
@@ -110,7 +110,7 @@ impl ApplyQueue {
             parked: None,
             pause_ticks: 0,
             next_pause_ticks: 1,
-            alone: false,
+            one_by_one: false,
             asked: None,
             serial: 0,
             fetched: Fetched::new(),
@@ -165,7 +165,7 @@ impl ApplyQueue {
         let queued_before = self.queue.len();
         entries.into_iter().for_each(|entry| self.push(entry, machine));
         let mut keys = Vec::new();
-        for write in self.queue.range(queued_before..).filter_map(Queued::write) {
+        for write in self.queue.range(queued_before..).filter_map(QueuedCommand::write) {
             write.for_each_key(|key| keys.push(key.clone()));
         }
         if keys.len() > 1 && !self.is_parked() {
@@ -176,10 +176,15 @@ impl ApplyQueue {
     fn push(&mut self, entry: Entry, machine: &Machine) {
         let payload_bytes = entry.payload.len();
         let position = Position { index: entry.index, term: entry.term };
-        let queued =
-            |part, command| Queued { position, part, ends_entry: false, command, payload_bytes: 0 };
+        let queued = |part, command| QueuedCommand {
+            position,
+            part,
+            ends_entry: false,
+            command,
+            payload_bytes: 0,
+        };
         if payload_bytes == 0 {
-            self.queue.push_back(Queued { ends_entry: true, ..queued(0, None) });
+            self.queue.push_back(QueuedCommand { ends_entry: true, ..queued(0, None) });
             return;
         }
         let commands = decoded(Commands::of(entry.payload));
@@ -250,7 +255,7 @@ impl ApplyQueue {
             return;
         }
         self.parked = None;
-        self.alone = true;
+        self.one_by_one = true;
         if let Some(key) = self.asked.take() {
             self.fetched.insert(key, Some(lost_row()));
         }
@@ -266,7 +271,7 @@ impl ApplyQueue {
         if self.is_parked() {
             return ApplyStep::Idle;
         }
-        let Some(Queued { position, command, .. }) = self.queue.front() else {
+        let Some(QueuedCommand { position, command, .. }) = self.queue.front() else {
             self.fetched.clear();
             return ApplyStep::Idle;
         };
@@ -297,7 +302,7 @@ impl ApplyQueue {
 
     fn done(&mut self, position: Position, outcome: Option<WriteOutcome>) -> ApplyStep {
         let applied = self.queue.pop_front().expect("the next one was just applied");
-        (self.alone, self.asked) = (false, None);
+        (self.one_by_one, self.asked) = (false, None);
         self.replay_bytes += applied.payload_bytes as u64;
         if applied.ends_entry {
             self.applied = position;
@@ -308,15 +313,15 @@ impl ApplyQueue {
     /// Requests the rows of the next command and of those behind it. Rows that were fetched for
     /// others before are dropped: they may be outdated.
     fn park(&mut self, machine: &Machine, mut keys: Vec<Bytes>) -> ApplyStep {
-        if !self.alone {
+        if !self.one_by_one {
             self.fetched.clear();
         }
-        if self.alone {
+        if self.one_by_one {
             keys.truncate(1);
             self.asked = keys.first().cloned();
         }
-        let look_ahead = if self.alone { 0 } else { LOOK_AHEAD_COMMANDS };
-        for write in self.queue.iter().take(look_ahead).filter_map(Queued::write) {
+        let look_ahead = if self.one_by_one { 0 } else { LOOK_AHEAD_COMMANDS };
+        for write in self.queue.iter().take(look_ahead).filter_map(QueuedCommand::write) {
             write.for_each_read(&mut |key| {
                 if matches!(machine.shard().lookup(key), Lookup::Below) {
                     keys.push(key.clone());

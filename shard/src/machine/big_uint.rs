@@ -4,13 +4,13 @@ use std::cmp::Ordering;
 
 /// A natural number: 32-bit digits from the least, none of the highest ones zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Natural {
+pub(super) struct BigUint {
     digits: Vec<u32>,
 }
 
-impl Natural {
-    pub(super) fn new(value: u64) -> Natural {
-        let mut number = Natural { digits: vec![value as u32, (value >> 32) as u32] };
+impl BigUint {
+    pub(super) fn new(value: u64) -> BigUint {
+        let mut number = BigUint { digits: vec![value as u32, (value >> 32) as u32] };
         number.trim();
         number
     }
@@ -78,7 +78,7 @@ impl Natural {
     }
 
     /// Becomes `self - other`, which must not be larger.
-    fn subtract(&mut self, other: &Natural) {
+    fn subtract(&mut self, other: &BigUint) {
         let mut borrow = 0;
         for (at, digit) in self.digits.iter_mut().enumerate() {
             let taken = i64::from(other.digits.get(at).copied().unwrap_or(0)) + borrow;
@@ -91,7 +91,7 @@ impl Natural {
     }
 
     /// The quotient, which must fit 128 bits, and whether something remains.
-    pub(super) fn divide_by(mut self, divisor: &Natural) -> (u128, bool) {
+    pub(super) fn divide_by(mut self, divisor: &BigUint) -> (u128, bool) {
         let steps = (self.bits() + 1).saturating_sub(divisor.bits());
         debug_assert!(steps <= 128, "the quotient fits");
         let mut divisor = divisor.clone();
@@ -115,7 +115,7 @@ impl Natural {
         (top, skipped as u64 * 32, self.digits[..skipped].iter().any(|digit| *digit != 0))
     }
 
-    fn compare(&self, other: &Natural) -> Ordering {
+    fn compare(&self, other: &BigUint) -> Ordering {
         let by_length = self.digits.len().cmp(&other.digits.len());
         by_length.then_with(|| self.digits.iter().rev().cmp(other.digits.iter().rev()))
     }

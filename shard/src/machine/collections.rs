@@ -4,7 +4,7 @@
 //! Deleting or overwriting a head needs nothing: the leader finds its pages later (`replica::sweep`).
 
 use super::Machine;
-use super::execution::{Expires, Missing, Run};
+use super::execution::{Execution, MissingRows, ResolvedExpiry};
 use crate::collection::{Head, Kind, Node};
 use crate::command::{Entry, HandoverRole, WriteOutcome};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use flotilla_storage::store::RowChange;
 const COPIED_BYTES_MAX: u64 = 32 << 20;
 
 /// What became of the pages of a value that gets another key.
-pub(super) enum Carried {
+pub(super) enum PageTransfer {
     /// They are there, if it has any. This is the value for that key.
     Value(Bytes),
     TooLarge,
@@ -25,39 +25,41 @@ pub(super) enum Carried {
     Broken,
 }
 
-impl Run<'_> {
+impl Execution<'_> {
     /// Gives the pages of `source`, the value of `from`, to `to`. Unless it `copies`, and as far as both keys lie in one
     /// shard, that takes one write.
-    pub(super) fn carry_pages(
+    pub(super) fn transfer_pages(
         &mut self,
         from: &Bytes,
         source: &Entry,
         to: &Bytes,
         copies: bool,
-    ) -> Result<Carried, Missing> {
+    ) -> Result<PageTransfer, MissingRows> {
         let number = pages::number_in_head(&source.value).filter(|_| source.kind != Kind::String);
-        let Some(number) = number else { return Ok(Carried::Value(source.value.clone())) };
+        let Some(number) = number else { return Ok(PageTransfer::Value(source.value.clone())) };
         if !copies && self.is_in_one_shard() {
             if !planted(Mutation::RenameWithoutOwner) {
-                self.put(&pages::name(to, number, OWNER), to.clone(), Expires::Never);
+                self.put(&pages::name(to, number, OWNER), to.clone(), ResolvedExpiry::Never);
             }
-            return Ok(Carried::Value(source.value.clone()));
+            return Ok(PageTransfer::Value(source.value.clone()));
         }
-        let Some(head) = Head::read(&source.value) else { return Ok(Carried::Broken) };
+        let Some(head) = Head::read(&source.value) else { return Ok(PageTransfer::Broken) };
         if head.paged_bytes() > COPIED_BYTES_MAX {
-            return Ok(Carried::TooLarge);
+            return Ok(PageTransfer::TooLarge);
         }
-        let Some(found) = self.read_pages(from, number, &head)? else { return Ok(Carried::Broken) };
+        let Some(found) = self.read_pages(from, number, &head)? else {
+            return Ok(PageTransfer::Broken);
+        };
         let bytes =
             found.iter().map(|(_, page)| (to.len() + pages::SUFFIX_BYTES + page.len()) as u64);
         if bytes.sum::<u64>() > COPIED_BYTES_MAX {
-            return Ok(Carried::TooLarge);
+            return Ok(PageTransfer::TooLarge);
         }
         let new = self.draw_number(to, number);
         for (page, bytes) in [(OWNER, to.clone())].into_iter().chain(found) {
-            self.put(&pages::name(to, new, page), bytes, Expires::Never);
+            self.put(&pages::name(to, new, page), bytes, ResolvedExpiry::Never);
         }
-        Ok(Carried::Value(pages::with_number(&source.value, new)))
+        Ok(PageTransfer::Value(pages::with_number(&source.value, new)))
     }
 
     /// All pages below `head`; `None` if one is missing or damaged. All that are not in memory are asked for at once, as
@@ -67,7 +69,7 @@ impl Run<'_> {
         key: &Bytes,
         number: u128,
         head: &Head,
-    ) -> Result<Option<Vec<(u64, Bytes)>>, Missing> {
+    ) -> Result<Option<Vec<(u64, Bytes)>>, MissingRows> {
         let (mut left, mut found, mut missing) =
             (Vec::from_iter(head.children()), Vec::new(), Vec::new());
         let mut is_whole = true;
@@ -84,11 +86,11 @@ impl Run<'_> {
                     self.note_page_read(name);
                 }
                 Ok(None) => is_whole = false,
-                Err(Missing(names)) if names.is_empty() => return Err(Missing(names)),
-                Err(Missing(names)) => missing.extend(names),
+                Err(MissingRows(names)) if names.is_empty() => return Err(MissingRows(names)),
+                Err(MissingRows(names)) => missing.extend(names),
             }
         }
-        if missing.is_empty() { Ok(is_whole.then_some(found)) } else { Err(Missing(missing)) }
+        if missing.is_empty() { Ok(is_whole.then_some(found)) } else { Err(MissingRows(missing)) }
     }
 }
 
@@ -111,18 +113,18 @@ impl Machine {
     pub(super) fn allow_pages(&mut self) {
         let version = self.shard.version();
         self.shard.set_pages_since(Some(version));
-        self.may_hide_keys = version > 0 && self.clip(&pages::range()).is_some();
-        self.may_have_pages |= self.may_hide_keys;
+        self.may_have_legacy_keys = version > 0 && self.clip(&pages::range()).is_some();
+        self.may_have_pages |= self.may_have_legacy_keys;
     }
 
     /// True if keys may be hidden since that rise.
-    pub(crate) fn may_hide_keys(&self) -> bool {
-        self.may_hide_keys
+    pub(crate) fn may_have_legacy_keys(&self) -> bool {
+        self.may_have_legacy_keys
     }
 
     /// A whole search has found none that can be renamed.
-    pub(crate) fn hides_no_keys(&mut self) {
-        self.may_hide_keys = false;
+    pub(crate) fn clear_legacy_keys(&mut self) {
+        self.may_have_legacy_keys = false;
     }
 
     /// Removes pages that the leader has found dead. Their numbers are never used again, so nothing is checked.

@@ -15,7 +15,7 @@
 //! What is absent: commands that are refused before they are proposed, because they need a damaged row
 //! (`replica::writes::row_checks`).
 
-use super::execution::{Expires, Missing, Run};
+use super::execution::{Execution, MissingRows, ResolvedExpiry};
 use super::{Fetched, Machine};
 use crate::command::{Entry, Expiry, Guard, Write};
 use bytes::Bytes;
@@ -49,16 +49,16 @@ impl Entry {
     }
 }
 
-impl Run<'_> {
+impl Execution<'_> {
     /// Adds a put of a value that was made of `current`, or keeps its expiry.
     pub(super) fn put_derived(
         &mut self,
         key: &Bytes,
         value: Bytes,
-        expires: Expires,
+        expires: ResolvedExpiry,
         current: Option<&Entry>,
-    ) -> Result<(), Missing> {
-        if expires == Expires::Passed || !current.is_some_and(Entry::is_lost) {
+    ) -> Result<(), MissingRows> {
+        if expires == ResolvedExpiry::Passed || !current.is_some_and(Entry::is_lost) {
             let kind = current.map(|entry| entry.kind).unwrap_or_default();
             self.put_of_kind(key, value, kind, expires);
             return Ok(());
@@ -77,7 +77,7 @@ impl Run<'_> {
         key: &Bytes,
         value: Bytes,
         current: Option<&Entry>,
-    ) -> Result<(), Missing> {
+    ) -> Result<(), MissingRows> {
         self.put_derived(key, value, self.expires(Expiry::Keep, current), current)
     }
 }
@@ -85,7 +85,7 @@ impl Run<'_> {
 impl Machine {
     /// True if `write` would need one of the rows that are missing in `rows` because they are damaged.
     pub(crate) fn needs_lost(&self, write: &Write, rows: &Fetched, value_bytes_max: u64) -> bool {
-        let mut run = Run::new(&self.shard, rows, self.stamp_ms, value_bytes_max);
-        run.write(write).is_ok() && run.has_met_lost()
+        let mut execution = Execution::new(&self.shard, rows, self.stamp_ms, value_bytes_max);
+        execution.write(write).is_ok() && execution.has_met_lost()
     }
 }

@@ -14,7 +14,7 @@
 //! What is absent: sessions, and keys outside the shard (the machine has checked both).
 
 use super::Fetched;
-use super::overlay::Trial;
+use super::overlay::Overlay;
 use crate::collection::Kind;
 use crate::command::{
     BatchChange, Called, CalledRow, CommandFailure, Condition, Entry, Expect, Expiry, Guard,
@@ -32,55 +32,55 @@ pub const ATOMIC_BYTES_MAX: u64 = 48 << 20;
 
 /// Rows of these keys must be read first.
 #[derive(Debug)]
-pub(super) struct Missing(pub(super) Vec<Bytes>);
+pub(super) struct MissingRows(pub(super) Vec<Bytes>);
 
 /// The expiry of a value that is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Expires {
+pub(super) enum ResolvedExpiry {
     Never,
     At(u64),
     /// The time has passed already: the key is removed instead.
     Passed,
 }
 
-impl Expires {
+impl ResolvedExpiry {
     /// That of a value which is written with `expiry` at `stamp_ms`, and replaces `current`.
-    pub(super) fn of(expiry: Expiry, current: Option<&Entry>, stamp_ms: u64) -> Expires {
+    pub(super) fn of(expiry: Expiry, current: Option<&Entry>, stamp_ms: u64) -> ResolvedExpiry {
         let at_ms = match expiry {
-            Expiry::Never => return Expires::Never,
+            Expiry::Never => return ResolvedExpiry::Never,
             Expiry::Keep => match current.and_then(|entry| entry.expires_at_ms) {
-                None => return Expires::Never,
+                None => return ResolvedExpiry::Never,
                 Some(at_ms) => at_ms,
             },
             Expiry::At(at_ms) => at_ms,
             Expiry::After(after_ms) => stamp_ms.saturating_add(after_ms),
         };
-        if at_ms <= stamp_ms { Expires::Passed } else { Expires::At(at_ms) }
+        if at_ms <= stamp_ms { ResolvedExpiry::Passed } else { ResolvedExpiry::At(at_ms) }
     }
 }
 
 /// Where a write finds the rows before it.
 #[derive(Clone, Copy)]
-pub(super) enum Rows<'a> {
+pub(super) enum RowSource<'a> {
     /// In the shard; those below the memtables were fetched.
     Shard(&'a Shard, &'a Fetched),
     /// In a trial.
-    Tried(&'a Trial),
+    Overlay(&'a Overlay),
 }
 
-impl Rows<'_> {
+impl RowSource<'_> {
     /// What the row of `key` is kept under.
     fn stored<'k>(&self, key: &'k [u8]) -> &'k [u8] {
         match self {
-            Rows::Shard(shard, _) => shard.stored_key(key),
-            Rows::Tried(_) => pages::stored(key),
+            RowSource::Shard(shard, _) => shard.stored_key(key),
+            RowSource::Overlay(_) => pages::stored(key),
         }
     }
 }
 
 /// A write in progress.
-pub(super) struct Run<'a> {
-    rows: Rows<'a>,
+pub(super) struct Execution<'a> {
+    rows: RowSource<'a>,
     pub(super) stamp_ms: u64,
     pub(super) value_bytes_max: u64,
     /// A step of an atomic write that exceeds a size fails all of them. From format 20 on.
@@ -102,24 +102,29 @@ pub(super) struct Run<'a> {
     pages_read: RefCell<Vec<Bytes>>,
 }
 
-impl<'a> Run<'a> {
+impl<'a> Execution<'a> {
     pub(super) fn new(
         shard: &'a Shard,
         fetched: &'a Fetched,
         stamp_ms: u64,
         value_bytes_max: u64,
-    ) -> Run<'a> {
-        Run::over(Rows::Shard(shard, fetched), shard.version() + 1, stamp_ms, value_bytes_max)
+    ) -> Execution<'a> {
+        Execution::over(
+            RowSource::Shard(shard, fetched),
+            shard.version() + 1,
+            stamp_ms,
+            value_bytes_max,
+        )
     }
 
     /// A write as `version` over other rows.
     pub(super) fn over(
-        rows: Rows<'a>,
+        rows: RowSource<'a>,
         version: u64,
         stamp_ms: u64,
         value_bytes_max: u64,
-    ) -> Run<'a> {
-        Run {
+    ) -> Execution<'a> {
+        Execution {
             rows,
             stamp_ms,
             value_bytes_max,
@@ -153,7 +158,7 @@ impl<'a> Run<'a> {
     }
 
     /// Runs a write that is no range delete.
-    pub(super) fn write(&mut self, write: &Write) -> Result<WriteOutcome, Missing> {
+    pub(super) fn write(&mut self, write: &Write) -> Result<WriteOutcome, MissingRows> {
         match write {
             Write::Put { key, value, condition, return_previous, expiry } => {
                 if !write.needs_previous() {
@@ -204,7 +209,7 @@ impl<'a> Run<'a> {
         condition: Condition,
         return_previous: bool,
         expiry: Expiry,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         let previous = self.present(key)?;
         if return_previous && is_collection(previous.as_ref()) {
             return failed(CommandFailure::WrongType);
@@ -230,7 +235,7 @@ impl<'a> Run<'a> {
         expect: &Expect,
         new: Option<&Bytes>,
         expiry: Expiry,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         let current = self.present(key)?;
         if matches!(expect, Expect::Value(_)) && is_collection(current.as_ref()) {
             return failed(CommandFailure::WrongType);
@@ -257,7 +262,7 @@ impl<'a> Run<'a> {
         &mut self,
         changes: &[BatchChange],
         if_all_absent: bool,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         if if_all_absent {
             for change in changes {
                 if self.present(change.key())?.is_some() {
@@ -268,7 +273,9 @@ impl<'a> Run<'a> {
         }
         for change in changes {
             match change {
-                BatchChange::Put { key, value } => self.put(key, value.clone(), Expires::Never),
+                BatchChange::Put { key, value } => {
+                    self.put(key, value.clone(), ResolvedExpiry::Never)
+                }
                 BatchChange::Delete { key } => self.delete(key),
             }
         }
@@ -277,7 +284,7 @@ impl<'a> Run<'a> {
     }
 
     /// The outcome if one of the `requirements` does not hold.
-    fn unmet(&self, requirements: &[Requirement]) -> Result<Option<WriteOutcome>, Missing> {
+    fn unmet(&self, requirements: &[Requirement]) -> Result<Option<WriteOutcome>, MissingRows> {
         for Requirement { key, expect } in requirements {
             let current = self.present(key)?;
             let holds = match expect {
@@ -296,7 +303,7 @@ impl<'a> Run<'a> {
         &mut self,
         requirements: &[Requirement],
         steps: &[Write],
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         if let Some(unmet) = self.unmet(requirements)? {
             return Ok(unmet);
         }
@@ -333,7 +340,7 @@ impl<'a> Run<'a> {
         &mut self,
         requirements: &[Requirement],
         rows: &[NewRow],
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         if let Some(unmet) = self.unmet(requirements)? {
             return Ok(unmet);
         }
@@ -350,7 +357,7 @@ impl<'a> Run<'a> {
         Ok(WriteOutcome::Batch { version, written: true })
     }
 
-    fn atomic(&mut self, guards: &[Guard], steps: &[Step]) -> Result<WriteOutcome, Missing> {
+    fn atomic(&mut self, guards: &[Guard], steps: &[Step]) -> Result<WriteOutcome, MissingRows> {
         if !self.hold(guards)? {
             let version = self.version_before();
             return Ok(WriteOutcome::Atomic { version, outcomes: None });
@@ -395,7 +402,7 @@ impl<'a> Run<'a> {
     }
 
     /// Applies what programs have done, if no key that they read has changed since.
-    fn called(&mut self, called: &Called) -> Result<WriteOutcome, Missing> {
+    fn called(&mut self, called: &Called) -> Result<WriteOutcome, MissingRows> {
         if !self.hold(&called.guards)? {
             return Ok(WriteOutcome::Batch { version: self.version_before(), written: false });
         }
@@ -412,7 +419,7 @@ impl<'a> Run<'a> {
     }
 
     /// True if all guards hold.
-    pub(super) fn hold(&self, guards: &[Guard]) -> Result<bool, Missing> {
+    pub(super) fn hold(&self, guards: &[Guard]) -> Result<bool, MissingRows> {
         let mut missing = Vec::new();
         for guard in guards {
             // Versions start at 1, so that 0 stands for an absent key. A key that existed and has
@@ -424,27 +431,27 @@ impl<'a> Run<'a> {
                 // What follows is not needed, wherever the rows before it are stored.
                 Ok(false) if missing.is_empty() => return Ok(false),
                 Ok(false) => break,
-                Err(Missing(keys)) if keys.is_empty() => return Err(Missing(keys)),
-                Err(Missing(keys)) => missing.extend(keys),
+                Err(MissingRows(keys)) if keys.is_empty() => return Err(MissingRows(keys)),
+                Err(MissingRows(keys)) => missing.extend(keys),
             }
         }
-        if missing.is_empty() { Ok(true) } else { Err(Missing(missing)) }
+        if missing.is_empty() { Ok(true) } else { Err(MissingRows(missing)) }
     }
 
     /// The values of `keys`. All that are missing are asked for at once: each request begins the write again.
-    pub(super) fn all_present(&self, keys: &[Bytes]) -> Result<Vec<Option<Entry>>, Missing> {
+    pub(super) fn all_present(&self, keys: &[Bytes]) -> Result<Vec<Option<Entry>>, MissingRows> {
         let (mut found, mut missing) = (Vec::with_capacity(keys.len()), None);
         for key in keys {
             match self.present(key) {
                 Ok(entry) => found.push(entry),
-                Err(Missing(keys)) => missing.get_or_insert_with(Vec::new).extend(keys),
+                Err(MissingRows(keys)) => missing.get_or_insert_with(Vec::new).extend(keys),
             }
         }
-        missing.map_or(Ok(found), |keys| Err(Missing(keys)))
+        missing.map_or(Ok(found), |keys| Err(MissingRows(keys)))
     }
 
     /// The value of `key` for a reader at the time of the stamp, after the changes gathered so far.
-    pub(super) fn present(&self, key: &Bytes) -> Result<Option<Entry>, Missing> {
+    pub(super) fn present(&self, key: &Bytes) -> Result<Option<Entry>, MissingRows> {
         if let Some(at) = self.latest.as_ref().and_then(|latest| latest.get(self.rows.stored(key)))
         {
             return Ok(match &self.changes[*at] {
@@ -461,13 +468,13 @@ impl<'a> Run<'a> {
             });
         }
         let row = match self.rows {
-            Rows::Tried(rows) => rows.find(key)?,
-            Rows::Shard(shard, fetched) => match shard.lookup(key) {
+            RowSource::Overlay(rows) => rows.find(key)?,
+            RowSource::Shard(shard, fetched) => match shard.lookup(key) {
                 Lookup::Row(row) => Some(row),
                 Lookup::Absent => None,
                 Lookup::Below => match fetched.get(key) {
                     Some(row) => row.clone(),
-                    None => return Err(Missing(vec![key.clone()])),
+                    None => return Err(MissingRows(vec![key.clone()])),
                 },
             },
         };
@@ -479,21 +486,21 @@ impl<'a> Run<'a> {
     }
 
     /// The expiry of a value that is written with `expiry` and replaces `current`.
-    pub(super) fn expires(&self, expiry: Expiry, current: Option<&Entry>) -> Expires {
-        Expires::of(expiry, current, self.stamp_ms)
+    pub(super) fn expires(&self, expiry: Expiry, current: Option<&Entry>) -> ResolvedExpiry {
+        ResolvedExpiry::of(expiry, current, self.stamp_ms)
     }
 
     /// False for the rows that a transaction has locked.
     pub(super) fn is_in_one_shard(&self) -> bool {
-        !matches!(self.rows, Rows::Tried(trial) if trial.is_over_locked())
+        !matches!(self.rows, RowSource::Overlay(overlay) if overlay.is_over_locked())
     }
 
     /// The number for a copy of the collection `source` at `key`.
     pub(super) fn draw_number(&self, key: &[u8], source: u128) -> u128 {
         match self.rows {
-            Rows::Tried(trial) => trial.draw(key),
+            RowSource::Overlay(overlay) => overlay.draw(key),
             // No other write has this version, and no earlier step of it has had so many bytes.
-            Rows::Shard(..) => pages::draw(&[
+            RowSource::Shard(..) => pages::draw(&[
                 &source.to_be_bytes(),
                 &self.version.to_be_bytes(),
                 &self.put_bytes.to_be_bytes(),
@@ -506,25 +513,31 @@ impl<'a> Run<'a> {
     }
 
     /// Rows that were fetched are dropped when others are, and pages are found only through their parents.
-    pub(super) fn with_pages_read(&self, Missing(mut keys): Missing) -> Missing {
+    pub(super) fn with_pages_read(&self, MissingRows(mut keys): MissingRows) -> MissingRows {
         keys.append(&mut self.pages_read.borrow_mut());
-        Missing(keys)
+        MissingRows(keys)
     }
 
     /// Adds a put of a string to the changes.
-    pub(super) fn put(&mut self, key: &Bytes, value: Bytes, expires: Expires) {
+    pub(super) fn put(&mut self, key: &Bytes, value: Bytes, expires: ResolvedExpiry) {
         self.put_of_kind(key, value, Kind::String, expires);
     }
 
     /// Adds a put to the changes.
-    pub(super) fn put_of_kind(&mut self, key: &Bytes, value: Bytes, kind: Kind, expires: Expires) {
+    pub(super) fn put_of_kind(
+        &mut self,
+        key: &Bytes,
+        value: Bytes,
+        kind: Kind,
+        expires: ResolvedExpiry,
+    ) {
         let expires_at_ms = match expires {
-            Expires::Never => None,
-            Expires::At(at_ms) => {
+            ResolvedExpiry::Never => None,
+            ResolvedExpiry::At(at_ms) => {
                 self.expiring_until_ms = self.expiring_until_ms.max(at_ms);
                 Some(at_ms)
             }
-            Expires::Passed => return self.delete(key),
+            ResolvedExpiry::Passed => return self.delete(key),
         };
         self.put_bytes += value.len() as u64;
         self.gather(
@@ -571,6 +584,6 @@ pub(super) fn is_collection(entry: Option<&Entry>) -> bool {
 }
 
 /// The outcome of a write that failed.
-pub(super) fn failed(failure: CommandFailure) -> Result<WriteOutcome, Missing> {
+pub(super) fn failed(failure: CommandFailure) -> Result<WriteOutcome, MissingRows> {
     Ok(WriteOutcome::Failed(failure))
 }

@@ -10,7 +10,7 @@
 //!
 //! What is absent: anything but sums.
 
-use super::big_uint::Natural;
+use super::big_uint::BigUint;
 
 /// Longer text is no number, as in Redis.
 const TEXT_BYTES_MAX: usize = 5 * 1024;
@@ -183,13 +183,13 @@ fn round_shift(value: u128, bits: u64) -> u128 {
 }
 
 /// The digits of a decimal number and its power of ten.
-fn parse_decimal(text: &[u8]) -> Option<(Natural, i64)> {
+fn parse_decimal(text: &[u8]) -> Option<(BigUint, i64)> {
     let mark = text.iter().position(|byte| matches!(byte, b'e' | b'E'));
     let (number, exponent) = match mark {
         Some(at) => (&text[..at], parse_exponent(&text[at + 1..])?),
         None => (text, 0),
     };
-    let mut digits = Natural::new(0);
+    let mut digits = BigUint::new(0);
     let (mut chunk, mut scale) = (0, 1);
     let (mut count, mut after_point) = (0, None);
     for byte in number {
@@ -228,7 +228,7 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
 }
 
 /// `digits * 10 ^ exponent`, rounded. `None` when it is too near to zero, but not zero.
-fn magnitude_of(mut digits: Natural, exponent: i64) -> Option<Magnitude> {
+fn magnitude_of(mut digits: BigUint, exponent: i64) -> Option<Magnitude> {
     if digits.is_zero() {
         return Some(Magnitude::Zero);
     }
@@ -244,7 +244,7 @@ fn magnitude_of(mut digits: Natural, exponent: i64) -> Option<Magnitude> {
         let (top, skipped, lost) = digits.highest();
         rounded(top, skipped as i64, lost)
     } else {
-        let mut divisor = Natural::new(1);
+        let mut divisor = BigUint::new(1);
         divisor.multiply_by_power_of_ten(power);
         // Scaled so that the quotient has 66 to 67 bits: enough to round, and it fits.
         let scale = 66 + divisor.bits() as i64 - digits.bits() as i64;
@@ -262,7 +262,7 @@ fn magnitude_of(mut digits: Natural, exponent: i64) -> Option<Magnitude> {
 /// The digits of `mantissa * 2 ^ exponent`.
 fn whole_text(mantissa: u64, exponent: u64) -> String {
     const CHUNK: u32 = 1_000_000_000;
-    let mut number = Natural::new(mantissa);
+    let mut number = BigUint::new(mantissa);
     number.shift_left(exponent);
     let mut chunks = Vec::new();
     while !number.is_zero() {

@@ -11,7 +11,7 @@ use crate::command::{
 };
 use crate::descriptor::{Descriptor, Epoch, NodeId, ReplicaDescriptor};
 use crate::format::{FORMAT_NEWEST, Format, is_readable};
-use crate::lifecycle::creation_record::Birth;
+use crate::lifecycle::creation_record::CreationRecord;
 use crate::members::Members;
 use bytes::Bytes;
 use flotilla_raft::{Index, ReplicaId};
@@ -133,10 +133,10 @@ fn records_of_all_formats_keep_their_bytes() {
         records = records.nest(&format!("format_{format}"), both, |meta| meta);
     }
     let births = Samples::of([("at_bootstrap", None), ("by_order", Some(ReplicaId(33)))])
-        .map(|replica| Birth { replica, meta: ShardMeta::new(descriptor()) });
+        .map(|replica| CreationRecord { replica, meta: ShardMeta::new(descriptor()) });
     golden::check(env!("CARGO_MANIFEST_DIR"), "src/machine/golden.txt", |file| {
         file.codec("record", records, ShardMeta::encode, ShardMeta::decode).tag_at(0);
-        file.codec("birth", births, Birth::encode, Birth::decode);
+        file.codec("birth", births, CreationRecord::encode, CreationRecord::decode);
         pin_sessions_of_pieces(file);
         pin_withdrawn_handover(file);
         // A forced recovery writes this key to advance the version counter.

@@ -1,23 +1,23 @@
 //! Writes that treat all values alike: removing, moving, expiring.
 
-use super::collections::Carried;
-use super::execution::{Expires, Missing, Run, failed, is_collection};
+use super::collections::PageTransfer;
+use super::execution::{Execution, MissingRows, ResolvedExpiry, failed, is_collection};
 use crate::command::{CommandFailure, Entry, ExpireCondition, Expiry, WriteOutcome};
 use bytes::Bytes;
 
-impl Run<'_> {
-    pub(super) fn delete_keys(&mut self, keys: &[Bytes]) -> Result<WriteOutcome, Missing> {
+impl Execution<'_> {
+    pub(super) fn delete_keys(&mut self, keys: &[Bytes]) -> Result<WriteOutcome, MissingRows> {
         let mut missing = Vec::new();
         let mut doomed: Vec<&Bytes> = Vec::with_capacity(keys.len());
         for key in keys {
             match self.present(key) {
                 Ok(Some(_)) => doomed.push(key),
                 Ok(None) => {}
-                Err(Missing(keys)) => missing.extend(keys),
+                Err(MissingRows(keys)) => missing.extend(keys),
             }
         }
         if !missing.is_empty() {
-            return Err(Missing(missing));
+            return Err(MissingRows(missing));
         }
         doomed.sort_unstable();
         doomed.dedup();
@@ -27,7 +27,7 @@ impl Run<'_> {
         Ok(WriteOutcome::Deleted { version, count })
     }
 
-    pub(super) fn take(&mut self, key: &Bytes) -> Result<WriteOutcome, Missing> {
+    pub(super) fn take(&mut self, key: &Bytes) -> Result<WriteOutcome, MissingRows> {
         let taken = self.present(key)?;
         if is_collection(taken.as_ref()) {
             return failed(CommandFailure::WrongType);
@@ -43,7 +43,7 @@ impl Run<'_> {
         from: &Bytes,
         to: &Bytes,
         only_if_absent: bool,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         let Some(source) = self.present(from)? else {
             return failed(CommandFailure::NoSuchKey);
         };
@@ -66,7 +66,7 @@ impl Run<'_> {
         from: &Bytes,
         to: &Bytes,
         replace: bool,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         let source = self.present(from)?;
         let taken = !replace && self.present(to)?.is_some();
         match source {
@@ -87,11 +87,11 @@ impl Run<'_> {
         source: &Entry,
         to: &Bytes,
         copies: bool,
-    ) -> Result<Option<CommandFailure>, Missing> {
-        match self.carry_pages(from, source, to, copies)? {
-            Carried::Value(value) => self.put_keeping(to, value, Some(source))?,
-            Carried::TooLarge => return Ok(Some(CommandFailure::TooLarge)),
-            Carried::Broken => {
+    ) -> Result<Option<CommandFailure>, MissingRows> {
+        match self.transfer_pages(from, source, to, copies)? {
+            PageTransfer::Value(value) => self.put_keeping(to, value, Some(source))?,
+            PageTransfer::TooLarge => return Ok(Some(CommandFailure::TooLarge)),
+            PageTransfer::Broken => {
                 // It did where the page was sound.
                 self.takes_version = true;
                 return Ok(Some(CommandFailure::RowDamaged));
@@ -106,7 +106,7 @@ impl Run<'_> {
         expiry: Expiry,
         condition: ExpireCondition,
         return_value: bool,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         let Some(current) = self.present(key)? else {
             return Ok(WriteOutcome::Expired { version: 0, changed: false, entry: None });
         };
@@ -119,7 +119,7 @@ impl Run<'_> {
             Expiry::Never => current.expires_at_ms.is_some(),
             Expiry::At(_) | Expiry::After(_) => {
                 // An expiry in the past is earlier than that of any existing key.
-                let new = if let Expires::At(at_ms) = expires { at_ms } else { 0 };
+                let new = if let ResolvedExpiry::At(at_ms) = expires { at_ms } else { 0 };
                 let old = current.expires_at_ms;
                 match condition {
                     ExpireCondition::Always => true,
@@ -142,7 +142,7 @@ impl Run<'_> {
 
     /// Counts and removes the keys that are absent at the stamp, stored or not: replicas differ in
     /// which expired rows they still store, the outcome and the version must not.
-    pub(super) fn reap(&mut self, keys: &[Bytes]) -> Result<WriteOutcome, Missing> {
+    pub(super) fn reap(&mut self, keys: &[Bytes]) -> Result<WriteOutcome, MissingRows> {
         let mut gone = Vec::with_capacity(keys.len());
         for key in keys {
             if self.present(key)?.is_none() {

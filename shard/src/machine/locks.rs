@@ -19,7 +19,7 @@ const OVERHEAD_BYTES: usize = 16;
 /// See the module's documentation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Locks {
-    held: BTreeMap<TransactionId, Held>,
+    held: BTreeMap<TransactionId, TransactionLocks>,
     /// Without aliases, which do not sort as their keys do.
     keys: BTreeMap<Bytes, TransactionId>,
     /// Of the transactions that have any; there are few.
@@ -28,7 +28,7 @@ pub struct Locks {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Held {
+struct TransactionLocks {
     transaction: Transaction,
     keys: Vec<Bytes>,
     bytes: usize,
@@ -142,7 +142,7 @@ impl Locks {
         let (id, mut bytes) = (transaction.id(), 0);
         let held = self.held.entry(id).or_insert_with(|| {
             bytes += transaction.anchor.len() + size_of_val(&transaction.name) + OVERHEAD_BYTES;
-            Held { transaction: transaction.clone(), keys: Vec::new(), bytes: 0 }
+            TransactionLocks { transaction: transaction.clone(), keys: Vec::new(), bytes: 0 }
         });
         for key in keys {
             if self.keys.insert(into_unaliased(key.clone()), id) != Some(id) {

@@ -8,7 +8,7 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `apply_queue` | committed entries that wait to be applied |
-//! | `run` | one write: reading rows and gathering changes |
+//! | `execution` | one write: reading rows and gathering changes |
 //! | `strings`, `keys` | the single kinds of writes |
 //! | `collections` | moving and copying the pages of collections |
 //! | `float`, `natural` | decimal numbers as Redis computes them |
@@ -18,8 +18,8 @@
 //! | `transactions`, `unfinished`, `locks` | the steps of writes over several shards, and what is kept between them |
 //! | `handovers` | keys that leave for a neighbour, or come from one |
 //! | `history` | the latest changes of watched keys |
-//! | `touched` | the keys that have changed while clients wait |
-//! | `trial` | what writes would do, for programs of clients |
+//! | `changed_keys` | the keys that have changed while clients wait |
+//! | `overlay` | what writes would do, for programs of clients |
 //! | `meta` | the shard's record in a checkpoint |
 //!
 //! Invariants:
@@ -59,9 +59,12 @@ pub(crate) use locks::hash;
 pub use meta::Handovers;
 pub use meta::ShardMeta;
 pub(crate) use overlay::OverlayContext;
-pub use overlay::{LockedRows, Trial, TrialClock, TrialError, Unlocked};
+pub use overlay::{LockedRows, Overlay, OverlayClock, OverlayError, UnlockedReads};
 pub use strings::parse_integer;
 pub use transaction_table::Transactions;
+
+#[doc(hidden)]
+pub use crate::compat::in_machine::*;
 
 use crate::codec::Writer;
 use crate::command::{
@@ -72,7 +75,7 @@ use crate::descriptor::Descriptor;
 use crate::format::{FORMAT_10, FORMAT_20, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format};
 use crate::members::Members;
 use bytes::{Bytes, BytesMut};
-use execution::{Missing, Run};
+use execution::{Execution, MissingRows};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::Index;
 use flotilla_storage::store::{Row, RowChange, Shard};
@@ -120,11 +123,11 @@ pub struct Machine {
     recent_writes: RecentWrites,
     handovers: Handovers,
     history: History,
-    touched: Touched,
+    changed_keys: ChangedKeys,
     /// False if certainly no page of a collection is stored. Not known after a start.
     may_have_pages: bool,
     /// The shard has risen to collections since the start, and no search has shown yet that all keys are renamed.
-    may_hide_keys: bool,
+    may_have_legacy_keys: bool,
     /// Above the version that the shard had before the last write of a page.
     pages_written_at: u64,
 }
@@ -138,7 +141,7 @@ impl Machine {
             format: meta.format,
             newest: FORMAT_NEWEST,
             pages_written_at: 0,
-            may_hide_keys: false,
+            may_have_legacy_keys: false,
             may_have_pages: shard.version() > 0 && meta.format >= FORMAT_WITH_COLLECTIONS,
             shard,
             stamp_ms: meta.stamp_ms,
@@ -152,7 +155,7 @@ impl Machine {
             recent_writes: RecentWrites::default(),
             handovers: meta.handovers,
             history: meta.history,
-            touched: Touched::default(),
+            changed_keys: ChangedKeys::default(),
         }
     }
 
@@ -248,8 +251,8 @@ impl Machine {
     }
 
     /// The keys that have changed while clients wait here.
-    pub(crate) fn touched(&mut self) -> &mut Touched {
-        &mut self.touched
+    pub(crate) fn changed_keys(&mut self) -> &mut ChangedKeys {
+        &mut self.changed_keys
     }
 
     /// Looks up a write by its name, as of the last applied command.
@@ -324,7 +327,7 @@ impl Machine {
             }
             Change::Write(write) => match self.write(command, write, stamp_ms, fetched) {
                 Ok(outcome) => Applied::Outcome(outcome),
-                Err(Missing(keys)) => return Applied::Missing(keys),
+                Err(MissingRows(keys)) => return Applied::Missing(keys),
             },
         };
         self.sessions.advance(self.stamp_ms, stamp_ms);
@@ -354,7 +357,7 @@ impl Machine {
         write: &Write,
         stamp_ms: u64,
         fetched: &Fetched,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         self.expect_format(write.format());
         if let Write::Transaction { step, .. } = write {
             return self.transaction_step(command, write, step, stamp_ms, fetched);
@@ -418,7 +421,7 @@ impl Machine {
         stamp_ms: u64,
         value_bytes_max: u64,
         fetched: &Fetched,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         match write {
             Write::DeleteRange { range } => return Ok(self.delete_range(range)),
             Write::Watch { range } => {
@@ -430,7 +433,7 @@ impl Machine {
             Write::Restore { restore, step, range } => {
                 self.expect_format(FORMAT_10);
                 if matches!(**step, RestoreStep::Open { .. }) {
-                    self.touched.note_range(range);
+                    self.changed_keys.note_range(range);
                 }
                 return Ok(self.restore(*restore, step, stamp_ms));
             }
@@ -445,17 +448,18 @@ impl Machine {
             }
             _ => {}
         }
-        let mut run = Run::new(&self.shard, fetched, stamp_ms, value_bytes_max);
-        run.has_whole_steps = self.format >= FORMAT_20;
-        let mut outcome = run.write(write).map_err(|missing| run.with_pages_read(missing))?;
-        let has_met_lost = run.has_met_lost();
-        let (changes, expiring_until_ms) = run.finish();
+        let mut execution = Execution::new(&self.shard, fetched, stamp_ms, value_bytes_max);
+        execution.has_whole_steps = self.format >= FORMAT_20;
+        let mut outcome =
+            execution.write(write).map_err(|missing| execution.with_pages_read(missing))?;
+        let has_met_lost = execution.has_met_lost();
+        let (changes, expiring_until_ms) = execution.finish();
         self.expiring_until_ms = self.expiring_until_ms.max(expiring_until_ms);
         if let Some(changes) = changes {
             // Watchers know when rows expire. Many are never reaped, so none is reported.
             let is_reap = matches!(write, Write::Reap { .. });
             if is_reap {
-                self.touched.note(&changes);
+                self.changed_keys.note(&changes);
             }
             _ = if is_reap { self.shard.apply(changes) } else { self.change_rows(changes) };
             if planted(Mutation::RuleBeforeRaise) && self.format < self.newest {
@@ -479,7 +483,7 @@ impl Machine {
             RowChange::Put { key, .. } | RowChange::Restore { key, .. } => Some(key),
             RowChange::Delete { .. } | RowChange::DeleteRange(_) => None,
         }));
-        self.touched.note(&changes);
+        self.changed_keys.note(&changes);
         let watched = self.history.watched(&changes);
         let version = self.shard.apply(changes);
         if !watched.is_empty() {
@@ -520,7 +524,7 @@ impl Machine {
             None => self.shard.version(),
             Some(part) if part == self.descriptor.range && !keeps_other_rows => {
                 self.expiring_until_ms = 0;
-                self.touched.note_range(&part);
+                self.changed_keys.note_range(&part);
                 let version = self.shard.clear();
                 self.history.record(version, self.history.watched(&[RowChange::DeleteRange(part)]));
                 version
@@ -538,13 +542,13 @@ impl Machine {
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
-pub(crate) struct Touched {
+pub(crate) struct ChangedKeys {
     pub(crate) is_on: bool,
     pub(crate) keys: Vec<Bytes>,
     pub(crate) ranges: Vec<KeyRange>,
 }
 
-impl Touched {
+impl ChangedKeys {
     fn note(&mut self, changes: &[RowChange]) {
         if !self.is_on {
             return;

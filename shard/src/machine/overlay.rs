@@ -9,16 +9,16 @@
 //!
 //! * A trial sees one version of the shard, and nothing of other writes. It reads no key that another transaction has
 //!   locked.
-//! * What a program has written counts only after [`Trial::keep`].
+//! * What a program has written counts only after [`Overlay::keep`].
 //!
 //! What is absent: the programs, and when a trial is proposed (`replica::calls`).
 
-use crate::collection::{Head, Kind, Node, Saved};
+use crate::collection::{CollectionWrite, Head, Kind, Node};
 use crate::command::{
     Called, CalledRow, Claim, Entry, Expiry, Guard, NewRow, Step, StepOutcome, TransactionId,
 };
 use crate::format::{FORMAT_20, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format};
-use crate::machine::execution::{Missing, Rows, Run};
+use crate::machine::execution::{Execution, MissingRows, RowSource};
 use crate::machine::locks::Locks;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
@@ -37,14 +37,14 @@ const MANY_PAGES: usize = 6;
 const GROWTH: usize = 8;
 
 /// Rows that were written; `None`: deleted.
-type Written = BTreeMap<Bytes, Option<Row>>;
+type RowWrites = BTreeMap<Bytes, Option<Row>>;
 
 /// Pages that were written, with their latest names; `None`: deleted. Renaming a collection changes no id.
-type WrittenPages = BTreeMap<PageId, (Bytes, Option<Bytes>)>;
+type PageWrites = BTreeMap<PageId, (Bytes, Option<Bytes>)>;
 
 /// Why a program cannot go on here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TrialError {
+pub enum OverlayError {
     /// Another shard has this key.
     Elsewhere(Bytes),
     /// This transaction has locked a key.
@@ -61,7 +61,7 @@ pub enum TrialError {
 
 /// The times by which a trial judges expiry.
 #[derive(Clone, Copy, Debug)]
-pub struct TrialClock {
+pub struct OverlayClock {
     /// The shard's clock, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// How much of the next millisecond has passed too, in nanoseconds.
@@ -72,7 +72,7 @@ pub struct TrialClock {
     pub shift_ms: i64,
 }
 
-impl TrialClock {
+impl OverlayClock {
     fn begun_ms(&self) -> u64 {
         u64::from(self.begun_nanos > 0)
     }
@@ -96,7 +96,7 @@ pub struct LockedRows {
 /// What a trial has read beyond its [`LockedRows`]. It took these keys for absent, to find more of them: its result
 /// does not count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Unlocked {
+pub struct UnlockedReads {
     /// Single keys.
     pub keys: BTreeSet<Bytes>,
     /// Ranges whose keys were listed.
@@ -104,10 +104,10 @@ pub struct Unlocked {
 }
 
 /// The rows before a trial.
-enum Source {
+enum BaseRows {
     /// Those of a shard, and the locks that it had.
     Pinned(Arc<PinnedRows>, Arc<Locks>),
-    Locked(Arc<LockedRows>, RefCell<Unlocked>),
+    Locked(Arc<LockedRows>, RefCell<UnlockedReads>),
 }
 
 impl LockedRows {
@@ -123,11 +123,11 @@ impl LockedRows {
     }
 }
 
-impl Source {
+impl BaseRows {
     fn get(&self, key: &Bytes) -> Result<Option<Row>, StoreError> {
         match self {
-            Source::Pinned(rows, _) => rows.get(key),
-            Source::Locked(locked, unlocked) => {
+            BaseRows::Pinned(rows, _) => rows.get(key),
+            BaseRows::Locked(locked, unlocked) => {
                 let known = locked.rows.get(key);
                 if known.is_none() {
                     unlocked.borrow_mut().keys.insert(key.clone());
@@ -140,8 +140,8 @@ impl Source {
     /// The first [`KEYS_MAX`] rows of `range`, without their values.
     fn keys(&self, range: &KeyRange) -> Result<Vec<(Bytes, Row)>, StoreError> {
         let (locked, unlocked) = match self {
-            Source::Pinned(rows, _) => return rows.keys(range.clone(), KEYS_MAX),
-            Source::Locked(locked, unlocked) => (locked, unlocked),
+            BaseRows::Pinned(rows, _) => return rows.keys(range.clone(), KEYS_MAX),
+            BaseRows::Locked(locked, unlocked) => (locked, unlocked),
         };
         if range.is_empty() {
             return Ok(Vec::new());
@@ -158,9 +158,9 @@ impl Source {
         Ok(keys.map(|key| (key.clone(), row.clone())).collect())
     }
 
-    fn check_unlocked(&self, claim: Claim<'_>) -> Result<(), TrialError> {
-        let Source::Pinned(_, locks) = self else { return Ok(()) };
-        locks.holder(claim, |_| true).map_or(Ok(()), |holder| Err(TrialError::Locked(holder)))
+    fn check_unlocked(&self, claim: Claim<'_>) -> Result<(), OverlayError> {
+        let BaseRows::Pinned(_, locks) = self else { return Ok(()) };
+        locks.holder(claim, |_| true).map_or(Ok(()), |holder| Err(OverlayError::Locked(holder)))
     }
 }
 
@@ -173,7 +173,7 @@ pub(crate) struct OverlayContext {
     /// The version of the rows.
     pub(crate) version: u64,
     pub(crate) format: Format,
-    pub(crate) clock: TrialClock,
+    pub(crate) clock: OverlayClock,
     pub(crate) value_bytes_max: u64,
     pub(crate) entry_bytes_max: usize,
     /// Unique among the overlays of the shard. The numbers of new collections are derived from it.
@@ -181,26 +181,26 @@ pub(crate) struct OverlayContext {
 }
 
 /// Uncommitted writes on top of a fixed version of the rows.
-pub struct Trial {
-    rows: Source,
+pub struct Overlay {
+    rows: BaseRows,
     /// The expiry times that came from a time to live.
     relative: BTreeSet<u64>,
     range: KeyRange,
     /// A backup is being restored there.
     closed: Option<KeyRange>,
     version: u64,
-    clock: TrialClock,
+    clock: OverlayClock,
     value_bytes_max: u64,
     entry_bytes_max: usize,
     /// By earlier programs.
-    kept: Written,
+    kept: RowWrites,
     /// Bytes of these, and of their pages.
     kept_bytes: usize,
     /// By the present one.
-    own: Written,
+    own: RowWrites,
     own_bytes: usize,
-    kept_pages: WrittenPages,
-    own_pages: WrittenPages,
+    kept_pages: PageWrites,
+    own_pages: PageWrites,
     /// Something was written that needs room on the disk.
     stores: bool,
     /// Tells it from the other trials of its shard, for the numbers of new collections; and how many were drawn.
@@ -219,32 +219,36 @@ pub struct Trial {
     damage: RefCell<Option<String>>,
 }
 
-impl Trial {
+impl Overlay {
     /// An overlay over the pinned `rows` of a shard, which had `locks` at that version.
-    pub(crate) fn new(rows: Arc<PinnedRows>, locks: Arc<Locks>, context: OverlayContext) -> Trial {
-        Trial::over(Source::Pinned(rows, locks), context)
+    pub(crate) fn new(
+        rows: Arc<PinnedRows>,
+        locks: Arc<Locks>,
+        context: OverlayContext,
+    ) -> Overlay {
+        Overlay::over(BaseRows::Pinned(rows, locks), context)
     }
 
     /// An overlay over the rows that a transaction has locked. It may write `bytes_max` bytes.
-    pub fn over_locked(rows: Arc<LockedRows>, bytes_max: usize) -> Trial {
+    pub fn over_locked(rows: Arc<LockedRows>, bytes_max: usize) -> Overlay {
         let LockedRows { version, now_ms, value_bytes_max, .. } = *rows;
         let context = OverlayContext {
             range: KeyRange::whole(),
             closed: None,
             version: version.saturating_sub(1),
             format: FORMAT_NEWEST,
-            clock: TrialClock { now_ms, begun_nanos: 0, revealed_ms: now_ms, shift_ms: 0 },
+            clock: OverlayClock { now_ms, begun_nanos: 0, revealed_ms: now_ms, shift_ms: 0 },
             value_bytes_max,
             entry_bytes_max: bytes_max,
             serial: 0,
         };
-        Trial::over(Source::Locked(rows, RefCell::default()), context)
+        Overlay::over(BaseRows::Locked(rows, RefCell::default()), context)
     }
 
-    fn over(rows: Source, context: OverlayContext) -> Trial {
+    fn over(rows: BaseRows, context: OverlayContext) -> Overlay {
         let OverlayContext { range, closed, version, format, clock, .. } = context;
         let OverlayContext { value_bytes_max, entry_bytes_max, serial, .. } = context;
-        Trial {
+        Overlay {
             rows,
             relative: BTreeSet::new(),
             range,
@@ -253,12 +257,12 @@ impl Trial {
             clock,
             value_bytes_max,
             entry_bytes_max,
-            kept: Written::new(),
+            kept: RowWrites::new(),
             kept_bytes: 0,
-            own: Written::new(),
+            own: RowWrites::new(),
             own_bytes: 0,
-            kept_pages: WrittenPages::new(),
-            own_pages: WrittenPages::new(),
+            kept_pages: PageWrites::new(),
+            own_pages: PageWrites::new(),
             stores: false,
             serial,
             draws: Cell::new(0),
@@ -291,13 +295,13 @@ impl Trial {
     ///
     /// # Errors
     ///
-    /// [`TrialError`]; nothing was done then.
-    pub fn execute(&mut self, step: Step) -> Result<StepOutcome, TrialError> {
+    /// [`OverlayError`]; nothing was done then.
+    pub fn execute(&mut self, step: Step) -> Result<StepOutcome, OverlayError> {
         match step {
             Step::Get { key } => {
                 self.check_range(&key)?;
-                let run = self.run();
-                let mut found = run.present(&key).map_err(|_| self.unread())?;
+                let execution = self.execution();
+                let mut found = execution.present(&key).map_err(|_| self.unread())?;
                 found.iter_mut().for_each(|entry| self.convert(entry));
                 Ok(StepOutcome::Value(found))
             }
@@ -307,21 +311,21 @@ impl Trial {
                 checked?;
                 write.shift_times(self.clock.shift_ms);
                 write.prolong(self.clock.begun_ms());
-                if let Source::Locked(..) = self.rows {
+                if let BaseRows::Locked(..) = self.rows {
                     write.for_each_expiry(&mut |expiry| {
                         if let Expiry::After(after_ms) = expiry {
                             self.relative.insert(self.clock.now_ms.saturating_add(*after_ms));
                         }
                     });
                 }
-                let mut run = self.run();
-                let mut outcome = run.write(&write).map_err(|_| self.unread())?;
+                let mut execution = self.execution();
+                let mut outcome = execution.write(&write).map_err(|_| self.unread())?;
                 outcome.for_each_entry(&mut |entry| self.convert(entry));
-                let changes = run.finish().0.unwrap_or_default();
+                let changes = execution.finish().0.unwrap_or_default();
                 self.stores |= changes.iter().any(|change| matches!(change, RowChange::Put { .. }));
                 changes.into_iter().for_each(|change| self.note(change));
                 if self.own_bytes > self.entry_bytes_max {
-                    return Err(TrialError::TooLarge);
+                    return Err(OverlayError::TooLarge);
                 }
                 Ok(StepOutcome::Written(outcome))
             }
@@ -332,11 +336,11 @@ impl Trial {
     ///
     /// # Errors
     ///
-    /// As [`Trial::execute`].
-    pub fn holds(&self, guards: &[Guard]) -> Result<bool, TrialError> {
+    /// As [`Overlay::execute`].
+    pub fn holds(&self, guards: &[Guard]) -> Result<bool, OverlayError> {
         for guard in guards {
             self.check_range(&guard.key)?;
-            let found = self.run().present(&guard.key).map_err(|_| self.unread())?;
+            let found = self.execution().present(&guard.key).map_err(|_| self.unread())?;
             if found.map_or(0, |entry| entry.version) != guard.version {
                 return Ok(false);
             }
@@ -348,20 +352,20 @@ impl Trial {
     ///
     /// # Errors
     ///
-    /// [`TrialError::Elsewhere`] if other shards have a part of the range.
+    /// [`OverlayError::Elsewhere`] if other shards have a part of the range.
     pub fn keys(
         &self,
         range: &KeyRange,
         mut visit: impl FnMut(&Bytes) -> bool,
-    ) -> Result<(), TrialError> {
+    ) -> Result<(), OverlayError> {
         if !self.range.covers(range) {
-            return Err(TrialError::Elsewhere(match &self.range.end {
+            return Err(OverlayError::Elsewhere(match &self.range.end {
                 Some(end) if self.range.encloses(&range.start) => end.clone(),
                 _ => range.start.clone(),
             }));
         }
         if self.closed.as_ref().is_some_and(|closed| closed.clip(range).is_some()) {
-            return Err(TrialError::Restoring);
+            return Err(OverlayError::Restoring);
         }
         self.rows.check_unlocked(Claim::Range(range))?;
         self.reads_ranges.set(true);
@@ -451,7 +455,7 @@ impl Trial {
 
     /// What a transaction has written and kept, in key order, and what it has read without a lock. Times to live stay
     /// such: the clocks of its shards may differ.
-    pub fn into_rows(mut self) -> (Vec<NewRow>, Unlocked) {
+    pub fn into_rows(mut self) -> (Vec<NewRow>, UnlockedReads) {
         self.name_pages();
         let now_ms = self.now_ms();
         let expiry = |row: &Row| match row.expires_at_ms {
@@ -465,8 +469,8 @@ impl Trial {
             NewRow { key, value: row.map(|row| row.value), expiry, kind }
         };
         let unlocked = match self.rows {
-            Source::Pinned(..) => Unlocked::default(),
-            Source::Locked(_, unlocked) => unlocked.into_inner(),
+            BaseRows::Pinned(..) => UnlockedReads::default(),
+            BaseRows::Locked(_, unlocked) => unlocked.into_inner(),
         };
         (self.kept.into_iter().map(new_row).collect(), unlocked)
     }
@@ -497,19 +501,24 @@ impl Trial {
         entry.convert_times(Some(clock_ms), self.clock.shift_ms);
     }
 
-    fn run(&self) -> Run<'_> {
-        Run::over(Rows::Tried(self), self.version + 1, self.now_ms(), self.value_bytes_max)
+    fn execution(&self) -> Execution<'_> {
+        Execution::over(
+            RowSource::Overlay(self),
+            self.version + 1,
+            self.now_ms(),
+            self.value_bytes_max,
+        )
     }
 
-    fn check_range(&self, key: &Bytes) -> Result<(), TrialError> {
+    fn check_range(&self, key: &Bytes) -> Result<(), OverlayError> {
         if self.format < FORMAT_20 && pages::is_alias(key) {
-            return Err(TrialError::Unread(crate::format::ALIAS_TOO_EARLY.to_owned()));
+            return Err(OverlayError::Unread(crate::format::ALIAS_TOO_EARLY.to_owned()));
         }
         if !self.range.contains(key) {
-            return Err(TrialError::Elsewhere(key.clone()));
+            return Err(OverlayError::Elsewhere(key.clone()));
         }
         match self.closed.as_ref().is_some_and(|closed| closed.contains(key)) {
-            true => Err(TrialError::Restoring),
+            true => Err(OverlayError::Restoring),
             false => self.rows.check_unlocked(Claim::Key(key)),
         }
     }
@@ -538,7 +547,7 @@ impl Trial {
     }
 
     /// The row of `key` before the next write.
-    pub(super) fn find(&self, key: &Bytes) -> Result<Option<Row>, Missing> {
+    pub(super) fn find(&self, key: &Bytes) -> Result<Option<Row>, MissingRows> {
         if pages::is_name(key) {
             return self.find_page(key);
         }
@@ -558,11 +567,11 @@ impl Trial {
         Ok(found)
     }
 
-    fn read_row(&self, key: &Bytes) -> Result<Option<Row>, Missing> {
+    fn read_row(&self, key: &Bytes) -> Result<Option<Row>, MissingRows> {
         self.rows.get(key).map_err(|error| {
             self.note_failure(&error);
             *self.error.borrow_mut() = Some(error.to_string());
-            Missing(Vec::new())
+            MissingRows(Vec::new())
         })
     }
 
@@ -571,15 +580,15 @@ impl Trial {
         self.damage.borrow().clone()
     }
 
-    fn note_failure(&self, error: &StoreError) -> TrialError {
+    fn note_failure(&self, error: &StoreError) -> OverlayError {
         if matches!(error, StoreError::Corrupt { .. }) {
             *self.damage.borrow_mut() = Some(error.to_string());
         }
-        TrialError::Unread(error.to_string())
+        OverlayError::Unread(error.to_string())
     }
 
-    fn unread(&self) -> TrialError {
-        TrialError::Unread(self.error.borrow_mut().take().unwrap_or_default())
+    fn unread(&self) -> OverlayError {
+        OverlayError::Unread(self.error.borrow_mut().take().unwrap_or_default())
     }
 
     /// False while the shard has a format without collections.
@@ -591,12 +600,12 @@ impl Trial {
     ///
     /// # Errors
     ///
-    /// As [`Trial::execute`].
-    pub fn value(&self, key: &Bytes) -> Result<Option<(Kind, Bytes)>, TrialError> {
+    /// As [`Overlay::execute`].
+    pub fn value(&self, key: &Bytes) -> Result<Option<(Kind, Bytes)>, OverlayError> {
         Ok(self.living(key)?.map(|row| (Kind::of(row.flags), row.value)))
     }
 
-    fn living(&self, key: &Bytes) -> Result<Option<Row>, TrialError> {
+    fn living(&self, key: &Bytes) -> Result<Option<Row>, OverlayError> {
         self.check_range(key)?;
         let found = self.find(key).map_err(|_| self.unread())?;
         Ok(found.filter(|row| !row.is_expired(self.now_ms())))
@@ -606,8 +615,8 @@ impl Trial {
     ///
     /// # Errors
     ///
-    /// [`TrialError::Unread`].
-    pub fn page(&self, name: &Bytes) -> Result<Option<Bytes>, TrialError> {
+    /// [`OverlayError::Unread`].
+    pub fn page(&self, name: &Bytes) -> Result<Option<Bytes>, OverlayError> {
         let found = self.find_page(name).map_err(|_| self.unread())?;
         if found.is_none() {
             self.ask_for_more(name);
@@ -636,9 +645,9 @@ impl Trial {
     ///
     /// # Errors
     ///
-    /// As [`Trial::execute`].
-    pub fn save(&mut self, saved: Saved, stores: bool) -> Result<(), TrialError> {
-        let Saved { key, kind, head, existed, pages } = saved;
+    /// As [`Overlay::execute`].
+    pub fn save(&mut self, saved: CollectionWrite, stores: bool) -> Result<(), OverlayError> {
+        let CollectionWrite { key, kind, head, existed, pages } = saved;
         self.check_range(&key)?;
         let before = if existed { self.living(&key)? } else { None };
         let change = |key, value: Option<Bytes>, flags, expires_at_ms| match value {
@@ -648,14 +657,14 @@ impl Trial {
         self.note(change(key, head, kind as u8, before.and_then(|row| row.expires_at_ms)));
         pages.into_iter().for_each(|(name, page)| self.note(change(name, page, 0, None)));
         self.stores |= stores;
-        if self.own_bytes > self.entry_bytes_max { Err(TrialError::TooLarge) } else { Ok(()) }
+        if self.own_bytes > self.entry_bytes_max { Err(OverlayError::TooLarge) } else { Ok(()) }
     }
 
     pub(super) fn is_over_locked(&self) -> bool {
-        matches!(self.rows, Source::Locked(..))
+        matches!(self.rows, BaseRows::Locked(..))
     }
 
-    fn find_page(&self, name: &Bytes) -> Result<Option<Row>, Missing> {
+    fn find_page(&self, name: &Bytes) -> Result<Option<Row>, MissingRows> {
         let written = PageId::of(name)
             .and_then(|id| self.own_pages.get(&id).or_else(|| self.kept_pages.get(&id)));
         match written {
@@ -677,7 +686,7 @@ impl Trial {
 
     /// A transaction lacks the page `name`: has it ask for others of that collection too, if it seems to need many.
     fn ask_for_more(&self, name: &Bytes) {
-        let (Source::Locked(locked, unlocked), Some(id)) = (&self.rows, PageId::of(name)) else {
+        let (BaseRows::Locked(locked, unlocked), Some(id)) = (&self.rows, PageId::of(name)) else {
             return;
         };
         let key = pages::key_of(name);

@@ -1,12 +1,12 @@
 //! Writes that compute a new value from the old one: sums and parts of strings.
 
-use super::execution::{Missing, Run, failed, is_collection};
+use super::execution::{Execution, MissingRows, failed, is_collection};
 use super::float::Float;
 use crate::command::{CommandFailure, Entry, WriteOutcome};
 use bytes::{Bytes, BytesMut};
 
-impl Run<'_> {
-    pub(super) fn add(&mut self, key: &Bytes, delta: i64) -> Result<WriteOutcome, Missing> {
+impl Execution<'_> {
+    pub(super) fn add(&mut self, key: &Bytes, delta: i64) -> Result<WriteOutcome, MissingRows> {
         let current = self.present(key)?;
         if is_collection(current.as_ref()) {
             return failed(CommandFailure::WrongType);
@@ -29,7 +29,7 @@ impl Run<'_> {
         &mut self,
         key: &Bytes,
         delta: &Bytes,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         let current = self.present(key)?;
         if is_collection(current.as_ref()) {
             return failed(CommandFailure::WrongType);
@@ -52,7 +52,11 @@ impl Run<'_> {
         Ok(WriteOutcome::Float(sum))
     }
 
-    pub(super) fn append(&mut self, key: &Bytes, value: &Bytes) -> Result<WriteOutcome, Missing> {
+    pub(super) fn append(
+        &mut self,
+        key: &Bytes,
+        value: &Bytes,
+    ) -> Result<WriteOutcome, MissingRows> {
         let current = self.present(key)?;
         if is_collection(current.as_ref()) {
             return failed(CommandFailure::WrongType);
@@ -74,7 +78,7 @@ impl Run<'_> {
         key: &Bytes,
         offset: u64,
         value: &Bytes,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         let current = self.present(key)?;
         if is_collection(current.as_ref()) {
             return failed(CommandFailure::WrongType);

@@ -25,7 +25,7 @@ const SLOTS: usize = 512;
 pub struct Transactions {
     /// Shared with the programs that run meanwhile.
     locks: Arc<Locks>,
-    owed: BTreeMap<TransactionId, Owed>,
+    owed: BTreeMap<TransactionId, OwedRows>,
     owed_bytes: usize,
     /// The shard's version when a transaction last wrote here; 0: none has.
     written_at: u64,
@@ -33,7 +33,7 @@ pub struct Transactions {
 
 /// The rows that other shards get from a transaction that was decided here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Owed {
+struct OwedRows {
     transaction: Transaction,
     /// Their times to live count from then.
     stamp_ms: u64,
@@ -54,7 +54,7 @@ struct Slot {
     earlier: u64,
 }
 
-impl Owed {
+impl OwedRows {
     fn bytes(&self) -> usize {
         let rows = &self.decision.rows;
         self.transaction.anchor.len() + rows_bytes(rows) + (rows.len() + 3) * ROW_OVERHEAD_BYTES
@@ -97,7 +97,7 @@ impl Transactions {
     }
 
     pub(super) fn owe(&mut self, transaction: Transaction, stamp_ms: u64, decision: Decision) {
-        let owed = Owed { transaction, stamp_ms, decision };
+        let owed = OwedRows { transaction, stamp_ms, decision };
         self.owed_bytes += owed.bytes();
         self.owed.insert(owed.transaction.id(), owed);
     }

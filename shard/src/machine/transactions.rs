@@ -12,7 +12,7 @@
 //!
 //! What is absent: the order of the steps (the router's), and time (`replica::locks`).
 
-use super::execution::{ATOMIC_BYTES_MAX, Expires, Missing, Run};
+use super::execution::{ATOMIC_BYTES_MAX, Execution, MissingRows, ResolvedExpiry};
 use super::sessions::SessionLookup;
 use super::{Fetched, Machine, Transactions};
 use crate::command::{
@@ -58,7 +58,7 @@ impl Machine {
         step: &TransactionStep,
         stamp_ms: u64,
         fetched: &Fetched,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         if !self.is_for_this_shard(write, step) {
             return Ok(WriteOutcome::Failed(CommandFailure::OutOfRange));
         }
@@ -67,8 +67,9 @@ impl Machine {
                 if let Some(refused) = self.lock_refusal(write, lock) {
                     return Ok(refused);
                 }
-                let mut run = Run::new(&self.shard, fetched, stamp_ms, command.value_bytes_max);
-                let (outcome, has_met_lost) = (run.write(write)?, run.has_met_lost());
+                let mut execution =
+                    Execution::new(&self.shard, fetched, stamp_ms, command.value_bytes_max);
+                let (outcome, has_met_lost) = (execution.write(write)?, execution.has_met_lost());
                 // Also if it fails: on other replicas the rows may be sound.
                 self.transactions.lock(lock);
                 self.note_name(&lock.transaction.name, stamp_ms);
@@ -219,10 +220,10 @@ impl Machine {
         }
         let mut changes = Vec::with_capacity(rows.len());
         for NewRow { key, value, expiry, kind } in rows.iter().cloned() {
-            let (value, expires_at_ms) = match (value, Expires::of(expiry, None, stamp_ms)) {
-                (Some(value), Expires::Never) => (value, None),
-                (Some(value), Expires::At(at_ms)) => (value, Some(at_ms)),
-                (None, _) | (_, Expires::Passed) => {
+            let (value, expires_at_ms) = match (value, ResolvedExpiry::of(expiry, None, stamp_ms)) {
+                (Some(value), ResolvedExpiry::Never) => (value, None),
+                (Some(value), ResolvedExpiry::At(at_ms)) => (value, Some(at_ms)),
+                (None, _) | (_, ResolvedExpiry::Passed) => {
                     changes.push(RowChange::Delete { key });
                     continue;
                 }
@@ -236,9 +237,9 @@ impl Machine {
     }
 }
 
-impl Run<'_> {
+impl Execution<'_> {
     /// Reads what a transaction needs of the keys that it locks.
-    pub(super) fn read_locked(&self, lock: &Lock) -> Result<WriteOutcome, Missing> {
+    pub(super) fn read_locked(&self, lock: &Lock) -> Result<WriteOutcome, MissingRows> {
         let guards_hold = self.hold(&lock.guards)?;
         let rows = self.all_present(&lock.reads)?;
         let (version, value_bytes_max) = (self.version_before(), self.value_bytes_max);

@@ -17,7 +17,7 @@ use super::Replica;
 use crate::command::{Transaction, TransactionId};
 use crate::machine::{Handovers, ShardMeta, Transactions};
 use crate::replica::effects::{Effects, Now, answer, refuse};
-use crate::replica::locks::Waiter;
+use crate::replica::locks::BlockedRequest;
 use crate::replica::reads::{ColdRead, ReadRequest};
 use crate::request::{Answer, Consistency, CutAnswer, CutStep, Operation, PinnedShard, Refusal};
 use bytes::Bytes;
@@ -42,43 +42,43 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 const PINS_MAX: usize = 16;
 
 /// How often the room for kept rows is checked.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The moments that backups have asked for, by their numbers.
 #[derive(Default)]
-pub(super) struct Cuts {
-    pub(super) drain: Option<Drain>,
-    pub(super) hold: Option<Hold>,
-    pub(super) pins: BTreeMap<u64, Pin>,
-    pub(super) checked_at: Time,
+pub(super) struct BackupPoints {
+    pub(super) drain: Option<LockDrain>,
+    hold: Option<WriteHold>,
+    pub(super) pins: BTreeMap<u64, PinnedPoint>,
+    checked_at: Time,
 }
 
 /// New locks are refused for this moment.
-pub(super) struct Drain {
-    pub(super) cut: u64,
-    pub(super) until: Time,
+struct LockDrain {
+    point: u64,
+    until: Time,
     /// See [`CutStep::Drain`](crate::CutStep::Drain).
-    pub(super) lost: Vec<KeyRange>,
+    lost: Vec<KeyRange>,
 }
 
 /// Writes are held back for this moment.
-pub(super) struct Hold {
-    pub(super) cut: u64,
+struct WriteHold {
+    point: u64,
     /// The leadership in which it began.
-    pub(super) term: Term,
+    term: Term,
     /// Everything that was proposed before it.
-    pub(super) index: Index,
-    pub(super) until: Time,
+    index: Index,
+    until: Time,
 }
 
-pub(super) struct Pin {
-    pub(super) rows: Arc<PinnedRows>,
-    pub(super) record: Bytes,
-    pub(super) pinned: PinnedShard,
-    pub(super) asked_at: Time,
+struct PinnedPoint {
+    rows: Arc<PinnedRows>,
+    record: Bytes,
+    pinned: PinnedShard,
+    asked_at: Time,
 }
 
-impl Cuts {
+impl BackupPoints {
     /// When the replica needs a tick for this; never if nothing is kept.
     pub(super) fn next_tick(&self) -> Option<Time> {
         let held = self.hold.as_ref().map(|hold| hold.until);
@@ -94,57 +94,57 @@ impl Cuts {
 
 impl Replica {
     /// True while new writes have to wait for a backup.
-    pub(super) fn holds_writes(&self, now: &Now) -> bool {
-        self.cuts.hold.as_ref().is_some_and(|hold| {
+    pub(super) fn holds_writes_for_backup(&self, now: &Now) -> bool {
+        self.backup_points.hold.as_ref().is_some_and(|hold| {
             now.time < hold.until && self.leads() && self.raft.term() == hold.term
         })
     }
 
-    /// A transaction whose locks keep `cut` from pinning.
-    fn unfinished(&self, cut: u64) -> Option<TransactionId> {
-        let drain = self.cuts.drain.as_ref().filter(|drain| drain.cut == cut);
+    /// A transaction whose locks keep `point` from pinning.
+    fn unfinished(&self, point: u64) -> Option<TransactionId> {
+        let drain = self.backup_points.drain.as_ref().filter(|drain| drain.point == point);
         let lost = drain.map_or(&[][..], |drain| &drain.lost);
         let can_end = |it: &&Transaction| !lost.iter().any(|shard| shard.contains(&it.anchor));
         let applied = self.machine.transactions().locks().transactions();
-        let found = applied.chain(self.locking.proposed.transactions()).find(can_end);
+        let found = applied.chain(self.locks.proposed.transactions()).find(can_end);
         found.map(Transaction::id).filter(|_| !planted(Mutation::PinBesideLock))
     }
 
     /// Answers once no lock is left. Only the arrival of the step begins to refuse locks: one that has waited may
     /// belong to a backup that has been given up since.
-    fn drain(&mut self, cut: u64, read: ReadRequest, effects: &mut Effects) {
+    fn drain(&mut self, point: u64, read: ReadRequest, effects: &mut Effects) {
         if !self.leads() {
             return refuse(read.reply, read.permit, self.not_leader(self.raft.leader()), effects);
         }
-        if self.cuts.drain.as_ref().is_some_and(|drain| drain.cut != cut) {
+        if self.backup_points.drain.as_ref().is_some_and(|drain| drain.point != point) {
             let refusal = Refusal::Busy { retry_after: self.options.retry_after };
             return refuse(read.reply, read.permit, refusal, effects);
         }
-        match self.unfinished(cut) {
-            Some(id) => self.locking.wait_for_lock(id, Waiter::Read(read), effects),
+        match self.unfinished(point) {
+            Some(id) => self.locks.wait_for_lock(id, BlockedRequest::Read(read), effects),
             None => answer(read.reply, Ok(Answer::Cut(CutAnswer::Done)), effects),
         }
     }
 
     /// Handles a step that has just arrived.
-    pub(super) fn cut_step(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
-        let Operation::Cut { cut, step, .. } = &read.operation else {
+    pub(super) fn backup_step(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
+        let Operation::Cut { cut: point, step, .. } = &read.operation else {
             unreachable!("only steps of a moment come here")
         };
-        let cut = *cut;
+        let point = *point;
         match step {
             // At once, so that a `Release` behind it ends it. `Pin` finds locks that a new leader has not applied yet.
-            CutStep::Drain { lost } if self.leads() && !self.cuts.is_draining(now) => {
+            CutStep::Drain { lost } if self.leads() && !self.backup_points.is_draining(now) => {
                 let (until, lost) = (now.time + DRAIN_MAX, lost.clone());
-                self.cuts.drain = Some(Drain { cut, until, lost });
-                self.serve_cut(now, read, effects);
+                self.backup_points.drain = Some(LockDrain { point, until, lost });
+                self.serve_backup_step(now, read, effects);
             }
             CutStep::Pin if !self.leads() => {
                 let refusal = self.not_leader(self.raft.leader());
                 refuse(read.reply, read.permit, refusal, effects);
             }
-            CutStep::Pin if self.cuts.pins.contains_key(&cut) => {
-                self.serve_cut(now, read, effects);
+            CutStep::Pin if self.backup_points.pins.contains_key(&point) => {
+                self.serve_backup_step(now, read, effects);
             }
             CutStep::Pin if self.machine.restoring().is_some() => {
                 refuse(read.reply, read.permit, Refusal::Restoring, effects);
@@ -152,7 +152,7 @@ impl Replica {
             CutStep::Pin if now.conditions.is_disk_scarce => {
                 refuse(read.reply, read.permit, Refusal::DiskFull, effects);
             }
-            CutStep::Pin if self.is_held_for_another(now, cut) => {
+            CutStep::Pin if self.is_held_for_another(now, point) => {
                 let refusal = Refusal::Busy { retry_after: self.options.retry_after };
                 refuse(read.reply, read.permit, refusal, effects);
             }
@@ -160,7 +160,7 @@ impl Replica {
                 let (term, until) = (self.raft.term(), now.time + HOLD_MAX);
                 // Everything proposed so far belongs to the cut, by whichever leader.
                 let index = self.raft.last().index;
-                self.cuts.hold = Some(Hold { cut, term, index, until });
+                self.backup_points.hold = Some(WriteHold { point, term, index, until });
                 self.reads.wait_for(index, read);
                 self.needs_turn = true;
             }
@@ -169,44 +169,50 @@ impl Replica {
             | CutStep::Record
             | CutStep::Chunk { .. }
             | CutStep::Keep
-            | CutStep::Release => self.serve_cut(now, read, effects),
+            | CutStep::Release => self.serve_backup_step(now, read, effects),
         }
     }
 
-    fn is_held_for_another(&self, now: &Now, cut: u64) -> bool {
-        let is_full = self.cuts.pins.len() >= PINS_MAX && !self.cuts.pins.contains_key(&cut);
-        let hold = self.cuts.hold.as_ref().filter(|_| self.holds_writes(now));
-        is_full || hold.is_some_and(|hold| hold.cut != cut)
+    fn is_held_for_another(&self, now: &Now, point: u64) -> bool {
+        let is_full = self.backup_points.pins.len() >= PINS_MAX
+            && !self.backup_points.pins.contains_key(&point);
+        let hold = self.backup_points.hold.as_ref().filter(|_| self.holds_writes_for_backup(now));
+        is_full || hold.is_some_and(|hold| hold.point != point)
     }
 
     /// Answers a step whose conditions are met: for `Pin`, everything proposed before is applied; for
     /// `Confirm`, the leadership was confirmed since it arrived.
-    pub(super) fn serve_cut(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
-        let Operation::Cut { cut, step, range } = &read.operation else {
+    pub(super) fn serve_backup_step(
+        &mut self,
+        now: &Now,
+        read: ReadRequest,
+        effects: &mut Effects,
+    ) {
+        let Operation::Cut { cut: point, step, range } = &read.operation else {
             unreachable!("only steps of a moment come here")
         };
-        let cut = *cut;
+        let point = *point;
         if let CutStep::Drain { .. } = step {
-            return self.drain(cut, read, effects);
+            return self.drain(point, read, effects);
         }
         // Keys that have come since the router looked would be in two shards of the cut.
         let is_whole = self.machine.restoring().is_none()
-            && self.unfinished(cut).is_none()
+            && self.unfinished(point).is_none()
             && range.covers(&self.descriptor().range);
         if matches!(step, CutStep::Confirm | CutStep::Release) {
-            self.cuts.drain.take_if(|drain| drain.cut == cut);
+            self.backup_points.drain.take_if(|drain| drain.point == point);
         }
-        let hold = self.cuts.hold.as_ref().filter(|hold| hold.cut == cut);
-        let is_held = hold.is_some() && self.holds_writes(now);
+        let hold = self.backup_points.hold.as_ref().filter(|hold| hold.point == point);
+        let is_held = hold.is_some() && self.holds_writes_for_backup(now);
         let is_applied = hold.is_some_and(|hold| hold.index <= self.apply_queue.applied().index);
-        if let Some(pin) = self.cuts.pins.get_mut(&cut) {
+        if let Some(pin) = self.backup_points.pins.get_mut(&point) {
             pin.asked_at = now.time;
         }
-        let pin = self.cuts.pins.get(&cut);
+        let pin = self.backup_points.pins.get(&point);
         let found = match (step, pin) {
             (CutStep::Pin, Some(pin)) if is_held => CutAnswer::Pinned(pin.pinned.clone()),
             (CutStep::Pin, None) if is_held && is_applied && is_whole => {
-                CutAnswer::Pinned(self.pin(now, cut))
+                CutAnswer::Pinned(self.pin(now, point))
             }
             // Late: the rows may be read already.
             (CutStep::Pin, _) => CutAnswer::Over,
@@ -223,7 +229,7 @@ impl Replica {
             (CutStep::Keep, Some(_)) => CutAnswer::Done,
             _ => {
                 // It is over, or the attempt is void.
-                self.cuts.pins.remove(&cut);
+                self.backup_points.pins.remove(&point);
                 if is_held {
                     self.end_hold();
                 }
@@ -236,7 +242,7 @@ impl Replica {
         answer(read.reply, Ok(Answer::Cut(found)), effects);
     }
 
-    fn pin(&mut self, now: &Now, cut: u64) -> PinnedShard {
+    fn pin(&mut self, now: &Now, point: u64) -> PinnedShard {
         let shard = self.machine.shard();
         let view = shard.view().at(self.machine.stamp_ms());
         let rows = Arc::new(view.pin_rows().within(self.descriptor().range.clone()));
@@ -248,8 +254,8 @@ impl Replica {
         // All shards have the rows that this one still owes.
         let (transactions, handovers) = (Transactions::default(), Handovers::default());
         let record = ShardMeta { transactions, handovers, ..self.machine.meta() }.encode();
-        let pin = Pin { rows, record, pinned: pinned.clone(), asked_at: now.time };
-        self.cuts.pins.insert(cut, pin);
+        let pin = PinnedPoint { rows, record, pinned: pinned.clone(), asked_at: now.time };
+        self.backup_points.pins.insert(point, pin);
         pinned
     }
 
@@ -275,28 +281,28 @@ impl Replica {
     }
 
     fn end_hold(&mut self) {
-        self.cuts.hold = None;
+        self.backup_points.hold = None;
         self.needs_turn = true;
     }
 
     /// Lets rows go that are no longer read, or for which there is no room.
-    pub(super) fn check_cuts(&mut self, now: &Now) {
-        let moments = &mut self.cuts;
-        if moments.hold.as_ref().is_some_and(|hold| hold.until <= now.time) {
-            moments.hold = None;
+    pub(super) fn check_backup_points(&mut self, now: &Now) {
+        let backup_points = &mut self.backup_points;
+        if backup_points.hold.as_ref().is_some_and(|hold| hold.until <= now.time) {
+            backup_points.hold = None;
             self.needs_turn = true;
         }
-        if moments.pins.is_empty() || now.time < moments.checked_at + CHECK_INTERVAL {
+        if backup_points.pins.is_empty() || now.time < backup_points.checked_at + CHECK_INTERVAL {
             return;
         }
-        moments.checked_at = now.time;
+        backup_points.checked_at = now.time;
         if now.conditions.is_disk_scarce || now.conditions.is_memory_full {
             tracing::warn!(
                 group = self.group.0,
                 "a backup is given up: there is no room for its rows"
             );
-            moments.pins.clear();
+            backup_points.pins.clear();
         }
-        moments.pins.retain(|_, pin| pin.asked_at + IDLE_MAX > now.time);
+        backup_points.pins.retain(|_, pin| pin.asked_at + IDLE_MAX > now.time);
     }
 }

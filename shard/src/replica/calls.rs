@@ -23,10 +23,10 @@
 //! What is absent: the programs (the engine's).
 
 use super::Replica;
-use crate::calls::{CallBatch, CallEnd, CallsRan, NO_INTERPRETER};
+use crate::calls::{CallBatch, CallBatchResult, CallEnd, NO_INTERPRETER};
 use crate::command::{Call, CalledRow, CommandFailure, Origin, Write, WriteOutcome};
 use crate::format::FORMAT_10;
-use crate::machine::TrialClock;
+use crate::machine::OverlayClock;
 use crate::machine::sessions::{SessionLookup, SessionTable};
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::request::{Answer, Operation, Refusal, Request};
@@ -77,22 +77,16 @@ fn call_of(request: &Request) -> &Call {
 
 /// The replies that a leader has given without an entry in the log, in its present term.
 #[derive(Default)]
-pub(super) struct Unlogged {
-    pub(super) term: Term,
-    pub(super) replies: SessionTable,
+struct UnloggedReplies {
+    term: Term,
+    replies: SessionTable,
 }
 
-impl Unlogged {
+impl UnloggedReplies {
     /// The call of `origin` was answered with `outcome`.
-    pub(super) fn record(
-        &mut self,
-        now: Time,
-        term: Term,
-        origin: &Origin,
-        outcome: &WriteOutcome,
-    ) {
+    fn record(&mut self, now: Time, term: Term, origin: &Origin, outcome: &WriteOutcome) {
         if self.term != term {
-            *self = Unlogged { term, replies: SessionTable::default() };
+            *self = UnloggedReplies { term, replies: SessionTable::default() };
         }
         let is_short = outcome.payload_bytes() <= REPLY_BYTES_MAX;
         if is_short && self.replies.look_up(origin) == SessionLookup::Never {
@@ -114,45 +108,45 @@ impl Unlogged {
 pub(super) struct Calls {
     pub(super) waiting: VecDeque<Request>,
     /// Those that take long, until some others have ended.
-    pub(super) long: VecDeque<Request>,
-    pub(super) running: BTreeMap<u64, Batch>,
+    long: VecDeque<Request>,
+    running: BTreeMap<u64, RunningBatch>,
     /// By the position of their entries. After a change of leader later ones may have lower indices.
-    pub(super) proposed: BTreeMap<(Index, Term), Proposed>,
+    proposed: BTreeMap<(Index, Term), ProposedBatch>,
     /// The number of batches so far.
     pub(super) batches: u64,
-    pub(super) unlogged: Unlogged,
+    unlogged: UnloggedReplies,
     /// Attempts in vain since the last success, of short and of long calls.
-    pub(super) conflicts: [u32; 2],
+    conflicts: [u32; 2],
     /// Other writes wait until then; true: for a long call.
-    pub(super) held_until: Option<(Time, bool)>,
+    held_until: Option<(Time, bool)>,
 }
 
 /// Calls that are being run.
-pub(super) struct Batch {
-    pub(super) requests: Vec<Request>,
-    pub(super) begun: Time,
-    pub(super) is_long: bool,
+struct RunningBatch {
+    requests: Vec<Request>,
+    begun: Time,
+    is_long: bool,
     /// The leadership, and the end of its log, when they were started.
-    pub(super) term: Term,
-    pub(super) last: Index,
+    term: Term,
+    last: Index,
     /// Everything in the log was applied then.
-    pub(super) is_exact: bool,
+    is_exact: bool,
     /// There was a lease then.
-    pub(super) is_current: bool,
+    is_current: bool,
     /// Some were refused meanwhile: the others have to be run again.
-    pub(super) is_void: bool,
+    is_void: bool,
     /// Of the rows.
-    pub(super) generation: u64,
+    generation: u64,
     /// The version of the range and the last restore. Rows that come back keep their versions, but collections get
     /// other numbers: no guard notices that.
-    pub(super) arrivals: (u64, u64),
+    arrivals: (u64, u64),
 }
 
 /// Calls whose entry is in the log.
-pub(super) struct Proposed {
-    pub(super) begun: Time,
-    pub(super) is_long: bool,
-    pub(super) answers: Vec<(Request, Bytes)>,
+struct ProposedBatch {
+    begun: Time,
+    is_long: bool,
+    answers: Vec<(Request, Bytes)>,
 }
 
 impl Calls {
@@ -165,12 +159,12 @@ impl Calls {
     }
 
     /// True if the next batch has to wait for the last one, or until it is certain which calls took effect.
-    pub(super) fn is_busy(&self, term: Term) -> bool {
+    fn is_busy(&self, term: Term) -> bool {
         self.running.values().any(|batch| !batch.is_long)
             || self.proposed.keys().any(|(_, of)| *of == term)
     }
 
-    pub(super) fn take_all(&mut self) -> Vec<Request> {
+    fn take_all(&mut self) -> Vec<Request> {
         let running = std::mem::take(&mut self.running).into_values();
         let running = running.flat_map(|batch| batch.requests);
         let all = self.waiting.drain(..).chain(self.long.drain(..)).chain(running).collect();
@@ -191,7 +185,7 @@ impl Calls {
     }
 
     /// A snapshot has replaced everything through `index`: whether it contains their effects is unknown.
-    pub(super) fn pass_calls(&mut self, index: Index, effects: &mut Effects) {
+    pub(super) fn abandon_through(&mut self, index: Index, effects: &mut Effects) {
         while self.proposed.keys().next().is_some_and(|(first, _)| *first <= index) {
             let answers = self.proposed.pop_first().map(|(_, first)| first.answers);
             for (request, _) in answers.into_iter().flatten() {
@@ -202,7 +196,7 @@ impl Calls {
     }
 
     /// Completes all calls: see [`Replica::close`].
-    pub(super) fn refuse_calls(&mut self, refusal: &Refusal, effects: &mut Effects) {
+    pub(super) fn refuse_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
         for request in self.take_all() {
             refuse(request.reply, request.permit, refusal.clone(), effects);
         }
@@ -289,7 +283,9 @@ impl Replica {
     /// True while nothing may be proposed: for a backup, until memtables are merged, or until it is known which keys
     /// have left.
     fn holds_calls(&self, now: &Now) -> bool {
-        self.holds_writes(now) || self.is_giving_keys() || self.holds_calls_for_store(now)
+        self.holds_writes_for_backup(now)
+            || self.is_giving_keys()
+            || self.holds_calls_for_store(now)
     }
 
     /// The request, unless it can be answered already.
@@ -330,9 +326,9 @@ impl Replica {
         let mut calls: Vec<_> = requests.iter().map(|request| call_of(request).clone()).collect();
         calls.iter_mut().for_each(|call| self.decide_absences(&mut call.guards));
         let now_ms = self.stamp_ms(now);
-        let clock = TrialClock {
+        let clock = OverlayClock {
             now_ms,
-            begun_nanos: self.expiring.clock.begun_nanos(),
+            begun_nanos: self.expiry.clock.begun_nanos(),
             revealed_ms: self.machine.revealed_ms(now_ms),
             shift_ms: self.shift_ms(now),
         };
@@ -365,7 +361,7 @@ impl Replica {
             .lease_read(now.time)
             .is_some_and(|index| index <= self.apply_queue.applied().index);
         let (begun, is_void, generation) = (now.time, false, self.machine.shard().generation());
-        let batch = Batch {
+        let batch = RunningBatch {
             requests,
             begun,
             is_long,
@@ -389,7 +385,7 @@ impl Replica {
         &mut self,
         now: &Now,
         serial: u64,
-        ran: Option<CallsRan>,
+        ran: Option<CallBatchResult>,
         effects: &mut Effects,
     ) {
         // Missing: its requests were refused when the leadership ended, or after `RUN_MAX`.
@@ -407,7 +403,7 @@ impl Replica {
             batch.requests.into_iter().rev().for_each(|it| self.calls.waiting.push_front(it));
             return;
         }
-        if let Some(error) = ran.damage.as_ref().filter(|_| self.has_others()) {
+        if let Some(error) = ran.damage.as_ref().filter(|_| self.has_other_voters()) {
             // Other replicas can run them. If the rows were replaced meanwhile, this one runs them again.
             batch.requests.into_iter().rev().for_each(|it| self.calls.waiting.push_front(it));
             self.rows_damaged(now, batch.generation, error, effects);
@@ -427,7 +423,7 @@ impl Replica {
     fn ended_calls(
         &mut self,
         now: &Now,
-        batch: &mut Batch,
+        batch: &mut RunningBatch,
         ends: Vec<CallEnd>,
         is_damaged: bool,
         effects: &mut Effects,
@@ -493,12 +489,13 @@ impl Replica {
     fn conclude_calls(
         &mut self,
         now: &Now,
-        batch: &Batch,
-        ran: CallsRan,
+        batch: &RunningBatch,
+        ran: CallBatchResult,
         answers: Vec<(Request, Bytes)>,
         effects: &mut Effects,
     ) {
-        let CallsRan { mut called, stores, meets_unlogged, reads_ranges, rewritten, .. } = ran;
+        let CallBatchResult { mut called, stores, meets_unlogged, reads_ranges, rewritten, .. } =
+            ran;
         let was_alone = batch.is_exact && self.raft.last().index == batch.last;
         let stores = stores && called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
         // Its repetitions go to another shard, which would not know what this one has done.
@@ -512,7 +509,7 @@ impl Replica {
         } else if (reads_ranges && !called.rows.is_empty() && !was_alone)
             || rewritten.iter().any(|key| self.may_be_watched(key))
         {
-            self.call_again(now, batch.is_long, batch.begun, answers);
+            self.retry_calls(now, batch.is_long, batch.begun, answers);
         } else if stores && now.conditions.is_disk_full {
             for (request, _) in answers {
                 refuse(request.reply, request.permit, Refusal::DiskFull, effects);
@@ -525,11 +522,11 @@ impl Replica {
                 called.guards.clear();
             }
             let write = Write::Called(Box::new(called));
-            self.propose_called(now, batch.is_long, batch.begun, write, answers, effects);
+            self.propose_call_effects(now, batch.is_long, batch.begun, write, answers, effects);
         }
     }
 
-    fn propose_called(
+    fn propose_call_effects(
         &mut self,
         now: &Now,
         is_long: bool,
@@ -542,7 +539,9 @@ impl Replica {
         match self.propose_unshifted(now, &write) {
             Ok(Position { index, term }) => {
                 self.share.take(answers.len(), write.payload_bytes());
-                self.calls.proposed.insert((index, term), Proposed { begun, is_long, answers });
+                self.calls
+                    .proposed
+                    .insert((index, term), ProposedBatch { begun, is_long, answers });
             }
             Err(error) => {
                 let refusal = self.write_refusal(error);
@@ -554,7 +553,7 @@ impl Replica {
     }
 
     /// What the calls have read has changed: they are run again.
-    fn call_again(
+    fn retry_calls(
         &mut self,
         now: &Now,
         is_long: bool,
@@ -583,7 +582,8 @@ impl Replica {
     ) {
         while let Some(own) = self.calls.proposed.keys().next().copied()
             && own.0 <= position.index
-            && let Some(Proposed { begun, is_long, answers }) = self.calls.proposed.remove(&own)
+            && let Some(ProposedBatch { begun, is_long, answers }) =
+                self.calls.proposed.remove(&own)
         {
             self.needs_turn = true;
             match outcome {
@@ -605,7 +605,7 @@ impl Replica {
                     WriteOutcome::Batch { written: false, .. }
                     | WriteOutcome::Failed(CommandFailure::Locked),
                 ) => {
-                    self.call_again(now, is_long, begun, answers);
+                    self.retry_calls(now, is_long, begun, answers);
                 }
                 _ => {
                     let failure = match outcome {
@@ -659,7 +659,7 @@ impl Replica {
             late.extend(expired.map(|request| (request, false)));
             batch.is_void |= late.len() > count;
         }
-        let is_stuck = |batch: &Batch| {
+        let is_stuck = |batch: &RunningBatch| {
             now.time >= batch.begun + if batch.is_long { RUN_MAX } else { BATCH_MAX }
         };
         let running = self.calls.running.iter();
@@ -689,10 +689,10 @@ pub(super) fn answer_call(request: Request, outcome: WriteOutcome, effects: &mut
 
 /// Takes earlier attempts of the call `origin` out of `long`, and of those in `running`, which then have no
 /// effect. Attempts that do not take long are never under way when another one begins.
-pub(super) fn take_earlier(
+fn take_earlier(
     origin: &Origin,
     long: &mut VecDeque<Request>,
-    running: &mut BTreeMap<u64, Batch>,
+    running: &mut BTreeMap<u64, RunningBatch>,
 ) -> Vec<Request> {
     let Origin { session, session_born_ms, sequence, .. } = *origin;
     let is_same = |request: &Request| {

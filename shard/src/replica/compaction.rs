@@ -39,32 +39,32 @@ const COMPACTED_BYTES_MIN: u64 = 4 << 20;
 
 /// A received snapshot that was accepted.
 #[derive(Clone, Copy)]
-pub(super) struct Incoming {
-    pub(super) from: NodeId,
-    pub(super) transfer: TransferId,
-    pub(super) position: Position,
+struct AcceptedSnapshot {
+    from: NodeId,
+    transfer: TransferId,
+    position: Position,
 }
 
 /// The snapshots that a replica sends and receives.
 #[derive(Default)]
-pub(super) struct Snapshots {
+pub(super) struct SnapshotTransfers {
     /// Followers to which a snapshot is being sent.
-    pub(super) sending: BTreeSet<ReplicaId>,
+    sending: BTreeSet<ReplicaId>,
     /// The log after this position must stay while an export that ends here is being sent.
-    pub(super) pinned: Option<Position>,
+    pinned: Option<Position>,
     /// The same, from the request until the export's position is known: it ends here or later.
-    pub(super) ordered_at: Option<Position>,
-    pub(super) incoming: Option<Incoming>,
+    ordered_at: Option<Position>,
+    incoming: Option<AcceptedSnapshot>,
 }
 
-impl Snapshots {
+impl SnapshotTransfers {
     /// The position after which the log must stay.
-    pub(super) fn pinned(&self) -> Option<Index> {
+    fn pinned(&self) -> Option<Index> {
         let pins = [self.pinned, self.ordered_at].into_iter().flatten();
         pins.map(|position| position.index).min()
     }
 
-    pub(super) fn ended(&mut self, to: ReplicaId) -> bool {
+    fn ended(&mut self, to: ReplicaId) -> bool {
         let known = self.sending.remove(&to);
         if self.sending.is_empty() {
             self.ordered_at = None;
@@ -87,7 +87,7 @@ impl Replica {
         self.freeze_for_snapshot();
         if self.snapshots.sending.insert(follower) {
             let is_learner = self.members().learners.iter().any(|it| it.replica == follower);
-            self.noted.snapshot_begun(node, is_learner, effects);
+            self.events.snapshot_begun(node, is_learner, effects);
         }
         if self.snapshots.ordered_at.is_none() && self.snapshots.pinned.is_none() {
             let base = Position { index: self.checkpointed, term: raft::Term(0) };
@@ -124,7 +124,7 @@ impl Replica {
             SnapshotEvent::Sent { to, position, .. } => {
                 if self.snapshots.ended(to) {
                     if let Some(node) = self.node_of(to) {
-                        self.noted.snapshot_installed(node, effects);
+                        self.events.snapshot_installed(node, effects);
                     }
                     self.raft.step(now.time, raft::Event::SnapshotSent { to, position });
                 }
@@ -139,16 +139,16 @@ impl Replica {
                 self.rows_damaged(now, generation, reason, effects);
             }
             SnapshotEvent::Offered { transfer, from, to, position, .. } => {
-                let wanted = to == self.id && self.would_take(position);
+                let wanted = to == self.id && self.accepts_snapshot(position);
                 effects.snapshots.push(SnapshotOrder::Answer { from, transfer, wanted });
             }
             SnapshotEvent::Received { transfer, from, position, .. } => {
-                let wanted = self.would_take(position);
+                let wanted = self.accepts_snapshot(position);
                 if wanted {
                     self.raft.step(now.time, raft::Event::SnapshotReceived(position));
                 }
                 if wanted && self.raft.installing() == Some(position) {
-                    self.snapshots.incoming = Some(Incoming { from, transfer, position });
+                    self.snapshots.incoming = Some(AcceptedSnapshot { from, transfer, position });
                 } else {
                     effects.snapshots.push(SnapshotOrder::Discard { from, transfer });
                 }
@@ -157,7 +157,7 @@ impl Replica {
             SnapshotEvent::Installed { position, .. }
                 if self.raft.installing() != Some(position) => {}
             SnapshotEvent::Installed { position, meta, shard, .. } => {
-                self.installed(now, position, meta, shard, effects);
+                self.snapshot_installed(now, position, meta, shard, effects);
             }
             SnapshotEvent::InstallFailed { position, .. } => {
                 tracing::warn!(group = self.group.0, "a snapshot could not be installed");
@@ -167,12 +167,12 @@ impl Replica {
         }
     }
 
-    fn would_take(&self, position: Position) -> bool {
+    fn accepts_snapshot(&self, position: Position) -> bool {
         self.raft.installing().is_none() && self.raft.accepts_snapshot_at(position)
     }
 
     /// Declines offers and drops received snapshots.
-    pub(super) fn decline(&self, event: &SnapshotEvent, effects: &mut Effects) {
+    pub(super) fn decline_snapshot(&self, event: &SnapshotEvent, effects: &mut Effects) {
         match *event {
             SnapshotEvent::Offered { from, transfer, .. } => {
                 effects.snapshots.push(SnapshotOrder::Answer { from, transfer, wanted: false });
@@ -185,12 +185,17 @@ impl Replica {
     }
 
     /// The intent is durable: the snapshot may replace the rows.
-    pub(super) fn install(&mut self, now: &Now, position: Position, effects: &mut Effects) {
+    pub(super) fn install_snapshot(
+        &mut self,
+        now: &Now,
+        position: Position,
+        effects: &mut Effects,
+    ) {
         match self.snapshots.incoming {
-            Some(Incoming { from, transfer, position: ready }) if ready == position => {
+            Some(AcceptedSnapshot { from, transfer, position: ready }) if ready == position => {
                 // If the installation fails, the old rows must include everything that was frozen.
                 // The journal holds it by now, and it is merged before the swap.
-                self.hand_over_frozen(effects);
+                self.submit_frozen(effects);
                 let group = self.group;
                 effects.snapshots.push(SnapshotOrder::Install { group, from, transfer });
             }
@@ -198,7 +203,7 @@ impl Replica {
         }
     }
 
-    fn installed(
+    fn snapshot_installed(
         &mut self,
         now: &Now,
         position: Position,
@@ -234,7 +239,7 @@ impl Replica {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);
         }
-        self.calls.pass_calls(position.index, effects);
+        self.calls.abandon_through(position.index, effects);
         let known = meta.is_some();
         let meta = meta.unwrap_or_else(|| self.machine.meta());
         self.membership.learn(&meta.current_members());
@@ -243,7 +248,7 @@ impl Replica {
             tracing::info!(group = self.group.0, index = position.index.0, "snapshot installed");
             effects.observed.push(Observed::SnapshotInstalled);
         } else {
-            self.lose_rows(now, "the record of a snapshot is invalid", effects);
+            self.mark_rows_lost(now, "the record of a snapshot is invalid", effects);
         }
     }
 
@@ -260,7 +265,7 @@ impl Replica {
             tracing::info!(group = self.group.0, reason, "damaged rows were replaced meanwhile");
             return;
         }
-        self.lose_rows(now, reason, effects);
+        self.mark_rows_lost(now, reason, effects);
     }
 
     /// Log entries from `from` on could not be read. A retry cannot repair damaged entries, so
@@ -274,12 +279,12 @@ impl Replica {
         effects: &mut Effects,
     ) {
         let ReadError::Corrupt { index, .. } = error else { return };
-        if !self.has_others() || self.is_replacing_rows() {
-            self.has_damage |= !self.has_others();
+        if !self.has_other_voters() || self.is_replacing_rows() {
+            self.has_damage |= !self.has_other_voters();
             return;
         }
         if from > self.apply_queue.applied().index {
-            self.lose_rows(now, "the log entries that the rows need are damaged", effects);
+            self.mark_rows_lost(now, "the log entries that the rows need are damaged", effects);
         } else {
             self.forget_damaged(now, Index(*index), effects);
         }
@@ -287,8 +292,8 @@ impl Replica {
 
     /// The rows are damaged: refuses all waiting requests, so that they go to another replica, and
     /// waits for a snapshot from the leader. A sole replica goes on serving whatever it can read.
-    fn lose_rows(&mut self, now: &Now, reason: &str, effects: &mut Effects) {
-        if !self.has_others() {
+    fn mark_rows_lost(&mut self, now: &Now, reason: &str, effects: &mut Effects) {
+        if !self.has_other_voters() {
             self.has_damage = true;
             tracing::error!(
                 group = self.group.0,
@@ -305,7 +310,7 @@ impl Replica {
         self.end_quiescence();
         self.frozen = None;
         effects.observed.push(Observed::RowsLost);
-        self.noted.rows_lost(reason, effects);
+        self.events.rows_lost(reason, effects);
         self.answer_all(&Refusal::Damaged, effects);
         self.raft.step(now.time, raft::Event::RowsLost);
     }
@@ -335,7 +340,7 @@ impl Replica {
 
     /// Freezes the memtable for a snapshot, unless the checkpoint of an earlier one is on its way: that
     /// one serves the next attempt.
-    pub(super) fn freeze_for_snapshot(&mut self) {
+    fn freeze_for_snapshot(&mut self) {
         if !self.is_merging() {
             self.freeze();
         }
@@ -364,7 +369,7 @@ impl Replica {
         shard.frozen_count() > 0 && !shard.is_damaged()
     }
 
-    pub(super) fn hand_over_frozen(&mut self, effects: &mut Effects) {
+    pub(super) fn submit_frozen(&mut self, effects: &mut Effects) {
         if let Some((index, frozen)) = self.frozen.take() {
             if self.raft.persisted_index() >= index {
                 effects.frozen.push(frozen);
@@ -420,7 +425,7 @@ impl Replica {
     }
 
     /// Compacts the log through a damaged entry, so that followers that lack it get a snapshot.
-    pub(super) fn forget_damaged(&mut self, now: &Now, index: Index, effects: &mut Effects) {
+    fn forget_damaged(&mut self, now: &Now, index: Index, effects: &mut Effects) {
         let is_pinned = self.snapshots.pinned().is_some_and(|pinned| pinned < index);
         if index <= self.checkpointed && !is_pinned {
             self.compact_through(now, index, effects);

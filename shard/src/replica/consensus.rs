@@ -13,7 +13,7 @@ use crate::replica::compaction::compaction;
 use crate::replica::effects::{Effects, LogRead, Now, Observed, RowRead, answer, refuse};
 use crate::replica::quiescence::ReceivedGenerations;
 use crate::replica::writes::absent_keys::AbsentKeys;
-use crate::replica::writes::proposals::{PendingProposal, Place};
+use crate::replica::writes::proposals::{PendingProposal, ProposalId};
 use crate::request::{Answer, Refusal};
 use flotilla_raft::{
     self as raft, HardState, Index, Message, Position, ReplicaId, Role, Term, Time,
@@ -40,7 +40,7 @@ impl Replica {
         effects: &mut Effects,
     ) -> bool {
         if let Some(change) = ready.role_changed {
-            self.noted.role_changed(&change, self.machine.descriptor(), &self.membership, effects);
+            self.events.role_changed(&change, self.machine.descriptor(), &self.membership, effects);
             self.role_changed(&change, effects);
         }
         if let Some(persist) = ready.persist {
@@ -86,7 +86,7 @@ impl Replica {
             self.send_snapshot(follower, effects);
         }
         if let Some(position) = ready.install {
-            self.install(now, position, effects);
+            self.install_snapshot(now, position, effects);
         }
         ready.leaves_joint.is_some() && self.leave_joint(now)
     }
@@ -103,7 +103,7 @@ impl Replica {
             self.share.take(entries.len(), bytes);
         }
         for entry in &entries {
-            self.membership.note_members(&entry.payload);
+            self.membership.learn_entry(&entry.payload);
             self.log.append(entry.index, entry.payload.len());
         }
         effects.journal.push(JournalWrite {
@@ -122,7 +122,7 @@ impl Replica {
         if self.is_replacing_rows() {
             return proposed;
         }
-        if self.has_damage && self.has_others() {
+        if self.has_damage && self.has_other_voters() {
             self.apply_queue.forget_lost();
         }
         loop {
@@ -134,7 +134,7 @@ impl Replica {
                     self.inspect_applied(position, outcome.as_ref());
                     self.handover_applied(position.index, outcome.as_ref());
                     self.calls_applied(now, position, outcome.as_ref(), effects);
-                    let place = Place { index: position.index.0, term: position.term.0, part };
+                    let place = ProposalId { index: position.index.0, term: position.term.0, part };
                     let leader = self.status.leader_node();
                     let waiting = self.proposals.take(place, |lost| {
                         effects.observed.push(Observed::LostProposal);
@@ -162,9 +162,9 @@ impl Replica {
                 ApplyStep::Idle => break,
             }
         }
-        self.tend_watchers(now, effects);
+        self.poll_watchers(now, effects);
         self.waiters.poll(now, &mut self.machine, effects);
-        self.noted.set_unrepairable(self.has_damage && !self.has_others(), effects);
+        self.events.set_unrepairable(self.has_damage && !self.has_other_voters(), effects);
         proposed
     }
 
@@ -185,7 +185,7 @@ impl Replica {
             }
             // Its node may be back, and it must not wait for its turn to be woken.
             Message::RequestVote { .. } => self.note_absent(now.time),
-            Message::TimeoutNow { term } => self.noted.transfer_requested(term),
+            Message::TimeoutNow { term } => self.events.transfer_requested(term),
             _ => {}
         }
         self.raft.step(now.time, raft::Event::Receive { from, message });
@@ -207,18 +207,13 @@ impl Replica {
     }
 
     /// The data that travels with `message` to `to`.
-    pub(super) fn piggyback(
-        &mut self,
-        now: &Now,
-        to: ReplicaId,
-        message: &Message,
-    ) -> Option<Piggyback> {
+    fn piggyback(&mut self, now: &Now, to: ReplicaId, message: &Message) -> Option<Piggyback> {
         let acknowledged = match message {
             Message::Heartbeat { .. } | Message::Append { .. } if self.leads_settled() => {
                 self.raft.acknowledged_by(to)?
             }
             // A new leader that was restarted learns the time from its voters.
-            Message::Vote { .. } if self.expiring.knows_time() => Index(0),
+            Message::Vote { .. } if self.expiry.knows_time() => Index(0),
             _ => return None,
         };
         Some(Piggyback { clock_ms: self.stamp_ms(now), acknowledged })
@@ -236,8 +231,8 @@ impl Replica {
     ) {
         let MessageContext { is_vote, term, contact_before } = context;
         if is_vote {
-            if !self.expiring.knows_time() {
-                self.expiring.clock.sync(now, piggyback.clock_ms, None);
+            if !self.expiry.knows_time() {
+                self.expiry.clock.sync(now, piggyback.clock_ms, None);
             }
             return;
         }
@@ -247,7 +242,7 @@ impl Replica {
         }
         // Only a message that advances the contact time is known to be no older than that.
         let contact = self.last_contact().filter(|at| Some(*at) > contact_before);
-        self.expiring.clock.sync(now, piggyback.clock_ms, contact.map(|at| now.time.since(at)));
+        self.expiry.clock.sync(now, piggyback.clock_ms, contact.map(|at| now.time.since(at)));
         if self.raft.has_lost(piggyback.acknowledged) {
             tracing::error!(
                 group = self.group.0,
@@ -271,19 +266,19 @@ impl Replica {
         MessageContext { is_vote, term: message.term(), contact_before: self.last_contact() }
     }
 
-    pub(super) fn role_changed(&mut self, change: &raft::RoleChange, effects: &mut Effects) {
+    fn role_changed(&mut self, change: &raft::RoleChange, effects: &mut Effects) {
         let leads = change.role == Role::Leader;
         let index = self.raft.last().index;
         self.settled_at = leads.then_some(raft::Position { index, term: change.term });
-        self.expiring.restart();
-        self.sweeping.restart();
+        self.expiry.restart();
+        self.page_sweep.restart();
         self.absent_keys = AbsentKeys::default();
         self.proposals.orphan();
-        self.cuts.drain = None;
-        self.handing.given_at = Index(0);
+        self.backup_points.drain = None;
+        self.handover.given_at = Index(0);
         let refusal = self.not_leader(change.leader);
-        self.locking.reset_locking(&refusal, effects);
-        self.watchers.refuse_watchers(&refusal, effects);
+        self.locks.reset(&refusal, effects);
+        self.watchers.refuse_all(&refusal, effects);
         self.waiters.refuse_all(&refusal, &mut self.machine, effects);
         for read in self.reads.take_timed() {
             refuse(read.reply, read.permit, refusal.clone(), effects);
@@ -304,11 +299,11 @@ impl Replica {
     /// shard's clock. That includes a leadership won in this turn, whose `settled_at` is not set
     /// yet.
     pub(super) fn is_settled(&self) -> bool {
-        !self.leads() || self.expiring.knows_time() && self.has_applied_past()
+        !self.leads() || self.expiry.knows_time() && self.has_applied_earlier_terms()
     }
 
     /// True for a leader that has applied its log as of its election.
-    pub(super) fn has_applied_past(&self) -> bool {
+    pub(super) fn has_applied_earlier_terms(&self) -> bool {
         let applied = self.apply_queue.applied().index;
         self.settled_at.is_some_and(|at| at.term == self.raft.term() && at.index <= applied)
     }
@@ -325,7 +320,7 @@ impl Replica {
             );
             return;
         }
-        if self.leads() && replica != Some(self.id) && self.has_others() {
+        if self.leads() && replica != Some(self.id) && self.has_other_voters() {
             self.raft.step(now.time, raft::Event::Transfer { to: replica });
         }
     }
@@ -346,7 +341,7 @@ impl Replica {
 
     /// Tells Raft whether this replica may lead. The sole voter of a group always may.
     pub(super) fn apply_may_lead(&mut self, now: &Now) {
-        let may_lead = self.may_lead || !self.has_others();
+        let may_lead = self.may_lead || !self.has_other_voters();
         self.raft.step(now.time, raft::Event::MayLead(may_lead));
     }
 
@@ -355,7 +350,7 @@ impl Replica {
         self.inspector = Some(inspector);
     }
 
-    pub(super) fn inspect_next_write(&mut self) {
+    fn inspect_next_write(&mut self) {
         if let Some(inspector) = &mut self.inspector
             && let Some(write) = self.apply_queue.next_write()
         {
@@ -363,7 +358,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn inspect_applied(&mut self, position: Position, outcome: Option<&WriteOutcome>) {
+    fn inspect_applied(&mut self, position: Position, outcome: Option<&WriteOutcome>) {
         if let (Some(inspector), Some(outcome)) = (&mut self.inspector, outcome) {
             inspector.after(&self.machine, position, outcome);
         }

@@ -6,17 +6,20 @@
 //! What is absent: how a replica turns events into effects (the parent module), effects that report
 //! with an event (`jobs`), and performing all others (`lane`).
 
+#[doc(hidden)]
+pub use crate::compat::in_effects::*;
+
 use crate::admission::Permit;
-use crate::calls::{CallBatch, CallsRan};
+use crate::calls::{CallBatch, CallBatchResult};
 use crate::descriptor::{Descriptor, NodeId};
 use crate::diagnosis::EventKind;
-use crate::forced_recovery::{GoOnAlone, PinnedCopy, Survivor};
+use crate::forced_recovery::{ForcedReconfiguration, PinnedCopy, Survivor};
 use crate::format::Format;
 use crate::machine::Fetched;
 use crate::members::{Placement, ReplicaNote};
 pub use crate::metrics::Observed;
 use crate::outbox::{GroupMessage, OutboundMessage};
-use crate::replica::locks::Overdue;
+use crate::replica::locks::OverdueTransaction;
 use crate::replica::reads::queue::ReadRequest;
 use crate::replica::reads::serve::ColdRead;
 use crate::request::{Answer, Refusal, Reply, Request};
@@ -157,7 +160,7 @@ pub enum Event {
         /// The serial of the batch.
         serial: u64,
         /// What it would do.
-        ran: Option<Box<CallsRan>>,
+        ran: Option<Box<CallBatchResult>>,
     },
     /// Search for expired rows.
     Reap,
@@ -194,7 +197,7 @@ pub enum Event {
     /// Describe yourself, as a replica on this node: others may be lost for good.
     Describe(NodeId, Describe),
     /// The other voters are lost for good.
-    GoOnAlone(Box<GoOnAlone>),
+    GoOnAlone(Box<ForcedReconfiguration>),
     /// Keep the rows of these keys as they are, whether the shard serves them or not: a recovery is about to delete them.
     PinRows(Vec<KeyRange>, Box<dyn FnOnce(PinnedCopy) + Send>),
 }
@@ -346,7 +349,7 @@ pub struct Effects {
     /// Calls to run; answered by [`Event::CallsRan`].
     pub calls: Vec<CallBatch>,
     /// Transactions for the router of this node to resolve. May be lost: they are repeated.
-    pub overdue: Vec<Overdue>,
+    pub overdue: Vec<OverdueTransaction>,
     /// Shards whose handovers the router of this node takes further. May be lost: they are repeated.
     pub handovers: Vec<Descriptor>,
     /// Frozen memtables, for the checkpoint.
@@ -356,7 +359,7 @@ pub struct Effects {
     /// Observations for the metrics.
     pub observed: Vec<Observed>,
     /// Events for operators.
-    pub happened: Vec<Happening>,
+    pub happened: Vec<OperatorEvent>,
     /// Replicas that their groups have removed: to be closed, and their data deleted.
     pub died: Vec<(GroupId, ReplicaId)>,
     /// Groups whose rows are to be deleted, after `frozen` was submitted.
@@ -373,7 +376,7 @@ pub struct Effects {
 
 /// What a replica has done or noticed, in words.
 #[derive(Clone, Debug)]
-pub struct Happening {
+pub struct OperatorEvent {
     /// What it is about.
     pub kind: EventKind,
     /// The replica's group.

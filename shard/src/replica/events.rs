@@ -2,7 +2,7 @@
 //!
 //! Events about the group are reported by its leader only, so that the cluster records each of them once.
 
-use super::effects::{Effects, Happening};
+use super::effects::{Effects, OperatorEvent};
 use super::membership::Membership;
 use crate::descriptor::{Descriptor, META_GROUP, NodeId, ReplicaDescriptor};
 use crate::diagnosis::EventKind;
@@ -12,7 +12,7 @@ use flotilla_storage::GroupId;
 
 /// Words a replica's events, and remembers enough to give their reasons and not to repeat them.
 #[derive(Debug)]
-pub(super) struct Noted {
+pub(super) struct ReportedEvents {
     group: GroupId,
     id: ReplicaId,
     /// The last known leader of the group; 0, which no replica has, until there is one.
@@ -23,10 +23,10 @@ pub(super) struct Noted {
     has_damage: bool,
 }
 
-impl Noted {
+impl ReportedEvents {
     /// For the replica `id` of `group`.
-    pub(super) fn new(group: GroupId, id: ReplicaId) -> Noted {
-        Noted { group, id, leader: ReplicaId(0), transfer_term: None, has_damage: false }
+    pub(super) fn new(group: GroupId, id: ReplicaId) -> ReportedEvents {
+        ReportedEvents { group, id, leader: ReplicaId(0), transfer_term: None, has_damage: false }
     }
 
     /// The leader of `term` has sent `TimeoutNow`.
@@ -116,7 +116,7 @@ impl Noted {
     }
 
     fn report(&self, kind: EventKind, text: String, effects: &mut Effects) {
-        effects.happened.push(Happening { kind, group: self.group, text });
+        effects.happened.push(OperatorEvent { kind, group: self.group, text });
     }
 
     fn title(&self) -> String {

@@ -39,18 +39,18 @@ const TRANSIT_MAX_MS: i64 = 1_000;
 
 /// See the module's documentation.
 #[derive(Default)]
-pub(super) struct Handing {
+pub(super) struct HandoverProgress {
     /// Keys that are about to be given: until this time they get no new locks.
-    pub(super) leaving: Option<(KeyRange, Time)>,
+    leaving: Option<(KeyRange, Time)>,
     /// The last entry of this leadership that gives keys.
     pub(super) given_at: Index,
     /// When the router of this node is reminded of the shard next; `None`: not decided yet.
-    pub(super) remind_at: Option<Time>,
+    remind_at: Option<Time>,
     /// The entry that has deleted the rows of given keys. The shard's size is not known before its checkpoint.
-    pub(super) deleted_at: Index,
+    deleted_at: Index,
 }
 
-impl Handing {
+impl HandoverProgress {
     /// True if `lock` needs keys that wait for their locks to end. Else busy keys would never leave.
     pub(super) fn locks_leaving_keys(&self, now: &Now, lock: &Lock) -> bool {
         let leaving = self.leaving.as_ref().filter(|(_, until)| now.time < *until);
@@ -70,7 +70,7 @@ impl Replica {
 
     /// True from the beginning of a handover until the store knows the shard's new size.
     pub(super) fn is_handing_over(&self) -> bool {
-        *self.handover_role() != HandoverRole::Idle || self.checkpointed < self.handing.deleted_at
+        *self.handover_role() != HandoverRole::Idle || self.checkpointed < self.handover.deleted_at
     }
 
     /// Prepares a step for the log, where it will have `stamp_ms`.
@@ -79,8 +79,8 @@ impl Replica {
             // Keys may return that others have written meanwhile.
             HandoverStep::Expect(_) => self.absent_keys = AbsentKeys::default(),
             HandoverStep::Give(_, keys) if self.leads() => {
-                self.handing.leaving = Some((keys.clone(), now.time + LEAVING_MAX));
-                self.handing.given_at = self.raft.last().index.next();
+                self.handover.leaving = Some((keys.clone(), now.time + LEAVING_MAX));
+                self.handover.given_at = self.raft.last().index.next();
             }
             HandoverStep::Take(_, piece) => {
                 let shift_ms = shift_ms(piece, stamp_ms, self.ahead_ms(now, stamp_ms));
@@ -95,7 +95,7 @@ impl Replica {
 
     /// True while this leader has given keys that are still in its range as applied.
     pub(super) fn is_giving_keys(&self) -> bool {
-        self.handing.given_at > self.apply_queue.applied().index
+        self.handover.given_at > self.apply_queue.applied().index
     }
 
     /// The entry at `index` was applied.
@@ -103,14 +103,14 @@ impl Replica {
         if !matches!(outcome, Some(WriteOutcome::Handover(HandoverOutcome::Done))) {
             return;
         }
-        self.expiring.rest = None;
-        self.handing.remind_at = None;
+        self.expiry.rest = None;
+        self.handover.remind_at = None;
         if *self.handover_role() == HandoverRole::Idle {
-            self.handing.deleted_at = index;
+            self.handover.deleted_at = index;
         }
     }
 
-    /// When [`Replica::tend_handover`] is needed next.
+    /// When [`Replica::poll_handover`] is needed next.
     pub(super) fn handover_tick(&self) -> Time {
         let is_needed = match self.handover_role() {
             HandoverRole::Taking(_) | HandoverRole::Ended => true,
@@ -118,23 +118,23 @@ impl Replica {
             HandoverRole::Giving(_) => false,
         };
         match is_needed && self.leads() && !self.suspect {
-            true => self.handing.remind_at.unwrap_or(Time(0)),
+            true => self.handover.remind_at.unwrap_or(Time(0)),
             false => Time::NEVER,
         }
     }
 
     /// Reminds the router if it is time, and has the deletion of given rows reach the store.
-    pub(super) fn tend_handover(&mut self, now: &Now, effects: &mut Effects) {
-        if self.frozen_through < self.handing.deleted_at {
+    pub(super) fn poll_handover(&mut self, now: &Now, effects: &mut Effects) {
+        if self.frozen_through < self.handover.deleted_at {
             self.freeze();
         }
         if now.time < self.handover_tick() {
             return;
         }
-        if self.handing.remind_at.is_none() && *self.handover_role() == HandoverRole::Idle {
-            self.handing.remind_at = Some(now.time + UNUSED_MAX);
+        if self.handover.remind_at.is_none() && *self.handover_role() == HandoverRole::Idle {
+            self.handover.remind_at = Some(now.time + UNUSED_MAX);
         } else {
-            self.handing.remind_at = Some(now.time + REMINDER_INTERVAL);
+            self.handover.remind_at = Some(now.time + REMINDER_INTERVAL);
             effects.handovers.push(self.descriptor().clone());
         }
     }
@@ -193,7 +193,7 @@ impl Replica {
             has_room: !(conditions.is_disk_full
                 || conditions.is_disk_scarce
                 || conditions.is_memory_full),
-            is_pinned: !self.cuts.pins.is_empty(),
+            is_pinned: !self.backup_points.pins.is_empty(),
             is_restoring: self.machine.restoring().is_some(),
         }
     }

@@ -23,7 +23,7 @@ use crate::machine::Locks;
 use crate::replica::calls::answer_call;
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::ReadRequest;
-use crate::replica::reads::queue::AtLocks;
+use crate::replica::reads::queue::LockPolicy;
 use crate::request::{Answer, Operation, Refusal, Request};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, ProposeError, Time};
@@ -50,75 +50,75 @@ const CALLS: TransactionId = TransactionId { session: 0, sequence: 0 };
 
 /// See the module's documentation. Reset when the leadership changes.
 #[derive(Default)]
-pub(super) struct Locking {
+pub(super) struct LeaderLocks {
     /// Steps that end locks, until the end of the turn.
     pub(super) ends: VecDeque<Request>,
     /// The steps in the log that are not applied yet.
-    pub(super) steps: VecDeque<(Index, TransactionId)>,
+    steps: VecDeque<(Index, TransactionId)>,
     /// Their transactions.
-    pub(super) in_log: BTreeMap<TransactionId, InLog>,
+    in_log: BTreeMap<TransactionId, UnappliedSteps>,
     /// The locks that they take.
     pub(super) proposed: Locks,
     /// By the transaction that they wait for, in the order of their arrival.
-    pub(super) waiting: BTreeMap<TransactionId, Vec<Waiter>>,
+    waiting: BTreeMap<TransactionId, Vec<BlockedRequest>>,
     /// When each unfinished transaction is reported, or was first.
-    pub(super) overdue_at: BTreeMap<TransactionId, Due>,
-    pub(super) checked_at: Time,
+    overdue_at: BTreeMap<TransactionId, OverdueTimer>,
+    checked_at: Time,
     /// The transaction that had locks for the longest time then, and since when.
-    pub(super) oldest: Option<(Time, TransactionId)>,
+    oldest: Option<(Time, TransactionId)>,
     /// Calls have waited for a lock that ends: no new one is taken until a batch with a higher number has run.
-    pub(super) calls_first: Option<u64>,
+    calls_first: Option<u64>,
 }
 
 /// The steps of one transaction that are not applied yet.
 #[derive(Clone, Copy, Default)]
-pub(super) struct InLog {
-    pub(super) last: Index,
+struct UnappliedSteps {
+    last: Index,
     /// One of them ends its locks.
     pub(super) ends: bool,
 }
 
-pub(super) struct Due {
-    pub(super) at: Time,
+struct OverdueTimer {
+    at: Time,
     /// When this leader first saw the transaction.
-    pub(super) seen_at: Time,
-    pub(super) was_reported: bool,
+    seen_at: Time,
+    was_reported: bool,
 }
 
 /// A request that has met a lock.
-pub(super) enum Waiter {
+pub(super) enum BlockedRequest {
     Write(Request),
     Read(ReadRequest),
 }
 
-impl Waiter {
-    pub(super) fn is_call(&self) -> bool {
+impl BlockedRequest {
+    fn is_call(&self) -> bool {
         matches!(self.operation(), Operation::Write(Write::Call(_)))
     }
 
-    pub(super) fn operation(&self) -> &Operation {
+    fn operation(&self) -> &Operation {
         match self {
-            Waiter::Write(request) => &request.operation,
-            Waiter::Read(read) => &read.operation,
+            BlockedRequest::Write(request) => &request.operation,
+            BlockedRequest::Read(read) => &read.operation,
         }
     }
 
-    pub(super) fn entered(&self) -> Instant {
+    fn entered(&self) -> Instant {
         match self {
-            Waiter::Write(request) => request.entered,
-            Waiter::Read(read) => read.entered,
+            BlockedRequest::Write(request) => request.entered,
+            BlockedRequest::Read(read) => read.entered,
         }
     }
 
-    pub(super) fn deadline(&self) -> Instant {
+    fn deadline(&self) -> Instant {
         match self {
-            Waiter::Write(request) => request.deadline,
-            Waiter::Read(read) => read.deadline,
+            BlockedRequest::Write(request) => request.deadline,
+            BlockedRequest::Read(read) => read.deadline,
         }
     }
 }
 
-impl Locking {
+impl LeaderLocks {
     /// True if a request waits for its reply.
     pub(super) fn has_waiting(&self) -> bool {
         !self.ends.is_empty() || !self.waiting.is_empty()
@@ -136,7 +136,7 @@ impl Locking {
             wanted.insert(lock);
             wanted
         });
-        let overlaps = |waiter: &Waiter| {
+        let overlaps = |waiter: &BlockedRequest| {
             waiter.entered() < request.entered
                 && claims_several(waiter.operation())
                 && waiter.operation().find_claim(|claim| wanted.holder(claim, |_| true)).is_some()
@@ -149,7 +149,7 @@ impl Locking {
     pub(super) fn wait_for_lock(
         &mut self,
         blocker: TransactionId,
-        waiter: Waiter,
+        waiter: BlockedRequest,
         effects: &mut Effects,
     ) {
         let is_stuck = self.is_overdue(blocker);
@@ -161,9 +161,11 @@ impl Locking {
     }
 
     /// Refuses all that waits, and forgets what this leadership knew.
-    pub(super) fn reset_locking(&mut self, refusal: &Refusal, effects: &mut Effects) {
-        let Locking { ends, waiting, .. } = std::mem::take(self);
-        for waiter in ends.into_iter().map(Waiter::Write).chain(waiting.into_values().flatten()) {
+    pub(super) fn reset(&mut self, refusal: &Refusal, effects: &mut Effects) {
+        let LeaderLocks { ends, waiting, .. } = std::mem::take(self);
+        for waiter in
+            ends.into_iter().map(BlockedRequest::Write).chain(waiting.into_values().flatten())
+        {
             refuse_waiter(waiter, refusal.clone(), effects);
         }
     }
@@ -171,7 +173,7 @@ impl Locking {
 
 /// A transaction that has outlived its lifetime in a shard: its router may be gone.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Overdue {
+pub struct OverdueTransaction {
     /// The keys of the shard.
     pub shard: KeyRange,
     /// The transaction.
@@ -186,8 +188,8 @@ impl Replica {
 
     /// The transaction that `write` has to wait for, if any.
     pub(super) fn blocker(&self, write: &Write) -> Option<TransactionId> {
-        let (applied, Locking { proposed, in_log, .. }) =
-            (self.machine.transactions().locks(), &self.locking);
+        let (applied, LeaderLocks { proposed, in_log, .. }) =
+            (self.machine.transactions().locks(), &self.locks);
         if applied.is_empty() && proposed.is_empty() {
             return None;
         }
@@ -207,23 +209,23 @@ impl Replica {
         let mut blocker = self.blocker(write);
         if let Some(lock) = write.as_lock() {
             let is_first = !self.machine.transactions().locks().has(lock.transaction.id());
-            blocker = blocker
-                .or_else(|| is_first.then(|| self.locking.earlier_waiter(&request, lock))?);
+            blocker =
+                blocker.or_else(|| is_first.then(|| self.locks.earlier_waiter(&request, lock))?);
             // None waits for an overdue transaction: it would keep its other keys for long.
-            let gives_up = blocker.is_some_and(|id| !lock.waits || self.locking.is_overdue(id));
+            let gives_up = blocker.is_some_and(|id| !lock.waits || self.locks.is_overdue(id));
             if gives_up
-                || is_first && self.cuts.is_draining(now)
-                || self.handing.locks_leaving_keys(now, lock)
+                || is_first && self.backup_points.is_draining(now)
+                || self.handover.locks_leaving_keys(now, lock)
                 || self.locks_anchor_again(lock)
             {
                 let conflict = WriteOutcome::Transaction(TransactionOutcome::Conflict);
                 answer(request.reply, Ok(Answer::Written(conflict)), effects);
                 return None;
             }
-            blocker = blocker.or(self.locking.calls_first.map(|_| CALLS));
+            blocker = blocker.or(self.locks.calls_first.map(|_| CALLS));
         }
         let Some(blocker) = blocker else { return Some(request) };
-        self.locking.wait_for_lock(blocker, Waiter::Write(request), effects);
+        self.locks.wait_for_lock(blocker, BlockedRequest::Write(request), effects);
         None
     }
 
@@ -239,16 +241,16 @@ impl Replica {
             // Its router runs it as a transaction, under the same name.
             answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
         } else if self.machine.transactions().locks().has(holder) {
-            self.locking.wait_for_lock(holder, Waiter::Write(request), effects);
+            self.locks.wait_for_lock(holder, BlockedRequest::Write(request), effects);
         } else {
-            self.resume(vec![Waiter::Write(request)]);
+            self.resume(vec![BlockedRequest::Write(request)]);
         }
     }
 
     /// The batch with this number has run, and what it has written is proposed.
     pub(super) fn calls_had_turn(&mut self, batch: u64) {
-        if self.locking.calls_first.take_if(|before| *before < batch).is_some() {
-            let locks = self.locking.waiting.remove(&CALLS).unwrap_or_default();
+        if self.locks.calls_first.take_if(|before| *before < batch).is_some() {
+            let locks = self.locks.waiting.remove(&CALLS).unwrap_or_default();
             self.resume(locks);
         }
     }
@@ -260,10 +262,11 @@ impl Replica {
         effects: &mut Effects,
     ) -> Option<ReadRequest> {
         let locks = self.machine.transactions().locks();
-        if read.at_locks == AtLocks::Pass || planted(Mutation::ReadPastLock) {
+        if read.at_locks == LockPolicy::Pass || planted(Mutation::ReadPastLock) {
             return Some(read);
         }
-        let has_looked = std::mem::replace(&mut read.at_locks, AtLocks::Wait) != AtLocks::Wait;
+        let has_looked =
+            std::mem::replace(&mut read.at_locks, LockPolicy::Wait) != LockPolicy::Wait;
         if locks.is_empty() {
             return Some(read);
         }
@@ -272,13 +275,13 @@ impl Replica {
         };
         if let (Operation::Page { range, .. }, false) = (&read.operation, has_looked) {
             read.at_locks =
-                locks.span(range).map_or(AtLocks::Wait, |it| AtLocks::EndBefore(it.into()));
+                locks.span(range).map_or(LockPolicy::Wait, |it| LockPolicy::EndBefore(it.into()));
             return Some(read);
         }
         // It would give way to later locks if it looked again.
-        read.at_locks = AtLocks::WaitForAll;
+        read.at_locks = LockPolicy::WaitForAll;
         match self.leads() {
-            true => self.locking.wait_for_lock(blocker, Waiter::Read(read), effects),
+            true => self.locks.wait_for_lock(blocker, BlockedRequest::Read(read), effects),
             false => refuse(read.reply, read.permit, self.not_leader(self.raft.leader()), effects),
         }
         None
@@ -288,7 +291,7 @@ impl Replica {
     pub(super) fn propose_ends(&mut self, now: &Now, effects: &mut Effects) -> bool {
         let mut proposed = false;
         while self.is_settled()
-            && let Some(mut request) = self.locking.ends.pop_front()
+            && let Some(mut request) = self.locks.ends.pop_front()
         {
             if let Operation::Write(write) = &mut request.operation
                 && let Err(error) = self.prepare_end(now, write)
@@ -304,22 +307,23 @@ impl Replica {
     /// Notes a step that is in the log at `index` now.
     pub(super) fn step_proposed(&mut self, step: &TransactionStep, index: Index) {
         let Some(id) = step.id() else { return };
-        self.locking.steps.push_back((index, id));
-        let InLog { last, ends } = self.locking.in_log.entry(id).or_default();
+        self.locks.steps.push_back((index, id));
+        let UnappliedSteps { last, ends } = self.locks.in_log.entry(id).or_default();
         *last = index;
         if let TransactionStep::Lock(lock) = step {
             if !*ends {
-                self.locking.proposed.insert(lock);
+                self.locks.proposed.insert(lock);
             }
             return;
         }
         *ends = true;
-        if let Some(waiters) = self.locking.waiting.get_mut(&id) {
+        if let Some(waiters) = self.locks.waiting.get_mut(&id) {
             // Calls run on the rows that are applied.
-            let is_proposed = |it: &mut Waiter| matches!(it, Waiter::Write(_)) && !it.is_call();
+            let is_proposed =
+                |it: &mut BlockedRequest| matches!(it, BlockedRequest::Write(_)) && !it.is_call();
             let writes = waiters.extract_if(.., is_proposed).collect();
-            if waiters.iter().any(Waiter::is_call) {
-                self.locking.calls_first = Some(u64::MAX);
+            if waiters.iter().any(BlockedRequest::is_call) {
+                self.locks.calls_first = Some(u64::MAX);
             }
             self.resume(writes);
         }
@@ -327,14 +331,14 @@ impl Replica {
 
     /// The entry at `index` was applied. Reads that waited for it are served before the next one locks their keys.
     pub(super) fn step_applied(&mut self, now: &Now, index: Index, effects: &mut Effects) {
-        while let Some(&(at, id)) = self.locking.steps.front().filter(|(at, _)| *at <= index) {
-            self.locking.steps.pop_front();
-            if self.locking.in_log.get(&id).is_some_and(|steps| steps.last == at) {
-                self.locking.in_log.remove(&id);
-                self.locking.proposed.remove(id);
+        while let Some(&(at, id)) = self.locks.steps.front().filter(|(at, _)| *at <= index) {
+            self.locks.steps.pop_front();
+            if self.locks.in_log.get(&id).is_some_and(|steps| steps.last == at) {
+                self.locks.in_log.remove(&id);
+                self.locks.proposed.remove(id);
             }
             if !self.machine.transactions().locks().has(id)
-                && let Some(waiters) = self.locking.waiting.remove(&id)
+                && let Some(waiters) = self.locks.waiting.remove(&id)
             {
                 for read in self.resume(waiters) {
                     let clock = self.read_clock(now, read.is_timed);
@@ -345,17 +349,17 @@ impl Replica {
     }
 
     /// Puts the writes before all queued ones, and returns the reads.
-    fn resume(&mut self, waiters: Vec<Waiter>) -> Vec<ReadRequest> {
+    fn resume(&mut self, waiters: Vec<BlockedRequest>) -> Vec<ReadRequest> {
         let mut reads = Vec::new();
         for waiter in waiters.into_iter().rev() {
             let is_call = waiter.is_call();
             match waiter {
-                Waiter::Write(request) if is_call => {
-                    self.locking.calls_first = Some(self.calls.batches);
+                BlockedRequest::Write(request) if is_call => {
+                    self.locks.calls_first = Some(self.calls.batches);
                     self.calls.waiting.push_front(request);
                 }
-                Waiter::Write(request) => self.queued_writes.push_front(request),
-                Waiter::Read(read) => reads.push(read),
+                BlockedRequest::Write(request) => self.queued_writes.push_front(request),
+                BlockedRequest::Read(read) => reads.push(read),
             }
         }
         reads.reverse();
@@ -364,28 +368,28 @@ impl Replica {
 
     /// When [`Replica::check_locks`] is needed next.
     pub(super) fn locks_tick(&self) -> Time {
-        let is_idle = !self.has_transactions() && self.locking.waiting.is_empty();
+        let is_idle = !self.has_transactions() && self.locks.waiting.is_empty();
         if is_idle || !self.leads() || self.suspect {
             Time::NEVER
         } else {
-            self.locking.checked_at + CHECK_INTERVAL
+            self.locks.checked_at + CHECK_INTERVAL
         }
     }
 
     /// Reports transactions that have outlived their lifetime, and refuses requests whose deadline has passed.
     pub(super) fn check_locks(&mut self, now: &Now, effects: &mut Effects) {
         let late = Refusal::Timeout { maybe_committed: false };
-        while let Some(end) = self.locking.ends.iter().position(|it| it.deadline <= now.instant) {
-            let request = self.locking.ends.remove(end).expect("it was just found");
+        while let Some(end) = self.locks.ends.iter().position(|it| it.deadline <= now.instant) {
+            let request = self.locks.ends.remove(end).expect("it was just found");
             refuse(request.reply, request.permit, late.clone(), effects);
         }
-        for waiters in self.locking.waiting.values_mut() {
+        for waiters in self.locks.waiting.values_mut() {
             let expired = waiters.extract_if(.., |waiter| waiter.deadline() <= now.instant);
             expired.for_each(|waiter| refuse_waiter(waiter, late.clone(), effects));
         }
-        self.locking.waiting.retain(|_, waiters| !waiters.is_empty());
+        self.locks.waiting.retain(|_, waiters| !waiters.is_empty());
         if now.time >= self.locks_tick() {
-            self.locking.checked_at = now.time;
+            self.locks.checked_at = now.time;
             self.report_overdue(now, effects);
             self.resume_forgotten();
             self.forget_strays(now);
@@ -393,38 +397,40 @@ impl Replica {
     }
 
     fn report_overdue(&mut self, now: &Now, effects: &mut Effects) {
-        let mut known = std::mem::take(&mut self.locking.overdue_at);
+        let mut known = std::mem::take(&mut self.locks.overdue_at);
         for transaction in self.machine.transactions().unfinished() {
             let at = now.time + Duration::from_millis(transaction.lifetime_ms.into());
-            let first = Due { at, seen_at: now.time, was_reported: false };
+            let first = OverdueTimer { at, seen_at: now.time, was_reported: false };
             let mut due = known.remove(&transaction.id()).unwrap_or(first);
             if due.at <= now.time {
-                due = Due { at: now.time + REPORT_INTERVAL, was_reported: true, ..due };
+                due = OverdueTimer { at: now.time + REPORT_INTERVAL, was_reported: true, ..due };
                 let shard = self.machine.descriptor().range.clone();
-                effects.overdue.push(Overdue { shard, transaction: transaction.clone() });
+                effects
+                    .overdue
+                    .push(OverdueTransaction { shard, transaction: transaction.clone() });
             }
-            self.locking.overdue_at.insert(transaction.id(), due);
+            self.locks.overdue_at.insert(transaction.id(), due);
         }
         let locks = self.machine.transactions().locks();
-        let seen = self.locking.overdue_at.iter().filter(|(id, _)| locks.has(**id));
-        self.locking.oldest = seen.map(|(id, due)| (due.seen_at, *id)).min();
+        let seen = self.locks.overdue_at.iter().filter(|(id, _)| locks.has(**id));
+        self.locks.oldest = seen.map(|(id, due)| (due.seen_at, *id)).min();
     }
 
     /// When this leader first saw the oldest lock.
     pub(super) fn oldest_lock(&self) -> Option<Time> {
-        let (seen_at, id) = self.locking.oldest?;
+        let (seen_at, id) = self.locks.oldest?;
         self.machine.transactions().locks().has(id).then_some(seen_at)
     }
 
     /// Resumes requests whose lock has ended by an entry of an earlier leader, and locks behind calls that do not run.
     fn resume_forgotten(&mut self) {
-        self.locking.calls_first = None;
-        let (locks, in_log) = (self.machine.transactions().locks(), &self.locking.in_log);
+        self.locks.calls_first = None;
+        let (locks, in_log) = (self.machine.transactions().locks(), &self.locks.in_log);
         let is_over = |id: &TransactionId| !locks.has(*id) && !in_log.contains_key(id);
         let ended: Vec<TransactionId> =
-            self.locking.waiting.keys().copied().filter(is_over).collect();
+            self.locks.waiting.keys().copied().filter(is_over).collect();
         for id in ended {
-            let waiters = self.locking.waiting.remove(&id).unwrap_or_default();
+            let waiters = self.locks.waiting.remove(&id).unwrap_or_default();
             for read in self.resume(waiters) {
                 self.reads.wait_for(self.apply_queue.applied().index, read);
             }
@@ -433,14 +439,14 @@ impl Replica {
     }
 
     /// True if `lock` would give a transaction its anchor again, and the state machine would grant that.
-    pub(super) fn locks_anchor_again(&self, lock: &Lock) -> bool {
+    fn locks_anchor_again(&self, lock: &Lock) -> bool {
         self.name_without_anchor(lock.transaction.id()).is_some()
             && lock.has_anchor()
             && !planted(Mutation::LockAnchorAgain)
     }
 
     /// Prepares a step that ends locks for the log.
-    pub(super) fn prepare_end(&mut self, now: &Now, write: &mut Write) -> Result<(), ProposeError> {
+    fn prepare_end(&mut self, now: &Now, write: &mut Write) -> Result<(), ProposeError> {
         let Write::Transaction { range, step } = write else { return Ok(()) };
         let (own, locks) = (&self.descriptor().range, self.machine.transactions().locks());
         match &**step {
@@ -463,7 +469,7 @@ impl Replica {
 
     /// Drops the rows that are owed for an anchor outside of the range. Routers ask the anchor's present shard, and never
     /// have this one forget them.
-    pub(super) fn forget_strays(&mut self, now: &Now) {
+    fn forget_strays(&mut self, now: &Now) {
         let own = &self.descriptor().range;
         let strays = self.machine.transactions().owed_outside(own);
         if !strays.is_empty() {
@@ -480,7 +486,7 @@ impl Replica {
             return None;
         }
         let applied = self.machine.transactions().locks();
-        let transaction = applied.transaction(id).or(self.locking.proposed.transaction(id))?;
+        let transaction = applied.transaction(id).or(self.locks.proposed.transaction(id))?;
         (!applied.has_anchor(id)).then_some(transaction.name)
     }
 
@@ -506,9 +512,9 @@ fn claims_several(operation: &Operation) -> bool {
     operation.find_claim(is_more).is_some()
 }
 
-fn refuse_waiter(waiter: Waiter, refusal: Refusal, effects: &mut Effects) {
+fn refuse_waiter(waiter: BlockedRequest, refusal: Refusal, effects: &mut Effects) {
     match waiter {
-        Waiter::Write(request) => refuse(request.reply, request.permit, refusal, effects),
-        Waiter::Read(read) => refuse(read.reply, read.permit, refusal, effects),
+        BlockedRequest::Write(request) => refuse(request.reply, request.permit, refusal, effects),
+        BlockedRequest::Read(read) => refuse(read.reply, read.permit, refusal, effects),
     }
 }

@@ -60,6 +60,9 @@ mod waiters;
 mod watchers;
 pub mod writes;
 
+#[doc(hidden)]
+pub use crate::compat::in_replica::*;
+
 use crate::descriptor::Descriptor;
 use crate::machine::apply_queue::ApplyQueue;
 use crate::machine::{Fetched, Machine};
@@ -69,7 +72,7 @@ use crate::replica::writes::absent_keys::AbsentKeys;
 use crate::replica::writes::proposals::Proposals;
 use crate::request::{Refusal, Request};
 use crate::status::PublishedStatus;
-use crate::throttle::{Share, WriteAccount};
+use crate::throttle::{WriteAccount, WriteShare};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{self as raft, Index, Position, Raft, ReplicaId, Time};
 use flotilla_storage::GroupId;
@@ -81,23 +84,23 @@ use std::time::Instant;
 
 pub use consensus::Inspector;
 pub use expiry::shift_ms;
-pub use locks::Overdue;
+pub use locks::OverdueTransaction;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
-pub(crate) use watchers::Keepers;
+pub(crate) use watchers::HistoryUsage;
 
-use backup::Cuts;
+use backup::BackupPoints;
 use calls::Calls;
-use compaction::Snapshots;
-use events::Noted;
-use expiry::Expiring;
-use handovers::Handing;
+use compaction::SnapshotTransfers;
+use events::ReportedEvents;
+use expiry::ExpiryState;
+use handovers::HandoverProgress;
 use lag::Lag;
-use locks::Locking;
+use locks::LeaderLocks;
 use log_size::LogSize;
 use membership::Membership;
 use quiescence::Quiescence;
-use reads::{Freshness, Unconfirmed};
-use sweep::Sweeping;
+use reads::{Freshness, UnconfirmedRead};
+use sweep::PageSweep;
 use waiters::Waiters;
 use watchers::Watchers;
 use writes::FormatProposal;
@@ -117,14 +120,14 @@ pub struct Replica {
     proposals: Proposals,
     reads: Reads,
     /// Reads that need no confirmation from other replicas; served in this turn.
-    unconfirmed: Vec<Unconfirmed>,
+    unconfirmed: Vec<UnconfirmedRead>,
     freshness: Freshness,
     /// Writes that wait for the end of the turn, until there is memory for rows, until a new leader
     /// has applied all earlier entries, or for a backup or programs of clients.
     queued_writes: VecDeque<Request>,
     row_checks: RowChecks,
     /// What the shard may write while memtables are above their limit.
-    share: Share,
+    share: WriteShare,
     /// Committed entries wait for memory: this replica follows, or has not caught up yet.
     holds_apply: bool,
     /// The frozen memtable that waits for the journal, and the index up to which it is applied.
@@ -139,20 +142,20 @@ pub struct Replica {
     /// A leader proposes nothing for clients before it has applied this position: the end of its
     /// log at the election, and the term that it won.
     settled_at: Option<Position>,
-    noted: Noted,
-    expiring: Expiring,
-    sweeping: Sweeping,
+    events: ReportedEvents,
+    expiry: ExpiryState,
+    page_sweep: PageSweep,
     absent_keys: AbsentKeys,
     /// The last format that this replica has proposed.
     proposed_format: Option<FormatProposal>,
-    snapshots: Snapshots,
+    snapshots: SnapshotTransfers,
     quiescence: Quiescence,
     lag: Lag,
     membership: Membership,
-    cuts: Cuts,
+    backup_points: BackupPoints,
     calls: Calls,
-    locking: Locking,
-    handing: Handing,
+    locks: LeaderLocks,
+    handover: HandoverProgress,
     watchers: Watchers,
     waiters: Waiters,
     inspector: Option<Box<dyn Inspector>>,
@@ -196,7 +199,7 @@ impl Replica {
             freshness: Freshness::default(),
             queued_writes: VecDeque::new(),
             row_checks: RowChecks::default(),
-            share: Share::default(),
+            share: WriteShare::default(),
             holds_apply: false,
             frozen: None,
             checkpointed: applied.index,
@@ -204,19 +207,19 @@ impl Replica {
             log,
             log_cache_bytes_max: u64::MAX,
             settled_at: None,
-            noted: Noted::new(group, id),
-            expiring: Expiring::default(),
-            sweeping: Sweeping::default(),
+            events: ReportedEvents::new(group, id),
+            expiry: ExpiryState::default(),
+            page_sweep: PageSweep::default(),
             absent_keys: AbsentKeys::default(),
             proposed_format: None,
-            snapshots: Snapshots::default(),
+            snapshots: SnapshotTransfers::default(),
             quiescence: Quiescence::default(),
             lag: Lag::default(),
             membership,
-            cuts: Cuts::default(),
+            backup_points: BackupPoints::default(),
             calls: Calls::default(),
-            locking: Locking::default(),
-            handing: Handing::default(),
+            locks: LeaderLocks::default(),
+            handover: HandoverProgress::default(),
             watchers: Watchers::default(),
             waiters: Waiters::default(),
             inspector: None,
@@ -264,9 +267,9 @@ impl Replica {
         let own = if self.suspect { Time::NEVER } else { own.min(self.lag.next_tick()) };
         let own = own
             .min(self.handover_tick())
-            .min(self.watchers.watchers_tick())
+            .min(self.watchers.next_tick())
             .min(self.waiters.next_tick());
-        self.cuts.next_tick().map_or(own, |moments| own.min(moments))
+        self.backup_points.next_tick().map_or(own, |backup| own.min(backup))
     }
 
     /// The current rows, to compare replicas.
@@ -313,7 +316,7 @@ impl Replica {
 
     /// Attaches the account of all writes of the node. Without one the replica writes as fast as it can.
     pub fn attach_account(&mut self, account: Arc<WriteAccount>) {
-        self.share = Share::of(account);
+        self.share = WriteShare::of(account);
     }
 
     /// True if events since the last turn need another one. Reads that were served at once do not.
@@ -336,10 +339,10 @@ impl Replica {
         // The tick that completes the last waiting request needs a turn, too.
         let had_waiting = self.has_waiting();
         self.apply_queue.tick();
-        self.check_cuts(now);
+        self.check_backup_points(now);
         self.check_locks(now, effects);
         self.expire(now, effects);
-        self.tend_watchers(now, effects);
+        self.poll_watchers(now, effects);
         self.waiters.poll(now, &mut self.machine, effects);
         self.needs_turn |= self.raft.has_ready()
             || had_waiting
@@ -366,7 +369,7 @@ impl Replica {
         match event {
             Event::Tick => self.tick(now, effects),
             Event::Request(request) => {
-                self.status.demand.count(&request.operation);
+                self.status.requests.count(&request.operation);
                 self.request(now, request, effects);
             }
             Event::Raft(event) => self.step_raft(now, event),
@@ -377,8 +380,8 @@ impl Replica {
                 self.receive(now, message, effects);
             }
             Event::Note(node, note) => self.receive_note(node, note, effects),
-            Event::Place(placement) => self.place(placement),
-            Event::GroupEnded => self.die(effects),
+            Event::Place(placement) => self.set_placement(placement),
+            Event::GroupEnded => self.end_as_removed(effects),
             Event::LogUnread { from, error } => {
                 self.log_unread(now, from, &error, effects);
                 self.raft.step(now.time, raft::Event::FetchFailed { from });
@@ -423,7 +426,7 @@ impl Replica {
             Event::RaiseFormat(format) => self.raise_format(now, format),
             Event::Describe(node, tell) => tell(self.describe(now, node)),
             Event::PinRows(keys, tell) => tell(self.pin_copy(keys)),
-            Event::GoOnAlone(order) => self.go_on_alone(now, *order),
+            Event::GoOnAlone(order) => self.force_sole_voter(now, *order),
             Event::CallsRan { serial, ran } => {
                 self.calls_ran(now, serial, ran.map(|ran| *ran), effects);
             }
@@ -455,7 +458,7 @@ impl Replica {
             }
             // For a replica that has ended here, or from before a snapshot was installed.
             _ if generation < self.machine.shard().generation() => {}
-            Err(RowsUnread::Damaged(error)) if self.has_others() => {
+            Err(RowsUnread::Damaged(error)) if self.has_other_voters() => {
                 self.rows_damaged(now, generation, &error, effects);
             }
             Err(RowsUnread::Damaged(error)) => {
@@ -490,8 +493,7 @@ impl Replica {
             let bytes_max = usize::try_from(self.log_cache_bytes_max).unwrap_or(usize::MAX);
             self.raft.limit_cache(bytes_max);
         }
-        if !self.queued_writes.is_empty() || self.calls.has_waiting() || self.locking.has_waiting()
-        {
+        if !self.queued_writes.is_empty() || self.calls.has_waiting() || self.locks.has_waiting() {
             self.share.renew();
         }
         self.propose_queued(now, effects);
@@ -508,13 +510,13 @@ impl Replica {
         }
         // What they waited for may be applied now.
         self.start_calls(now, effects);
-        self.tend_handover(now, effects);
-        self.hand_over_frozen(effects);
+        self.poll_handover(now, effects);
+        self.submit_frozen(effects);
         self.end_lane_reliance();
         self.check_grant();
         self.publish(now.time);
         self.status.publish_stall(self.is_stalled(now));
-        self.ask_to_end(now, effects);
+        self.request_removal_check(now, effects);
     }
 
     /// Handles Raft's output, and proposes the writes that waited for it, until there is no more.
@@ -551,7 +553,7 @@ impl Replica {
     /// do not.
     fn answer_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
         self.revoke_grant();
-        self.watchers.refuse_watchers(refusal, effects);
+        self.watchers.refuse_all(refusal, effects);
         self.waiters.refuse_all(refusal, &mut self.machine, effects);
         for waiting in self.proposals.drain() {
             let refusal = Refusal::Timeout { maybe_committed: true };
@@ -564,8 +566,8 @@ impl Replica {
         for request in self.queued_writes.drain(..) {
             refuse(request.reply, request.permit, refusal.clone(), effects);
         }
-        self.calls.refuse_calls(refusal, effects);
-        self.locking.reset_locking(refusal, effects);
+        self.calls.refuse_all(refusal, effects);
+        self.locks.reset(refusal, effects);
     }
 
     /// Makes this replica suspect: it may have forgotten a vote or an entry that it acknowledged,
@@ -597,7 +599,7 @@ impl Replica {
             Event::ReadUnresolved(read) => {
                 refuse(read.reply, read.permit, Refusal::Suspect, effects)
             }
-            Event::Snapshot(event) => self.decline(&event, effects),
+            Event::Snapshot(event) => self.decline_snapshot(&event, effects),
             Event::Message(node, message) if message.to == self.id => {
                 self.report_suspect(node, &message.message, effects);
             }
@@ -605,7 +607,7 @@ impl Replica {
                 self.make_room_for(node, message.to, effects);
             }
             Event::Note(node, note) => self.receive_note(node, note, effects),
-            Event::GroupEnded => self.die(effects),
+            Event::GroupEnded => self.end_as_removed(effects),
             _ => {}
         }
     }
@@ -630,7 +632,7 @@ impl Replica {
             !self.proposals.is_empty()
                 || !self.queued_writes.is_empty()
                 || self.calls.has_waiting()
-                || self.locking.has_waiting(),
+                || self.locks.has_waiting(),
         );
     }
 
@@ -655,7 +657,7 @@ impl Replica {
         let needs_ticks = !self.reads.is_empty()
             || !self.queued_writes.is_empty()
             || self.calls.has_waiting()
-            || self.locking.has_waiting()
+            || self.locks.has_waiting()
             || (self.apply_queue.is_pausing() || self.holds_apply) && !self.suspect;
         if needs_ticks { Some(now) } else { self.proposals.deadline_min() }
     }
@@ -667,7 +669,7 @@ impl Replica {
             || !self.reads.is_empty()
             || !self.queued_writes.is_empty()
             || self.calls.has_waiting()
-            || self.locking.has_waiting()
+            || self.locks.has_waiting()
             || (self.apply_queue.is_pausing() || self.holds_apply) && !self.suspect
     }
 }

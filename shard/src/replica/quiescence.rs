@@ -40,41 +40,41 @@ const BUSY_FOR: Duration = Duration::from_secs(3);
 const BUSY_AFTER: Duration = Duration::from_millis(1500);
 
 /// The leader whose contact with this follower goes through its lane.
-pub(super) struct Leader {
-    pub(super) id: ReplicaId,
-    pub(super) term: Term,
-    pub(super) cover: Cover,
-    pub(super) received_at: Time,
+struct CoveredLeader {
+    id: ReplicaId,
+    term: Term,
+    cover: Cover,
+    received_at: Time,
     /// The lane is trusted until then, unless the leader sends a heartbeat of its own.
-    pub(super) trusted_until: Time,
+    trusted_until: Time,
 }
 
 /// A leader that has put its lane's generation on its heartbeats.
-pub(super) struct Offered {
-    pub(super) term: Term,
+struct LeaderOffer {
+    term: Term,
     /// The index of the configuration whose members it leads.
-    pub(super) members: Index,
-    pub(super) _offer: Offer,
+    members: Index,
+    _offer: Offer,
 }
 
 /// The lanes that exchange heartbeats on behalf of this replica.
 #[derive(Default)]
 pub(super) struct Quiescence {
-    pub(super) liveness: Option<Rc<Liveness>>,
-    pub(super) offered: Option<Offered>,
+    liveness: Option<Rc<Liveness>>,
+    offered: Option<LeaderOffer>,
     /// The lanes of its followers.
-    pub(super) followers: Vec<(ReplicaId, Cover)>,
+    followers: Vec<(ReplicaId, Cover)>,
     /// The generation on the heartbeats of this term's leader.
-    pub(super) leader_generation: Option<(ReplicaId, Term, LaneGeneration)>,
-    pub(super) leader: Option<Leader>,
-    pub(super) bounded_reads_until: Time,
+    leader_generation: Option<(ReplicaId, Term, LaneGeneration)>,
+    leader: Option<CoveredLeader>,
+    bounded_reads_until: Time,
     /// When the last request arrived.
-    pub(super) requested_at: Time,
+    requested_at: Time,
     /// The first and the last of the latest series of messages from leaders.
-    pub(super) messages_at: (Time, Time),
-    pub(super) busy_until: Time,
+    messages_at: (Time, Time),
+    busy_until: Time,
     /// This leader was sleeping after its last event.
-    pub(super) sleeps: bool,
+    sleeps: bool,
 }
 
 impl Quiescence {
@@ -146,7 +146,7 @@ impl Replica {
         {
             // A replica that was removed gets no more messages, and must notice that.
             let (members, _offer) = (self.raft.configuration_index(), liveness.lead(self.group));
-            *offered = Offered { term, members, _offer };
+            *offered = LeaderOffer { term, members, _offer };
         }
         if let Some(leader) = &self.quiescence.leader
             && (role != Role::Follower
@@ -233,7 +233,7 @@ impl Replica {
     pub fn election(&self) -> Option<(Time, Time)> {
         let is_covered = self.quiescence.leader.as_ref().is_some_and(|it| it.cover.holds());
         let at = if self.leads() || is_covered { Time::NEVER } else { self.raft_tick() };
-        (self.leads() || self.has_others()).then_some((at, self.quiescence.busy_until))
+        (self.leads() || self.has_other_voters()).then_some((at, self.quiescence.busy_until))
     }
 
     /// A read with a staleness bound has arrived. `knows` is false if this follower did not know
@@ -265,7 +265,7 @@ impl Replica {
                 if self.raft.role() == Role::Leader && self.raft.term() == *term =>
             {
                 let (term, members) = (*term, self.raft.configuration_index());
-                let offered = || Offered { term, members, _offer: liveness.lead(self.group) };
+                let offered = || LeaderOffer { term, members, _offer: liveness.lead(self.group) };
                 self.quiescence.offered.get_or_insert_with(offered);
                 let leader = liveness.offer(now.time, node);
                 LaneGenerations { leader, follower: LaneGeneration::NONE }
@@ -312,7 +312,7 @@ impl Replica {
         // before this moment too: its reply may prove more than the heartbeat that is replied to
         // here.
         self.quiescence.leader =
-            Some(Leader { id: to, term, cover, received_at: Time(0), trusted_until });
+            Some(CoveredLeader { id: to, term, cover, received_at: Time(0), trusted_until });
         generations
     }
 

@@ -41,7 +41,7 @@ fn names(key: Bytes) -> Option<(Bytes, Bytes)> {
 
 /// True if a shard with this range and format can rename `key`. The search passes over all others, or they would hide the
 /// pages behind them.
-pub(super) fn can_rename(
+fn can_rename(
     key: &Bytes,
     range: &KeyRange,
     format: Format,
@@ -54,39 +54,39 @@ pub(super) fn can_rename(
 
 /// See the module's documentation.
 #[derive(Default)]
-pub(super) struct Sweeping {
-    pub(super) is_searching: bool,
+pub(super) struct PageSweep {
+    is_searching: bool,
     /// The round that is under way.
-    pub(super) round: Option<Round>,
+    round: Option<SweepRound>,
     /// The shard's version and time when the last round began: nothing dies while both stay the same.
-    pub(super) searched: Option<(u64, u64)>,
+    searched: Option<(u64, u64)>,
     /// The log index of the last proposed removal.
-    pub(super) removed_at: Index,
+    removed_at: Index,
     /// The end of the pause after a round.
     pub(super) search_at: Option<Time>,
 }
 
 /// One pass through all collections that have pages.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Round {
+struct SweepRound {
     /// The number of the next one.
-    pub(super) next: u128,
+    next: u128,
     /// The shard's version and time when it began.
-    pub(super) begun: (u64, u64),
-    pub(super) has_met_pages: bool,
-    pub(super) has_met_dead: bool,
+    begun: (u64, u64),
+    has_met_pages: bool,
+    has_met_dead: bool,
     /// It has met keys of an earlier release that can be renamed.
-    pub(super) has_met_keys: bool,
+    has_met_keys: bool,
 }
 
-impl Sweeping {
+impl PageSweep {
     /// Resets the state of a leadership that has changed. A search that is under way finds no round, and is dropped.
     pub(super) fn restart(&mut self) {
-        *self = Sweeping { is_searching: self.is_searching, ..Sweeping::default() };
+        *self = PageSweep { is_searching: self.is_searching, ..PageSweep::default() };
     }
 
     /// When the pause after a round ends.
-    pub(super) fn sweep_tick(&self) -> Time {
+    pub(super) fn next_tick(&self) -> Time {
         self.search_at.unwrap_or(Time::NEVER)
     }
 }
@@ -94,12 +94,12 @@ impl Sweeping {
 impl Replica {
     /// True if the search should continue.
     pub(super) fn wants_to_sweep(&self, now: &Now) -> bool {
-        let sweeping = &self.sweeping;
+        let page_sweep = &self.page_sweep;
         self.machine.may_have_pages()
-            && !sweeping.is_searching
-            && sweeping.search_at.is_none_or(|at| now.time >= at)
-            && (sweeping.round.is_some() || sweeping.searched != Some(self.version_and_time()))
-            && self.apply_queue.applied().index >= sweeping.removed_at
+            && !page_sweep.is_searching
+            && page_sweep.search_at.is_none_or(|at| now.time >= at)
+            && (page_sweep.round.is_some() || page_sweep.searched != Some(self.version_and_time()))
+            && self.apply_queue.applied().index >= page_sweep.removed_at
             && self.leads_settled()
             && !self.is_replacing_rows()
     }
@@ -114,8 +114,9 @@ impl Replica {
             return;
         }
         let begun = self.version_and_time();
-        let first = self.sweeping.round.get_or_insert(Round { begun, ..Round::default() }).next;
-        self.sweeping.is_searching = true;
+        let first =
+            self.page_sweep.round.get_or_insert(SweepRound { begun, ..SweepRound::default() }).next;
+        self.page_sweep.is_searching = true;
         let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
         let locks = self.machine.transactions().locks().clone();
         let in_transit = self.machine.keys_in_transit();
@@ -139,34 +140,34 @@ impl Replica {
             );
         }
         let found = found.ok().map(|found| *found);
-        self.sweeping.is_searching = false;
-        let round = self.sweeping.round.take().filter(|_| self.leads_settled());
+        self.page_sweep.is_searching = false;
+        let round = self.page_sweep.round.take().filter(|_| self.leads_settled());
         let (Some(mut round), Some(DeadPages { pages, keys, has_met_pages, next })) =
             (round, found)
         else {
-            self.sweeping.search_at = Some(now.time + self.options.sweep_interval);
+            self.page_sweep.search_at = Some(now.time + self.options.sweep_interval);
             return;
         };
         round.has_met_pages |= has_met_pages;
         round.has_met_dead |= !pages.is_empty();
-        self.rename_earlier_keys(now, keys, &mut round);
+        self.rename_legacy_keys(now, keys, &mut round);
         // If the proposal fails, a later search finds them again.
         if !pages.is_empty()
             && let Ok(position) =
                 self.propose_write(now, &Origin::default(), &mut Write::Sweep { pages })
         {
-            self.sweeping.removed_at = position.index;
+            self.page_sweep.removed_at = position.index;
         }
         if let Some(next) = next {
-            self.sweeping.round = Some(Round { next, ..round });
+            self.page_sweep.round = Some(SweepRound { next, ..round });
             return;
         }
         if !round.has_met_keys {
-            self.machine.hides_no_keys();
+            self.machine.clear_legacy_keys();
         }
         if round.has_met_pages {
-            self.sweeping.searched = (!round.has_met_dead).then_some(round.begun);
-            self.sweeping.search_at = Some(
+            self.page_sweep.searched = (!round.has_met_dead).then_some(round.begun);
+            self.page_sweep.search_at = Some(
                 now.time + if round.has_met_dead { PAUSE } else { self.options.sweep_interval },
             );
         } else {
@@ -175,7 +176,7 @@ impl Replica {
     }
 
     /// Proposes to give `keys` their new names. A later round finds those again whose write fails.
-    pub(super) fn rename_earlier_keys(&mut self, now: &Now, keys: Vec<Bytes>, round: &mut Round) {
+    fn rename_legacy_keys(&mut self, now: &Now, keys: Vec<Bytes>, round: &mut SweepRound) {
         if keys.is_empty() {
             return;
         }
@@ -190,13 +191,13 @@ impl Replica {
             let Ok(position) = self.propose_write(now, &Origin::default(), &mut write) else {
                 return;
             };
-            self.sweeping.removed_at = position.index;
+            self.page_sweep.removed_at = position.index;
         }
     }
 
     /// True if `keys` must not leave yet: a handover would pass over those among them that are still to be renamed.
-    pub(super) fn hides_earlier_keys_in(&self, keys: &KeyRange) -> bool {
-        self.machine.may_hide_keys() && keys.clip(&pages::range()).is_some()
+    pub(super) fn has_legacy_keys_in(&self, keys: &KeyRange) -> bool {
+        self.machine.may_have_legacy_keys() && keys.clip(&pages::range()).is_some()
     }
 }
 

@@ -29,72 +29,72 @@ const WAITING_MAX: usize = 65_536;
 /// See the module's documentation.
 #[derive(Default)]
 pub(super) struct Watchers {
-    pub(super) waiting: Vec<Watcher>,
+    waiting: Vec<Watcher>,
     /// When the first of them gets its answer in any case.
-    pub(super) due: Option<Time>,
+    due: Option<Time>,
     /// The version of the newest change and that of the shard's range, when they last looked.
-    pub(super) looked: (u64, u64),
+    last_seen: (u64, u64),
     /// The last entry of this replica that begins or renews a watch.
     pub(super) proposed: Position,
-    pub(super) share: Share,
+    share: HistoryShare,
 }
 
 /// The replicas of a lane that keep changes, and the bytes of these.
 #[derive(Default)]
-pub(crate) struct Keepers {
+pub(crate) struct HistoryUsage {
     replicas: Cell<usize>,
     bytes: Cell<usize>,
 }
 
-/// What one replica adds to the [`Keepers`], until it is dropped.
+/// What one replica adds to the [`HistoryUsage`], until it is dropped.
 #[derive(Default)]
-pub(super) struct Share {
-    keepers: Rc<Keepers>,
+struct HistoryShare {
+    history_usage: Rc<HistoryUsage>,
     bytes: Option<usize>,
 }
 
-impl Share {
-    pub(super) fn of(keepers: Rc<Keepers>) -> Share {
-        Share { keepers, bytes: None }
+impl HistoryShare {
+    pub(super) fn of(history_usage: Rc<HistoryUsage>) -> HistoryShare {
+        HistoryShare { history_usage, bytes: None }
     }
 
     /// `None`: the replica is not watched.
     pub(super) fn set(&mut self, bytes: Option<usize>) {
-        let (Keepers { replicas, bytes: all }, old) = (&*self.keepers, self.bytes);
+        let (HistoryUsage { replicas, bytes: all }, old) = (&*self.history_usage, self.bytes);
         replicas.set(replicas.get() + usize::from(bytes.is_some()) - usize::from(old.is_some()));
         all.set(all.get() + bytes.unwrap_or(0) - old.unwrap_or(0));
         self.bytes = bytes;
     }
 
     /// What the others leave of `bytes`, but at least an equal part: they trim only when they are written.
-    pub(super) fn part_of(&self, bytes: usize) -> usize {
-        let of_others = self.keepers.bytes.get() - self.bytes.unwrap_or(0);
-        bytes.saturating_sub(of_others).max(bytes / self.keepers.replicas.get().max(1))
+    fn part_of(&self, bytes: usize) -> usize {
+        let of_others = self.history_usage.bytes.get() - self.bytes.unwrap_or(0);
+        bytes.saturating_sub(of_others).max(bytes / self.history_usage.replicas.get().max(1))
     }
 }
 
-impl Drop for Share {
+impl Drop for HistoryShare {
     fn drop(&mut self) {
         self.set(None);
     }
 }
 
 /// A request for changes. It holds no memory of the budget: it may wait for long, and would count as work that does not end.
-pub(super) struct Watcher {
-    pub(super) seen: Box<Seen>,
-    pub(super) bytes_max: usize,
-    pub(super) until: Time,
-    pub(super) reply: Reply,
+struct Watcher {
+    seen: Box<Seen>,
+    bytes_max: usize,
+    until: Time,
+    reply: Reply,
 }
 
 impl Watchers {
-    /// When [`Replica::tend_watchers`] is needed next, unless entries are applied.
-    pub(super) fn watchers_tick(&self) -> Time {
+    /// When [`Replica::poll_watchers`] is needed next, unless entries are applied.
+    pub(super) fn next_tick(&self) -> Time {
         self.due.unwrap_or(Time::NEVER)
     }
 
     /// Refuses all watchers that wait.
-    pub(super) fn refuse_watchers(&mut self, refusal: &Refusal, effects: &mut Effects) {
+    pub(super) fn refuse_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
         self.due = None;
         for watcher in self.waiting.drain(..) {
             answer(watcher.reply, Err(refusal.clone()), effects);
@@ -103,9 +103,9 @@ impl Watchers {
 }
 
 impl Replica {
-    /// Has the replica share the memory for changes with all others that got the same `keepers`.
-    pub(crate) fn attach_keepers(&mut self, keepers: &Rc<Keepers>) {
-        self.watchers.share = Share::of(keepers.clone());
+    /// Has the replica share the memory for changes with all others that got the same `history_usage`.
+    pub(crate) fn attach_history_usage(&mut self, history_usage: &Rc<HistoryUsage>) {
+        self.watchers.share = HistoryShare::of(history_usage.clone());
     }
 
     /// Serves a read that is confirmed, or lets it wait.
@@ -142,7 +142,7 @@ impl Replica {
             // The next look begins here.
             let range = watcher.seen.range().clone();
             watcher.seen.raise(&range, version);
-            self.watchers.due = Some(watcher.until.min(self.watchers.watchers_tick()));
+            self.watchers.due = Some(watcher.until.min(self.watchers.next_tick()));
             return self.watchers.waiting.push(watcher);
         }
         let clock = self.read_clock(now, true);
@@ -159,13 +159,13 @@ impl Replica {
     }
 
     /// Answers the watchers for which there is news, or whose time is over. Then drops the changes that exceed the limit.
-    pub(super) fn tend_watchers(&mut self, now: &Now, effects: &mut Effects) {
+    pub(super) fn poll_watchers(&mut self, now: &Now, effects: &mut Effects) {
         if self.machine.history().is_empty() && self.watchers.waiting.is_empty() {
             return self.watchers.share.set(None);
         }
         let state = (self.machine.history().latest(), self.descriptor().epoch.version);
-        let has_news = std::mem::replace(&mut self.watchers.looked, state) != state;
-        if has_news || self.watchers.watchers_tick() <= now.time {
+        let has_news = std::mem::replace(&mut self.watchers.last_seen, state) != state;
+        if has_news || self.watchers.next_tick() <= now.time {
             self.watchers.due = None;
             for watcher in std::mem::take(&mut self.watchers.waiting) {
                 self.serve_watcher(now, watcher, effects);
@@ -182,8 +182,8 @@ mod tests {
 
     #[test]
     fn a_replica_gets_what_the_others_leave_but_at_least_an_equal_part() {
-        let keepers = Rc::<Keepers>::default();
-        let mut shares = [(); 4].map(|()| Share::of(keepers.clone()));
+        let history_usage = Rc::<HistoryUsage>::default();
+        let mut shares = [(); 4].map(|()| HistoryShare::of(history_usage.clone()));
         shares.iter_mut().for_each(|share| share.set(Some(10)));
         assert_eq!(shares[0].part_of(100), 70);
         shares[1].set(Some(70));

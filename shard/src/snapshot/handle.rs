@@ -1,6 +1,6 @@
 //! The interface of the snapshot service for the rest of the node. Its functions never block.
 
-use super::exchange::Key;
+use super::exchange::IncomingId;
 use super::exchange::message::{SnapshotMessage, TransferId};
 use crate::descriptor::NodeId;
 
@@ -14,18 +14,18 @@ pub(crate) enum Input {
     Command(Command),
     /// From the store: a chunk was written.
     Written {
-        key: Key,
+        key: IncomingId,
         number: u64,
         result: Result<(), StoreError>,
     },
     /// From the store: the import was verified.
     Verified {
-        key: Key,
+        key: IncomingId,
         result: Result<(), StoreError>,
     },
     /// From the store: the rows were replaced.
     Swapped {
-        key: Key,
+        key: IncomingId,
         result: Result<Box<Shard>, StoreError>,
     },
 }

@@ -10,8 +10,8 @@ use super::SnapshotOptions;
 use super::event::{SnapshotEvent, SnapshotSink};
 use super::exchange::Exchange;
 use super::exchange::message::{AbortReason, Summary, TransferId};
-use super::exchange::outgoing::{Pinned, Rows, Unreadable};
-use super::exchange::{Action, Key};
+use super::exchange::outgoing::{ExportChunk, ExportError, PinnedExport};
+use super::exchange::{Action, IncomingId};
 use super::handle::{Command, Input, SnapshotHandle};
 use super::metrics::SnapshotMetrics;
 use crate::machine::ShardMeta;
@@ -136,7 +136,7 @@ struct Worker {
     /// Where the checkpoint thread sends its reports.
     inbox: Sender<Input>,
     exports: BTreeMap<TransferId, (GroupId, Export)>,
-    imports: BTreeMap<Key, Import>,
+    imports: BTreeMap<IncomingId, Import>,
     /// The shard of the swap that is being reported.
     swapped: Option<Shard>,
 }
@@ -274,11 +274,11 @@ impl Worker {
         }
     }
 
-    fn import(&self, key: Key) -> &Import {
+    fn import(&self, key: IncomingId) -> &Import {
         self.imports.get(&key).expect("an import lives as long as its transfer")
     }
 
-    fn verify(&self, key: Key, position: Position, summary: Summary) {
+    fn verify(&self, key: IncomingId, position: Position, summary: Summary) {
         let Summary { rows, digest, version, meta, .. } = summary;
         let applied = (position.index.0, position.term.0);
         let inbox = self.inbox.clone();
@@ -288,22 +288,22 @@ impl Worker {
         self.import(key).verify(ImportEnd { applied, version, meta, rows, digest }, done);
     }
 
-    fn pin(&mut self, transfer: TransferId, group: GroupId) -> Result<Pinned, Unreadable> {
+    fn pin(&mut self, transfer: TransferId, group: GroupId) -> Result<PinnedExport, ExportError> {
         // Read before the export: if the rows are replaced in between, damage belongs to the old
         // ones.
         let generation = self.store.generation(group);
         let export = match self.store.export(group) {
             Ok(Some(export)) => export,
-            Ok(None) => return Err(Unreadable::Unavailable),
+            Ok(None) => return Err(ExportError::Unavailable),
             Err(error) => return Err(unreadable(group, generation, &error)),
         };
         let meta = export.meta().clone();
         if let Err(error) = ShardMeta::decode(meta.clone()) {
             tracing::error!(group = group.0, %error, "the record of a shard is invalid");
-            return Err(Unreadable::Damaged { generation });
+            return Err(ExportError::Damaged { generation });
         }
         let (index, term) = export.applied();
-        let pinned = Pinned {
+        let pinned = PinnedExport {
             position: Position { index: Index(index), term: Term(term) },
             // The rows of keys that were given belong to it, and others may come.
             range: KeyRange::whole(),
@@ -315,27 +315,27 @@ impl Worker {
         Ok(pinned)
     }
 
-    fn read(&mut self, transfer: TransferId, bytes_max: usize) -> Result<Rows, Unreadable> {
+    fn read(&mut self, transfer: TransferId, bytes_max: usize) -> Result<ExportChunk, ExportError> {
         let (group, export) =
             self.exports.get_mut(&transfer).expect("read only while it is pinned");
         match export.next(bytes_max) {
-            Ok(Some(rows)) => Ok(Rows::Some(rows)),
-            Ok(None) => Ok(Rows::End { rows: export.rows(), digest: export.digest() }),
+            Ok(Some(rows)) => Ok(ExportChunk::Some(rows)),
+            Ok(None) => Ok(ExportChunk::End { rows: export.rows(), digest: export.digest() }),
             Err(error) => Err(unreadable(*group, export.generation(), &error)),
         }
     }
 }
 
-fn unreadable(group: GroupId, generation: u64, error: &StoreError) -> Unreadable {
+fn unreadable(group: GroupId, generation: u64, error: &StoreError) -> ExportError {
     tracing::error!(group = group.0, %error, "cannot read the rows of a snapshot to be sent");
     match error {
-        StoreError::Corrupt { .. } => Unreadable::Damaged { generation },
-        _ => Unreadable::Unavailable,
+        StoreError::Corrupt { .. } => ExportError::Damaged { generation },
+        _ => ExportError::Unavailable,
     }
 }
 
 /// The error message of a failed step of an import, if it failed.
-fn problem(key: Key, doing: &str, result: Result<(), StoreError>) -> Option<AbortReason> {
+fn problem(key: IncomingId, doing: &str, result: Result<(), StoreError>) -> Option<AbortReason> {
     let error = result.err()?;
     let (from, transfer) = key;
     tracing::warn!(%from, %transfer, %error, "cannot {doing} a snapshot");

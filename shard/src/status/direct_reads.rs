@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// See the module's documentation.
-pub(crate) struct Grant {
+pub(crate) struct ReadGrant {
     pub(crate) rows: ShardReader,
     pub(crate) range: KeyRange,
     pub(crate) until: Time,
@@ -31,13 +31,13 @@ pub(crate) struct Grant {
 
 /// Where other threads find the grant of a replica.
 #[derive(Default)]
-pub(crate) struct GrantPlace {
-    grant: ArcSwapOption<Grant>,
+pub(crate) struct GrantSlot {
+    grant: ArcSwapOption<ReadGrant>,
     /// A thread has found none. Replicas whose readers all come through the lane grant nothing.
     is_wanted: AtomicBool,
 }
 
-impl GrantPlace {
+impl GrantSlot {
     /// The answer to a get or a page that began before `now`; `None`: ask the replica. Unless it `may_block`, the disk is
     /// not read.
     pub(crate) fn read(&self, now: Time, operation: &Operation, may_block: bool) -> Option<Answer> {
@@ -55,7 +55,7 @@ impl GrantPlace {
     }
 
     /// Revokes the present grant, and puts `next` in its place.
-    pub(crate) fn replace(&self, next: Option<Grant>) {
+    pub(crate) fn replace(&self, next: Option<ReadGrant>) {
         self.is_wanted.store(false, Ordering::Relaxed);
         if let Some(last) = self.grant.swap(next.map(Arc::new)) {
             last.is_revoked.store(true, Ordering::SeqCst);
@@ -63,7 +63,7 @@ impl GrantPlace {
     }
 }
 
-impl Grant {
+impl ReadGrant {
     fn find(&self, operation: &Operation, may_block: bool) -> Option<Answer> {
         match operation {
             Operation::Get { key } if self.range.contains(key) => {
@@ -102,8 +102,8 @@ impl Grant {
     }
 }
 
-impl std::fmt::Debug for GrantPlace {
+impl std::fmt::Debug for GrantSlot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("GrantPlace").finish_non_exhaustive()
+        f.debug_struct("GrantSlot").finish_non_exhaustive()
     }
 }

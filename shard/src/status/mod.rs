@@ -10,8 +10,8 @@ use crate::descriptor::{Descriptor, Epoch, META_GROUP, NodeId};
 use crate::format::Format;
 use crate::members::{Members, ShardReport};
 use crate::request::{Answer, Operation};
-use crate::status::direct_reads::GrantPlace;
-use crate::status::request_counters::Demand;
+use crate::status::direct_reads::GrantSlot;
+use crate::status::request_counters::RequestCounters;
 use flotilla_raft::{Index, Raft, ReplicaId, Role as RaftRole, Time};
 use flotilla_storage::store::Shard;
 use flotilla_storage::{GroupId, KeyRange};
@@ -111,8 +111,8 @@ pub struct PublishedStatus {
     keys_estimate: AtomicU64,
     bytes_estimate: AtomicU64,
     memory_bytes: AtomicU64,
-    pub(crate) demand: Demand,
-    pub(crate) grant: GrantPlace,
+    pub(crate) requests: RequestCounters,
+    pub(crate) grant: GrantSlot,
     suspect: AtomicBool,
     needs_snapshot: AtomicBool,
     installing: AtomicBool,

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
 /// The keys that requests to one replica have named.
 #[derive(Debug, Default)]
-pub(crate) struct Demand {
+pub(crate) struct RequestCounters {
     read: AtomicU64,
     written: AtomicU64,
     /// So many keys are still to be sampled.
@@ -19,7 +19,7 @@ pub(crate) struct Demand {
     sample: Mutex<Vec<Bytes>>,
 }
 
-impl Demand {
+impl RequestCounters {
     /// Counts the keys of a request. A range counts as its first key.
     pub(crate) fn count(&self, operation: &Operation) {
         let mut keys = 0;

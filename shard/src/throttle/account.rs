@@ -42,17 +42,17 @@ impl WriteAccount {
 
 /// One shard's view of the account.
 #[derive(Debug, Default)]
-pub(crate) struct Share {
+pub(crate) struct WriteShare {
     account: Arc<WriteAccount>,
     parts_seen: i64,
     /// What is left of its parts: for all writes, and for deletions and scripts alone.
     left: [i64; 2],
 }
 
-impl Share {
+impl WriteShare {
     /// A shard of the node with this `account`.
-    pub(crate) fn of(account: Arc<WriteAccount>) -> Share {
-        Share { account, ..Share::default() }
+    pub(crate) fn of(account: Arc<WriteAccount>) -> WriteShare {
+        WriteShare { account, ..WriteShare::default() }
     }
 
     /// Takes the shard's part of each tick since the last call. Call it before the shard writes.

@@ -27,6 +27,6 @@ mod rate;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use account::Share;
 pub use account::WriteAccount;
-pub(crate) use rate::{Filling, Throttle, full_bytes};
+pub(crate) use account::WriteShare;
+pub(crate) use rate::{MemtableFill, Throttle, full_bytes};

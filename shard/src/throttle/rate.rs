@@ -17,7 +17,7 @@ const RESERVE_SECONDS: u64 = 10;
 
 /// What memtables hold.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Filling {
+pub(crate) struct MemtableFill {
     /// Up to this writes are not throttled.
     pub(crate) limit_bytes: u64,
     /// All memtables, as long as they take memory.
@@ -60,11 +60,11 @@ impl Throttle {
     }
 
     /// Bytes per second that may be written now; `None`: any number.
-    pub(crate) fn writes(&self, filling: &Filling) -> Option<u64> {
-        let Filling { limit_bytes, held_bytes, commit_left_bytes, .. } = *filling;
+    pub(crate) fn writes(&self, fill: &MemtableFill) -> Option<u64> {
+        let MemtableFill { limit_bytes, held_bytes, commit_left_bytes, .. } = *fill;
         let most_bytes = most_bytes(limit_bytes);
-        let unwritten = held_bytes.saturating_sub(filling.commit_written_bytes);
-        let unwritten = unwritten.max(filling.pressure_bytes);
+        let unwritten = held_bytes.saturating_sub(fill.commit_written_bytes);
+        let unwritten = unwritten.max(fill.pressure_bytes);
         // 1 where there is as much room as is used beyond the limit.
         let by_level =
             ratio(most_bytes.saturating_sub(unwritten), unwritten.saturating_sub(limit_bytes));

@@ -1,6 +1,6 @@
 //! Throttled writes over a simulated store.
 
-use super::{Filling, Share, Throttle, WriteAccount};
+use super::{MemtableFill, Throttle, WriteAccount, WriteShare};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ struct Shard {
     /// The tick in which each waiting write has arrived.
     waiting: VecDeque<u64>,
     active_bytes: u64,
-    share: Share,
+    share: WriteShare,
     written_bytes: u64,
     longest_wait: u64,
 }
@@ -63,7 +63,7 @@ struct Node {
 impl Node {
     fn new(mut shards: Vec<Shard>, store_rate: f64) -> Node {
         let account = Arc::<WriteAccount>::default();
-        shards.iter_mut().for_each(|shard| shard.share = Share::of(Arc::clone(&account)));
+        shards.iter_mut().for_each(|shard| shard.share = WriteShare::of(Arc::clone(&account)));
         Node {
             shards,
             account,
@@ -125,14 +125,14 @@ impl Node {
         let held_bytes = pressure_bytes + self.frozen.iter().sum::<u64>();
         self.held_max = self.held_max.max(held_bytes);
         self.throttle.measure(TICK, is_busy, self.written_total);
-        let filling = Filling {
+        let fill = MemtableFill {
             limit_bytes: LIMIT,
             held_bytes,
             pressure_bytes,
             commit_written_bytes,
             commit_left_bytes,
         };
-        let rate = self.throttle.writes(&filling);
+        let rate = self.throttle.writes(&fill);
         self.account.refill(rate.map(|rate| (rate as f64 * TICK.as_secs_f64()) as u64));
     }
 
@@ -146,8 +146,8 @@ impl Node {
     }
 }
 
-fn filling(held_mib: u64, commit_written_mib: u64, commit_left_mib: u64) -> Filling {
-    Filling {
+fn fill(held_mib: u64, commit_written_mib: u64, commit_left_mib: u64) -> MemtableFill {
+    MemtableFill {
         limit_bytes: 100 * MIB,
         held_bytes: held_mib * MIB,
         pressure_bytes: 0,
@@ -160,30 +160,29 @@ fn filling(held_mib: u64, commit_written_mib: u64, commit_left_mib: u64) -> Fill
 fn writes_slow_down_as_memtables_fill() {
     let mut throttle = Throttle::new();
     (1..=1000).for_each(|tick| throttle.measure(TICK, true, tick * MIB));
-    let rate_mib =
-        |filling| throttle.writes(&filling).map(|rate| (rate as f64 / MIB as f64).round());
+    let rate_mib = |fill| throttle.writes(&fill).map(|rate| (rate as f64 / MIB as f64).round());
     assert!((throttle.store_rate() / MIB as f64 - 50.0).abs() < 3.0);
-    assert_eq!(rate_mib(filling(100, 0, 0)), None);
-    assert!(rate_mib(filling(110, 0, 10)) > Some(500.0));
-    let balanced = rate_mib(filling(187, 0, 10)).expect("paced");
+    assert_eq!(rate_mib(fill(100, 0, 0)), None);
+    assert!(rate_mib(fill(110, 0, 10)) > Some(500.0));
+    let balanced = rate_mib(fill(187, 0, 10)).expect("paced");
     assert!((balanced - 50.0).abs() < 5.0, "as much as the store writes: {balanced}");
-    assert!(rate_mib(filling(275, 0, 10)) <= Some(3.0), "the reserve");
+    assert!(rate_mib(fill(275, 0, 10)) <= Some(3.0), "the reserve");
     // What is written counts as freed, but is not free yet.
-    assert!(rate_mib(filling(230, 60, 20)) > Some(50.0));
-    assert!(rate_mib(filling(275, 200, 20)) <= Some(3.0));
-    assert_eq!(rate_mib(filling(300, 0, 0)), Some(0.0));
+    assert!(rate_mib(fill(230, 60, 20)) > Some(50.0));
+    assert!(rate_mib(fill(275, 200, 20)) <= Some(3.0));
+    assert_eq!(rate_mib(fill(300, 0, 0)), Some(0.0));
 }
 
 #[test]
 fn rows_that_are_overwritten_again_and_again_are_paced_by_their_log() {
-    let filling = Filling { pressure_bytes: 270 * MIB, ..filling(10, 0, 0) };
-    assert!(Throttle::new().writes(&filling) < Some(4 * MIB));
+    let fill = MemtableFill { pressure_bytes: 270 * MIB, ..fill(10, 0, 0) };
+    assert!(Throttle::new().writes(&fill) < Some(4 * MIB));
 }
 
 #[test]
 fn the_largest_value_passes_and_is_paid_for_afterwards() {
     let account = Arc::<WriteAccount>::default();
-    let [mut share, mut other] = [(); 2].map(|()| Share::of(Arc::clone(&account)));
+    let [mut share, mut other] = [(); 2].map(|()| WriteShare::of(Arc::clone(&account)));
     account.refill(Some(100_000));
     share.renew();
     assert!(share.allows_writes());

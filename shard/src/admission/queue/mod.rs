@@ -74,7 +74,7 @@ pub(super) struct Queue {
     order: BTreeSet<(u64, LineKey)>,
     /// The begin of the request that had its turn last.
     served: u64,
-    states: BTreeMap<u64, State>,
+    states: BTreeMap<u64, RequestState>,
     /// Number of requests that wait, and their bytes.
     count: usize,
     bytes: u64,
@@ -86,7 +86,7 @@ pub(super) struct Queue {
 #[derive(Debug, Default)]
 struct Line {
     /// By ascending id.
-    places: VecDeque<Place>,
+    places: VecDeque<QueuedRequest>,
     /// The begin of the first one.
     begin: u64,
     bytes: u64,
@@ -95,14 +95,14 @@ struct Line {
 }
 
 #[derive(Debug)]
-struct Place {
+struct QueuedRequest {
     id: u64,
     bytes: u64,
     until: Instant,
 }
 
 #[derive(Debug)]
-enum State {
+enum RequestState {
     Waits(Option<Waker>),
     /// Its turn has come; noticed by [`Budget::tend`] at this time.
     Admitted(Permit, Option<Instant>),
@@ -117,17 +117,17 @@ impl Queue {
             line.begin = line.begin.max(self.served);
             self.order.insert((line.begin, key));
         }
-        line.places.push_back(Place { id, bytes, until });
+        line.places.push_back(QueuedRequest { id, bytes, until });
         line.bytes += bytes;
         self.bytes += bytes;
         self.count += 1;
         self.earliest = Some(self.earliest.map_or(until, |earliest| earliest.min(until)));
-        self.states.insert(id, State::Waits(None));
+        self.states.insert(id, RequestState::Waits(None));
         id
     }
 
     /// Takes the request at position `at` out of its line.
-    fn take_out(&mut self, key: LineKey, at: usize) -> Option<Place> {
+    fn take_out(&mut self, key: LineKey, at: usize) -> Option<QueuedRequest> {
         let line = self.lines.get_mut(&key)?;
         let place = line.places.remove(at)?;
         line.bytes -= place.bytes;
@@ -152,7 +152,7 @@ impl Queue {
     fn lose(&mut self, key: LineKey, at: usize) -> Option<Waker> {
         let place = self.take_out(key, at)?;
         match self.states.remove(&place.id) {
-            Some(State::Waits(waker)) => waker,
+            Some(RequestState::Waits(waker)) => waker,
             state => unreachable!("a request in a line is in state {state:?}"),
         }
     }
@@ -172,8 +172,8 @@ impl Queue {
             }
             self.served = self.served.max(begin);
             let id = self.take_out(key, 0).expect("the line was seen above").id;
-            let state = State::Admitted(budget.permit(bytes, key.0), None);
-            if let Some(State::Waits(Some(waker))) = self.states.insert(id, state) {
+            let state = RequestState::Admitted(budget.permit(bytes, key.0), None);
+            if let Some(RequestState::Waits(Some(waker))) = self.states.insert(id, state) {
                 woken.push(waker);
             }
         }
@@ -200,7 +200,7 @@ impl Queue {
             return woken;
         }
         for key in self.keys() {
-            let is_late = |place: &Place| place.until <= now;
+            let is_late = |place: &QueuedRequest| place.until <= now;
             while let Some(at) =
                 self.lines.get(&key).and_then(|it| it.places.iter().position(is_late))
             {
@@ -220,14 +220,14 @@ impl Queue {
     fn take_back(&mut self, now: Instant) -> Vec<Permit> {
         let mut lost = Vec::new();
         for (id, state) in &mut self.states {
-            if let State::Admitted(_, since) = state
+            if let RequestState::Admitted(_, since) = state
                 && now.saturating_duration_since(*since.get_or_insert(now)) >= FETCHED_WITHIN
             {
                 lost.push(*id);
             }
         }
         let take = |id| match self.states.remove(&id) {
-            Some(State::Admitted(permit, _)) => Some(unused(permit)),
+            Some(RequestState::Admitted(permit, _)) => Some(unused(permit)),
             _ => None,
         };
         lost.into_iter().filter_map(take).collect()
@@ -266,14 +266,17 @@ impl Budget {
             let id = queue.enter(line, bytes, until);
             shared.waiting.store(queue.states.len() as u64, SeqCst);
             let woken = queue.serve(self);
-            let is_admitted = matches!(queue.states.get(&id), Some(State::Admitted(..)));
-            let state =
-                if is_admitted { queue.states.remove(&id) } else { Some(State::Waits(None)) };
+            let is_admitted = matches!(queue.states.get(&id), Some(RequestState::Admitted(..)));
+            let state = if is_admitted {
+                queue.states.remove(&id)
+            } else {
+                Some(RequestState::Waits(None))
+            };
             ((id, state), woken)
         });
         match state {
-            Some(State::Admitted(permit, _)) => Admission::Admitted(permit),
-            Some(State::Waits(_)) => {
+            Some(RequestState::Admitted(permit, _)) => Admission::Admitted(permit),
+            Some(RequestState::Waits(_)) => {
                 Admission::Waits(Waiting { budget: self.clone(), line, id, until })
             }
             None => {
@@ -363,12 +366,12 @@ impl Future for Waiting {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Permit>> {
         self.budget.change(|queue| {
-            if let Some(State::Waits(waker)) = queue.states.get_mut(&self.id) {
+            if let Some(RequestState::Waits(waker)) = queue.states.get_mut(&self.id) {
                 *waker = Some(context.waker().clone());
                 return (Poll::Pending, Vec::new());
             }
             let permit = match queue.states.remove(&self.id) {
-                Some(State::Admitted(permit, _)) => Some(permit),
+                Some(RequestState::Admitted(permit, _)) => Some(permit),
                 _ => None,
             };
             (Poll::Ready(permit), Vec::new())
@@ -380,7 +383,7 @@ impl Drop for Waiting {
     fn drop(&mut self) {
         let state = self.budget.change(|queue| {
             let state = queue.states.remove(&self.id);
-            if let Some(State::Waits(_)) = state {
+            if let Some(RequestState::Waits(_)) = state {
                 let places = queue.lines.get(&self.line).map(|line| &line.places);
                 let at = places.and_then(|places| {
                     places.binary_search_by_key(&self.id, |place| place.id).ok()
@@ -393,7 +396,7 @@ impl Drop for Waiting {
             }
             (state, Vec::new())
         });
-        if let Some(State::Admitted(permit, _)) = state {
+        if let Some(RequestState::Admitted(permit, _)) = state {
             drop(unused(permit));
         }
     }

@@ -20,13 +20,13 @@ use std::rc::Rc;
 use std::task::Poll;
 
 /// Events for one group, in order.
-pub(crate) struct Events {
+pub(crate) struct EventBatch {
     pub(crate) events: Vec<Event>,
     /// Read after the events, and before any of their effects is performed.
     pub(crate) now: Now,
 }
 
-impl Message for Events {
+impl Message for EventBatch {
     type Result = ();
 }
 
@@ -81,14 +81,14 @@ impl Actor for ReplicaActor {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Self::Context) {
-        context.spawn(Turns);
+        context.spawn(TurnDriver);
     }
 }
 
-impl Handler<Events> for ReplicaActor {
+impl Handler<EventBatch> for ReplicaActor {
     type Result = ();
 
-    fn handle(&mut self, Events { events, now }: Events, _: &mut Self::Context) {
+    fn handle(&mut self, EventBatch { events, now }: EventBatch, _: &mut Self::Context) {
         self.lane.with_effects(|effects| {
             effects.wakeups += 1;
             self.slot.postponed.borrow_mut().deliver(&mut self.replica, &now, effects);
@@ -120,9 +120,9 @@ impl Drop for ReplicaActor {
 }
 
 /// Polled by actix whenever the mailbox has been drained; never completes.
-struct Turns;
+struct TurnDriver;
 
-impl ActorFuture<ReplicaActor> for Turns {
+impl ActorFuture<ReplicaActor> for TurnDriver {
     type Output = ();
 
     fn poll(

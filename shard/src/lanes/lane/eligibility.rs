@@ -6,7 +6,7 @@
 //! Invariant: a replica that gets a tick, and so may campaign, gets it before.
 
 use super::{Batches, GroupSlot, Lane};
-use crate::lanes::lane::actor::Events;
+use crate::lanes::lane::actor::EventBatch;
 use crate::replica::effects::{Event, Now};
 
 /// Idle replicas that get it at once.
@@ -29,20 +29,21 @@ impl Lane {
             }
         }
         idle.sort_unstable();
-        *self.untold.borrow_mut() = idle;
+        *self.eligibility_queue.borrow_mut() = idle;
         self.tell_next(TOLD_AT_ONCE, &now);
-        self.rouse(now.time);
+        self.tick_by(now.time);
     }
 
     /// Tells those whose turn it is at a tick.
-    pub(super) fn tell_untold(&self, now: &Now, is_late: bool) {
-        let Some((leads, _)) = self.untold.borrow().last().copied() else { return };
+    pub(super) fn drain_eligibility_queue(&self, now: &Now, is_late: bool) {
+        let Some((leads, _)) = self.eligibility_queue.borrow().last().copied() else { return };
         self.tell_next(if leads && !is_late { LEADERS_PER_TICK } else { FOLLOWERS_PER_TICK }, now);
     }
 
     fn tell_next(&self, count: usize, now: &Now) {
-        let (slots, mut untold) = (self.slots.borrow(), self.untold.borrow_mut());
-        let groups = std::iter::from_fn(|| untold.pop()).take(count);
+        let (slots, mut eligibility_queue) =
+            (self.slots.borrow(), self.eligibility_queue.borrow_mut());
+        let groups = std::iter::from_fn(|| eligibility_queue.pop()).take(count);
         let next = groups.filter_map(|(_, group)| slots.get(&group));
         next.for_each(|slot| self.tell_eligibility(slot, now));
     }
@@ -50,7 +51,7 @@ impl Lane {
     fn tell_eligibility(&self, slot: &GroupSlot, now: &Now) {
         let events = self.eligibility_events(slot);
         if !events.is_empty() {
-            slot.send(Events { events, now: *now });
+            slot.send(EventBatch { events, now: *now });
         }
     }
 

@@ -39,9 +39,9 @@ pub(crate) enum LaneEvent {
 
     Open(Box<Wiring>, Vec<ReplicaStart>, oneshot::Sender<()>),
     /// A replica begins to live here: its birth record, and the replica.
-    Birth(Bytes, Box<ReplicaStart>),
+    StartReplica(Bytes, Box<ReplicaStart>),
     /// The replica of this group ends, and its data are deleted.
-    Death(GroupId),
+    RemoveReplica(GroupId),
     /// The store has deleted the rows of this group.
     RowsRemoved(GroupId),
     /// Heartbeats and replies of a node's lanes.
@@ -60,7 +60,7 @@ impl LaneEvent {
 }
 
 /// The ticket of a death. Replicas never use it: they count from 1.
-pub(super) const DEATH: u64 = u64::MAX;
+pub(super) const REMOVAL_TICKET: u64 = u64::MAX;
 
 /// The memory of larger batches of messages is not kept for the next.
 const SPARE_EVENTS_MAX: usize = 1024;

@@ -12,7 +12,7 @@
 use super::Lane;
 use crate::descriptor::{Descriptor, NodeId};
 use crate::lanes::lane::actor::Close;
-use crate::lanes::lane::inbox::DEATH;
+use crate::lanes::lane::inbox::REMOVAL_TICKET;
 use crate::members::ReplicaNote;
 use crate::replica::ReplicaStart;
 use bytes::Bytes;
@@ -39,7 +39,7 @@ pub(crate) trait LifecycleEvents: Send + Sync {
 
 impl Lane {
     /// Starts a replica that has never lived, with `record` as its first one in the journal.
-    pub(super) fn begin(self: &Rc<Self>, record: Bytes, start: ReplicaStart) {
+    pub(super) fn start_replica(self: &Rc<Self>, record: Bytes, start: ReplicaStart) {
         let group = start.meta.descriptor.group;
         if self.closed.get() || self.is_halted() || self.slots.borrow().contains_key(&group) {
             return;
@@ -55,7 +55,7 @@ impl Lane {
     }
 
     /// The death of the group's replica is durable in the journal.
-    pub(super) fn journal_has_death(&self, group: GroupId) {
+    pub(super) fn journal_has_removed(&self, group: GroupId) {
         self.shared
             .lifecycle_events()
             .inspect(|lifecycle_events| lifecycle_events.journal_done(group));
@@ -69,7 +69,7 @@ impl Lane {
     }
 
     /// Ends the replica of `group`, and deletes its data.
-    pub(super) fn end(self: &Rc<Self>, group: GroupId) {
+    pub(super) fn remove_replica(self: &Rc<Self>, group: GroupId) {
         let slot = self.slots.borrow_mut().remove(&group);
         self.shared.withdraw(group);
         let lane = self.clone();
@@ -84,7 +84,11 @@ impl Lane {
             }
             // Everything that the replica still had to write precedes its death.
             lane.with_effects(|effects| {
-                effects.journal.push(Write { group, ticket: DEATH, change: Change::Death });
+                effects.journal.push(Write {
+                    group,
+                    ticket: REMOVAL_TICKET,
+                    change: Change::Death,
+                });
                 effects.removed.push(group);
             });
         });

@@ -39,7 +39,7 @@ mod tick;
 
 pub(crate) use inbox::{Inbox, LaneEvent};
 pub use perform::Wiring;
-pub use postponed::Postponed;
+pub use postponed::PostponedEvents;
 pub(crate) use slot::GroupSlot;
 
 use elections::Elections;
@@ -47,8 +47,8 @@ use schedule::Schedule;
 
 use crate::descriptor::NodeId;
 use crate::heartbeats::{LaneHeartbeat, Liveness};
-use crate::lanes::lane::actor::{Close, Events, ReplicaActor};
-use crate::lanes::load::Load;
+use crate::lanes::lane::actor::{Close, EventBatch, ReplicaActor};
+use crate::lanes::load::LaneLoad;
 use crate::lanes::shared::LanesShared;
 use crate::outbox::OutboundMessage;
 use crate::process::clock;
@@ -56,7 +56,7 @@ use crate::process::supervise::supervise;
 use crate::replica::effects::{self, Effects, Event, Now};
 use crate::replica::reads::responses::LargeResponse;
 use crate::replica::reads::{ColdRead, ReadRequest};
-use crate::replica::{Keepers, Replica, ReplicaStart};
+use crate::replica::{HistoryUsage, Replica, ReplicaStart};
 use crate::request::{Refusal, SharedReply};
 use crate::status::SharedStatus;
 use actix::Actor;
@@ -89,14 +89,14 @@ pub(crate) struct Lane {
     schedule: RefCell<Schedule>,
     elections: RefCell<Elections>,
     /// Replicas that may not know yet whether the node may lead, and whether they led. The last one is next.
-    untold: RefCell<Vec<(bool, GroupId)>>,
+    eligibility_queue: RefCell<Vec<(bool, GroupId)>>,
     /// The lane leaves out ticks until then, unless it is roused.
-    dozes_until: Cell<Time>,
-    roused: Notify,
+    idle_until: Cell<Time>,
+    wake_timer: Notify,
     /// Requests have arrived since the last tick.
     has_requests: Cell<bool>,
     /// What the replicas held after their last turns.
-    load: RefCell<Load>,
+    load: RefCell<LaneLoad>,
     /// The last round of freezes that this lane has carried out.
     frozen_round: Cell<u64>,
     /// Reads that wait until fewer replies are in flight.
@@ -112,7 +112,7 @@ pub(crate) struct Lane {
     /// Heartbeats on behalf of all groups.
     liveness: Rc<Liveness>,
     /// Counts the replicas that keep changes for watchers.
-    keepers: Rc<Keepers>,
+    history_usage: Rc<HistoryUsage>,
 }
 
 impl Lane {
@@ -130,9 +130,9 @@ impl Lane {
             trimmed_at: Cell::new(Instant::now()),
             schedule: RefCell::default(),
             elections: RefCell::new(Elections::new()),
-            untold: RefCell::default(),
-            dozes_until: Cell::new(Time(0)),
-            roused: Notify::new(),
+            eligibility_queue: RefCell::default(),
+            idle_until: Cell::new(Time(0)),
+            wake_timer: Notify::new(),
             has_requests: Cell::new(false),
             load: RefCell::default(),
             frozen_round: Cell::new(0),
@@ -142,7 +142,7 @@ impl Lane {
             closed: Cell::new(false),
             notified_of_old_copy: Cell::new(false),
             liveness,
-            keepers: Rc::default(),
+            history_usage: Rc::default(),
         })
     }
 
@@ -246,15 +246,15 @@ impl Lane {
                 // Ticket 0 belongs to records that need no report.
                 for (group, ticket) in done.into_iter().filter(|(_, ticket)| *ticket != 0) {
                     match ticket {
-                        inbox::DEATH => self.journal_has_death(group),
+                        inbox::REMOVAL_TICKET => self.journal_has_removed(group),
                         ticket => {
                             add(group, Event::Raft(raft::Event::Persisted(Ticket(ticket))));
                         }
                     }
                 }
             }
-            LaneEvent::Birth(record, start) => self.begin(record, *start),
-            LaneEvent::Death(group) => self.end(group),
+            LaneEvent::StartReplica(record, start) => self.start_replica(record, *start),
+            LaneEvent::RemoveReplica(group) => self.remove_replica(group),
             LaneEvent::RowsRemoved(group) => self.store_has_removed(group),
             LaneEvent::LaneHeartbeats(from, all) => self.receive_heartbeats(from, all),
             LaneEvent::ReadDeferred(read) => self.deferred_reads.borrow_mut().push(*read),
@@ -286,7 +286,7 @@ impl Lane {
                 });
             }
         }
-        self.rouse(self.liveness.next_tick());
+        self.tick_by(self.liveness.next_tick());
     }
 
     fn deliver(&self, batches: &mut Batches, now: Now) {
@@ -296,7 +296,7 @@ impl Lane {
             match slot {
                 Some(slot) if !self.is_halted() => {
                     if !self.postpone(slot, &events, &now) {
-                        slot.send(Events { events, now });
+                        slot.send(EventBatch { events, now });
                     }
                 }
                 _ => self.refuse(events),
@@ -312,8 +312,8 @@ impl Lane {
             is_postponed = postponed.postpone(now.time, events, effects);
         });
         if let Some(at) = postponed.due_at(self.shared.options.heartbeat_interval) {
-            self.schedule.borrow_mut().hasten(slot.place, at);
-            self.rouse(at);
+            self.schedule.borrow_mut().set_no_later(slot.place, at);
+            self.tick_by(at);
         }
         is_postponed
     }
@@ -372,7 +372,7 @@ impl Lane {
     fn start(self: &Rc<Self>, start: ReplicaStart) -> SharedStatus {
         let mut replica = Replica::new(start, self.now());
         replica.attach_liveness(self.liveness.clone());
-        replica.attach_keepers(&self.keepers);
+        replica.attach_history_usage(&self.history_usage);
         replica.attach_account(self.shared.write_account());
         let group = replica.group();
         let place = self.schedule.borrow_mut().add(group);

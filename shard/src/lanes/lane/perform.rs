@@ -13,7 +13,7 @@ use crate::diagnosis::Diagnosis;
 use crate::metrics::ShardMetrics;
 use crate::outbox::{OutboundMessage, Outbox};
 use crate::replica::effects::{
-    Effects, Event, ExpiredScan, Happening, LogRead, Observed, PageScan, RowRead, SnapshotOrder,
+    Effects, Event, ExpiredScan, LogRead, Observed, OperatorEvent, PageScan, RowRead, SnapshotOrder,
 };
 use crate::replica::reads::responses::{LargeResponse, charge_response, is_large};
 use crate::replica::reads::{ColdRead, ColdReadOutcome};
@@ -96,7 +96,7 @@ pub(crate) fn perform(
         }
         wiring.metrics.observe(observed);
     }
-    for Happening { kind, group, text } in happened {
+    for OperatorEvent { kind, group, text } in happened {
         diagnosis.events.announce(kind, Some(group).filter(|it| *it != META_GROUP), text);
     }
     wiring.metrics.wakeups.inc_by(wakeups);

@@ -68,7 +68,7 @@ impl Acknowledgement {
 
 /// An event that waits.
 #[derive(Clone, Copy, Debug)]
-enum Waiting {
+enum PostponedEvent {
     Persisted(Ticket),
     Answered(Ticket),
     /// And the node that sent it.
@@ -77,19 +77,19 @@ enum Waiting {
 
 /// The events that wait for one replica.
 #[derive(Debug)]
-pub struct Postponed {
+pub struct PostponedEvents {
     group: GroupId,
     /// What the replica needs at once.
     awaits: Awaits,
     /// The replica, and the node of the leader that it answers.
     answers: Option<(ReplicaId, NodeId)>,
-    waiting: Vec<(Time, Waiting)>,
+    waiting: Vec<(Time, PostponedEvent)>,
 }
 
-impl Postponed {
+impl PostponedEvents {
     /// None, for the replica of `group`.
-    pub fn new(group: GroupId) -> Postponed {
-        Postponed { group, awaits: Awaits::Everything, answers: None, waiting: Vec::new() }
+    pub fn new(group: GroupId) -> PostponedEvents {
+        PostponedEvents { group, awaits: Awaits::Everything, answers: None, waiting: Vec::new() }
     }
 
     /// The replica has handled all its events, and its turn has ended.
@@ -117,7 +117,7 @@ impl Postponed {
                 let message = Acknowledgement { from, to, term, matched }.into_message(self.group);
                 effects.outbound.push((node, OutboundMessage::Raft(message)));
                 self.awaits = Awaits::Everything;
-                Waiting::Answered(ticket)
+                PostponedEvent::Answered(ticket)
             }
             (Awaits::Acknowledgements { term, count }, event) => {
                 let is_needed = count.is_some_and(|count| self.waiting.len() + 1 >= count);
@@ -125,10 +125,12 @@ impl Postponed {
                     return false;
                 }
                 match event {
-                    Event::Raft(raft::Event::Persisted(ticket)) => Waiting::Persisted(*ticket),
+                    Event::Raft(raft::Event::Persisted(ticket)) => {
+                        PostponedEvent::Persisted(*ticket)
+                    }
                     Event::Message(node, message) => {
                         match Acknowledgement::of(message.from, message.to, &message.message) {
-                            Some(it) if it.term == term => Waiting::Acknowledged(*node, it),
+                            Some(it) if it.term == term => PostponedEvent::Acknowledged(*node, it),
                             _ => return false,
                         }
                     }
@@ -141,7 +143,7 @@ impl Postponed {
         true
     }
 
-    /// The replica is about to get an event: from now on it gets all, until [`Postponed::note`].
+    /// The replica is about to get an event: from now on it gets all, until [`PostponedEvents::note`].
     pub fn interrupt(&mut self) {
         if !planted(Mutation::KeepPreparedAnswer) {
             self.awaits = Awaits::Everything;
@@ -152,7 +154,7 @@ impl Postponed {
     /// `heartbeat`: the interval at which a leader checks its followers.
     pub fn due_at(&self, heartbeat: Duration) -> Option<Time> {
         self.waiting.first().map(|(at, waiting)| match waiting {
-            Waiting::Answered(_) => *at + ANSWERED_MAX,
+            PostponedEvent::Answered(_) => *at + ANSWERED_MAX,
             _ => *at + heartbeat,
         })
     }
@@ -161,9 +163,9 @@ impl Postponed {
     pub fn deliver(&mut self, replica: &mut Replica, now: &Now, effects: &mut Effects) {
         for (time, waiting) in self.waiting.drain(..) {
             let event = match waiting {
-                Waiting::Persisted(ticket) => Event::Raft(raft::Event::Persisted(ticket)),
-                Waiting::Answered(ticket) => Event::Raft(raft::Event::Answered(ticket)),
-                Waiting::Acknowledged(node, it) => {
+                PostponedEvent::Persisted(ticket) => Event::Raft(raft::Event::Persisted(ticket)),
+                PostponedEvent::Answered(ticket) => Event::Raft(raft::Event::Answered(ticket)),
+                PostponedEvent::Acknowledged(node, it) => {
                     Event::Message(node, it.into_message(self.group))
                 }
             };

@@ -54,7 +54,7 @@ impl Schedule {
     }
 
     /// The group at `place` is due at `at`, or before.
-    pub(super) fn hasten(&mut self, place: usize, at: Time) {
+    pub(super) fn set_no_later(&mut self, place: usize, at: Time) {
         self.set(place, self.due_at[place].min(at));
     }
 
@@ -114,8 +114,8 @@ mod tests {
             schedule.set(place, Time(at));
         }
         assert_eq!(schedule.due(Time(20)), [GroupId(1), GroupId(2)]);
-        schedule.hasten(places[2], Time(15));
-        schedule.hasten(places[2], Time(40));
+        schedule.set_no_later(places[2], Time(15));
+        schedule.set_no_later(places[2], Time(40));
         assert_eq!(schedule.due(Time(15)), [GroupId(1), GroupId(3)]);
         schedule.remove(places[0]);
         assert_eq!(schedule.due(Time(15)), [GroupId(3)]);

@@ -3,11 +3,11 @@
 use crate::descriptor::{Epoch, NodeId};
 use crate::format::Format;
 use crate::lanes::LaneOptions;
-use crate::lanes::lane::Postponed;
-use crate::lanes::lane::actor::{Events, ReplicaActor};
+use crate::lanes::lane::PostponedEvents;
+use crate::lanes::lane::actor::{EventBatch, ReplicaActor};
 use crate::lanes::lane::elections::Urgency;
-use crate::lanes::lane::tick::{FREEZE_ROUNDS_MAX, Freeze};
-use crate::lanes::load::Held;
+use crate::lanes::lane::tick::{FREEZE_ROUNDS_MAX, FreezePlan};
+use crate::lanes::load::ReplicaLoad;
 use crate::replica::Replica;
 use crate::replica::effects::{Conditions, Now};
 use crate::status::{PublishedStatus, Role};
@@ -27,7 +27,7 @@ const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(50);
 /// A lane's entry for one group.
 pub(crate) struct GroupSlot {
     pub(super) address: RefCell<Option<Addr<ReplicaActor>>>,
-    pub(super) postponed: RefCell<Postponed>,
+    pub(super) postponed: RefCell<PostponedEvents>,
     next_tick: Cell<Time>,
     /// See [`Replica::election`].
     election: Cell<Option<(Time, Time)>>,
@@ -38,7 +38,7 @@ pub(crate) struct GroupSlot {
     pub(super) may_lead: Cell<bool>,
     pub(super) is_reluctant: Cell<bool>,
     waiting_until: Cell<Option<Instant>>,
-    held: Cell<Held>,
+    held: Cell<ReplicaLoad>,
     /// See [`Replica::is_sending`].
     pub(super) is_sending: Cell<bool>,
     /// The leader's node and the shard's format, as last noted.
@@ -63,7 +63,7 @@ impl GroupSlot {
         let campaign_at = if replica.is_preferred() { now.time } else { Time::NEVER };
         GroupSlot {
             address: RefCell::new(None),
-            postponed: RefCell::new(Postponed::new(replica.group())),
+            postponed: RefCell::new(PostponedEvents::new(replica.group())),
             next_tick: Cell::new(replica.next_tick()),
             election: Cell::new(None),
             waits_as: Cell::new(None),
@@ -137,7 +137,7 @@ impl GroupSlot {
         self.waiting_until.set(replica.waiting_until(now.instant));
         self.can_freeze.set(replica.can_freeze());
         self.is_merging.set(replica.is_merging());
-        self.held.set(Held {
+        self.held.set(ReplicaLoad {
             pressure_bytes: replica.checkpoint_pressure_bytes(),
             memtable_bytes: self.status.memory_bytes(),
             log_bytes: replica.log_bytes(),
@@ -161,7 +161,7 @@ impl GroupSlot {
     }
 
     /// Passes `events` to the replica, if it has not ended.
-    pub(super) fn send(&self, events: Events) {
+    pub(super) fn send(&self, events: EventBatch) {
         if let Some(address) = &*self.address.borrow() {
             self.postponed.borrow_mut().interrupt();
             address.do_send(events);
@@ -205,7 +205,7 @@ impl GroupSlot {
     }
 
     /// The resources that the replica holds.
-    pub(super) fn held(&self) -> Held {
+    pub(super) fn held(&self) -> ReplicaLoad {
         self.held.get()
     }
 
@@ -215,7 +215,7 @@ impl GroupSlot {
     }
 
     /// Decides whether the replica freezes its memtable now, and notes it.
-    pub(super) fn must_freeze(&self, now: &Now, freeze: &Freeze) -> bool {
+    pub(super) fn must_freeze(&self, now: &Now, freeze: &FreezePlan) -> bool {
         let (latest_round, at) = self.freeze_by.get();
         let is_old =
             freeze.round >= latest_round || now.instant.duration_since(at) >= freeze.age_max;

@@ -2,7 +2,7 @@
 //! past their deadline, and an old copy of the node's data.
 
 use super::{GroupSlot, Lane};
-use crate::lanes::lane::actor::Events;
+use crate::lanes::lane::actor::EventBatch;
 use crate::replica::Replica;
 use crate::replica::effects::{self, Event, Now};
 use crate::request::Refusal;
@@ -26,24 +26,24 @@ const FREEZE_PARTS: u64 = 8;
 pub(super) const FREEZE_ROUNDS_MAX: u64 = 16;
 
 /// What the replicas get at a tick.
-struct Visit {
+struct TickWork {
     now: Now,
     /// The groups that can no longer rely on the heartbeats of lanes, in order.
     woken: Vec<GroupId>,
-    freeze: Freeze,
+    freeze: FreezePlan,
     trim: bool,
     /// The group that searches for expired rows.
     reap: Option<GroupId>,
 }
 
-impl Visit {
+impl TickWork {
     fn concerns_all(&self) -> bool {
         self.trim || self.freeze.bytes_min.is_some()
     }
 }
 
 /// The memtables that a lane freezes now.
-pub(super) struct Freeze {
+pub(super) struct FreezePlan {
     /// The number of the present round.
     pub(super) round: u64,
     /// In a new round: those with at least this need for a checkpoint.
@@ -52,7 +52,7 @@ pub(super) struct Freeze {
     pub(super) age_max: Duration,
 }
 
-impl Freeze {
+impl FreezePlan {
     /// True for a memtable with this need for a checkpoint. One that is only old waits while an earlier one
     /// of its shard is being merged: a full one may need that place, and its writes would have to wait.
     pub(super) fn takes(&self, bytes: u64, is_old: bool, is_merging: bool) -> bool {
@@ -86,7 +86,7 @@ impl Lane {
         self.mark_old_copy();
         let now = self.now();
         self.send_heartbeats(now.time);
-        self.tell_untold(&now, is_late);
+        self.drain_eligibility_queue(&now, is_late);
         let woken = self.liveness.take_woken(now.time, is_late);
         let freeze = self.next_to_freeze();
         let trim = self.shared.must_trim() && self.trimmed_at.get().elapsed() >= TRIM_INTERVAL;
@@ -94,7 +94,7 @@ impl Lane {
             self.trimmed_at.set(Instant::now());
         }
         let visit =
-            Visit { now, woken, freeze, trim, reap: self.schedule.borrow_mut().next_to_reap() };
+            TickWork { now, woken, freeze, trim, reap: self.schedule.borrow_mut().next_to_reap() };
         let slots = self.slots.borrow();
         self.liveness.set_replicas(slots.len() * self.shared.options.lanes);
         let mut load = *self.load.borrow();
@@ -106,7 +106,7 @@ impl Lane {
     }
 
     /// The groups that may need something at this tick, each once.
-    fn to_visit(&self, visit: &Visit, is_late: bool) -> Vec<GroupId> {
+    fn to_visit(&self, visit: &TickWork, is_late: bool) -> Vec<GroupId> {
         let mut groups = self.schedule.borrow_mut().due(visit.now.time);
         groups.extend(visit.woken.iter().chain(&visit.reap));
         let (slots, now) = (self.slots.borrow(), visit.now.time);
@@ -132,23 +132,24 @@ impl Lane {
 
     /// The memtables to freeze. A round takes only the largest, a part of all, while the others grow: so
     /// each checkpoint has more changes for each row that it writes again, and less to do at once.
-    fn next_to_freeze(&self) -> Freeze {
+    fn next_to_freeze(&self) -> FreezePlan {
         let round = self.shared.freeze_round();
         let is_new = self.frozen_round.replace(round) != round;
         let slots = self.slots.borrow();
         let sizes = || slots.values().map(|it| it.freezable_bytes()).filter(|it| *it > 0).collect();
         let bytes_min = is_new.then(|| least_of_largest(sizes()));
-        Freeze { round, bytes_min, age_max: self.shared.options.checkpoint_age_max }
+        FreezePlan { round, bytes_min, age_max: self.shared.options.checkpoint_age_max }
     }
 
     /// Gives the replica what it needs at this tick. Returns the need for a checkpoint that ends, because
     /// its memtable is frozen now.
-    fn visit(&self, group: GroupId, slot: &GroupSlot, visit: &Visit) -> u64 {
+    fn visit(&self, group: GroupId, slot: &GroupSlot, visit: &TickWork) -> u64 {
         let heartbeat = self.shared.options.heartbeat_interval;
         let now = visit.now;
         let freezes = slot.must_freeze(&now, &visit.freeze);
-        let is_untold = !self.untold.borrow().is_empty();
-        let mut events = if is_untold { self.eligibility_events(slot) } else { Vec::new() };
+        let is_eligibility_pending = !self.eligibility_queue.borrow().is_empty();
+        let mut events =
+            if is_eligibility_pending { self.eligibility_events(slot) } else { Vec::new() };
         let mut push = |wanted, event| {
             if wanted {
                 events.push(event);
@@ -162,7 +163,7 @@ impl Lane {
         if events.is_empty() && !slot.is_late(now.time, heartbeat) {
             self.schedule(slot, &now);
         } else {
-            slot.send(Events { events, now });
+            slot.send(EventBatch { events, now });
         }
         if freezes { slot.pressure_bytes() } else { 0 }
     }
@@ -171,7 +172,7 @@ impl Lane {
     pub(super) fn schedule(&self, slot: &GroupSlot, now: &Now) {
         let at = slot.due_at(now, &self.shared.options);
         self.schedule.borrow_mut().set(slot.place, at);
-        self.rouse(at);
+        self.tick_by(at);
     }
 
     /// Copies the state of `replica` after its turn, and adds the difference to the lane's load.
@@ -198,7 +199,7 @@ impl Lane {
         }
         let now = self.now();
         for slot in self.slots.borrow().values() {
-            slot.send(Events { events: vec![Event::OldCopy], now });
+            slot.send(EventBatch { events: vec![Event::OldCopy], now });
         }
     }
 
@@ -230,10 +231,10 @@ impl Lane {
             self.tick(is_late);
             let until = self.next_work(now);
             if until > now + tick_interval {
-                self.dozes_until.set(until);
+                self.idle_until.set(until);
                 // Elapsed or not, the next tick follows.
-                let _ = tokio::time::timeout(until.since(now), self.roused.notified()).await;
-                self.dozes_until.set(Time(0));
+                let _ = tokio::time::timeout(until.since(now), self.wake_timer.notified()).await;
+                self.idle_until.set(Time(0));
                 interval.reset_immediately();
             }
         }
@@ -248,24 +249,24 @@ impl Lane {
         let needs_ticks = self.shared.expects_requests(now)
             || schedule.is_reaping()
             || self.elections.borrow().has_waiting()
-            || !self.untold.borrow().is_empty()
+            || !self.eligibility_queue.borrow().is_empty()
             || !self.deferred_reads.borrow().is_empty()
             || !self.cold_replies.borrow().is_empty();
         if needs_ticks { now } else { schedule.earliest().min(self.liveness.next_tick()) }
     }
 
     /// A tick is needed at `at`.
-    pub(super) fn rouse(&self, at: Time) {
-        if at < self.dozes_until.get() {
-            self.dozes_until.set(Time(0));
-            self.roused.notify_one();
+    pub(super) fn tick_by(&self, at: Time) {
+        if at < self.idle_until.get() {
+            self.idle_until.set(Time(0));
+            self.wake_timer.notify_one();
         }
     }
 
     /// Requests have arrived.
     pub(super) fn note_requests(&self) {
         self.has_requests.set(true);
-        self.rouse(Time(0));
+        self.tick_by(Time(0));
     }
 }
 
@@ -275,7 +276,8 @@ mod tests {
 
     #[test]
     fn a_memtable_is_frozen_beside_another_one_for_its_size_and_not_for_its_age() {
-        let freeze = |bytes_min| Freeze { round: 1, bytes_min, age_max: Duration::from_secs(60) };
+        let freeze =
+            |bytes_min| FreezePlan { round: 1, bytes_min, age_max: Duration::from_secs(60) };
         for (bytes_min, is_old, is_merging, takes) in [
             (None, false, false, false),
             (None, true, false, true),

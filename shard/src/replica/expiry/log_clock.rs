@@ -41,11 +41,11 @@ const MILLISECOND: u64 = 1_000_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LogClock {
     /// The last reading; `None`: not known since the start of the process.
-    last: Option<Reading>,
+    last: Option<ClockReading>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Reading {
+struct ClockReading {
     at: Time,
     /// The time that it was set to, milliseconds since the Unix epoch. A u64 of nanoseconds since
     /// the epoch would end in 2554, and wall clocks have shown later years.
@@ -76,7 +76,7 @@ impl LogClock {
     }
 
     fn set(&mut self, at: Time, ms: u64) {
-        self.last = Some(Reading { at, set_ms: ms, nanos: 0 });
+        self.last = Some(ClockReading { at, set_ms: ms, nanos: 0 });
     }
 
     /// Starts the clock after a restart: at the median of the wall clocks plus the logged offset.
@@ -109,7 +109,7 @@ impl LogClock {
         }
         let shown_ms = last.set_ms.saturating_add(last.nanos / MILLISECOND);
         if shown_ms < floor_ms {
-            *last = Reading { at: last.at, set_ms: floor_ms, nanos: 0 };
+            *last = ClockReading { at: last.at, set_ms: floor_ms, nanos: 0 };
         }
         Some(shown_ms.max(floor_ms))
     }

@@ -57,26 +57,26 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// The clock and the search of a replica.
 #[derive(Default)]
-pub(super) struct Expiring {
+pub(super) struct ExpiryState {
     pub(super) clock: LogClock,
     /// Since when this leader has been waiting for the clock.
-    pub(super) waiting_since: Option<Time>,
+    waiting_since: Option<Time>,
     /// When the offset from the wall clocks was last checked.
-    pub(super) looked_at: Time,
+    looked_at: Time,
     /// The offset that this leader has proposed last.
-    pub(super) ahead_ms: Option<i64>,
+    ahead_ms: Option<i64>,
     /// A search is in progress.
-    pub(super) is_searching: bool,
+    is_searching: bool,
     /// The keys that the next search starts with; `None`: the whole shard.
     pub(super) rest: Option<KeyRange>,
-    pub(super) found: usize,
+    found: usize,
     /// The log index of the last proposed removal.
-    pub(super) removed_at: Index,
+    removed_at: Index,
     /// The end of the pause after a search; `None`: there is no pause.
-    pub(super) search_at: Option<Time>,
+    search_at: Option<Time>,
 }
 
-impl Expiring {
+impl ExpiryState {
     /// Resets the state of a leadership that has changed.
     pub(super) fn restart(&mut self) {
         self.waiting_since = None;
@@ -100,22 +100,22 @@ impl Replica {
         if planted(Mutation::StampByWallClock) {
             return now.wall_ms.max(floor_ms);
         }
-        self.expiring.clock.read(now, floor_ms).unwrap_or(floor_ms)
+        self.expiry.clock.read(now, floor_ms).unwrap_or(floor_ms)
     }
 
     /// Starts the clock of a leader that has not synchronized it since its start. Returns true if
     /// it did.
     pub(super) fn start_clock(&mut self, now: &Now) -> bool {
-        if self.expiring.knows_time() || !self.leads() || !self.has_applied_past() {
+        if self.expiry.knows_time() || !self.leads() || !self.has_applied_earlier_terms() {
             return false;
         }
-        let waiting_since = *self.expiring.waiting_since.get_or_insert(now.time);
+        let waiting_since = *self.expiry.waiting_since.get_or_insert(now.time);
         let has_waited = now.time.since(waiting_since) >= COMPARED_MAX;
         let Some(middle_ms) = now.middle_ms().or(has_waited.then_some([now.wall_ms; 2])) else {
             return false;
         };
         let (ahead_ms, floor_ms) = (self.machine.ahead_ms(), self.machine.clock_floor_ms());
-        self.expiring.clock.start(now.time, middle_ms, ahead_ms, floor_ms);
+        self.expiry.clock.start(now.time, middle_ms, ahead_ms, floor_ms);
         true
     }
 
@@ -129,7 +129,7 @@ impl Replica {
     /// The times by which a read judges expiry. If the time was logged for the read, the log is
     /// final.
     pub(super) fn read_clock(&mut self, now: &Now, is_timed: bool) -> ReadClock {
-        let clock_ms = self.expiring.clock.read(now, self.machine.stamp_ms());
+        let clock_ms = self.expiry.clock.read(now, self.machine.stamp_ms());
         let mut revealed_ms = self.machine.revealed_ms(clock_ms.unwrap_or(0));
         if planted(Mutation::ExpireByClock) {
             revealed_ms = revealed_ms.max(clock_ms.unwrap_or(0));
@@ -137,7 +137,7 @@ impl Replica {
         ReadClock {
             revealed_ms,
             clock_ms,
-            begun_ms: self.expiring.clock.begun_ms(),
+            begun_ms: self.expiry.clock.begun_ms(),
             is_final: is_timed,
             shift_ms: clock_ms.map_or(0, |clock_ms| shift_ms(self.ahead_ms(now, clock_ms))),
         }
@@ -191,9 +191,9 @@ impl Replica {
         if !self.tracks_offset() || !self.leads_settled() {
             return false;
         }
-        self.expiring.looked_at = now.time;
+        self.expiry.looked_at = now.time;
         let clock_ms = self.stamp_ms(now);
-        let logged_ms = self.expiring.ahead_ms.unwrap_or(self.machine.ahead_ms());
+        let logged_ms = self.expiry.ahead_ms.unwrap_or(self.machine.ahead_ms());
         self.ahead_ms(now, clock_ms).abs_diff(logged_ms) > AHEAD_CHANGE_MS
     }
 
@@ -220,7 +220,7 @@ impl Replica {
         };
         match self.raft.propose(now.time, command.encode()) {
             Ok(position) => {
-                self.expiring.ahead_ms = Some(ahead_ms);
+                self.expiry.ahead_ms = Some(ahead_ms);
                 self.reads.time_logged(position.index);
                 true
             }
@@ -239,15 +239,15 @@ impl Replica {
         if !self.leads() {
             return Time::NEVER;
         }
-        let clock = match self.expiring.waiting_since {
-            Some(waiting_since) if !self.expiring.knows_time() => waiting_since + COMPARED_INTERVAL,
+        let clock = match self.expiry.waiting_since {
+            Some(waiting_since) if !self.expiry.knows_time() => waiting_since + COMPARED_INTERVAL,
             // One that sleeps checks it with its heartbeats.
             _ if self.tracks_offset() && !self.raft.is_asleep() => {
-                self.expiring.looked_at + AHEAD_INTERVAL
+                self.expiry.looked_at + AHEAD_INTERVAL
             }
             _ => Time::NEVER,
         };
-        clock.min(self.expiring.search_at.unwrap_or(Time::NEVER)).min(self.sweeping.sweep_tick())
+        clock.min(self.expiry.search_at.unwrap_or(Time::NEVER)).min(self.page_sweep.next_tick())
     }
 
     fn tracks_offset(&self) -> bool {
@@ -257,9 +257,9 @@ impl Replica {
 
     /// True if a tick needs a turn because of the clock, or because the next search is due.
     pub(super) fn clock_needs_turn(&mut self, now: &Now) -> bool {
-        let searches = self.expiring.search_at.take_if(|at| *at <= now.time).is_some()
-            | self.sweeping.search_at.take_if(|at| *at <= now.time).is_some();
-        searches || self.leads() && !self.expiring.knows_time() || self.must_log_offset(now)
+        let searches = self.expiry.search_at.take_if(|at| *at <= now.time).is_some()
+            | self.page_sweep.search_at.take_if(|at| *at <= now.time).is_some();
+        searches || self.leads() && !self.expiry.knows_time() || self.must_log_offset(now)
     }
 
     /// True if the search for expired rows, or that for dead pages, should continue.
@@ -269,9 +269,9 @@ impl Replica {
 
     fn wants_expired(&self, now: &Now) -> bool {
         self.machine.may_hold_expired()
-            && !self.expiring.is_searching
-            && self.expiring.search_at.is_none_or(|at| now.time >= at)
-            && self.apply_queue.applied().index >= self.expiring.removed_at
+            && !self.expiry.is_searching
+            && self.expiry.search_at.is_none_or(|at| now.time >= at)
+            && self.apply_queue.applied().index >= self.expiry.removed_at
             && self.leads_settled()
             && !self.is_replacing_rows()
     }
@@ -281,9 +281,9 @@ impl Replica {
         if !self.wants_expired(now) {
             return;
         }
-        self.expiring.is_searching = true;
+        self.expiry.is_searching = true;
         let whole = || self.machine.descriptor().range.clone();
-        let range = self.expiring.rest.take().unwrap_or_else(whole);
+        let range = self.expiry.rest.take().unwrap_or_else(whole);
         let view = self.machine.shard().view();
         let now_ms = self.stamp_ms(now);
         effects.expired_scans.push(ExpiredScan { group: self.group, view, range, now_ms });
@@ -291,7 +291,7 @@ impl Replica {
 
     /// Handles the result of a search: the expired keys, if any, and the rest of the shard.
     pub(super) fn expired(&mut self, now: &Now, keys: Vec<Bytes>, rest: Option<KeyRange>) {
-        self.expiring.is_searching = false;
+        self.expiry.is_searching = false;
         if !self.leads_settled() {
             return;
         }
@@ -299,17 +299,17 @@ impl Replica {
         let is_addressable =
             |key: &Bytes| self.machine.format() >= FORMAT_20 || !pages::is_name(key);
         let keys: Vec<Bytes> = keys.into_iter().filter(is_addressable).map(pages::alias).collect();
-        self.expiring.found += keys.len();
+        self.expiry.found += keys.len();
         if rest.is_none() {
-            let found = std::mem::take(&mut self.expiring.found);
-            self.expiring.search_at = Some(now.time + if found > 0 { PAUSE } else { IDLE_PAUSE });
+            let found = std::mem::take(&mut self.expiry.found);
+            self.expiry.search_at = Some(now.time + if found > 0 { PAUSE } else { IDLE_PAUSE });
         }
-        self.expiring.rest = rest;
+        self.expiry.rest = rest;
         if !keys.is_empty() {
             // If the proposal fails, the next search finds them again.
             let mut write = Write::Reap { keys };
             if let Ok(position) = self.propose_write(now, &Origin::default(), &mut write) {
-                self.expiring.removed_at = position.index;
+                self.expiry.removed_at = position.index;
             }
         }
     }

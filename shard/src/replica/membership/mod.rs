@@ -28,7 +28,9 @@ mod next_step;
 use super::Replica;
 use crate::command::{Change, Command, MembersChange, Origin, RestoreStep, Write};
 use crate::descriptor::{NodeId, ReplicaDescriptor};
-use crate::forced_recovery::{Condition, GoOnAlone, PinnedCopy, Survivor, skipping_key};
+use crate::forced_recovery::{
+    Condition, ForcedReconfiguration, PinnedCopy, Survivor, skipping_key,
+};
 use crate::format::{FORMAT_10, FORMAT_OLDEST, Format};
 use crate::machine::ShardMeta;
 use crate::members::{Members, Placement, ReplicaNews, ReplicaNote, ShardReport};
@@ -40,7 +42,7 @@ use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Message, ReplicaId, Time};
 use flotilla_storage::KeyRange;
 use flotilla_storage::store::Row;
-use next_step::{Goal, are_mostly, final_members, next_members, previous_members};
+use next_step::{TargetPlacement, final_members, is_majority, next_members, previous_members};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -49,7 +51,7 @@ use std::time::Duration;
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often a replica that knows of its removal asks whether it may end.
-const QUESTION_INTERVAL: Duration = Duration::from_millis(500);
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Restores count up from the latest in steps of 2³². This one is far above those that the lost voters may have seen.
 const RESTORES_SKIPPED: u64 = 1 << 48;
@@ -58,21 +60,21 @@ const RESTORES_SKIPPED: u64 = 1 << 48;
 #[derive(Default)]
 pub(super) struct Membership {
     /// The node of each replica that was ever named here: a replica never moves.
-    pub(super) nodes: BTreeMap<ReplicaId, NodeId>,
-    goal: Option<Goal>,
+    nodes: BTreeMap<ReplicaId, NodeId>,
+    target: Option<TargetPlacement>,
     /// Members that have reported the loss of their state to this leader.
-    pub(super) lost: BTreeSet<ReplicaId>,
-    pub(super) next_step_at: Time,
+    lost: BTreeSet<ReplicaId>,
+    next_step_at: Time,
     /// The applied members are final and do not include this replica.
-    pub(super) is_removed: bool,
+    is_removed: bool,
     /// It has ended, and only waits for its lane to drop it.
-    pub(super) has_died: bool,
+    pub(super) has_ended: bool,
     /// The highest version of members that was ever in the log.
-    pub(super) version: u64,
+    version: u64,
     /// The last members that came into the log, and their index. Another leader may have removed the entry.
-    pub(super) logged: Option<(Index, Members)>,
+    logged: Option<(Index, Members)>,
     /// The commit index at the previous look; `None` if this leader has not looked since it got its plan.
-    pub(super) committed_before: Option<Index>,
+    committed_before: Option<Index>,
 }
 
 impl Membership {
@@ -86,7 +88,7 @@ impl Membership {
         membership
     }
 
-    pub(super) fn learn_change(&mut self, change: &MembersChange) {
+    fn learn_change(&mut self, change: &MembersChange) {
         self.version = self.version.max(change.conf_version);
         self.learn(&change.members);
         self.logged = Some((change.at, change.members.clone()));
@@ -110,12 +112,12 @@ impl Membership {
 
     /// When the next step of a leader, or the next question of a removed replica, is due.
     pub(super) fn next_tick(&self) -> Time {
-        let has_plan = self.goal.is_some() || !self.lost.is_empty();
+        let has_plan = self.target.is_some() || !self.lost.is_empty();
         if has_plan || self.is_removed { self.next_step_at } else { Time::NEVER }
     }
 
     /// An entry with other members is in the log now.
-    pub(super) fn note_members(&mut self, payload: &[u8]) {
+    pub(super) fn learn_entry(&mut self, payload: &[u8]) {
         if let Some(change) = MembersChange::of(payload) {
             self.learn_change(&change);
         }
@@ -123,7 +125,7 @@ impl Membership {
 
     /// Another leader, or none: plans and reports were for the previous one.
     pub(super) fn forget_plan(&mut self) {
-        self.goal = None;
+        self.target = None;
         self.lost.clear();
         self.committed_before = None;
         self.next_step_at = Time(0);
@@ -143,7 +145,7 @@ impl Replica {
     }
 
     /// True if another replica votes too.
-    pub(super) fn has_others(&self) -> bool {
+    pub(super) fn has_other_voters(&self) -> bool {
         let configuration = self.raft.configuration();
         configuration.voters().iter().chain(configuration.outgoing()).any(|id| *id != self.id)
     }
@@ -162,20 +164,22 @@ impl Replica {
     }
 
     /// Takes a plan for this shard, unless it was made for other members.
-    pub(super) fn place(&mut self, placement: Placement) {
+    pub(super) fn set_placement(&mut self, placement: Placement) {
         let Placement { epoch, voters, learners, .. } = placement;
         // The range changes many times a second during a handover.
         let is_current = epoch.conf_version == self.descriptor().epoch.conf_version;
         if !self.leads() || !is_current || voters.is_empty() {
             return;
         }
-        let goal =
-            Goal { voters: voters.into_iter().collect(), learners: learners.into_iter().collect() };
+        let target = TargetPlacement {
+            voters: voters.into_iter().collect(),
+            learners: learners.into_iter().collect(),
+        };
         if self.membership.next_tick() == Time::NEVER {
             // The previous look may be long ago.
             self.membership.committed_before = None;
         }
-        self.membership.goal = (!goal.is_reached_by(&self.members())).then_some(goal);
+        self.membership.target = (!target.is_reached_by(&self.members())).then_some(target);
     }
 
     /// Takes the next step towards the planned members, if this replica leads and it is time. True
@@ -195,14 +199,14 @@ impl Replica {
         let members = self.members();
         self.membership.lost.retain(|lost| members.contains(*lost));
         let is_whole = self.membership.lost.is_empty();
-        self.membership.goal.take_if(|goal| is_whole && goal.is_reached_by(&members));
+        self.membership.target.take_if(|target| is_whole && target.is_reached_by(&members));
         let is_caught_up = |id| {
             let (matched, before) = (self.raft.acknowledged_by(id), committed_before);
             matched.zip(before).is_some_and(|(matched, before)| matched >= before)
         };
         let is_whole = |id| self.raft.is_whole(id, now.time);
-        let (goal, lost) = (self.membership.goal.as_ref(), &self.membership.lost);
-        let next = next_members(&members, goal, lost, is_caught_up, is_whole);
+        let (target, lost) = (self.membership.target.as_ref(), &self.membership.lost);
+        let next = next_members(&members, target, lost, is_caught_up, is_whole);
         next.is_some_and(|next| self.propose_members(now, next))
     }
 
@@ -238,7 +242,7 @@ impl Replica {
         self.leads()
             && members.is_joint()
             && self.has_applied_members()
-            && are_mostly(&members.voters, |id| self.raft.is_whole(id, now.time))
+            && is_majority(&members.voters, |id| self.raft.is_whole(id, now.time))
             && self.propose_members(now, final_members(&members))
     }
 
@@ -249,7 +253,7 @@ impl Replica {
         if let Err(error) = members.configuration() {
             // No replica could apply the entry.
             tracing::error!(group = self.group.0, %error, ?members, "the shard got an impossible plan");
-            self.membership.goal = None;
+            self.membership.target = None;
             return false;
         }
         let change = MembersChange {
@@ -298,8 +302,8 @@ impl Replica {
                 "the replicas of the shard are on these nodes now"
             );
             // Changes from earlier terms were reported by the leader that made them.
-            if self.has_applied_past() {
-                self.noted.members_changed(before, &members, effects);
+            if self.has_applied_earlier_terms() {
+                self.events.members_changed(before, &members, effects);
             }
         }
         if !self.may_lead {
@@ -316,7 +320,7 @@ impl Replica {
         }
         for removed in before.all() {
             if self.can_spare(removed.replica) {
-                self.tell(removed.node, removed.replica, ReplicaNews::Gone, effects);
+                self.send_note(removed.node, removed.replica, ReplicaNews::Gone, effects);
             }
         }
         false
@@ -324,17 +328,23 @@ impl Replica {
 
     /// Asks the voters whether this replica may end, if it has applied its own removal. A leader first
     /// hands over.
-    pub(super) fn ask_to_end(&mut self, now: &Now, effects: &mut Effects) {
+    pub(super) fn request_removal_check(&mut self, now: &Now, effects: &mut Effects) {
         if !self.membership.is_removed || self.leads() || now.time < self.membership.next_step_at {
             return;
         }
-        self.membership.next_step_at = now.time + QUESTION_INTERVAL;
+        self.membership.next_step_at = now.time + REMOVAL_CHECK_INTERVAL;
         for voter in self.members().voters {
-            self.tell(voter.node, self.id, ReplicaNews::Question, effects);
+            self.send_note(voter.node, self.id, ReplicaNews::Question, effects);
         }
     }
 
-    fn tell(&self, node: NodeId, replica: ReplicaId, news: ReplicaNews, effects: &mut Effects) {
+    fn send_note(
+        &self,
+        node: NodeId,
+        replica: ReplicaId,
+        news: ReplicaNews,
+        effects: &mut Effects,
+    ) {
         let note = ReplicaNote { group: self.group, replica, news };
         effects.outbound.push((node, OutboundMessage::Note(note)));
     }
@@ -361,7 +371,7 @@ impl Replica {
         effects: &mut Effects,
     ) {
         if matches!(message, Message::RequestVote { .. }) && self.can_spare(from) {
-            self.tell(node, from, ReplicaNews::Gone, effects);
+            self.send_note(node, from, ReplicaNews::Gone, effects);
         }
     }
 
@@ -369,7 +379,7 @@ impl Replica {
     /// one, the group has removed this replica, which has to end first.
     pub(super) fn make_room_for(&self, node: NodeId, to: ReplicaId, effects: &mut Effects) {
         if to > self.id {
-            self.tell(node, self.id, ReplicaNews::Question, effects);
+            self.send_note(node, self.id, ReplicaNews::Question, effects);
         }
     }
 
@@ -377,9 +387,9 @@ impl Replica {
     pub(super) fn receive_note(&mut self, node: NodeId, note: ReplicaNote, effects: &mut Effects) {
         let ReplicaNote { replica, news, .. } = note;
         match news {
-            ReplicaNews::Gone if replica == self.id => self.die(effects),
+            ReplicaNews::Gone if replica == self.id => self.end_as_removed(effects),
             ReplicaNews::Question if self.can_spare(replica) => {
-                self.tell(node, replica, ReplicaNews::Gone, effects);
+                self.send_note(node, replica, ReplicaNews::Gone, effects);
             }
             ReplicaNews::Unborn | ReplicaNews::Lost
                 if self.leads() && self.node_of(replica) == Some(node) && replica != self.id =>
@@ -392,8 +402,8 @@ impl Replica {
                 let is_new = members.learners.iter().any(|learner| learner.replica == replica)
                     && self.raft.acknowledged_by(replica).is_none_or(|matched| matched == Index(0));
                 if news == ReplicaNews::Unborn && is_new {
-                    let meta = self.birth_meta();
-                    self.tell(node, replica, ReplicaNews::Birth { meta }, effects);
+                    let meta = self.initial_meta();
+                    self.send_note(node, replica, ReplicaNews::Birth { meta }, effects);
                 } else if members.contains(replica) {
                     self.replace_lost(replica, &members);
                 }
@@ -403,7 +413,7 @@ impl Replica {
     }
 
     /// The record of a shard to which nothing was applied, for a new learner.
-    fn birth_meta(&self) -> bytes::Bytes {
+    fn initial_meta(&self) -> bytes::Bytes {
         // If the log is whole, its first entries have to be applied by the rules of the oldest format,
         // as on all other replicas. Later ones raise it, and change the members and the range.
         ShardMeta::new(self.machine.first_descriptor()).encode()
@@ -422,14 +432,14 @@ impl Replica {
             tracing::warn!(group, replica, "a member has lost its state: it is replaced");
         }
         let nodes = |list: &[ReplicaDescriptor]| list.iter().map(|it| it.node).collect();
-        self.membership.goal.get_or_insert_with(|| Goal {
+        self.membership.target.get_or_insert_with(|| TargetPlacement {
             voters: nodes(&members.voters),
             learners: nodes(&members.learners),
         });
     }
 
     /// The group has removed this replica: it ends, and its data are deleted.
-    pub(super) fn die(&mut self, effects: &mut Effects) {
+    pub(super) fn end_as_removed(&mut self, effects: &mut Effects) {
         if planted(Mutation::IgnoreRemoval) {
             return;
         }
@@ -438,7 +448,7 @@ impl Replica {
             // learn that they are.
             return;
         }
-        self.membership.has_died = true;
+        self.membership.has_ended = true;
         if !std::mem::replace(&mut self.suspect, true) {
             self.answer_all(&Refusal::GroupNotFound, effects);
             self.stop_sending(effects);
@@ -460,7 +470,7 @@ impl Replica {
         effects: &mut Effects,
     ) {
         if matches!(message, Message::Heartbeat { .. } | Message::Append { .. }) {
-            self.tell(node, self.id, ReplicaNews::Lost, effects);
+            self.send_note(node, self.id, ReplicaNews::Lost, effects);
         }
     }
 
@@ -519,8 +529,8 @@ impl Replica {
     }
 
     /// Becomes the only voter, unless the log has changed since the order was given.
-    pub(super) fn go_on_alone(&mut self, now: &Now, order: GoOnAlone) {
-        let GoOnAlone { voter, last, format, learners, term, conf_version, .. } = order;
+    pub(super) fn force_sole_voter(&mut self, now: &Now, order: ForcedReconfiguration) {
+        let ForcedReconfiguration { voter, last, format, learners, term, conf_version, .. } = order;
         if voter.replica != self.id || self.raft.last() != last || self.raft.installing().is_some()
         {
             return;
@@ -536,7 +546,11 @@ impl Replica {
         let changes = [rise, Change::Members(Box::new(change))];
         // It cannot know the writes of earlier sessions.
         let refuse_until_ms = (last.index == Index(0)).then_some(now.wall_ms);
-        let changes = changes.into_iter().chain(self.skip(format, order.version, refuse_until_ms));
+        let changes = changes.into_iter().chain(self.version_skipping_changes(
+            format,
+            order.version,
+            refuse_until_ms,
+        ));
         let encode = |change| {
             let (origin, stamp_ms) = (Origin::default(), 0);
             let value_bytes_max = self.options.value_bytes_max;
@@ -553,7 +567,12 @@ impl Replica {
     }
 
     /// Restores a row with a high version, and deletes it again. Then a restore of nothing refuses sessions.
-    fn skip(&self, format: Format, version: u64, refuse_until_ms: Option<u64>) -> Vec<Change> {
+    fn version_skipping_changes(
+        &self,
+        format: Format,
+        version: u64,
+        refuse_until_ms: Option<u64>,
+    ) -> Vec<Change> {
         if format < FORMAT_10 {
             return Vec::new();
         }

@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 
 /// The nodes that should host a shard's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Goal {
+pub(super) struct TargetPlacement {
     pub(super) voters: BTreeSet<NodeId>,
     pub(super) learners: BTreeSet<NodeId>,
 }
 
-impl Goal {
+impl TargetPlacement {
     /// True if `members` are on the planned nodes.
     pub(super) fn is_reached_by(&self, members: &Members) -> bool {
         let nodes = |list: &[ReplicaDescriptor]| -> BTreeSet<NodeId> {
@@ -37,7 +37,7 @@ impl Goal {
 /// answers.
 pub(super) fn next_members(
     members: &Members,
-    goal: Option<&Goal>,
+    target: Option<&TargetPlacement>,
     lost: &BTreeSet<ReplicaId>,
     is_caught_up: impl Fn(ReplicaId) -> bool,
     is_whole: impl Fn(ReplicaId) -> bool,
@@ -54,28 +54,29 @@ pub(super) fn next_members(
         let learners = members.learners.iter().copied().filter(stays).collect();
         return Some(Members { learners, ..members.clone() });
     }
-    let goal = goal?;
-    if let Some(next) = with_learners(members, goal) {
+    let target = target?;
+    if let Some(next) = with_learners(members, target) {
         return Some(next);
     }
     let voters: Vec<_> =
-        members.all().into_iter().filter(|member| goal.voters.contains(&member.node)).collect();
+        members.all().into_iter().filter(|member| target.voters.contains(&member.node)).collect();
     let votes = |member: &ReplicaDescriptor| members.voters.contains(member);
     if voters != members.voters {
         let is_ready = |id| is_caught_up(id) && is_whole(id);
         let are_ready = voters.iter().all(|member| votes(member) || is_ready(member.replica));
-        return (are_ready && are_mostly(&voters, &is_whole)).then(|| {
+        return (are_ready && is_majority(&voters, &is_whole)).then(|| {
             let mut next = joint(members, voters);
             // Voters that the plan wants as learners go on receiving the log.
-            let demoted = members.voters.iter().filter(|voter| goal.learners.contains(&voter.node));
+            let demoted =
+                members.voters.iter().filter(|voter| target.learners.contains(&voter.node));
             next.learners.extend(demoted);
             // A leader that leaves with this step could not remove the others afterwards.
-            next.learners.retain(|learner| goal.learners.contains(&learner.node));
+            next.learners.retain(|learner| target.learners.contains(&learner.node));
             next.learners.sort_by_key(|learner| learner.replica);
             next
         });
     }
-    let planned = |member: &ReplicaDescriptor| goal.learners.contains(&member.node);
+    let planned = |member: &ReplicaDescriptor| target.learners.contains(&member.node);
     if members.learners.iter().all(planned) {
         return None;
     }
@@ -84,7 +85,7 @@ pub(super) fn next_members(
 }
 
 /// True if `is_whole` holds for a majority of `voters`.
-pub(super) fn are_mostly(
+pub(super) fn is_majority(
     voters: &[ReplicaDescriptor],
     is_whole: impl Fn(ReplicaId) -> bool,
 ) -> bool {
@@ -92,9 +93,9 @@ pub(super) fn are_mostly(
 }
 
 /// The members with a learner on each planned node that has none; `None` if none is missing.
-fn with_learners(members: &Members, goal: &Goal) -> Option<Members> {
+fn with_learners(members: &Members, target: &TargetPlacement) -> Option<Members> {
     let mut next = members.clone();
-    for node in goal.voters.union(&goal.learners).filter(|node| members.on(**node).is_none()) {
+    for node in target.voters.union(&target.learners).filter(|node| members.on(**node).is_none()) {
         next.learners.push(ReplicaDescriptor { node: *node, replica: next.next_replica });
         next.next_replica.0 += 1;
     }
@@ -133,18 +134,18 @@ mod tests {
         ReplicaDescriptor { node: NodeId(node), replica: ReplicaId(replica) }
     }
 
-    fn goal(voters: &[u64], learners: &[u64]) -> Goal {
+    fn target(voters: &[u64], learners: &[u64]) -> TargetPlacement {
         let nodes = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect();
-        Goal { voters: nodes(voters), learners: nodes(learners) }
+        TargetPlacement { voters: nodes(voters), learners: nodes(learners) }
     }
 
     /// All steps to the goal, as text: voters, `/` outgoing, `+` learners, each by node.
-    fn steps(mut members: Members, goal: &Goal, lost: &[u64]) -> Vec<String> {
+    fn steps(mut members: Members, target: &TargetPlacement, lost: &[u64]) -> Vec<String> {
         let mut lost: BTreeSet<ReplicaId> = lost.iter().copied().map(ReplicaId).collect();
         let mut steps = Vec::new();
         while let Some(next) = match members.is_joint() {
             true => Some(final_members(&members)),
-            false => next_members(&members, Some(goal), &lost, |_| true, |_| true),
+            false => next_members(&members, Some(target), &lost, |_| true, |_| true),
         } {
             let configuration = next.configuration().expect("it is valid");
             let before = members.configuration().expect("it is valid");
@@ -163,7 +164,7 @@ mod tests {
             lost.retain(|id| members.contains(*id));
             assert!(steps.len() < 10, "no end: {steps:?}");
         }
-        assert!(goal.is_reached_by(&members), "{members:?}");
+        assert!(target.is_reached_by(&members), "{members:?}");
         steps
     }
 
@@ -172,21 +173,21 @@ mod tests {
         let one = || Members::of_voters(vec![at(1, 1)]);
         let three = || Members::of_voters(vec![at(1, 1), at(2, 2), at(3, 3)]);
         let cases = [
-            (one(), goal(&[1], &[2]), &[][..], vec!["1/+2"]),
-            (one(), goal(&[1, 2, 3], &[]), &[], vec!["1/+2 3", "1 2 3/1+", "1 2 3/+"]),
-            (three(), goal(&[1, 2, 4], &[]), &[], vec!["1 2 3/+4", "1 2 4/1 2 3+", "1 2 4/+"]),
-            (three(), goal(&[1], &[]), &[], vec!["1/1 2 3+", "1/+"]),
-            (three(), goal(&[1, 2], &[3]), &[], vec!["1 2/1 2 3+3", "1 2/+3"]),
+            (one(), target(&[1], &[2]), &[][..], vec!["1/+2"]),
+            (one(), target(&[1, 2, 3], &[]), &[], vec!["1/+2 3", "1 2 3/1+", "1 2 3/+"]),
+            (three(), target(&[1, 2, 4], &[]), &[], vec!["1 2 3/+4", "1 2 4/1 2 3+", "1 2 4/+"]),
+            (three(), target(&[1], &[]), &[], vec!["1/1 2 3+", "1/+"]),
+            (three(), target(&[1, 2], &[3]), &[], vec!["1 2/1 2 3+3", "1 2/+3"]),
             // A lost voter leaves before its successor comes, on the same node or elsewhere.
             (
                 three(),
-                goal(&[1, 2, 3], &[]),
+                target(&[1, 2, 3], &[]),
                 &[3],
                 vec!["1 2/1 2 3+", "1 2/+", "1 2/+3", "1 2 3/1 2+", "1 2 3/+"],
             ),
         ];
-        for (members, goal, lost, expected) in cases {
-            assert_eq!(steps(members, &goal, lost), expected, "{goal:?}");
+        for (members, target, lost, expected) in cases {
+            assert_eq!(steps(members, &target, lost), expected, "{target:?}");
         }
     }
 
@@ -199,9 +200,13 @@ mod tests {
         };
         let next = |ready: &[u64]| {
             let is_ready = |id: ReplicaId| ready.contains(&id.0);
-            next_members(&members, Some(&goal(&[1, 2, 3], &[])), &BTreeSet::new(), is_ready, |_| {
-                true
-            })
+            next_members(
+                &members,
+                Some(&target(&[1, 2, 3], &[])),
+                &BTreeSet::new(),
+                is_ready,
+                |_| true,
+            )
         };
         assert_eq!(next(&[]), None);
         assert_eq!(next(&[2]), None, "two voters would not survive the loss of either");

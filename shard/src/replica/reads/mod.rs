@@ -27,18 +27,21 @@ pub(super) mod queue;
 pub(crate) mod responses;
 pub(super) mod serve;
 
-pub use queue::{AtLocks, ReadRequest, Reads};
+pub use queue::{LockPolicy, ReadRequest, Reads};
 pub use serve::{ColdRead, ColdReadOutcome};
+
+#[doc(hidden)]
+pub use crate::compat::in_reads::*;
 
 use super::Replica;
 use crate::command::Write;
 use crate::replica::effects::{Effects, Now, Observed, answer, refuse};
 use crate::replica::expiry::read_clock::ReadClock;
 use crate::request::{Consistency, Marks, Operation, Refusal, Reply};
-use crate::status::direct_reads::Grant;
+use crate::status::direct_reads::ReadGrant;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{self as raft, Index, Time};
-use serve::Served;
+use serve::ServeOutcome;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -52,24 +55,24 @@ const ADVANCE_MAX_MS: u64 = 1_000;
 const COMMITS_MAX: usize = 64;
 
 /// A read that needs no confirmation from other replicas.
-pub(super) struct Unconfirmed {
+pub(super) struct UnconfirmedRead {
     pub(super) read: ReadRequest,
     /// The greatest staleness allowed; `None`: any.
-    pub(super) lag_max: Option<Duration>,
+    lag_max: Option<Duration>,
 }
 
 /// How current the rows of a follower are.
 #[derive(Default)]
 pub(super) struct Freshness {
     /// Commit indexes of the leader with their times; not applied here yet.
-    pub(super) commits: VecDeque<(Time, Index)>,
+    commits: VecDeque<(Time, Index)>,
     /// Everything that the leader had committed at this time is applied.
-    pub(super) as_of: Option<Time>,
+    as_of: Option<Time>,
 }
 
 impl Freshness {
     /// Records that the leader had committed everything through `commit` at `at`.
-    pub(super) fn leader_committed(&mut self, at: Time, commit: Index) {
+    fn leader_committed(&mut self, at: Time, commit: Index) {
         if self.commits.len() < COMMITS_MAX
             && self.commits.back().is_none_or(|(last, _)| *last < at)
         {
@@ -124,7 +127,7 @@ impl Replica {
             }
         };
         self.needs_turn = true;
-        self.unconfirmed.push(Unconfirmed { read, lag_max });
+        self.unconfirmed.push(UnconfirmedRead { read, lag_max });
     }
 
     /// Serves a read under a lease: this replica certainly leads, and nothing beyond `index` was
@@ -161,7 +164,7 @@ impl Replica {
     pub(super) fn serve_reads(&mut self, now: &Now, effects: &mut Effects) {
         if self.is_replacing_rows() {
             // Reads without confirmation must not wait for a snapshot, which may take long.
-            for Unconfirmed { read, .. } in std::mem::take(&mut self.unconfirmed) {
+            for UnconfirmedRead { read, .. } in std::mem::take(&mut self.unconfirmed) {
                 refuse(read.reply, read.permit, Refusal::Damaged, effects);
             }
             return;
@@ -182,7 +185,7 @@ impl Replica {
                 self.serve(now, read, clock, effects);
             }
         }
-        for Unconfirmed { read, lag_max } in std::mem::take(&mut self.unconfirmed) {
+        for UnconfirmedRead { read, lag_max } in std::mem::take(&mut self.unconfirmed) {
             let knows = lag_max.is_none_or(|lag_max| self.freshness.is_within(now.time, lag_max));
             if lag_max.is_some() {
                 self.note_bounded_read(now.time, knows);
@@ -220,7 +223,7 @@ impl Replica {
             return self.serve_changes(now, read, effects);
         }
         if matches!(read.operation, Operation::Cut { .. }) {
-            self.serve_cut(now, read, effects);
+            self.serve_backup_step(now, read, effects);
             return;
         }
         let Some(mut read) = self.read_past_locks(read, effects) else { return };
@@ -229,13 +232,13 @@ impl Replica {
             read.marks = Some(Marks { group: self.group, version, written_at });
         }
         match serve::serve(&self.machine, self.group, read, clock) {
-            Served::Now { reply, entered, result } => {
+            ServeOutcome::Now { reply, entered, result } => {
                 let total = now.instant - entered.min(now.instant);
                 effects.observed.push(Observed::Read { total });
                 answer(reply, result, effects);
             }
-            Served::Cold(cold) => effects.cold_reads.push(cold),
-            Served::Unresolved(read) => self.read_unresolved(now, read, effects),
+            ServeOutcome::Cold(cold) => effects.cold_reads.push(cold),
+            ServeOutcome::Unresolved(read) => self.read_unresolved(now, read, effects),
         }
     }
 
@@ -262,7 +265,7 @@ impl Replica {
         error: String,
         effects: &mut Effects,
     ) {
-        if self.has_others() {
+        if self.has_other_voters() {
             self.rows_damaged(now, generation, &error, effects);
             answer(reply, Err(Refusal::Damaged), effects);
         } else {
@@ -279,14 +282,14 @@ impl Replica {
     }
 
     /// A read is being served under the lease, by `clock`.
-    pub(super) fn grant_if_wanted(&mut self, now: &Now, clock: ReadClock) {
+    fn grant_if_wanted(&mut self, now: &Now, clock: ReadClock) {
         let (true, Some(clock_ms)) = (self.status.grant.is_wanted(), clock.clock_ms) else {
             return;
         };
         let until = self.grantable_until().min(now.time + GRANT_MAX);
         if now.time < until {
             self.granted_until = Some(until);
-            self.status.grant.replace(Some(Grant {
+            self.status.grant.replace(Some(ReadGrant {
                 rows: self.machine.shard().reader(),
                 range: self.descriptor().range.clone(),
                 until,

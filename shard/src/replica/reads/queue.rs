@@ -36,14 +36,14 @@ pub struct ReadRequest {
     /// tracks absent keys. `None`: the leader does not track them yet.
     pub watched_at: Option<Index>,
     /// What it does at a lock.
-    pub at_locks: AtLocks,
+    pub at_locks: LockPolicy,
     /// For [`Operation::GetMarked`], once it is served.
     pub marks: Option<Marks>,
 }
 
 /// What a read does at a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AtLocks {
+pub enum LockPolicy {
     /// It waits. A page first looks whether it gets so far.
     Wait,
     /// A page that counts only if it ends before these keys. If it is served again, it waits.
@@ -61,10 +61,13 @@ impl ReadRequest {
         let (operation, at_locks) = match operation {
             Operation::LockedPage { range, rows_max, bytes_max, keys_only } => {
                 let reverse = false;
-                (Operation::Page { range, rows_max, bytes_max, reverse, keys_only }, AtLocks::Pass)
+                (
+                    Operation::Page { range, rows_max, bytes_max, reverse, keys_only },
+                    LockPolicy::Pass,
+                )
             }
-            other if consistency == Consistency::Local => (other, AtLocks::Pass),
-            other => (other, AtLocks::Wait),
+            other if consistency == Consistency::Local => (other, LockPolicy::Pass),
+            other => (other, LockPolicy::Wait),
         };
         let (is_timed, watched_at, marks) = (false, None, None);
         ReadRequest {
@@ -267,7 +270,7 @@ mod tests {
             permit: budget.acquire(1).expect("there is room"),
             is_timed: false,
             watched_at: None,
-            at_locks: AtLocks::Wait,
+            at_locks: LockPolicy::Wait,
             marks: None,
         };
         let mut reads = Reads::default();

@@ -11,7 +11,7 @@ use crate::command::{Entry, Guard, HandedPiece};
 use crate::machine::Machine;
 use crate::replica::expiry::read_clock::ReadClock;
 use crate::replica::reads::handover_pieces::{find_middle, read_pages, read_piece};
-use crate::replica::reads::queue::{AtLocks, ReadRequest};
+use crate::replica::reads::queue::{LockPolicy, ReadRequest};
 use crate::replica::reads::responses::{LargeResponse, charge_response, is_large};
 use crate::request::{
     Answer, CutAnswer, CutStep, HandoverAnswer, HandoverQuery, Operation, Refusal, Reply,
@@ -67,7 +67,7 @@ pub enum ColdReadOutcome {
 
 /// The result of trying to serve a read from memory.
 #[expect(clippy::large_enum_variant, reason = "it is taken apart at once")]
-pub enum Served {
+pub enum ServeOutcome {
     /// It was served from memory.
     Now {
         /// Where the reply goes.
@@ -85,16 +85,21 @@ pub enum Served {
 
 /// Serves a confirmed read from memory, or returns it as a cold read. A large reply also becomes a
 /// cold read, which waits if many others are in flight.
-pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: ReadClock) -> Served {
+pub fn serve(
+    machine: &Machine,
+    group: GroupId,
+    request: ReadRequest,
+    clock: ReadClock,
+) -> ServeOutcome {
     if is_closed(machine, &request.operation) {
         let ReadRequest { reply, entered, .. } = request;
-        return Served::Now { reply, entered, result: Err(Refusal::Restoring) };
+        return ServeOutcome::Now { reply, entered, result: Err(Refusal::Restoring) };
     }
     let range = &machine.descriptor().range;
     let hot = match &request.operation {
         Operation::Get { key } => match machine.shard().lookup(key) {
             Lookup::Row(row) if clock.is_expiry_unknown(&row) => {
-                return Served::Unresolved(request);
+                return ServeOutcome::Unresolved(request);
             }
             Lookup::Row(row) => Some(Ok(Answer::Value(entry(row, clock)))),
             Lookup::Absent => Some(Ok(Answer::Value(None))),
@@ -104,17 +109,17 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
         | Operation::GetWithin { keys, .. }
         | Operation::GetMarked { keys, .. }
         | Operation::Watch { keys } => match hot_values(machine, keys, clock) {
-            Hot::Unresolved => return Served::Unresolved(request),
-            Hot::Values(values) => match answer_many(values, &request) {
+            MemoryLookup::Unresolved => return ServeOutcome::Unresolved(request),
+            MemoryLookup::Values(values) => match answer_many(values, &request) {
                 Some(result) => Some(result),
-                None => return Served::Unresolved(request),
+                None => return ServeOutcome::Unresolved(request),
             },
-            Hot::Below => None,
+            MemoryLookup::Below => None,
         },
         Operation::Restoring { .. } => Some(Ok(restoring(machine))),
         Operation::Page { .. } | Operation::Count { .. } | Operation::HasKeys { .. } => {
             if machine.may_expire_after(clock.revealed_ms) && clock.is_late(LATE_MS) {
-                return Served::Unresolved(request);
+                return ServeOutcome::Unresolved(request);
             }
             None
         }
@@ -129,21 +134,21 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
     match hot {
         Some(result) if !is_large => {
             let ReadRequest { reply, entered, .. } = request;
-            return Served::Now { reply, entered, result };
+            return ServeOutcome::Now { reply, entered, result };
         }
         Some(Ok(answer)) => {
             let budget = request.permit.budget();
             if LargeResponse::decide(&budget, Duration::ZERO, false) == LargeResponse::Allowed {
                 let result = Ok(charge_response(answer, &budget.account(Part::Reads)));
                 let ReadRequest { reply, entered, .. } = request;
-                return Served::Now { reply, entered, result };
+                return ServeOutcome::Now { reply, entered, result };
             }
         }
         _ => {}
     }
     let (view, range) = (view_for(machine, &request).at(clock.revealed_ms), range.clone());
     let (pinned, piece) = (None, None);
-    Served::Cold(ColdRead { group, view, range, clock, request, is_large, pinned, piece })
+    ServeOutcome::Cold(ColdRead { group, view, range, clock, request, is_large, pinned, piece })
 }
 
 /// Locks and marks are those of this moment, so the rows must be too. A single one may be newer: it was current at some
@@ -151,7 +156,7 @@ pub fn serve(machine: &Machine, group: GroupId, request: ReadRequest, clock: Rea
 fn view_for(machine: &Machine, request: &ReadRequest) -> View {
     let view = machine.shard().view();
     let is_single = matches!(request.operation, Operation::Get { .. });
-    if is_single || request.at_locks == AtLocks::Pass { view } else { view.fixed() }
+    if is_single || request.at_locks == LockPolicy::Pass { view } else { view.fixed() }
 }
 
 /// True if a backup is being restored where `operation` reads.
@@ -165,7 +170,7 @@ fn restoring(machine: &Machine) -> Answer {
 }
 
 /// Several rows from memory.
-enum Hot {
+enum MemoryLookup {
     Values(Vec<Option<Entry>>),
     /// A row needs an entry with the time.
     Unresolved,
@@ -173,22 +178,22 @@ enum Hot {
     Below,
 }
 
-fn hot_values(machine: &Machine, keys: &[bytes::Bytes], clock: ReadClock) -> Hot {
+fn hot_values(machine: &Machine, keys: &[bytes::Bytes], clock: ReadClock) -> MemoryLookup {
     if keys.len() > HOT_KEYS_MAX {
-        return Hot::Below;
+        return MemoryLookup::Below;
     }
     let mut values = Vec::with_capacity(keys.len());
     for key in keys {
         match machine.shard().lookup(key) {
-            Lookup::Row(row) if clock.is_expiry_unknown(&row) => return Hot::Unresolved,
+            Lookup::Row(row) if clock.is_expiry_unknown(&row) => return MemoryLookup::Unresolved,
             Lookup::Row(row) => {
                 values.push(entry(row, clock));
             }
             Lookup::Absent => values.push(None),
-            Lookup::Below => return Hot::Below,
+            Lookup::Below => return MemoryLookup::Below,
         }
     }
-    Hot::Values(values)
+    MemoryLookup::Values(values)
 }
 
 /// The most bytes of values that a read of many keys returns, and whether it wants none.
@@ -298,7 +303,7 @@ impl ColdRead {
                     keys_only: *keys_only,
                 };
                 let page = self.view.page(&part, options)?;
-                if let AtLocks::EndBefore(locked) = &self.request.at_locks
+                if let LockPolicy::EndBefore(locked) = &self.request.at_locks
                     && !page.more.as_ref().is_some_and(|more| more.covers(locked))
                 {
                     return Ok(None);
@@ -324,7 +329,7 @@ impl ColdRead {
                 let chunk = rows.chunk(after.as_deref(), *since, bytes_max)?;
                 Answer::Cut(CutAnswer::Chunk(chunk))
             }
-            Operation::Handover(query) => Answer::Handover(self.find_handed(query)?),
+            Operation::Handover(query) => Answer::Handover(self.find_for_handover(query)?),
             Operation::Cut { .. }
             | Operation::Changes { .. }
             | Operation::Wait(_)
@@ -336,7 +341,7 @@ impl ColdRead {
         }))
     }
 
-    fn find_handed(&self, query: &HandoverQuery) -> Result<HandoverAnswer, StoreError> {
+    fn find_for_handover(&self, query: &HandoverQuery) -> Result<HandoverAnswer, StoreError> {
         Ok(match (query, &self.piece) {
             (HandoverQuery::Piece { handover, bytes_max, .. }, Some(piece)) => {
                 let piece = read_piece(&self.view, handover, piece, *bytes_max)?;
@@ -438,7 +443,7 @@ mod tests {
             permit,
             is_timed: false,
             watched_at: None,
-            at_locks: AtLocks::Wait,
+            at_locks: LockPolicy::Wait,
             marks: None,
         }
     }
@@ -452,9 +457,9 @@ mod tests {
     /// The reply, unless the expiry of a row is unknown, and whether it came from memory.
     fn ask(machine: &Machine, operation: Operation, clock: ReadClock) -> (Option<Answer>, bool) {
         match serve(machine, GROUP, request(operation, &Budget::new(100)), clock) {
-            Served::Now { result, .. } => (Some(result.unwrap()), true),
-            Served::Unresolved(_) => (None, true),
-            Served::Cold(cold) => match cold.run() {
+            ServeOutcome::Now { result, .. } => (Some(result.unwrap()), true),
+            ServeOutcome::Unresolved(_) => (None, true),
+            ServeOutcome::Cold(cold) => match cold.run() {
                 ColdReadOutcome::Answered(result) => (Some(result.unwrap()), false),
                 ColdReadOutcome::Unresolved => (None, false),
             },
@@ -568,12 +573,12 @@ mod tests {
                 let operation = Operation::GetWithin { keys, bytes_max, keys_only };
                 let request = request(operation, &Budget::new(100));
                 let result = match serve(machine, GROUP, request, at(START_MS, START_MS)) {
-                    Served::Now { result, .. } => result,
-                    Served::Cold(cold) => match cold.run() {
+                    ServeOutcome::Now { result, .. } => result,
+                    ServeOutcome::Cold(cold) => match cold.run() {
                         ColdReadOutcome::Answered(result) => result,
                         ColdReadOutcome::Unresolved => panic!("no row expires"),
                     },
-                    Served::Unresolved(_) => panic!("no row expires"),
+                    ServeOutcome::Unresolved(_) => panic!("no row expires"),
                 };
                 result.map(|answer| match answer {
                     Answer::Values(values) => {
@@ -619,13 +624,15 @@ mod tests {
         let both = Operation::GetMany { keys: vec![Bytes::from("small"), Bytes::from("large")] };
 
         let served = serve_now(get("large"));
-        assert!(matches!(&served, Served::Now { .. }));
+        assert!(matches!(&served, ServeOutcome::Now { .. }));
         assert_eq!(answers.used_bytes(), 10_000, "it is counted while it lives");
         drop(served);
         assert_eq!(answers.used_bytes(), 0);
         answers.add(25_000);
         for operation in [get("large"), both] {
-            let Served::Cold(mut cold) = serve_now(operation) else { panic!("it was answered") };
+            let ServeOutcome::Cold(mut cold) = serve_now(operation) else {
+                panic!("it was answered")
+            };
             assert!(
                 cold.is_large
                     && crate::lanes::lane::perform::answer_cold(&mut cold, &budget, false)
@@ -637,14 +644,15 @@ mod tests {
             assert!(is_large(&answer));
             answers.add(25_000);
         }
-        assert!(matches!(serve_now(get("small")), Served::Now { .. }));
+        assert!(matches!(serve_now(get("small")), ServeOutcome::Now { .. }));
         // Below the memtables the size of a row is unknown until it is read.
         let (meta, stamp_ms) = (machine.meta().encode(), machine.stamp_ms());
         let frozen = machine.shard_mut().freeze((2, 1), meta, stamp_ms);
         store.checkpoint(&[frozen]).unwrap();
         store.release_merged_memtables();
         for (key, is_large) in [("small", false), ("large", true)] {
-            let Served::Cold(mut cold) = serve(&machine, GROUP, request(get(key), &budget), clock)
+            let ServeOutcome::Cold(mut cold) =
+                serve(&machine, GROUP, request(get(key), &budget), clock)
             else {
                 panic!("{key} is in memory")
             };

@@ -43,18 +43,18 @@ type QueueName = (Bytes, Bytes);
 #[derive(Default)]
 pub(super) struct Waiters {
     by_id: BTreeMap<u64, Waiter>,
-    queues: BTreeMap<QueueName, Queue>,
+    queues: BTreeMap<QueueName, WaitQueue>,
     /// The queues that may have turns to give.
-    stirred: BTreeSet<QueueName>,
+    dirty: BTreeSet<QueueName>,
     /// Each waiter once, by [`Waiter::due`].
     timers: BTreeSet<(Time, u64)>,
     /// The highest ticket or number of a turn that was given or seen.
     last_number: u64,
     bytes: usize,
     /// The version of the shard's range when the keys were last checked against it.
-    pub(super) range_version: u64,
+    range_version: u64,
     /// To be sent.
-    pub(super) answers: Vec<(Reply, Result<Answer, Refusal>)>,
+    answers: Vec<(Reply, Result<Answer, Refusal>)>,
 }
 
 struct Waiter {
@@ -67,14 +67,14 @@ struct Waiter {
     reply: Option<Reply>,
     /// When it gets its answer; without `reply`, when it is forgotten.
     until: Time,
-    /// By the positions of their keys: the number, and [`Queue::changes`] at the beginning.
+    /// By the positions of their keys: the number, and [`WaitQueue::changes`] at the beginning.
     turns: BTreeMap<u32, (u64, u64)>,
     /// Counts only while it has turns.
     turns_until: Time,
 }
 
 #[derive(Default)]
-struct Queue {
+struct WaitQueue {
     /// Those without a turn, by ticket and id, with the position of this key among theirs.
     waiting: BTreeMap<(u64, u64), u32>,
     turns: usize,
@@ -105,7 +105,7 @@ impl Waiter {
     }
 }
 
-impl Queue {
+impl WaitQueue {
     fn close(&mut self) {
         (self.is_open, self.served) = (false, 0);
     }
@@ -175,7 +175,7 @@ impl Waiters {
             let refusal = Refusal::OutOfRange { descriptor: descriptor.clone() };
             self.refuse(&refusal, |key| !descriptor.range.contains(key));
         }
-        let changed = machine.touched();
+        let changed = machine.changed_keys();
         changed.keys.drain(..).for_each(|key| self.key_changed(&key));
         changed.ranges.drain(..).for_each(|range| self.range_changed(&range));
         self.expire(now.time);
@@ -189,8 +189,8 @@ impl Waiters {
             answer(reply, result, effects);
         }
         match self.is_empty() {
-            true => *machine.touched() = Default::default(),
-            false => machine.touched().is_on = true,
+            true => *machine.changed_keys() = Default::default(),
+            false => machine.changed_keys().is_on = true,
         }
     }
 
@@ -204,7 +204,7 @@ impl Waiters {
     }
 
     /// True if the waiter has its places already, or there is memory for them.
-    pub(super) fn has_room(&self, wait: &Wait) -> bool {
+    fn has_room(&self, wait: &Wait) -> bool {
         wait.step == WaitStep::Leave
             || self.by_id.contains_key(&wait.waiter)
             || self.bytes + bytes_of(&wait.keys, &wait.queue) <= BYTES_MAX
@@ -265,10 +265,10 @@ impl Waiters {
             turns_until: now,
         };
         for at in 0..waiter.keys.len() as u32 {
-            let new = || Queue { is_open: true, ..Queue::default() };
+            let new = || WaitQueue { is_open: true, ..WaitQueue::default() };
             let queue = self.queues.entry(waiter.name(at)).or_insert_with(new);
             queue.waiting.entry((waiter.ticket, wait.waiter)).or_insert(at);
-            self.stirred.insert(waiter.name(at));
+            self.dirty.insert(waiter.name(at));
         }
         self.bytes += bytes_of(&waiter.keys, &waiter.queue);
         self.timers.insert((waiter.due(), wait.waiter));
@@ -299,7 +299,7 @@ impl Waiters {
                 queue.close();
             }
         }
-        self.stirred.insert(waiter.name(at));
+        self.dirty.insert(waiter.name(at));
         self.change(id, |waiter, _| {
             waiter.turns.remove(&at);
             waiter.turns_until = now + TURN_MAX;
@@ -321,9 +321,9 @@ impl Waiters {
             }
             if queue.turns == 0 && queue.waiting.is_empty() {
                 self.queues.remove(&name);
-                self.stirred.remove(&name);
+                self.dirty.remove(&name);
             } else {
-                self.stirred.insert(name);
+                self.dirty.insert(name);
             }
         }
         let standing = Answer::Standing(Standing { ticket: waiter.ticket, turn: None });
@@ -340,12 +340,12 @@ impl Waiters {
     }
 
     /// Opens the queues of a key that has changed.
-    pub(super) fn key_changed(&mut self, key: &Bytes) {
+    fn key_changed(&mut self, key: &Bytes) {
         self.open(key, |other| other == key);
     }
 
     /// Opens the queues of all keys in a range.
-    pub(super) fn range_changed(&mut self, range: &KeyRange) {
+    fn range_changed(&mut self, range: &KeyRange) {
         self.open(&range.start, |key| range.contains(key));
     }
 
@@ -354,7 +354,7 @@ impl Waiters {
         for (name, queue) in queues.take_while(|((key, _), _)| is_changed(key)) {
             queue.changes += 1;
             queue.is_open = true;
-            self.stirred.insert(name.clone());
+            self.dirty.insert(name.clone());
         }
     }
 
@@ -380,8 +380,8 @@ impl Waiters {
 
     /// Gives the turns that are due, and answers the requests that have one or wait no longer. `elements` returns the
     /// number of elements of a key, or `None` if that is unknown.
-    pub(super) fn give_turns(&mut self, now: Time, elements: impl Fn(&Bytes) -> Option<u64>) {
-        while let Some(name) = self.stirred.pop_first() {
+    fn give_turns(&mut self, now: Time, elements: impl Fn(&Bytes) -> Option<u64>) {
+        while let Some(name) = self.dirty.pop_first() {
             if self.queues.get(&name).is_some_and(|queue| queue.is_open) {
                 let elements = elements(&name.0);
                 while self.give_turn(now, &name, elements) {}

@@ -34,7 +34,7 @@ use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{self as raft, Index, ReplicaId, Term, Time};
 use flotilla_storage::store::Lookup;
-use proposals::{PendingProposal, Place};
+use proposals::{PendingProposal, ProposalId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ const LOOK_AHEAD_WRITES: usize = 256;
 const ROW_READ_PAUSE: Duration = Duration::from_millis(20);
 
 /// The serials of these reads have this bit; those of the apply queue do not.
-pub(super) const OWN_SERIALS: u64 = 1 << 63;
+const OWN_SERIALS: u64 = 1 << 63;
 
 /// True for the steps of a backup that do not choose its rows.
 fn is_past_pin(operation: &Operation) -> bool {
@@ -71,7 +71,7 @@ fn is_past_pin(operation: &Operation) -> bool {
 
 /// What has to happen before the next queued writes can be proposed.
 #[derive(Default)]
-struct Needed {
+struct NeededRows {
     /// So many can be proposed now.
     ready: usize,
     /// The keys of rows that are not being read yet.
@@ -86,22 +86,22 @@ struct Needed {
 #[derive(Default)]
 pub(super) struct RowChecks {
     /// The number of reads so far.
-    pub(super) reads: u64,
+    reads: u64,
     /// Those under way, by serial.
-    pub(super) reading: BTreeMap<u64, Reading>,
+    reading: BTreeMap<u64, PendingRowRead>,
     /// No read before this time, because the last one failed.
-    pub(super) retry_at: Time,
+    retry_at: Time,
     /// One of the rows is damaged: they are read one by one.
-    pub(super) one_by_one: bool,
+    one_by_one: bool,
     /// The number of queued writes that wait for rows, as far as they were looked at.
-    pub(super) waiting: usize,
+    waiting: usize,
 }
 
 /// A read under way.
-pub(super) struct Reading {
-    pub(super) keys: Vec<Bytes>,
+struct PendingRowRead {
+    keys: Vec<Bytes>,
     /// The last freeze before it.
-    pub(super) frozen_through: Index,
+    frozen_through: Index,
 }
 
 impl RowChecks {
@@ -115,7 +115,7 @@ impl RowChecks {
         if self.reading.is_empty() { 0 } else { self.waiting }
     }
 
-    pub(super) fn is_reading(&self, key: &Bytes) -> bool {
+    fn is_reading(&self, key: &Bytes) -> bool {
         self.reading.values().any(|reading| reading.keys.binary_search(key).is_ok())
     }
 }
@@ -135,7 +135,7 @@ impl Replica {
             self.call(request);
         } else if matches!(&request.operation, Operation::Write(write) if write.ends_transaction())
         {
-            self.locking.ends.push_back(request);
+            self.locks.ends.push_back(request);
         } else if request.operation.is_write() {
             // Proposed at the end of the turn, together with those that come meanwhile.
             self.queued_writes.push_back(request);
@@ -153,7 +153,7 @@ impl Replica {
             let consistency = request.consistency;
             let read = ReadRequest::of(request);
             match &read.operation {
-                Operation::Cut { .. } => self.cut_step(now, read, effects),
+                Operation::Cut { .. } => self.backup_step(now, read, effects),
                 _ => self.read(now, consistency, read, effects),
             }
         }
@@ -162,7 +162,7 @@ impl Replica {
     /// The reason to refuse a request, as far as that can be decided without Raft.
     fn refusal(&self, now: &Now, request: &Request) -> Option<Refusal> {
         let descriptor = self.machine.descriptor();
-        if self.membership.has_died {
+        if self.membership.has_ended {
             // Not as suspect: a router that takes it for the only replica would report a loss.
             return Some(Refusal::GroupNotFound);
         }
@@ -213,7 +213,7 @@ impl Replica {
         }
         while !self.queued_writes.is_empty()
             && self.is_settled()
-            && (!self.holds_writes(now) || planted(Mutation::WriteInCut))
+            && (!self.holds_writes_for_backup(now) || planted(Mutation::WriteInCut))
             && !self.holds_for_calls(now)
         {
             let allowed = self.allowed(now);
@@ -281,7 +281,7 @@ impl Replica {
     /// applies all: it holds writes back before they are proposed.
     pub(super) fn must_hold_apply(&self, now: &Now) -> bool {
         now.conditions.is_memory_full
-            && !(self.leads() && self.has_applied_past())
+            && !(self.leads() && self.has_applied_earlier_terms())
             && self.raft.known_commit() > self.apply_queue.applied().index
     }
 
@@ -321,7 +321,8 @@ impl Replica {
         // A backup needs each key in some shard.
         if let Write::Handover(step) = &write
             && let HandoverStep::Give(_, keys) = &**step
-            && (self.cuts.is_draining(now) || self.leads() && self.hides_earlier_keys_in(keys))
+            && (self.backup_points.is_draining(now)
+                || self.leads() && self.has_legacy_keys_in(keys))
         {
             answer(
                 reply,
@@ -339,7 +340,7 @@ impl Replica {
                 let (name, proposed) = (origin.name(), now.instant);
                 let waiting =
                     PendingProposal { reply, deadline, entered, sent, name, proposed, permit };
-                let place = Place { index: position.index.0, term: position.term.0, part: 0 };
+                let place = ProposalId { index: position.index.0, term: position.term.0, part: 0 };
                 self.proposals.push(place, waiting);
                 true
             }
@@ -362,7 +363,7 @@ impl Replica {
         if shift_ms != 0 {
             write.shift_times(shift_ms);
         }
-        write.prolong(self.expiring.clock.begun_ms());
+        write.prolong(self.expiry.clock.begun_ms());
         if let Write::Atomic { guards, .. } = write {
             self.decide_absences(guards);
         } else if let Write::Transaction { step, .. } = write
@@ -494,7 +495,7 @@ impl Replica {
     }
 
     /// How many of the next queued writes can share an entry.
-    pub(super) fn bundled(&self, now: &Now) -> usize {
+    fn bundled(&self, now: &Now) -> usize {
         if self.machine.format() < FORMAT_10 || now.conditions.is_disk_full {
             return 1;
         }
@@ -523,14 +524,9 @@ impl Replica {
 
     /// Proposes the next `count` queued writes as one entry. True if that is possible; else they are
     /// refused.
-    pub(super) fn propose_bundle(
-        &mut self,
-        now: &Now,
-        count: usize,
-        effects: &mut Effects,
-    ) -> bool {
+    fn propose_bundle(&mut self, now: &Now, count: usize, effects: &mut Effects) -> bool {
         let (stamp_ms, shift_ms) = (self.stamp_ms(now), self.shift_ms(now));
-        let begun_ms = self.expiring.clock.begun_ms();
+        let begun_ms = self.expiry.clock.begun_ms();
         let bytes = self.bundle_bytes(count);
         let mut bundle = Bundle::new(stamp_ms, self.options.value_bytes_max, bytes);
         let (mut waiting, mut watched) = (Vec::with_capacity(count), Vec::new());
@@ -563,7 +559,7 @@ impl Replica {
                     self.absent_keys.proposed(now.time, &write, position.index);
                 }
                 for (part, waiting) in (0..).zip(waiting) {
-                    let place = Place { index: position.index.0, term: position.term.0, part };
+                    let place = ProposalId { index: position.index.0, term: position.term.0, part };
                     self.proposals.push(place, waiting);
                 }
                 true
@@ -580,8 +576,8 @@ impl Replica {
 
     /// The number of queued writes, from the first on, that may be proposed now. Has the rows read that the
     /// others need.
-    pub(super) fn checked_writes(&mut self, now: &Now, effects: &mut Effects) -> usize {
-        if self.has_others() || !self.leads() {
+    fn checked_writes(&mut self, now: &Now, effects: &mut Effects) -> usize {
+        if self.has_other_voters() || !self.leads() {
             return self.queued_writes.len();
         }
         if self.row_checks.reading.len() >= ROW_READS_MAX {
@@ -614,7 +610,7 @@ impl Replica {
         }
         checks.reads += 1;
         let (serial, frozen_through) = (OWN_SERIALS | checks.reads, self.frozen_through);
-        checks.reading.insert(serial, Reading { keys: keys.clone(), frozen_through });
+        checks.reading.insert(serial, PendingRowRead { keys: keys.clone(), frozen_through });
         let view = self.machine.shard().view();
         effects.row_reads.push(RowRead { group: self.group, serial, view, keys });
     }
@@ -623,10 +619,10 @@ impl Replica {
         self.apply_queue.applied().index == self.raft.last().index
     }
 
-    fn needed_rows(&mut self) -> Needed {
+    fn needed_rows(&mut self) -> NeededRows {
         let known = self.apply_queue.read_before();
         let (shard, value_bytes_max) = (self.machine.shard(), self.options.value_bytes_max);
-        let mut needed = Needed::default();
+        let mut needed = NeededRows::default();
         for (at, request) in self.queued_writes.iter().enumerate() {
             let Operation::Write(write) = &request.operation else { continue };
             let (mut waits, mut may_fail) = (false, false);
@@ -683,13 +679,13 @@ impl Replica {
         effects: &mut Effects,
     ) {
         let reading = self.row_checks.reading.remove(&serial);
-        let Some(Reading { keys, frozen_through }) = reading else { return };
+        let Some(PendingRowRead { keys, frozen_through }) = reading else { return };
         let is_outdated =
             generation < self.machine.shard().generation() || frozen_through != self.frozen_through;
         match rows {
             _ if is_outdated => {}
             Ok(rows) => self.apply_queue.read_before().extend(rows),
-            Err(RowsUnread::Damaged(error)) if self.has_others() => {
+            Err(RowsUnread::Damaged(error)) if self.has_other_voters() => {
                 self.rows_damaged(now, generation, &error, effects);
             }
             Err(RowsUnread::Damaged(error)) => match <[Bytes; 1]>::try_from(keys) {
@@ -708,7 +704,7 @@ impl Replica {
     }
 
     /// Drops the rows that no write needed after all.
-    pub(super) fn forget_read_rows(&mut self) {
+    fn forget_read_rows(&mut self) {
         if !self.apply_queue.read_before().is_empty() && self.has_applied_all() {
             self.apply_queue.read_before().clear();
         }

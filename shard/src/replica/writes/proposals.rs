@@ -10,6 +10,9 @@
 //!
 //! What is absent: the meaning of commands, and clocks (the caller passes the time).
 
+#[doc(hidden)]
+pub use crate::compat::in_proposals::*;
+
 use crate::admission::Permit;
 use crate::diagnosis::WriteName;
 use crate::request::Reply;
@@ -37,7 +40,7 @@ pub struct PendingProposal {
 
 /// Identifies a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct ProposalId {
     /// The index of its entry.
     pub index: u64,
     /// The term of its entry.
@@ -51,9 +54,9 @@ pub struct Place {
 pub struct Proposals {
     /// Proposals of the current leadership in ascending order, with gaps only for entries without a
     /// client and for those that have expired.
-    current: VecDeque<(Place, PendingProposal)>,
+    current: VecDeque<(ProposalId, PendingProposal)>,
     /// Proposals of earlier leaderships. Several terms may have used one index.
-    orphans: BTreeMap<Place, PendingProposal>,
+    orphans: BTreeMap<ProposalId, PendingProposal>,
     /// No deadline is earlier than this.
     deadline_min: Option<Instant>,
     /// Indexes up to which the log was committed, each with the moment, until they are applied.
@@ -66,7 +69,7 @@ impl Proposals {
     /// # Panics
     ///
     /// If places do not ascend within one leadership.
-    pub fn push(&mut self, place: Place, waiting: PendingProposal) {
+    pub fn push(&mut self, place: ProposalId, waiting: PendingProposal) {
         if let Some((last, _)) = self.current.back() {
             assert!(*last < place && last.term == place.term, "proposals of one term ascend");
         }
@@ -101,12 +104,13 @@ impl Proposals {
     /// index under other terms are passed to `lost`: they certainly never take effect.
     pub fn take(
         &mut self,
-        place: Place,
+        place: ProposalId,
         mut lost: impl FnMut(PendingProposal),
     ) -> Option<PendingProposal> {
         let mut found = None;
-        let is_later =
-            |front: &Place| front.index > place.index || front.term == place.term && *front > place;
+        let is_later = |front: &ProposalId| {
+            front.index > place.index || front.term == place.term && *front > place
+        };
         while self.current.front().is_some_and(|(front, _)| !is_later(front)) {
             let (front, waiting) = self.current.pop_front().expect("the front was just seen");
             assert!(
@@ -122,7 +126,8 @@ impl Proposals {
             return found;
         }
         if place.part == 0 {
-            let later = self.orphans.split_off(&Place { index: place.index + 1, term: 0, part: 0 });
+            let later =
+                self.orphans.split_off(&ProposalId { index: place.index + 1, term: 0, part: 0 });
             for (orphan, waiting) in std::mem::replace(&mut self.orphans, later) {
                 match orphan.index == place.index && orphan.term == place.term {
                     true => drop(self.orphans.insert(orphan, waiting)),
@@ -170,7 +175,7 @@ impl Proposals {
         while self.current.front().is_some_and(|(front, _)| front.index <= index) {
             taken.extend(self.current.pop_front().map(|(_, waiting)| waiting));
         }
-        let later = self.orphans.split_off(&Place { index: index + 1, term: 0, part: 0 });
+        let later = self.orphans.split_off(&ProposalId { index: index + 1, term: 0, part: 0 });
         taken.extend(std::mem::replace(&mut self.orphans, later).into_values());
         taken
     }
@@ -213,8 +218,8 @@ mod tests {
         }
     }
 
-    fn at(index: u64, term: u64, part: u32) -> Place {
-        Place { index, term, part }
+    fn at(index: u64, term: u64, part: u32) -> ProposalId {
+        ProposalId { index, term, part }
     }
 
     #[test]

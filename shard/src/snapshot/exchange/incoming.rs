@@ -9,9 +9,9 @@
 //! What is absent: the disk and the clock.
 
 use super::message::{AbortReason, DeclineReason, Offer, SnapshotMessage};
-use super::receiver::{Outcome, Receiver, ReceiverAction};
+use super::receiver::{ReceiveOutcome, Receiver, ReceiverAction};
 use super::sender::Bounds;
-use super::{Action, Key};
+use super::{Action, IncomingId};
 use crate::descriptor::NodeId;
 use crate::snapshot::FreeDisk;
 use crate::snapshot::event::SnapshotEvent;
@@ -28,27 +28,27 @@ const REMEMBERED_MAX: usize = 1024;
 /// With less free space on the disk no transfer starts.
 const FREE_BYTES_MIN: u64 = 16 << 20;
 
-pub(crate) struct Incoming {
+pub(crate) struct IncomingTransfers {
     incoming_max: usize,
     retry_after: Duration,
     bounds: Bounds,
     free_disk: FreeDisk,
     metrics: SnapshotMetrics,
-    receivers: BTreeMap<Key, Receiver>,
-    installed: VecDeque<Key>,
+    receivers: BTreeMap<IncomingId, Receiver>,
+    installed: VecDeque<IncomingId>,
     /// Reported to a replica as ready, and dropped since.
-    withdrawn: VecDeque<(Key, Position)>,
+    withdrawn: VecDeque<(IncomingId, Position)>,
 }
 
-impl Incoming {
+impl IncomingTransfers {
     pub(crate) fn new(
         incoming_max: usize,
         retry_after: Duration,
         bounds: Bounds,
         free_disk: FreeDisk,
         metrics: SnapshotMetrics,
-    ) -> Incoming {
-        Incoming {
+    ) -> IncomingTransfers {
+        IncomingTransfers {
             incoming_max,
             retry_after,
             bounds,
@@ -97,7 +97,7 @@ impl Incoming {
         }
     }
 
-    fn reply_unknown(&self, key: Key, out: &mut Vec<Action>) {
+    fn reply_unknown(&self, key: IncomingId, out: &mut Vec<Action>) {
         let (from, transfer) = key;
         let reason = AbortReason::Unknown;
         let message = SnapshotMessage::Abort { transfer, by_sender: false, reason };
@@ -161,7 +161,7 @@ impl Incoming {
     pub(crate) fn offer_answer(
         &mut self,
         now: Duration,
-        key: Key,
+        key: IncomingId,
         wanted: bool,
         out: &mut Vec<Action>,
     ) {
@@ -176,7 +176,7 @@ impl Incoming {
         &mut self,
         now: Duration,
         group: GroupId,
-        key: Key,
+        key: IncomingId,
         out: &mut Vec<Action>,
     ) {
         if let Some(receiver) = self.receivers.get_mut(&key) {
@@ -194,7 +194,7 @@ impl Incoming {
     }
 
     /// The replica no longer needs the snapshot.
-    pub(crate) fn discard(&mut self, now: Duration, key: Key, out: &mut Vec<Action>) {
+    pub(crate) fn discard(&mut self, now: Duration, key: IncomingId, out: &mut Vec<Action>) {
         if let Some(receiver) = self.receivers.get(&key) {
             let actions = receiver.discard();
             self.carry_out(now, key, actions, out);
@@ -206,7 +206,7 @@ impl Incoming {
     pub(crate) fn written(
         &mut self,
         now: Duration,
-        key: Key,
+        key: IncomingId,
         number: u64,
         problem: Option<AbortReason>,
         out: &mut Vec<Action>,
@@ -220,7 +220,7 @@ impl Incoming {
     pub(crate) fn verified(
         &mut self,
         now: Duration,
-        key: Key,
+        key: IncomingId,
         problem: Option<AbortReason>,
         out: &mut Vec<Action>,
     ) {
@@ -230,7 +230,13 @@ impl Incoming {
     }
 
     /// The store has replaced the rows, or failed to.
-    pub(crate) fn swapped(&mut self, now: Duration, key: Key, is_ok: bool, out: &mut Vec<Action>) {
+    pub(crate) fn swapped(
+        &mut self,
+        now: Duration,
+        key: IncomingId,
+        is_ok: bool,
+        out: &mut Vec<Action>,
+    ) {
         let receiver =
             self.receivers.get_mut(&key).expect("no transfer ends while it is being installed");
         let actions = receiver.swapped(is_ok);
@@ -240,7 +246,7 @@ impl Incoming {
     /// Messages to `node` can be sent again.
     pub(crate) fn connected(&mut self, now: Duration, node: NodeId, out: &mut Vec<Action>) {
         let known = self.receivers.iter().filter(|((from, _), _)| *from == node);
-        let actions: Vec<(Key, Vec<ReceiverAction>)> =
+        let actions: Vec<(IncomingId, Vec<ReceiverAction>)> =
             known.map(|(key, receiver)| (*key, receiver.progress())).collect();
         for (key, actions) in actions {
             self.carry_out(now, key, actions, out);
@@ -251,7 +257,7 @@ impl Incoming {
     pub(crate) fn tick(&mut self, now: Duration, out: &mut Vec<Action>) {
         let retry_after = self.retry_after;
         let ticked = self.receivers.iter_mut();
-        let actions: Vec<(Key, Vec<ReceiverAction>)> =
+        let actions: Vec<(IncomingId, Vec<ReceiverAction>)> =
             ticked.map(|(key, receiver)| (*key, receiver.tick(now, retry_after))).collect();
         for (key, actions) in actions {
             self.carry_out(now, key, actions, out);
@@ -261,7 +267,7 @@ impl Incoming {
     /// Ends all transfers except those whose rows are being replaced at this moment: the node
     /// stops.
     pub(crate) fn shutdown(&mut self, now: Duration, out: &mut Vec<Action>) {
-        let keys: Vec<Key> = self.receivers.keys().copied().collect();
+        let keys: Vec<IncomingId> = self.receivers.keys().copied().collect();
         for key in keys {
             let actions = match &self.receivers[&key] {
                 receiver if receiver.is_complete() && !receiver.is_ready() => Vec::new(),
@@ -274,7 +280,7 @@ impl Incoming {
     fn carry_out(
         &mut self,
         now: Duration,
-        key: Key,
+        key: IncomingId,
         actions: Vec<ReceiverAction>,
         out: &mut Vec<Action>,
     ) {
@@ -306,12 +312,18 @@ impl Incoming {
         }
     }
 
-    fn end(&mut self, now: Duration, key: Key, outcome: Outcome, out: &mut Vec<Action>) {
+    fn end(
+        &mut self,
+        now: Duration,
+        key: IncomingId,
+        outcome: ReceiveOutcome,
+        out: &mut Vec<Action>,
+    ) {
         let receiver = self.receivers.remove(&key).expect("ends once");
         self.show();
         let Offer { group, position, .. } = *receiver.offer();
         match outcome {
-            Outcome::Installed { meta } => {
+            ReceiveOutcome::Installed { meta } => {
                 let took = now.saturating_sub(receiver.began_at());
                 self.metrics.received.inc();
                 self.metrics.duration.with_label_values(&[IN]).observe(took.as_secs_f64());
@@ -319,12 +331,12 @@ impl Incoming {
                 out.push(Action::NotifyInstalled { key, group, position, meta });
                 return;
             }
-            Outcome::InstallFailed => {
+            ReceiveOutcome::InstallFailed => {
                 self.count_failure(INSTALL_FAILED);
                 out.push(Action::Notify(SnapshotEvent::InstallFailed { group, position }));
             }
-            Outcome::Declined(reason) => self.count_failure(reason.name()),
-            Outcome::Aborted(reason) => {
+            ReceiveOutcome::Declined(reason) => self.count_failure(reason.name()),
+            ReceiveOutcome::Aborted(reason) => {
                 self.count_failure(reason.name());
                 if receiver.is_ready() {
                     remember(&mut self.withdrawn, (key, position));

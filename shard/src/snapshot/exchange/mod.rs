@@ -28,19 +28,19 @@ use crate::snapshot::metrics::SnapshotMetrics;
 use bytes::Bytes;
 use flotilla_raft::Position;
 use flotilla_storage::{GroupId, KeyRange};
-use incoming::Incoming;
+use incoming::IncomingTransfers;
 use message::{AbortReason, SnapshotMessage, Summary, TransferId};
-use outgoing::{Order, Outgoing, Pinned, Rows, Unreadable};
+use outgoing::{ExportChunk, ExportError, Order, OutgoingTransfers, PinnedExport};
 use sender::Bounds;
 use std::time::Duration;
 
 pub(crate) struct Exchange {
-    outgoing: Outgoing,
-    incoming: Incoming,
+    outgoing: OutgoingTransfers,
+    incoming: IncomingTransfers,
 }
 
 /// Identifies an incoming transfer: each sender counts its own.
-pub(crate) type Key = (NodeId, TransferId);
+pub(crate) type IncomingId = (NodeId, TransferId);
 
 /// An action of the service. Actions are performed in the order of the list.
 pub(crate) enum Action {
@@ -48,24 +48,24 @@ pub(crate) enum Action {
     Send(NodeId, SnapshotMessage),
     /// Report this event to the replica.
     Notify(SnapshotEvent),
-    /// Pin the rows of a group; answered by `Outgoing::pinned`.
+    /// Pin the rows of a group; answered by `OutgoingTransfers::pinned`.
     Pin { transfer: TransferId, group: GroupId },
-    /// Read the next rows of a pinned export; answered by `Outgoing::read`.
+    /// Read the next rows of a pinned export; answered by `OutgoingTransfers::read`.
     Read { transfer: TransferId, bytes_max: usize },
     /// Release a pinned export.
     Unpin { transfer: TransferId },
     /// Start an import.
-    Begin { key: Key, group: GroupId, range: KeyRange },
-    /// Write a chunk; answered by `Incoming::written`.
-    Write { key: Key, number: u64, rows: Bytes },
-    /// Verify the import; answered by `Incoming::verified`.
-    Verify { key: Key, position: Position, summary: Summary },
-    /// Replace the rows with the import; answered by `Incoming::swapped`.
-    Swap { key: Key },
+    Begin { key: IncomingId, group: GroupId, range: KeyRange },
+    /// Write a chunk; answered by `IncomingTransfers::written`.
+    Write { key: IncomingId, number: u64, rows: Bytes },
+    /// Verify the import; answered by `IncomingTransfers::verified`.
+    Verify { key: IncomingId, position: Position, summary: Summary },
+    /// Replace the rows with the import; answered by `IncomingTransfers::swapped`.
+    Swap { key: IncomingId },
     /// Drop an import.
-    Drop { key: Key },
+    Drop { key: IncomingId },
     /// Report the result of the last swap to the replica.
-    NotifyInstalled { key: Key, group: GroupId, position: Position, meta: Bytes },
+    NotifyInstalled { key: IncomingId, group: GroupId, position: Position, meta: Bytes },
 }
 
 impl Exchange {
@@ -76,14 +76,14 @@ impl Exchange {
             contact_timeout: options.resume_timeout,
             standstill_max: options.standstill_max,
         };
-        let outgoing = Outgoing::new(
+        let outgoing = OutgoingTransfers::new(
             options.boot,
             options.outgoing_max,
             options.bytes_per_second,
             bounds,
             metrics.clone(),
         );
-        let incoming = Incoming::new(
+        let incoming = IncomingTransfers::new(
             options.incoming_max,
             options.retry_after,
             bounds,
@@ -142,7 +142,7 @@ impl Exchange {
         &mut self,
         now: Duration,
         transfer: TransferId,
-        result: Result<Pinned, Unreadable>,
+        result: Result<PinnedExport, ExportError>,
         out: &mut Vec<Action>,
     ) {
         self.outgoing.pinned(now, transfer, result, out);
@@ -152,7 +152,7 @@ impl Exchange {
         &mut self,
         now: Duration,
         transfer: TransferId,
-        result: Result<Rows, Unreadable>,
+        result: Result<ExportChunk, ExportError>,
         out: &mut Vec<Action>,
     ) {
         self.outgoing.read(now, transfer, result, out);
@@ -161,7 +161,7 @@ impl Exchange {
     pub(crate) fn written(
         &mut self,
         now: Duration,
-        key: Key,
+        key: IncomingId,
         number: u64,
         problem: Option<AbortReason>,
         out: &mut Vec<Action>,
@@ -172,14 +172,20 @@ impl Exchange {
     pub(crate) fn verified(
         &mut self,
         now: Duration,
-        key: Key,
+        key: IncomingId,
         problem: Option<AbortReason>,
         out: &mut Vec<Action>,
     ) {
         self.incoming.verified(now, key, problem, out);
     }
 
-    pub(crate) fn swapped(&mut self, now: Duration, key: Key, is_ok: bool, out: &mut Vec<Action>) {
+    pub(crate) fn swapped(
+        &mut self,
+        now: Duration,
+        key: IncomingId,
+        is_ok: bool,
+        out: &mut Vec<Action>,
+    ) {
         self.incoming.swapped(now, key, is_ok, out);
     }
 

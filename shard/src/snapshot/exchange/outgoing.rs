@@ -10,8 +10,8 @@
 
 use super::Action;
 use super::message::{AbortReason, DeclineReason, Offer, SnapshotMessage, TransferId};
-use super::rate::Rate;
-use super::sender::{Bounds, Ending, Sender, SenderStep};
+use super::rate::RateLimiter;
+use super::sender::{Bounds, SendOutcome, Sender, SenderStep};
 use crate::descriptor::NodeId;
 use crate::machine::ShardMeta;
 use crate::snapshot::event::SnapshotEvent;
@@ -43,7 +43,7 @@ impl Order {
 }
 
 /// The properties of a pinned export.
-pub(crate) struct Pinned {
+pub(crate) struct PinnedExport {
     pub(crate) position: Position,
     pub(crate) range: KeyRange,
     pub(crate) rows: u64,
@@ -53,7 +53,7 @@ pub(crate) struct Pinned {
 
 /// Why rows cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unreadable {
+pub(crate) enum ExportError {
     /// The rows of this generation are damaged.
     Damaged { generation: u64 },
     /// There is no checkpoint of them yet, or the disk cannot be read now.
@@ -61,17 +61,17 @@ pub(crate) enum Unreadable {
 }
 
 /// The result of a read.
-pub(crate) enum Rows {
+pub(crate) enum ExportChunk {
     Some(Bytes),
     End { rows: u64, digest: u64 },
 }
 
-struct Waiting {
+struct QueuedTransfer {
     order: Order,
     not_before: Duration,
 }
 
-struct Running {
+struct ActiveTransfer {
     order: Order,
     /// `None` until the export is pinned.
     sender: Option<Sender>,
@@ -80,28 +80,28 @@ struct Running {
     meta: Bytes,
 }
 
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingTransfers {
     boot: u64,
     outgoing_max: usize,
     bounds: Bounds,
     metrics: SnapshotMetrics,
     last_number: u64,
-    waiting: VecDeque<Waiting>,
-    running: BTreeMap<TransferId, Running>,
-    rate: Rate,
+    waiting: VecDeque<QueuedTransfer>,
+    running: BTreeMap<TransferId, ActiveTransfer>,
+    rate: RateLimiter,
     /// The transfer that was served last: the others read first.
     served: TransferId,
 }
 
-impl Outgoing {
+impl OutgoingTransfers {
     pub(crate) fn new(
         boot: u64,
         outgoing_max: usize,
         bytes_per_second: u64,
         bounds: Bounds,
         metrics: SnapshotMetrics,
-    ) -> Outgoing {
-        Outgoing {
+    ) -> OutgoingTransfers {
+        OutgoingTransfers {
             boot,
             outgoing_max,
             bounds,
@@ -109,7 +109,7 @@ impl Outgoing {
             last_number: 0,
             waiting: VecDeque::new(),
             running: BTreeMap::new(),
-            rate: Rate::new(bytes_per_second),
+            rate: RateLimiter::new(bytes_per_second),
             served: TransferId::default(),
         }
     }
@@ -139,7 +139,7 @@ impl Outgoing {
             // It belongs to an earlier leadership.
             self.give_up(*transfer, AbortReason::Superseded, out);
         }
-        self.waiting.push_back(Waiting { order, not_before: now });
+        self.waiting.push_back(QueuedTransfer { order, not_before: now });
         self.pump(now, out);
     }
 
@@ -174,7 +174,7 @@ impl Outgoing {
     }
 
     /// Removes a transfer and releases its export.
-    fn remove(&mut self, transfer: TransferId, out: &mut Vec<Action>) -> Option<Running> {
+    fn remove(&mut self, transfer: TransferId, out: &mut Vec<Action>) -> Option<ActiveTransfer> {
         let running = self.running.remove(&transfer)?;
         out.push(Action::Unpin { transfer });
         self.show();
@@ -205,7 +205,7 @@ impl Outgoing {
         &mut self,
         now: Duration,
         transfer: TransferId,
-        result: Result<Pinned, Unreadable>,
+        result: Result<PinnedExport, ExportError>,
         out: &mut Vec<Action>,
     ) {
         let Some(running) = self.running.get_mut(&transfer) else {
@@ -214,10 +214,10 @@ impl Outgoing {
         };
         let Order { group, node, to, term } = running.order;
         match result {
-            Ok(Pinned { position, range, rows, version, meta }) => {
+            Ok(PinnedExport { position, range, rows, version, meta }) => {
                 let offer =
                     Offer { transfer, group, to, term, position, range, rows, resumed: false };
-                let (sender, question) = Sender::new(offer, node, self.bounds, now);
+                let (sender, offer_message) = Sender::new(offer, node, self.bounds, now);
                 running.sender = Some(sender);
                 (running.version, running.meta) = (version, meta);
                 if planted(Mutation::SnapshotWithoutSessions) {
@@ -227,7 +227,7 @@ impl Outgoing {
                     running.meta = ShardMeta::without_format(&running.meta);
                 }
                 self.report_pins(group, out);
-                out.push(Action::Send(node, question));
+                out.push(Action::Send(node, offer_message));
             }
             Err(problem) => {
                 self.remove(transfer, out);
@@ -241,11 +241,11 @@ impl Outgoing {
         &self,
         group: GroupId,
         to: ReplicaId,
-        problem: Unreadable,
+        problem: ExportError,
         out: &mut Vec<Action>,
     ) {
         self.count_failure(AbortReason::Unreadable.name());
-        if let Unreadable::Damaged { generation } = problem {
+        if let ExportError::Damaged { generation } = problem {
             out.push(Action::Notify(SnapshotEvent::ExportDamaged { group, generation }));
         }
         out.push(Action::Notify(SnapshotEvent::Failed { group, to }));
@@ -256,20 +256,20 @@ impl Outgoing {
         &mut self,
         now: Duration,
         transfer: TransferId,
-        result: Result<Rows, Unreadable>,
+        result: Result<ExportChunk, ExportError>,
         out: &mut Vec<Action>,
     ) {
         let Some(running) = self.running.get_mut(&transfer) else { return };
         let Some(sender) = &mut running.sender else { return };
         let (node, Order { group, to, .. }) = (sender.to(), running.order);
         match result {
-            Ok(Rows::Some(rows)) => {
+            Ok(ExportChunk::Some(rows)) => {
                 self.rate.spend(rows.len());
                 running.sent_bytes += rows.len() as u64;
                 self.metrics.bytes.with_label_values(&[OUT]).inc_by(rows.len() as u64);
                 out.push(Action::Send(node, sender.rows(rows)));
             }
-            Ok(Rows::End { rows, digest }) => {
+            Ok(ExportChunk::End { rows, digest }) => {
                 let end = sender.end_of_rows(rows, digest, running.version, running.meta.clone());
                 out.push(Action::Send(node, end));
             }
@@ -328,7 +328,7 @@ impl Outgoing {
         let running = self.remove(transfer, out).expect("seen just now");
         let Order { group, to, .. } = order;
         match ending {
-            Ending::Installed => {
+            SendOutcome::Installed => {
                 let sender = running.sender.expect("installed by the receiver of the offer");
                 let took = now.saturating_sub(sender.began_at());
                 self.metrics.sent.inc();
@@ -336,16 +336,16 @@ impl Outgoing {
                 let position = sender.offer().position;
                 out.push(Action::Notify(SnapshotEvent::Sent { group, to, position }));
             }
-            Ending::Declined { reason: DeclineReason::Busy, retry_after } => {
+            SendOutcome::Declined { reason: DeclineReason::Busy, retry_after } => {
                 self.count_failure(DeclineReason::Busy.name());
                 let not_before = now + retry_after.max(RETRY_AFTER_MIN);
-                self.waiting.push_back(Waiting { order, not_before });
+                self.waiting.push_back(QueuedTransfer { order, not_before });
             }
-            Ending::Declined { reason, .. } => {
+            SendOutcome::Declined { reason, .. } => {
                 self.count_failure(reason.name());
                 out.push(Action::Notify(SnapshotEvent::Failed { group, to }));
             }
-            Ending::Aborted(reason) => {
+            SendOutcome::Aborted(reason) => {
                 self.count_failure(reason.name());
                 out.push(Action::Notify(SnapshotEvent::Failed { group, to }));
             }
@@ -378,13 +378,19 @@ impl Outgoing {
     fn pump(&mut self, now: Duration, out: &mut Vec<Action>) {
         while self.running.len() < self.outgoing_max {
             let due = self.waiting.iter().position(|waiting| waiting.not_before <= now);
-            let Some(Waiting { order, .. }) = due.and_then(|at| self.waiting.remove(at)) else {
+            let Some(QueuedTransfer { order, .. }) = due.and_then(|at| self.waiting.remove(at))
+            else {
                 break;
             };
             self.last_number += 1;
             let transfer = TransferId { boot: self.boot, number: self.last_number };
-            let running =
-                Running { order, sender: None, sent_bytes: 0, version: 0, meta: Bytes::new() };
+            let running = ActiveTransfer {
+                order,
+                sender: None,
+                sent_bytes: 0,
+                version: 0,
+                meta: Bytes::new(),
+            };
             self.running.insert(transfer, running);
             self.show();
             out.push(Action::Pin { transfer, group: order.group });
@@ -395,8 +401,9 @@ impl Outgoing {
     /// Requests rows for the transfer that has waited longest, one read at a time: the size of each
     /// is known, and counted in the rate, before the next.
     fn read_next(&mut self, now: Duration, out: &mut Vec<Action>) {
-        let wants =
-            |running: &Running| running.sender.as_ref().is_some_and(|sender| sender.needs_rows());
+        let wants = |running: &ActiveTransfer| {
+            running.sender.as_ref().is_some_and(|sender| sender.needs_rows())
+        };
         let later = self.running.range((Bound::Excluded(self.served), Bound::Unbounded));
         let mut turns = later.chain(self.running.range(..=self.served));
         let next = turns.find(|(_, running)| wants(running)).map(|(transfer, _)| *transfer);

@@ -6,17 +6,17 @@ use std::time::Duration;
 const BURST: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub(crate) struct Rate {
+pub(crate) struct RateLimiter {
     bytes_per_second: u64,
     /// Negative after an item that was larger than the balance.
     balance_bytes: f64,
     filled_at: Duration,
 }
 
-impl Rate {
-    pub(crate) fn new(bytes_per_second: u64) -> Rate {
+impl RateLimiter {
+    pub(crate) fn new(bytes_per_second: u64) -> RateLimiter {
         let balance_bytes = bytes_per_second as f64 * BURST.as_secs_f64();
-        Rate { bytes_per_second, balance_bytes, filled_at: Duration::ZERO }
+        RateLimiter { bytes_per_second, balance_bytes, filled_at: Duration::ZERO }
     }
 
     /// True if another item may be sent now, whatever its size.
@@ -42,7 +42,7 @@ mod tests {
     /// Over any period, no more is sent than the rate allows, plus a burst and one item.
     #[test]
     fn the_bytes_sent_in_a_second_are_bounded() {
-        let mut rate = Rate::new(1000);
+        let mut rate = RateLimiter::new(1000);
         let mut left = 0;
         for ms in 0..10_000 {
             while rate.allows(Duration::from_millis(ms)) {
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn a_large_item_is_paid_for_afterwards() {
-        let mut rate = Rate::new(1000);
+        let mut rate = RateLimiter::new(1000);
         assert!(rate.allows(Duration::ZERO));
         rate.spend(2100);
         assert!(!rate.allows(Duration::from_millis(1999)));
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn a_pause_saves_no_more_than_a_burst() {
-        let mut rate = Rate::new(1000);
+        let mut rate = RateLimiter::new(1000);
         assert!(rate.allows(Duration::from_secs(3600)));
         rate.spend(101);
         assert!(!rate.allows(Duration::from_secs(3600)));

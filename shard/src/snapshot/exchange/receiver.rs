@@ -49,12 +49,12 @@ pub(crate) enum ReceiverAction {
     /// Send this message to the sender.
     Send(SnapshotMessage),
     /// The transfer is over: forget it, and drop the import if there is one.
-    End(Outcome),
+    End(ReceiveOutcome),
 }
 
 /// How a transfer ended at this end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum ReceiveOutcome {
     Installed {
         meta: Bytes,
     },
@@ -136,13 +136,13 @@ impl Receiver {
     pub(crate) fn abort(&self, reason: AbortReason) -> Vec<ReceiverAction> {
         let message =
             SnapshotMessage::Abort { transfer: self.transfer(), by_sender: false, reason };
-        vec![ReceiverAction::Send(message), ReceiverAction::End(Outcome::Aborted(reason))]
+        vec![ReceiverAction::Send(message), ReceiverAction::End(ReceiveOutcome::Aborted(reason))]
     }
 
     fn decline(&self, reason: DeclineReason, retry_after: Duration) -> Vec<ReceiverAction> {
         let transfer = self.transfer();
         let message = SnapshotMessage::Decline { transfer, reason, retry_after };
-        vec![ReceiverAction::Send(message), ReceiverAction::End(Outcome::Declined(reason))]
+        vec![ReceiverAction::Send(message), ReceiverAction::End(ReceiveOutcome::Declined(reason))]
     }
 
     /// Handles the replica's decision about the offer.
@@ -189,7 +189,7 @@ impl Receiver {
             SnapshotMessage::End { summary, .. } => self.summed_up(now, summary),
             SnapshotMessage::Abort { reason, .. } => match self.phase {
                 Phase::Ready(_) | Phase::Installing(_) => Vec::new(),
-                _ => vec![ReceiverAction::End(Outcome::Aborted(reason))],
+                _ => vec![ReceiverAction::End(ReceiveOutcome::Aborted(reason))],
             },
             SnapshotMessage::Accept { .. }
             | SnapshotMessage::Decline { .. }
@@ -315,14 +315,14 @@ impl Receiver {
             let message = SnapshotMessage::Installed { transfer: self.transfer() };
             let meta = summary.meta.clone();
             return vec![
-                ReceiverAction::End(Outcome::Installed { meta }),
+                ReceiverAction::End(ReceiveOutcome::Installed { meta }),
                 ReceiverAction::Send(message),
             ];
         }
         let reason = AbortReason::Unwritable;
         let message =
             SnapshotMessage::Abort { transfer: self.transfer(), by_sender: false, reason };
-        vec![ReceiverAction::End(Outcome::InstallFailed), ReceiverAction::Send(message)]
+        vec![ReceiverAction::End(ReceiveOutcome::InstallFailed), ReceiverAction::Send(message)]
     }
 
     /// Checks the timeouts.

@@ -34,14 +34,14 @@ pub(crate) struct Bounds {
 
 /// How a transfer ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum SendOutcome {
     Installed,
     Declined { reason: DeclineReason, retry_after: Duration },
     Aborted(AbortReason),
 }
 
 #[derive(Debug)]
-struct Kept {
+struct UnwrittenChunk {
     number: u64,
     rows: Bytes,
     crc: u32,
@@ -54,7 +54,7 @@ pub(crate) struct Sender {
     bounds: Bounds,
     accepted: bool,
     /// Sent chunks that are not known to be written, in order.
-    kept: VecDeque<Kept>,
+    kept: VecDeque<UnwrittenChunk>,
     kept_bytes: usize,
     /// The number of the next chunk to be read.
     next: u64,
@@ -70,7 +70,7 @@ pub(crate) struct Sender {
 #[derive(Debug, Default)]
 pub(crate) struct SenderStep {
     pub(crate) messages: Vec<SnapshotMessage>,
-    pub(crate) ending: Option<Ending>,
+    pub(crate) ending: Option<SendOutcome>,
 }
 
 impl SenderStep {
@@ -78,7 +78,7 @@ impl SenderStep {
         SenderStep { messages: vec![message], ending: None }
     }
 
-    fn end(ending: Ending) -> SenderStep {
+    fn end(ending: SendOutcome) -> SenderStep {
         SenderStep { messages: Vec::new(), ending: Some(ending) }
     }
 }
@@ -106,8 +106,8 @@ impl Sender {
             contact_at: now,
             moved_at: now,
         };
-        let question = sender.question();
-        (sender, question)
+        let offer_message = sender.offer_message();
+        (sender, offer_message)
     }
 
     pub(crate) fn offer(&self) -> &Offer {
@@ -126,13 +126,13 @@ impl Sender {
         self.offer.transfer
     }
 
-    fn question(&self) -> SnapshotMessage {
+    fn offer_message(&self) -> SnapshotMessage {
         SnapshotMessage::Offer(Offer { resumed: self.accepted, ..self.offer.clone() })
     }
 
     fn abort(&self, reason: AbortReason) -> SenderStep {
         let message = SnapshotMessage::Abort { transfer: self.transfer(), by_sender: true, reason };
-        SenderStep { messages: vec![message], ending: Some(Ending::Aborted(reason)) }
+        SenderStep { messages: vec![message], ending: Some(SendOutcome::Aborted(reason)) }
     }
 
     /// True if another chunk should be read now: the window has room, and rows are left.
@@ -154,7 +154,7 @@ impl Sender {
     pub(crate) fn rows(&mut self, rows: Bytes) -> SnapshotMessage {
         assert!(self.is_reading, "rows arrived that were not requested");
         self.is_reading = false;
-        let kept = Kept { number: self.next, crc: crc32c::crc32c(&rows), rows };
+        let kept = UnwrittenChunk { number: self.next, crc: crc32c::crc32c(&rows), rows };
         self.next += 1;
         self.kept_bytes += kept.rows.len();
         let message = self.chunk(&kept);
@@ -177,7 +177,7 @@ impl Sender {
         SnapshotMessage::End { transfer: self.transfer(), summary }
     }
 
-    fn chunk(&self, kept: &Kept) -> SnapshotMessage {
+    fn chunk(&self, kept: &UnwrittenChunk) -> SnapshotMessage {
         SnapshotMessage::Chunk {
             transfer: self.transfer(),
             number: kept.number,
@@ -193,12 +193,12 @@ impl Sender {
             SnapshotMessage::Accept { from_chunk, .. } => self.go_on(now, from_chunk),
             SnapshotMessage::ChunkDone { number, .. } => self.written(now, number),
             SnapshotMessage::Decline { reason, retry_after, .. } => {
-                SenderStep::end(Ending::Declined { reason, retry_after })
+                SenderStep::end(SendOutcome::Declined { reason, retry_after })
             }
             SnapshotMessage::Installed { .. } if self.summary.is_some() => {
-                SenderStep::end(Ending::Installed)
+                SenderStep::end(SendOutcome::Installed)
             }
-            SnapshotMessage::Abort { reason, .. } => SenderStep::end(Ending::Aborted(reason)),
+            SnapshotMessage::Abort { reason, .. } => SenderStep::end(SendOutcome::Aborted(reason)),
             SnapshotMessage::Installed { .. }
             | SnapshotMessage::Offer(_)
             | SnapshotMessage::Chunk { .. }
@@ -243,7 +243,7 @@ impl Sender {
     /// The connection is up again: requests the receiver's progress.
     pub(crate) fn connected(&mut self, now: Duration) -> SnapshotMessage {
         self.offered_at = now;
-        self.question()
+        self.offer_message()
     }
 
     /// Checks the timeouts.

@@ -3,8 +3,8 @@
 
 use super::Exchange;
 use super::message::{AbortReason, SnapshotMessage, Summary, TransferId};
-use super::outgoing::{Pinned, Rows, Unreadable};
-use super::{Action, Key};
+use super::outgoing::{ExportChunk, ExportError, PinnedExport};
+use super::{Action, IncomingId};
 use crate::descriptor::NodeId;
 use crate::snapshot::SnapshotOptions;
 use crate::snapshot::event::SnapshotEvent;
@@ -59,9 +59,9 @@ struct Import {
 
 /// A job of the store without a report so far.
 enum Job {
-    Written(Key, u64),
-    Verified(Key, bool),
-    Swapped(Key),
+    Written(IncomingId, u64),
+    Verified(IncomingId, bool),
+    Swapped(IncomingId),
 }
 
 pub(super) struct Node {
@@ -70,7 +70,7 @@ pub(super) struct Node {
     /// On disk.
     pub(super) shards: BTreeMap<GroupId, Content>,
     exports: BTreeMap<TransferId, Export>,
-    imports: BTreeMap<Key, Import>,
+    imports: BTreeMap<IncomingId, Import>,
     jobs: VecDeque<Job>,
     /// The pending decisions of replicas.
     pub(super) orders: VecDeque<Command>,
@@ -84,7 +84,7 @@ pub(super) struct Node {
 
 pub(super) type Tweak = fn(&mut SnapshotOptions);
 
-pub(super) struct World {
+pub(super) struct TestNetwork {
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) pipes: BTreeMap<(NodeId, NodeId), VecDeque<SnapshotMessage>>,
     pub(super) now: Duration,
@@ -95,9 +95,9 @@ pub(super) struct World {
     random: u64,
 }
 
-impl World {
-    pub(super) fn new(seed: u64, nodes: u64, tweak: Tweak) -> World {
-        let mut world = World {
+impl TestNetwork {
+    pub(super) fn new(seed: u64, nodes: u64, tweak: Tweak) -> TestNetwork {
+        let mut network = TestNetwork {
             nodes: BTreeMap::new(),
             pipes: BTreeMap::new(),
             now: Duration::ZERO,
@@ -108,8 +108,8 @@ impl World {
         };
         for node in 1..=nodes {
             let free_bytes = Arc::new(AtomicU64::new(u64::MAX));
-            let exchange = world.exchange(1, &free_bytes);
-            world.nodes.insert(
+            let exchange = network.exchange(1, &free_bytes);
+            network.nodes.insert(
                 NodeId(node),
                 Node {
                     exchange,
@@ -127,7 +127,7 @@ impl World {
                 },
             );
         }
-        world
+        network
     }
 
     fn exchange(&self, boot: u64, free_bytes: &Arc<AtomicU64>) -> Exchange {
@@ -389,9 +389,9 @@ impl Node {
         }
     }
 
-    fn pin(&mut self, transfer: TransferId, group: GroupId) -> Result<Pinned, Unreadable> {
-        let content = self.shards.get(&group).ok_or(Unreadable::Unavailable)?.clone();
-        let pinned = Pinned {
+    fn pin(&mut self, transfer: TransferId, group: GroupId) -> Result<PinnedExport, ExportError> {
+        let content = self.shards.get(&group).ok_or(ExportError::Unavailable)?.clone();
+        let pinned = PinnedExport {
             position: content.position(),
             range: KeyRange::whole(),
             rows: content.chunks.len() as u64,
@@ -402,22 +402,22 @@ impl Node {
         Ok(pinned)
     }
 
-    fn read(&mut self, transfer: TransferId) -> Result<Rows, Unreadable> {
+    fn read(&mut self, transfer: TransferId) -> Result<ExportChunk, ExportError> {
         let export = self.exports.get_mut(&transfer).expect("read only while it is pinned");
         let chunks = &export.content.chunks;
         match chunks.get(export.at) {
             Some(_) if export.at > 0 && !self.damaged.is_empty() => {
-                Err(Unreadable::Damaged { generation: 0 })
+                Err(ExportError::Damaged { generation: 0 })
             }
             Some(chunk) => {
                 export.at += 1;
-                Ok(Rows::Some(chunk.clone()))
+                Ok(ExportChunk::Some(chunk.clone()))
             }
-            None => Ok(Rows::End { rows: chunks.len() as u64, digest: digest(chunks) }),
+            None => Ok(ExportChunk::End { rows: chunks.len() as u64, digest: digest(chunks) }),
         }
     }
 
-    fn verify(&mut self, key: Key, summary: &Summary) {
+    fn verify(&mut self, key: IncomingId, summary: &Summary) {
         let import = self.imports.get_mut(&key).expect("began");
         let chunks = &import.chunks;
         import.verified = summary.rows == chunks.len() as u64 && summary.digest == digest(chunks);

@@ -1,8 +1,9 @@
-//! What the replicas of a shard have when most of its voters are lost for good, and the order to go on with one of them.
+//! The messages of a forced recovery, after a shard has lost its quorum for good: what each surviving replica has, and the
+//! order that makes one of them the sole voter.
 //!
-//! Invariant: the bytes are part of the protocol between nodes.
+//! Invariant: the encodings are part of the protocol between nodes.
 //!
-//! What is absent: the choice (the router's `recovering`), and carrying it out (`replica::membership::alone`).
+//! What is absent: choosing the replica (the router), and carrying out the order (`replica::membership`).
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::descriptor::{Descriptor, NodeId, ReplicaDescriptor};

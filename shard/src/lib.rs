@@ -1,27 +1,31 @@
 //! One Raft group, as an IO-free value and as an actor.
 //!
 //! [`replica`] holds one group: consensus, state machine and descriptor in one IO-free value that
-//! takes events and returns effects. [`lane`] performs the effects. Each group is an actix actor;
-//! many groups share a lane, which is one OS thread, and the lane flushes the effects of all of
-//! them together. [`lanes`] is the entry point for the rest of the node.
+//! takes events and returns effects. [`lanes`] performs the effects, and is the entry point for the
+//! rest of the node. Each group is an actix actor; many groups share a lane, which is one OS thread, and
+//! the lane flushes the effects of all of them together.
 //!
 //! | folder or file | subject |
 //! | --- | --- |
-//! | `command` | changes of rows, as the log carries them |
+//! | `command` | writes, as the log carries them |
 //! | `request` | operations, replies and refusals |
-//! | `machine` | applying commands: deterministic |
+//! | `machine` | the deterministic state machine |
+//! | `collection` | values with many items, stored as B+ trees of pages |
+//! | `calls` | the interface to the code that executes scripts and commands on collections |
 //! | `replica` | one replica of one group: IO-free |
-//! | `lane`, `lanes` | one thread that hosts replicas; all such threads of a node |
+//! | `status` | what other threads can read of a replica without a message |
+//! | `lanes` | the threads that host replicas |
 //! | `heartbeats` | one heartbeat between two lanes instead of one for each group |
-//! | `admission` | memory and time budgets for requests and responses |
-//! | `throttle` | writes go no faster than checkpoints can follow |
+//! | `admission` | admission control: memory and time budgets for requests |
+//! | `throttle` | limiting writes to the rate that checkpoints can sustain |
 //! | `snapshot` | sending rows to followers that the log cannot bring up to date |
-//! | `birth`, `inventory`, `lifecycle` | replicas that begin and end on a node |
-//! | `collection` | values with many items, in trees of pages |
-//! | `recovery` | from the data on disk to a replica that can start |
-//! | `diagnosis` | events, slow requests and hot keys, for operators |
-//! | `long_wait` | waits of many seconds that tests shorten |
-//! | `usage` | what the process takes from its machine |
+//! | `lifecycle` | creating replicas, recovering them from disk, and removing them |
+//! | `forced_recovery` | the messages of a recovery from the loss of a quorum |
+//! | `descriptor`, `members` | a shard's key range and its replicas |
+//! | `codec`, `format` | encoding, and the versions of encodings |
+//! | `diagnosis`, `metrics` | events, slow requests, hot keys and counters, for operators |
+//! | `process` | clocks, supervision of tasks, resource usage |
+//! | `compat` | public paths of earlier releases |
 //!
 //! What is absent: other shards, routing, and the network beyond the [`outbox::Outbox`] trait.
 #![forbid(unsafe_code)]

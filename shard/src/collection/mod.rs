@@ -10,7 +10,6 @@
 //! | `node` | the bytes of a node |
 //! | `tree` | a collection that is open: reading it |
 //! | `edit` | changing its trees |
-//! | `items` | reading many items |
 //!
 //! Invariants:
 //!

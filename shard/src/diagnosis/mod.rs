@@ -7,7 +7,6 @@
 //! | `slow` | the latest slow requests |
 //! | `spikes` | the slowest request of each second, for Redis' `LATENCY` |
 //! | `hot_keys` | a sample of the requested keys, while someone looks |
-//! | `newest` | a list that forgets its oldest items |
 //!
 //! Invariants:
 //!

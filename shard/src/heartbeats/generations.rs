@@ -17,7 +17,7 @@ const REPEATS: u64 = 16;
 /// The most groups in one message.
 const GROUPS_MAX: usize = 4096;
 
-/// See the module's documentation.
+/// A lane's present generation, and the recent ones with the replicas that have departed from them.
 #[derive(Debug)]
 pub(super) struct GenerationLog {
     present: LaneGeneration,

@@ -59,7 +59,8 @@ pub(super) fn set_may_lead(
     });
 }
 
-/// Reasons that several threads have set.
+/// The reasons for a state of the node, such as not to lead. One reason is enough. Changes of the state are
+/// reported in the order in which they happened, whichever threads caused them.
 #[derive(Default)]
 pub(crate) struct Reasons {
     reasons: Mutex<BTreeSet<String>>,

@@ -1,4 +1,11 @@
-//! What the replicas of a lane hold.
+//! The memory and the logs that the replicas of a lane hold, and the size to which logs are compacted when they are too
+//! large together: the largest first.
+//!
+//! Logs are counted in size classes of powers of two, so that reporting a thousand groups costs no more than one. Logs
+//! below the limit are kept whole: a shard with few writes does not lose the log that its disconnected follower needs
+//! because other shards are busy.
+//!
+//! What is absent: compacting (`replica::compaction`), and the limit for the total (`shared`).
 
 /// The resources that one replica holds: see [`LaneLoad`].
 #[derive(Clone, Copy, Debug, Default)]

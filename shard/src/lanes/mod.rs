@@ -4,14 +4,13 @@
 //! The id of a group determines its lane. Lanes are actix arbiters under a system of their own, so
 //! that several nodes can live in one process and the runtime of an embedding program is not used.
 //!
-//! | file | subject |
+//! | file or folder | subject |
 //! | --- | --- |
+//! | `lane` | one lane: a thread that hosts replicas and performs their effects |
 //! | `shared` | state that lanes share with each other and with other threads |
-//! | `control` | operations on all replicas of the node |
+//! | `control` | operations on all replicas of the node; its reasons not to lead |
 //! | `completion` | reports of the journal and of checkpoints |
-//! | `readings` | sizes of shards, and requests to them |
-//! | `reasons` | reasons not to lead |
-//! | `load`, `log_sizes` | what the replicas hold; limits for their logs |
+//! | `load` | the memory and the logs that the replicas hold |
 //! | `stalls` | times in which writes wait for the store |
 //!
 //! Invariants:
@@ -19,7 +18,7 @@
 //! * Submitting never blocks and never waits for a lane.
 //! * A halt is final: no effect leaves any lane after it.
 //!
-//! What is absent: the work inside a lane (`lane`), and its callers (the router, the transport).
+//! What is absent: the callers (the router, the transport).
 
 mod completion;
 mod control;

@@ -5,7 +5,7 @@
 //! replicas get the result as [`Conditions`] with their next event. The path of a request takes no
 //! lock here.
 //!
-//! What is absent: the consequences for replicas (`replica::compact`, `replica::writes`).
+//! What is absent: the consequences for replicas (`replica::compaction`, `replica::writes`).
 
 use super::LaneOptions;
 use super::control::Reasons;

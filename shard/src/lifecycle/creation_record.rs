@@ -1,10 +1,9 @@
-//! The record in the journal with which a replica begins.
+//! The first record of a replica in the journal, which the journal calls its `Birth`.
 //!
-//! It says which replica lives in this directory. The shard's descriptor cannot say that: a learner
-//! may have rows from before it was added, and a replica may have replaced another one on the same
-//! node.
+//! It says which replica of the group this directory holds. The shard's descriptor cannot say that: a learner may have rows
+//! from before it was added, and a replica may have replaced another one on the same node.
 //!
-//! What is absent: which births are allowed (`inventory`).
+//! What is absent: which replicas may be created (`inventory`).
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::machine::ShardMeta;
@@ -15,7 +14,7 @@ use flotilla_raft::ReplicaId;
 /// record alone, which begins with its version.
 const BY_ORDER: u8 = 128;
 
-/// A replica's birth record.
+/// Identifies a replica, and the state of its shard when it was created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreationRecord {
     /// The replica, if a leader ordered its birth; `None` for replicas of the cluster's bootstrap,

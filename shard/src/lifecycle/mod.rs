@@ -1,13 +1,20 @@
-//! Replicas that begin and end on a node while it runs.
+//! The lifecycle of the replicas on a node: creating them, recovering them at a restart, and removing them.
 //!
-//! A leader adds a learner to its group and sends it messages. This node has no such replica and
-//! says so; the leader then orders its birth. A replica that learns from a member that it was removed
-//! ends, and its data are deleted. [`Lifecycle`] decides, without IO; [`service`] carries that out.
+//! A leader adds a learner to its group and sends it messages. This node replies that it has no such replica, and the
+//! leader orders its creation. A replica that learns from a member that it was removed stops, and its data are deleted.
+//! [`Lifecycle`] makes these decisions, without IO.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `service` | the thread that carries out the decisions |
+//! | `inventory` | the replicas that have ever existed in a data directory |
+//! | `creation_record` | the first record of a replica in the journal |
+//! | `recovery` | from the data on disk to a replica that can start |
 //!
 //! Invariants:
 //!
-//! * The inventory that allows a birth or records a death is durable before either is carried out.
-//! * A group's next replica begins only after journal and store have reported the end of the last.
+//! * The inventory that records a creation or a removal is durable before either is carried out.
+//! * A group's next replica is created only after journal and store have reported the removal of the last one.
 //!
 //! What is absent: why replicas come and go (`replica::membership`).
 

@@ -1,4 +1,4 @@
-//! Natural numbers of any size, for the conversion between decimal text and binary numbers.
+//! Unsigned integers of any size, for the conversion between decimal text and binary floating point.
 
 use std::cmp::Ordering;
 

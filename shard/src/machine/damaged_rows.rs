@@ -13,7 +13,7 @@
 //! * The command counts as applied: a repetition of it has no effect.
 //!
 //! What is absent: commands that are refused before they are proposed, because they need a damaged row
-//! (`replica::writes::row_checks`).
+//! (`replica::writes`).
 
 use super::execution::{Execution, MissingRows, ResolvedExpiry};
 use super::{Fetched, Machine};

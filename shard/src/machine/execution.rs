@@ -64,7 +64,7 @@ impl ResolvedExpiry {
 pub(super) enum RowSource<'a> {
     /// In the shard; those below the memtables were fetched.
     Shard(&'a Shard, &'a Fetched),
-    /// In a trial.
+    /// In an overlay.
     Overlay(&'a Overlay),
 }
 

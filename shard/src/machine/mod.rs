@@ -11,15 +11,14 @@
 //! | `execution` | one write: reading rows and gathering changes |
 //! | `strings`, `keys` | the single kinds of writes |
 //! | `collections` | moving and copying the pages of collections |
-//! | `float`, `natural` | decimal numbers as Redis computes them |
+//! | `float`, `big_uint` | decimal numbers as Redis computes them |
 //! | `sessions` | recognizing retries |
 //! | `damaged_rows` | damaged rows that no other replica has |
-//! | `restoring` | a backup that is being restored |
-//! | `transactions`, `unfinished`, `locks` | the steps of writes over several shards, and what is kept between them |
+//! | `restore` | a backup that is being restored |
+//! | `transactions`, `transaction_table`, `locks` | the steps of writes over several shards, and what is kept between them |
 //! | `handovers` | keys that leave for a neighbour, or come from one |
 //! | `history` | the latest changes of watched keys |
-//! | `changed_keys` | the keys that have changed while clients wait |
-//! | `overlay` | what writes would do, for programs of clients |
+//! | `overlay` | uncommitted writes on top of the rows, for calls and transactions |
 //! | `meta` | the shard's record in a checkpoint |
 //!
 //! Invariants:
@@ -540,7 +539,8 @@ impl Machine {
     }
 }
 
-/// See the module's documentation.
+/// The keys that commands have changed, recorded only while clients are blocked on keys of this replica
+/// (`replica::waiters`). It has no influence on the outcome of a command.
 #[derive(Debug, Default)]
 pub(crate) struct ChangedKeys {
     pub(crate) is_on: bool,

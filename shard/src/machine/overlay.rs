@@ -1,17 +1,17 @@
-//! A trial of writes over kept rows: what they would do, without doing it.
+//! An overlay of uncommitted writes on a fixed version of the rows: it computes what writes would do, without applying them.
 //!
-//! Programs of clients run here, one after the other, each on the rows that those before it have left. The
-//! result is one write, with guards for everything that was read.
+//! The calls of a batch run on one overlay, each on the rows that the earlier ones have left. The result is a single write
+//! for the log, with a guard for every key that was read. Pages of collections need no guards: the guard of their head fails
+//! whenever one has changed.
 //!
-//! The router of a transaction runs its write here too, over the rows that it has locked in several shards.
+//! The router of a transaction uses an overlay too, over the rows that it has locked in several shards.
 //!
 //! Invariants:
 //!
-//! * A trial sees one version of the shard, and nothing of other writes. It reads no key that another transaction has
-//!   locked.
-//! * What a program has written counts only after [`Overlay::keep`].
+//! * An overlay sees one version of the shard, and no later write. It reads no key that another transaction has locked.
+//! * What a call has written counts only after [`Overlay::keep`].
 //!
-//! What is absent: the programs, and when a trial is proposed (`replica::calls`).
+//! What is absent: the calls themselves, and proposing their effects (`replica::calls`).
 
 use crate::collection::{CollectionWrite, Head, Kind, Node};
 use crate::command::{
@@ -59,7 +59,7 @@ pub enum OverlayError {
     TooLong,
 }
 
-/// The times by which a trial judges expiry.
+/// The times by which an overlay judges expiry.
 #[derive(Clone, Copy, Debug)]
 pub struct OverlayClock {
     /// The shard's clock, in milliseconds since the Unix epoch.
@@ -93,7 +93,7 @@ pub struct LockedRows {
     pub value_bytes_max: u64,
 }
 
-/// What a trial has read beyond its [`LockedRows`]. It took these keys for absent, to find more of them: its result
+/// What an overlay has read beyond its [`LockedRows`]. It took these keys for absent, to find more of them: its result
 /// does not count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UnlockedReads {
@@ -103,7 +103,7 @@ pub struct UnlockedReads {
     pub ranges: Vec<KeyRange>,
 }
 
-/// The rows before a trial.
+/// The rows before an overlay.
 enum BaseRows {
     /// Those of a shard, and the locks that it had.
     Pinned(Arc<PinnedRows>, Arc<Locks>),
@@ -203,7 +203,7 @@ pub struct Overlay {
     own_pages: PageWrites,
     /// Something was written that needs room on the disk.
     stores: bool,
-    /// Tells it from the other trials of its shard, for the numbers of new collections; and how many were drawn.
+    /// Tells it from the other overlays of its shard, for the numbers of new collections; and how many were drawn.
     serial: u64,
     draws: Cell<u64>,
     /// The shard's format has collections.

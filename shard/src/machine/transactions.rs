@@ -6,7 +6,7 @@
 //! * A transaction writes rows only with the step that ends its locks, and never has locks again afterwards. So
 //!   repeated and late steps change nothing.
 //! * A transaction commits only with the lock of its anchor key, and never gets that lock again once it has lost it. Before
-//!   format 20 the leader sees to it (`replica::stray_locks`).
+//!   format 20 the leader sees to it (`replica::locks`).
 //! * Once the anchor has decided, nothing refuses the rows: they need neither room nor the rows before them.
 //! * The anchor keeps the rows of the other shards until all have them.
 //!

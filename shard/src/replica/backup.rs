@@ -1,17 +1,18 @@
-//! Holding writes back, and keeping the rows of one moment, for a backup of all shards.
+//! Backup points: a leader holds writes back for a moment and pins its rows, so that the pinned rows of all shards form
+//! one consistent state. The router sends the steps ([`CutStep`]): drain the locks, pin, confirm, read, release.
 //!
 //! Invariants:
 //!
-//! * Between the answers to `Pin` and to `Confirm` this replica has proposed no client's write, and
-//!   no other one has led; else the answer is `Over`.
-//! * The rows of a cut never change once they were answered, even if `Pin` arrives again: the router
-//!   repeats it after a lost connection, and the first one may be late.
-//! * No rows are kept beside a lock, unless its transaction cannot end.
-//! * Writes are held back for [`HOLD_MAX`] at most, whatever becomes of the backup.
-//! * Rows are kept only while they are asked for, and while disk and memory have room: they delay
-//!   the reuse of both. They are let go before the disk's reserve is touched.
+//! * Between its replies to `Pin` and to `Confirm` this replica has proposed no client's write, and no other replica has
+//!   led. Otherwise the reply is `Over`.
+//! * The rows of a backup point never change once they are pinned, even if `Pin` arrives again: the router retries it
+//!   after a lost connection, and the first attempt may arrive late.
+//! * Rows are not pinned while a transaction holds a lock, unless that transaction cannot end.
+//! * Writes are held back for [`HOLD_MAX`] at most, whatever happens to the backup.
+//! * Pinned rows delay the reuse of disk space and memory. They are released when the backup stops reading them, when
+//!   memory is full, and before the disk's reserve is touched.
 //!
-//! What is absent: the steps over all shards (see [`request::cut`](crate::request::cut)).
+//! What is absent: the order of the steps over all shards (see [`CutStep`]).
 
 use super::Replica;
 use crate::command::{Transaction, TransactionId};
@@ -44,7 +45,7 @@ const PINS_MAX: usize = 16;
 /// How often the room for kept rows is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The moments that backups have asked for, by their numbers.
+/// The backup points of one replica, by the numbers that their routers have chosen.
 #[derive(Default)]
 pub(super) struct BackupPoints {
     pub(super) drain: Option<LockDrain>,
@@ -53,7 +54,7 @@ pub(super) struct BackupPoints {
     checked_at: Time,
 }
 
-/// New locks are refused for this moment.
+/// New locks are refused until the existing ones have ended and the backup point is pinned.
 struct LockDrain {
     point: u64,
     until: Time,
@@ -61,7 +62,7 @@ struct LockDrain {
     lost: Vec<KeyRange>,
 }
 
-/// Writes are held back for this moment.
+/// Writes are held back until all shards have pinned the backup point.
 struct WriteHold {
     point: u64,
     /// The leadership in which it began.
@@ -71,6 +72,7 @@ struct WriteHold {
     until: Time,
 }
 
+/// The rows and the metadata of the shard at one backup point.
 struct PinnedPoint {
     rows: Arc<PinnedRows>,
     record: Bytes,
@@ -129,7 +131,7 @@ impl Replica {
     /// Handles a step that has just arrived.
     pub(super) fn backup_step(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
         let Operation::Cut { cut: point, step, .. } = &read.operation else {
-            unreachable!("only steps of a moment come here")
+            unreachable!("only steps of a backup come here")
         };
         let point = *point;
         match step {
@@ -158,7 +160,7 @@ impl Replica {
             }
             CutStep::Pin => {
                 let (term, until) = (self.raft.term(), now.time + HOLD_MAX);
-                // Everything proposed so far belongs to the cut, by whichever leader.
+                // Everything proposed so far belongs to the backup point, by whichever leader.
                 let index = self.raft.last().index;
                 self.backup_points.hold = Some(WriteHold { point, term, index, until });
                 self.reads.wait_for(index, read);
@@ -189,13 +191,13 @@ impl Replica {
         effects: &mut Effects,
     ) {
         let Operation::Cut { cut: point, step, range } = &read.operation else {
-            unreachable!("only steps of a moment come here")
+            unreachable!("only steps of a backup come here")
         };
         let point = *point;
         if let CutStep::Drain { .. } = step {
             return self.drain(point, read, effects);
         }
-        // Keys that have come since the router looked would be in two shards of the cut.
+        // Keys that have come since the router looked would be in two shards of the backup point.
         let is_whole = self.machine.restoring().is_none()
             && self.unfinished(point).is_none()
             && range.covers(&self.descriptor().range);

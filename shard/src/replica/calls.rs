@@ -1,4 +1,4 @@
-//! Calls: the programs of clients that this replica, as leader, has run.
+//! Calls: scripts and commands on collections, which the leader executes before it proposes their effects.
 //!
 //! ```text
 //! waiting ──> running ──> proposed ──> answered
@@ -6,21 +6,25 @@
 //!    └───────────┴────────────┘  a key that was read has changed meanwhile
 //! ```
 //!
-//! Calls that wait together are run one after the other on the rows of one moment, and leave as one
-//! entry. The next ones are run when that is applied. So a key that all clients use costs no conflict.
-//! Other writes go on meanwhile; if they change what was read, the entry has no effect, and the calls are
-//! run again. When that happens repeatedly, the other writes wait for a moment.
+//! This is optimistic concurrency control. Calls that wait together run as a batch, one after the other on an overlay
+//! over one version of the rows, and are proposed as one entry. The next batch starts when that entry is applied, so
+//! calls on a hot key do not conflict with each other. Other writes go on meanwhile; if one changes a key that the batch
+//! has read, the entry has no effect and the calls run again. After repeated conflicts other writes are held back briefly.
+//!
+//! A client whose connection broke retries its call, and the first attempt may still be running, or even arrive later.
+//! The reply of a call that has written is in the log, so any replica recognizes the retry. A call that has written
+//! nothing is answered without the log, and only its leader remembers the reply ([`UnloggedReplies`]).
 //!
 //! Invariants:
 //!
-//! * A call has its effect once: before it is run, the calls proposed before are applied, and a repetition
-//!   gets the first reply, or takes the place of an attempt that was not answered yet: see `repeats`.
-//! * A result counts only for the replica that ordered it, in the same leadership.
-//! * Calls that wrote nothing are answered at once only if this replica had a lease when they were started.
-//! * Long calls are run by themselves. Other writes wait for one only after it was in vain repeatedly, and for
-//!   half a second at most.
+//! * A call takes effect at most once. It runs only after the calls proposed before it are applied, and a retry gets the
+//!   first reply, or replaces an attempt that was not answered yet. Once an attempt is answered, no other takes effect.
+//! * The result of a batch counts only for the replica that started it, and only in the same term.
+//! * Calls that wrote nothing are answered at once only if this replica had a lease when they started.
+//! * A long call runs in a batch of its own. Other writes wait for it only after repeated conflicts, and for half a
+//!   second at most.
 //!
-//! What is absent: the programs (the engine's).
+//! What is absent: the interpreter ([`RunCalls`](crate::calls::RunCalls)), and the session table (`machine::sessions`).
 
 use super::Replica;
 use crate::calls::{CallBatch, CallBatchResult, CallEnd, NO_INTERPRETER};

@@ -1,22 +1,32 @@
-//! Snapshots, from the view of one replica: requesting, accepting and installing them.
+//! Bounding the log: freezing memtables for checkpoints, compacting the log behind them, and snapshots for replicas that
+//! need entries which were compacted or rows which are damaged.
 //!
 //! ```text
-//! leader:    Raft requests one ─> Send ─> Pinned .. Sent | Failed ─> Raft
+//! leader:    Raft requests a snapshot ─> Send ─> Pinned .. Sent | Failed ─> Raft
 //! follower:  Offered ─> Answer    Received ─> Raft: intent durable ─> Install ─> Installed ─> Raft
 //! ```
 //!
-//! Invariants:
+//! Invariants of checkpoints and compaction:
 //!
-//! * From the moment a received snapshot is accepted until the store has swapped it in or has given
-//!   up, nothing is applied, frozen, compacted or read.
-//! * After the swap the journal first records the new base of the log, then that the intent is
-//!   complete. After a crash in between, recovery finds the intent and the rows, and recognizes
-//!   that they match.
-//! * Writes that were proposed here and lie within the replaced range have an unknown outcome: this
-//!   replica never saw it.
+//! * A memtable goes to the checkpoint only when the journal holds every entry that was applied to it.
+//! * Freezing never delays writes. A shard has at most two frozen memtables, and the second place is reserved for a full
+//!   one: for a snapshot, or because of its age, a memtable is frozen only while no other one is being merged.
+//! * An entry is compacted only when this replica's checkpoint contains it, and never while a snapshot that ends before
+//!   it is being sent.
+//! * A leader keeps the entries that its followers lack, and a follower keeps the newest ones in case it leads next.
+//!   The node limits the total: beyond it the largest logs are compacted to one size, and a follower that was
+//!   unreachable for that long gets a snapshot.
 //!
-//! What is absent: the transfer of rows (`snapshot`), and which follower needs one
-//! (`flotilla_raft`).
+//! Invariants of snapshots:
+//!
+//! * From the moment a received snapshot is accepted until the store has swapped it in or has given up, nothing is
+//!   applied, frozen, compacted or read.
+//! * After the swap the journal first records the new base of the log, then that the installation is complete. After a
+//!   crash in between, recovery finds the recorded intent and the rows, and recognizes that they match.
+//! * Writes that were proposed here at an index which the snapshot covers have an unknown outcome.
+//!
+//! What is absent: when to freeze (`lanes`), the checkpoint itself (`flotilla_storage`), the transfer of rows
+//! (`snapshot`), and which follower needs a snapshot (`flotilla_raft`).
 
 use super::Replica;
 use crate::descriptor::NodeId;

@@ -1,6 +1,20 @@
-//! Handling Raft's output, and applying committed entries to the state machine.
+//! Driving Raft: passing it messages, handling its `Ready`, following role changes, and applying committed entries.
 //!
-//! What is absent: the meaning of commands (`machine`), and performing effects (`lane`).
+//! Two values are piggybacked on Raft's messages: the shard's clock, and the index that the receiving follower has
+//! acknowledged.
+//!
+//! Invariants:
+//!
+//! * A new leader proposes nothing for clients until it is *settled*: it has applied its log as of the election, and
+//!   knows the shard's clock. Only then does it know up to which time earlier leaders may have served reads, so that
+//!   it gives no write an earlier timestamp.
+//! * A proposal that is in flight when the leadership ends is answered when its index is applied, or at its deadline.
+//! * A follower whose log ends below an index that it has acknowledged in this term has lost data, for example because
+//!   an old copy of its disk was restored. It becomes suspect, since it may have forgotten a vote too. The follower
+//!   checks this, not the leader: after a restart a follower first reports only entries that it knows to be committed.
+//!
+//! What is absent: elections (`flotilla_raft`), the choice of the node that should lead, the meaning of commands
+//! (`machine`), and the detection of old copies before any message is exchanged (the router).
 
 use super::Replica;
 use crate::command::{Write, WriteOutcome};

@@ -4,7 +4,7 @@
 //! a lane, a test or a simulation can drive it.
 //!
 //! What is absent: how a replica turns events into effects (the parent module), effects that report
-//! with an event (`jobs`), and performing all others (`lane`).
+//! with an event (`jobs`), and performing all others (`lanes`).
 
 #[doc(hidden)]
 pub use crate::compat::in_effects::*;

@@ -37,7 +37,7 @@ const SAME_CLOCK_MS: u64 = 2;
 /// …and the piece seems to have been on its way for no longer than this.
 const TRANSIT_MAX_MS: i64 = 1_000;
 
-/// See the module's documentation.
+/// What a replica keeps in memory about a handover, besides the state that is in its log.
 #[derive(Default)]
 pub(super) struct HandoverProgress {
     /// Keys that are about to be given: until this time they get no new locks.

@@ -3,7 +3,7 @@
 //!
 //! A lane and the simulator carry them out in the same way: `perform` returns the event.
 //!
-//! What is absent: on which thread a job runs, and how many at a time (`lane`).
+//! What is absent: on which thread a job runs, and how many at a time (`lanes`).
 
 use crate::calls::{CallBatch, RunCalls};
 use crate::replica::effects::{Effects, Event, ExpiredScan, LogRead, RowRead, RowsUnread, answer};

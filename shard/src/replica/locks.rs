@@ -1,17 +1,23 @@
 //! The leader's part in transactions: requests wait here for locks, and transactions that take too long are reported.
 //!
-//! Reads go by the locks that are applied. Writes go by those at the end of the log, where they will be applied: so a
-//! key passes from one transaction to the next without a wait for the disk in between.
+//! Reads are checked against the locks that are applied. Writes are checked against the locks as of the end of the log,
+//! where they will be applied. So a key passes from one transaction to the next without a disk write in between.
+//!
+//! Keys may change shards while they are locked. A merge may bring a transaction's anchor key, without its lock, into a
+//! shard where the transaction has other locks: it is aborted, and must not commit on the strength of those. A forced
+//! recovery may take locked keys or an anchor out of the range. From format 20 on the state machine has rules for both.
+//! Logs of earlier formats must be applied by the released rules, so there the leader reaches the same results by what it
+//! proposes. That also cleans up what an earlier release has left behind.
 //!
 //! Invariants:
 //!
 //! * A request that waits goes before all later locks on its keys.
 //! * A lock waits only for transactions that have locks in this shard. These wait only in shards with greater keys, so
-//!   there is no circle.
-//! * What ends a lock passes all that holds other writes back: they may be waiting for it.
-//! * Safety needs none of this but the wait of reads: the state machine refuses writes of locked keys.
+//!   there is no deadlock.
+//! * A step that releases locks bypasses everything that holds other writes back: those writes may be waiting for it.
+//! * Only the waiting of reads is needed for safety: the state machine itself refuses writes to locked keys.
 //!
-//! What is absent: resolving a transaction, which the router of this node does.
+//! What is absent: the effects of the steps (`machine::transactions`), and resolving overdue transactions (the router).
 
 use super::Replica;
 use crate::command::{
@@ -48,7 +54,8 @@ const CALL_WAITS_MAX: Duration = Duration::from_millis(250);
 /// Stands for the calls that go first, among the transactions that requests wait for. No session has this id.
 const CALLS: TransactionId = TransactionId { session: 0, sequence: 0 };
 
-/// See the module's documentation. Reset when the leadership changes.
+/// The locks in a leader's log that are not applied yet, and the requests that wait for locks. Reset when the
+/// leadership changes.
 #[derive(Default)]
 pub(super) struct LeaderLocks {
     /// Steps that end locks, until the end of the turn.
@@ -78,6 +85,7 @@ struct UnappliedSteps {
     pub(super) ends: bool,
 }
 
+/// When an unfinished transaction is reported to the router next.
 struct OverdueTimer {
     at: Time,
     /// When this leader first saw the transaction.

@@ -3,7 +3,7 @@
 //! Sizes are counted in steps of a few hundred kilobytes, so that appending costs next to nothing.
 //! The log that the replica started with is one step: only its total is known.
 //!
-//! What is absent: why the log is compacted (`compact`), and the journal's own overhead.
+//! What is absent: why the log is compacted (`compaction`), and the journal's own overhead.
 
 use std::collections::VecDeque;
 

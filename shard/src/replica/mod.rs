@@ -6,22 +6,21 @@
 //!
 //! | file or folder | subject |
 //! | --- | --- |
-//! | `effects`, `jobs` | events and effects: the interface of a replica; effects that report with an event |
-//! | `start`, `state` | what a replica starts from, and what it keeps for each subject below |
-//! | `apply` | handling Raft's output, and applying committed entries |
-//! | `writes`, `reads`, `calls` | from a request to its reply |
-//! | `granting` | reads on other threads |
-//! | `watchers`, `waiters` | waiting for changes, and for elements |
-//! | `locks`, `stray_locks` | waiting for transactions over several shards; those whose keys have changed shards |
-//! | `handovers` | keys that move to or from a neighbour |
-//! | `expiry` | the shard's clock, and rows that expire |
-//! | `sweep`, `earlier_keys` | dead pages, and keys of earlier releases that lie among pages |
-//! | `leadership`, `messages`, `quiescence` | the replica in its group |
-//! | `compact`, `log_size`, `snapshots` | freezing memtables, compacting the log, replacing rows |
-//! | `membership` | changing the members of the group |
-//! | `happenings` | events for operators |
-//! | `inspection` | the state after each entry, for the simulator |
-//! | `lag`, `raise_format` | replicas that lag behind; newer formats |
+//! | `effects`, `jobs` | the interface: events in, effects out; the effects that run on other threads |
+//! | `start` | options, and the state on disk from which a replica starts |
+//! | `consensus` | driving Raft: messages, `Ready`, role changes, applying committed entries |
+//! | `writes`, `reads`, `calls` | the three kinds of requests, from arrival to reply |
+//! | `locks` | waiting for the locks of transactions over several shards |
+//! | `watchers`, `waiters` | long polls for changes; clients blocked on a key |
+//! | `backup` | consistent backup points over all shards |
+//! | `handovers` | keys that move to or from a neighbour in a split or merge |
+//! | `expiry`, `sweep` | the shard's clock and expired rows; garbage collection of pages |
+//! | `compaction`, `log_size` | checkpoints, log compaction, snapshots |
+//! | `membership` | membership changes, including forced recovery |
+//! | `quiescence` | idle groups that leave their heartbeats to the lane |
+//! | `events`, `lag` | what operators see: events, and replicas that lag behind |
+//!
+//! Each subject keeps its state in one struct, a field of [`Replica`] that is defined in the subject's file.
 //!
 //! Invariants:
 //!

@@ -1,16 +1,21 @@
-//! The leader's search for dead pages: those of collections that were deleted or overwritten, or have expired.
+//! Garbage collection of pages: the leader searches for the pages of collections that were deleted or overwritten, or have
+//! expired, and proposes their removal.
 //!
-//! Each collection's first page has the key of its head. If that key has no head with the collection's number, all its
-//! pages are dead, and the leader proposes their removal.
+//! The first page of each collection names the key of its head. If that key has no head with the collection's number, all
+//! pages of the collection are dead.
+//!
+//! The same search finds *legacy keys*, which releases without collections have stored in the part of the key space that
+//! is now reserved for pages. Scans, handovers and range deletes skip that part, so the leader renames such keys by
+//! ordinary writes.
 //!
 //! Invariants:
 //!
-//! * What is dead at one version stays so, whatever is applied later: numbers are never used twice. So no removal is late.
-//! * Pages count as living while their key is locked, since its transaction may write a head that has expired meanwhile.
-//! * So do those of keys in transit ([`Machine::keys_in_transit`](crate::machine::Machine::keys_in_transit)). All others
-//!   are swept during handovers and restores too, which may be waiting for that space.
+//! * A page that is dead at one version stays dead, since numbers are never reused. So a removal cannot come too late.
+//! * Pages count as live while their key is locked: the transaction may write back a head that has expired meanwhile.
+//! * So do the pages of [keys in transit](crate::machine::Machine::keys_in_transit). All others are collected during
+//!   handovers and restores too, which may be waiting for that space.
 //!
-//! What is absent: when a lane lets a replica search (as for expired rows).
+//! What is absent: when a replica may search (`lanes`).
 
 use super::Replica;
 use crate::command::{Claim, Origin, Write};
@@ -52,7 +57,7 @@ fn can_rename(
     Ok(!is_early && range.contains(&from) && range.contains(&to) && view.get(&to)?.is_none())
 }
 
-/// See the module's documentation.
+/// The progress of a leader's search for dead pages.
 #[derive(Default)]
 pub(super) struct PageSweep {
     is_searching: bool,

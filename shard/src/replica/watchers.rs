@@ -26,7 +26,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const WAITING_MAX: usize = 65_536;
 
-/// See the module's documentation.
+/// The requests that wait at a leader for changes.
 #[derive(Default)]
 pub(super) struct Watchers {
     waiting: Vec<Watcher>,
@@ -39,7 +39,7 @@ pub(super) struct Watchers {
     share: HistoryShare,
 }
 
-/// The replicas of a lane that keep changes, and the bytes of these.
+/// How many replicas of a lane keep changes for watchers, and the memory that these take.
 #[derive(Default)]
 pub(crate) struct HistoryUsage {
     replicas: Cell<usize>,

@@ -19,7 +19,7 @@
 //! * A transfer that ends without being installed leaves no rows behind.
 //!
 //! What is absent: deciding that a follower needs a snapshot, the consequences of an installed one
-//! for the log (`replica::snapshots`), and the transport (the [`Outbox`](crate::outbox::Outbox)).
+//! for the log (`replica::compaction`), and the transport (the [`Outbox`](crate::outbox::Outbox)).
 
 mod event;
 mod exchange;

@@ -2,7 +2,7 @@
 //!
 //! Such a read is linearizable if the clock was read after it had begun and before the end of the grant, and the grant
 //! still stood after the rows were read. So the replica revokes it before anything else may learn of a state that the rows do
-//! not show: see `replica::granting`.
+//! not show: see `replica::reads`.
 //!
 //! Invariant: a direct read decides nothing. If a row may have expired, or cannot be read, the replica is asked.
 
@@ -15,7 +15,7 @@ use flotilla_storage::store::{Lookup, PageOptions, Row, ShardReader};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// See the module's documentation.
+/// A leader's permission to read its rows directly.
 pub(crate) struct ReadGrant {
     pub(crate) rows: ShardReader,
     pub(crate) range: KeyRange,

@@ -1,7 +1,8 @@
-//! The status that a replica publishes to other threads, as a few atomics.
+//! What other threads can read of a replica without sending it a message: its status as a few atomics, counters of its
+//! requests (`request_counters`), and under a lease its rows (`direct_reads`).
 //!
-//! Routers look up the leader here without a lock; status pages read the rest. Each field was exact
-//! at some recent moment, but not all fields at the same moment.
+//! Routers look up the leader here without a lock; status pages read the rest. Each field was exact at some recent moment,
+//! but not all fields at the same moment.
 
 pub(crate) mod direct_reads;
 mod request_counters;

@@ -1,13 +1,13 @@
-//! Replicas that begin and end on a lane while it runs.
+//! Starting and removing replicas on a running lane, and the events that a lane passes on for the decisions about that:
+//! messages for replicas that do not exist here, and replicas that their groups have removed.
 //!
 //! Invariants:
 //!
-//! * A replica's birth record precedes all its other records in the journal, and its death follows
-//!   them.
-//! * A group opens again only after journal and store have reported the end of its former replica:
-//!   no late report can reach the successor.
+//! * A replica's creation record precedes all its other records in the journal, and the record of its removal follows them.
+//! * A group gets a new replica only after journal and store have reported the removal of the former one, so that no late
+//!   report can reach the successor.
 //!
-//! What is absent: when replicas begin and end (`lifecycle` in the crate's root).
+//! What is absent: the decisions ([`crate::lifecycle`]).
 
 use super::Lane;
 use crate::descriptor::{Descriptor, NodeId};

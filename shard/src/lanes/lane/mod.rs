@@ -8,15 +8,14 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `inbox` | messages from other threads |
-//! | `wiring` | the services that a lane uses |
 //! | `actor` | the actix actor around a replica |
-//! | `freeze` | which memtables are frozen for a checkpoint |
-//! | `schedule`, `elections` | when groups are due; the pace of campaigns |
-//! | `eligibility` | telling replicas whether the node may lead |
 //! | `slot` | the lane's copy of a replica's state |
-//! | `lifecycle`, `lifecycle_events` | replicas that begin and end while the node runs |
-//! | `timer`, `tick` | periodic work: when, and what |
-//! | `perform` | performing effects |
+//! | `postponed` | events that do not wake their replica yet |
+//! | `perform` | performing effects, and the services that this needs |
+//! | `tick` | the lane's timer, and its periodic work |
+//! | `schedule`, `elections` | when groups are due; the rate limit for campaigns |
+//! | `eligibility` | telling replicas whether the node may lead |
+//! | `lifecycle` | starting and removing replicas while the node runs |
 //!
 //! Invariants:
 //!

@@ -1,5 +1,10 @@
-//! What a lane does from time to time: ticks, freezes and other events for replicas that need them, reads
-//! past their deadline, and an old copy of the node's data.
+//! The one timer of a lane, and its periodic work: Raft ticks, choosing the memtables to freeze, log compaction, searches
+//! for expired rows, and reads that have passed their deadline.
+//!
+//! On an idle node most of the cost is in waking the thread. So while no requests arrive, the lane skips the ticks at
+//! which nothing is due.
+//!
+//! What is absent: when a round of freezes begins (`lanes::shared`), and freezing itself (`replica::compaction`).
 
 use super::{GroupSlot, Lane};
 use crate::lanes::lane::actor::EventBatch;

@@ -16,7 +16,7 @@
 //!   meanwhile stay.
 //!
 //! What is absent: the rules for expired rows in commands (`machine`), and the search itself
-//! (`lane`).
+//! (`lanes`).
 
 pub(super) mod log_clock;
 pub(super) mod read_clock;

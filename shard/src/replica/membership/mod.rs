@@ -1,27 +1,35 @@
-//! Changes of the group's members, from the view of one replica.
+//! Membership changes, from the view of one replica.
 //!
-//! A leader gets a [`Placement`], the nodes where replicas should be, and changes the members until
-//! they are there: learners first, which catch up, then the voters by joint consensus. It replaces
-//! replicas that have lost their state without being asked. Everything else follows from the log.
+//! A leader gets a [`Placement`], the nodes on which the replicas should be, and changes the members until they are
+//! there: it adds learners, waits until they have caught up, and changes the voters by joint consensus (`next_step`). It
+//! replaces replicas that have lost their state without being asked. Everything else follows from the log.
 //!
 //! ```text
-//! leader:   placement ─> learners in the log ─> the node says "unborn" ─> birth ─> caught up
-//!           ─> voters, joint ─> committed ─> final ─> "gone" to those that left, which then die
+//! placement ─> learners in the log ─> their nodes reply `Unborn` ─> the leader has them created ─> caught up
+//!           ─> joint configuration ─> committed ─> final configuration ─> `Gone` to removed replicas
 //! ```
 //!
 //! Invariants:
 //!
-//! * Members are changed from those that are applied, and only while no later ones are in the log.
-//! * A replica dies only when its removal is committed, joint consensus is over, and a voter says so
-//!   that has applied that and has its rows. Until then it keeps its data, and may be elected: the
-//!   voters that replaced it may turn out to be damaged at any moment.
-//! * Joint consensus ends only while most of the new voters have their rows and answer.
-//! * Only a learner is born, and only one that has never acknowledged anything.
+//! * A change starts from the applied members, and only while the log holds no later ones.
+//! * A replica deletes its data only when its removal is committed, joint consensus is over, and a voter that has applied
+//!   this and has intact rows confirms it. Until then it may be elected: the voters that replaced it may turn out to be
+//!   damaged at any moment.
+//! * Joint consensus ends only while a majority of the new voters have their rows and respond.
+//! * Only a learner is created, and only one that has never acknowledged anything.
 //!
-//! [`alone`] is for a replica whose group has lost most voters for good.
+//! # Forced recovery
 //!
-//! What is absent: where replicas should be (the planner), births and deaths on a node (`lane`), and
-//! consensus about members (`flotilla_raft`).
+//! When a group has lost its quorum for good, the router has the surviving replicas describe themselves, and makes one the
+//! sole voter by an ordinary log entry. The others become learners, and the planner promotes them later. Further entries
+//! restore and delete a dummy row, so that new rows get versions which the lost voters have never given out: a client must
+//! not mistake a new row for one that it has read. A restore of a backup that was under way is not affected.
+//!
+//! A shard without any surviving copy starts in the same way, from a newly created replica. So everything that
+//! distinguishes it from a new shard is in its log, from which later replicas start.
+//!
+//! What is absent: choosing the placement or the survivor (the router), creating and removing replicas on a node
+//! (`lifecycle`), and consensus about members (`flotilla_raft`).
 
 mod next_step;
 

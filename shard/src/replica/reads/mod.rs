@@ -1,26 +1,32 @@
-//! Reads: confirming that they are current, and serving them.
+//! Reads: confirming that they are current, serving them, and granting direct reads to other threads.
 //!
-//! | file or folder | subject |
+//! | file | subject |
 //! | --- | --- |
-//! | `queue` | linearizable reads that wait for Raft, or to be applied |
+//! | `queue` | linearizable reads that wait for a ReadIndex round, or for an index to be applied |
 //! | `serve` | looking up rows |
-//! | `handed` | the rows of a handover |
+//! | `handover_pieces` | reading the rows that move in a split or merge |
+//! | `responses` | memory accounting for large responses |
 //!
 //! Invariants:
 //!
-//! * A linearizable read is served only after Raft has confirmed the leadership since the read
-//!   arrived, and everything committed by then is applied.
-//! * A lease is checked against a clock that was read after the read had arrived, and the rows are
-//!   read after that. It does not matter if the process is suspended in between: entries that
-//!   another leader commits after the clock was read need not be visible, because this read had
-//!   begun before.
-//! * A follower serves a read with a staleness bound only if it has applied everything that the
-//!   leader had committed, according to the leader's messages, within that bound.
+//! * A linearizable read is served only after Raft has confirmed the leadership since the read arrived, and everything
+//!   committed by then is applied.
+//! * A lease is checked against a clock that was read after the read had arrived, and the rows are read after that. It
+//!   does not matter if the process is suspended in between: entries that another leader commits after the clock was
+//!   read need not be visible, because this read had begun before.
+//! * A follower serves a read with a staleness bound only if it has applied everything that the leader had committed,
+//!   according to the leader's messages, within that bound.
 //! * Only the log decides whether a key has expired, except for local reads: see `expiry`.
-//! * Only local reads pass the lock of another transaction: see `locks`.
+//! * Only local reads ignore the lock of another transaction: see `locks`.
 //! * Damaged rows are not served, unless there is no other replica.
 //!
-//! What is absent: looking up rows (`serve`).
+//! Invariants of a [`ReadGrant`], under which other threads read the rows directly:
+//!
+//! * It ends no later than the lease. If the lease is given up, the grant is revoked in the same turn, before any message
+//!   about that leaves the lane.
+//! * It is revoked before an entry is applied that locks keys, moves them, or closes them for a restore, because the
+//!   reply to that entry leaves at once.
+//! * While it stands, no message reports a committed entry that the rows lack.
 
 mod handover_pieces;
 pub(super) mod queue;

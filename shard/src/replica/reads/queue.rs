@@ -151,7 +151,7 @@ impl Reads {
     }
 
     /// Takes out all reads that need the same leader to continue: those that wait for an entry with
-    /// the time, logged or not, those that watch keys, and steps of a moment.
+    /// the time, logged or not, those that watch keys, and steps of a backup.
     pub fn take_timed(&mut self) -> Vec<ReadRequest> {
         let mut timed = std::mem::take(&mut self.untimed);
         for (_, reads) in &mut self.confirmed {

@@ -15,7 +15,7 @@
 //!   a row in a memtable shares its memory with the response only until it is overwritten, and a
 //!   response to another node is copied. Small responses are always built.
 //!
-//! What is absent: deferring reads until there is room (`lane`).
+//! What is absent: deferring reads until there is room (`lanes`).
 
 use crate::admission::{Account, Budget, Part};
 use crate::command::Entry;

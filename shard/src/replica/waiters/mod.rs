@@ -1,11 +1,20 @@
-//! Clients wait at the leader until their keys may have something for them.
+//! Clients that block on keys, as in `BLPOP`: they wait in queues at the leader until it gives them a *turn* to try again.
 //!
-//! A turn is only a hint, so the leadership is not confirmed for it: a replica that has not noticed its end delays its
-//! waiters, and gives nothing away.
+//! A turn is only a hint, so the leadership is not confirmed for it: a deposed leader delays its waiters, but hands out no
+//! data.
 //!
-//! Invariant: a waiter is here only while this replica leads and has all its keys.
+//! A queue is *open* while its key may have something for it: from its creation and after each change of the key, until a
+//! waiter reports that it found nothing and the key has not changed since that turn began. An open queue gives turns in
+//! the order of tickets. So no change is missed, and no row has to be read from disk.
 //!
-//! What is absent: who gets a turn (`state::waiters`), and what a waiter does in it.
+//! Invariants:
+//!
+//! * A waiter is here only while this replica leads and has all its keys.
+//! * After [`Waiters::give_turns`] every open queue has a turn in progress, and every turn ends after [`TURN_MAX`].
+//! * A waiter that found nothing keeps its place.
+//! * Each request gets exactly one reply. It holds no memory of the admission budget while it waits.
+//!
+//! What is absent: what a client does in its turn.
 
 use crate::collection::{Head, Kind};
 use crate::descriptor::NodeId;
@@ -39,7 +48,7 @@ const PLACE_BYTES: usize = 256;
 /// A key, and the name of one of its queues.
 type QueueName = (Bytes, Bytes);
 
-/// See the module's documentation.
+/// The blocked clients of one leader, and their queues.
 #[derive(Default)]
 pub(super) struct Waiters {
     by_id: BTreeMap<u64, Waiter>,

@@ -1,19 +1,26 @@
 //! Writes, from the request to the proposal, and the checks that all requests pass first.
 //!
+//! Writes are queued until the end of the turn. Small ones that wait together are proposed as one entry, a [`Bundle`].
+//!
+//! While a replica is the sole voter, it reads the rows that a write needs before it proposes the write ([`RowChecks`]).
+//! If such a row is damaged, no other replica can repair it, and the write must fail. It has to fail before it is in the
+//! log, because learners and later replicas apply the log to intact rows and would succeed. With several voters nothing is
+//! read ahead: a leader that meets a damaged row when it applies an entry steps down, and is rebuilt.
+//!
 //! Invariants:
 //!
-//! * A write that is refused before its proposal certainly has no effect. One whose deadline passes
-//!   afterwards ends as `maybe_committed`.
+//! * A write that is refused before its proposal certainly has no effect. One whose deadline passes afterwards ends as
+//!   `maybe_committed`.
 //! * Whether a watched key has stayed absent is decided here, and logged: see `absent_keys`.
-//! * Back-pressure acts here, and nowhere after a proposal: writes wait for their part of what the store
-//!   can follow (`throttle`), and are refused while the disk is full.
-//! * Writes of a shard keep their order while they wait: a lock is not released before the writes that it
-//!   protects.
+//! * Back-pressure acts here, and nowhere after a proposal: writes wait for their share of what the store can sustain
+//!   (`throttle`), and are refused while the disk is full.
+//! * The writes of a shard keep their order while they wait: a lock is not released before the writes that it protects.
+//! * A write fails for a damaged row only when all entries before it are applied. So no earlier attempt of it is still to
+//!   take effect, and no earlier write repairs the row.
+//! * A format is proposed only after every member of the cluster has marked its data directory for it.
 //!
-//! `bundles` proposes writes that wait together as one entry. `row_checks` reads rows before that, where
-//! no other replica could repair them.
-//!
-//! What is absent: outcomes (`apply`), and serving reads (`reads`).
+//! What is absent: outcomes (`consensus`), serving reads (`reads`), and rows that are found damaged after the proposal
+//! (`machine::damaged_rows`).
 
 pub mod absent_keys;
 pub mod proposals;

@@ -7,7 +7,6 @@
 //! | `outgoing`, `sender` | all transfers that a node sends, and one of them |
 //! | `incoming`, `receiver` | all transfers that a node receives, and one of them |
 //! | `rate` | the limit on sent bytes |
-//! | `action` | the output for the service to perform |
 
 mod incoming;
 pub mod message;

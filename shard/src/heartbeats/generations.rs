@@ -64,6 +64,10 @@ impl GenerationLog {
         {
             self.ended.pop_front();
         }
+        debug_assert!(
+            self.ended.iter().all(|(_, it)| it.generation != self.present),
+            "a generation does not continue after a departure"
+        );
         self.ended.iter().map(|(_, departures)| departures.clone()).collect()
     }
 }

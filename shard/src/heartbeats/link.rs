@@ -126,6 +126,7 @@ impl Link {
     /// Later contacts do not count for the replica of `group`. False if they did not before.
     fn uncover(&self, group: GroupId) -> bool {
         let Some(covered) = self.covered.borrow_mut().remove(&group) else { return false };
+        debug_assert!(covered.ended.get().is_none(), "an ended cover keeps its last contact");
         covered.ended.set(Some(self.contact.get()));
         if let Some(own) = self.own.as_ref().filter(|_| !planted(Mutation::KeepGenerationOnLeave)) {
             own.borrow_mut().depart(group);

@@ -242,6 +242,7 @@ impl Machine {
     }
 
     fn change_range(&mut self, range: KeyRange, version: u64) {
+        debug_assert!(version > self.descriptor.epoch.version, "the version of a range only grows");
         let before = std::mem::replace(&mut self.descriptor.range, range);
         self.handovers.first.get_or_insert((before, self.descriptor.epoch.version));
         self.descriptor.epoch.version = version;

@@ -186,6 +186,7 @@ impl History {
             self.bytes -= change.bytes();
             self.raise_floors(&change);
         }
+        debug_assert!(self.bytes <= bytes_max, "only changes count towards the size");
     }
 
     fn raise_floors(&mut self, dropped: &KeyChange) {

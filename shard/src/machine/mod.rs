@@ -453,6 +453,10 @@ impl Machine {
             execution.write(write).map_err(|missing| execution.with_pages_read(missing))?;
         let has_met_lost = execution.has_met_lost();
         let (changes, expiring_until_ms) = execution.finish();
+        debug_assert!(
+            !matches!(outcome, WriteOutcome::Failed(_)) || changes.iter().all(Vec::is_empty),
+            "a write that fails changes no row"
+        );
         self.expiring_until_ms = self.expiring_until_ms.max(expiring_until_ms);
         if let Some(changes) = changes {
             // Watchers know when rows expire. Many are never reaped, so none is reported.

@@ -438,6 +438,10 @@ impl Overlay {
 
     /// The write for the log, without replies.
     pub(crate) fn into_called(mut self) -> Called {
+        debug_assert!(
+            self.own.is_empty() && self.own_pages.is_empty(),
+            "the last call is kept or dropped"
+        );
         self.name_pages();
         let guard = |(key, version)| Guard { key, version };
         let row = |(key, row): (Bytes, Option<Row>)| match row {

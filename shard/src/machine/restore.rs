@@ -183,12 +183,12 @@ mod tests {
         let row = |flags, value: Bytes| Row { version: 1, flags, expires_at_ms: None, value };
         let head = row(1, [&[pages::HAS_PAGES][..], &7_u128.to_be_bytes()].concat().into());
         let number = |restore, key: &'static str| {
-            pages::number_in(&renumbered(restore, (key.into(), head.clone())).1).unwrap()
+            pages::number_in(&renumbered(restore, key.into(), head.clone()).1).unwrap()
         };
         let new = number(1, "old/k");
         assert!(![7, number(2, "old/k"), number(1, "old/l")].contains(&new));
         for (page, value) in [(OWNER, "old/k"), (OWNER + 1, "k")] {
-            let found = renumbered(1, (pages::name(b"old/k", 7, page), row(0, "k".into())));
+            let found = renumbered(1, pages::name(b"old/k", 7, page), row(0, "k".into()));
             assert_eq!(found, (pages::name(b"old/k", new, page), row(0, value.into())));
         }
     }

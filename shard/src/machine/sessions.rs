@@ -153,6 +153,7 @@ impl SessionTable {
             // Several at once, to spread the cost of the search.
             self.evict_least_recent(key, |table| table.len() > SESSIONS_MAX / 8 * 7);
         }
+        debug_assert!(!is_new || self.sessions.len() < SESSIONS_MAX, "a new session has room");
         let session = self.sessions.entry(key).or_default();
         session.used_ms = stamp_ms;
         self.bytes -= session.acknowledge(origin.lowest_unacknowledged);

@@ -70,6 +70,7 @@ impl Machine {
                 let mut execution =
                     Execution::new(&self.shard, fetched, stamp_ms, command.value_bytes_max);
                 let (outcome, has_met_lost) = (execution.write(write)?, execution.has_met_lost());
+                debug_assert!(!self.is_locked_for(write), "locks are exclusive");
                 // Also if it fails: on other replicas the rows may be sound.
                 self.transactions.lock(lock);
                 self.note_name(&lock.transaction.name, stamp_ms);
@@ -205,6 +206,7 @@ impl Machine {
         let Some(transaction) = transaction.filter(|_| has_room && !is_mistaken) else {
             return ABORTED;
         };
+        debug_assert!(!self.transactions.locks().has(id), "rows are written when the locks end");
         self.store(owed.version, rows, stamp_ms);
         if !owed.rows.is_empty() && !planted(Mutation::ForgetOwedRows) {
             self.transactions.owe(transaction, stamp_ms, owed.clone());

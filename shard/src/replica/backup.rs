@@ -48,9 +48,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The backup points of one replica, by the numbers that their routers have chosen.
 #[derive(Default)]
 pub(super) struct BackupPoints {
-    pub(super) drain: Option<LockDrain>,
+    drain: Option<LockDrain>,
     hold: Option<WriteHold>,
-    pub(super) pins: BTreeMap<u64, PinnedPoint>,
+    pins: BTreeMap<u64, PinnedPoint>,
     checked_at: Time,
 }
 
@@ -81,6 +81,16 @@ struct PinnedPoint {
 }
 
 impl BackupPoints {
+    /// True while rows are pinned for a backup.
+    pub(super) fn has_pins(&self) -> bool {
+        !self.pins.is_empty()
+    }
+
+    /// Stops refusing new locks: the leadership has changed.
+    pub(super) fn end_drain(&mut self) {
+        self.drain = None;
+    }
+
     /// When the replica needs a tick for this; never if nothing is kept.
     pub(super) fn next_tick(&self) -> Option<Time> {
         let held = self.hold.as_ref().map(|hold| hold.until);
@@ -245,6 +255,11 @@ impl Replica {
     }
 
     fn pin(&mut self, now: &Now, point: u64) -> PinnedShard {
+        assert!(!self.backup_points.pins.contains_key(&point), "pinned rows never change");
+        debug_assert!(
+            self.holds_writes_for_backup(now),
+            "rows are pinned while writes are held back"
+        );
         let shard = self.machine.shard();
         let view = shard.view().at(self.machine.stamp_ms());
         let rows = Arc::new(view.pin_rows().within(self.descriptor().range.clone()));

@@ -327,6 +327,13 @@ impl Replica {
         is_long: bool,
         effects: &mut Effects,
     ) {
+        debug_assert!(self.leads_settled(), "only a settled leader runs calls");
+        match is_long {
+            true => debug_assert_eq!(requests.len(), 1, "a long call runs by itself"),
+            false => {
+                debug_assert!(!self.calls.is_busy(self.raft.term()), "earlier calls are applied")
+            }
+        }
         let mut calls: Vec<_> = requests.iter().map(|request| call_of(request).clone()).collect();
         calls.iter_mut().for_each(|call| self.decide_absences(&mut call.guards));
         let now_ms = self.stamp_ms(now);

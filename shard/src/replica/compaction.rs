@@ -443,6 +443,11 @@ impl Replica {
     }
 
     fn compact_through(&mut self, now: &Now, through: Index, effects: &mut Effects) {
+        assert!(through <= self.checkpointed, "only checkpointed entries are compacted");
+        assert!(
+            self.snapshots.pinned().is_none_or(|pinned| through <= pinned),
+            "the log stays behind a snapshot that is being sent"
+        );
         self.raft.step(now.time, raft::Event::Compact(through));
         let base = self.raft.base();
         if base.index.0 > self.log.base() {

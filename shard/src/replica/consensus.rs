@@ -288,7 +288,7 @@ impl Replica {
         self.page_sweep.restart();
         self.absent_keys = AbsentKeys::default();
         self.proposals.orphan();
-        self.backup_points.drain = None;
+        self.backup_points.end_drain();
         self.handover.given_at = Index(0);
         let refusal = self.not_leader(change.leader);
         self.locks.reset(&refusal, effects);

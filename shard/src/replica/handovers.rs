@@ -193,7 +193,7 @@ impl Replica {
             has_room: !(conditions.is_disk_full
                 || conditions.is_disk_scarce
                 || conditions.is_memory_full),
-            is_pinned: !self.backup_points.pins.is_empty(),
+            is_pinned: self.backup_points.has_pins(),
             is_restoring: self.machine.restoring().is_some(),
         }
     }
@@ -205,6 +205,10 @@ impl Replica {
     }
 
     fn piece_without_rows(&mut self, now: &Now, range: &KeyRange) -> HandedPiece {
+        debug_assert!(
+            self.descriptor().range.clip(range).is_none(),
+            "keys leave the range before their rows are read"
+        );
         let clock_ms = self.stamp_ms(now);
         HandedPiece {
             range: range.clone(),

@@ -315,6 +315,10 @@ impl Replica {
     /// Notes a step that is in the log at `index` now.
     pub(super) fn step_proposed(&mut self, step: &TransactionStep, index: Index) {
         let Some(id) = step.id() else { return };
+        debug_assert!(
+            self.locks.steps.back().is_none_or(|(last, _)| *last < index),
+            "steps are kept in the order of the log"
+        );
         self.locks.steps.push_back((index, id));
         let UnappliedSteps { last, ends } = self.locks.in_log.entry(id).or_default();
         *last = index;

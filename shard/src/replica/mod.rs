@@ -516,6 +516,23 @@ impl Replica {
         self.publish(now.time);
         self.status.publish_stall(self.is_stalled(now));
         self.request_removal_check(now, effects);
+        self.check_invariants();
+    }
+
+    /// What must hold at the end of every turn.
+    fn check_invariants(&self) {
+        debug_assert!(
+            self.frozen_through <= self.apply_queue.applied().index,
+            "only applied entries are frozen"
+        );
+        debug_assert!(
+            !self.rows_lost || self.frozen.is_none(),
+            "damaged rows do not reach a checkpoint"
+        );
+        debug_assert!(
+            !self.waiters.has_queues() || self.leads(),
+            "clients block only at the leader"
+        );
     }
 
     /// Handles Raft's output, and proposes the writes that waited for it, until there is no more.

@@ -156,6 +156,12 @@ impl Replica {
         {
             self.end_quiescence();
         }
+        let Quiescence { offered, followers, leader, .. } = &self.quiescence;
+        debug_assert!(offered.is_none() || leader.is_none(), "the lane covers one role at most");
+        debug_assert!(
+            offered.is_some() || followers.is_empty(),
+            "only a leader relies on followers"
+        );
     }
 
     /// This follower departs from its lane's generation and exchanges heartbeats with its leader

@@ -346,6 +346,8 @@ impl Budget {
     fn change<T>(&self, change: impl FnOnce(&mut Queue) -> (T, Vec<Waker>)) -> T {
         let mut queue = self.shared.queue.lock();
         let (result, woken) = change(&mut queue);
+        debug_assert!(queue.count <= queue.states.len(), "each waiting request has a state");
+        debug_assert!(queue.count > 0 || queue.bytes == 0, "only waiting requests count");
         self.shared.waiting.store(queue.states.len() as u64, SeqCst);
         self.shared.waiting_bytes.store(queue.bytes, Relaxed);
         drop(queue);

@@ -374,6 +374,10 @@ impl Lane {
         replica.attach_history_usage(&self.history_usage);
         replica.attach_account(self.shared.write_account());
         let group = replica.group();
+        debug_assert!(
+            !self.slots.borrow().contains_key(&group),
+            "a node has one replica of a group"
+        );
         let place = self.schedule.borrow_mut().add(group);
         let now = self.now();
         let slot = Rc::new(GroupSlot::new(&replica, &now, self.shared.freeze_round(), place));

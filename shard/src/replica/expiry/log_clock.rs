@@ -95,6 +95,7 @@ impl LogClock {
     /// the clock is not set.
     pub(crate) fn read(&mut self, now: &Now, floor_ms: u64) -> Option<u64> {
         let last = self.last.as_mut()?;
+        let nanos_before = last.nanos;
         let passed = now.time.0.saturating_sub(last.at.0);
         if passed > 0 {
             (last.at, last.nanos) = (now.time, last.nanos.saturating_add(passed));
@@ -107,6 +108,7 @@ impl LogClock {
                 last.nanos = right.clamp(last.nanos - counted / SLOWER, fastest);
             }
         }
+        debug_assert!(last.nanos >= nanos_before, "no correction sets the clock back");
         let shown_ms = last.set_ms.saturating_add(last.nanos / MILLISECOND);
         if shown_ms < floor_ms {
             *last = ClockReading { at: last.at, set_ms: floor_ms, nanos: 0 };

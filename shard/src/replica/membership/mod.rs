@@ -264,6 +264,10 @@ impl Replica {
             self.membership.target = None;
             return false;
         }
+        debug_assert!(
+            members.all().iter().all(|member| member.replica < members.next_replica),
+            "ids of replicas are never reused"
+        );
         let change = MembersChange {
             at: self.raft.last().index.next(),
             previous: self.raft.configuration_index(),

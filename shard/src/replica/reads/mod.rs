@@ -215,6 +215,7 @@ impl Replica {
         clock: ReadClock,
         effects: &mut Effects,
     ) {
+        debug_assert!(!self.is_replacing_rows(), "damaged rows are not served");
         if let Some(watched_at) = &mut read.watched_at {
             *watched_at = Index(self.apply_queue.applied().index.0 | self.log_mark());
         }
@@ -289,6 +290,7 @@ impl Replica {
 
     /// A read is being served under the lease, by `clock`.
     fn grant_if_wanted(&mut self, now: &Now, clock: ReadClock) {
+        debug_assert!(self.leads(), "only a leader has a lease");
         let (true, Some(clock_ms)) = (self.status.grant.is_wanted(), clock.clock_ms) else {
             return;
         };

@@ -207,6 +207,11 @@ impl Waiters {
         self.by_id.is_empty()
     }
 
+    /// True if a client waits for a key.
+    pub(super) fn has_queues(&self) -> bool {
+        !self.queues.is_empty()
+    }
+
     /// When [`Waiters::expire`] is needed next.
     pub(super) fn next_tick(&self) -> Time {
         self.timers.first().map_or(Time::NEVER, |(due, _)| *due)
@@ -394,8 +399,13 @@ impl Waiters {
             if self.queues.get(&name).is_some_and(|queue| queue.is_open) {
                 let elements = elements(&name.0);
                 while self.give_turn(now, &name, elements) {}
+                debug_assert!(
+                    self.queues.get(&name).is_none_or(|queue| !queue.is_open || queue.turns > 0),
+                    "an open queue has a turn in progress"
+                );
             }
         }
+        debug_assert_eq!(self.timers.len(), self.by_id.len(), "each waiter has one timer");
         // Only now, so that a waiter whose keys were filled together begins with the one that it prefers.
         let due = self.timers.iter().take_while(|(due, _)| *due <= now);
         for id in due.map(|(_, id)| *id).collect::<Vec<_>>() {

@@ -53,6 +53,7 @@ impl AbsentKeys {
         let known = self.recent.get(&hash).or_else(|| self.older.get(&hash));
         let index = known.copied().unwrap_or(last);
         self.recent.insert(hash, index);
+        debug_assert!(self.recent.len() <= KEYS_MIN, "the number of tracked keys is bounded");
         index
     }
 

@@ -302,6 +302,7 @@ impl Replica {
     }
 
     pub(super) fn propose(&mut self, now: &Now, request: Request, effects: &mut Effects) -> bool {
+        debug_assert!(self.is_settled(), "a new leader proposes nothing for clients");
         let Request { operation, origin, deadline, entered, sent, permit, reply, .. } = request;
         let Operation::Write(mut write) = operation else { unreachable!("reads are not proposed") };
         if self.machine.format() < write.format() && self.leads() {
@@ -532,6 +533,7 @@ impl Replica {
     /// Proposes the next `count` queued writes as one entry. True if that is possible; else they are
     /// refused.
     fn propose_bundle(&mut self, now: &Now, count: usize, effects: &mut Effects) -> bool {
+        debug_assert!(self.is_settled(), "a new leader proposes nothing for clients");
         let (stamp_ms, shift_ms) = (self.stamp_ms(now), self.shift_ms(now));
         let begun_ms = self.expiry.clock.begun_ms();
         let bytes = self.bundle_bytes(count);
@@ -666,6 +668,7 @@ impl Replica {
 
     /// The write needs a row that is damaged. An earlier attempt may have been applied when it was sound.
     fn fail_for_damage(&self, request: Request, effects: &mut Effects) {
+        assert!(self.has_applied_all(), "an earlier entry could repair the row");
         let outcome = match self.machine.look_up(&request.origin) {
             SessionLookup::Never => WriteOutcome::Failed(CommandFailure::RowDamaged),
             SessionLookup::Answered(outcome) => outcome.clone(),

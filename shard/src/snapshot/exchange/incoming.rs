@@ -120,6 +120,11 @@ impl IncomingTransfers {
             return out.push(Action::Send(from, message));
         }
         let Offer { transfer, group, to, term, position, .. } = offer;
+        debug_assert!(self.receivers.len() < self.incoming_max, "incoming transfers are limited");
+        debug_assert!(
+            self.receivers.values().all(|it| it.offer().group != group),
+            "a group receives one snapshot at a time"
+        );
         self.receivers.insert(key, Receiver::new(offer, from, self.bounds, now));
         self.show();
         let event = SnapshotEvent::Offered { group, transfer, from, to, term, position };

@@ -382,6 +382,10 @@ impl OutgoingTransfers {
             else {
                 break;
             };
+            debug_assert!(
+                !self.running.values().any(|it| it.order.is_for_same(&order)),
+                "a follower gets one snapshot at a time"
+            );
             self.last_number += 1;
             let transfer = TransferId { boot: self.boot, number: self.last_number };
             let running = ActiveTransfer {

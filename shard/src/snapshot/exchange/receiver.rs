@@ -252,6 +252,7 @@ impl Receiver {
         if self.written < summary.chunks {
             return Vec::new();
         }
+        debug_assert_eq!(self.next, summary.chunks, "all chunks have arrived");
         let summary = summary.clone();
         self.phase = Phase::Verifying(summary.clone());
         vec![ReceiverAction::Verify(summary)]

@@ -159,6 +159,7 @@ impl Sender {
         self.kept_bytes += kept.rows.len();
         let message = self.chunk(&kept);
         self.kept.push_back(kept);
+        debug_assert!(self.kept.len() <= self.bounds.window_chunks.max(1), "chunks fit the window");
         message
     }
 

@@ -10,7 +10,6 @@
 //! | `node` | the bytes of a node |
 //! | `tree` | a collection that is open: reading it |
 //! | `edit` | changing its trees |
-//! | `items` | reading many items |
 //!
 //! Invariants:
 //!
@@ -21,7 +20,6 @@
 
 mod edit;
 mod head;
-mod items;
 mod node;
 #[cfg(test)]
 mod tests;
@@ -30,4 +28,7 @@ mod tree;
 pub(crate) use head::Head;
 pub use head::Kind;
 pub(crate) use node::Node;
-pub use tree::{Collection, Item, Saved, Source, Tree};
+pub use tree::{Collection, CollectionWrite, Item, Source, Tree};
+
+#[doc(hidden)]
+pub use crate::compat::in_collection::*;

@@ -1,10 +1,15 @@
-//! What the replicas of a lane hold.
+//! The memory and the logs that the replicas of a lane hold, and the size to which logs are compacted when they are too
+//! large together: the largest first.
+//!
+//! Logs are counted in size classes of powers of two, so that reporting a thousand groups costs no more than one. Logs
+//! below the limit are kept whole: a shard with few writes does not lose the log that its disconnected follower needs
+//! because other shards are busy.
+//!
+//! What is absent: compacting (`replica::compaction`), and the limit for the total (`shared`).
 
-use super::log_sizes::LogSizes;
-
-/// The resources that one replica holds: see [`Load`].
+/// The resources that one replica holds: see [`LaneLoad`].
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct ReplicaLoad {
     pub(crate) pressure_bytes: u64,
     pub(crate) memtable_bytes: u64,
     pub(crate) log_bytes: u64,
@@ -14,7 +19,7 @@ pub(crate) struct Held {
 
 /// The resources that all groups of a lane hold.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Load {
+pub(crate) struct LaneLoad {
     /// The need for a checkpoint: see [`Replica::checkpoint_pressure_bytes`](crate::Replica::checkpoint_pressure_bytes).
     pub(crate) pressure_bytes: u64,
     /// Rows in memtables.
@@ -27,9 +32,9 @@ pub(crate) struct Load {
     pub(crate) stalled: u64,
 }
 
-impl Load {
+impl LaneLoad {
     /// Counts one more replica.
-    pub(crate) fn include(&mut self, held: &Held) {
+    pub(crate) fn include(&mut self, held: &ReplicaLoad) {
         self.pressure_bytes += held.pressure_bytes;
         self.memtable_bytes += held.memtable_bytes;
         self.logs.count(held.log_bytes);
@@ -37,8 +42,8 @@ impl Load {
         self.stalled += u64::from(held.is_stalled);
     }
 
-    /// Takes back [`Load::include`].
-    pub(crate) fn exclude(&mut self, held: &Held) {
+    /// Takes back [`LaneLoad::include`].
+    pub(crate) fn exclude(&mut self, held: &ReplicaLoad) {
         self.pressure_bytes -= held.pressure_bytes;
         self.memtable_bytes -= held.memtable_bytes;
         self.logs.discount(held.log_bytes);
@@ -47,16 +52,134 @@ impl Load {
     }
 }
 
-impl std::ops::Add for Load {
-    type Output = Load;
+impl std::ops::Add for LaneLoad {
+    type Output = LaneLoad;
 
-    fn add(self, other: Load) -> Load {
-        Load {
+    fn add(self, other: LaneLoad) -> LaneLoad {
+        LaneLoad {
             pressure_bytes: self.pressure_bytes + other.pressure_bytes,
             memtable_bytes: self.memtable_bytes + other.memtable_bytes,
             logs: self.logs + other.logs,
             log_cache_bytes: self.log_cache_bytes + other.log_cache_bytes,
             stalled: self.stalled + other.stalled,
+        }
+    }
+}
+
+/// Sizes below this share the first class.
+const FIRST_CLASS_BYTES: u64 = 64 << 10;
+/// The last class begins at 32 TiB.
+const CLASSES: usize = 30;
+
+/// Sizes of logs, by class.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogSizes {
+    counts: [u64; CLASSES],
+    bytes: [u64; CLASSES],
+}
+
+fn class_of(bytes: u64) -> usize {
+    let class = (bytes / FIRST_CLASS_BYTES).checked_ilog2().map_or(0, |power| power + 1);
+    (class as usize).min(CLASSES - 1)
+}
+
+impl LogSizes {
+    /// Adds one log.
+    pub(crate) fn count(&mut self, bytes: u64) {
+        self.counts[class_of(bytes)] += 1;
+        self.bytes[class_of(bytes)] += bytes;
+    }
+
+    /// Removes one log that was added with this size.
+    pub(crate) fn discount(&mut self, bytes: u64) {
+        self.counts[class_of(bytes)] -= 1;
+        self.bytes[class_of(bytes)] -= bytes;
+    }
+
+    /// The total size of all logs.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.bytes.iter().sum()
+    }
+
+    /// The number of logs.
+    pub(crate) fn groups(&self) -> u64 {
+        self.counts.iter().sum()
+    }
+
+    /// The limit for each log so that all together hold no more than `bytes_max`. Logs of one class
+    /// are treated alike: the limit is never too high, and too low by at most the bytes that the
+    /// smallest logs of its class leave unused.
+    pub(crate) fn limit_bytes(&self, bytes_max: u64) -> u64 {
+        if self.total_bytes() <= bytes_max {
+            return u64::MAX;
+        }
+        let (mut groups, mut below) = (self.groups(), 0);
+        for class in 0..CLASSES {
+            if groups == 0 {
+                break;
+            }
+            // Each log of this class and above is compacted to this size.
+            let line = bytes_max.saturating_sub(below) / groups;
+            let end = FIRST_CLASS_BYTES << class;
+            if line < end {
+                return line;
+            }
+            groups -= self.counts[class];
+            below += self.bytes[class];
+        }
+        u64::MAX
+    }
+}
+
+impl std::ops::Add for LogSizes {
+    type Output = LogSizes;
+
+    fn add(mut self, other: LogSizes) -> LogSizes {
+        for class in 0..CLASSES {
+            self.counts[class] += other.counts[class];
+            self.bytes[class] += other.bytes[class];
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn sizes(logs: &[u64]) -> LogSizes {
+        logs.iter().fold(LogSizes::default(), |mut sizes, bytes| {
+            sizes.count(*bytes);
+            sizes
+        })
+    }
+
+    fn cut(logs: &[u64], line: u64) -> u64 {
+        logs.iter().map(|bytes| line.min(*bytes)).sum()
+    }
+
+    #[test]
+    fn the_largest_logs_are_limited_and_small_ones_are_kept() {
+        let mut logs = vec![100 << 10; 50];
+        logs.push(1 << 30);
+        let line = sizes(&logs).limit_bytes(64 << 20);
+        assert!(line > 50 << 20, "{line}");
+        assert!(cut(&logs, line) <= 64 << 20);
+        assert_eq!(sizes(&logs).limit_bytes(2 << 30), u64::MAX, "all fit");
+        assert_eq!(sizes(&[]).limit_bytes(0), u64::MAX);
+        assert_eq!(sizes(&[1, 1 << 40]).limit_bytes(0), 0);
+    }
+
+    proptest! {
+        #[test]
+        fn logs_at_the_limit_fit_the_budget(
+            logs in proptest::collection::vec(0u64..1 << 36, 0..100),
+            bytes_max in 0u64..1 << 40,
+        ) {
+            let line = sizes(&logs).limit_bytes(bytes_max);
+            prop_assert!(cut(&logs, line) <= bytes_max);
+            prop_assert_eq!(sizes(&logs).total_bytes(), logs.iter().sum::<u64>());
         }
     }
 }

@@ -1,22 +1,32 @@
-//! Replicas that begin and end on a node while it runs.
+//! The lifecycle of the replicas on a node: creating them, recovering them at a restart, and removing them.
 //!
-//! A leader adds a learner to its group and sends it messages. This node has no such replica and
-//! says so; the leader then orders its birth. A replica that learns from a member that it was removed
-//! ends, and its data are deleted. [`Lifecycle`] decides, without IO; [`service`] carries that out.
+//! A leader adds a learner to its group and sends it messages. This node replies that it has no such replica, and the
+//! leader orders its creation. A replica that learns from a member that it was removed stops, and its data are deleted.
+//! [`Lifecycle`] makes these decisions, without IO.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `service` | the thread that carries out the decisions |
+//! | `inventory` | the replicas that have ever existed in a data directory |
+//! | `creation_record` | the first record of a replica in the journal |
+//! | `recovery` | from the data on disk to a replica that can start |
 //!
 //! Invariants:
 //!
-//! * The inventory that allows a birth or records a death is durable before either is carried out.
-//! * A group's next replica begins only after journal and store have reported the end of the last.
+//! * The inventory that records a creation or a removal is durable before either is carried out.
+//! * A group's next replica is created only after journal and store have reported the removal of the last one.
 //!
 //! What is absent: why replicas come and go (`replica::membership`).
 
+pub mod creation_record;
+pub mod inventory;
+pub mod recovery;
 mod service;
 
 pub use service::{LifecycleHandle, LifecycleOptions, LifecycleService, SaveInventory};
 
 use crate::descriptor::NodeId;
-use crate::inventory::{Inventory, Presence};
+use crate::lifecycle::inventory::{Inventory, Presence};
 use crate::machine::ShardMeta;
 use crate::members::{ReplicaNews, ReplicaNote};
 use flotilla_mutation::{Mutation, planted};
@@ -53,7 +63,7 @@ impl LifecycleStep {
 
 /// The end of a replica: what is still under way.
 #[derive(Clone, Copy, Debug, Default)]
-struct Ending {
+struct PendingRemoval {
     journal_done: bool,
     store_done: bool,
 }
@@ -62,7 +72,7 @@ struct Ending {
 #[derive(Debug, Default)]
 pub struct Lifecycle {
     inventory: Inventory,
-    ending: BTreeMap<GroupId, Ending>,
+    ending: BTreeMap<GroupId, PendingRemoval>,
 }
 
 impl Lifecycle {
@@ -123,7 +133,7 @@ impl Lifecycle {
         }
         self.inventory.found(group, replica);
         self.inventory.end(group);
-        self.ending.insert(group, Ending::default());
+        self.ending.insert(group, PendingRemoval::default());
         Some(LifecycleStep::End(group))
     }
 
@@ -142,7 +152,7 @@ impl Lifecycle {
         self.part_done(group, |ending| ending.store_done = true);
     }
 
-    fn part_done(&mut self, group: GroupId, done: impl FnOnce(&mut Ending)) {
+    fn part_done(&mut self, group: GroupId, done: impl FnOnce(&mut PendingRemoval)) {
         let Some(ending) = self.ending.get_mut(&group) else { return };
         done(ending);
         if ending.journal_done && ending.store_done {

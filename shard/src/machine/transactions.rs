@@ -6,13 +6,13 @@
 //! * A transaction writes rows only with the step that ends its locks, and never has locks again afterwards. So
 //!   repeated and late steps change nothing.
 //! * A transaction commits only with the lock of its anchor key, and never gets that lock again once it has lost it. Before
-//!   format 20 the leader sees to it (`replica::stray_locks`).
+//!   format 20 the leader sees to it (`replica::locks`).
 //! * Once the anchor has decided, nothing refuses the rows: they need neither room nor the rows before them.
 //! * The anchor keeps the rows of the other shards until all have them.
 //!
 //! What is absent: the order of the steps (the router's), and time (`replica::locks`).
 
-use super::run::{ATOMIC_BYTES_MAX, Expires, Missing, Run};
+use super::execution::{ATOMIC_BYTES_MAX, Execution, MissingRows, ResolvedExpiry};
 use super::sessions::SessionLookup;
 use super::{Fetched, Machine, Transactions};
 use crate::command::{
@@ -54,10 +54,11 @@ impl Machine {
     pub(super) fn transaction_step(
         &mut self,
         command: &Command,
-        (write, step): (&Write, &TransactionStep),
+        write: &Write,
+        step: &TransactionStep,
         stamp_ms: u64,
         fetched: &Fetched,
-    ) -> Result<WriteOutcome, Missing> {
+    ) -> Result<WriteOutcome, MissingRows> {
         if !self.is_for_this_shard(write, step) {
             return Ok(WriteOutcome::Failed(CommandFailure::OutOfRange));
         }
@@ -66,8 +67,10 @@ impl Machine {
                 if let Some(refused) = self.lock_refusal(write, lock) {
                     return Ok(refused);
                 }
-                let mut run = Run::new(&self.shard, fetched, stamp_ms, command.value_bytes_max);
-                let (outcome, has_met_lost) = (run.write(write)?, run.has_met_lost());
+                let mut execution =
+                    Execution::new(&self.shard, fetched, stamp_ms, command.value_bytes_max);
+                let (outcome, has_met_lost) = (execution.write(write)?, execution.has_met_lost());
+                debug_assert!(!self.is_locked_for(write), "locks are exclusive");
                 // Also if it fails: on other replicas the rows may be sound.
                 self.transactions.lock(lock);
                 self.note_name(&lock.transaction.name, stamp_ms);
@@ -78,7 +81,7 @@ impl Machine {
                 }
             }
             TransactionStep::Commit { id, rows, owed, reply } => {
-                self.commit(&command.origin, *id, (rows, owed, reply), stamp_ms)
+                self.commit(&command.origin, *id, rows, owed, reply, stamp_ms)
             }
             TransactionStep::Resolve { name } => {
                 self.transactions.unlock(TransactionId::of(name));
@@ -185,7 +188,9 @@ impl Machine {
         &mut self,
         origin: &Origin,
         id: TransactionId,
-        (rows, owed, reply): (&[NewRow], &Decision, &WriteOutcome),
+        rows: &[NewRow],
+        owed: &Decision,
+        reply: &WriteOutcome,
         stamp_ms: u64,
     ) -> WriteOutcome {
         let is_aborted = self.lacks_anchor(id) && !planted(Mutation::CommitWithoutAnchor);
@@ -201,6 +206,7 @@ impl Machine {
         let Some(transaction) = transaction.filter(|_| has_room && !is_mistaken) else {
             return ABORTED;
         };
+        debug_assert!(!self.transactions.locks().has(id), "rows are written when the locks end");
         self.store(owed.version, rows, stamp_ms);
         if !owed.rows.is_empty() && !planted(Mutation::ForgetOwedRows) {
             self.transactions.owe(transaction, stamp_ms, owed.clone());
@@ -216,10 +222,10 @@ impl Machine {
         }
         let mut changes = Vec::with_capacity(rows.len());
         for NewRow { key, value, expiry, kind } in rows.iter().cloned() {
-            let (value, expires_at_ms) = match (value, Expires::of(expiry, None, stamp_ms)) {
-                (Some(value), Expires::Never) => (value, None),
-                (Some(value), Expires::At(at_ms)) => (value, Some(at_ms)),
-                (None, _) | (_, Expires::Passed) => {
+            let (value, expires_at_ms) = match (value, ResolvedExpiry::of(expiry, None, stamp_ms)) {
+                (Some(value), ResolvedExpiry::Never) => (value, None),
+                (Some(value), ResolvedExpiry::At(at_ms)) => (value, Some(at_ms)),
+                (None, _) | (_, ResolvedExpiry::Passed) => {
                     changes.push(RowChange::Delete { key });
                     continue;
                 }
@@ -233,9 +239,9 @@ impl Machine {
     }
 }
 
-impl Run<'_> {
+impl Execution<'_> {
     /// Reads what a transaction needs of the keys that it locks.
-    pub(super) fn read_locked(&self, lock: &Lock) -> Result<WriteOutcome, Missing> {
+    pub(super) fn read_locked(&self, lock: &Lock) -> Result<WriteOutcome, MissingRows> {
         let guards_hold = self.hold(&lock.guards)?;
         let rows = self.all_present(&lock.reads)?;
         let (version, value_bytes_max) = (self.version_before(), self.value_bytes_max);

@@ -1,4 +1,4 @@
-//! Calls: the programs of clients that this replica, as leader, has run.
+//! Calls: scripts and commands on collections, which the leader executes before it proposes their effects.
 //!
 //! ```text
 //! waiting ──> running ──> proposed ──> answered
@@ -6,37 +6,38 @@
 //!    └───────────┴────────────┘  a key that was read has changed meanwhile
 //! ```
 //!
-//! Calls that wait together are run one after the other on the rows of one moment, and leave as one
-//! entry. The next ones are run when that is applied. So a key that all clients use costs no conflict.
-//! Other writes go on meanwhile; if they change what was read, the entry has no effect, and the calls are
-//! run again. When that happens repeatedly, the other writes wait for a moment.
+//! This is optimistic concurrency control. Calls that wait together run as a batch, one after the other on an overlay
+//! over one version of the rows, and are proposed as one entry. The next batch starts when that entry is applied, so
+//! calls on a hot key do not conflict with each other. Other writes go on meanwhile; if one changes a key that the batch
+//! has read, the entry has no effect and the calls run again. After repeated conflicts other writes are held back briefly.
+//!
+//! A client whose connection broke retries its call, and the first attempt may still be running, or even arrive later.
+//! The reply of a call that has written is in the log, so any replica recognizes the retry. A call that has written
+//! nothing is answered without the log, and only its leader remembers the reply ([`UnloggedReplies`]).
 //!
 //! Invariants:
 //!
-//! * A call has its effect once: before it is run, the calls proposed before are applied, and a repetition
-//!   gets the first reply, or takes the place of an attempt that was not answered yet: see `repeats`.
-//! * A result counts only for the replica that ordered it, in the same leadership.
-//! * Calls that wrote nothing are answered at once only if this replica had a lease when they were started.
-//! * Long calls are run by themselves. Other writes wait for one only after it was in vain repeatedly, and for
-//!   half a second at most.
+//! * A call takes effect at most once. It runs only after the calls proposed before it are applied, and a retry gets the
+//!   first reply, or replaces an attempt that was not answered yet. Once an attempt is answered, no other takes effect.
+//! * The result of a batch counts only for the replica that started it, and only in the same term.
+//! * Calls that wrote nothing are answered at once only if this replica had a lease when they started.
+//! * A long call runs in a batch of its own. Other writes wait for it only after repeated conflicts, and for half a
+//!   second at most.
 //!
-//! What is absent: the programs (the engine's).
-
-mod repeats;
+//! What is absent: the interpreter ([`RunCalls`](crate::calls::RunCalls)), and the session table (`machine::sessions`).
 
 use super::Replica;
-use crate::calls::{CallBatch, CallEnd, CallsRan, NO_INTERPRETER};
+use crate::calls::{CallBatch, CallBatchResult, CallEnd, NO_INTERPRETER};
 use crate::command::{Call, CalledRow, CommandFailure, Origin, Write, WriteOutcome};
 use crate::format::FORMAT_10;
-use crate::machine::TrialClock;
-use crate::machine::sessions::SessionLookup;
+use crate::machine::OverlayClock;
+use crate::machine::sessions::{SessionLookup, SessionTable};
 use crate::replica::effects::{Effects, Now, answer, refuse};
-use crate::replica::state::calls::{Batch, Calls, Proposed};
 use crate::request::{Answer, Operation, Refusal, Request};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_raft::{Index, Position, Time};
-use std::collections::BTreeSet;
+use flotilla_raft::{Index, Position, Term, Time};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,10 +69,146 @@ const RISE_MARGIN: Duration = Duration::from_secs(2);
 /// reaches the next one on the node.
 const SERIAL_BITS: u32 = 40;
 
+/// Longer replies are not kept. Scripts that lock or claim something have short ones.
+const REPLY_BYTES_MAX: u64 = 1 << 10;
+
 fn call_of(request: &Request) -> &Call {
     match &request.operation {
         Operation::Write(Write::Call(call)) => call,
         other => unreachable!("{other:?} is no call"),
+    }
+}
+
+/// The replies that a leader has given without an entry in the log, in its present term.
+#[derive(Default)]
+struct UnloggedReplies {
+    term: Term,
+    replies: SessionTable,
+}
+
+impl UnloggedReplies {
+    /// The call of `origin` was answered with `outcome`.
+    fn record(&mut self, now: Time, term: Term, origin: &Origin, outcome: &WriteOutcome) {
+        if self.term != term {
+            *self = UnloggedReplies { term, replies: SessionTable::default() };
+        }
+        let is_short = outcome.payload_bytes() <= REPLY_BYTES_MAX;
+        if is_short && self.replies.look_up(origin) == SessionLookup::Never {
+            self.replies.record(origin, now.0 / 1_000_000, outcome);
+        }
+    }
+
+    /// The reply to an earlier attempt.
+    pub(super) fn find(&self, term: Term, origin: &Origin) -> Option<&WriteOutcome> {
+        match self.replies.look_up(origin) {
+            SessionLookup::Answered(outcome) if self.term == term => Some(outcome),
+            _ => None,
+        }
+    }
+}
+
+/// The calls of this leader.
+#[derive(Default)]
+pub(super) struct Calls {
+    pub(super) waiting: VecDeque<Request>,
+    /// Those that take long, until some others have ended.
+    long: VecDeque<Request>,
+    running: BTreeMap<u64, RunningBatch>,
+    /// By the position of their entries. After a change of leader later ones may have lower indices.
+    proposed: BTreeMap<(Index, Term), ProposedBatch>,
+    /// The number of batches so far.
+    pub(super) batches: u64,
+    unlogged: UnloggedReplies,
+    /// Attempts in vain since the last success, of short and of long calls.
+    conflicts: [u32; 2],
+    /// Other writes wait until then; true: for a long call.
+    held_until: Option<(Time, bool)>,
+}
+
+/// Calls that are being run.
+struct RunningBatch {
+    requests: Vec<Request>,
+    begun: Time,
+    is_long: bool,
+    /// The leadership, and the end of its log, when they were started.
+    term: Term,
+    last: Index,
+    /// Everything in the log was applied then.
+    is_exact: bool,
+    /// There was a lease then.
+    is_current: bool,
+    /// Some were refused meanwhile: the others have to be run again.
+    is_void: bool,
+    /// Of the rows.
+    generation: u64,
+    /// The version of the range and the last restore. Rows that come back keep their versions, but collections get
+    /// other numbers: no guard notices that.
+    arrivals: (u64, u64),
+}
+
+/// Calls whose entry is in the log.
+struct ProposedBatch {
+    begun: Time,
+    is_long: bool,
+    answers: Vec<(Request, Bytes)>,
+}
+
+impl Calls {
+    /// True if a request waits for its reply.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+            || !self.long.is_empty()
+            || !self.running.is_empty()
+            || !self.proposed.is_empty()
+    }
+
+    /// True if the next batch has to wait for the last one, or until it is certain which calls took effect.
+    fn is_busy(&self, term: Term) -> bool {
+        self.running.values().any(|batch| !batch.is_long)
+            || self.proposed.keys().any(|(_, of)| *of == term)
+    }
+
+    fn take_all(&mut self) -> Vec<Request> {
+        let running = std::mem::take(&mut self.running).into_values();
+        let running = running.flat_map(|batch| batch.requests);
+        let all = self.waiting.drain(..).chain(self.long.drain(..)).chain(running).collect();
+        self.held_until = None;
+        all
+    }
+
+    /// Drops the earlier attempts at a call that begins now.
+    fn replace_earlier(&mut self, request: &Request, effects: &mut Effects) {
+        for earlier in take_earlier(&request.origin, &mut self.long, &mut self.running) {
+            let refusal = Refusal::Timeout { maybe_committed: true };
+            refuse(earlier.reply, earlier.permit, refusal, effects);
+        }
+    }
+
+    fn long_calls(&self) -> usize {
+        self.running.values().filter(|batch| batch.is_long).count()
+    }
+
+    /// A snapshot has replaced everything through `index`: whether it contains their effects is unknown.
+    pub(super) fn abandon_through(&mut self, index: Index, effects: &mut Effects) {
+        while self.proposed.keys().next().is_some_and(|(first, _)| *first <= index) {
+            let answers = self.proposed.pop_first().map(|(_, first)| first.answers);
+            for (request, _) in answers.into_iter().flatten() {
+                let refusal = Refusal::Timeout { maybe_committed: true };
+                refuse(request.reply, request.permit, refusal, effects);
+            }
+        }
+    }
+
+    /// Completes all calls: see [`Replica::close`].
+    pub(super) fn refuse_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
+        for request in self.take_all() {
+            refuse(request.reply, request.permit, refusal.clone(), effects);
+        }
+        let proposed = std::mem::take(&mut self.proposed).into_values();
+        for (request, _) in proposed.flat_map(|proposed| proposed.answers) {
+            let refusal = Refusal::Timeout { maybe_committed: true };
+            refuse(request.reply, request.permit, refusal, effects);
+        }
     }
 }
 
@@ -112,14 +249,14 @@ impl Replica {
             // The writes that are under way see to it that this comes true.
             return;
         }
-        while self.long_calls() < LONG_MAX
+        while self.calls.long_calls() < LONG_MAX
             && let Some(request) = self.calls.long.pop_front()
         {
             if let Some(request) = self.new_call(now, request, effects) {
                 self.run_calls(now, vec![request], true, effects);
             }
         }
-        let is_for_long = held.is_some_and(|(_, is_long)| is_long) && self.long_calls() > 0;
+        let is_for_long = held.is_some_and(|(_, is_long)| is_long) && self.calls.long_calls() > 0;
         if self.calls.is_busy(self.raft.term()) || is_for_long {
             return;
         }
@@ -135,7 +272,7 @@ impl Replica {
                 continue;
             }
             if let Some(request) = self.new_call(now, request, effects) {
-                self.replace_earlier(&request, effects);
+                self.calls.replace_earlier(&request, effects);
                 requests.push(request);
             }
         }
@@ -150,7 +287,9 @@ impl Replica {
     /// True while nothing may be proposed: for a backup, until memtables are merged, or until it is known which keys
     /// have left.
     fn holds_calls(&self, now: &Now) -> bool {
-        self.holds_writes(now) || self.is_giving_keys() || self.holds_calls_for_store(now)
+        self.holds_writes_for_backup(now)
+            || self.is_giving_keys()
+            || self.holds_calls_for_store(now)
     }
 
     /// The request, unless it can be answered already.
@@ -181,15 +320,6 @@ impl Replica {
         None
     }
 
-    /// Drops the earlier attempts at a call that begins now.
-    fn replace_earlier(&mut self, request: &Request, effects: &mut Effects) {
-        let Calls { long, running, .. } = &mut self.calls;
-        for earlier in repeats::take_earlier(&request.origin, long, running) {
-            let refusal = Refusal::Timeout { maybe_committed: true };
-            refuse(earlier.reply, earlier.permit, refusal, effects);
-        }
-    }
-
     fn run_calls(
         &mut self,
         now: &Now,
@@ -197,12 +327,19 @@ impl Replica {
         is_long: bool,
         effects: &mut Effects,
     ) {
+        debug_assert!(self.leads_settled(), "only a settled leader runs calls");
+        match is_long {
+            true => debug_assert_eq!(requests.len(), 1, "a long call runs by itself"),
+            false => {
+                debug_assert!(!self.calls.is_busy(self.raft.term()), "earlier calls are applied")
+            }
+        }
         let mut calls: Vec<_> = requests.iter().map(|request| call_of(request).clone()).collect();
         calls.iter_mut().for_each(|call| self.decide_absences(&mut call.guards));
         let now_ms = self.stamp_ms(now);
-        let clock = TrialClock {
+        let clock = OverlayClock {
             now_ms,
-            begun_nanos: self.expiring.clock.begun_nanos(),
+            begun_nanos: self.expiry.clock.begun_nanos(),
             revealed_ms: self.machine.revealed_ms(now_ms),
             shift_ms: self.shift_ms(now),
         };
@@ -235,7 +372,7 @@ impl Replica {
             .lease_read(now.time)
             .is_some_and(|index| index <= self.apply_queue.applied().index);
         let (begun, is_void, generation) = (now.time, false, self.machine.shard().generation());
-        let batch = Batch {
+        let batch = RunningBatch {
             requests,
             begun,
             is_long,
@@ -259,7 +396,7 @@ impl Replica {
         &mut self,
         now: &Now,
         serial: u64,
-        ran: Option<CallsRan>,
+        ran: Option<CallBatchResult>,
         effects: &mut Effects,
     ) {
         // Missing: its requests were refused when the leadership ended, or after `RUN_MAX`.
@@ -277,7 +414,7 @@ impl Replica {
             batch.requests.into_iter().rev().for_each(|it| self.calls.waiting.push_front(it));
             return;
         }
-        if let Some(error) = ran.damage.as_ref().filter(|_| self.has_others()) {
+        if let Some(error) = ran.damage.as_ref().filter(|_| self.has_other_voters()) {
             // Other replicas can run them. If the rows were replaced meanwhile, this one runs them again.
             batch.requests.into_iter().rev().for_each(|it| self.calls.waiting.push_front(it));
             self.rows_damaged(now, batch.generation, error, effects);
@@ -297,7 +434,7 @@ impl Replica {
     fn ended_calls(
         &mut self,
         now: &Now,
-        batch: &mut Batch,
+        batch: &mut RunningBatch,
         ends: Vec<CallEnd>,
         is_damaged: bool,
         effects: &mut Effects,
@@ -363,12 +500,13 @@ impl Replica {
     fn conclude_calls(
         &mut self,
         now: &Now,
-        batch: &Batch,
-        ran: CallsRan,
+        batch: &RunningBatch,
+        ran: CallBatchResult,
         answers: Vec<(Request, Bytes)>,
         effects: &mut Effects,
     ) {
-        let CallsRan { mut called, stores, meets_unlogged, reads_ranges, rewritten, .. } = ran;
+        let CallBatchResult { mut called, stores, meets_unlogged, reads_ranges, rewritten, .. } =
+            ran;
         let was_alone = batch.is_exact && self.raft.last().index == batch.last;
         let stores = stores && called.rows.iter().any(|(_, row)| *row != CalledRow::Deleted);
         // Its repetitions go to another shard, which would not know what this one has done.
@@ -382,7 +520,7 @@ impl Replica {
         } else if (reads_ranges && !called.rows.is_empty() && !was_alone)
             || rewritten.iter().any(|key| self.may_be_watched(key))
         {
-            self.call_again(now, (batch.is_long, batch.begun), answers);
+            self.retry_calls(now, batch.is_long, batch.begun, answers);
         } else if stores && now.conditions.is_disk_full {
             for (request, _) in answers {
                 refuse(request.reply, request.permit, Refusal::DiskFull, effects);
@@ -395,18 +533,15 @@ impl Replica {
                 called.guards.clear();
             }
             let write = Write::Called(Box::new(called));
-            self.propose_called(now, (batch.is_long, batch.begun), write, answers, effects);
+            self.propose_call_effects(now, batch.is_long, batch.begun, write, answers, effects);
         }
     }
 
-    fn long_calls(&self) -> usize {
-        self.calls.running.values().filter(|batch| batch.is_long).count()
-    }
-
-    fn propose_called(
+    fn propose_call_effects(
         &mut self,
         now: &Now,
-        (is_long, begun): (bool, Time),
+        is_long: bool,
+        begun: Time,
         write: Write,
         answers: Vec<(Request, Bytes)>,
         effects: &mut Effects,
@@ -415,7 +550,9 @@ impl Replica {
         match self.propose_unshifted(now, &write) {
             Ok(Position { index, term }) => {
                 self.share.take(answers.len(), write.payload_bytes());
-                self.calls.proposed.insert((index, term), Proposed { begun, is_long, answers });
+                self.calls
+                    .proposed
+                    .insert((index, term), ProposedBatch { begun, is_long, answers });
             }
             Err(error) => {
                 let refusal = self.write_refusal(error);
@@ -427,10 +564,11 @@ impl Replica {
     }
 
     /// What the calls have read has changed: they are run again.
-    fn call_again(
+    fn retry_calls(
         &mut self,
         now: &Now,
-        (is_long, begun): (bool, Time),
+        is_long: bool,
+        begun: Time,
         answers: Vec<(Request, Bytes)>,
     ) {
         self.needs_turn = true;
@@ -455,7 +593,8 @@ impl Replica {
     ) {
         while let Some(own) = self.calls.proposed.keys().next().copied()
             && own.0 <= position.index
-            && let Some(Proposed { begun, is_long, answers }) = self.calls.proposed.remove(&own)
+            && let Some(ProposedBatch { begun, is_long, answers }) =
+                self.calls.proposed.remove(&own)
         {
             self.needs_turn = true;
             match outcome {
@@ -477,7 +616,7 @@ impl Replica {
                     WriteOutcome::Batch { written: false, .. }
                     | WriteOutcome::Failed(CommandFailure::Locked),
                 ) => {
-                    self.call_again(now, (is_long, begun), answers);
+                    self.retry_calls(now, is_long, begun, answers);
                 }
                 _ => {
                     let failure = match outcome {
@@ -488,17 +627,6 @@ impl Replica {
                         answer_call(request, WriteOutcome::Failed(failure), effects);
                     }
                 }
-            }
-        }
-    }
-
-    /// A snapshot has replaced everything through `index`: whether it contains their effects is unknown.
-    pub(super) fn pass_calls(&mut self, index: Index, effects: &mut Effects) {
-        while self.calls.proposed.keys().next().is_some_and(|(first, _)| *first <= index) {
-            let answers = self.calls.proposed.pop_first().map(|(_, first)| first.answers);
-            for (request, _) in answers.into_iter().flatten() {
-                let refusal = Refusal::Timeout { maybe_committed: true };
-                refuse(request.reply, request.permit, refusal, effects);
             }
         }
     }
@@ -542,7 +670,7 @@ impl Replica {
             late.extend(expired.map(|request| (request, false)));
             batch.is_void |= late.len() > count;
         }
-        let is_stuck = |batch: &Batch| {
+        let is_stuck = |batch: &RunningBatch| {
             now.time >= batch.begun + if batch.is_long { RUN_MAX } else { BATCH_MAX }
         };
         let running = self.calls.running.iter();
@@ -562,22 +690,38 @@ impl Replica {
             refuse(request.reply, request.permit, refusal, effects);
         }
     }
-
-    /// Completes all calls: see [`Replica::close`].
-    pub(super) fn refuse_calls(&mut self, refusal: &Refusal, effects: &mut Effects) {
-        for request in self.calls.take_all() {
-            refuse(request.reply, request.permit, refusal.clone(), effects);
-        }
-        let proposed = std::mem::take(&mut self.calls.proposed).into_values();
-        for (request, _) in proposed.flat_map(|proposed| proposed.answers) {
-            let refusal = Refusal::Timeout { maybe_committed: true };
-            refuse(request.reply, request.permit, refusal, effects);
-        }
-    }
 }
 
 pub(super) fn answer_call(request: Request, outcome: WriteOutcome, effects: &mut Effects) {
     let Request { reply, permit, .. } = request;
     drop(permit);
     answer(reply, Ok(Answer::Written(outcome)), effects);
+}
+
+/// Takes earlier attempts of the call `origin` out of `long`, and of those in `running`, which then have no
+/// effect. Attempts that do not take long are never under way when another one begins.
+fn take_earlier(
+    origin: &Origin,
+    long: &mut VecDeque<Request>,
+    running: &mut BTreeMap<u64, RunningBatch>,
+) -> Vec<Request> {
+    let Origin { session, session_born_ms, sequence, .. } = *origin;
+    let is_same = |request: &Request| {
+        let other = &request.origin;
+        (other.session, other.session_born_ms, other.sequence)
+            == (session, session_born_ms, sequence)
+    };
+    let mut earlier = Vec::new();
+    if session == 0 {
+        return earlier;
+    }
+    while let Some(at) = long.iter().position(is_same) {
+        earlier.extend(long.remove(at));
+    }
+    for batch in running.values_mut().filter(|batch| batch.is_long) {
+        let count = earlier.len();
+        earlier.extend(batch.requests.extract_if(.., |request| is_same(request)));
+        batch.is_void |= earlier.len() > count;
+    }
+    earlier
 }

@@ -1,34 +1,42 @@
 //! The leader's part in transactions: requests wait here for locks, and transactions that take too long are reported.
 //!
-//! Reads go by the locks that are applied. Writes go by those at the end of the log, where they will be applied: so a
-//! key passes from one transaction to the next without a wait for the disk in between.
+//! Reads are checked against the locks that are applied. Writes are checked against the locks as of the end of the log,
+//! where they will be applied. So a key passes from one transaction to the next without a disk write in between.
+//!
+//! Keys may change shards while they are locked. A merge may bring a transaction's anchor key, without its lock, into a
+//! shard where the transaction has other locks: it is aborted, and must not commit on the strength of those. A forced
+//! recovery may take locked keys or an anchor out of the range. From format 20 on the state machine has rules for both.
+//! Logs of earlier formats must be applied by the released rules, so there the leader reaches the same results by what it
+//! proposes. That also cleans up what an earlier release has left behind.
 //!
 //! Invariants:
 //!
 //! * A request that waits goes before all later locks on its keys.
 //! * A lock waits only for transactions that have locks in this shard. These wait only in shards with greater keys, so
-//!   there is no circle.
-//! * What ends a lock passes all that holds other writes back: they may be waiting for it.
-//! * Safety needs none of this but the wait of reads: the state machine refuses writes of locked keys.
+//!   there is no deadlock.
+//! * A step that releases locks bypasses everything that holds other writes back: those writes may be waiting for it.
+//! * Only the waiting of reads is needed for safety: the state machine itself refuses writes to locked keys.
 //!
-//! What is absent: resolving a transaction, which the router of this node does.
+//! What is absent: the effects of the steps (`machine::transactions`), and resolving overdue transactions (the router).
 
 use super::Replica;
-use super::calls::answer_call;
 use crate::command::{
-    Claim, CommandFailure, Lock, TransactionId, TransactionOutcome, TransactionStep, Write,
-    WriteOutcome,
+    Claim, CommandFailure, Lock, Origin, Transaction, TransactionId, TransactionOutcome,
+    TransactionStep, Write, WriteOutcome,
 };
+use crate::format::FORMAT_20;
 use crate::machine::Locks;
+use crate::replica::calls::answer_call;
 use crate::replica::effects::{Effects, Now, answer, refuse};
 use crate::replica::reads::ReadRequest;
-use crate::replica::reads::queue::AtLocks;
-use crate::replica::state::locking::{Due, InLog, Locking, Overdue, Waiter};
+use crate::replica::reads::queue::LockPolicy;
 use crate::request::{Answer, Operation, Refusal, Request};
 use flotilla_mutation::{Mutation, planted};
-use flotilla_raft::{Index, Time};
+use flotilla_raft::{Index, ProposeError, Time};
+use flotilla_storage::KeyRange;
 use std::cell::LazyCell;
-use std::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
 
 /// How often a leader looks at the age of unfinished transactions.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -46,6 +54,140 @@ const CALL_WAITS_MAX: Duration = Duration::from_millis(250);
 /// Stands for the calls that go first, among the transactions that requests wait for. No session has this id.
 const CALLS: TransactionId = TransactionId { session: 0, sequence: 0 };
 
+/// The locks in a leader's log that are not applied yet, and the requests that wait for locks. Reset when the
+/// leadership changes.
+#[derive(Default)]
+pub(super) struct LeaderLocks {
+    /// Steps that end locks, until the end of the turn.
+    pub(super) ends: VecDeque<Request>,
+    /// The steps in the log that are not applied yet.
+    steps: VecDeque<(Index, TransactionId)>,
+    /// Their transactions.
+    in_log: BTreeMap<TransactionId, UnappliedSteps>,
+    /// The locks that they take.
+    pub(super) proposed: Locks,
+    /// By the transaction that they wait for, in the order of their arrival.
+    waiting: BTreeMap<TransactionId, Vec<BlockedRequest>>,
+    /// When each unfinished transaction is reported, or was first.
+    overdue_at: BTreeMap<TransactionId, OverdueTimer>,
+    checked_at: Time,
+    /// The transaction that had locks for the longest time then, and since when.
+    oldest: Option<(Time, TransactionId)>,
+    /// Calls have waited for a lock that ends: no new one is taken until a batch with a higher number has run.
+    calls_first: Option<u64>,
+}
+
+/// The steps of one transaction that are not applied yet.
+#[derive(Clone, Copy, Default)]
+struct UnappliedSteps {
+    last: Index,
+    /// One of them ends its locks.
+    pub(super) ends: bool,
+}
+
+/// When an unfinished transaction is reported to the router next.
+struct OverdueTimer {
+    at: Time,
+    /// When this leader first saw the transaction.
+    seen_at: Time,
+    was_reported: bool,
+}
+
+/// A request that has met a lock.
+pub(super) enum BlockedRequest {
+    Write(Request),
+    Read(ReadRequest),
+}
+
+impl BlockedRequest {
+    fn is_call(&self) -> bool {
+        matches!(self.operation(), Operation::Write(Write::Call(_)))
+    }
+
+    fn operation(&self) -> &Operation {
+        match self {
+            BlockedRequest::Write(request) => &request.operation,
+            BlockedRequest::Read(read) => &read.operation,
+        }
+    }
+
+    fn entered(&self) -> Instant {
+        match self {
+            BlockedRequest::Write(request) => request.entered,
+            BlockedRequest::Read(read) => read.entered,
+        }
+    }
+
+    fn deadline(&self) -> Instant {
+        match self {
+            BlockedRequest::Write(request) => request.deadline,
+            BlockedRequest::Read(read) => read.deadline,
+        }
+    }
+}
+
+impl LeaderLocks {
+    /// True if a request waits for its reply.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.ends.is_empty() || !self.waiting.is_empty()
+    }
+
+    fn is_overdue(&self, id: TransactionId) -> bool {
+        self.overdue_at.get(&id).is_some_and(|due| due.was_reported)
+    }
+
+    /// The transaction that an earlier request waits for, if that also needs keys of `lock`. Requests for a single key
+    /// need no such help: they are the first when its lock ends.
+    fn earlier_waiter(&self, request: &Request, lock: &Lock) -> Option<TransactionId> {
+        let wanted = LazyCell::new(|| {
+            let mut wanted = Locks::default();
+            wanted.insert(lock);
+            wanted
+        });
+        let overlaps = |waiter: &BlockedRequest| {
+            waiter.entered() < request.entered
+                && claims_several(waiter.operation())
+                && waiter.operation().find_claim(|claim| wanted.holder(claim, |_| true)).is_some()
+        };
+        let mut waiting =
+            self.waiting.iter().filter(|(id, _)| **id != CALLS && !self.is_overdue(**id));
+        waiting.find(|(_, waiters)| waiters.iter().any(overlaps)).map(|(id, _)| *id)
+    }
+
+    pub(super) fn wait_for_lock(
+        &mut self,
+        blocker: TransactionId,
+        waiter: BlockedRequest,
+        effects: &mut Effects,
+    ) {
+        let is_stuck = self.is_overdue(blocker);
+        let waiters = self.waiting.entry(blocker).or_default();
+        match is_stuck && waiters.len() >= STUCK_WAITERS_MAX {
+            true => refuse_waiter(waiter, Refusal::Locked, effects),
+            false => waiters.push(waiter),
+        }
+    }
+
+    /// Refuses all that waits, and forgets what this leadership knew.
+    pub(super) fn reset(&mut self, refusal: &Refusal, effects: &mut Effects) {
+        let LeaderLocks { ends, waiting, .. } = std::mem::take(self);
+        for waiter in
+            ends.into_iter().map(BlockedRequest::Write).chain(waiting.into_values().flatten())
+        {
+            refuse_waiter(waiter, refusal.clone(), effects);
+        }
+    }
+}
+
+/// A transaction that has outlived its lifetime in a shard: its router may be gone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OverdueTransaction {
+    /// The keys of the shard.
+    pub shard: KeyRange,
+    /// The transaction.
+    pub transaction: Transaction,
+}
+
 impl Replica {
     /// True while transactions have locks here, or the shard owes rows to others.
     pub fn has_transactions(&self) -> bool {
@@ -54,8 +196,8 @@ impl Replica {
 
     /// The transaction that `write` has to wait for, if any.
     pub(super) fn blocker(&self, write: &Write) -> Option<TransactionId> {
-        let (applied, Locking { proposed, in_log, .. }) =
-            (self.machine.transactions().locks(), &self.locking);
+        let (applied, LeaderLocks { proposed, in_log, .. }) =
+            (self.machine.transactions().locks(), &self.locks);
         if applied.is_empty() && proposed.is_empty() {
             return None;
         }
@@ -75,45 +217,24 @@ impl Replica {
         let mut blocker = self.blocker(write);
         if let Some(lock) = write.as_lock() {
             let is_first = !self.machine.transactions().locks().has(lock.transaction.id());
-            blocker = blocker.or_else(|| is_first.then(|| self.earlier_waiter(&request, lock))?);
+            blocker =
+                blocker.or_else(|| is_first.then(|| self.locks.earlier_waiter(&request, lock))?);
             // None waits for an overdue transaction: it would keep its other keys for long.
-            let gives_up = blocker.is_some_and(|id| !lock.waits || self.is_overdue(id));
+            let gives_up = blocker.is_some_and(|id| !lock.waits || self.locks.is_overdue(id));
             if gives_up
-                || is_first && self.is_draining(now)
-                || self.locks_leaving_keys(now, lock)
+                || is_first && self.backup_points.is_draining(now)
+                || self.handover.locks_leaving_keys(now, lock)
                 || self.locks_anchor_again(lock)
             {
                 let conflict = WriteOutcome::Transaction(TransactionOutcome::Conflict);
                 answer(request.reply, Ok(Answer::Written(conflict)), effects);
                 return None;
             }
-            blocker = blocker.or(self.locking.calls_first.map(|_| CALLS));
+            blocker = blocker.or(self.locks.calls_first.map(|_| CALLS));
         }
         let Some(blocker) = blocker else { return Some(request) };
-        self.wait_for_lock(blocker, Waiter::Write(request), effects);
+        self.locks.wait_for_lock(blocker, BlockedRequest::Write(request), effects);
         None
-    }
-
-    fn is_overdue(&self, id: TransactionId) -> bool {
-        self.locking.overdue_at.get(&id).is_some_and(|due| due.was_reported)
-    }
-
-    /// The transaction that an earlier request waits for, if that also needs keys of `lock`. Requests for a single key
-    /// need no such help: they are the first when its lock ends.
-    fn earlier_waiter(&self, request: &Request, lock: &Lock) -> Option<TransactionId> {
-        let wanted = LazyCell::new(|| {
-            let mut wanted = Locks::default();
-            wanted.insert(lock);
-            wanted
-        });
-        let overlaps = |waiter: &Waiter| {
-            waiter.entered() < request.entered
-                && claims_several(waiter.operation())
-                && waiter.operation().find_claim(|claim| wanted.holder(claim, |_| true)).is_some()
-        };
-        let mut waiting =
-            self.locking.waiting.iter().filter(|(id, _)| **id != CALLS && !self.is_overdue(**id));
-        waiting.find(|(_, waiters)| waiters.iter().any(overlaps)).map(|(id, _)| *id)
     }
 
     /// A call has met a lock of `holder`. It waits here like other writes, so that calls on a busy key stay in batches.
@@ -128,16 +249,16 @@ impl Replica {
             // Its router runs it as a transaction, under the same name.
             answer_call(request, WriteOutcome::Failed(CommandFailure::Locked), effects);
         } else if self.machine.transactions().locks().has(holder) {
-            self.wait_for_lock(holder, Waiter::Write(request), effects);
+            self.locks.wait_for_lock(holder, BlockedRequest::Write(request), effects);
         } else {
-            self.resume(vec![Waiter::Write(request)]);
+            self.resume(vec![BlockedRequest::Write(request)]);
         }
     }
 
     /// The batch with this number has run, and what it has written is proposed.
     pub(super) fn calls_had_turn(&mut self, batch: u64) {
-        if self.locking.calls_first.take_if(|before| *before < batch).is_some() {
-            let locks = self.locking.waiting.remove(&CALLS).unwrap_or_default();
+        if self.locks.calls_first.take_if(|before| *before < batch).is_some() {
+            let locks = self.locks.waiting.remove(&CALLS).unwrap_or_default();
             self.resume(locks);
         }
     }
@@ -149,10 +270,11 @@ impl Replica {
         effects: &mut Effects,
     ) -> Option<ReadRequest> {
         let locks = self.machine.transactions().locks();
-        if read.at_locks == AtLocks::Pass || planted(Mutation::ReadPastLock) {
+        if read.at_locks == LockPolicy::Pass || planted(Mutation::ReadPastLock) {
             return Some(read);
         }
-        let has_looked = std::mem::replace(&mut read.at_locks, AtLocks::Wait) != AtLocks::Wait;
+        let has_looked =
+            std::mem::replace(&mut read.at_locks, LockPolicy::Wait) != LockPolicy::Wait;
         if locks.is_empty() {
             return Some(read);
         }
@@ -161,37 +283,23 @@ impl Replica {
         };
         if let (Operation::Page { range, .. }, false) = (&read.operation, has_looked) {
             read.at_locks =
-                locks.span(range).map_or(AtLocks::Wait, |it| AtLocks::EndBefore(it.into()));
+                locks.span(range).map_or(LockPolicy::Wait, |it| LockPolicy::EndBefore(it.into()));
             return Some(read);
         }
         // It would give way to later locks if it looked again.
-        read.at_locks = AtLocks::WaitForAll;
+        read.at_locks = LockPolicy::WaitForAll;
         match self.leads() {
-            true => self.wait_for_lock(blocker, Waiter::Read(read), effects),
+            true => self.locks.wait_for_lock(blocker, BlockedRequest::Read(read), effects),
             false => refuse(read.reply, read.permit, self.not_leader(self.raft.leader()), effects),
         }
         None
-    }
-
-    pub(super) fn wait_for_lock(
-        &mut self,
-        blocker: TransactionId,
-        waiter: Waiter,
-        effects: &mut Effects,
-    ) {
-        let is_stuck = self.is_overdue(blocker);
-        let waiters = self.locking.waiting.entry(blocker).or_default();
-        match is_stuck && waiters.len() >= STUCK_WAITERS_MAX {
-            true => refuse_waiter(waiter, Refusal::Locked, effects),
-            false => waiters.push(waiter),
-        }
     }
 
     /// Proposes the steps that end locks. True if there were any.
     pub(super) fn propose_ends(&mut self, now: &Now, effects: &mut Effects) -> bool {
         let mut proposed = false;
         while self.is_settled()
-            && let Some(mut request) = self.locking.ends.pop_front()
+            && let Some(mut request) = self.locks.ends.pop_front()
         {
             if let Operation::Write(write) = &mut request.operation
                 && let Err(error) = self.prepare_end(now, write)
@@ -207,22 +315,27 @@ impl Replica {
     /// Notes a step that is in the log at `index` now.
     pub(super) fn step_proposed(&mut self, step: &TransactionStep, index: Index) {
         let Some(id) = step.id() else { return };
-        self.locking.steps.push_back((index, id));
-        let InLog { last, ends } = self.locking.in_log.entry(id).or_default();
+        debug_assert!(
+            self.locks.steps.back().is_none_or(|(last, _)| *last < index),
+            "steps are kept in the order of the log"
+        );
+        self.locks.steps.push_back((index, id));
+        let UnappliedSteps { last, ends } = self.locks.in_log.entry(id).or_default();
         *last = index;
         if let TransactionStep::Lock(lock) = step {
             if !*ends {
-                self.locking.proposed.insert(lock);
+                self.locks.proposed.insert(lock);
             }
             return;
         }
         *ends = true;
-        if let Some(waiters) = self.locking.waiting.get_mut(&id) {
+        if let Some(waiters) = self.locks.waiting.get_mut(&id) {
             // Calls run on the rows that are applied.
-            let is_proposed = |it: &mut Waiter| matches!(it, Waiter::Write(_)) && !it.is_call();
+            let is_proposed =
+                |it: &mut BlockedRequest| matches!(it, BlockedRequest::Write(_)) && !it.is_call();
             let writes = waiters.extract_if(.., is_proposed).collect();
-            if waiters.iter().any(Waiter::is_call) {
-                self.locking.calls_first = Some(u64::MAX);
+            if waiters.iter().any(BlockedRequest::is_call) {
+                self.locks.calls_first = Some(u64::MAX);
             }
             self.resume(writes);
         }
@@ -230,14 +343,14 @@ impl Replica {
 
     /// The entry at `index` was applied. Reads that waited for it are served before the next one locks their keys.
     pub(super) fn step_applied(&mut self, now: &Now, index: Index, effects: &mut Effects) {
-        while let Some(&(at, id)) = self.locking.steps.front().filter(|(at, _)| *at <= index) {
-            self.locking.steps.pop_front();
-            if self.locking.in_log.get(&id).is_some_and(|steps| steps.last == at) {
-                self.locking.in_log.remove(&id);
-                self.locking.proposed.remove(id);
+        while let Some(&(at, id)) = self.locks.steps.front().filter(|(at, _)| *at <= index) {
+            self.locks.steps.pop_front();
+            if self.locks.in_log.get(&id).is_some_and(|steps| steps.last == at) {
+                self.locks.in_log.remove(&id);
+                self.locks.proposed.remove(id);
             }
             if !self.machine.transactions().locks().has(id)
-                && let Some(waiters) = self.locking.waiting.remove(&id)
+                && let Some(waiters) = self.locks.waiting.remove(&id)
             {
                 for read in self.resume(waiters) {
                     let clock = self.read_clock(now, read.is_timed);
@@ -248,17 +361,17 @@ impl Replica {
     }
 
     /// Puts the writes before all queued ones, and returns the reads.
-    fn resume(&mut self, waiters: Vec<Waiter>) -> Vec<ReadRequest> {
+    fn resume(&mut self, waiters: Vec<BlockedRequest>) -> Vec<ReadRequest> {
         let mut reads = Vec::new();
         for waiter in waiters.into_iter().rev() {
             let is_call = waiter.is_call();
             match waiter {
-                Waiter::Write(request) if is_call => {
-                    self.locking.calls_first = Some(self.calls.batches);
+                BlockedRequest::Write(request) if is_call => {
+                    self.locks.calls_first = Some(self.calls.batches);
                     self.calls.waiting.push_front(request);
                 }
-                Waiter::Write(request) => self.queued_writes.push_front(request),
-                Waiter::Read(read) => reads.push(read),
+                BlockedRequest::Write(request) => self.queued_writes.push_front(request),
+                BlockedRequest::Read(read) => reads.push(read),
             }
         }
         reads.reverse();
@@ -267,28 +380,28 @@ impl Replica {
 
     /// When [`Replica::check_locks`] is needed next.
     pub(super) fn locks_tick(&self) -> Time {
-        let is_idle = !self.has_transactions() && self.locking.waiting.is_empty();
+        let is_idle = !self.has_transactions() && self.locks.waiting.is_empty();
         if is_idle || !self.leads() || self.suspect {
             Time::NEVER
         } else {
-            self.locking.checked_at + CHECK_INTERVAL
+            self.locks.checked_at + CHECK_INTERVAL
         }
     }
 
     /// Reports transactions that have outlived their lifetime, and refuses requests whose deadline has passed.
     pub(super) fn check_locks(&mut self, now: &Now, effects: &mut Effects) {
         let late = Refusal::Timeout { maybe_committed: false };
-        while let Some(end) = self.locking.ends.iter().position(|it| it.deadline <= now.instant) {
-            let request = self.locking.ends.remove(end).expect("it was just found");
+        while let Some(end) = self.locks.ends.iter().position(|it| it.deadline <= now.instant) {
+            let request = self.locks.ends.remove(end).expect("it was just found");
             refuse(request.reply, request.permit, late.clone(), effects);
         }
-        for waiters in self.locking.waiting.values_mut() {
+        for waiters in self.locks.waiting.values_mut() {
             let expired = waiters.extract_if(.., |waiter| waiter.deadline() <= now.instant);
             expired.for_each(|waiter| refuse_waiter(waiter, late.clone(), effects));
         }
-        self.locking.waiting.retain(|_, waiters| !waiters.is_empty());
+        self.locks.waiting.retain(|_, waiters| !waiters.is_empty());
         if now.time >= self.locks_tick() {
-            self.locking.checked_at = now.time;
+            self.locks.checked_at = now.time;
             self.report_overdue(now, effects);
             self.resume_forgotten();
             self.forget_strays(now);
@@ -296,38 +409,40 @@ impl Replica {
     }
 
     fn report_overdue(&mut self, now: &Now, effects: &mut Effects) {
-        let mut known = std::mem::take(&mut self.locking.overdue_at);
+        let mut known = std::mem::take(&mut self.locks.overdue_at);
         for transaction in self.machine.transactions().unfinished() {
             let at = now.time + Duration::from_millis(transaction.lifetime_ms.into());
-            let first = Due { at, seen_at: now.time, was_reported: false };
+            let first = OverdueTimer { at, seen_at: now.time, was_reported: false };
             let mut due = known.remove(&transaction.id()).unwrap_or(first);
             if due.at <= now.time {
-                due = Due { at: now.time + REPORT_INTERVAL, was_reported: true, ..due };
+                due = OverdueTimer { at: now.time + REPORT_INTERVAL, was_reported: true, ..due };
                 let shard = self.machine.descriptor().range.clone();
-                effects.overdue.push(Overdue { shard, transaction: transaction.clone() });
+                effects
+                    .overdue
+                    .push(OverdueTransaction { shard, transaction: transaction.clone() });
             }
-            self.locking.overdue_at.insert(transaction.id(), due);
+            self.locks.overdue_at.insert(transaction.id(), due);
         }
         let locks = self.machine.transactions().locks();
-        let seen = self.locking.overdue_at.iter().filter(|(id, _)| locks.has(**id));
-        self.locking.oldest = seen.map(|(id, due)| (due.seen_at, *id)).min();
+        let seen = self.locks.overdue_at.iter().filter(|(id, _)| locks.has(**id));
+        self.locks.oldest = seen.map(|(id, due)| (due.seen_at, *id)).min();
     }
 
     /// When this leader first saw the oldest lock.
     pub(super) fn oldest_lock(&self) -> Option<Time> {
-        let (seen_at, id) = self.locking.oldest?;
+        let (seen_at, id) = self.locks.oldest?;
         self.machine.transactions().locks().has(id).then_some(seen_at)
     }
 
     /// Resumes requests whose lock has ended by an entry of an earlier leader, and locks behind calls that do not run.
     fn resume_forgotten(&mut self) {
-        self.locking.calls_first = None;
-        let (locks, in_log) = (self.machine.transactions().locks(), &self.locking.in_log);
+        self.locks.calls_first = None;
+        let (locks, in_log) = (self.machine.transactions().locks(), &self.locks.in_log);
         let is_over = |id: &TransactionId| !locks.has(*id) && !in_log.contains_key(id);
         let ended: Vec<TransactionId> =
-            self.locking.waiting.keys().copied().filter(is_over).collect();
+            self.locks.waiting.keys().copied().filter(is_over).collect();
         for id in ended {
-            let waiters = self.locking.waiting.remove(&id).unwrap_or_default();
+            let waiters = self.locks.waiting.remove(&id).unwrap_or_default();
             for read in self.resume(waiters) {
                 self.reads.wait_for(self.apply_queue.applied().index, read);
             }
@@ -335,12 +450,68 @@ impl Replica {
         }
     }
 
-    /// Refuses all that waits, and forgets what this leadership knew.
-    pub(super) fn reset_locking(&mut self, refusal: &Refusal, effects: &mut Effects) {
-        let Locking { ends, waiting, .. } = std::mem::take(&mut self.locking);
-        for waiter in ends.into_iter().map(Waiter::Write).chain(waiting.into_values().flatten()) {
-            refuse_waiter(waiter, refusal.clone(), effects);
+    /// True if `lock` would give a transaction its anchor again, and the state machine would grant that.
+    fn locks_anchor_again(&self, lock: &Lock) -> bool {
+        self.name_without_anchor(lock.transaction.id()).is_some()
+            && lock.has_anchor()
+            && !planted(Mutation::LockAnchorAgain)
+    }
+
+    /// Prepares a step that ends locks for the log.
+    fn prepare_end(&mut self, now: &Now, write: &mut Write) -> Result<(), ProposeError> {
+        let Write::Transaction { range, step } = write else { return Ok(()) };
+        let (own, locks) = (&self.descriptor().range, self.machine.transactions().locks());
+        match &**step {
+            // The commit still follows: as a repetition it has to return the first reply.
+            TransactionStep::Commit { id, .. } if !planted(Mutation::CommitWithoutAnchor) => {
+                if let Some(name) = self.name_without_anchor(*id) {
+                    self.propose_step(now, range.clone(), TransactionStep::Resolve { name })?;
+                }
+            }
+            // A release is refused if its range misses a lock, and no router names keys outside of the shard.
+            TransactionStep::Release { name, .. }
+                if range.covers(own) && !locks.lie_in(TransactionId::of(name), own) =>
+            {
+                *range = KeyRange::whole();
+            }
+            _ => {}
         }
+        Ok(())
+    }
+
+    /// Drops the rows that are owed for an anchor outside of the range. Routers ask the anchor's present shard, and never
+    /// have this one forget them.
+    fn forget_strays(&mut self, now: &Now) {
+        let own = &self.descriptor().range;
+        let strays = self.machine.transactions().owed_outside(own);
+        if !strays.is_empty() {
+            // The next check tries again.
+            let _ = self.propose_step(now, own.clone(), TransactionStep::Forget(strays));
+            self.needs_turn = true;
+        }
+    }
+
+    /// The name of a transaction that has locks here, or is about to, but not that of its anchor. `None` also if the
+    /// state machine checks that itself.
+    fn name_without_anchor(&self, id: TransactionId) -> Option<Origin> {
+        if self.machine.format() >= FORMAT_20 || !self.machine.has_changed_range() {
+            return None;
+        }
+        let applied = self.machine.transactions().locks();
+        let transaction = applied.transaction(id).or(self.locks.proposed.transaction(id))?;
+        (!applied.has_anchor(id)).then_some(transaction.name)
+    }
+
+    fn propose_step(
+        &mut self,
+        now: &Now,
+        range: KeyRange,
+        step: TransactionStep,
+    ) -> Result<(), ProposeError> {
+        let write = Write::Transaction { range, step: Box::new(step.clone()) };
+        let position = self.propose_unshifted(now, &write)?;
+        self.step_proposed(&step, position.index);
+        Ok(())
     }
 }
 
@@ -353,9 +524,9 @@ fn claims_several(operation: &Operation) -> bool {
     operation.find_claim(is_more).is_some()
 }
 
-fn refuse_waiter(waiter: Waiter, refusal: Refusal, effects: &mut Effects) {
+fn refuse_waiter(waiter: BlockedRequest, refusal: Refusal, effects: &mut Effects) {
     match waiter {
-        Waiter::Write(request) => refuse(request.reply, request.permit, refusal, effects),
-        Waiter::Read(read) => refuse(read.reply, read.permit, refusal, effects),
+        BlockedRequest::Write(request) => refuse(request.reply, request.permit, refusal, effects),
+        BlockedRequest::Read(read) => refuse(read.reply, read.permit, refusal, effects),
     }
 }

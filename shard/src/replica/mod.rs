@@ -6,22 +6,21 @@
 //!
 //! | file or folder | subject |
 //! | --- | --- |
-//! | `effects`, `jobs` | events and effects: the interface of a replica; effects that report with an event |
-//! | `start`, `state` | what a replica starts from, and what it keeps for each subject below |
-//! | `apply` | handling Raft's output, and applying committed entries |
-//! | `writes`, `reads`, `calls` | from a request to its reply |
-//! | `granting` | reads on other threads |
-//! | `watchers`, `waiters` | waiting for changes, and for elements |
-//! | `locks`, `stray_locks` | waiting for transactions over several shards; those whose keys have changed shards |
-//! | `handovers` | keys that move to or from a neighbour |
-//! | `expiry` | the shard's clock, and rows that expire |
-//! | `sweep`, `earlier_keys` | dead pages, and keys of earlier releases that lie among pages |
-//! | `leadership`, `messages`, `quiescence` | the replica in its group |
-//! | `compact`, `log_size`, `snapshots` | freezing memtables, compacting the log, replacing rows |
-//! | `membership` | changing the members of the group |
-//! | `happenings` | events for operators |
-//! | `inspection` | the state after each entry, for the simulator |
-//! | `lag`, `raise_format` | replicas that lag behind; newer formats |
+//! | `effects`, `jobs` | the interface: events in, effects out; the effects that run on other threads |
+//! | `start` | options, and the state on disk from which a replica starts |
+//! | `consensus` | driving Raft: messages, `Ready`, role changes, applying committed entries |
+//! | `writes`, `reads`, `calls` | the three kinds of requests, from arrival to reply |
+//! | `locks` | waiting for the locks of transactions over several shards |
+//! | `watchers`, `waiters` | long polls for changes; clients blocked on a key |
+//! | `backup` | consistent backup points over all shards |
+//! | `handovers` | keys that move to or from a neighbour in a split or merge |
+//! | `expiry`, `sweep` | the shard's clock and expired rows; garbage collection of pages |
+//! | `compaction`, `log_size` | checkpoints, log compaction, snapshots |
+//! | `membership` | membership changes, including forced recovery |
+//! | `quiescence` | idle groups that leave their heartbeats to the lane |
+//! | `events`, `lag` | what operators see: events, and replicas that lag behind |
+//!
+//! Each subject keeps its state in one struct, a field of [`Replica`] that is defined in the subject's file.
 //!
 //! Invariants:
 //!
@@ -39,47 +38,40 @@
 //!
 //! What is absent: threads, clocks, disks, sockets. `now` is an argument of each call.
 
-mod apply;
+mod backup;
 mod calls;
-mod compact;
-mod cuts;
-mod earlier_keys;
+mod compaction;
+mod consensus;
 pub mod effects;
+mod events;
 mod expiry;
-mod granting;
 mod handovers;
-mod happenings;
-mod inspection;
 mod jobs;
 mod lag;
-mod leadership;
 mod locks;
 mod log_size;
 mod membership;
-mod messages;
 mod quiescence;
-mod raise_format;
 pub mod reads;
-mod snapshots;
 mod start;
-mod state;
-mod stray_locks;
 mod sweep;
 mod waiters;
 mod watchers;
 pub mod writes;
+
+#[doc(hidden)]
+pub use crate::compat::in_replica::*;
 
 use crate::descriptor::Descriptor;
 use crate::machine::apply_queue::ApplyQueue;
 use crate::machine::{Fetched, Machine};
 use crate::replica::effects::{Effects, Event, Now, RowsUnread, answer, refuse};
 use crate::replica::reads::Reads;
-use crate::replica::state::happenings::Noted;
 use crate::replica::writes::absent_keys::AbsentKeys;
 use crate::replica::writes::proposals::Proposals;
 use crate::request::{Refusal, Request};
 use crate::status::PublishedStatus;
-use crate::throttle::{Share, WriteAccount};
+use crate::throttle::{WriteAccount, WriteShare};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{self as raft, Index, Position, Raft, ReplicaId, Time};
 use flotilla_storage::GroupId;
@@ -89,28 +81,29 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+pub use consensus::Inspector;
 pub use expiry::shift_ms;
+pub use locks::OverdueTransaction;
 pub use start::{ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, ReplicaOptions, ReplicaStart};
-pub use state::inspector::Inspector;
-pub use state::locking::Overdue;
-use state::sweeping::Sweeping;
-pub(crate) use state::watchers::Keepers;
+pub(crate) use watchers::HistoryUsage;
 
+use backup::BackupPoints;
+use calls::Calls;
+use compaction::SnapshotTransfers;
+use events::ReportedEvents;
+use expiry::ExpiryState;
+use handovers::HandoverProgress;
 use lag::Lag;
+use locks::LeaderLocks;
 use log_size::LogSize;
-use state::calls::Calls;
-use state::cuts::Cuts;
-use state::expiring::Expiring;
-use state::freshness::{Freshness, Unconfirmed};
-use state::handing::Handing;
-use state::locking::Locking;
-use state::membership::Membership;
-use state::quiescence::Quiescence;
-use state::raising::Raising;
-use state::row_checks::RowChecks;
-use state::snapshots::Snapshots;
-use state::waiters::Waiters;
-use state::watchers::Watchers;
+use membership::Membership;
+use quiescence::Quiescence;
+use reads::{Freshness, UnconfirmedRead};
+use sweep::PageSweep;
+use waiters::Waiters;
+use watchers::Watchers;
+use writes::FormatProposal;
+use writes::RowChecks;
 
 /// The reason to replace rows whose damage the store has reported.
 const DAMAGE_FOUND: &str = "the store found damaged rows";
@@ -126,14 +119,14 @@ pub struct Replica {
     proposals: Proposals,
     reads: Reads,
     /// Reads that need no confirmation from other replicas; served in this turn.
-    unconfirmed: Vec<Unconfirmed>,
+    unconfirmed: Vec<UnconfirmedRead>,
     freshness: Freshness,
     /// Writes that wait for the end of the turn, until there is memory for rows, until a new leader
     /// has applied all earlier entries, or for a backup or programs of clients.
     queued_writes: VecDeque<Request>,
     row_checks: RowChecks,
     /// What the shard may write while memtables are above their limit.
-    share: Share,
+    share: WriteShare,
     /// Committed entries wait for memory: this replica follows, or has not caught up yet.
     holds_apply: bool,
     /// The frozen memtable that waits for the journal, and the index up to which it is applied.
@@ -148,19 +141,20 @@ pub struct Replica {
     /// A leader proposes nothing for clients before it has applied this position: the end of its
     /// log at the election, and the term that it won.
     settled_at: Option<Position>,
-    noted: Noted,
-    expiring: Expiring,
-    sweeping: Sweeping,
+    events: ReportedEvents,
+    expiry: ExpiryState,
+    page_sweep: PageSweep,
     absent_keys: AbsentKeys,
-    raising: Raising,
-    snapshots: Snapshots,
+    /// The last format that this replica has proposed.
+    proposed_format: Option<FormatProposal>,
+    snapshots: SnapshotTransfers,
     quiescence: Quiescence,
     lag: Lag,
     membership: Membership,
-    cuts: Cuts,
+    backup_points: BackupPoints,
     calls: Calls,
-    locking: Locking,
-    handing: Handing,
+    locks: LeaderLocks,
+    handover: HandoverProgress,
     watchers: Watchers,
     waiters: Waiters,
     inspector: Option<Box<dyn Inspector>>,
@@ -186,12 +180,13 @@ impl Replica {
         let ReplicaStart { meta, shard, applied, raft, restored, .. } = start;
         let ReplicaStart { later_members, log_bytes, options, .. } = start;
         let membership = Membership::new(raft.id, &meta, &later_members);
-        let (id, suspect) = (raft.id, raft.suspect && !planted(Mutation::SuspectVotes));
+        let (group, id) = (meta.descriptor.group, raft.id);
+        let suspect = raft.suspect && !planted(Mutation::SuspectVotes);
         let (rows_lost, is_level) = (restored.needs_snapshot, restored.applied == applied.index);
         assert!(rows_lost || is_level, "Raft applies from the index at which the rows end");
         let log = LogSize::new(restored.base.index, restored.last_index, log_bytes);
         let mut replica = Replica {
-            group: meta.descriptor.group,
+            group,
             id,
             raft: Raft::new(raft, restored, now.time),
             machine: Machine::new(meta, shard).of_release(options.format_newest),
@@ -203,7 +198,7 @@ impl Replica {
             freshness: Freshness::default(),
             queued_writes: VecDeque::new(),
             row_checks: RowChecks::default(),
-            share: Share::default(),
+            share: WriteShare::default(),
             holds_apply: false,
             frozen: None,
             checkpointed: applied.index,
@@ -211,19 +206,19 @@ impl Replica {
             log,
             log_cache_bytes_max: u64::MAX,
             settled_at: None,
-            noted: Noted::default(),
-            expiring: Expiring::default(),
-            sweeping: Sweeping::default(),
+            events: ReportedEvents::new(group, id),
+            expiry: ExpiryState::default(),
+            page_sweep: PageSweep::default(),
             absent_keys: AbsentKeys::default(),
-            raising: Raising::default(),
-            snapshots: Snapshots::default(),
+            proposed_format: None,
+            snapshots: SnapshotTransfers::default(),
             quiescence: Quiescence::default(),
             lag: Lag::default(),
             membership,
-            cuts: Cuts::default(),
+            backup_points: BackupPoints::default(),
             calls: Calls::default(),
-            locking: Locking::default(),
-            handing: Handing::default(),
+            locks: LeaderLocks::default(),
+            handover: HandoverProgress::default(),
             watchers: Watchers::default(),
             waiters: Waiters::default(),
             inspector: None,
@@ -269,9 +264,11 @@ impl Replica {
         let membership = if self.suspect { Time::NEVER } else { self.membership.next_tick() };
         let own = self.raft_tick().min(self.clock_tick()).min(membership).min(self.locks_tick());
         let own = if self.suspect { Time::NEVER } else { own.min(self.lag.next_tick()) };
-        let own =
-            own.min(self.handover_tick()).min(self.watchers_tick()).min(self.waiters.next_tick());
-        self.cuts.next_tick().map_or(own, |moments| own.min(moments))
+        let own = own
+            .min(self.handover_tick())
+            .min(self.watchers.next_tick())
+            .min(self.waiters.next_tick());
+        self.backup_points.next_tick().map_or(own, |backup| own.min(backup))
     }
 
     /// The current rows, to compare replicas.
@@ -318,7 +315,7 @@ impl Replica {
 
     /// Attaches the account of all writes of the node. Without one the replica writes as fast as it can.
     pub fn attach_account(&mut self, account: Arc<WriteAccount>) {
-        self.share = Share::of(account);
+        self.share = WriteShare::of(account);
     }
 
     /// True if events since the last turn need another one. Reads that were served at once do not.
@@ -341,11 +338,11 @@ impl Replica {
         // The tick that completes the last waiting request needs a turn, too.
         let had_waiting = self.has_waiting();
         self.apply_queue.tick();
-        self.check_cuts(now);
+        self.check_backup_points(now);
         self.check_locks(now, effects);
         self.expire(now, effects);
-        self.tend_watchers(now, effects);
-        self.tend_waiters(now, effects);
+        self.poll_watchers(now, effects);
+        self.waiters.poll(now, &mut self.machine, effects);
         self.needs_turn |= self.raft.has_ready()
             || had_waiting
             || self.clock_needs_turn(now)
@@ -371,7 +368,7 @@ impl Replica {
         match event {
             Event::Tick => self.tick(now, effects),
             Event::Request(request) => {
-                self.status.demand.count(&request.operation);
+                self.status.requests.count(&request.operation);
                 self.request(now, request, effects);
             }
             Event::Raft(event) => self.step_raft(now, event),
@@ -382,14 +379,14 @@ impl Replica {
                 self.receive(now, message, effects);
             }
             Event::Note(node, note) => self.receive_note(node, note, effects),
-            Event::Place(placement) => self.place(placement),
-            Event::GroupEnded => self.die(effects),
+            Event::Place(placement) => self.set_placement(placement),
+            Event::GroupEnded => self.end_as_removed(effects),
             Event::LogUnread { from, error } => {
                 self.log_unread(now, from, &error, effects);
                 self.raft.step(now.time, raft::Event::FetchFailed { from });
             }
             Event::RowsRead { serial, generation, rows } => {
-                self.rows_read(now, (serial, generation), rows, effects);
+                self.rows_read(now, serial, generation, rows, effects);
             }
             Event::ReadDamaged { generation, reply, error } => {
                 self.read_damaged(now, generation, reply, error, effects);
@@ -428,7 +425,7 @@ impl Replica {
             Event::RaiseFormat(format) => self.raise_format(now, format),
             Event::Describe(node, tell) => tell(self.describe(now, node)),
             Event::PinRows(keys, tell) => tell(self.pin_copy(keys)),
-            Event::GoOnAlone(order) => self.go_on_alone(now, *order),
+            Event::GoOnAlone(order) => self.force_sole_voter(now, *order),
             Event::CallsRan { serial, ran } => {
                 self.calls_ran(now, serial, ran.map(|ran| *ran), effects);
             }
@@ -449,17 +446,18 @@ impl Replica {
     fn rows_read(
         &mut self,
         now: &Now,
-        (serial, generation): (u64, u64),
+        serial: u64,
+        generation: u64,
         rows: Result<Fetched, RowsUnread>,
         effects: &mut Effects,
     ) {
         match rows {
             rows if RowChecks::is_own(serial) => {
-                self.rows_checked(now, (serial, generation), rows, effects)
+                self.rows_checked(now, serial, generation, rows, effects)
             }
             // For a replica that has ended here, or from before a snapshot was installed.
             _ if generation < self.machine.shard().generation() => {}
-            Err(RowsUnread::Damaged(error)) if self.has_others() => {
+            Err(RowsUnread::Damaged(error)) if self.has_other_voters() => {
                 self.rows_damaged(now, generation, &error, effects);
             }
             Err(RowsUnread::Damaged(error)) => {
@@ -494,8 +492,7 @@ impl Replica {
             let bytes_max = usize::try_from(self.log_cache_bytes_max).unwrap_or(usize::MAX);
             self.raft.limit_cache(bytes_max);
         }
-        if !self.queued_writes.is_empty() || self.calls.has_waiting() || self.locking.has_waiting()
-        {
+        if !self.queued_writes.is_empty() || self.calls.has_waiting() || self.locks.has_waiting() {
             self.share.renew();
         }
         self.propose_queued(now, effects);
@@ -512,13 +509,30 @@ impl Replica {
         }
         // What they waited for may be applied now.
         self.start_calls(now, effects);
-        self.tend_handover(now, effects);
-        self.hand_over_frozen(effects);
+        self.poll_handover(now, effects);
+        self.submit_frozen(effects);
         self.end_lane_reliance();
         self.check_grant();
         self.publish(now.time);
         self.status.publish_stall(self.is_stalled(now));
-        self.ask_to_end(now, effects);
+        self.request_removal_check(now, effects);
+        self.check_invariants();
+    }
+
+    /// What must hold at the end of every turn.
+    fn check_invariants(&self) {
+        debug_assert!(
+            self.frozen_through <= self.apply_queue.applied().index,
+            "only applied entries are frozen"
+        );
+        debug_assert!(
+            !self.rows_lost || self.frozen.is_none(),
+            "damaged rows do not reach a checkpoint"
+        );
+        debug_assert!(
+            !self.waiters.has_queues() || self.leads(),
+            "clients block only at the leader"
+        );
     }
 
     /// Handles Raft's output, and proposes the writes that waited for it, until there is no more.
@@ -555,8 +569,8 @@ impl Replica {
     /// do not.
     fn answer_all(&mut self, refusal: &Refusal, effects: &mut Effects) {
         self.revoke_grant();
-        self.refuse_watchers(refusal, effects);
-        self.refuse_waiters(refusal, effects);
+        self.watchers.refuse_all(refusal, effects);
+        self.waiters.refuse_all(refusal, &mut self.machine, effects);
         for waiting in self.proposals.drain() {
             let refusal = Refusal::Timeout { maybe_committed: true };
             refuse(waiting.reply, waiting.permit, refusal, effects);
@@ -568,8 +582,8 @@ impl Replica {
         for request in self.queued_writes.drain(..) {
             refuse(request.reply, request.permit, refusal.clone(), effects);
         }
-        self.refuse_calls(refusal, effects);
-        self.reset_locking(refusal, effects);
+        self.calls.refuse_all(refusal, effects);
+        self.locks.reset(refusal, effects);
     }
 
     /// Makes this replica suspect: it may have forgotten a vote or an entry that it acknowledged,
@@ -601,7 +615,7 @@ impl Replica {
             Event::ReadUnresolved(read) => {
                 refuse(read.reply, read.permit, Refusal::Suspect, effects)
             }
-            Event::Snapshot(event) => self.decline(&event, effects),
+            Event::Snapshot(event) => self.decline_snapshot(&event, effects),
             Event::Message(node, message) if message.to == self.id => {
                 self.report_suspect(node, &message.message, effects);
             }
@@ -609,7 +623,7 @@ impl Replica {
                 self.make_room_for(node, message.to, effects);
             }
             Event::Note(node, note) => self.receive_note(node, note, effects),
-            Event::GroupEnded => self.die(effects),
+            Event::GroupEnded => self.end_as_removed(effects),
             _ => {}
         }
     }
@@ -634,7 +648,7 @@ impl Replica {
             !self.proposals.is_empty()
                 || !self.queued_writes.is_empty()
                 || self.calls.has_waiting()
-                || self.locking.has_waiting(),
+                || self.locks.has_waiting(),
         );
     }
 
@@ -659,7 +673,7 @@ impl Replica {
         let needs_ticks = !self.reads.is_empty()
             || !self.queued_writes.is_empty()
             || self.calls.has_waiting()
-            || self.locking.has_waiting()
+            || self.locks.has_waiting()
             || (self.apply_queue.is_pausing() || self.holds_apply) && !self.suspect;
         if needs_ticks { Some(now) } else { self.proposals.deadline_min() }
     }
@@ -671,7 +685,7 @@ impl Replica {
             || !self.reads.is_empty()
             || !self.queued_writes.is_empty()
             || self.calls.has_waiting()
-            || self.locking.has_waiting()
+            || self.locks.has_waiting()
             || (self.apply_queue.is_pausing() || self.holds_apply) && !self.suspect
     }
 }

@@ -14,10 +14,9 @@
 
 use super::Replica;
 use crate::descriptor::NodeId;
-use crate::heartbeats::{LaneGeneration, LaneGenerations, Liveness, PAUSE_MIN};
+use crate::heartbeats::{Cover, LaneGeneration, LaneGenerations, Liveness, Offer, PAUSE_MIN};
 use crate::replica::effects::Now;
-use crate::replica::state::quiescence::{Leader, Offered};
-use flotilla_raft::{Message, ReplicaId, Role, Term, Time};
+use flotilla_raft::{Index, Message, ReplicaId, Role, Term, Time};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -39,6 +38,66 @@ const BUSY_FOR: Duration = Duration::from_secs(3);
 
 /// Messages of the leader are such a sign once they have gone on for this long.
 const BUSY_AFTER: Duration = Duration::from_millis(1500);
+
+/// The leader whose contact with this follower goes through its lane.
+struct CoveredLeader {
+    id: ReplicaId,
+    term: Term,
+    cover: Cover,
+    received_at: Time,
+    /// The lane is trusted until then, unless the leader sends a heartbeat of its own.
+    trusted_until: Time,
+}
+
+/// A leader that has put its lane's generation on its heartbeats.
+struct LeaderOffer {
+    term: Term,
+    /// The index of the configuration whose members it leads.
+    members: Index,
+    _offer: Offer,
+}
+
+/// The lanes that exchange heartbeats on behalf of this replica.
+#[derive(Default)]
+pub(super) struct Quiescence {
+    liveness: Option<Rc<Liveness>>,
+    offered: Option<LeaderOffer>,
+    /// The lanes of its followers.
+    followers: Vec<(ReplicaId, Cover)>,
+    /// The generation on the heartbeats of this term's leader.
+    leader_generation: Option<(ReplicaId, Term, LaneGeneration)>,
+    leader: Option<CoveredLeader>,
+    bounded_reads_until: Time,
+    /// When the last request arrived.
+    requested_at: Time,
+    /// The first and the last of the latest series of messages from leaders.
+    messages_at: (Time, Time),
+    busy_until: Time,
+    /// This leader was sleeping after its last event.
+    sleeps: bool,
+}
+
+impl Quiescence {
+    /// The group is in use: if its leader is lost now, the election must not wait for those of idle
+    /// groups.
+    fn note_busy(&mut self, now: Time) {
+        self.busy_until = now + BUSY_FOR;
+        if let Some(leader) = &self.leader {
+            leader.cover.set_busy_until(self.busy_until);
+        }
+    }
+
+    /// The leader has sent an append or a heartbeat. A few of them are no sign of use: each election
+    /// ends with some, and a sleeping leader sends one now and then.
+    pub(super) fn note_leader_message(&mut self, now: Time) {
+        let (first, last) = self.messages_at;
+        let first = if now.since(last) < BUSY_FOR { first } else { now };
+        self.messages_at = (first, now);
+        if now.since(first) >= BUSY_AFTER {
+            self.note_busy(now);
+        }
+    }
+}
 
 impl Replica {
     /// Attaches the heartbeats of the lane, which cover this replica while it is idle.
@@ -87,7 +146,7 @@ impl Replica {
         {
             // A replica that was removed gets no more messages, and must notice that.
             let (members, _offer) = (self.raft.configuration_index(), liveness.lead(self.group));
-            *offered = Offered { term, members, _offer };
+            *offered = LeaderOffer { term, members, _offer };
         }
         if let Some(leader) = &self.quiescence.leader
             && (role != Role::Follower
@@ -97,6 +156,12 @@ impl Replica {
         {
             self.end_quiescence();
         }
+        let Quiescence { offered, followers, leader, .. } = &self.quiescence;
+        debug_assert!(offered.is_none() || leader.is_none(), "the lane covers one role at most");
+        debug_assert!(
+            offered.is_some() || followers.is_empty(),
+            "only a leader relies on followers"
+        );
     }
 
     /// This follower departs from its lane's generation and exchanges heartbeats with its leader
@@ -157,32 +222,12 @@ impl Replica {
         self.leads() && !self.raft.is_asleep()
     }
 
-    /// The group is in use: if its leader is lost now, the election must not wait for those of idle
-    /// groups.
-    fn note_busy(&mut self, now: Time) {
-        self.quiescence.busy_until = now + BUSY_FOR;
-        if let Some(leader) = &self.quiescence.leader {
-            leader.cover.set_busy_until(self.quiescence.busy_until);
-        }
-    }
-
-    /// The leader has sent an append or a heartbeat. A few of them are no sign of use: each election
-    /// ends with some, and a sleeping leader sends one now and then.
-    pub(super) fn note_leader_message(&mut self, now: Time) {
-        let (first, last) = self.quiescence.messages_at;
-        let first = if now.since(last) < BUSY_FOR { first } else { now };
-        self.quiescence.messages_at = (first, now);
-        if now.since(first) >= BUSY_AFTER {
-            self.note_busy(now);
-        }
-    }
-
     /// A request has arrived. Followers see nothing of reads under a lease, so a leader that has
     /// more than an occasional one stays awake: its heartbeats show them that the group is busy.
     pub(super) fn note_request(&mut self, now: Time) {
         let before = std::mem::replace(&mut self.quiescence.requested_at, now);
         if !self.leads() || now.since(before) < PAUSE_MIN {
-            self.note_busy(now);
+            self.quiescence.note_busy(now);
             if self.quiescence.sleeps {
                 self.set_pause(now);
             }
@@ -194,7 +239,7 @@ impl Replica {
     pub fn election(&self) -> Option<(Time, Time)> {
         let is_covered = self.quiescence.leader.as_ref().is_some_and(|it| it.cover.holds());
         let at = if self.leads() || is_covered { Time::NEVER } else { self.raft_tick() };
-        (self.leads() || self.has_others()).then_some((at, self.quiescence.busy_until))
+        (self.leads() || self.has_other_voters()).then_some((at, self.quiescence.busy_until))
     }
 
     /// A read with a staleness bound has arrived. `knows` is false if this follower did not know
@@ -226,7 +271,7 @@ impl Replica {
                 if self.raft.role() == Role::Leader && self.raft.term() == *term =>
             {
                 let (term, members) = (*term, self.raft.configuration_index());
-                let offered = || Offered { term, members, _offer: liveness.lead(self.group) };
+                let offered = || LeaderOffer { term, members, _offer: liveness.lead(self.group) };
                 self.quiescence.offered.get_or_insert_with(offered);
                 let leader = liveness.offer(now.time, node);
                 LaneGenerations { leader, follower: LaneGeneration::NONE }
@@ -273,7 +318,7 @@ impl Replica {
         // before this moment too: its reply may prove more than the heartbeat that is replied to
         // here.
         self.quiescence.leader =
-            Some(Leader { id: to, term, cover, received_at: Time(0), trusted_until });
+            Some(CoveredLeader { id: to, term, cover, received_at: Time(0), trusted_until });
         generations
     }
 

@@ -1,26 +1,31 @@
-//! The leader's search for dead pages: those of collections that were deleted or overwritten, or have expired.
+//! Garbage collection of pages: the leader searches for the pages of collections that were deleted or overwritten, or have
+//! expired, and proposes their removal.
 //!
-//! Each collection's first page has the key of its head. If that key has no head with the collection's number, all its
-//! pages are dead, and the leader proposes their removal.
+//! The first page of each collection names the key of its head. If that key has no head with the collection's number, all
+//! pages of the collection are dead.
+//!
+//! The same search finds *legacy keys*, which releases without collections have stored in the part of the key space that
+//! is now reserved for pages. Scans, handovers and range deletes skip that part, so the leader renames such keys by
+//! ordinary writes.
 //!
 //! Invariants:
 //!
-//! * What is dead at one version stays so, whatever is applied later: numbers are never used twice. So no removal is late.
-//! * Pages count as living while their key is locked, since its transaction may write a head that has expired meanwhile.
-//! * So do those of keys in transit ([`Machine::keys_in_transit`](crate::machine::Machine::keys_in_transit)). All others
-//!   are swept during handovers and restores too, which may be waiting for that space.
+//! * A page that is dead at one version stays dead, since numbers are never reused. So a removal cannot come too late.
+//! * Pages count as live while their key is locked: the transaction may write back a head that has expired meanwhile.
+//! * So do the pages of [keys in transit](crate::machine::Machine::keys_in_transit). All others are collected during
+//!   handovers and restores too, which may be waiting for that space.
 //!
-//! What is absent: when a lane lets a replica search (as for expired rows).
+//! What is absent: when a replica may search (`lanes`).
 
 use super::Replica;
-use super::earlier_keys::{KEYS_MAX, can_rename};
 use crate::command::{Claim, Origin, Write};
+use crate::format::{FORMAT_20, Format};
 use crate::replica::effects::{DeadPages, Effects, Event, Now, PageScan};
-use crate::replica::state::sweeping::Round;
 use bytes::Bytes;
-use flotilla_raft::Time;
+use flotilla_raft::{Index, Time};
+use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{self, OWNER, PageId};
-use flotilla_storage::store::{PageOptions, StoreError};
+use flotilla_storage::store::{PageOptions, StoreError, View};
 use std::time::Duration;
 
 /// The most collections that one search looks at, and the most pages that it finds.
@@ -30,15 +35,76 @@ const PAGES_MAX: usize = 8192;
 /// The pause after a round that has found dead pages.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// The most keys that one search finds. Each takes an entry of the log.
+const LEGACY_KEYS_MAX: usize = 1024;
+
+/// The aliases of `key` and of its [new name](pages::renamed).
+fn names(key: Bytes) -> Option<(Bytes, Bytes)> {
+    let to = pages::renamed(&key).map(pages::alias)?;
+    Some((pages::alias(key), to))
+}
+
+/// True if a shard with this range and format can rename `key`. The search passes over all others, or they would hide the
+/// pages behind them.
+fn can_rename(
+    key: &Bytes,
+    range: &KeyRange,
+    format: Format,
+    view: &View,
+) -> Result<bool, StoreError> {
+    let Some((from, to)) = names(key.clone()) else { return Ok(false) };
+    let is_early = format < FORMAT_20 && pages::is_alias(&from);
+    Ok(!is_early && range.contains(&from) && range.contains(&to) && view.get(&to)?.is_none())
+}
+
+/// The progress of a leader's search for dead pages.
+#[derive(Default)]
+pub(super) struct PageSweep {
+    is_searching: bool,
+    /// The round that is under way.
+    round: Option<SweepRound>,
+    /// The shard's version and time when the last round began: nothing dies while both stay the same.
+    searched: Option<(u64, u64)>,
+    /// The log index of the last proposed removal.
+    removed_at: Index,
+    /// The end of the pause after a round.
+    pub(super) search_at: Option<Time>,
+}
+
+/// One pass through all collections that have pages.
+#[derive(Clone, Copy, Default)]
+struct SweepRound {
+    /// The number of the next one.
+    next: u128,
+    /// The shard's version and time when it began.
+    begun: (u64, u64),
+    has_met_pages: bool,
+    has_met_dead: bool,
+    /// It has met keys of an earlier release that can be renamed.
+    has_met_keys: bool,
+}
+
+impl PageSweep {
+    /// Resets the state of a leadership that has changed. A search that is under way finds no round, and is dropped.
+    pub(super) fn restart(&mut self) {
+        *self = PageSweep { is_searching: self.is_searching, ..PageSweep::default() };
+    }
+
+    /// When the pause after a round ends.
+    pub(super) fn next_tick(&self) -> Time {
+        self.search_at.unwrap_or(Time::NEVER)
+    }
+}
+
 impl Replica {
     /// True if the search should continue.
     pub(super) fn wants_to_sweep(&self, now: &Now) -> bool {
-        let sweeping = &self.sweeping;
+        let page_sweep = &self.page_sweep;
         self.machine.may_have_pages()
-            && !sweeping.is_searching
-            && sweeping.search_at.is_none_or(|at| now.time >= at)
-            && (sweeping.round.is_some() || sweeping.searched != Some(self.version_and_time()))
-            && self.apply_queue.applied().index >= sweeping.removed_at
+            && !page_sweep.is_searching
+            && page_sweep.search_at.is_none_or(|at| now.time >= at)
+            && (page_sweep.round.is_some() || page_sweep.searched != Some(self.version_and_time()))
+            && self.apply_queue.applied().index >= page_sweep.removed_at
             && self.leads_settled()
             && !self.is_replacing_rows()
     }
@@ -47,19 +113,15 @@ impl Replica {
         (self.version(), self.machine.stamp_ms())
     }
 
-    /// When the pause after a round ends.
-    pub(super) fn sweep_tick(&self) -> Time {
-        self.sweeping.search_at.unwrap_or(Time::NEVER)
-    }
-
     /// Searches the next collections.
     pub(super) fn sweep(&mut self, now: &Now, effects: &mut Effects) {
         if !self.wants_to_sweep(now) {
             return;
         }
         let begun = self.version_and_time();
-        let first = self.sweeping.round.get_or_insert(Round { begun, ..Round::default() }).next;
-        self.sweeping.is_searching = true;
+        let first =
+            self.page_sweep.round.get_or_insert(SweepRound { begun, ..SweepRound::default() }).next;
+        self.page_sweep.is_searching = true;
         let view = self.machine.shard().view().fixed().at(self.machine.stamp_ms());
         let locks = self.machine.transactions().locks().clone();
         let in_transit = self.machine.keys_in_transit();
@@ -83,39 +145,64 @@ impl Replica {
             );
         }
         let found = found.ok().map(|found| *found);
-        self.sweeping.is_searching = false;
-        let round = self.sweeping.round.take().filter(|_| self.leads_settled());
+        self.page_sweep.is_searching = false;
+        let round = self.page_sweep.round.take().filter(|_| self.leads_settled());
         let (Some(mut round), Some(DeadPages { pages, keys, has_met_pages, next })) =
             (round, found)
         else {
-            self.sweeping.search_at = Some(now.time + self.options.sweep_interval);
+            self.page_sweep.search_at = Some(now.time + self.options.sweep_interval);
             return;
         };
         round.has_met_pages |= has_met_pages;
         round.has_met_dead |= !pages.is_empty();
-        self.rename_earlier_keys(now, keys, &mut round);
+        self.rename_legacy_keys(now, keys, &mut round);
         // If the proposal fails, a later search finds them again.
         if !pages.is_empty()
             && let Ok(position) =
                 self.propose_write(now, &Origin::default(), &mut Write::Sweep { pages })
         {
-            self.sweeping.removed_at = position.index;
+            self.page_sweep.removed_at = position.index;
         }
         if let Some(next) = next {
-            self.sweeping.round = Some(Round { next, ..round });
+            self.page_sweep.round = Some(SweepRound { next, ..round });
             return;
         }
         if !round.has_met_keys {
-            self.machine.hides_no_keys();
+            self.machine.clear_legacy_keys();
         }
         if round.has_met_pages {
-            self.sweeping.searched = (!round.has_met_dead).then_some(round.begun);
-            self.sweeping.search_at = Some(
+            self.page_sweep.searched = (!round.has_met_dead).then_some(round.begun);
+            self.page_sweep.search_at = Some(
                 now.time + if round.has_met_dead { PAUSE } else { self.options.sweep_interval },
             );
         } else {
             self.machine.had_no_pages_at(round.begun.0);
         }
+    }
+
+    /// Proposes to give `keys` their new names. A later round finds those again whose write fails.
+    fn rename_legacy_keys(&mut self, now: &Now, keys: Vec<Bytes>, round: &mut SweepRound) {
+        if keys.is_empty() {
+            return;
+        }
+        (round.has_met_dead, round.has_met_keys) = (true, true);
+        tracing::warn!(
+            group = self.group.0,
+            keys = keys.len(),
+            "renaming keys of an earlier release that begin with \\xff\\xffredis\\xff: see docs/operate/upgrading.md"
+        );
+        for (from, to) in keys.into_iter().filter_map(names) {
+            let mut write = Write::Rename { from, to, only_if_absent: true };
+            let Ok(position) = self.propose_write(now, &Origin::default(), &mut write) else {
+                return;
+            };
+            self.page_sweep.removed_at = position.index;
+        }
+    }
+
+    /// True if `keys` must not leave yet: a handover would pass over those among them that are still to be renamed.
+    pub(super) fn has_legacy_keys_in(&self, keys: &KeyRange) -> bool {
+        self.machine.may_have_legacy_keys() && keys.clip(&pages::range()).is_some()
     }
 }
 
@@ -146,9 +233,10 @@ fn find_dead(scan: &PageScan) -> Result<DeadPages, StoreError> {
         let is_wanted = |key: &Bytes| {
             // A later format may rename it.
             found.has_met_pages = true;
-            can_rename(key, (range, *format), view)
+            can_rename(key, range, *format, view)
         };
-        let next = view.next_collection(collection, (&mut found.keys, KEYS_MAX), is_wanted)?;
+        let next =
+            view.next_collection(collection, (&mut found.keys, LEGACY_KEYS_MAX), is_wanted)?;
         let Some((id, owner)) = next else { break };
         (found.has_met_pages, found.next) = (true, id.collection.checked_add(1));
         // Without its first page nothing can be proved.

@@ -41,11 +41,11 @@ const MILLISECOND: u64 = 1_000_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LogClock {
     /// The last reading; `None`: not known since the start of the process.
-    last: Option<Reading>,
+    last: Option<ClockReading>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Reading {
+struct ClockReading {
     at: Time,
     /// The time that it was set to, milliseconds since the Unix epoch. A u64 of nanoseconds since
     /// the epoch would end in 2554, and wall clocks have shown later years.
@@ -76,7 +76,7 @@ impl LogClock {
     }
 
     fn set(&mut self, at: Time, ms: u64) {
-        self.last = Some(Reading { at, set_ms: ms, nanos: 0 });
+        self.last = Some(ClockReading { at, set_ms: ms, nanos: 0 });
     }
 
     /// Starts the clock after a restart: at the median of the wall clocks plus the logged offset.
@@ -95,6 +95,7 @@ impl LogClock {
     /// the clock is not set.
     pub(crate) fn read(&mut self, now: &Now, floor_ms: u64) -> Option<u64> {
         let last = self.last.as_mut()?;
+        let nanos_before = last.nanos;
         let passed = now.time.0.saturating_sub(last.at.0);
         if passed > 0 {
             (last.at, last.nanos) = (now.time, last.nanos.saturating_add(passed));
@@ -107,9 +108,10 @@ impl LogClock {
                 last.nanos = right.clamp(last.nanos - counted / SLOWER, fastest);
             }
         }
+        debug_assert!(last.nanos >= nanos_before, "no correction sets the clock back");
         let shown_ms = last.set_ms.saturating_add(last.nanos / MILLISECOND);
         if shown_ms < floor_ms {
-            *last = Reading { at: last.at, set_ms: floor_ms, nanos: 0 };
+            *last = ClockReading { at: last.at, set_ms: floor_ms, nanos: 0 };
         }
         Some(shown_ms.max(floor_ms))
     }

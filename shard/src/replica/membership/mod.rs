@@ -1,43 +1,57 @@
-//! Changes of the group's members, from the view of one replica.
+//! Membership changes, from the view of one replica.
 //!
-//! A leader gets a [`Placement`], the nodes where replicas should be, and changes the members until
-//! they are there: learners first, which catch up, then the voters by joint consensus. It replaces
-//! replicas that have lost their state without being asked. Everything else follows from the log.
+//! A leader gets a [`Placement`], the nodes on which the replicas should be, and changes the members until they are
+//! there: it adds learners, waits until they have caught up, and changes the voters by joint consensus (`next_step`). It
+//! replaces replicas that have lost their state without being asked. Everything else follows from the log.
 //!
 //! ```text
-//! leader:   placement ─> learners in the log ─> the node says "unborn" ─> birth ─> caught up
-//!           ─> voters, joint ─> committed ─> final ─> "gone" to those that left, which then die
+//! placement ─> learners in the log ─> their nodes reply `Unborn` ─> the leader has them created ─> caught up
+//!           ─> joint configuration ─> committed ─> final configuration ─> `Gone` to removed replicas
 //! ```
 //!
 //! Invariants:
 //!
-//! * Members are changed from those that are applied, and only while no later ones are in the log.
-//! * A replica dies only when its removal is committed, joint consensus is over, and a voter says so
-//!   that has applied that and has its rows. Until then it keeps its data, and may be elected: the
-//!   voters that replaced it may turn out to be damaged at any moment.
-//! * Joint consensus ends only while most of the new voters have their rows and answer.
-//! * Only a learner is born, and only one that has never acknowledged anything.
+//! * A change starts from the applied members, and only while the log holds no later ones.
+//! * A replica deletes its data only when its removal is committed, joint consensus is over, and a voter that has applied
+//!   this and has intact rows confirms it. Until then it may be elected: the voters that replaced it may turn out to be
+//!   damaged at any moment.
+//! * Joint consensus ends only while a majority of the new voters have their rows and respond.
+//! * Only a learner is created, and only one that has never acknowledged anything.
 //!
-//! [`alone`] is for a replica whose group has lost most voters for good.
+//! # Forced recovery
 //!
-//! What is absent: where replicas should be (the planner), births and deaths on a node (`lane`), and
-//! consensus about members (`flotilla_raft`).
+//! When a group has lost its quorum for good, the router has the surviving replicas describe themselves, and makes one the
+//! sole voter by an ordinary log entry. The others become learners, and the planner promotes them later. Further entries
+//! restore and delete a dummy row, so that new rows get versions which the lost voters have never given out: a client must
+//! not mistake a new row for one that it has read. A restore of a backup that was under way is not affected.
+//!
+//! A shard without any surviving copy starts in the same way, from a newly created replica. So everything that
+//! distinguishes it from a new shard is in its log, from which later replicas start.
+//!
+//! What is absent: choosing the placement or the survivor (the router), creating and removing replicas on a node
+//! (`lifecycle`), and consensus about members (`flotilla_raft`).
 
-mod alone;
-pub(super) mod next;
+mod next_step;
 
 use super::Replica;
-use crate::command::{Change, Command, MembersChange, Origin};
+use crate::command::{Change, Command, MembersChange, Origin, RestoreStep, Write};
 use crate::descriptor::{NodeId, ReplicaDescriptor};
-use crate::format::FORMAT_OLDEST;
+use crate::forced_recovery::{
+    Condition, ForcedReconfiguration, PinnedCopy, Survivor, skipping_key,
+};
+use crate::format::{FORMAT_10, FORMAT_OLDEST, Format};
 use crate::machine::ShardMeta;
 use crate::members::{Members, Placement, ReplicaNews, ReplicaNote, ShardReport};
 use crate::outbox::OutboundMessage;
 use crate::replica::effects::{Effects, Now};
 use crate::request::Refusal;
+use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_raft::{Index, Message, ReplicaId, Time};
-use next::{Goal, are_mostly, final_members, next_members, previous_members};
+use flotilla_storage::KeyRange;
+use flotilla_storage::store::Row;
+use next_step::{TargetPlacement, final_members, is_majority, next_members, previous_members};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How often a leader on the way to other members looks whether it can take the next step. A learner
@@ -45,12 +59,91 @@ use std::time::Duration;
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often a replica that knows of its removal asks whether it may end.
-const QUESTION_INTERVAL: Duration = Duration::from_millis(500);
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Restores count up from the latest in steps of 2³². This one is far above those that the lost voters may have seen.
+const RESTORES_SKIPPED: u64 = 1 << 48;
+
+/// The members that a replica knows, and a leader's plan for them.
+#[derive(Default)]
+pub(super) struct Membership {
+    /// The node of each replica that was ever named here: a replica never moves.
+    nodes: BTreeMap<ReplicaId, NodeId>,
+    target: Option<TargetPlacement>,
+    /// Members that have reported the loss of their state to this leader.
+    lost: BTreeSet<ReplicaId>,
+    next_step_at: Time,
+    /// The applied members are final and do not include this replica.
+    is_removed: bool,
+    /// It has ended, and only waits for its lane to drop it.
+    pub(super) has_ended: bool,
+    /// The highest version of members that was ever in the log.
+    version: u64,
+    /// The last members that came into the log, and their index. Another leader may have removed the entry.
+    logged: Option<(Index, Members)>,
+    /// The commit index at the previous look; `None` if this leader has not looked since it got its plan.
+    committed_before: Option<Index>,
+}
+
+impl Membership {
+    /// What replica `id` knows of the members of `meta`, and of those in later entries of the log.
+    pub(super) fn new(id: ReplicaId, meta: &ShardMeta, later: &[MembersChange]) -> Membership {
+        let members = meta.current_members();
+        let mut membership =
+            Membership { is_removed: members.has_removed(id), ..Membership::default() };
+        membership.learn(&members);
+        later.iter().for_each(|change| membership.learn_change(change));
+        membership
+    }
+
+    fn learn_change(&mut self, change: &MembersChange) {
+        self.version = self.version.max(change.conf_version);
+        self.learn(&change.members);
+        self.logged = Some((change.at, change.members.clone()));
+    }
+
+    /// The node of a replica of the group, whether it is a member or not.
+    pub(super) fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
+        self.nodes.get(&replica).copied()
+    }
+
+    /// Notes where these members are.
+    pub(super) fn learn(&mut self, members: &Members) {
+        self.nodes.extend(members.all().into_iter().map(|member| (member.replica, member.node)));
+    }
+
+    /// A message has shown where a replica is. The log may have had another one of this id, whose
+    /// addition was never committed.
+    pub(super) fn learn_node(&mut self, replica: ReplicaId, node: NodeId) {
+        self.nodes.insert(replica, node);
+    }
+
+    /// When the next step of a leader, or the next question of a removed replica, is due.
+    pub(super) fn next_tick(&self) -> Time {
+        let has_plan = self.target.is_some() || !self.lost.is_empty();
+        if has_plan || self.is_removed { self.next_step_at } else { Time::NEVER }
+    }
+
+    /// An entry with other members is in the log now.
+    pub(super) fn learn_entry(&mut self, payload: &[u8]) {
+        if let Some(change) = MembersChange::of(payload) {
+            self.learn_change(&change);
+        }
+    }
+
+    /// Another leader, or none: plans and reports were for the previous one.
+    pub(super) fn forget_plan(&mut self) {
+        self.target = None;
+        self.lost.clear();
+        self.committed_before = None;
+        self.next_step_at = Time(0);
+    }
+}
 
 impl Replica {
     /// The node of a replica of this group, whether it is a member or not.
     pub(crate) fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
-        self.membership.nodes.get(&replica).copied()
+        self.membership.node_of(replica)
     }
 
     /// The member on `node`, by the configuration in use.
@@ -60,7 +153,7 @@ impl Replica {
     }
 
     /// True if another replica votes too.
-    pub(super) fn has_others(&self) -> bool {
+    pub(super) fn has_other_voters(&self) -> bool {
         let configuration = self.raft.configuration();
         configuration.voters().iter().chain(configuration.outgoing()).any(|id| *id != self.id)
     }
@@ -78,36 +171,23 @@ impl Replica {
         ShardReport { descriptor: self.descriptor().clone(), members: self.members() }
     }
 
-    /// An entry with other members is in the log now.
-    pub(super) fn note_members(&mut self, payload: &[u8]) {
-        if let Some(change) = MembersChange::of(payload) {
-            self.membership.learn_change(&change);
-        }
-    }
-
-    /// Another leader, or none: plans and reports were for the previous one.
-    pub(super) fn forget_plan(&mut self) {
-        self.membership.goal = None;
-        self.membership.lost.clear();
-        self.membership.committed_before = None;
-        self.membership.next_step_at = Time(0);
-    }
-
     /// Takes a plan for this shard, unless it was made for other members.
-    pub(super) fn place(&mut self, placement: Placement) {
+    pub(super) fn set_placement(&mut self, placement: Placement) {
         let Placement { epoch, voters, learners, .. } = placement;
         // The range changes many times a second during a handover.
         let is_current = epoch.conf_version == self.descriptor().epoch.conf_version;
         if !self.leads() || !is_current || voters.is_empty() {
             return;
         }
-        let goal =
-            Goal { voters: voters.into_iter().collect(), learners: learners.into_iter().collect() };
+        let target = TargetPlacement {
+            voters: voters.into_iter().collect(),
+            learners: learners.into_iter().collect(),
+        };
         if self.membership.next_tick() == Time::NEVER {
             // The previous look may be long ago.
             self.membership.committed_before = None;
         }
-        self.membership.goal = (!goal.is_reached_by(&self.members())).then_some(goal);
+        self.membership.target = (!target.is_reached_by(&self.members())).then_some(target);
     }
 
     /// Takes the next step towards the planned members, if this replica leads and it is time. True
@@ -127,14 +207,14 @@ impl Replica {
         let members = self.members();
         self.membership.lost.retain(|lost| members.contains(*lost));
         let is_whole = self.membership.lost.is_empty();
-        self.membership.goal.take_if(|goal| is_whole && goal.is_reached_by(&members));
+        self.membership.target.take_if(|target| is_whole && target.is_reached_by(&members));
         let is_caught_up = |id| {
             let (matched, before) = (self.raft.acknowledged_by(id), committed_before);
             matched.zip(before).is_some_and(|(matched, before)| matched >= before)
         };
         let is_whole = |id| self.raft.is_whole(id, now.time);
-        let (goal, lost) = (self.membership.goal.as_ref(), &self.membership.lost);
-        let next = next_members(&members, goal, lost, is_caught_up, is_whole);
+        let (target, lost) = (self.membership.target.as_ref(), &self.membership.lost);
+        let next = next_members(&members, target, lost, is_caught_up, is_whole);
         next.is_some_and(|next| self.propose_members(now, next))
     }
 
@@ -170,7 +250,7 @@ impl Replica {
         self.leads()
             && members.is_joint()
             && self.has_applied_members()
-            && are_mostly(&members.voters, |id| self.raft.is_whole(id, now.time))
+            && is_majority(&members.voters, |id| self.raft.is_whole(id, now.time))
             && self.propose_members(now, final_members(&members))
     }
 
@@ -181,9 +261,13 @@ impl Replica {
         if let Err(error) = members.configuration() {
             // No replica could apply the entry.
             tracing::error!(group = self.group.0, %error, ?members, "the shard got an impossible plan");
-            self.membership.goal = None;
+            self.membership.target = None;
             return false;
         }
+        debug_assert!(
+            members.all().iter().all(|member| member.replica < members.next_replica),
+            "ids of replicas are never reused"
+        );
         let change = MembersChange {
             at: self.raft.last().index.next(),
             previous: self.raft.configuration_index(),
@@ -229,7 +313,10 @@ impl Replica {
                 learners = ?nodes(&members.learners),
                 "the replicas of the shard are on these nodes now"
             );
-            self.note_members_changed(before, &members, effects);
+            // Changes from earlier terms were reported by the leader that made them.
+            if self.has_applied_earlier_terms() {
+                self.events.members_changed(before, &members, effects);
+            }
         }
         if !self.may_lead {
             self.apply_may_lead(now);
@@ -245,7 +332,7 @@ impl Replica {
         }
         for removed in before.all() {
             if self.can_spare(removed.replica) {
-                self.tell(removed.node, removed.replica, ReplicaNews::Gone, effects);
+                self.send_note(removed.node, removed.replica, ReplicaNews::Gone, effects);
             }
         }
         false
@@ -253,17 +340,23 @@ impl Replica {
 
     /// Asks the voters whether this replica may end, if it has applied its own removal. A leader first
     /// hands over.
-    pub(super) fn ask_to_end(&mut self, now: &Now, effects: &mut Effects) {
+    pub(super) fn request_removal_check(&mut self, now: &Now, effects: &mut Effects) {
         if !self.membership.is_removed || self.leads() || now.time < self.membership.next_step_at {
             return;
         }
-        self.membership.next_step_at = now.time + QUESTION_INTERVAL;
+        self.membership.next_step_at = now.time + REMOVAL_CHECK_INTERVAL;
         for voter in self.members().voters {
-            self.tell(voter.node, self.id, ReplicaNews::Question, effects);
+            self.send_note(voter.node, self.id, ReplicaNews::Question, effects);
         }
     }
 
-    fn tell(&self, node: NodeId, replica: ReplicaId, news: ReplicaNews, effects: &mut Effects) {
+    fn send_note(
+        &self,
+        node: NodeId,
+        replica: ReplicaId,
+        news: ReplicaNews,
+        effects: &mut Effects,
+    ) {
         let note = ReplicaNote { group: self.group, replica, news };
         effects.outbound.push((node, OutboundMessage::Note(note)));
     }
@@ -290,7 +383,7 @@ impl Replica {
         effects: &mut Effects,
     ) {
         if matches!(message, Message::RequestVote { .. }) && self.can_spare(from) {
-            self.tell(node, from, ReplicaNews::Gone, effects);
+            self.send_note(node, from, ReplicaNews::Gone, effects);
         }
     }
 
@@ -298,7 +391,7 @@ impl Replica {
     /// one, the group has removed this replica, which has to end first.
     pub(super) fn make_room_for(&self, node: NodeId, to: ReplicaId, effects: &mut Effects) {
         if to > self.id {
-            self.tell(node, self.id, ReplicaNews::Question, effects);
+            self.send_note(node, self.id, ReplicaNews::Question, effects);
         }
     }
 
@@ -306,9 +399,9 @@ impl Replica {
     pub(super) fn receive_note(&mut self, node: NodeId, note: ReplicaNote, effects: &mut Effects) {
         let ReplicaNote { replica, news, .. } = note;
         match news {
-            ReplicaNews::Gone if replica == self.id => self.die(effects),
+            ReplicaNews::Gone if replica == self.id => self.end_as_removed(effects),
             ReplicaNews::Question if self.can_spare(replica) => {
-                self.tell(node, replica, ReplicaNews::Gone, effects);
+                self.send_note(node, replica, ReplicaNews::Gone, effects);
             }
             ReplicaNews::Unborn | ReplicaNews::Lost
                 if self.leads() && self.node_of(replica) == Some(node) && replica != self.id =>
@@ -321,8 +414,8 @@ impl Replica {
                 let is_new = members.learners.iter().any(|learner| learner.replica == replica)
                     && self.raft.acknowledged_by(replica).is_none_or(|matched| matched == Index(0));
                 if news == ReplicaNews::Unborn && is_new {
-                    let meta = self.birth_meta();
-                    self.tell(node, replica, ReplicaNews::Birth { meta }, effects);
+                    let meta = self.initial_meta();
+                    self.send_note(node, replica, ReplicaNews::Birth { meta }, effects);
                 } else if members.contains(replica) {
                     self.replace_lost(replica, &members);
                 }
@@ -332,7 +425,7 @@ impl Replica {
     }
 
     /// The record of a shard to which nothing was applied, for a new learner.
-    fn birth_meta(&self) -> bytes::Bytes {
+    fn initial_meta(&self) -> bytes::Bytes {
         // If the log is whole, its first entries have to be applied by the rules of the oldest format,
         // as on all other replicas. Later ones raise it, and change the members and the range.
         ShardMeta::new(self.machine.first_descriptor()).encode()
@@ -351,14 +444,14 @@ impl Replica {
             tracing::warn!(group, replica, "a member has lost its state: it is replaced");
         }
         let nodes = |list: &[ReplicaDescriptor]| list.iter().map(|it| it.node).collect();
-        self.membership.goal.get_or_insert_with(|| Goal {
+        self.membership.target.get_or_insert_with(|| TargetPlacement {
             voters: nodes(&members.voters),
             learners: nodes(&members.learners),
         });
     }
 
     /// The group has removed this replica: it ends, and its data are deleted.
-    pub(super) fn die(&mut self, effects: &mut Effects) {
+    pub(super) fn end_as_removed(&mut self, effects: &mut Effects) {
         if planted(Mutation::IgnoreRemoval) {
             return;
         }
@@ -367,7 +460,7 @@ impl Replica {
             // learn that they are.
             return;
         }
-        self.membership.has_died = true;
+        self.membership.has_ended = true;
         if !std::mem::replace(&mut self.suspect, true) {
             self.answer_all(&Refusal::GroupNotFound, effects);
             self.stop_sending(effects);
@@ -389,7 +482,131 @@ impl Replica {
         effects: &mut Effects,
     ) {
         if matches!(message, Message::Heartbeat { .. } | Message::Append { .. }) {
-            self.tell(node, self.id, ReplicaNews::Lost, effects);
+            self.send_note(node, self.id, ReplicaNews::Lost, effects);
         }
+    }
+
+    /// What this replica has, on this `node`.
+    pub(super) fn describe(&self, now: &Now, node: NodeId) -> Survivor {
+        let descriptor = self.descriptor().clone();
+        let condition = if self.suspect {
+            Condition::Suspect
+        } else if self.raft.installing().is_some() {
+            Condition::Installing
+        } else if self.rows_lost {
+            Condition::LacksRows
+        } else {
+            Condition::Whole
+        };
+        // The published status forgets no leader while the replica may not campaign, for example on a full disk.
+        let apart_ms = now.time.since(self.raft.took_part_until()).as_millis() as u64;
+        let had_leader = self.status.lag(now.time, &descriptor).had_leader;
+        // Also a replica that lags behind hears from its leader.
+        let had_all = self.raft.commit() >= self.lag.committed().max(self.raft.known_commit());
+        let contact_ms =
+            if had_leader && had_all { now.wall_ms.saturating_sub(apart_ms) } else { 0 };
+        Survivor {
+            node,
+            replica: self.id,
+            format: self.machine.format(),
+            members: self.members_in_use().unwrap_or_else(|| self.members()),
+            conf_version: self.membership.version.max(descriptor.epoch.conf_version),
+            descriptor,
+            before_giving: self.handover_role().before_giving().cloned(),
+            term: self.raft.term(),
+            base: self.raft.base(),
+            runs: self.raft.term_starts().collect(),
+            last: self.raft.last(),
+            commit: self.raft.commit(),
+            version: self.version(),
+            condition,
+            leads: self.leads(),
+            leaderless_ms: if self.leads() { 0 } else { apart_ms },
+            complete_until_ms: contact_ms.max(self.machine.stamp_ms()),
+        }
+    }
+
+    /// The rows of `keys`, as far as this replica has applied its log.
+    pub(super) fn pin_copy(&self, keys: Vec<KeyRange>) -> PinnedCopy {
+        let view = self.machine.shard().view().at(self.machine.stamp_ms());
+        let pin = |range: KeyRange| (range.clone(), view.pin_rows().within(range));
+        PinnedCopy {
+            descriptor: self.descriptor().clone(),
+            replica: self.id,
+            format: self.machine.format(),
+            version: self.version(),
+            expiring_until_ms: self.machine.meta().expiring_until_ms,
+            parts: keys.into_iter().map(pin).collect(),
+        }
+    }
+
+    /// Becomes the only voter, unless the log has changed since the order was given.
+    pub(super) fn force_sole_voter(&mut self, now: &Now, order: ForcedReconfiguration) {
+        let ForcedReconfiguration { voter, last, format, learners, term, conf_version, .. } = order;
+        if voter.replica != self.id || self.raft.last() != last || self.raft.installing().is_some()
+        {
+            return;
+        }
+        let members = {
+            let next_replica = order.next_replica;
+            Members { voters: vec![voter], outgoing: Vec::new(), learners, next_replica }
+        };
+        // The entry that raises the shard may be in the log, and not applied without a leader.
+        let rise = Change::RaiseFormat { format };
+        let (at, previous) = (last.index.next().next(), self.raft.configuration_index());
+        let change = MembersChange { at, previous, conf_version, members };
+        let changes = [rise, Change::Members(Box::new(change))];
+        // It cannot know the writes of earlier sessions.
+        let refuse_until_ms = (last.index == Index(0)).then_some(now.wall_ms);
+        let changes = changes.into_iter().chain(self.version_skipping_changes(
+            format,
+            order.version,
+            refuse_until_ms,
+        ));
+        let encode = |change| {
+            let (origin, stamp_ms) = (Origin::default(), 0);
+            let value_bytes_max = self.options.value_bytes_max;
+            Command { origin, stamp_ms, value_bytes_max, change }.encode()
+        };
+        let payloads = changes.map(encode).collect();
+        if self.raft.go_on_alone(now.time, term, payloads) {
+            tracing::warn!(
+                group = self.group.0,
+                last = last.index.0,
+                "most voters are lost for good: this replica goes on without them"
+            );
+        }
+    }
+
+    /// Restores a row with a high version, and deletes it again. Then a restore of nothing refuses sessions.
+    fn version_skipping_changes(
+        &self,
+        format: Format,
+        version: u64,
+        refuse_until_ms: Option<u64>,
+    ) -> Vec<Change> {
+        if format < FORMAT_10 {
+            return Vec::new();
+        }
+        let mut changes = Vec::new();
+        let mut restore = self.machine.restores().latest.saturating_add(RESTORES_SKIPPED);
+        let mut add = |range: KeyRange, steps: Vec<RestoreStep>| {
+            let begin = RestoreStep::Begin { backup: !restore, range: range.clone() };
+            for step in [begin].into_iter().chain(steps) {
+                let (range, step) = (range.clone(), Box::new(step));
+                changes.push(Change::Write(Write::Restore { restore, range, step }));
+            }
+            restore = restore.saturating_add(1);
+        };
+        let range = &self.descriptor().range;
+        if let Some(key) = skipping_key(range).filter(|_| !planted(Mutation::ReuseVersions)) {
+            let row = Row { version, flags: 0, expires_at_ms: None, value: Bytes::new() };
+            let only = KeyRange::new(key.clone(), Some(KeyRange::successor(&key)));
+            add(only, vec![RestoreStep::Rows(vec![(key, row)]), RestoreStep::Cancel]);
+        }
+        if let Some(refuse_until_ms) = refuse_until_ms {
+            add(range.clone(), vec![RestoreStep::Open { refuse_until_ms }]);
+        }
+        changes
     }
 }

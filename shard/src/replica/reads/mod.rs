@@ -1,42 +1,111 @@
-//! Reads: confirming that they are current, and serving them.
+//! Reads: confirming that they are current, serving them, and granting direct reads to other threads.
 //!
-//! | file or folder | subject |
+//! | file | subject |
 //! | --- | --- |
-//! | `queue` | linearizable reads that wait for Raft, or to be applied |
+//! | `queue` | linearizable reads that wait for a ReadIndex round, or for an index to be applied |
 //! | `serve` | looking up rows |
-//! | `handed` | the rows of a handover |
+//! | `handover_pieces` | reading the rows that move in a split or merge |
+//! | `responses` | memory accounting for large responses |
 //!
 //! Invariants:
 //!
-//! * A linearizable read is served only after Raft has confirmed the leadership since the read
-//!   arrived, and everything committed by then is applied.
-//! * A lease is checked against a clock that was read after the read had arrived, and the rows are
-//!   read after that. It does not matter if the process is suspended in between: entries that
-//!   another leader commits after the clock was read need not be visible, because this read had
-//!   begun before.
-//! * A follower serves a read with a staleness bound only if it has applied everything that the
-//!   leader had committed, according to the leader's messages, within that bound.
+//! * A linearizable read is served only after Raft has confirmed the leadership since the read arrived, and everything
+//!   committed by then is applied.
+//! * A lease is checked against a clock that was read after the read had arrived, and the rows are read after that. It
+//!   does not matter if the process is suspended in between: entries that another leader commits after the clock was
+//!   read need not be visible, because this read had begun before.
+//! * A follower serves a read with a staleness bound only if it has applied everything that the leader had committed,
+//!   according to the leader's messages, within that bound.
 //! * Only the log decides whether a key has expired, except for local reads: see `expiry`.
-//! * Only local reads pass the lock of another transaction: see `locks`.
+//! * Only local reads ignore the lock of another transaction: see `locks`.
 //! * Damaged rows are not served, unless there is no other replica.
 //!
-//! What is absent: looking up rows (`serve`).
+//! Invariants of a [`ReadGrant`], under which other threads read the rows directly:
+//!
+//! * It ends no later than the lease. If the lease is given up, the grant is revoked in the same turn, before any message
+//!   about that leaves the lane.
+//! * It is revoked before an entry is applied that locks keys, moves them, or closes them for a restore, because the
+//!   reply to that entry leaves at once.
+//! * While it stands, no message reports a committed entry that the rows lack.
 
-mod handed;
+mod handover_pieces;
 pub(super) mod queue;
+pub(crate) mod responses;
 pub(super) mod serve;
 
-pub use queue::{AtLocks, ReadRequest, Reads};
+pub use queue::{LockPolicy, ReadRequest, Reads};
 pub use serve::{ColdRead, ColdReadOutcome};
 
+#[doc(hidden)]
+pub use crate::compat::in_reads::*;
+
 use super::Replica;
+use crate::command::Write;
 use crate::replica::effects::{Effects, Now, Observed, answer, refuse};
 use crate::replica::expiry::read_clock::ReadClock;
-use crate::replica::state::freshness::Unconfirmed;
 use crate::request::{Consistency, Marks, Operation, Refusal, Reply};
+use crate::status::direct_reads::ReadGrant;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_raft::{self as raft, Index};
-use serve::Served;
+use flotilla_raft::{self as raft, Index, Time};
+use serve::ServeOutcome;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The longest grant. Then a read comes through the lane again, which keeps the group awake.
+const GRANT_MAX: Duration = Duration::from_millis(500);
+
+/// The shard's clock advances by less than this during a grant, also when it is corrected.
+const ADVANCE_MAX_MS: u64 = 1_000;
+
+/// The most commit indexes that are remembered while they are not applied.
+const COMMITS_MAX: usize = 64;
+
+/// A read that needs no confirmation from other replicas.
+pub(super) struct UnconfirmedRead {
+    pub(super) read: ReadRequest,
+    /// The greatest staleness allowed; `None`: any.
+    lag_max: Option<Duration>,
+}
+
+/// How current the rows of a follower are.
+#[derive(Default)]
+pub(super) struct Freshness {
+    /// Commit indexes of the leader with their times; not applied here yet.
+    commits: VecDeque<(Time, Index)>,
+    /// Everything that the leader had committed at this time is applied.
+    as_of: Option<Time>,
+}
+
+impl Freshness {
+    /// Records that the leader had committed everything through `commit` at `at`.
+    fn leader_committed(&mut self, at: Time, commit: Index) {
+        if self.commits.len() < COMMITS_MAX
+            && self.commits.back().is_none_or(|(last, _)| *last < at)
+        {
+            self.commits.push_back((at, commit));
+        }
+    }
+
+    /// Records that everything through `applied` is applied.
+    pub(super) fn applied(&mut self, applied: Index) {
+        while let Some((at, commit)) = self.commits.front() {
+            if *commit > applied {
+                break;
+            }
+            self.as_of = Some(*at);
+            self.commits.pop_front();
+        }
+    }
+
+    /// The rows were replaced, possibly by older ones.
+    pub(super) fn forget(&mut self) {
+        *self = Freshness::default();
+    }
+
+    pub(super) fn is_within(&self, now: Time, lag_max: Duration) -> bool {
+        self.as_of.is_some_and(|as_of| as_of + lag_max >= now)
+    }
+}
 
 impl Replica {
     pub(super) fn read(
@@ -64,7 +133,7 @@ impl Replica {
             }
         };
         self.needs_turn = true;
-        self.unconfirmed.push(Unconfirmed { read, lag_max });
+        self.unconfirmed.push(UnconfirmedRead { read, lag_max });
     }
 
     /// Serves a read under a lease: this replica certainly leads, and nothing beyond `index` was
@@ -101,7 +170,7 @@ impl Replica {
     pub(super) fn serve_reads(&mut self, now: &Now, effects: &mut Effects) {
         if self.is_replacing_rows() {
             // Reads without confirmation must not wait for a snapshot, which may take long.
-            for Unconfirmed { read, .. } in std::mem::take(&mut self.unconfirmed) {
+            for UnconfirmedRead { read, .. } in std::mem::take(&mut self.unconfirmed) {
                 refuse(read.reply, read.permit, Refusal::Damaged, effects);
             }
             return;
@@ -122,7 +191,7 @@ impl Replica {
                 self.serve(now, read, clock, effects);
             }
         }
-        for Unconfirmed { read, lag_max } in std::mem::take(&mut self.unconfirmed) {
+        for UnconfirmedRead { read, lag_max } in std::mem::take(&mut self.unconfirmed) {
             let knows = lag_max.is_none_or(|lag_max| self.freshness.is_within(now.time, lag_max));
             if lag_max.is_some() {
                 self.note_bounded_read(now.time, knows);
@@ -146,6 +215,7 @@ impl Replica {
         clock: ReadClock,
         effects: &mut Effects,
     ) {
+        debug_assert!(!self.is_replacing_rows(), "damaged rows are not served");
         if let Some(watched_at) = &mut read.watched_at {
             *watched_at = Index(self.apply_queue.applied().index.0 | self.log_mark());
         }
@@ -160,7 +230,7 @@ impl Replica {
             return self.serve_changes(now, read, effects);
         }
         if matches!(read.operation, Operation::Cut { .. }) {
-            self.serve_cut(now, read, effects);
+            self.serve_backup_step(now, read, effects);
             return;
         }
         let Some(mut read) = self.read_past_locks(read, effects) else { return };
@@ -169,13 +239,13 @@ impl Replica {
             read.marks = Some(Marks { group: self.group, version, written_at });
         }
         match serve::serve(&self.machine, self.group, read, clock) {
-            Served::Now { reply, entered, result } => {
+            ServeOutcome::Now { reply, entered, result } => {
                 let total = now.instant - entered.min(now.instant);
                 effects.observed.push(Observed::Read { total });
                 answer(reply, result, effects);
             }
-            Served::Cold(cold) => effects.cold_reads.push(cold),
-            Served::Unresolved(read) => self.read_unresolved(now, read, effects),
+            ServeOutcome::Cold(cold) => effects.cold_reads.push(cold),
+            ServeOutcome::Unresolved(read) => self.read_unresolved(now, read, effects),
         }
     }
 
@@ -202,7 +272,7 @@ impl Replica {
         error: String,
         effects: &mut Effects,
     ) {
-        if self.has_others() {
+        if self.has_other_voters() {
             self.rows_damaged(now, generation, &error, effects);
             answer(reply, Err(Refusal::Damaged), effects);
         } else {
@@ -216,5 +286,67 @@ impl Replica {
             raft::ReadError::NotLeader { leader } => self.not_leader(*leader),
             raft::ReadError::Busy => Refusal::Busy { retry_after: self.options.retry_after },
         }
+    }
+
+    /// A read is being served under the lease, by `clock`.
+    fn grant_if_wanted(&mut self, now: &Now, clock: ReadClock) {
+        debug_assert!(self.leads(), "only a leader has a lease");
+        let (true, Some(clock_ms)) = (self.status.grant.is_wanted(), clock.clock_ms) else {
+            return;
+        };
+        let until = self.grantable_until().min(now.time + GRANT_MAX);
+        if now.time < until {
+            self.granted_until = Some(until);
+            self.status.grant.replace(Some(ReadGrant {
+                rows: self.machine.shard().reader(),
+                range: self.descriptor().range.clone(),
+                until,
+                revealed_ms: clock.revealed_ms,
+                unreached_ms: clock_ms.max(self.machine.clock_floor_ms()) + ADVANCE_MAX_MS,
+                shift_ms: clock.shift_ms,
+                is_revoked: false.into(),
+            }));
+        }
+    }
+
+    fn grantable_until(&self) -> Time {
+        let shows_all = self.raft.commit() <= self.apply_queue.applied().index
+            && self.machine.transactions().locks().is_empty()
+            && self.machine.restoring().is_none()
+            && !self.is_replacing_rows();
+        self.raft.lease().filter(|_| shows_all).unwrap_or(Time(0))
+    }
+
+    /// The next entry is about to be applied.
+    pub(super) fn check_grant_before_entry(&mut self) {
+        if self.granted_until.is_some()
+            && let Some(Write::Transaction { .. } | Write::Handover(_) | Write::Restore { .. }) =
+                self.apply_queue.next_write()
+            && !planted(Mutation::KeepGrant)
+        {
+            self.revoke_grant();
+        }
+    }
+
+    /// A turn ends.
+    pub(super) fn check_grant(&mut self) {
+        if self.granted_until.is_some_and(|until| self.grantable_until() < until)
+            && !planted(Mutation::KeepGrant)
+        {
+            self.revoke_grant();
+        }
+    }
+
+    pub(super) fn revoke_grant(&mut self) {
+        if self.granted_until.take().is_some() {
+            self.status.grant.replace(None);
+        }
+    }
+}
+
+impl Drop for Replica {
+    /// The status may outlive the replica, and must not keep its store open.
+    fn drop(&mut self) {
+        self.revoke_grant();
     }
 }

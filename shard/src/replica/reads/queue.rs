@@ -36,14 +36,14 @@ pub struct ReadRequest {
     /// tracks absent keys. `None`: the leader does not track them yet.
     pub watched_at: Option<Index>,
     /// What it does at a lock.
-    pub at_locks: AtLocks,
+    pub at_locks: LockPolicy,
     /// For [`Operation::GetMarked`], once it is served.
     pub marks: Option<Marks>,
 }
 
 /// What a read does at a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AtLocks {
+pub enum LockPolicy {
     /// It waits. A page first looks whether it gets so far.
     Wait,
     /// A page that counts only if it ends before these keys. If it is served again, it waits.
@@ -61,10 +61,13 @@ impl ReadRequest {
         let (operation, at_locks) = match operation {
             Operation::LockedPage { range, rows_max, bytes_max, keys_only } => {
                 let reverse = false;
-                (Operation::Page { range, rows_max, bytes_max, reverse, keys_only }, AtLocks::Pass)
+                (
+                    Operation::Page { range, rows_max, bytes_max, reverse, keys_only },
+                    LockPolicy::Pass,
+                )
             }
-            other if consistency == Consistency::Local => (other, AtLocks::Pass),
-            other => (other, AtLocks::Wait),
+            other if consistency == Consistency::Local => (other, LockPolicy::Pass),
+            other => (other, LockPolicy::Wait),
         };
         let (is_timed, watched_at, marks) = (false, None, None);
         ReadRequest {
@@ -148,7 +151,7 @@ impl Reads {
     }
 
     /// Takes out all reads that need the same leader to continue: those that wait for an entry with
-    /// the time, logged or not, those that watch keys, and steps of a moment.
+    /// the time, logged or not, those that watch keys, and steps of a backup.
     pub fn take_timed(&mut self) -> Vec<ReadRequest> {
         let mut timed = std::mem::take(&mut self.untimed);
         for (_, reads) in &mut self.confirmed {
@@ -267,7 +270,7 @@ mod tests {
             permit: budget.acquire(1).expect("there is room"),
             is_timed: false,
             watched_at: None,
-            at_locks: AtLocks::Wait,
+            at_locks: LockPolicy::Wait,
             marks: None,
         };
         let mut reads = Reads::default();

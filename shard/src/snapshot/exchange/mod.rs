@@ -7,9 +7,7 @@
 //! | `outgoing`, `sender` | all transfers that a node sends, and one of them |
 //! | `incoming`, `receiver` | all transfers that a node receives, and one of them |
 //! | `rate` | the limit on sent bytes |
-//! | `action` | the output for the service to perform |
 
-pub(super) mod action;
 mod incoming;
 pub mod message;
 pub(super) mod outgoing;
@@ -17,26 +15,56 @@ mod rate;
 mod receiver;
 mod sender;
 #[cfg(test)]
-mod tests;
+mod test_network;
 #[cfg(test)]
-mod world;
+mod tests;
 
+use super::SnapshotOptions;
 use crate::descriptor::NodeId;
+use crate::snapshot::event::SnapshotEvent;
 use crate::snapshot::handle::Command;
 use crate::snapshot::metrics::SnapshotMetrics;
-use crate::snapshot::options::SnapshotOptions;
-use action::{Action, Key};
-use flotilla_storage::GroupId;
-use incoming::Incoming;
-use message::AbortReason;
-use message::TransferId;
-use outgoing::{Order, Outgoing, Pinned, Rows, Unreadable};
+use bytes::Bytes;
+use flotilla_raft::Position;
+use flotilla_storage::{GroupId, KeyRange};
+use incoming::IncomingTransfers;
+use message::{AbortReason, SnapshotMessage, Summary, TransferId};
+use outgoing::{ExportChunk, ExportError, Order, OutgoingTransfers, PinnedExport};
 use sender::Bounds;
 use std::time::Duration;
 
 pub(crate) struct Exchange {
-    outgoing: Outgoing,
-    incoming: Incoming,
+    outgoing: OutgoingTransfers,
+    incoming: IncomingTransfers,
+}
+
+/// Identifies an incoming transfer: each sender counts its own.
+pub(crate) type IncomingId = (NodeId, TransferId);
+
+/// An action of the service. Actions are performed in the order of the list.
+pub(crate) enum Action {
+    /// Send this message.
+    Send(NodeId, SnapshotMessage),
+    /// Report this event to the replica.
+    Notify(SnapshotEvent),
+    /// Pin the rows of a group; answered by `OutgoingTransfers::pinned`.
+    Pin { transfer: TransferId, group: GroupId },
+    /// Read the next rows of a pinned export; answered by `OutgoingTransfers::read`.
+    Read { transfer: TransferId, bytes_max: usize },
+    /// Release a pinned export.
+    Unpin { transfer: TransferId },
+    /// Start an import.
+    Begin { key: IncomingId, group: GroupId, range: KeyRange },
+    /// Write a chunk; answered by `IncomingTransfers::written`.
+    Write { key: IncomingId, number: u64, rows: Bytes },
+    /// Verify the import; answered by `IncomingTransfers::verified`.
+    Verify { key: IncomingId, position: Position, summary: Summary },
+    /// Replace the rows with the import; answered by `IncomingTransfers::swapped`.
+    Swap { key: IncomingId },
+    /// Drop an import.
+    Drop { key: IncomingId },
+    /// Report the result of the last swap to the replica.
+    NotifyInstalled { key: IncomingId, group: GroupId, position: Position, meta: Bytes },
 }
 
 impl Exchange {
@@ -47,14 +75,14 @@ impl Exchange {
             contact_timeout: options.resume_timeout,
             standstill_max: options.standstill_max,
         };
-        let outgoing = Outgoing::new(
+        let outgoing = OutgoingTransfers::new(
             options.boot,
             options.outgoing_max,
             options.bytes_per_second,
             bounds,
             metrics.clone(),
         );
-        let incoming = Incoming::new(
+        let incoming = IncomingTransfers::new(
             options.incoming_max,
             options.retry_after,
             bounds,
@@ -113,7 +141,7 @@ impl Exchange {
         &mut self,
         now: Duration,
         transfer: TransferId,
-        result: Result<Pinned, Unreadable>,
+        result: Result<PinnedExport, ExportError>,
         out: &mut Vec<Action>,
     ) {
         self.outgoing.pinned(now, transfer, result, out);
@@ -123,7 +151,7 @@ impl Exchange {
         &mut self,
         now: Duration,
         transfer: TransferId,
-        result: Result<Rows, Unreadable>,
+        result: Result<ExportChunk, ExportError>,
         out: &mut Vec<Action>,
     ) {
         self.outgoing.read(now, transfer, result, out);
@@ -132,7 +160,7 @@ impl Exchange {
     pub(crate) fn written(
         &mut self,
         now: Duration,
-        key: Key,
+        key: IncomingId,
         number: u64,
         problem: Option<AbortReason>,
         out: &mut Vec<Action>,
@@ -143,14 +171,20 @@ impl Exchange {
     pub(crate) fn verified(
         &mut self,
         now: Duration,
-        key: Key,
+        key: IncomingId,
         problem: Option<AbortReason>,
         out: &mut Vec<Action>,
     ) {
         self.incoming.verified(now, key, problem, out);
     }
 
-    pub(crate) fn swapped(&mut self, now: Duration, key: Key, is_ok: bool, out: &mut Vec<Action>) {
+    pub(crate) fn swapped(
+        &mut self,
+        now: Duration,
+        key: IncomingId,
+        is_ok: bool,
+        out: &mut Vec<Action>,
+    ) {
         self.incoming.swapped(now, key, is_ok, out);
     }
 

@@ -1,0 +1,268 @@
+//! Performing the effects of a lane's replicas. All effects leave the lane here, except replies to
+//! callers in this process, which `effects::answer` sends at once.
+//!
+//! Journal appends and messages are sent in parallel: the leader's disk is one vote among others,
+//! so no message waits for it here. Messages that must wait for the disk are still held back by
+//! Raft.
+
+use super::{Inbox, LaneEvent};
+use crate::admission::{Budget, Part};
+use crate::calls::{CallBatch, RunCalls};
+use crate::descriptor::{META_GROUP, NodeId};
+use crate::diagnosis::Diagnosis;
+use crate::metrics::ShardMetrics;
+use crate::outbox::{OutboundMessage, Outbox};
+use crate::replica::effects::{
+    Effects, Event, ExpiredScan, LogRead, Observed, OperatorEvent, PageScan, RowRead, SnapshotOrder,
+};
+use crate::replica::reads::responses::{LargeResponse, charge_response, is_large};
+use crate::replica::reads::{ColdRead, ColdReadOutcome};
+use crate::request::{Operation, Refusal};
+use crate::snapshot::SnapshotHandle;
+use flotilla_storage::journal::{JournalHandle, JournalReader};
+use flotilla_storage::store::{CheckpointHandle, ReadPool};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Number of point reads in one job of the read pool: enough to make the hand-over cheap, few
+/// enough to use all of the pool's threads.
+const COLD_READS_PER_JOB: usize = 32;
+
+/// The most rows that one search for expired rows reads.
+const SCANNED_ROWS_MAX: usize = 512;
+
+/// The delay before a retry, for a read that was deferred for too long.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// The services that a lane uses to perform effects.
+#[derive(Clone)]
+pub struct Wiring {
+    /// Appends to the journal.
+    pub journal: JournalHandle,
+    /// Reads the log.
+    pub reader: JournalReader,
+    /// Merges frozen memtables.
+    pub checkpoints: CheckpointHandle,
+    /// Reads rows below the memtables.
+    pub pool: Arc<ReadPool>,
+    /// Runs programs of clients; `None`: this node runs none.
+    pub calls: Option<Arc<dyn RunCalls>>,
+    /// Sends messages to other nodes.
+    pub outbox: Arc<dyn Outbox>,
+    /// Sends and receives snapshots.
+    pub snapshots: SnapshotHandle,
+    /// The node's memory budget, which also counts what lanes hold.
+    pub budget: Budget,
+    /// The node's metrics for shards.
+    pub metrics: ShardMetrics,
+}
+
+pub(crate) fn perform(
+    lane: usize,
+    inbox: &Arc<Inbox>,
+    wiring: &Wiring,
+    diagnosis: &Diagnosis,
+    effects: Effects,
+) {
+    let Effects { journal, outbound, log_reads, .. } = effects;
+    let Effects { row_reads, cold_reads, expired_scans, page_scans, calls, .. } = effects;
+    let Effects { frozen, removed, snapshots, observed, happened, .. } = effects;
+    let Effects { wakeups, reads_by_lease, reads_by_round, .. } = effects;
+    if !journal.is_empty() {
+        wiring.journal.submit(lane, journal);
+    }
+    for (node, outbound) in by_node(outbound) {
+        wiring.outbox.send(node, outbound);
+    }
+    for read in log_reads {
+        read_log(inbox, wiring, read);
+    }
+    if !row_reads.is_empty() {
+        read_rows(inbox, wiring, row_reads);
+    }
+    read_cold(inbox, wiring, cold_reads);
+    calls.into_iter().for_each(|batch| run_calls(inbox, wiring, batch));
+    expired_scans.into_iter().for_each(|scan| search_expired(inbox, wiring, scan));
+    page_scans.into_iter().for_each(|scan| search_pages(inbox, wiring, scan));
+    if !frozen.is_empty() {
+        wiring.checkpoints.submit(lane, frozen);
+    }
+    removed.into_iter().for_each(|group| wiring.checkpoints.remove(lane, group));
+    snapshots.into_iter().for_each(|order| request_snapshot(wiring, order));
+    for observed in observed {
+        if let Observed::Write { timing, .. } = &observed {
+            diagnosis.write_applied(timing, wiring.journal.health_ref());
+        }
+        wiring.metrics.observe(observed);
+    }
+    for OperatorEvent { kind, group, text } in happened {
+        diagnosis.events.announce(kind, Some(group).filter(|it| *it != META_GROUP), text);
+    }
+    wiring.metrics.wakeups.inc_by(wakeups);
+    wiring.metrics.reads_by_lease.inc_by(reads_by_lease);
+    wiring.metrics.reads_by_round.inc_by(reads_by_round);
+}
+
+fn request_snapshot(wiring: &Wiring, order: SnapshotOrder) {
+    let service = &wiring.snapshots;
+    match order {
+        SnapshotOrder::Send { group, to, term } => service.send(group, to, term),
+        SnapshotOrder::Cancel { group } => service.cancel(group),
+        SnapshotOrder::Answer { from, transfer, wanted } => {
+            service.offer_answer(from, transfer, wanted);
+        }
+        SnapshotOrder::Install { group, from, transfer } => service.install(group, from, transfer),
+        SnapshotOrder::Discard { from, transfer } => service.discard(from, transfer),
+    }
+}
+
+fn read_log(inbox: &Arc<Inbox>, wiring: &Wiring, read: LogRead) {
+    let (inbox, reader) = (inbox.clone(), wiring.reader.clone());
+    let work = move || inbox.put(LaneEvent::Replica(read.group, read.perform(&reader)));
+    wiring.pool.spawn(work);
+}
+
+fn read_rows(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<RowRead>) {
+    let inbox = inbox.clone();
+    wiring.pool.spawn(move || {
+        for read in reads {
+            inbox.put(LaneEvent::Replica(read.group, read.perform()));
+        }
+    });
+}
+
+fn run_calls(inbox: &Arc<Inbox>, wiring: &Wiring, batch: CallBatch) {
+    let (group, serial) = (batch.group, batch.serial);
+    let Some(runner) = wiring.calls.clone() else {
+        inbox.put(LaneEvent::Replica(group, Event::CallsRan { serial, ran: None }));
+        return;
+    };
+    let (inbox, threads) = (inbox.clone(), runner.clone());
+    threads.spawn(Box::new(move || {
+        inbox.put(LaneEvent::Replica(group, batch.perform(&*runner)));
+    }));
+}
+
+/// Searches a page of rows for expired ones.
+fn search_expired(inbox: &Arc<Inbox>, wiring: &Wiring, scan: ExpiredScan) {
+    let (inbox, counter) = (inbox.clone(), wiring.metrics.expired_keys.clone());
+    wiring.pool.spawn(move || {
+        let (group, event) = (scan.group, scan.perform(SCANNED_ROWS_MAX));
+        if let Event::Expired { keys, .. } = &event {
+            counter.inc_by(keys.len() as u64);
+        }
+        inbox.put(LaneEvent::Replica(group, event));
+    });
+}
+
+/// Searches some collections for dead pages.
+fn search_pages(inbox: &Arc<Inbox>, wiring: &Wiring, scan: PageScan) {
+    let (inbox, counter) = (inbox.clone(), wiring.metrics.swept_pages.clone());
+    wiring.pool.spawn(move || {
+        let (group, event) = (scan.group, scan.perform());
+        if let Event::Swept(Ok(dead)) = &event {
+            counter.inc_by(dead.pages.len() as u64);
+        }
+        inbox.put(LaneEvent::Replica(group, event));
+    });
+}
+
+fn read_cold(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<ColdRead>) {
+    let mut points = Vec::new();
+    for read in reads {
+        if matches!(read.request.operation, Operation::Get { .. }) {
+            points.push(read);
+            if points.len() == COLD_READS_PER_JOB {
+                spawn_cold(inbox, wiring, std::mem::take(&mut points), false);
+            }
+        } else {
+            spawn_cold(inbox, wiring, vec![read], false);
+        }
+    }
+    if !points.is_empty() {
+        spawn_cold(inbox, wiring, points, false);
+    }
+}
+
+/// Retries deferred reads, one after another in the given order.
+pub(crate) fn retry_deferred(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<ColdRead>) {
+    spawn_cold(inbox, wiring, reads, true);
+}
+
+/// Builds the reply to a read, or returns `None` if the reply is large while too many are in
+/// flight. Small replies are not delayed by large ones.
+pub(crate) fn answer_cold(
+    read: &mut ColdRead,
+    budget: &Budget,
+    was_deferred: bool,
+) -> Option<ColdReadOutcome> {
+    let decision = LargeResponse::decide(budget, read.request.entered.elapsed(), was_deferred);
+    if decision == LargeResponse::Allowed || !read.is_large {
+        let answer = match read.run() {
+            ColdReadOutcome::Answered(Ok(answer)) => answer,
+            other => return Some(other),
+        };
+        read.is_large = is_large(&answer);
+        if decision == LargeResponse::Allowed || !read.is_large {
+            return Some(ColdReadOutcome::Answered(Ok(charge_response(
+                answer,
+                &budget.account(Part::Reads),
+            ))));
+        }
+    }
+    match decision {
+        LargeResponse::Refused => {
+            Some(ColdReadOutcome::Answered(Err(Refusal::Busy { retry_after: RETRY_AFTER })))
+        }
+        LargeResponse::Allowed | LargeResponse::Deferred => None,
+    }
+}
+
+fn spawn_cold(inbox: &Arc<Inbox>, wiring: &Wiring, reads: Vec<ColdRead>, were_deferred: bool) {
+    let inbox = inbox.clone();
+    let (outbox, metrics): (Arc<dyn Outbox>, _) = (wiring.outbox.clone(), wiring.metrics.clone());
+    let budget = wiring.budget.clone();
+    // All other operations are bounded.
+    let is_long = reads.iter().any(|read| read.is_long());
+    let work = move || {
+        let mut effects = Effects::default();
+        for mut read in reads {
+            if read.request.reply.is_abandoned() {
+                read.request.permit.note_unserved();
+                continue;
+            }
+            let Some(outcome) = answer_cold(&mut read, &budget, were_deferred) else {
+                inbox.put(LaneEvent::ReadDeferred(Box::new(read)));
+                continue;
+            };
+            if matches!(outcome, ColdReadOutcome::Answered(_)) {
+                let duration = read.request.entered.elapsed();
+                metrics.read_duration.observe(duration.as_secs_f64());
+            }
+            let group = read.group;
+            if let Some(event) = read.end(outcome, &mut effects) {
+                inbox.put(LaneEvent::Replica(group, event));
+            }
+        }
+        if were_deferred {
+            // After the reads that were deferred again.
+            inbox.put(LaneEvent::DeferredReadsTried);
+        }
+        for (node, outbound) in by_node(effects.outbound) {
+            outbox.send(node, outbound);
+        }
+    };
+    if is_long { wiring.pool.spawn_long(work) } else { wiring.pool.spawn(work) }
+}
+
+/// Groups messages by destination, in order.
+fn by_node(outbound: Vec<(NodeId, OutboundMessage)>) -> BTreeMap<NodeId, Vec<OutboundMessage>> {
+    // Groups with three replicas send about the same to two other nodes.
+    let room = outbound.len().div_ceil(2);
+    let mut nodes: BTreeMap<NodeId, Vec<OutboundMessage>> = BTreeMap::new();
+    for (node, message) in outbound {
+        nodes.entry(node).or_insert_with(|| Vec::with_capacity(room)).push(message);
+    }
+    nodes
+}

@@ -1,0 +1,724 @@
+//! An overlay of uncommitted writes on a fixed version of the rows: it computes what writes would do, without applying them.
+//!
+//! The calls of a batch run on one overlay, each on the rows that the earlier ones have left. The result is a single write
+//! for the log, with a guard for every key that was read. Pages of collections need no guards: the guard of their head fails
+//! whenever one has changed.
+//!
+//! The router of a transaction uses an overlay too, over the rows that it has locked in several shards.
+//!
+//! Invariants:
+//!
+//! * An overlay sees one version of the shard, and no later write. It reads no key that another transaction has locked.
+//! * What a call has written counts only after [`Overlay::keep`].
+//!
+//! What is absent: the calls themselves, and proposing their effects (`replica::calls`).
+
+use crate::collection::{CollectionWrite, Head, Kind, Node};
+use crate::command::{
+    Called, CalledRow, Claim, Entry, Expiry, Guard, NewRow, Step, StepOutcome, TransactionId,
+};
+use crate::format::{FORMAT_20, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format};
+use crate::machine::execution::{Execution, MissingRows, RowSource};
+use crate::machine::locks::Locks;
+use bytes::Bytes;
+use flotilla_storage::KeyRange;
+use flotilla_storage::pages::{self, PageId};
+use flotilla_storage::store::{PinnedRows, Row, RowChange, StoreError};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The most keys that are read from the store at once.
+const KEYS_MAX: usize = 1024;
+
+/// A transaction that has so many pages of a collection, and needs another one, reads much of it. Then it asks for so many
+/// times as many as it has: each request takes a round, and the program begins again.
+const MANY_PAGES: usize = 6;
+const GROWTH: usize = 8;
+
+/// Rows that were written; `None`: deleted.
+type RowWrites = BTreeMap<Bytes, Option<Row>>;
+
+/// Pages that were written, with their latest names; `None`: deleted. Renaming a collection changes no id.
+type PageWrites = BTreeMap<PageId, (Bytes, Option<Bytes>)>;
+
+/// Why a program cannot go on here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OverlayError {
+    /// Another shard has this key.
+    Elsewhere(Bytes),
+    /// This transaction has locked a key.
+    Locked(TransactionId),
+    /// The rows cannot be read.
+    Unread(String),
+    /// A backup is being restored there.
+    Restoring,
+    /// The program writes more than an entry may have.
+    TooLarge,
+    /// Its time is over. Only programs say so themselves.
+    TooLong,
+}
+
+/// The times by which an overlay judges expiry.
+#[derive(Clone, Copy, Debug)]
+pub struct OverlayClock {
+    /// The shard's clock, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// How much of the next millisecond has passed too, in nanoseconds.
+    pub begun_nanos: u64,
+    /// Rows that expire at this time or earlier have expired, according to the log.
+    pub revealed_ms: u64,
+    /// To be added to absolute times from clients.
+    pub shift_ms: i64,
+}
+
+impl OverlayClock {
+    fn begun_ms(&self) -> u64 {
+        u64::from(self.begun_nanos > 0)
+    }
+}
+
+/// What a transaction has locked and read, with the times that clients see.
+#[derive(Clone, Debug, Default)]
+pub struct LockedRows {
+    /// `None`: the key is absent.
+    pub rows: BTreeMap<Bytes, Option<Entry>>,
+    /// Ranges with all their keys.
+    pub ranges: Vec<(KeyRange, BTreeSet<Bytes>)>,
+    /// The version of what the transaction writes.
+    pub version: u64,
+    /// The clock of its anchor, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// The longest value.
+    pub value_bytes_max: u64,
+}
+
+/// What an overlay has read beyond its [`LockedRows`]. It took these keys for absent, to find more of them: its result
+/// does not count.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnlockedReads {
+    /// Single keys.
+    pub keys: BTreeSet<Bytes>,
+    /// Ranges whose keys were listed.
+    pub ranges: Vec<KeyRange>,
+}
+
+/// The rows before an overlay.
+enum BaseRows {
+    /// Those of a shard, and the locks that it had.
+    Pinned(Arc<PinnedRows>, Arc<Locks>),
+    Locked(Arc<LockedRows>, RefCell<UnlockedReads>),
+}
+
+impl LockedRows {
+    /// For its transaction a locked row stays, even if it expires.
+    fn row(&self, entry: &Entry) -> Row {
+        let expires_at_ms = entry.expires_at_ms.map(|at_ms| at_ms.max(self.now_ms + 1));
+        Row {
+            version: entry.version,
+            flags: entry.kind as u8,
+            expires_at_ms,
+            value: entry.value.clone(),
+        }
+    }
+}
+
+impl BaseRows {
+    fn get(&self, key: &Bytes) -> Result<Option<Row>, StoreError> {
+        match self {
+            BaseRows::Pinned(rows, _) => rows.get(key),
+            BaseRows::Locked(locked, unlocked) => {
+                let known = locked.rows.get(key);
+                if known.is_none() {
+                    unlocked.borrow_mut().keys.insert(key.clone());
+                }
+                Ok(known.and_then(Option::as_ref).map(|entry| locked.row(entry)))
+            }
+        }
+    }
+
+    /// The first [`KEYS_MAX`] rows of `range`, without their values.
+    fn keys(&self, range: &KeyRange) -> Result<Vec<(Bytes, Row)>, StoreError> {
+        let (locked, unlocked) = match self {
+            BaseRows::Pinned(rows, _) => return rows.keys(range.clone(), KEYS_MAX),
+            BaseRows::Locked(locked, unlocked) => (locked, unlocked),
+        };
+        if range.is_empty() {
+            return Ok(Vec::new());
+        }
+        let Some((_, keys)) = locked.ranges.iter().find(|(known, _)| known.covers(range)) else {
+            let ranges = &mut unlocked.borrow_mut().ranges;
+            if !ranges.contains(range) {
+                ranges.push(range.clone());
+            }
+            return Ok(Vec::new());
+        };
+        let row = Row { version: 0, flags: 0, expires_at_ms: None, value: Bytes::new() };
+        let keys = keys.range::<[u8], _>(range.bounds()).take(KEYS_MAX);
+        Ok(keys.map(|key| (key.clone(), row.clone())).collect())
+    }
+
+    fn check_unlocked(&self, claim: Claim<'_>) -> Result<(), OverlayError> {
+        let BaseRows::Pinned(_, locks) = self else { return Ok(()) };
+        locks.holder(claim, |_| true).map_or(Ok(()), |holder| Err(OverlayError::Locked(holder)))
+    }
+}
+
+/// The state of the shard below an overlay, and the limits for its writes.
+pub(crate) struct OverlayContext {
+    /// The keys of the shard.
+    pub(crate) range: KeyRange,
+    /// The keys into which a backup is being restored.
+    pub(crate) closed: Option<KeyRange>,
+    /// The version of the rows.
+    pub(crate) version: u64,
+    pub(crate) format: Format,
+    pub(crate) clock: OverlayClock,
+    pub(crate) value_bytes_max: u64,
+    pub(crate) entry_bytes_max: usize,
+    /// Unique among the overlays of the shard. The numbers of new collections are derived from it.
+    pub(crate) serial: u64,
+}
+
+/// Uncommitted writes on top of a fixed version of the rows.
+pub struct Overlay {
+    rows: BaseRows,
+    /// The expiry times that came from a time to live.
+    relative: BTreeSet<u64>,
+    range: KeyRange,
+    /// A backup is being restored there.
+    closed: Option<KeyRange>,
+    version: u64,
+    clock: OverlayClock,
+    value_bytes_max: u64,
+    entry_bytes_max: usize,
+    /// By earlier programs.
+    kept: RowWrites,
+    /// Bytes of these, and of their pages.
+    kept_bytes: usize,
+    /// By the present one.
+    own: RowWrites,
+    own_bytes: usize,
+    kept_pages: PageWrites,
+    own_pages: PageWrites,
+    /// Something was written that needs room on the disk.
+    stores: bool,
+    /// Tells it from the other overlays of its shard, for the numbers of new collections; and how many were drawn.
+    serial: u64,
+    draws: Cell<u64>,
+    /// The shard's format has collections.
+    format: Format,
+    /// The versions of rows that were read, 0 for absent ones.
+    read: RefCell<BTreeMap<Bytes, u64>>,
+    read_bytes: Cell<usize>,
+    /// A row was read whose time to live has passed, and the log does not say so yet.
+    meets_unlogged: Cell<bool>,
+    reads_ranges: Cell<bool>,
+    error: RefCell<Option<String>>,
+    /// A row fails its checksum.
+    damage: RefCell<Option<String>>,
+}
+
+impl Overlay {
+    /// An overlay over the pinned `rows` of a shard, which had `locks` at that version.
+    pub(crate) fn new(
+        rows: Arc<PinnedRows>,
+        locks: Arc<Locks>,
+        context: OverlayContext,
+    ) -> Overlay {
+        Overlay::over(BaseRows::Pinned(rows, locks), context)
+    }
+
+    /// An overlay over the rows that a transaction has locked. It may write `bytes_max` bytes.
+    pub fn over_locked(rows: Arc<LockedRows>, bytes_max: usize) -> Overlay {
+        let LockedRows { version, now_ms, value_bytes_max, .. } = *rows;
+        let context = OverlayContext {
+            range: KeyRange::whole(),
+            closed: None,
+            version: version.saturating_sub(1),
+            format: FORMAT_NEWEST,
+            clock: OverlayClock { now_ms, begun_nanos: 0, revealed_ms: now_ms, shift_ms: 0 },
+            value_bytes_max,
+            entry_bytes_max: bytes_max,
+            serial: 0,
+        };
+        Overlay::over(BaseRows::Locked(rows, RefCell::default()), context)
+    }
+
+    fn over(rows: BaseRows, context: OverlayContext) -> Overlay {
+        let OverlayContext { range, closed, version, format, clock, .. } = context;
+        let OverlayContext { value_bytes_max, entry_bytes_max, serial, .. } = context;
+        Overlay {
+            rows,
+            relative: BTreeSet::new(),
+            range,
+            closed,
+            version,
+            clock,
+            value_bytes_max,
+            entry_bytes_max,
+            kept: RowWrites::new(),
+            kept_bytes: 0,
+            own: RowWrites::new(),
+            own_bytes: 0,
+            kept_pages: PageWrites::new(),
+            own_pages: PageWrites::new(),
+            stores: false,
+            serial,
+            draws: Cell::new(0),
+            format,
+            read: RefCell::default(),
+            read_bytes: Cell::new(0),
+            meets_unlogged: Cell::new(false),
+            reads_ranges: Cell::new(false),
+            error: RefCell::default(),
+            damage: RefCell::default(),
+        }
+    }
+
+    /// The shard's clock, in milliseconds since the Unix epoch.
+    pub fn now_ms(&self) -> u64 {
+        self.clock.now_ms
+    }
+
+    /// The shard's clock, in microseconds since the Unix epoch.
+    pub fn now_micros(&self) -> u64 {
+        self.clock.now_ms.saturating_mul(1000).saturating_add(self.clock.begun_nanos / 1000)
+    }
+
+    /// The keys of the shard.
+    pub fn range(&self) -> &KeyRange {
+        &self.range
+    }
+
+    /// Does a read or a write of single keys.
+    ///
+    /// # Errors
+    ///
+    /// [`OverlayError`]; nothing was done then.
+    pub fn execute(&mut self, step: Step) -> Result<StepOutcome, OverlayError> {
+        match step {
+            Step::Get { key } => {
+                self.check_range(&key)?;
+                let execution = self.execution();
+                let mut found = execution.present(&key).map_err(|_| self.unread())?;
+                found.iter_mut().for_each(|entry| self.convert(entry));
+                Ok(StepOutcome::Value(found))
+            }
+            Step::Write(mut write) => {
+                let mut checked = Ok(());
+                write.for_each_key(|key| checked = checked.clone().and(self.check_range(key)));
+                checked?;
+                write.shift_times(self.clock.shift_ms);
+                write.prolong(self.clock.begun_ms());
+                if let BaseRows::Locked(..) = self.rows {
+                    write.for_each_expiry(&mut |expiry| {
+                        if let Expiry::After(after_ms) = expiry {
+                            self.relative.insert(self.clock.now_ms.saturating_add(*after_ms));
+                        }
+                    });
+                }
+                let mut execution = self.execution();
+                let mut outcome = execution.write(&write).map_err(|_| self.unread())?;
+                outcome.for_each_entry(&mut |entry| self.convert(entry));
+                let changes = execution.finish().0.unwrap_or_default();
+                self.stores |= changes.iter().any(|change| matches!(change, RowChange::Put { .. }));
+                changes.into_iter().for_each(|change| self.note(change));
+                if self.own_bytes > self.entry_bytes_max {
+                    return Err(OverlayError::TooLarge);
+                }
+                Ok(StepOutcome::Written(outcome))
+            }
+        }
+    }
+
+    /// True if all guards hold now.
+    ///
+    /// # Errors
+    ///
+    /// As [`Overlay::execute`].
+    pub fn holds(&self, guards: &[Guard]) -> Result<bool, OverlayError> {
+        for guard in guards {
+            self.check_range(&guard.key)?;
+            let found = self.execution().present(&guard.key).map_err(|_| self.unread())?;
+            if found.map_or(0, |entry| entry.version) != guard.version {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The keys of `range`, in order, which `visit` gets one by one until it returns false.
+    ///
+    /// # Errors
+    ///
+    /// [`OverlayError::Elsewhere`] if other shards have a part of the range.
+    pub fn keys(
+        &self,
+        range: &KeyRange,
+        mut visit: impl FnMut(&Bytes) -> bool,
+    ) -> Result<(), OverlayError> {
+        if !self.range.covers(range) {
+            return Err(OverlayError::Elsewhere(match &self.range.end {
+                Some(end) if self.range.encloses(&range.start) => end.clone(),
+                _ => range.start.clone(),
+            }));
+        }
+        if self.closed.as_ref().is_some_and(|closed| closed.clip(range).is_some()) {
+            return Err(OverlayError::Restoring);
+        }
+        self.rows.check_unlocked(Claim::Range(range))?;
+        self.reads_ranges.set(true);
+        let now_ms = self.now_ms();
+        let mut left = range.clone();
+        loop {
+            let stored = self.rows.keys(&left);
+            let stored = stored.map_err(|error| self.note_failure(&error))?;
+            let is_unlogged =
+                |row: &Row| row.is_expired(now_ms) && !row.is_expired(self.clock.revealed_ms);
+            if stored.iter().any(|(_, row)| is_unlogged(row)) {
+                self.meets_unlogged.set(true);
+            }
+            let last =
+                stored.last().filter(|_| stored.len() == KEYS_MAX).map(|(key, _)| key.clone());
+            let end = last.as_ref().map(|last| KeyRange::successor(last)).or(left.end.clone());
+            let piece = KeyRange { start: left.start.clone(), end: end.clone() };
+            let mut found: BTreeMap<Bytes, bool> =
+                stored.into_iter().map(|(key, row)| (key, !row.is_expired(now_ms))).collect();
+            for written in [&self.kept, &self.own] {
+                for (key, row) in written.range::<[u8], _>(piece.bounds()) {
+                    let is_there = row.as_ref().is_some_and(|row| !row.is_expired(now_ms));
+                    found.insert(pages::into_unaliased(key.clone()), is_there);
+                }
+            }
+            for (key, is_there) in found {
+                if is_there && !visit(&key) {
+                    return Ok(());
+                }
+            }
+            match (last, end) {
+                (Some(_), Some(end)) => left.start = end,
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Bytes of what was written and read.
+    pub(crate) fn bytes(&self) -> usize {
+        self.kept_bytes + self.own_bytes + self.read_bytes.get()
+    }
+
+    /// The keys that both the present program and an earlier one have written. Not those of a collection that stays
+    /// one: watchers learn only that it has changed, not how.
+    pub(crate) fn rewritten(&self) -> impl Iterator<Item = &Bytes> {
+        let is_head = |row: &Option<Row>| row.as_ref().is_some_and(|row| row.flags != 0);
+        self.own.iter().filter_map(move |(key, row)| {
+            self.kept.get(key).filter(|kept| !is_head(kept) || !is_head(row)).map(|_| key)
+        })
+    }
+
+    /// What the present program has written is kept for the next ones, and for the log.
+    pub fn keep(&mut self) {
+        let rows = self.own.keys().filter_map(|key| self.kept.get_key_value(key));
+        let rows = rows.map(|(key, row)| key.len() + row.as_ref().map_or(0, |row| row.value.len()));
+        let pages = self.own_pages.keys().filter_map(|id| self.kept_pages.get(id)).map(page_bytes);
+        let replaced: usize = rows.chain(pages).sum();
+        self.kept_bytes = self.kept_bytes + std::mem::take(&mut self.own_bytes) - replaced;
+        // Appending would rebuild the maps for each program.
+        self.kept.extend(std::mem::take(&mut self.own));
+        self.kept_pages.extend(std::mem::take(&mut self.own_pages));
+    }
+
+    /// Drops what the present program has written.
+    pub fn forget(&mut self) {
+        self.own_bytes = 0;
+        self.own.clear();
+        self.own_pages.clear();
+    }
+
+    /// The write for the log, without replies.
+    pub(crate) fn into_called(mut self) -> Called {
+        debug_assert!(
+            self.own.is_empty() && self.own_pages.is_empty(),
+            "the last call is kept or dropped"
+        );
+        self.name_pages();
+        let guard = |(key, version)| Guard { key, version };
+        let row = |(key, row): (Bytes, Option<Row>)| match row {
+            None => (key, CalledRow::Deleted),
+            Some(Row { value, expires_at_ms, flags, .. }) => {
+                (key, CalledRow::Put { value, expires_at_ms, kind: Kind::of(flags) })
+            }
+        };
+        Called {
+            guards: self.read.into_inner().into_iter().map(guard).collect(),
+            rows: self.kept.into_iter().map(row).collect(),
+            replies: Vec::new(),
+        }
+    }
+
+    /// What a transaction has written and kept, in key order, and what it has read without a lock. Times to live stay
+    /// such: the clocks of its shards may differ.
+    pub fn into_rows(mut self) -> (Vec<NewRow>, UnlockedReads) {
+        self.name_pages();
+        let now_ms = self.now_ms();
+        let expiry = |row: &Row| match row.expires_at_ms {
+            None => Expiry::Never,
+            Some(at_ms) if self.relative.contains(&at_ms) => Expiry::After(at_ms - now_ms),
+            Some(at_ms) => Expiry::At(at_ms),
+        };
+        let new_row = |(key, row): (Bytes, Option<Row>)| {
+            let expiry = row.as_ref().map_or(Expiry::Never, expiry);
+            let kind = row.as_ref().map_or(Kind::String, |row| Kind::of(row.flags));
+            NewRow { key, value: row.map(|row| row.value), expiry, kind }
+        };
+        let unlocked = match self.rows {
+            BaseRows::Pinned(..) => UnlockedReads::default(),
+            BaseRows::Locked(_, unlocked) => unlocked.into_inner(),
+        };
+        (self.kept.into_iter().map(new_row).collect(), unlocked)
+    }
+
+    /// True if what was written may need more room than it frees.
+    pub fn stores(&self) -> bool {
+        self.stores
+    }
+
+    /// The replies are logged even if nothing is written: a repetition might write, and must find them.
+    pub fn insist_on_log(&self) {
+        self.meets_unlogged.set(true);
+    }
+
+    /// True if the log must say first what has expired.
+    pub fn meets_unlogged(&self) -> bool {
+        self.meets_unlogged.get()
+    }
+
+    /// True if keys were searched for: no guard notices a new one.
+    pub(crate) fn reads_ranges(&self) -> bool {
+        self.reads_ranges.get()
+    }
+
+    /// Converts the times of an entry for clients.
+    fn convert(&self, entry: &mut Entry) {
+        let clock_ms = self.clock.now_ms.saturating_add(self.clock.begun_ms());
+        entry.convert_times(Some(clock_ms), self.clock.shift_ms);
+    }
+
+    fn execution(&self) -> Execution<'_> {
+        Execution::over(
+            RowSource::Overlay(self),
+            self.version + 1,
+            self.now_ms(),
+            self.value_bytes_max,
+        )
+    }
+
+    fn check_range(&self, key: &Bytes) -> Result<(), OverlayError> {
+        if self.format < FORMAT_20 && pages::is_alias(key) {
+            return Err(OverlayError::Unread(crate::format::ALIAS_TOO_EARLY.to_owned()));
+        }
+        if !self.range.contains(key) {
+            return Err(OverlayError::Elsewhere(key.clone()));
+        }
+        match self.closed.as_ref().is_some_and(|closed| closed.contains(key)) {
+            true => Err(OverlayError::Restoring),
+            false => self.rows.check_unlocked(Claim::Key(key)),
+        }
+    }
+
+    fn note(&mut self, change: RowChange) {
+        let size = |row: &Option<Row>| row.as_ref().map_or(0, |row| row.value.len());
+        let (key, row) = match change {
+            RowChange::Put { key, value, flags, expires_at_ms } => {
+                (key, Some(Row { version: self.version + 1, flags, expires_at_ms, value }))
+            }
+            RowChange::Delete { key } => (key, None),
+            RowChange::DeleteRange(_) | RowChange::Restore { .. } => {
+                unreachable!("no write of single keys has such changes")
+            }
+        };
+        self.own_bytes += key.len() + size(&row);
+        if let Some(id) = PageId::of(&key).filter(|_| pages::is_name(&key)) {
+            let replaced = self.own_pages.insert(id, (key, row.map(|row| row.value)));
+            self.own_bytes -= replaced.as_ref().map_or(0, page_bytes);
+            return;
+        }
+        let length = key.len();
+        if let Some(replaced) = self.own.insert(key, row) {
+            self.own_bytes -= length + size(&replaced);
+        }
+    }
+
+    /// The row of `key` before the next write.
+    pub(super) fn find(&self, key: &Bytes) -> Result<Option<Row>, MissingRows> {
+        if pages::is_name(key) {
+            return self.find_page(key);
+        }
+        if let Some(row) = self.own.get(key).or_else(|| self.kept.get(key)) {
+            return Ok(row.clone());
+        }
+        let found = self.read_row(key)?;
+        let now_ms = self.now_ms();
+        let is_there = found.as_ref().is_some_and(|row| !row.is_expired(now_ms));
+        if found.as_ref().is_some_and(|row| !is_there && !row.is_expired(self.clock.revealed_ms)) {
+            self.meets_unlogged.set(true);
+        }
+        let version = found.as_ref().filter(|_| is_there).map_or(0, |row| row.version);
+        if self.read.borrow_mut().insert(key.clone(), version).is_none() {
+            self.read_bytes.set(self.read_bytes.get() + key.len() + 12);
+        }
+        Ok(found)
+    }
+
+    fn read_row(&self, key: &Bytes) -> Result<Option<Row>, MissingRows> {
+        self.rows.get(key).map_err(|error| {
+            self.note_failure(&error);
+            *self.error.borrow_mut() = Some(error.to_string());
+            MissingRows(Vec::new())
+        })
+    }
+
+    /// The damage that a program has met, if any.
+    pub(crate) fn damage(&self) -> Option<String> {
+        self.damage.borrow().clone()
+    }
+
+    fn note_failure(&self, error: &StoreError) -> OverlayError {
+        if matches!(error, StoreError::Corrupt { .. }) {
+            *self.damage.borrow_mut() = Some(error.to_string());
+        }
+        OverlayError::Unread(error.to_string())
+    }
+
+    fn unread(&self) -> OverlayError {
+        OverlayError::Unread(self.error.borrow_mut().take().unwrap_or_default())
+    }
+
+    /// False while the shard has a format without collections.
+    pub fn has_collections(&self) -> bool {
+        self.format >= FORMAT_WITH_COLLECTIONS
+    }
+
+    /// The kind and the bytes of the value of `key`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Overlay::execute`].
+    pub fn value(&self, key: &Bytes) -> Result<Option<(Kind, Bytes)>, OverlayError> {
+        Ok(self.living(key)?.map(|row| (Kind::of(row.flags), row.value)))
+    }
+
+    fn living(&self, key: &Bytes) -> Result<Option<Row>, OverlayError> {
+        self.check_range(key)?;
+        let found = self.find(key).map_err(|_| self.unread())?;
+        Ok(found.filter(|row| !row.is_expired(self.now_ms())))
+    }
+
+    /// The page with this name, of a collection whose head was read. For a transaction it is absent until it is locked.
+    ///
+    /// # Errors
+    ///
+    /// [`OverlayError::Unread`].
+    pub fn page(&self, name: &Bytes) -> Result<Option<Bytes>, OverlayError> {
+        let found = self.find_page(name).map_err(|_| self.unread())?;
+        if found.is_none() {
+            self.ask_for_more(name);
+        }
+        Ok(found.map(|row| row.value))
+    }
+
+    /// A number for a new collection at `key`.
+    pub fn draw(&self, key: &[u8]) -> u128 {
+        let draws = self.draws.replace(self.draws.get() + 1);
+        let numbers = [self.serial, self.version, self.clock.now_ms, self.clock.begun_nanos, draws];
+        pages::draw(&[key, numbers.map(u64::to_be_bytes).as_flattened()])
+    }
+
+    /// A number from which a program makes random choices. A transaction gets the same ones in each of its runs: else it
+    /// would lack other pages each time, until it had locked all.
+    pub fn seed(&self, key: &[u8]) -> u64 {
+        let draws = self.draws.replace(self.draws.get() + 1);
+        // The version of a transaction rises with each round of locks.
+        let version = if self.is_over_locked() { 0 } else { self.version };
+        let numbers = [self.serial, version, self.clock.now_ms, self.clock.begun_nanos, draws];
+        pages::draw(&[key, numbers.map(u64::to_be_bytes).as_flattened()]) as u64
+    }
+
+    /// Writes a collection. Unless it `stores`, that is possible while the disk is full.
+    ///
+    /// # Errors
+    ///
+    /// As [`Overlay::execute`].
+    pub fn save(&mut self, saved: CollectionWrite, stores: bool) -> Result<(), OverlayError> {
+        let CollectionWrite { key, kind, head, existed, pages } = saved;
+        self.check_range(&key)?;
+        let before = if existed { self.living(&key)? } else { None };
+        let change = |key, value: Option<Bytes>, flags, expires_at_ms| match value {
+            Some(value) => RowChange::Put { key, value, flags, expires_at_ms },
+            None => RowChange::Delete { key },
+        };
+        self.note(change(key, head, kind as u8, before.and_then(|row| row.expires_at_ms)));
+        pages.into_iter().for_each(|(name, page)| self.note(change(name, page, 0, None)));
+        self.stores |= stores;
+        if self.own_bytes > self.entry_bytes_max { Err(OverlayError::TooLarge) } else { Ok(()) }
+    }
+
+    pub(super) fn is_over_locked(&self) -> bool {
+        matches!(self.rows, BaseRows::Locked(..))
+    }
+
+    fn find_page(&self, name: &Bytes) -> Result<Option<Row>, MissingRows> {
+        let written = PageId::of(name)
+            .and_then(|id| self.own_pages.get(&id).or_else(|| self.kept_pages.get(&id)));
+        match written {
+            Some((_, page)) => Ok(page.clone().map(|value| self.page_row(value))),
+            None => self.read_row(name),
+        }
+    }
+
+    fn page_row(&self, value: Bytes) -> Row {
+        Row { version: self.version + 1, flags: 0, expires_at_ms: None, value }
+    }
+
+    /// Moves the pages that are kept among the other rows.
+    fn name_pages(&mut self) {
+        for (name, page) in std::mem::take(&mut self.kept_pages).into_values() {
+            self.kept.insert(name, page.map(|value| self.page_row(value)));
+        }
+    }
+
+    /// A transaction lacks the page `name`: has it ask for others of that collection too, if it seems to need many.
+    fn ask_for_more(&self, name: &Bytes) {
+        let (BaseRows::Locked(locked, unlocked), Some(id)) = (&self.rows, PageId::of(name)) else {
+            return;
+        };
+        let key = pages::key_of(name);
+        let head =
+            locked.rows.get(key).and_then(Option::as_ref).and_then(|it| Head::read(&it.value));
+        let mut left: Vec<u64> = head.iter().flat_map(Head::children).collect();
+        let (mut known, mut lacking) = (0, Vec::new());
+        while let Some(page) = left.pop() {
+            let name = pages::name(key, id.collection, page);
+            match locked.rows.get(&name) {
+                Some(row) => {
+                    known += 1;
+                    let node = row.as_ref().and_then(|row| Node::read(row.value.clone()));
+                    left.extend(node.iter().flat_map(Node::children));
+                }
+                None => lacking.push(name),
+            }
+        }
+        if known >= MANY_PAGES {
+            // In the order of the tree, those nearest to the one that is needed.
+            let count = lacking.len().min(known * GROWTH);
+            let at = lacking.iter().position(|it| it == name).unwrap_or(0);
+            let start = at.saturating_sub(count / 2).min(lacking.len() - count);
+            unlocked.borrow_mut().keys.extend(lacking.drain(start..start + count));
+        }
+    }
+}
+
+fn page_bytes((name, page): &(Bytes, Option<Bytes>)) -> usize {
+    name.len() + page.as_ref().map_or(0, Bytes::len)
+}

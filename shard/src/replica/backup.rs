@@ -1,0 +1,325 @@
+//! Backup points: a leader holds writes back for a moment and pins its rows, so that the pinned rows of all shards form
+//! one consistent state. The router sends the steps ([`CutStep`]): drain the locks, pin, confirm, read, release.
+//!
+//! Invariants:
+//!
+//! * Between its replies to `Pin` and to `Confirm` this replica has proposed no client's write, and no other replica has
+//!   led. Otherwise the reply is `Over`.
+//! * The rows of a backup point never change once they are pinned, even if `Pin` arrives again: the router retries it
+//!   after a lost connection, and the first attempt may arrive late.
+//! * Rows are not pinned while a transaction holds a lock, unless that transaction cannot end.
+//! * Writes are held back for [`HOLD_MAX`] at most, whatever happens to the backup.
+//! * Pinned rows delay the reuse of disk space and memory. They are released when the backup stops reading them, when
+//!   memory is full, and before the disk's reserve is touched.
+//!
+//! What is absent: the order of the steps over all shards (see [`CutStep`]).
+
+use super::Replica;
+use crate::command::{Transaction, TransactionId};
+use crate::machine::{Handovers, ShardMeta, Transactions};
+use crate::replica::effects::{Effects, Now, answer, refuse};
+use crate::replica::locks::BlockedRequest;
+use crate::replica::reads::{ColdRead, ReadRequest};
+use crate::request::{Answer, Consistency, CutAnswer, CutStep, Operation, PinnedShard, Refusal};
+use bytes::Bytes;
+use flotilla_mutation::{Mutation, planted};
+use flotilla_raft::{Index, Term, Time};
+use flotilla_storage::KeyRange;
+use flotilla_storage::store::PinnedRows;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long writes may be held back. All shards of a large cluster answer within a fraction of it.
+const HOLD_MAX: Duration = Duration::from_millis(500);
+
+/// How long new locks may be refused: longer than those of a dead router stay.
+const DRAIN_MAX: Duration = Duration::from_secs(2);
+
+/// Rows for which no request came in this time are let go: the backup has ended without saying so.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// Backups at the same time.
+const PINS_MAX: usize = 16;
+
+/// How often the room for kept rows is checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The backup points of one replica, by the numbers that their routers have chosen.
+#[derive(Default)]
+pub(super) struct BackupPoints {
+    drain: Option<LockDrain>,
+    hold: Option<WriteHold>,
+    pins: BTreeMap<u64, PinnedPoint>,
+    checked_at: Time,
+}
+
+/// New locks are refused until the existing ones have ended and the backup point is pinned.
+struct LockDrain {
+    point: u64,
+    until: Time,
+    /// See [`CutStep::Drain`](crate::CutStep::Drain).
+    lost: Vec<KeyRange>,
+}
+
+/// Writes are held back until all shards have pinned the backup point.
+struct WriteHold {
+    point: u64,
+    /// The leadership in which it began.
+    term: Term,
+    /// Everything that was proposed before it.
+    index: Index,
+    until: Time,
+}
+
+/// The rows and the metadata of the shard at one backup point.
+struct PinnedPoint {
+    rows: Arc<PinnedRows>,
+    record: Bytes,
+    pinned: PinnedShard,
+    asked_at: Time,
+}
+
+impl BackupPoints {
+    /// True while rows are pinned for a backup.
+    pub(super) fn has_pins(&self) -> bool {
+        !self.pins.is_empty()
+    }
+
+    /// Stops refusing new locks: the leadership has changed.
+    pub(super) fn end_drain(&mut self) {
+        self.drain = None;
+    }
+
+    /// When the replica needs a tick for this; never if nothing is kept.
+    pub(super) fn next_tick(&self) -> Option<Time> {
+        let held = self.hold.as_ref().map(|hold| hold.until);
+        let kept = (!self.pins.is_empty()).then(|| self.checked_at + CHECK_INTERVAL);
+        held.into_iter().chain(kept).min()
+    }
+
+    /// True while new locks are refused for a backup.
+    pub(super) fn is_draining(&self, now: &Now) -> bool {
+        self.drain.as_ref().is_some_and(|drain| now.time < drain.until)
+    }
+}
+
+impl Replica {
+    /// True while new writes have to wait for a backup.
+    pub(super) fn holds_writes_for_backup(&self, now: &Now) -> bool {
+        self.backup_points.hold.as_ref().is_some_and(|hold| {
+            now.time < hold.until && self.leads() && self.raft.term() == hold.term
+        })
+    }
+
+    /// A transaction whose locks keep `point` from pinning.
+    fn unfinished(&self, point: u64) -> Option<TransactionId> {
+        let drain = self.backup_points.drain.as_ref().filter(|drain| drain.point == point);
+        let lost = drain.map_or(&[][..], |drain| &drain.lost);
+        let can_end = |it: &&Transaction| !lost.iter().any(|shard| shard.contains(&it.anchor));
+        let applied = self.machine.transactions().locks().transactions();
+        let found = applied.chain(self.locks.proposed.transactions()).find(can_end);
+        found.map(Transaction::id).filter(|_| !planted(Mutation::PinBesideLock))
+    }
+
+    /// Answers once no lock is left. Only the arrival of the step begins to refuse locks: one that has waited may
+    /// belong to a backup that has been given up since.
+    fn drain(&mut self, point: u64, read: ReadRequest, effects: &mut Effects) {
+        if !self.leads() {
+            return refuse(read.reply, read.permit, self.not_leader(self.raft.leader()), effects);
+        }
+        if self.backup_points.drain.as_ref().is_some_and(|drain| drain.point != point) {
+            let refusal = Refusal::Busy { retry_after: self.options.retry_after };
+            return refuse(read.reply, read.permit, refusal, effects);
+        }
+        match self.unfinished(point) {
+            Some(id) => self.locks.wait_for_lock(id, BlockedRequest::Read(read), effects),
+            None => answer(read.reply, Ok(Answer::Cut(CutAnswer::Done)), effects),
+        }
+    }
+
+    /// Handles a step that has just arrived.
+    pub(super) fn backup_step(&mut self, now: &Now, read: ReadRequest, effects: &mut Effects) {
+        let Operation::Cut { cut: point, step, .. } = &read.operation else {
+            unreachable!("only steps of a backup come here")
+        };
+        let point = *point;
+        match step {
+            // At once, so that a `Release` behind it ends it. `Pin` finds locks that a new leader has not applied yet.
+            CutStep::Drain { lost } if self.leads() && !self.backup_points.is_draining(now) => {
+                let (until, lost) = (now.time + DRAIN_MAX, lost.clone());
+                self.backup_points.drain = Some(LockDrain { point, until, lost });
+                self.serve_backup_step(now, read, effects);
+            }
+            CutStep::Pin if !self.leads() => {
+                let refusal = self.not_leader(self.raft.leader());
+                refuse(read.reply, read.permit, refusal, effects);
+            }
+            CutStep::Pin if self.backup_points.pins.contains_key(&point) => {
+                self.serve_backup_step(now, read, effects);
+            }
+            CutStep::Pin if self.machine.restoring().is_some() => {
+                refuse(read.reply, read.permit, Refusal::Restoring, effects);
+            }
+            CutStep::Pin if now.conditions.is_disk_scarce => {
+                refuse(read.reply, read.permit, Refusal::DiskFull, effects);
+            }
+            CutStep::Pin if self.is_held_for_another(now, point) => {
+                let refusal = Refusal::Busy { retry_after: self.options.retry_after };
+                refuse(read.reply, read.permit, refusal, effects);
+            }
+            CutStep::Pin => {
+                let (term, until) = (self.raft.term(), now.time + HOLD_MAX);
+                // Everything proposed so far belongs to the backup point, by whichever leader.
+                let index = self.raft.last().index;
+                self.backup_points.hold = Some(WriteHold { point, term, index, until });
+                self.reads.wait_for(index, read);
+                self.needs_turn = true;
+            }
+            CutStep::Confirm => self.read(now, Consistency::Linearizable, read, effects),
+            CutStep::Drain { .. }
+            | CutStep::Record
+            | CutStep::Chunk { .. }
+            | CutStep::Keep
+            | CutStep::Release => self.serve_backup_step(now, read, effects),
+        }
+    }
+
+    fn is_held_for_another(&self, now: &Now, point: u64) -> bool {
+        let is_full = self.backup_points.pins.len() >= PINS_MAX
+            && !self.backup_points.pins.contains_key(&point);
+        let hold = self.backup_points.hold.as_ref().filter(|_| self.holds_writes_for_backup(now));
+        is_full || hold.is_some_and(|hold| hold.point != point)
+    }
+
+    /// Answers a step whose conditions are met: for `Pin`, everything proposed before is applied; for
+    /// `Confirm`, the leadership was confirmed since it arrived.
+    pub(super) fn serve_backup_step(
+        &mut self,
+        now: &Now,
+        read: ReadRequest,
+        effects: &mut Effects,
+    ) {
+        let Operation::Cut { cut: point, step, range } = &read.operation else {
+            unreachable!("only steps of a backup come here")
+        };
+        let point = *point;
+        if let CutStep::Drain { .. } = step {
+            return self.drain(point, read, effects);
+        }
+        // Keys that have come since the router looked would be in two shards of the backup point.
+        let is_whole = self.machine.restoring().is_none()
+            && self.unfinished(point).is_none()
+            && range.covers(&self.descriptor().range);
+        if matches!(step, CutStep::Confirm | CutStep::Release) {
+            self.backup_points.drain.take_if(|drain| drain.point == point);
+        }
+        let hold = self.backup_points.hold.as_ref().filter(|hold| hold.point == point);
+        let is_held = hold.is_some() && self.holds_writes_for_backup(now);
+        let is_applied = hold.is_some_and(|hold| hold.index <= self.apply_queue.applied().index);
+        if let Some(pin) = self.backup_points.pins.get_mut(&point) {
+            pin.asked_at = now.time;
+        }
+        let pin = self.backup_points.pins.get(&point);
+        let found = match (step, pin) {
+            (CutStep::Pin, Some(pin)) if is_held => CutAnswer::Pinned(pin.pinned.clone()),
+            (CutStep::Pin, None) if is_held && is_applied && is_whole => {
+                CutAnswer::Pinned(self.pin(now, point))
+            }
+            // Late: the rows may be read already.
+            (CutStep::Pin, _) => CutAnswer::Over,
+            (CutStep::Confirm, Some(_)) if is_held => {
+                self.end_hold();
+                CutAnswer::Done
+            }
+            (CutStep::Record, Some(pin)) => CutAnswer::Record(pin.record.clone()),
+            (CutStep::Chunk { .. }, Some(pin)) => {
+                let rows = pin.rows.clone();
+                self.read_chunk(now, rows, read, effects);
+                return;
+            }
+            (CutStep::Keep, Some(_)) => CutAnswer::Done,
+            _ => {
+                // It is over, or the attempt is void.
+                self.backup_points.pins.remove(&point);
+                if is_held {
+                    self.end_hold();
+                }
+                match step {
+                    CutStep::Release => CutAnswer::Done,
+                    _ => CutAnswer::Over,
+                }
+            }
+        };
+        answer(read.reply, Ok(Answer::Cut(found)), effects);
+    }
+
+    fn pin(&mut self, now: &Now, point: u64) -> PinnedShard {
+        assert!(!self.backup_points.pins.contains_key(&point), "pinned rows never change");
+        debug_assert!(
+            self.holds_writes_for_backup(now),
+            "rows are pinned while writes are held back"
+        );
+        let shard = self.machine.shard();
+        let view = shard.view().at(self.machine.stamp_ms());
+        let rows = Arc::new(view.pin_rows().within(self.descriptor().range.clone()));
+        let pinned = PinnedShard {
+            node: self.node_of(self.id).expect("a leader is a member of its group"),
+            version: shard.version(),
+            keys_estimate: shard.keys_estimate(),
+        };
+        // All shards have the rows that this one still owes.
+        let (transactions, handovers) = (Transactions::default(), Handovers::default());
+        let record = ShardMeta { transactions, handovers, ..self.machine.meta() }.encode();
+        let pin = PinnedPoint { rows, record, pinned: pinned.clone(), asked_at: now.time };
+        self.backup_points.pins.insert(point, pin);
+        pinned
+    }
+
+    /// Has the rows read on another thread, since they may be on disk.
+    fn read_chunk(
+        &mut self,
+        now: &Now,
+        rows: Arc<PinnedRows>,
+        read: ReadRequest,
+        effects: &mut Effects,
+    ) {
+        effects.cold_reads.push(ColdRead {
+            group: self.group,
+            view: self.machine.shard().view(),
+            range: self.machine.descriptor().range.clone(),
+            clock: self.read_clock(now, false),
+            request: read,
+            // Any chunk may be.
+            is_large: true,
+            pinned: Some(rows),
+            piece: None,
+        });
+    }
+
+    fn end_hold(&mut self) {
+        self.backup_points.hold = None;
+        self.needs_turn = true;
+    }
+
+    /// Lets rows go that are no longer read, or for which there is no room.
+    pub(super) fn check_backup_points(&mut self, now: &Now) {
+        let backup_points = &mut self.backup_points;
+        if backup_points.hold.as_ref().is_some_and(|hold| hold.until <= now.time) {
+            backup_points.hold = None;
+            self.needs_turn = true;
+        }
+        if backup_points.pins.is_empty() || now.time < backup_points.checked_at + CHECK_INTERVAL {
+            return;
+        }
+        backup_points.checked_at = now.time;
+        if now.conditions.is_disk_scarce || now.conditions.is_memory_full {
+            tracing::warn!(
+                group = self.group.0,
+                "a backup is given up: there is no room for its rows"
+            );
+            backup_points.pins.clear();
+        }
+        backup_points.pins.retain(|_, pin| pin.asked_at + IDLE_MAX > now.time);
+    }
+}

@@ -1,0 +1,464 @@
+//! Bounding the log: freezing memtables for checkpoints, compacting the log behind them, and snapshots for replicas that
+//! need entries which were compacted or rows which are damaged.
+//!
+//! ```text
+//! leader:    Raft requests a snapshot ─> Send ─> Pinned .. Sent | Failed ─> Raft
+//! follower:  Offered ─> Answer    Received ─> Raft: intent durable ─> Install ─> Installed ─> Raft
+//! ```
+//!
+//! Invariants of checkpoints and compaction:
+//!
+//! * A memtable goes to the checkpoint only when the journal holds every entry that was applied to it.
+//! * Freezing never delays writes. A shard has at most two frozen memtables, and the second place is reserved for a full
+//!   one: for a snapshot, or because of its age, a memtable is frozen only while no other one is being merged.
+//! * An entry is compacted only when this replica's checkpoint contains it, and never while a snapshot that ends before
+//!   it is being sent.
+//! * A leader keeps the entries that its followers lack, and a follower keeps the newest ones in case it leads next.
+//!   The node limits the total: beyond it the largest logs are compacted to one size, and a follower that was
+//!   unreachable for that long gets a snapshot.
+//!
+//! Invariants of snapshots:
+//!
+//! * From the moment a received snapshot is accepted until the store has swapped it in or has given up, nothing is
+//!   applied, frozen, compacted or read.
+//! * After the swap the journal first records the new base of the log, then that the installation is complete. After a
+//!   crash in between, recovery finds the recorded intent and the rows, and recognizes that they match.
+//! * Writes that were proposed here at an index which the snapshot covers have an unknown outcome.
+//!
+//! What is absent: when to freeze (`lanes`), the checkpoint itself (`flotilla_storage`), the transfer of rows
+//! (`snapshot`), and which follower needs a snapshot (`flotilla_raft`).
+
+use super::Replica;
+use crate::descriptor::NodeId;
+use crate::format::{FORMAT_20, FORMAT_WITH_LEVELS};
+use crate::machine::{Machine, ShardMeta};
+use crate::replica::effects::{Effects, Now, Observed, SnapshotOrder, refuse};
+use crate::request::Refusal;
+use crate::snapshot::{SnapshotEvent, TransferId};
+use bytes::Bytes;
+use flotilla_raft::{self as raft, FollowerState, Index, Position, ReplicaId};
+use flotilla_storage::journal::{Change, ReadError, Write as JournalWrite};
+use flotilla_storage::store::Shard;
+use std::collections::BTreeSet;
+
+/// A follower keeps this fraction of its share in case it leads next.
+const FOLLOWER_SHARE: u64 = 4;
+
+/// A compaction is worth its journal record, however few entries these bytes are.
+const COMPACTED_BYTES_MIN: u64 = 4 << 20;
+
+/// A received snapshot that was accepted.
+#[derive(Clone, Copy)]
+struct AcceptedSnapshot {
+    from: NodeId,
+    transfer: TransferId,
+    position: Position,
+}
+
+/// The snapshots that a replica sends and receives.
+#[derive(Default)]
+pub(super) struct SnapshotTransfers {
+    /// Followers to which a snapshot is being sent.
+    sending: BTreeSet<ReplicaId>,
+    /// The log after this position must stay while an export that ends here is being sent.
+    pinned: Option<Position>,
+    /// The same, from the request until the export's position is known: it ends here or later.
+    ordered_at: Option<Position>,
+    incoming: Option<AcceptedSnapshot>,
+}
+
+impl SnapshotTransfers {
+    /// The position after which the log must stay.
+    fn pinned(&self) -> Option<Index> {
+        let pins = [self.pinned, self.ordered_at].into_iter().flatten();
+        pins.map(|position| position.index).min()
+    }
+
+    fn ended(&mut self, to: ReplicaId) -> bool {
+        let known = self.sending.remove(&to);
+        if self.sending.is_empty() {
+            self.ordered_at = None;
+        }
+        known
+    }
+}
+
+impl Replica {
+    /// True while the rows must not be touched: they are damaged, or being replaced.
+    pub(super) fn is_replacing_rows(&self) -> bool {
+        self.rows_lost || self.raft.installing().is_some()
+    }
+
+    /// Starts sending a snapshot to a follower that the log cannot bring up to date.
+    pub(super) fn send_snapshot(&mut self, follower: ReplicaId, effects: &mut Effects) {
+        let Some(node) = self.node_of(follower) else { return };
+        // The last checkpoint is exported. A follower that lost its rows accepts no snapshot that
+        // ends before its own log begins: the next attempt should find a newer checkpoint.
+        self.freeze_for_snapshot();
+        if self.snapshots.sending.insert(follower) {
+            let is_learner = self.members().learners.iter().any(|it| it.replica == follower);
+            self.events.snapshot_begun(node, is_learner, effects);
+        }
+        if self.snapshots.ordered_at.is_none() && self.snapshots.pinned.is_none() {
+            let base = Position { index: self.checkpointed, term: raft::Term(0) };
+            self.snapshots.ordered_at = Some(base);
+        }
+        let (group, to, term) = (self.group, (node, follower), self.raft.term());
+        effects.snapshots.push(SnapshotOrder::Send { group, to, term });
+    }
+
+    /// Cancels all transfers: this replica does not lead (any more).
+    pub(super) fn stop_sending(&mut self, effects: &mut Effects) {
+        if !self.snapshots.sending.is_empty() {
+            self.snapshots.sending.clear();
+            self.snapshots.ordered_at = None;
+            effects.snapshots.push(SnapshotOrder::Cancel { group: self.group });
+        }
+    }
+
+    pub(super) fn snapshot_event(
+        &mut self,
+        now: &Now,
+        event: SnapshotEvent,
+        effects: &mut Effects,
+    ) {
+        match event {
+            SnapshotEvent::Pinned { position, .. } => {
+                self.snapshots.pinned = Some(position);
+                self.snapshots.ordered_at = None;
+            }
+            SnapshotEvent::Unpinned { .. } => {
+                self.snapshots.pinned = None;
+                self.compact(now, effects);
+            }
+            SnapshotEvent::Sent { to, position, .. } => {
+                if self.snapshots.ended(to) {
+                    if let Some(node) = self.node_of(to) {
+                        self.events.snapshot_installed(node, effects);
+                    }
+                    self.raft.step(now.time, raft::Event::SnapshotSent { to, position });
+                }
+            }
+            SnapshotEvent::Failed { to, .. } => {
+                if self.snapshots.ended(to) {
+                    self.raft.step(now.time, raft::Event::SnapshotFailed { to });
+                }
+            }
+            SnapshotEvent::ExportDamaged { generation, .. } => {
+                let reason = "rows for a snapshot fail their checksum";
+                self.rows_damaged(now, generation, reason, effects);
+            }
+            SnapshotEvent::Offered { transfer, from, to, position, .. } => {
+                let wanted = to == self.id && self.accepts_snapshot(position);
+                effects.snapshots.push(SnapshotOrder::Answer { from, transfer, wanted });
+            }
+            SnapshotEvent::Received { transfer, from, position, .. } => {
+                let wanted = self.accepts_snapshot(position);
+                if wanted {
+                    self.raft.step(now.time, raft::Event::SnapshotReceived(position));
+                }
+                if wanted && self.raft.installing() == Some(position) {
+                    self.snapshots.incoming = Some(AcceptedSnapshot { from, transfer, position });
+                } else {
+                    effects.snapshots.push(SnapshotOrder::Discard { from, transfer });
+                }
+            }
+            // It was for a replica that has ended here meanwhile, and its rows are deleted.
+            SnapshotEvent::Installed { position, .. }
+                if self.raft.installing() != Some(position) => {}
+            SnapshotEvent::Installed { position, meta, shard, .. } => {
+                self.snapshot_installed(now, position, meta, shard, effects);
+            }
+            SnapshotEvent::InstallFailed { position, .. } => {
+                tracing::warn!(group = self.group.0, "a snapshot could not be installed");
+                self.snapshots.incoming = None;
+                self.raft.step(now.time, raft::Event::SnapshotRefused(position));
+            }
+        }
+    }
+
+    fn accepts_snapshot(&self, position: Position) -> bool {
+        self.raft.installing().is_none() && self.raft.accepts_snapshot_at(position)
+    }
+
+    /// Declines offers and drops received snapshots.
+    pub(super) fn decline_snapshot(&self, event: &SnapshotEvent, effects: &mut Effects) {
+        match *event {
+            SnapshotEvent::Offered { from, transfer, .. } => {
+                effects.snapshots.push(SnapshotOrder::Answer { from, transfer, wanted: false });
+            }
+            SnapshotEvent::Received { from, transfer, .. } => {
+                effects.snapshots.push(SnapshotOrder::Discard { from, transfer });
+            }
+            _ => {}
+        }
+    }
+
+    /// The intent is durable: the snapshot may replace the rows.
+    pub(super) fn install_snapshot(
+        &mut self,
+        now: &Now,
+        position: Position,
+        effects: &mut Effects,
+    ) {
+        match self.snapshots.incoming {
+            Some(AcceptedSnapshot { from, transfer, position: ready }) if ready == position => {
+                // If the installation fails, the old rows must include everything that was frozen.
+                // The journal holds it by now, and it is merged before the swap.
+                self.submit_frozen(effects);
+                let group = self.group;
+                effects.snapshots.push(SnapshotOrder::Install { group, from, transfer });
+            }
+            _ => self.raft.step(now.time, raft::Event::SnapshotRefused(position)),
+        }
+    }
+
+    fn snapshot_installed(
+        &mut self,
+        now: &Now,
+        position: Position,
+        meta: Bytes,
+        shard: Shard,
+        effects: &mut Effects,
+    ) {
+        // The journal must hold the log as Raft knows it before the base moves.
+        let ready = self.raft.ready(now.time);
+        // A follower proposes nothing.
+        let _ = self.handle_ready(now, ready, effects);
+        effects.journal.push(compaction(self.group, position));
+        let meta = ShardMeta::decode(meta).ok().filter(|m| m.descriptor.group == self.group);
+        let configuration = meta.as_ref().and_then(ShardMeta::configuration);
+        let event = raft::Event::SnapshotInstalled { position, configuration };
+        self.raft.step(now.time, event);
+        assert!(
+            self.raft.base().index >= position.index,
+            "the log's base is not below the new rows"
+        );
+        if self.raft.last().index == position.index {
+            self.log.reset(position.index.0);
+        } else {
+            self.log.compact(position.index.0);
+        }
+        self.snapshots.incoming = None;
+        (self.rows_lost, self.has_damage) = (false, false);
+        self.frozen = None;
+        (self.checkpointed, self.frozen_through) = (position.index, position.index);
+        self.apply_queue.restart(position);
+        self.freshness.forget();
+        for waiting in self.proposals.take_through(position.index.0) {
+            let refusal = Refusal::Timeout { maybe_committed: true };
+            refuse(waiting.reply, waiting.permit, refusal, effects);
+        }
+        self.calls.abandon_through(position.index, effects);
+        let known = meta.is_some();
+        let meta = meta.unwrap_or_else(|| self.machine.meta());
+        self.membership.learn(&meta.current_members());
+        self.machine = Machine::new(meta, shard).of_release(self.options.format_newest);
+        if known {
+            tracing::info!(group = self.group.0, index = position.index.0, "snapshot installed");
+            effects.observed.push(Observed::SnapshotInstalled);
+        } else {
+            self.mark_rows_lost(now, "the record of a snapshot is invalid", effects);
+        }
+    }
+
+    /// Rows of `generation` were found damaged. Reports about rows that a snapshot has replaced
+    /// since are ignored.
+    pub(super) fn rows_damaged(
+        &mut self,
+        now: &Now,
+        generation: u64,
+        reason: &str,
+        effects: &mut Effects,
+    ) {
+        if generation < self.machine.shard().generation() {
+            tracing::info!(group = self.group.0, reason, "damaged rows were replaced meanwhile");
+            return;
+        }
+        self.mark_rows_lost(now, reason, effects);
+    }
+
+    /// Log entries from `from` on could not be read. A retry cannot repair damaged entries, so
+    /// replicas that need them get rows instead: this one from another replica if the entries are
+    /// not applied here, else followers from this one, once its checkpoint covers the entry.
+    pub(super) fn log_unread(
+        &mut self,
+        now: &Now,
+        from: Index,
+        error: &ReadError,
+        effects: &mut Effects,
+    ) {
+        let ReadError::Corrupt { index, .. } = error else { return };
+        if !self.has_other_voters() || self.is_replacing_rows() {
+            self.has_damage |= !self.has_other_voters();
+            return;
+        }
+        if from > self.apply_queue.applied().index {
+            self.mark_rows_lost(now, "the log entries that the rows need are damaged", effects);
+        } else {
+            self.forget_damaged(now, Index(*index), effects);
+        }
+    }
+
+    /// The rows are damaged: refuses all waiting requests, so that they go to another replica, and
+    /// waits for a snapshot from the leader. A sole replica goes on serving whatever it can read.
+    fn mark_rows_lost(&mut self, now: &Now, reason: &str, effects: &mut Effects) {
+        if !self.has_other_voters() {
+            self.has_damage = true;
+            tracing::error!(
+                group = self.group.0,
+                reason,
+                "rows are damaged, and there is no other replica"
+            );
+            return;
+        }
+        if self.rows_lost || self.suspect {
+            return;
+        }
+        tracing::error!(group = self.group.0, reason, "rows are damaged: they will be replaced");
+        self.rows_lost = true;
+        self.end_quiescence();
+        self.frozen = None;
+        effects.observed.push(Observed::RowsLost);
+        self.events.rows_lost(reason, effects);
+        self.answer_all(&Refusal::Damaged, effects);
+        self.raft.step(now.time, raft::Event::RowsLost);
+    }
+
+    /// Freezes the memtable if it holds anything that the last checkpoint does not. A memtable that
+    /// cannot be frozen now keeps growing: applying is never delayed.
+    pub(super) fn freeze(&mut self) {
+        let applied = self.apply_queue.applied();
+        if applied.index == self.frozen_through || !self.can_freeze() {
+            return;
+        }
+        let meta = self.machine.meta().encode();
+        let stamp_ms = self.machine.stamp_ms();
+        let applied_at = (applied.index.0, applied.term.0);
+        // No earlier release opens this store any more.
+        if self.machine.format() >= FORMAT_WITH_LEVELS {
+            self.machine.shard().use_levels();
+        }
+        if self.machine.format() >= FORMAT_20 {
+            self.machine.shard().record_peak();
+        }
+        let frozen = self.machine.shard_mut().freeze(applied_at, meta, stamp_ms);
+        self.frozen_through = applied.index;
+        self.apply_queue.frozen();
+        self.frozen = Some((applied.index, frozen));
+    }
+
+    /// Freezes the memtable for a snapshot, unless the checkpoint of an earlier one is on its way: that
+    /// one serves the next attempt.
+    fn freeze_for_snapshot(&mut self) {
+        if !self.is_merging() {
+            self.freeze();
+        }
+    }
+
+    /// False while earlier memtables wait for a checkpoint. Damaged rows, or rows that are about to be
+    /// replaced, must not reach the store.
+    pub fn can_freeze(&self) -> bool {
+        self.frozen.is_none()
+            && self.machine.shard().frozen_count() < 2
+            && !self.is_replacing_rows()
+    }
+
+    /// True if [`Event::Freeze`](crate::effects::Event::Freeze) may have something to do: entries
+    /// are not in a checkpoint, or a leader keeps some that its followers may have by now.
+    pub fn wants_to_freeze(&self) -> bool {
+        let kept = self.checkpointed.0.saturating_sub(self.log.base());
+        let is_long =
+            kept >= self.options.compact_entries_min || self.log.bytes() >= COMPACTED_BYTES_MIN;
+        self.apply_queue.applied().index != self.frozen_through || self.leads() && is_long
+    }
+
+    /// True while a frozen memtable is on its way to the store.
+    pub fn is_merging(&self) -> bool {
+        let shard = self.machine.shard();
+        shard.frozen_count() > 0 && !shard.is_damaged()
+    }
+
+    pub(super) fn submit_frozen(&mut self, effects: &mut Effects) {
+        if let Some((index, frozen)) = self.frozen.take() {
+            if self.raft.persisted_index() >= index {
+                effects.frozen.push(frozen);
+            } else {
+                self.frozen = Some((index, frozen));
+            }
+        }
+    }
+
+    pub(super) fn checkpointed(&mut self, now: &Now, position: Position, effects: &mut Effects) {
+        self.checkpointed = self.checkpointed.max(position.index);
+        self.compact(now, effects);
+    }
+
+    /// Compacts entries that neither this replica needs nor, within the node's limits, its
+    /// followers.
+    pub(super) fn compact(&mut self, now: &Now, effects: &mut Effects) {
+        if self.is_replacing_rows() {
+            return;
+        }
+        let base = self.log.base();
+        if self.checkpointed.0 <= base {
+            return;
+        }
+        let conditions = now.conditions;
+        let mut through = self.unneeded(conditions.log_share_bytes);
+        let too_much = self.log.bytes() > conditions.log_keep_bytes;
+        if too_much {
+            through = through.max(self.log.through_to_keep(conditions.log_keep_bytes));
+        }
+        through = through.min(self.checkpointed.0);
+        if let Some(pinned) = self.snapshots.pinned() {
+            through = through.min(pinned.0);
+        }
+        let worth_it = through >= base + self.options.compact_entries_min
+            || self.log.bytes_through(through) >= COMPACTED_BYTES_MIN;
+        if through > base && (worth_it || too_much) {
+            self.compact_through(now, Index(through), effects);
+        }
+    }
+
+    /// The index through which no other replica needs this log, as far as is known here. On a
+    /// leader, all followers that are fed from the log have acknowledged it. A follower keeps the
+    /// newest entries in case it leads next.
+    fn unneeded(&self, log_share_bytes: u64) -> u64 {
+        if self.raft.role() != raft::Role::Leader {
+            return self.log.through_to_keep(log_share_bytes / FOLLOWER_SHARE);
+        }
+        let status = self.raft.status();
+        let helped = |state| !matches!(state, FollowerState::Snapshot);
+        let followers = status.followers.iter().filter(|follower| helped(follower.state));
+        followers.map(|follower| follower.matched.0).min().unwrap_or(u64::MAX)
+    }
+
+    /// Compacts the log through a damaged entry, so that followers that lack it get a snapshot.
+    fn forget_damaged(&mut self, now: &Now, index: Index, effects: &mut Effects) {
+        let is_pinned = self.snapshots.pinned().is_some_and(|pinned| pinned < index);
+        if index <= self.checkpointed && !is_pinned {
+            self.compact_through(now, index, effects);
+        }
+    }
+
+    fn compact_through(&mut self, now: &Now, through: Index, effects: &mut Effects) {
+        assert!(through <= self.checkpointed, "only checkpointed entries are compacted");
+        assert!(
+            self.snapshots.pinned().is_none_or(|pinned| through <= pinned),
+            "the log stays behind a snapshot that is being sent"
+        );
+        self.raft.step(now.time, raft::Event::Compact(through));
+        let base = self.raft.base();
+        if base.index.0 > self.log.base() {
+            self.log.compact(base.index.0);
+            effects.journal.push(compaction(self.group, base));
+        }
+    }
+}
+
+/// The journal write that makes `base` the log's base.
+pub(super) fn compaction(group: flotilla_storage::GroupId, base: Position) -> JournalWrite {
+    let change = Change::Compact { index: base.index.0, term: base.term.0 };
+    JournalWrite { group, ticket: 0, change }
+}

@@ -8,7 +8,8 @@
 //!
 //! What is absent: the leader (that is a hint, see the status), and addresses (those may change).
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::Codec;
 use bytes::Bytes;
 use flotilla_raft::ReplicaId;
 use flotilla_storage::{GroupId, KeyRange};
@@ -17,6 +18,8 @@ use std::fmt;
 /// Identifies one node: a data directory with an identity. Chosen by the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
+
+codec! { struct NodeId(u64) }
 
 /// The group that holds the list of the cluster's nodes. It has a key space of its own, and is no
 /// shard of the users' keys.
@@ -37,6 +40,11 @@ pub struct Epoch {
     pub conf_version: u64,
 }
 
+codec! {
+    #[inline]
+    struct Epoch { version, conf_version }
+}
+
 impl Epoch {
     /// The epoch of every new group.
     pub const FIRST: Epoch = Epoch { version: 1, conf_version: 1 };
@@ -51,6 +59,8 @@ pub struct ReplicaDescriptor {
     pub replica: ReplicaId,
 }
 
+codec! { struct ReplicaDescriptor { node, replica } }
+
 /// A shard as its group describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Descriptor {
@@ -64,10 +74,12 @@ pub struct Descriptor {
     pub replicas: Vec<ReplicaDescriptor>,
 }
 
+codec! { pub struct Descriptor { group, range, epoch, replicas } }
+
 impl Descriptor {
     /// The least number of bytes of an encoded descriptor: group, an empty range, epoch, a count of
     /// replicas.
-    pub const ENCODED_BYTES_MIN: usize = 8 + (4 + 1) + (8 + 8) + 4;
+    pub const ENCODED_BYTES_MIN: usize = <Descriptor as Codec>::BYTES_MIN;
 
     /// The node that hosts `replica`, if it is a member.
     pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
@@ -85,43 +97,8 @@ impl Descriptor {
         self.replicas[(self.group.0 % self.replicas.len() as u64) as usize]
     }
 
-    /// Appends the descriptor's bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.group.0);
-        out.range(&self.range);
-        out.u64(self.epoch.version);
-        out.u64(self.epoch.conf_version);
-        out.u32(self.replicas.len() as u32);
-        for replica in &self.replicas {
-            out.u64(replica.node.0);
-            out.u64(replica.replica.0);
-        }
-    }
-
-    /// Reads the bytes that [`Descriptor::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<Descriptor, DecodeError> {
-        let group = GroupId(input.u64()?);
-        let range = input.range()?;
-        let epoch = Epoch { version: input.u64()?, conf_version: input.u64()? };
-        let count = input.count(16)?;
-        let mut replicas = Vec::with_capacity(count);
-        for _ in 0..count {
-            replicas.push(ReplicaDescriptor {
-                node: NodeId(input.u64()?),
-                replica: ReplicaId(input.u64()?),
-            });
-        }
-        Ok(Descriptor { group, range, epoch, replicas })
-    }
-
     /// The descriptor's bytes on their own.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = bytes::BytesMut::new();
-        self.encode(&mut Writer::new(&mut buffer));
-        buffer.freeze()
+        codec::to_bytes(self)
     }
 }

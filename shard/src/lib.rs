@@ -63,7 +63,7 @@ pub use admission::queue::{Admission, Waiting};
 pub use admission::responses::{charge_response, detach_value, is_counted};
 pub use admission::{Account, Budget, Pace, Part, Permit, Rule};
 pub use birth::Birth;
-pub use codec::{DecodeError, Reader, Writer};
+pub use codec::{Codec, DecodeError, Reader, Writer};
 pub use collection::Kind;
 pub use command::{
     BatchChange, Call, Called, CalledRow, Changes, Command, CommandFailure, Condition, Decision,

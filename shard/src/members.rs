@@ -8,7 +8,8 @@
 //!
 //! What is absent: which changes are allowed (`flotilla_raft`), and when members change (`replica`).
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::{Codec, DecodeError};
 use crate::descriptor::{Descriptor, Epoch, NodeId, ReplicaDescriptor};
 use bytes::Bytes;
 use flotilla_raft::{Configuration, ReplicaId};
@@ -26,6 +27,8 @@ pub struct Members {
     /// The id of the next replica that is added.
     pub next_replica: ReplicaId,
 }
+
+codec! { pub struct Members { voters, outgoing, learners, next_replica } check(Members::check) }
 
 impl Members {
     /// The members of a shard that have never changed.
@@ -76,40 +79,13 @@ impl Members {
             .map_err(|_| DecodeError("the members of a shard contradict each other"))
     }
 
-    /// Appends the members' bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        for list in [&self.voters, &self.outgoing, &self.learners] {
-            out.u32(list.len() as u32);
-            for member in list {
-                out.u64(member.node.0);
-                out.u64(member.replica.0);
-            }
-        }
-        out.u64(self.next_replica.0);
-    }
-
-    /// Reads the bytes that [`Members::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<Members, DecodeError> {
-        let mut list = || -> Result<Vec<ReplicaDescriptor>, DecodeError> {
-            let count = input.count(16)?;
-            let mut members = Vec::with_capacity(count);
-            for _ in 0..count {
-                let (node, replica) = (NodeId(input.u64()?), ReplicaId(input.u64()?));
-                members.push(ReplicaDescriptor { node, replica });
-            }
-            Ok(members)
-        };
-        let (voters, outgoing, learners) = (list()?, list()?, list()?);
-        let members = Members { voters, outgoing, learners, next_replica: ReplicaId(input.u64()?) };
-        members.configuration()?;
-        if members.all().iter().any(|member| member.replica >= members.next_replica) {
+    /// Fails if Raft would refuse the members, or one has an id that was not given out.
+    fn check(&self) -> Result<(), DecodeError> {
+        self.configuration()?;
+        if self.all().iter().any(|member| member.replica >= self.next_replica) {
             return Err(DecodeError("a member of a shard has an id that was not given out"));
         }
-        Ok(members)
+        Ok(())
     }
 }
 
@@ -122,24 +98,19 @@ pub struct ShardReport {
     pub members: Members,
 }
 
+codec! {
+    pub struct ShardReport { descriptor, members }
+    size({
+        let lists = [&descriptor.replicas, &members.voters, &members.outgoing, &members.learners];
+        let replicas: usize = lists.iter().map(|list| list.len()).sum();
+        let range = &descriptor.range;
+        range.payload_len() + 4 * usize::from(range.end.is_some()) + 16 * replicas
+    })
+}
+
 impl ShardReport {
     /// The least number of bytes of an encoded report.
-    pub const ENCODED_BYTES_MIN: usize = Descriptor::ENCODED_BYTES_MIN + 3 * 4 + 8;
-
-    /// Appends the report's bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        self.descriptor.encode(out);
-        self.members.encode(out);
-    }
-
-    /// Reads the bytes that [`ShardReport::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<ShardReport, DecodeError> {
-        Ok(ShardReport { descriptor: Descriptor::decode(input)?, members: Members::decode(input)? })
-    }
+    pub const ENCODED_BYTES_MIN: usize = <ShardReport as Codec>::BYTES_MIN;
 }
 
 /// The nodes on which the replicas of a shard should be. The shard's leader changes the members one
@@ -156,35 +127,14 @@ pub struct Placement {
     pub learners: Vec<NodeId>,
 }
 
+codec! {
+    pub struct Placement { group, epoch, voters, learners }
+    size(8 * (voters.len() + learners.len()))
+}
+
 impl Placement {
     /// The least number of bytes of an encoded placement.
-    pub const ENCODED_BYTES_MIN: usize = 8 + 16 + 2 * 4;
-
-    /// Appends the placement's bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.group.0);
-        out.u64(self.epoch.version);
-        out.u64(self.epoch.conf_version);
-        for nodes in [&self.voters, &self.learners] {
-            out.u32(nodes.len() as u32);
-            nodes.iter().for_each(|node| out.u64(node.0));
-        }
-    }
-
-    /// Reads the bytes that [`Placement::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing.
-    pub fn decode(input: &mut Reader) -> Result<Placement, DecodeError> {
-        let group = GroupId(input.u64()?);
-        let epoch = Epoch { version: input.u64()?, conf_version: input.u64()? };
-        let mut nodes = || -> Result<Vec<NodeId>, DecodeError> {
-            let count = input.count(8)?;
-            (0..count).map(|_| Ok(NodeId(input.u64()?))).collect()
-        };
-        Ok(Placement { group, epoch, voters: nodes()?, learners: nodes()? })
-    }
+    pub const ENCODED_BYTES_MIN: usize = <Placement as Codec>::BYTES_MIN;
 }
 
 /// A message about the existence of a replica, beside Raft. May be lost: it is repeated.
@@ -197,6 +147,8 @@ pub struct ReplicaNote {
     /// What it says.
     pub news: ReplicaNews,
 }
+
+codec! { pub struct ReplicaNote { group, replica, news } }
 
 /// The content of a [`ReplicaNote`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -219,51 +171,20 @@ pub enum ReplicaNews {
     Question,
 }
 
-const UNBORN: u8 = 1;
-const LOST: u8 = 2;
-const BIRTH: u8 = 3;
-const GONE: u8 = 4;
-const QUESTION: u8 = 5;
-
-impl ReplicaNote {
-    /// Appends the note's bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.group.0);
-        out.u64(self.replica.0);
-        match &self.news {
-            ReplicaNews::Unborn => out.u8(UNBORN),
-            ReplicaNews::Lost => out.u8(LOST),
-            ReplicaNews::Birth { meta } => {
-                out.u8(BIRTH);
-                out.bytes(meta);
-            }
-            ReplicaNews::Gone => out.u8(GONE),
-            ReplicaNews::Question => out.u8(QUESTION),
-        }
-    }
-
-    /// Reads the bytes that [`ReplicaNote::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<ReplicaNote, DecodeError> {
-        let (group, replica) = (GroupId(input.u64()?), ReplicaId(input.u64()?));
-        let news = match input.u8()? {
-            UNBORN => ReplicaNews::Unborn,
-            LOST => ReplicaNews::Lost,
-            BIRTH => ReplicaNews::Birth { meta: input.bytes()? },
-            GONE => ReplicaNews::Gone,
-            QUESTION => ReplicaNews::Question,
-            _ => return Err(DecodeError("an unknown note about a replica")),
-        };
-        Ok(ReplicaNote { group, replica, news })
+codec! {
+    enum ReplicaNews, unknown "an unknown note about a replica" {
+        [1] => Unborn,
+        [2] => Lost,
+        [3] => Birth { meta },
+        [4] => Gone,
+        [5] => Question,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::{Reader, Writer};
     use bytes::BytesMut;
     use flotilla_storage::KeyRange;
 

@@ -4,7 +4,7 @@
 //!
 //! What is absent: the choice (the router's `recovering`), and carrying it out (`replica::membership::alone`).
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
 use crate::descriptor::{Descriptor, NodeId, ReplicaDescriptor};
 use crate::format::Format;
 use crate::members::Members;
@@ -66,6 +66,39 @@ pub struct Survivor {
     pub complete_until_ms: u64,
 }
 
+codec! {
+    pub struct Survivor {
+        node, replica, descriptor, before_giving via omitted, format, members, conf_version, term,
+        base, runs via latest_runs, last, commit, version, condition, leads, leaderless_ms,
+        complete_until_ms,
+    }
+}
+
+/// An `Option` that takes no bytes, and is `None` after decoding.
+mod omitted {
+    use crate::codec::{DecodeError, Reader, Writer};
+
+    pub(super) fn encode<T>(_: &Option<T>, _: &mut Writer<'_>) {}
+
+    pub(super) fn decode<T>(_: &mut Reader) -> Result<Option<T>, DecodeError> {
+        Ok(None)
+    }
+}
+
+/// A list of which only the last [`RUNS_MAX`] items are sent.
+mod latest_runs {
+    use super::{Position, RUNS_MAX};
+    use crate::codec::{Codec, DecodeError, Reader, Writer};
+
+    pub(super) fn encode(runs: &[Position], out: &mut Writer<'_>) {
+        out.list(&runs[runs.len().saturating_sub(RUNS_MAX)..], Position::encode);
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Vec<Position>, DecodeError> {
+        input.take()
+    }
+}
+
 /// Rows of a replica as of one moment.
 pub struct PinnedCopy {
     /// Its shard.
@@ -93,6 +126,15 @@ pub enum Condition {
     Installing,
     /// It may have forgotten what it acknowledged.
     Suspect,
+}
+
+codec! {
+    enum Condition, unknown "a replica in an unknown condition" {
+        [0] => Whole,
+        [1] => LacksRows,
+        [2] => Installing,
+        [3] => Suspect,
+    }
 }
 
 impl Survivor {
@@ -124,69 +166,6 @@ impl Survivor {
         let run = self.runs.iter().rev().find(|run| run.index <= index);
         Some(run.map_or(self.base.term, |run| run.term))
     }
-
-    /// Appends its bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.node.0);
-        out.u64(self.replica.0);
-        self.descriptor.encode(out);
-        out.u8(self.format);
-        self.members.encode(out);
-        out.u64(self.conf_version);
-        out.u64(self.term.0);
-        write_position(out, self.base);
-        let runs = &self.runs[self.runs.len().saturating_sub(RUNS_MAX)..];
-        out.u32(runs.len() as u32);
-        runs.iter().for_each(|run| write_position(out, *run));
-        write_position(out, self.last);
-        out.u64(self.commit.0);
-        out.u64(self.version);
-        out.u8(match self.condition {
-            Condition::Whole => 0,
-            Condition::LacksRows => 1,
-            Condition::Installing => 2,
-            Condition::Suspect => 3,
-        });
-        out.bool(self.leads);
-        out.u64(self.leaderless_ms);
-        out.u64(self.complete_until_ms);
-    }
-
-    /// Reads the bytes that [`Survivor::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<Survivor, DecodeError> {
-        Ok(Survivor {
-            node: NodeId(input.u64()?),
-            replica: ReplicaId(input.u64()?),
-            descriptor: Descriptor::decode(input)?,
-            before_giving: None,
-            format: input.u8()?,
-            members: Members::decode(input)?,
-            conf_version: input.u64()?,
-            term: Term(input.u64()?),
-            base: read_position(input)?,
-            runs: {
-                let count = input.count(16)?;
-                (0..count).map(|_| read_position(input)).collect::<Result<_, _>>()?
-            },
-            last: read_position(input)?,
-            commit: Index(input.u64()?),
-            version: input.u64()?,
-            condition: match input.u8()? {
-                0 => Condition::Whole,
-                1 => Condition::LacksRows,
-                2 => Condition::Installing,
-                3 => Condition::Suspect,
-                _ => return Err(DecodeError("a replica in an unknown condition")),
-            },
-            leads: input.bool()?,
-            leaderless_ms: input.u64()?,
-            complete_until_ms: input.u64()?,
-        })
-    }
 }
 
 /// A replica becomes the only voter of its shard. With one that [is newborn](Survivor::is_newborn) the shard begins empty.
@@ -210,61 +189,16 @@ pub struct GoOnAlone {
     pub version: u64,
 }
 
-impl GoOnAlone {
-    /// Appends its bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.voter.node.0);
-        out.u64(self.voter.replica.0);
-        write_position(out, self.last);
-        out.u8(self.format);
-        out.u32(self.learners.len() as u32);
-        for learner in &self.learners {
-            out.u64(learner.node.0);
-            out.u64(learner.replica.0);
-        }
-        out.u64(self.term.0);
-        out.u64(self.conf_version);
-        out.u64(self.next_replica.0);
-        out.u64(self.version);
+codec! {
+    pub struct GoOnAlone {
+        voter, last, format, learners, term, conf_version, next_replica, version,
     }
-
-    /// Reads the bytes that [`GoOnAlone::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<GoOnAlone, DecodeError> {
-        let replica = |input: &mut Reader| -> Result<ReplicaDescriptor, DecodeError> {
-            Ok(ReplicaDescriptor { node: NodeId(input.u64()?), replica: ReplicaId(input.u64()?) })
-        };
-        let (voter, last, format) = (replica(input)?, read_position(input)?, input.u8()?);
-        let count = input.count(16)?;
-        let learners = (0..count).map(|_| replica(input)).collect::<Result<_, _>>()?;
-        Ok(GoOnAlone {
-            voter,
-            last,
-            format,
-            learners,
-            term: Term(input.u64()?),
-            conf_version: input.u64()?,
-            next_replica: ReplicaId(input.u64()?),
-            version: input.u64()?,
-        })
-    }
-}
-
-fn write_position(out: &mut Writer<'_>, position: Position) {
-    out.u64(position.index.0);
-    out.u64(position.term.0);
-}
-
-fn read_position(input: &mut Reader) -> Result<Position, DecodeError> {
-    Ok(Position { index: Index(input.u64()?), term: Term(input.u64()?) })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::{Reader, Writer};
     use crate::descriptor::Epoch;
     use bytes::BytesMut;
     use flotilla_storage::GroupId;

@@ -13,7 +13,7 @@
 //! What is absent: which writes wait together (`replica::writes`).
 
 use super::{BUNDLE, COMMAND_VERSION, Command, KIND_AT, Origin, Write, encode_header};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{Codec, DecodeError, Reader, Writer};
 use bytes::{Bytes, BytesMut};
 
 /// The most writes in a bundle.

@@ -7,8 +7,9 @@
 //! What is absent: the language of programs (the engine's), and running them (`machine::trial`,
 //! `replica::calls`).
 
-use super::parts::{Guard, Origin, decode_guards, encode_guards};
-use crate::codec::{DecodeError, Reader, Writer};
+use super::parts::{Guard, Origin};
+use crate::codec;
+use crate::codec::{Codec, DecodeError, Reader, Writer};
 use crate::collection::Kind;
 use bytes::Bytes;
 use flotilla_storage::pages;
@@ -24,6 +25,8 @@ pub struct Call {
     pub body: Bytes,
 }
 
+codec! { struct Call { keys, guards, body } }
+
 /// What calls have done. All of it takes effect, or nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Called {
@@ -33,6 +36,11 @@ pub struct Called {
     pub rows: Vec<(Bytes, CalledRow)>,
     /// The reply to each call, for repetitions.
     pub replies: Vec<(Origin, Bytes)>,
+}
+
+codec! {
+    struct Called { guards, rows, replies }
+    size(guards.payload_len() + rows.payload_len() + replies.payload_len() + 32 * replies.len())
 }
 
 /// The new state of a key.
@@ -51,26 +59,27 @@ pub enum CalledRow {
     },
 }
 
-impl Call {
-    pub(super) fn payload_bytes(&self) -> usize {
-        let guards = self.guards.iter().map(|guard| guard.key.len() + 8);
-        self.keys.iter().map(Bytes::len).chain(guards).sum::<usize>() + self.body.len()
+/// The tag is 0 for a deletion. Other tags pack the kind of the value and whether it expires.
+impl Codec for CalledRow {
+    fn encode(&self, out: &mut Writer<'_>) {
+        let CalledRow::Put { value, expires_at_ms, kind } = self else { return out.u8(0) };
+        out.u8(1 + u8::from(expires_at_ms.is_some()) + 2 * *kind as u8);
+        expires_at_ms.iter().for_each(|ms| out.u64(*ms));
+        out.bytes(value);
     }
 
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        out.u32(self.keys.len() as u32);
-        self.keys.iter().for_each(|key| out.bytes(key));
-        encode_guards(&self.guards, out);
-        out.bytes(&self.body);
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<Call, DecodeError> {
-        let count = input.count(4)?;
-        let mut keys = Vec::with_capacity(count);
-        for _ in 0..count {
-            keys.push(input.bytes()?);
+    fn decode(input: &mut Reader) -> Result<CalledRow, DecodeError> {
+        let tag = input.u8()?;
+        if tag == 0 {
+            return Ok(CalledRow::Deleted);
         }
-        Ok(Call { keys, guards: decode_guards(input)?, body: input.bytes()? })
+        let kind = Kind::decode((tag - 1) / 2)?;
+        let expires_at_ms = if tag % 2 == 0 { Some(input.u64()?) } else { None };
+        Ok(CalledRow::Put { value: input.bytes()?, expires_at_ms, kind })
+    }
+
+    fn payload_len(&self) -> usize {
+        if let CalledRow::Put { value, .. } = self { value.len() } else { 0 }
     }
 }
 
@@ -81,69 +90,5 @@ impl Called {
             pages::is_name(key)
                 || matches!(row, CalledRow::Put { kind, .. } if *kind != Kind::String)
         })
-    }
-
-    pub(super) fn payload_bytes(&self) -> usize {
-        let row = |(key, row): &(Bytes, CalledRow)| match row {
-            CalledRow::Deleted => key.len(),
-            CalledRow::Put { value, .. } => key.len() + value.len(),
-        };
-        self.rows.iter().map(row).sum::<usize>()
-            + self.guards.iter().map(|guard| guard.key.len() + 8).sum::<usize>()
-            + self.replies.iter().map(|(_, reply)| 32 + reply.len()).sum::<usize>()
-    }
-
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        encode_guards(&self.guards, out);
-        out.u32(self.rows.len() as u32);
-        for (key, row) in &self.rows {
-            out.bytes(key);
-            match row {
-                CalledRow::Deleted => out.u8(0),
-                CalledRow::Put { value, expires_at_ms, kind } => {
-                    out.u8(1 + u8::from(expires_at_ms.is_some()) + 2 * *kind as u8);
-                    expires_at_ms.iter().for_each(|ms| out.u64(*ms));
-                    out.bytes(value);
-                }
-            }
-        }
-        out.u32(self.replies.len() as u32);
-        for (origin, reply) in &self.replies {
-            out.u64(origin.session);
-            out.u64(origin.session_born_ms);
-            out.u64(origin.sequence);
-            out.u64(origin.lowest_unacknowledged);
-            out.bytes(reply);
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<Called, DecodeError> {
-        let guards = decode_guards(input)?;
-        let count = input.count(4 + 1)?;
-        let mut rows = Vec::with_capacity(count);
-        for _ in 0..count {
-            let key = input.bytes()?;
-            let row = match input.u8()? {
-                0 => CalledRow::Deleted,
-                state => {
-                    let kind = Kind::decode((state - 1) / 2)?;
-                    let expires_at_ms = if state % 2 == 0 { Some(input.u64()?) } else { None };
-                    CalledRow::Put { value: input.bytes()?, expires_at_ms, kind }
-                }
-            };
-            rows.push((key, row));
-        }
-        let count = input.count(4 * 8 + 4)?;
-        let mut replies = Vec::with_capacity(count);
-        for _ in 0..count {
-            let origin = Origin {
-                session: input.u64()?,
-                session_born_ms: input.u64()?,
-                sequence: input.u64()?,
-                lowest_unacknowledged: input.u64()?,
-            };
-            replies.push((origin, input.bytes()?));
-        }
-        Ok(Called { guards, rows, replies })
     }
 }

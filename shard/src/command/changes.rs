@@ -1,7 +1,8 @@
 //! Changes of watched keys, as shards keep them and watchers get them.
 
-use super::{Entry, range_bytes};
-use crate::codec::{DecodeError, Reader, Writer};
+use super::Entry;
+use crate::codec;
+use crate::codec::{Codec, DecodeError, Reader, Writer, option_as_list};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
@@ -14,6 +15,8 @@ pub struct KeyChange {
     pub what: Happened,
 }
 
+codec! { struct KeyChange { version, what } }
+
 /// See [`KeyChange`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happened {
@@ -23,6 +26,49 @@ pub enum Happened {
     Deleted(Bytes),
     /// All these keys are absent now.
     Cleared(KeyRange),
+}
+
+/// Puts and deletions share a tag: both are a key and an `Option<Entry>`.
+impl Codec for Happened {
+    const BYTES_MIN: usize = 1 + 5;
+
+    fn encode(&self, out: &mut Writer<'_>) {
+        match self {
+            Happened::Put(key, entry) => {
+                out.u8(1);
+                out.bytes(key);
+                entry.encode_present(out);
+            }
+            Happened::Deleted(key) => {
+                out.u8(1);
+                out.bytes(key);
+                out.put(&None::<Entry>);
+            }
+            Happened::Cleared(range) => {
+                out.u8(2);
+                out.range(range);
+            }
+        }
+    }
+
+    fn decode(input: &mut Reader) -> Result<Happened, DecodeError> {
+        Ok(match input.u8()? {
+            1 => match input.take::<(Bytes, Option<Entry>)>()? {
+                (key, Some(entry)) => Happened::Put(key, entry),
+                (key, None) => Happened::Deleted(key),
+            },
+            2 => Happened::Cleared(input.range()?),
+            _ => return Err(DecodeError("unknown kind of change")),
+        })
+    }
+
+    fn payload_len(&self) -> usize {
+        match self {
+            Happened::Put(key, entry) => key.len() + entry.value.len(),
+            Happened::Deleted(key) => key.len(),
+            Happened::Cleared(range) => range.payload_len(),
+        }
+    }
 }
 
 /// The answer to a watcher.
@@ -37,6 +83,13 @@ pub enum Changes {
     },
     /// The shard does not have all changes that the watcher lacks.
     Gone,
+}
+
+codec! {
+    enum Changes, unknown "a flag is neither 0 nor 1" {
+        [0] => Gone,
+        [1] => Next { changes, through via option_as_list },
+    }
 }
 
 impl KeyChange {
@@ -66,47 +119,7 @@ impl KeyChange {
 
     /// The memory that it takes.
     pub fn bytes(&self) -> usize {
-        size_of::<KeyChange>()
-            + match &self.what {
-                Happened::Put(key, entry) => key.len() + entry.value.len(),
-                Happened::Deleted(key) => key.len(),
-                Happened::Cleared(range) => range_bytes(range),
-            }
-    }
-
-    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.version);
-        match &self.what {
-            Happened::Put(key, entry) => {
-                out.u8(1);
-                out.bytes(key);
-                Entry::encode(Some(entry), out);
-            }
-            Happened::Deleted(key) => {
-                out.u8(1);
-                out.bytes(key);
-                Entry::encode(None, out);
-            }
-            Happened::Cleared(range) => {
-                out.u8(2);
-                out.range(range);
-            }
-        }
-    }
-
-    pub(crate) fn decode_list(input: &mut Reader) -> Result<Vec<KeyChange>, DecodeError> {
-        input.list(8 + 1 + 5, |input| {
-            let version = input.u64()?;
-            let what = match input.u8()? {
-                1 => match (input.bytes()?, Entry::decode(input)?) {
-                    (key, Some(entry)) => Happened::Put(key, entry),
-                    (key, None) => Happened::Deleted(key),
-                },
-                2 => Happened::Cleared(input.range()?),
-                _ => return Err(DecodeError("unknown kind of change")),
-            };
-            Ok(KeyChange { version, what })
-        })
+        size_of::<KeyChange>() + self.payload_len()
     }
 }
 
@@ -126,20 +139,5 @@ impl Changes {
                 visit(entry);
             }
         }
-    }
-
-    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
-        let Changes::Next { changes, through } = self else { return out.bool(false) };
-        out.bool(true);
-        out.list(changes, KeyChange::encode);
-        out.list(through.as_slice(), |version, out| out.u64(*version));
-    }
-
-    pub(crate) fn decode(input: &mut Reader) -> Result<Changes, DecodeError> {
-        if !input.bool()? {
-            return Ok(Changes::Gone);
-        }
-        let changes = KeyChange::decode_list(input)?;
-        Ok(Changes::Next { changes, through: input.list(8, Reader::u64)?.pop() })
     }
 }

@@ -1,8 +1,8 @@
 //! What shards answer to the steps of a transaction, and the decision that its anchor keeps.
 
 use super::Entry;
-use super::rows::{NewRow, decode_rows, encode_rows, rows_bytes};
-use crate::codec::{DecodeError, Reader, Writer};
+use super::rows::NewRow;
+use crate::codec;
 
 /// The rows of a committed transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -12,6 +12,8 @@ pub struct Decision {
     /// In key order, each key once.
     pub rows: Vec<NewRow>,
 }
+
+codec! { struct Decision { version, rows } }
 
 /// The result of a [`TransactionStep`](super::TransactionStep).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +32,18 @@ pub enum TransactionOutcome {
     Done,
 }
 
+codec! {
+    // Tags 0 and 32 are taken: see the table of `WriteOutcome`.
+    enum TransactionOutcome, unknown "unknown outcome of a transaction's step" {
+        [1] => Locked(locked),
+        [2] => Conflict,
+        [3] => Committed,
+        [4] => Aborted,
+        [5] => Owed(decision),
+        [6] => Done,
+    }
+}
+
 /// A shard as it was when keys were locked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Locked {
@@ -45,65 +59,4 @@ pub struct Locked {
     pub rows: Vec<Option<Entry>>,
 }
 
-impl Decision {
-    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.version);
-        encode_rows(&self.rows, out);
-    }
-
-    pub(crate) fn decode(input: &mut Reader) -> Result<Decision, DecodeError> {
-        Ok(Decision { version: input.u64()?, rows: decode_rows(input)? })
-    }
-}
-
-impl TransactionOutcome {
-    pub(super) fn payload_bytes(&self) -> usize {
-        match self {
-            TransactionOutcome::Locked(locked) => {
-                locked.rows.iter().flatten().map(|entry| entry.value.len()).sum()
-            }
-            TransactionOutcome::Owed(decision) => rows_bytes(&decision.rows),
-            _ => 0,
-        }
-    }
-
-    /// The first byte is not 0.
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        match self {
-            TransactionOutcome::Locked(locked) => {
-                out.u8(1);
-                out.u64(locked.version);
-                out.u64(locked.now_ms);
-                out.u64(locked.value_bytes_max);
-                out.bool(locked.guards_hold);
-                out.list(&locked.rows, |entry, out| Entry::encode(entry.as_ref(), out));
-            }
-            TransactionOutcome::Conflict => out.u8(2),
-            TransactionOutcome::Committed => out.u8(3),
-            TransactionOutcome::Aborted => out.u8(4),
-            TransactionOutcome::Owed(decision) => {
-                out.u8(5);
-                decision.encode(out);
-            }
-            TransactionOutcome::Done => out.u8(6),
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<TransactionOutcome, DecodeError> {
-        Ok(match input.u8()? {
-            1 => TransactionOutcome::Locked(Box::new(Locked {
-                version: input.u64()?,
-                now_ms: input.u64()?,
-                value_bytes_max: input.u64()?,
-                guards_hold: input.bool()?,
-                rows: input.list(1, Entry::decode)?,
-            })),
-            2 => TransactionOutcome::Conflict,
-            3 => TransactionOutcome::Committed,
-            4 => TransactionOutcome::Aborted,
-            5 => TransactionOutcome::Owed(Box::new(Decision::decode(input)?)),
-            6 => TransactionOutcome::Done,
-            _ => return Err(DecodeError("unknown outcome of a transaction's step")),
-        })
-    }
-}
+codec! { struct Locked { version, now_ms, value_bytes_max, guards_hold, rows } }

@@ -12,8 +12,8 @@
 //!
 //! What is absent: the effects of the steps (`machine::handovers`), and who sends them (the router's `handover`).
 
-use super::restore::{decode_stored_rows, encode_stored_rows, range_bytes, stored_bytes};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::Codec;
 use crate::descriptor::Descriptor;
 use bytes::Bytes;
 use flotilla_storage::store::Row;
@@ -31,6 +31,8 @@ pub struct Handover {
     /// The greatest keys go first: the taker lies above the giver.
     pub is_downward: bool,
 }
+
+codec! { struct Handover { giver, taker, range, is_downward } size(0) }
 
 /// Rows on their way to the taker, with all that the giver knows about them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +54,12 @@ pub struct HandedPiece {
     pub clock_ms: u64,
     /// Its offset from the wall clocks then.
     pub ahead_ms: i64,
+}
+
+codec! {
+    struct HandedPiece {
+        range, rows, sessions, rows_version, range_version, latest_restore, clock_ms, ahead_ms,
+    }
 }
 
 /// One step.
@@ -86,6 +94,18 @@ pub enum HandoverStep {
     },
 }
 
+codec! {
+    enum HandoverStep, unknown "unknown step of a handover" {
+        [1] => Expect(handover),
+        [2] => Give(handover, keys) size(0),
+        [3] => Take(handover, piece),
+        [4] => Withdraw(handover),
+        [5] => Finish(handover),
+        [6] => Retire,
+        [7] => Assign { version, next_version, range, rows_version } size(0),
+    }
+}
+
 /// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandoverOutcome {
@@ -95,6 +115,14 @@ pub enum HandoverOutcome {
     Later,
     /// It does not fit the shard's state, and never will.
     Refused,
+}
+
+codec! {
+    enum HandoverOutcome, unknown "unknown outcome of a handover's step" {
+        [0] => Done,
+        [1] => Later,
+        [2] => Refused,
+    }
 }
 
 /// A shard's part in handovers.
@@ -109,6 +137,15 @@ pub enum HandoverRole {
     Taking(Box<Handover>),
     /// It has no keys, and never gets any.
     Ended,
+}
+
+codec! {
+    enum HandoverRole, unknown "unknown part in a handover" {
+        [0] => Idle,
+        [1] => Giving(handover),
+        [2] => Taking(handover),
+        [3] => Ended,
+    }
 }
 
 impl Handover {
@@ -139,22 +176,6 @@ impl Handover {
     pub fn is_merge(&self) -> bool {
         self.range == self.giver.range
     }
-
-    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
-        self.giver.encode(out);
-        out.u64(self.taker.0);
-        out.range(&self.range);
-        out.bool(self.is_downward);
-    }
-
-    pub(crate) fn decode(input: &mut Reader) -> Result<Handover, DecodeError> {
-        Ok(Handover {
-            giver: Descriptor::decode(input)?,
-            taker: GroupId(input.u64()?),
-            range: input.range()?,
-            is_downward: input.bool()?,
-        })
-    }
 }
 
 impl HandedPiece {
@@ -167,30 +188,7 @@ impl HandedPiece {
 
     /// Bytes of its keys, values and sessions.
     pub fn payload_bytes(&self) -> usize {
-        range_bytes(&self.range) + stored_bytes(&self.rows) + self.sessions.len()
-    }
-
-    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
-        out.range(&self.range);
-        encode_stored_rows(&self.rows, out);
-        out.bytes(&self.sessions);
-        for number in [self.rows_version, self.range_version, self.latest_restore, self.clock_ms] {
-            out.u64(number);
-        }
-        out.i64(self.ahead_ms);
-    }
-
-    pub(crate) fn decode(input: &mut Reader) -> Result<HandedPiece, DecodeError> {
-        Ok(HandedPiece {
-            range: input.range()?,
-            rows: decode_stored_rows(input)?,
-            sessions: input.bytes()?,
-            rows_version: input.u64()?,
-            range_version: input.u64()?,
-            latest_restore: input.u64()?,
-            clock_ms: input.u64()?,
-            ahead_ms: input.i64()?,
-        })
+        self.payload_len()
     }
 }
 
@@ -199,67 +197,6 @@ impl HandoverStep {
     pub(super) fn has_collections(&self) -> bool {
         let HandoverStep::Take(_, piece) = self else { return false };
         piece.rows.iter().any(|(key, row)| row.flags != 0 || pages::is_name(key))
-    }
-
-    pub(super) fn payload_bytes(&self) -> usize {
-        match self {
-            HandoverStep::Take(_, piece) => piece.payload_bytes(),
-            _ => 0,
-        }
-    }
-
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        let mut begin = |kind, handover: &Handover| {
-            out.u8(kind);
-            handover.encode(out);
-        };
-        match self {
-            HandoverStep::Expect(handover) => begin(1, handover),
-            HandoverStep::Give(handover, keys) => {
-                begin(2, handover);
-                out.range(keys);
-            }
-            HandoverStep::Take(handover, piece) => {
-                begin(3, handover);
-                piece.encode(out);
-            }
-            HandoverStep::Withdraw(handover) => begin(4, handover),
-            HandoverStep::Finish(handover) => begin(5, handover),
-            HandoverStep::Retire => out.u8(6),
-            HandoverStep::Assign { version, next_version, range, rows_version } => {
-                out.u8(7);
-                out.u64(*version);
-                out.u64(*next_version);
-                out.range(range);
-                out.u64(*rows_version);
-            }
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<HandoverStep, DecodeError> {
-        Ok(match input.u8()? {
-            1 => HandoverStep::Expect(Handover::decode(input)?),
-            2 => HandoverStep::Give(Handover::decode(input)?, input.range()?),
-            3 => HandoverStep::Take(Handover::decode(input)?, HandedPiece::decode(input)?),
-            4 => HandoverStep::Withdraw(Handover::decode(input)?),
-            5 => HandoverStep::Finish(Handover::decode(input)?),
-            6 => HandoverStep::Retire,
-            7 => HandoverStep::Assign {
-                version: input.u64()?,
-                next_version: input.u64()?,
-                range: input.range()?,
-                rows_version: input.u64()?,
-            },
-            _ => return Err(DecodeError("unknown step of a handover")),
-        })
-    }
-}
-
-impl HandoverOutcome {
-    pub(super) fn decode(input: &mut Reader) -> Result<HandoverOutcome, DecodeError> {
-        let all = [HandoverOutcome::Done, HandoverOutcome::Later, HandoverOutcome::Refused];
-        let found = all.get(usize::from(input.u8()?));
-        found.copied().ok_or(DecodeError("unknown outcome of a handover's step"))
     }
 }
 
@@ -286,26 +223,5 @@ impl HandoverRole {
         is_part
             && part.range != own.range
             && *part == Handover { range: part.range.clone(), ..Handover::clone(own) }
-    }
-
-    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
-        let (kind, handover) = match self {
-            HandoverRole::Idle => (0, None),
-            HandoverRole::Giving(handover) => (1, Some(handover)),
-            HandoverRole::Taking(handover) => (2, Some(handover)),
-            HandoverRole::Ended => (3, None),
-        };
-        out.u8(kind);
-        handover.into_iter().for_each(|handover| handover.encode(out));
-    }
-
-    pub(crate) fn decode(input: &mut Reader) -> Result<HandoverRole, DecodeError> {
-        Ok(match input.u8()? {
-            0 => HandoverRole::Idle,
-            1 => HandoverRole::Giving(Box::new(Handover::decode(input)?)),
-            2 => HandoverRole::Taking(Box::new(Handover::decode(input)?)),
-            3 => HandoverRole::Ended,
-            _ => return Err(DecodeError("unknown part in a handover")),
-        })
     }
 }

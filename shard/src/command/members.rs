@@ -6,7 +6,8 @@
 //! reading the whole log.
 
 use super::{KIND_AT, MEMBERS};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::Reader;
 use crate::members::Members;
 use bytes::Bytes;
 use flotilla_raft::{Configuration, Index};
@@ -24,6 +25,8 @@ pub struct MembersChange {
     pub members: Members,
 }
 
+codec! { pub struct MembersChange { at, previous, conf_version, members } }
+
 impl MembersChange {
     /// The change in the payload of a log entry, if it is one.
     pub fn of(payload: &[u8]) -> Option<MembersChange> {
@@ -32,26 +35,6 @@ impl MembersChange {
         }
         let mut input = Reader::new(Bytes::copy_from_slice(&payload[KIND_AT + 1..]));
         MembersChange::decode(&mut input).ok()
-    }
-
-    /// Appends the change's bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.at.0);
-        out.u64(self.previous.0);
-        out.u64(self.conf_version);
-        self.members.encode(out);
-    }
-
-    /// Reads the bytes that [`MembersChange::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<MembersChange, DecodeError> {
-        let (at, previous) = (Index(input.u64()?), Index(input.u64()?));
-        let conf_version = input.u64()?;
-        let members = Members::decode(input)?;
-        Ok(MembersChange { at, previous, conf_version, members })
     }
 }
 

@@ -5,7 +5,8 @@
 //! those.
 
 use super::{Entry, HandoverOutcome, TransactionOutcome};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::Codec;
 use bytes::Bytes;
 
 /// Why a committed command changed nothing. Deterministic: every replica agrees.
@@ -63,6 +64,25 @@ pub enum CommandFailure {
     /// The command needs a string, and the key has a collection.
     #[error("the key holds a collection, not a string")]
     WrongType,
+}
+
+codec! {
+    enum CommandFailure, unknown "unknown failure of a command" {
+        [1] => NotAnInteger,
+        [2] => Overflow,
+        [3] => TooLarge,
+        [4] => OutOfRange,
+        [5] => NotAFloat,
+        [6] => NotFinite,
+        [7] => NoSuchKey,
+        [8] => Acknowledged,
+        [9] => SessionExpired { watermark_ms },
+        [10] => RowDamaged,
+        [11] => Restoring,
+        [12] => RestoreOver,
+        [13] => Locked,
+        [14] => WrongType,
+    }
 }
 
 /// What is said about keys to which a backup is being restored.
@@ -180,6 +200,42 @@ pub enum WriteOutcome {
     Handover(HandoverOutcome),
 }
 
+const ATOMIC: u8 = 14;
+
+codec! {
+    // Tags from 20 on belong to `Answer`. So 19 is followed by a second byte.
+    pub enum WriteOutcome, unknown "unknown outcome of a write" {
+        [1] => Put { version, written, previous },
+        [2] => Deleted { version, count },
+        [3] => Swap { version, swapped, current },
+        [4] => Number(number),
+        [5] => Length(length),
+        [6] => Batch { version, written },
+        [7] => RangeDeleted { version },
+        [8] => Failed(failure),
+        [9] => Float(text),
+        [10] => Expired { version, changed, entry },
+        [11] => Taken(entry),
+        [12] => Renamed { version, renamed },
+        [13] => Copied { version, copied },
+        [ATOMIC] => Atomic { version, outcomes },
+        [15] => Reaped { count },
+        [16] => Restored,
+        [17] => Called { reply },
+        [18] => Elsewhere { key },
+        [19, 0] => Unmet { key },
+        [19, 32] => Handover(outcome),
+        [19] => Transaction(outcome),
+    }
+}
+
+impl WriteOutcome {
+    /// Bytes of the values in the outcome, for budgets.
+    pub fn payload_bytes(&self) -> u64 {
+        self.payload_len() as u64
+    }
+}
+
 /// The result of a [`Step`](super::Step).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepOutcome {
@@ -189,289 +245,20 @@ pub enum StepOutcome {
     Value(Option<Entry>),
 }
 
+codec! {
+    // Steps do not nest, so that no input can exhaust the stack.
+    enum StepOutcome,
+    min 2,
+    refuse [1, ATOMIC, ..] "an atomic write within another",
+    unknown "unknown outcome of a step" {
+        [1] => Written(outcome),
+        [2] => Value(entry),
+    }
+}
+
 impl StepOutcome {
     /// Bytes of the values in the outcome, for budgets.
     pub fn payload_bytes(&self) -> u64 {
-        match self {
-            StepOutcome::Written(outcome) => outcome.payload_bytes(),
-            StepOutcome::Value(entry) => value_bytes(entry),
-        }
+        self.payload_len() as u64
     }
-}
-
-fn value_bytes(entry: &Option<Entry>) -> u64 {
-    entry.as_ref().map_or(0, |entry| entry.value.len() as u64)
-}
-
-impl WriteOutcome {
-    /// Bytes of the values in the outcome, for budgets.
-    pub fn payload_bytes(&self) -> u64 {
-        match self {
-            WriteOutcome::Put { previous: entry, .. }
-            | WriteOutcome::Swap { current: entry, .. }
-            | WriteOutcome::Expired { entry, .. }
-            | WriteOutcome::Taken(entry) => value_bytes(entry),
-            WriteOutcome::Float(text)
-            | WriteOutcome::Called { reply: text }
-            | WriteOutcome::Elsewhere { key: text }
-            | WriteOutcome::Unmet { key: text } => text.len() as u64,
-            WriteOutcome::Transaction(outcome) => outcome.payload_bytes() as u64,
-            WriteOutcome::Atomic { outcomes, .. } => {
-                outcomes.iter().flatten().map(StepOutcome::payload_bytes).sum()
-            }
-            WriteOutcome::Deleted { .. }
-            | WriteOutcome::Number(_)
-            | WriteOutcome::Length(_)
-            | WriteOutcome::Batch { .. }
-            | WriteOutcome::RangeDeleted { .. }
-            | WriteOutcome::Failed(_)
-            | WriteOutcome::Renamed { .. }
-            | WriteOutcome::Copied { .. }
-            | WriteOutcome::Reaped { .. }
-            | WriteOutcome::Handover(_)
-            | WriteOutcome::Restored => 0,
-        }
-    }
-
-    /// Appends the outcome's bytes to `out`. The first one is below 20.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        match self {
-            WriteOutcome::Put { version, written, previous } => {
-                out.u8(1);
-                out.u64(*version);
-                out.bool(*written);
-                Entry::encode(previous.as_ref(), out);
-            }
-            WriteOutcome::Deleted { version, count } => {
-                out.u8(2);
-                out.u64(*version);
-                out.u64(*count);
-            }
-            WriteOutcome::Swap { version, swapped, current } => {
-                out.u8(3);
-                out.u64(*version);
-                out.bool(*swapped);
-                Entry::encode(current.as_ref(), out);
-            }
-            WriteOutcome::Number(number) => {
-                out.u8(4);
-                out.i64(*number);
-            }
-            WriteOutcome::Length(length) => {
-                out.u8(5);
-                out.u64(*length);
-            }
-            WriteOutcome::Batch { version, written } => {
-                out.u8(6);
-                out.u64(*version);
-                out.bool(*written);
-            }
-            WriteOutcome::RangeDeleted { version } => {
-                out.u8(7);
-                out.u64(*version);
-            }
-            WriteOutcome::Failed(failure) => {
-                out.u8(8);
-                encode_failure(failure, out);
-            }
-            WriteOutcome::Float(text) => {
-                out.u8(9);
-                out.bytes(text);
-            }
-            WriteOutcome::Expired { version, changed, entry } => {
-                out.u8(10);
-                out.u64(*version);
-                out.bool(*changed);
-                Entry::encode(entry.as_ref(), out);
-            }
-            WriteOutcome::Taken(entry) => {
-                out.u8(11);
-                Entry::encode(entry.as_ref(), out);
-            }
-            WriteOutcome::Renamed { version, renamed } => {
-                out.u8(12);
-                out.u64(*version);
-                out.bool(*renamed);
-            }
-            WriteOutcome::Copied { version, copied } => {
-                out.u8(13);
-                out.u64(*version);
-                out.bool(*copied);
-            }
-            WriteOutcome::Atomic { version, outcomes } => {
-                out.u8(ATOMIC);
-                out.u64(*version);
-                encode_steps(outcomes.as_deref(), out);
-            }
-            WriteOutcome::Reaped { count } => {
-                out.u8(15);
-                out.u64(*count);
-            }
-            WriteOutcome::Restored => out.u8(16),
-            WriteOutcome::Called { reply } => {
-                out.u8(17);
-                out.bytes(reply);
-            }
-            WriteOutcome::Elsewhere { key } => {
-                out.u8(18);
-                out.bytes(key);
-            }
-            WriteOutcome::Unmet { key } => {
-                out.u8(MORE);
-                out.u8(UNMET);
-                out.bytes(key);
-            }
-            WriteOutcome::Transaction(outcome) => {
-                out.u8(MORE);
-                outcome.encode(out);
-            }
-            WriteOutcome::Handover(outcome) => {
-                out.u8(MORE);
-                out.u8(HANDOVER);
-                out.u8(*outcome as u8);
-            }
-        }
-    }
-
-    /// Reads the bytes that [`WriteOutcome::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<WriteOutcome, DecodeError> {
-        Ok(match input.u8()? {
-            1 => WriteOutcome::Put {
-                version: input.u64()?,
-                written: input.bool()?,
-                previous: Entry::decode(input)?,
-            },
-            2 => WriteOutcome::Deleted { version: input.u64()?, count: input.u64()? },
-            3 => WriteOutcome::Swap {
-                version: input.u64()?,
-                swapped: input.bool()?,
-                current: Entry::decode(input)?,
-            },
-            4 => WriteOutcome::Number(input.i64()?),
-            5 => WriteOutcome::Length(input.u64()?),
-            6 => WriteOutcome::Batch { version: input.u64()?, written: input.bool()? },
-            7 => WriteOutcome::RangeDeleted { version: input.u64()? },
-            8 => WriteOutcome::Failed(decode_failure(input)?),
-            9 => WriteOutcome::Float(input.bytes()?),
-            10 => WriteOutcome::Expired {
-                version: input.u64()?,
-                changed: input.bool()?,
-                entry: Entry::decode(input)?,
-            },
-            11 => WriteOutcome::Taken(Entry::decode(input)?),
-            12 => WriteOutcome::Renamed { version: input.u64()?, renamed: input.bool()? },
-            13 => WriteOutcome::Copied { version: input.u64()?, copied: input.bool()? },
-            ATOMIC => {
-                WriteOutcome::Atomic { version: input.u64()?, outcomes: decode_steps(input)? }
-            }
-            15 => WriteOutcome::Reaped { count: input.u64()? },
-            16 => WriteOutcome::Restored,
-            17 => WriteOutcome::Called { reply: input.bytes()? },
-            18 => WriteOutcome::Elsewhere { key: input.bytes()? },
-            MORE => decode_more(input)?,
-            _ => return Err(DecodeError("unknown outcome of a write")),
-        })
-    }
-}
-
-const ATOMIC: u8 = 14;
-
-/// The last kind below those of other answers: a second byte follows.
-const MORE: u8 = 19;
-const UNMET: u8 = 0;
-/// The bytes between are those of transactions.
-const HANDOVER: u8 = 32;
-
-fn decode_more(input: &mut Reader) -> Result<WriteOutcome, DecodeError> {
-    if !matches!(input.peek(), Some(UNMET | HANDOVER)) {
-        return Ok(WriteOutcome::Transaction(TransactionOutcome::decode(input)?));
-    }
-    Ok(match input.u8()? {
-        UNMET => WriteOutcome::Unmet { key: input.bytes()? },
-        _ => WriteOutcome::Handover(HandoverOutcome::decode(input)?),
-    })
-}
-
-fn encode_steps(outcomes: Option<&[StepOutcome]>, out: &mut Writer<'_>) {
-    out.bool(outcomes.is_some());
-    let Some(outcomes) = outcomes else { return };
-    out.u32(outcomes.len() as u32);
-    for outcome in outcomes {
-        match outcome {
-            StepOutcome::Written(outcome) => {
-                out.u8(1);
-                outcome.encode(out);
-            }
-            StepOutcome::Value(entry) => {
-                out.u8(2);
-                Entry::encode(entry.as_ref(), out);
-            }
-        }
-    }
-}
-
-fn decode_steps(input: &mut Reader) -> Result<Option<Vec<StepOutcome>>, DecodeError> {
-    if !input.bool()? {
-        return Ok(None);
-    }
-    let count = input.count(2)?;
-    let mut outcomes = Vec::with_capacity(count);
-    for _ in 0..count {
-        outcomes.push(match input.u8()? {
-            // Steps do not nest: hostile bytes must not exhaust the stack.
-            1 if input.peek() == Some(ATOMIC) => {
-                return Err(DecodeError("an atomic write within another"));
-            }
-            1 => StepOutcome::Written(WriteOutcome::decode(input)?),
-            2 => StepOutcome::Value(Entry::decode(input)?),
-            _ => return Err(DecodeError("unknown outcome of a step")),
-        });
-    }
-    Ok(Some(outcomes))
-}
-
-fn encode_failure(failure: &CommandFailure, out: &mut Writer<'_>) {
-    out.u8(match failure {
-        CommandFailure::NotAnInteger => 1,
-        CommandFailure::Overflow => 2,
-        CommandFailure::TooLarge => 3,
-        CommandFailure::OutOfRange => 4,
-        CommandFailure::NotAFloat => 5,
-        CommandFailure::NotFinite => 6,
-        CommandFailure::NoSuchKey => 7,
-        CommandFailure::Acknowledged => 8,
-        CommandFailure::SessionExpired { .. } => 9,
-        CommandFailure::RowDamaged => 10,
-        CommandFailure::Restoring => 11,
-        CommandFailure::RestoreOver => 12,
-        CommandFailure::Locked => 13,
-        CommandFailure::WrongType => 14,
-    });
-    if let CommandFailure::SessionExpired { watermark_ms } = failure {
-        out.u64(*watermark_ms);
-    }
-}
-
-fn decode_failure(input: &mut Reader) -> Result<CommandFailure, DecodeError> {
-    Ok(match input.u8()? {
-        1 => CommandFailure::NotAnInteger,
-        2 => CommandFailure::Overflow,
-        3 => CommandFailure::TooLarge,
-        4 => CommandFailure::OutOfRange,
-        5 => CommandFailure::NotAFloat,
-        6 => CommandFailure::NotFinite,
-        7 => CommandFailure::NoSuchKey,
-        8 => CommandFailure::Acknowledged,
-        9 => CommandFailure::SessionExpired { watermark_ms: input.u64()? },
-        10 => CommandFailure::RowDamaged,
-        11 => CommandFailure::Restoring,
-        12 => CommandFailure::RestoreOver,
-        13 => CommandFailure::Locked,
-        14 => CommandFailure::WrongType,
-        _ => return Err(DecodeError("unknown failure of a command")),
-    })
 }

@@ -1,6 +1,7 @@
 //! What writes and their outcomes are made of: names, values, expiries and conditions, with their encoding.
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::{Codec, DecodeError, Reader, Writer};
 use crate::collection::Kind;
 use bytes::Bytes;
 use flotilla_raft::Index;
@@ -19,26 +20,15 @@ pub struct Origin {
     pub lowest_unacknowledged: u64,
 }
 
+codec! {
+    #[inline]
+    struct Origin { session, session_born_ms, sequence, lowest_unacknowledged }
+}
+
 impl Origin {
     /// Session and sequence, which tell its write from all others.
     pub fn name(&self) -> (u64, u64) {
         (self.session, self.sequence)
-    }
-
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.session);
-        out.u64(self.session_born_ms);
-        out.u64(self.sequence);
-        out.u64(self.lowest_unacknowledged);
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<Origin, DecodeError> {
-        Ok(Origin {
-            session: input.u64()?,
-            session_born_ms: input.u64()?,
-            sequence: input.u64()?,
-            lowest_unacknowledged: input.u64()?,
-        })
     }
 }
 
@@ -62,26 +52,30 @@ pub struct Entry {
 const COLLECTION: u8 = 4;
 
 impl Entry {
-    /// Appends the bytes of an entry, or of none, to `out`.
-    pub(crate) fn encode(entry: Option<&Entry>, out: &mut Writer<'_>) {
-        match entry {
+    /// Appends the bytes that `Some(self)` has.
+    pub(super) fn encode_present(&self, out: &mut Writer<'_>) {
+        if self.kind != Kind::String {
+            out.u8(COLLECTION);
+            out.u8(self.kind as u8);
+        }
+        let left_ms = self.expires_at_ms.and(self.left_ms);
+        out.u8(1 + u8::from(self.expires_at_ms.is_some()) + u8::from(left_ms.is_some()));
+        self.expires_at_ms.into_iter().chain(left_ms).for_each(|ms| out.u64(ms));
+        out.u64(self.version);
+        out.bytes(&self.value);
+    }
+}
+
+/// One tag says whether there is an entry, and which of its times follow.
+impl Codec for Option<Entry> {
+    fn encode(&self, out: &mut Writer<'_>) {
+        match self {
             None => out.u8(0),
-            Some(entry) => {
-                if entry.kind != Kind::String {
-                    out.u8(COLLECTION);
-                    out.u8(entry.kind as u8);
-                }
-                let left_ms = entry.expires_at_ms.and(entry.left_ms);
-                out.u8(1 + u8::from(entry.expires_at_ms.is_some()) + u8::from(left_ms.is_some()));
-                entry.expires_at_ms.into_iter().chain(left_ms).for_each(|ms| out.u64(ms));
-                out.u64(entry.version);
-                out.bytes(&entry.value);
-            }
+            Some(entry) => entry.encode_present(out),
         }
     }
 
-    /// Reads the bytes that [`Entry::encode`] wrote.
-    pub(crate) fn decode(input: &mut Reader) -> Result<Option<Entry>, DecodeError> {
+    fn decode(input: &mut Reader) -> Result<Option<Entry>, DecodeError> {
         let mut kind = Kind::String;
         if input.peek() == Some(COLLECTION) {
             input.u8()?;
@@ -96,6 +90,29 @@ impl Entry {
         };
         let version = input.u64()?;
         Ok(Some(Entry { value: input.bytes()?, version, expires_at_ms, left_ms, kind }))
+    }
+
+    fn payload_len(&self) -> usize {
+        self.as_ref().map_or(0, |entry| entry.value.len())
+    }
+}
+
+/// A row of a page: its key, then an `Option<Entry>` that must not be `None`.
+impl Codec for (Bytes, Entry) {
+    const BYTES_MIN: usize = 4 + 8 + 4;
+
+    fn encode(&self, out: &mut Writer<'_>) {
+        out.bytes(&self.0);
+        self.1.encode_present(out);
+    }
+
+    fn decode(input: &mut Reader) -> Result<(Bytes, Entry), DecodeError> {
+        let (key, entry): (Bytes, Option<Entry>) = input.take()?;
+        Ok((key, entry.ok_or(DecodeError("a row without an entry"))?))
+    }
+
+    fn payload_len(&self) -> usize {
+        self.0.len() + self.1.value.len()
     }
 }
 
@@ -125,6 +142,16 @@ pub enum Expiry {
     After(u64),
 }
 
+codec! {
+    #[inline]
+    enum Expiry, unknown "unknown kind of expiry" {
+        [0] => Keep,
+        [1] => Never,
+        [2] => At(at_ms),
+        [3] => After(after_ms),
+    }
+}
+
 /// The expected current value in a compare-and-swap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expect {
@@ -136,6 +163,14 @@ pub enum Expect {
     Version(u64),
 }
 
+codec! {
+    enum Expect, unknown "unknown expectation of a compare-and-swap" {
+        [0] => Absent,
+        [1] => Value(value),
+        [2] => Version(version),
+    }
+}
+
 /// A condition of a transaction: the key must not have changed since it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Guard {
@@ -145,6 +180,8 @@ pub struct Guard {
     /// have been absent ever since; only between nodes, never in a log.
     pub version: u64,
 }
+
+codec! { struct Guard { key, version } size(key.len() + 8) }
 
 impl Guard {
     /// No key ever has this version.
@@ -164,69 +201,4 @@ impl Guard {
         let is_absence = self.version >= Guard::ABSENCES && self.version != Guard::NEVER;
         is_absence.then_some(Index(self.version & !Guard::ABSENCES))
     }
-}
-
-pub(super) fn encode_expiry(expiry: &Expiry, out: &mut Writer<'_>) {
-    match expiry {
-        Expiry::Keep => out.u8(0),
-        Expiry::Never => out.u8(1),
-        Expiry::At(at_ms) => {
-            out.u8(2);
-            out.u64(*at_ms);
-        }
-        Expiry::After(after_ms) => {
-            out.u8(3);
-            out.u64(*after_ms);
-        }
-    }
-}
-
-pub(super) fn decode_expiry(input: &mut Reader) -> Result<Expiry, DecodeError> {
-    Ok(match input.u8()? {
-        0 => Expiry::Keep,
-        1 => Expiry::Never,
-        2 => Expiry::At(input.u64()?),
-        3 => Expiry::After(input.u64()?),
-        _ => return Err(DecodeError("unknown kind of expiry")),
-    })
-}
-
-pub(super) fn encode_expect(expect: &Expect, out: &mut Writer<'_>) {
-    match expect {
-        Expect::Absent => out.u8(0),
-        Expect::Value(value) => {
-            out.u8(1);
-            out.bytes(value);
-        }
-        Expect::Version(version) => {
-            out.u8(2);
-            out.u64(*version);
-        }
-    }
-}
-
-pub(super) fn decode_expect(input: &mut Reader) -> Result<Expect, DecodeError> {
-    Ok(match input.u8()? {
-        0 => Expect::Absent,
-        1 => Expect::Value(input.bytes()?),
-        2 => Expect::Version(input.u64()?),
-        _ => return Err(DecodeError("unknown expectation of a compare-and-swap")),
-    })
-}
-
-pub(super) fn encode_guards(guards: &[Guard], out: &mut Writer<'_>) {
-    out.u32(guards.len() as u32);
-    for guard in guards {
-        out.bytes(&guard.key);
-        out.u64(guard.version);
-    }
-}
-
-pub(super) fn decode_guards(input: &mut Reader) -> Result<Vec<Guard>, DecodeError> {
-    let count = input.count(12)?;
-    let mut guards = Vec::with_capacity(count);
-    for _ in 0..count {
-        guards.push(Guard { key: input.bytes()?, version: input.u64()? });
-    }
-    Ok(guards)
 }

@@ -1,8 +1,8 @@
-//! Properties of a write for the layers above: its keys, its size, and the type of its outcome.
+//! Properties of a write for the layers above: its keys, its format, and the type of its outcome.
 
 use super::{
-    BatchChange, Condition, Expect, Expiry, Guard, Lock, Requirement, RestoreStep, Step,
-    StepOutcome, TransactionStep, Write, WriteOutcome, range_bytes, rows_bytes,
+    BatchChange, Condition, Expect, Expiry, Guard, Lock, RestoreStep, Step, StepOutcome,
+    TransactionStep, Write, WriteOutcome,
 };
 use crate::format::{
     FORMAT_OLDEST, FORMAT_WITH_COLLECTIONS, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
@@ -339,58 +339,6 @@ impl Write {
                 }
             }
         }
-    }
-
-    /// Bytes of keys and values, for budgets.
-    pub fn payload_bytes(&self) -> u64 {
-        let bytes = match self {
-            Write::Put { key, value, .. }
-            | Write::Append { key, value }
-            | Write::SetRange { key, value, .. }
-            | Write::AddFloat { key, delta: value } => key.len() + value.len(),
-            Write::Delete { keys } | Write::Reap { keys } | Write::Sweep { pages: keys } => {
-                keys.iter().map(Bytes::len).sum()
-            }
-            Write::CompareAndSwap { key, expect, new, .. } => {
-                let expected = if let Expect::Value(value) = expect { value.len() } else { 0 };
-                key.len() + expected + new.as_ref().map_or(0, Bytes::len)
-            }
-            Write::Add { key, .. } | Write::Expire { key, .. } => key.len() + 8,
-            Write::Take { key } => key.len(),
-            Write::Rename { from, to, .. } | Write::Copy { from, to, .. } => from.len() + to.len(),
-            Write::Batch { changes, .. } => changes
-                .iter()
-                .map(|change| match change {
-                    BatchChange::Put { key, value } => key.len() + value.len(),
-                    BatchChange::Delete { key } => key.len(),
-                })
-                .sum(),
-            Write::Atomic { guards, steps } => {
-                let steps: u64 = steps
-                    .iter()
-                    .map(|step| match step {
-                        Step::Write(write) => write.payload_bytes(),
-                        Step::Get { key } => key.len() as u64,
-                    })
-                    .sum();
-                guards.iter().map(|guard| guard.key.len() + 8).sum::<usize>() + steps as usize
-            }
-            Write::Restore { step, .. } => step.payload_bytes(),
-            Write::Call(call) => call.payload_bytes(),
-            Write::Called(called) => called.payload_bytes(),
-            Write::Conditional { requirements, rows } => {
-                requirements.iter().map(Requirement::payload_bytes).sum::<usize>()
-                    + rows_bytes(rows)
-            }
-            Write::Transaction { step, .. } => step.payload_bytes(),
-            Write::Handover(step) => step.payload_bytes(),
-            Write::Steps { requirements, steps } => {
-                requirements.iter().map(Requirement::payload_bytes).sum::<usize>()
-                    + steps.iter().map(Write::payload_bytes).sum::<u64>() as usize
-            }
-            Write::DeleteRange { range } | Write::Watch { range } => range_bytes(range),
-        };
-        bytes as u64
     }
 }
 

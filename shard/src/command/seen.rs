@@ -3,7 +3,8 @@
 //! The versions stay true when keys move, because a shard that takes keys counts on above the one that gave them.
 
 use super::KeyChange;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::DecodeError;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
@@ -14,6 +15,8 @@ pub struct Seen {
     /// The first key and the version of each part, in key order. The first part begins with the range.
     parts: Vec<(Bytes, u64)>,
 }
+
+codec! { pub struct Seen { range, parts } size(range.payload_len()) check(Seen::check) }
 
 impl Seen {
     /// All changes of `range` up to `version`.
@@ -93,33 +96,20 @@ impl Seen {
         at + 1
     }
 
-    /// Appends its bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        out.range(&self.range);
-        out.list(&self.parts, |(start, version), out| {
-            out.bytes(start);
-            out.u64(*version);
-        });
-    }
-
-    /// Reads the bytes that [`Seen::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing, or the parts do not divide the range.
-    pub fn decode(input: &mut Reader) -> Result<Seen, DecodeError> {
-        let range = input.range()?;
-        let parts = input.list(4 + 8, |input| Ok((input.bytes()?, input.u64()?)))?;
+    /// Fails unless the parts divide the range.
+    fn check(&self) -> Result<(), DecodeError> {
+        let Seen { range, parts } = self;
         let is_sound = parts.first().is_some_and(|(start, _)| *start == range.start)
             && parts.is_sorted_by(|(one, _), (next, _)| one < next)
             && parts[1..].iter().all(|(start, _)| range.encloses(start));
-        if is_sound { Ok(Seen { range, parts }) } else { Err(DecodeError("parts of no range")) }
+        if is_sound { Ok(()) } else { Err(DecodeError("parts of no range")) }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::{Reader, Writer};
     use bytes::BytesMut;
     use proptest::prelude::*;
 

@@ -12,11 +12,9 @@
 //!
 //! What is absent: applying the steps (`machine::transactions`), and waiting for locks (`replica::locks`).
 
-use super::parts::{decode_guards, encode_guards};
-use super::restore::range_bytes;
-use super::rows::{NewRow, decode_rows, encode_rows, rows_bytes};
+use super::rows::NewRow;
 use super::{Decision, Guard, Origin, TransactionOutcome, WriteOutcome};
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
@@ -29,6 +27,8 @@ pub struct TransactionId {
     pub sequence: u64,
 }
 
+codec! { struct TransactionId { session, sequence } }
+
 /// What is needed to end a transaction without its router.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
@@ -39,6 +39,8 @@ pub struct Transaction {
     /// A leader that has seen it for so long has it resolved.
     pub lifetime_ms: u32,
 }
+
+codec! { struct Transaction { name, anchor, lifetime_ms } }
 
 /// Keys of one shard that a transaction locks: all of them, or none. They add to those that it has locked before.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +60,8 @@ pub struct Lock {
     /// The transaction may store values: a full disk refuses it here, since it cannot later.
     pub stores: bool,
 }
+
+codec! { struct Lock { transaction, keys, reads, guards, ranges, waits, stores } }
 
 /// One step in one shard. Each may come again, after it had its effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,19 +96,20 @@ pub enum TransactionStep {
     Forget(Vec<TransactionId>),
 }
 
+codec! {
+    enum TransactionStep, unknown "unknown step of a transaction" {
+        [1] => Lock(lock) size(lock.all_keys().map(Bytes::len).sum::<usize>() + lock.ranges.payload_len()),
+        [2] => Commit { id, rows, owed, reply },
+        [3] => Resolve { name },
+        [4] => Release { name, decision },
+        [5] => Forget(ids) size(size_of_val(&ids[..])),
+    }
+}
+
 impl TransactionId {
     /// That of the transaction with this name.
     pub fn of(name: &Origin) -> TransactionId {
         TransactionId { session: name.session, sequence: name.sequence }
-    }
-
-    fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.session);
-        out.u64(self.sequence);
-    }
-
-    fn decode(input: &mut Reader) -> Result<TransactionId, DecodeError> {
-        Ok(TransactionId { session: input.u64()?, sequence: input.u64()? })
     }
 }
 
@@ -112,17 +117,6 @@ impl Transaction {
     /// Its id.
     pub fn id(&self) -> TransactionId {
         TransactionId::of(&self.name)
-    }
-
-    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
-        self.name.encode(out);
-        out.bytes(&self.anchor);
-        out.u32(self.lifetime_ms);
-    }
-
-    pub(crate) fn decode(input: &mut Reader) -> Result<Transaction, DecodeError> {
-        let name = Origin::decode(input)?;
-        Ok(Transaction { name, anchor: input.bytes()?, lifetime_ms: input.u32()? })
     }
 }
 
@@ -141,28 +135,6 @@ impl Lock {
     /// All single keys.
     pub fn all_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.iter().chain(self.read_keys())
-    }
-
-    fn encode(&self, out: &mut Writer<'_>) {
-        self.transaction.encode(out);
-        out.keys(&self.keys);
-        out.keys(&self.reads);
-        encode_guards(&self.guards, out);
-        out.ranges(&self.ranges);
-        out.bool(self.waits);
-        out.bool(self.stores);
-    }
-
-    fn decode(input: &mut Reader) -> Result<Lock, DecodeError> {
-        Ok(Lock {
-            transaction: Transaction::decode(input)?,
-            keys: input.keys()?,
-            reads: input.keys()?,
-            guards: decode_guards(input)?,
-            ranges: input.ranges()?,
-            waits: input.bool()?,
-            stores: input.bool()?,
-        })
     }
 }
 
@@ -195,21 +167,6 @@ impl TransactionStep {
         self.rows().iter().chain(owed).any(NewRow::is_of_collection)
     }
 
-    pub(super) fn payload_bytes(&self) -> usize {
-        match self {
-            TransactionStep::Lock(lock) => {
-                let ranges = lock.ranges.iter().map(range_bytes);
-                lock.all_keys().map(Bytes::len).chain(ranges).sum()
-            }
-            TransactionStep::Commit { rows, owed, reply, .. } => {
-                rows_bytes(rows) + rows_bytes(&owed.rows) + reply.payload_bytes() as usize
-            }
-            TransactionStep::Resolve { .. } => 0,
-            TransactionStep::Release { decision, .. } => rows_bytes(&decision.rows),
-            TransactionStep::Forget(ids) => size_of_val(&ids[..]),
-        }
-    }
-
     /// True if `outcome` has the right type for this step, apart from failures.
     pub(super) fn is_answered_by(&self, outcome: &WriteOutcome) -> bool {
         use TransactionOutcome::{Conflict, Done, Locked, Owed};
@@ -225,53 +182,5 @@ impl TransactionStep {
             | (_, WriteOutcome::Transaction(Done)) => true,
             _ => false,
         }
-    }
-
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        match self {
-            TransactionStep::Lock(lock) => {
-                out.u8(1);
-                lock.encode(out);
-            }
-            TransactionStep::Commit { id, rows, owed, reply } => {
-                out.u8(2);
-                id.encode(out);
-                encode_rows(rows, out);
-                owed.encode(out);
-                reply.encode(out);
-            }
-            TransactionStep::Resolve { name } => {
-                out.u8(3);
-                name.encode(out);
-            }
-            TransactionStep::Release { name, decision } => {
-                out.u8(4);
-                name.encode(out);
-                decision.encode(out);
-            }
-            TransactionStep::Forget(ids) => {
-                out.u8(5);
-                out.list(ids, TransactionId::encode);
-            }
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<TransactionStep, DecodeError> {
-        Ok(match input.u8()? {
-            1 => TransactionStep::Lock(Lock::decode(input)?),
-            2 => TransactionStep::Commit {
-                id: TransactionId::decode(input)?,
-                rows: decode_rows(input)?,
-                owed: Decision::decode(input)?,
-                reply: WriteOutcome::decode(input)?,
-            },
-            3 => TransactionStep::Resolve { name: Origin::decode(input)? },
-            4 => TransactionStep::Release {
-                name: Origin::decode(input)?,
-                decision: Decision::decode(input)?,
-            },
-            5 => TransactionStep::Forget(input.list(16, TransactionId::decode)?),
-            _ => return Err(DecodeError("unknown step of a transaction")),
-        })
     }
 }

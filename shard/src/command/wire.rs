@@ -1,382 +1,364 @@
-//! The encoding of a write, in the log and between nodes.
+//! [`Write`]: the changes that clients ask for, and their encoding in the log and between nodes.
 //!
 //! Invariants:
 //!
-//! * Kinds 1 to 7 are those of the first format and keep its encoding: a log of an older release
-//!   decodes to the same writes. Later fields have kinds of their own, which are used only when the
-//!   older kind cannot express the write.
-//! * Steps of an atomic write do not nest.
+//! * Tags 1 to 7 are those of the first format and keep its encoding, so the log of an older release decodes
+//!   to the same writes. A field that was added later has a tag of its own, which is used only when the older
+//!   tag cannot express the write.
+//! * The steps of a write have no steps themselves, so no input can exhaust the decoder's stack.
 
-use super::parts::{
-    decode_expect, decode_expiry, decode_guards, encode_expect, encode_expiry, encode_guards,
-};
-use super::rows::{decode_rows, encode_rows};
 use super::{
-    BatchChange, Call, Called, Condition, Expect, ExpireCondition, Expiry, HandoverStep,
-    Requirement, RestoreStep, Step, TransactionStep, Write,
+    Call, Called, Expect, Expiry, Guard, HandoverStep, NewRow, Requirement, RestoreStep,
+    TransactionStep,
 };
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::Codec;
 use bytes::Bytes;
+use flotilla_storage::KeyRange;
 
+/// The condition for setting an expiry. A key without expiry counts as one that expires at
+/// infinity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExpireCondition {
+    /// Always.
+    Always,
+    /// Only when the key does not expire yet.
+    IfNone,
+    /// Only when the key expires already.
+    IfSome,
+    /// Only when the new expiry is later.
+    IfGreater,
+    /// Only when the new expiry is earlier.
+    IfLess,
+    /// Only when the key expires already and the new expiry is earlier.
+    IfSomeAndLess,
+}
+
+codec! {
+    enum ExpireCondition, unknown "unknown condition of an expiry" {
+        [0] => Always,
+        [1] => IfNone,
+        [2] => IfSome,
+        [3] => IfGreater,
+        [4] => IfLess,
+        [5] => IfSomeAndLess,
+    }
+}
+
+/// The condition for a put.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// Always.
+    Always,
+    /// Only if the key is absent.
+    IfAbsent,
+    /// Only if the key exists.
+    IfPresent,
+}
+
+codec! {
+    #[inline]
+    enum Condition, unknown "unknown condition of a put" {
+        [0] => Always,
+        [1] => IfAbsent,
+        [2] => IfPresent,
+    }
+}
+
+/// One change of an atomic batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BatchChange {
+    /// Stores a value.
+    Put {
+        /// The key.
+        key: Bytes,
+        /// The value.
+        value: Bytes,
+    },
+    /// Removes a key; no effect if it is absent.
+    Delete {
+        /// The key.
+        key: Bytes,
+    },
+}
+
+codec! {
+    enum BatchChange, min 5, unknown "unknown change in a batch" {
+        [1] => Put { key, value },
+        [2] => Delete { key },
+    }
+}
+
+impl BatchChange {
+    /// The key that the change touches.
+    pub fn key(&self) -> &Bytes {
+        match self {
+            BatchChange::Put { key, .. } | BatchChange::Delete { key } => key,
+        }
+    }
+}
+
+/// A change. In a log all its keys lie in one shard; the router makes a transaction of one that needs several.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Write {
+    /// Stores a value, under a condition.
+    Put {
+        /// The key.
+        key: Bytes,
+        /// The value.
+        value: Bytes,
+        /// The condition.
+        condition: Condition,
+        /// Whether the outcome contains the previous value.
+        return_previous: bool,
+        /// The effect on the key's expiry.
+        expiry: Expiry,
+    },
+    /// Removes keys and counts those that existed.
+    Delete {
+        /// The keys; one listed twice counts once.
+        keys: Vec<Bytes>,
+    },
+    /// Stores or removes a value if the current one is as expected.
+    CompareAndSwap {
+        /// The key.
+        key: Bytes,
+        /// The expected current value.
+        expect: Expect,
+        /// The new value; `None` removes the key.
+        new: Option<Bytes>,
+        /// The effect on the key's expiry.
+        expiry: Expiry,
+    },
+    /// Adds to a decimal integer and keeps the expiry; an absent key counts as 0.
+    Add {
+        /// The key.
+        key: Bytes,
+        /// The summand, may be negative.
+        delta: i64,
+    },
+    /// Adds to a decimal number and keeps the expiry; an absent key counts as 0.
+    AddFloat {
+        /// The key.
+        key: Bytes,
+        /// The summand, in decimal.
+        delta: Bytes,
+    },
+    /// Appends to a value and keeps the expiry; an absent key counts as empty.
+    Append {
+        /// The key.
+        key: Bytes,
+        /// The bytes to append.
+        value: Bytes,
+    },
+    /// Overwrites a part of a value and keeps the expiry; an absent key counts as empty, and a gap
+    /// between the end of a short value and the offset is filled with zero bytes. Writing no bytes
+    /// changes nothing.
+    SetRange {
+        /// The key.
+        key: Bytes,
+        /// The offset of the first byte.
+        offset: u64,
+        /// The new bytes.
+        value: Bytes,
+    },
+    /// Sets or removes the expiry of an existing key.
+    Expire {
+        /// The key.
+        key: Bytes,
+        /// The new expiry.
+        expiry: Expiry,
+        /// The condition; [`Expiry::Never`] and [`Expiry::Keep`] have none.
+        condition: ExpireCondition,
+        /// Whether the outcome contains the value.
+        return_value: bool,
+    },
+    /// Removes a key and returns its value.
+    Take {
+        /// The key.
+        key: Bytes,
+    },
+    /// Moves a value, with its expiry, to another key.
+    Rename {
+        /// The old key; fails if it is absent.
+        from: Bytes,
+        /// The new key.
+        to: Bytes,
+        /// Only if the new key is absent.
+        only_if_absent: bool,
+    },
+    /// Copies a value, with its expiry, to another key.
+    Copy {
+        /// The source key; no effect if it is absent.
+        from: Bytes,
+        /// The target key.
+        to: Bytes,
+        /// Also if the target key exists.
+        replace: bool,
+    },
+    /// Several changes at once, all or none, in order. Puts of a batch do not expire.
+    Batch {
+        /// The changes.
+        changes: Vec<BatchChange>,
+        /// Only if all keys are absent.
+        if_all_absent: bool,
+    },
+    /// Several writes and reads at once, in order, if all guards hold. Each sees the effects of
+    /// those before it; one that fails does not affect the others.
+    Atomic {
+        /// Conditions on keys.
+        guards: Vec<Guard>,
+        /// The writes and reads.
+        steps: Vec<Step>,
+    },
+    /// Removes those of the keys that have expired. No visible change for readers.
+    Reap {
+        /// The keys to check.
+        keys: Vec<Bytes>,
+    },
+    /// Removes every key of a range that the shard holds.
+    DeleteRange {
+        /// Clipped to the shard's own range when applied.
+        range: KeyRange,
+    },
+    /// Runs a program on the leader. Only between nodes, never in a log.
+    Call(Box<Call>),
+    /// What programs have done. From format 10 on.
+    Called(Box<Called>),
+    /// A step of a restore. From format 10 on.
+    Restore {
+        /// The number of the restore, drawn at random.
+        restore: u64,
+        /// The part that the shard holds.
+        range: KeyRange,
+        /// The step. Boxed, because it is rare and long.
+        step: Box<RestoreStep>,
+    },
+    /// Writes rows, in order, if all requirements hold before. From format 15 on.
+    Conditional {
+        /// Conditions on keys.
+        requirements: Vec<Requirement>,
+        /// The changes.
+        rows: Vec<NewRow>,
+    },
+    /// A step of a write over several shards. From format 15 on.
+    Transaction {
+        /// Determines the shard.
+        range: KeyRange,
+        /// The step.
+        step: Box<TransactionStep>,
+    },
+    /// A step by which keys move between two shards. It is addressed to a group. From format 16 on.
+    Handover(Box<HandoverStep>),
+    /// Several writes in order, if all requirements hold before; none if one of them fails. Its outcome is that of an atomic
+    /// write, up to the step that has failed. From format 17 on.
+    Steps {
+        /// Conditions on keys.
+        requirements: Vec<Requirement>,
+        /// Puts, deletions, batches, sums and expiries. The router also takes deletions of ranges: it locks these, and
+        /// deletes their keys one by one.
+        steps: Vec<Write>,
+    },
+    /// Has the shard keep the changes of a range for an hour. Its outcome is that of a batch, with the shard's version.
+    /// From format 17 on.
+    Watch {
+        /// The part that the shard holds.
+        range: KeyRange,
+    },
+    /// Removes pages of collections that no longer exist. Only leaders write it. From format 19 on.
+    Sweep {
+        /// Their stored keys.
+        pages: Vec<Bytes>,
+    },
+}
+
+// The tags that the rules for steps refer to.
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
-const COMPARE_AND_SWAP: u8 = 3;
 const ADD: u8 = 4;
-const APPEND: u8 = 5;
 const BATCH: u8 = 6;
 const DELETE_RANGE: u8 = 7;
 const PUT_EXPIRING: u8 = 8;
-const COMPARE_AND_SWAP_EXPIRING: u8 = 9;
-const BATCH_IF_ALL_ABSENT: u8 = 10;
-const ADD_FLOAT: u8 = 11;
-const SET_RANGE: u8 = 12;
 const EXPIRE: u8 = 13;
-const TAKE: u8 = 14;
-const RENAME: u8 = 15;
-const COPY: u8 = 16;
 const ATOMIC: u8 = 17;
-const REAP: u8 = 18;
 const RESTORE: u8 = 19;
-const CALL: u8 = 20;
-const CALLED: u8 = 21;
-const CONDITIONAL: u8 = 22;
-const TRANSACTION: u8 = 23;
-const HANDOVER: u8 = 24;
-const STEPS: u8 = 25;
-const WATCH: u8 = 26;
-const SWEEP: u8 = 27;
+
+codec! {
+    // Tags from 129 on belong to `Change`.
+    pub enum Write, unknown "unknown kind of write" {
+        [PUT] => Put { condition, return_previous, expiry = Expiry::Never, key, value },
+        [DELETE] => Delete { keys },
+        [3] => CompareAndSwap { expiry = Expiry::Never, key, expect, new },
+        [ADD] => Add { key, delta } size(key.len() + 8),
+        [5] => Append { key, value },
+        [BATCH] => Batch { changes, if_all_absent = false },
+        [DELETE_RANGE] => DeleteRange { range },
+        [PUT_EXPIRING] => Put { condition, return_previous, expiry, key, value },
+        [9] => CompareAndSwap { expiry, key, expect, new },
+        [10] => Batch { changes, if_all_absent = true },
+        [11] => AddFloat { key, delta },
+        [12] => SetRange { key, offset, value },
+        [EXPIRE] => Expire { key, expiry, condition, return_value } size(key.len() + 8),
+        [14] => Take { key },
+        [15] => Rename { from, to, only_if_absent },
+        [16] => Copy { from, to, replace },
+        [ATOMIC] => Atomic { guards, steps },
+        [18] => Reap { keys },
+        [RESTORE] => Restore { restore, range, step } size(step.payload_len()),
+        [20] => Call(call),
+        [21] => Called(called),
+        [22] => Conditional { requirements, rows },
+        [23] => Transaction { range, step } size(step.payload_len()),
+        [24] => Handover(step),
+        [25] => Steps { requirements, steps via batch_steps }
+            size(requirements.payload_len() + steps.payload_len()),
+        [26] => Watch { range },
+        [27] => Sweep { pages },
+    }
+}
 
 impl Write {
-    /// Appends the write's bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        match self {
-            Write::Put { key, value, condition, return_previous, expiry } => {
-                out.u8(if *expiry == Expiry::Never { PUT } else { PUT_EXPIRING });
-                out.u8(match condition {
-                    Condition::Always => 0,
-                    Condition::IfAbsent => 1,
-                    Condition::IfPresent => 2,
-                });
-                out.bool(*return_previous);
-                if *expiry != Expiry::Never {
-                    encode_expiry(expiry, out);
-                }
-                out.bytes(key);
-                out.bytes(value);
-            }
-            Write::Delete { keys } => {
-                out.u8(DELETE);
-                out.keys(keys);
-            }
-            Write::CompareAndSwap { key, expect, new, expiry } => {
-                let plain = *expiry == Expiry::Never;
-                out.u8(if plain { COMPARE_AND_SWAP } else { COMPARE_AND_SWAP_EXPIRING });
-                if !plain {
-                    encode_expiry(expiry, out);
-                }
-                encode_swap(key, expect, new.as_ref(), out);
-            }
-            Write::Add { key, delta } => {
-                out.u8(ADD);
-                out.bytes(key);
-                out.i64(*delta);
-            }
-            Write::Append { key, value } => {
-                out.u8(APPEND);
-                out.bytes(key);
-                out.bytes(value);
-            }
-            Write::Batch { changes, if_all_absent } => {
-                out.u8(if *if_all_absent { BATCH_IF_ALL_ABSENT } else { BATCH });
-                encode_changes(changes, out);
-            }
-            Write::DeleteRange { range } => {
-                out.u8(DELETE_RANGE);
-                out.range(range);
-            }
-            other => other.encode_later_kind(out),
-        }
+    /// Bytes of keys and values, for budgets.
+    pub fn payload_bytes(&self) -> u64 {
+        self.payload_len() as u64
+    }
+}
+
+/// The steps of [`Write::Steps`]: a list of writes, of a few kinds only.
+mod batch_steps {
+    use super::{ADD, BATCH, DELETE, EXPIRE, PUT, PUT_EXPIRING, Write};
+    use crate::codec::{DecodeError, Reader, Writer};
+
+    pub(super) fn encode(steps: &[Write], out: &mut Writer<'_>) {
+        out.list(steps, Write::encode);
     }
 
-    /// Encodes the kinds that the first format did not have.
-    fn encode_later_kind(&self, out: &mut Writer<'_>) {
-        match self {
-            Write::AddFloat { key, delta } => {
-                out.u8(ADD_FLOAT);
-                out.bytes(key);
-                out.bytes(delta);
-            }
-            Write::SetRange { key, offset, value } => {
-                out.u8(SET_RANGE);
-                out.bytes(key);
-                out.u64(*offset);
-                out.bytes(value);
-            }
-            Write::Expire { key, expiry, condition, return_value } => {
-                out.u8(EXPIRE);
-                out.bytes(key);
-                encode_expiry(expiry, out);
-                out.u8(match condition {
-                    ExpireCondition::Always => 0,
-                    ExpireCondition::IfNone => 1,
-                    ExpireCondition::IfSome => 2,
-                    ExpireCondition::IfGreater => 3,
-                    ExpireCondition::IfLess => 4,
-                    ExpireCondition::IfSomeAndLess => 5,
-                });
-                out.bool(*return_value);
-            }
-            Write::Take { key } => {
-                out.u8(TAKE);
-                out.bytes(key);
-            }
-            Write::Rename { from, to, only_if_absent: flag } => {
-                out.u8(RENAME);
-                out.bytes(from);
-                out.bytes(to);
-                out.bool(*flag);
-            }
-            Write::Copy { from, to, replace: flag } => {
-                out.u8(COPY);
-                out.bytes(from);
-                out.bytes(to);
-                out.bool(*flag);
-            }
-            Write::Atomic { guards, steps } => {
-                out.u8(ATOMIC);
-                encode_guards(guards, out);
-                out.list(steps, encode_step);
-            }
-            Write::Reap { keys } => {
-                out.u8(REAP);
-                out.keys(keys);
-            }
-            other => other.encode_risen_kind(out),
-        }
-    }
-
-    /// Encodes the kinds that only shards have that have risen.
-    fn encode_risen_kind(&self, out: &mut Writer<'_>) {
-        match self {
-            Write::Call(call) => {
-                out.u8(CALL);
-                call.encode(out);
-            }
-            Write::Called(called) => {
-                out.u8(CALLED);
-                called.encode(out);
-            }
-            Write::Restore { restore, range, step } => {
-                out.u8(RESTORE);
-                out.u64(*restore);
-                out.range(range);
-                step.encode(out);
-            }
-            Write::Conditional { requirements, rows } => {
-                out.u8(CONDITIONAL);
-                out.list(requirements, Requirement::encode);
-                encode_rows(rows, out);
-            }
-            Write::Transaction { range, step } => {
-                out.u8(TRANSACTION);
-                out.range(range);
-                step.encode(out);
-            }
-            Write::Handover(step) => {
-                out.u8(HANDOVER);
-                step.encode(out);
-            }
-            Write::Steps { requirements, steps } => {
-                out.u8(STEPS);
-                out.list(requirements, Requirement::encode);
-                out.list(steps, Write::encode);
-            }
-            Write::Watch { range } => {
-                out.u8(WATCH);
-                out.range(range);
-            }
-            Write::Sweep { pages } => {
-                out.u8(SWEEP);
-                out.keys(pages);
-            }
-            earlier => unreachable!("{earlier:?} has no encoding"),
-        }
-    }
-
-    /// Reads the bytes that [`Write::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<Write, DecodeError> {
-        Ok(match input.u8()? {
-            kind @ (PUT | PUT_EXPIRING) => {
-                let condition = match input.u8()? {
-                    0 => Condition::Always,
-                    1 => Condition::IfAbsent,
-                    2 => Condition::IfPresent,
-                    _ => return Err(DecodeError("unknown condition of a put")),
-                };
-                let return_previous = input.bool()?;
-                let expiry = if kind == PUT { Expiry::Never } else { decode_expiry(input)? };
-                let (key, value) = (input.bytes()?, input.bytes()?);
-                Write::Put { key, value, condition, return_previous, expiry }
-            }
-            DELETE => Write::Delete { keys: input.keys()? },
-            COMPARE_AND_SWAP => decode_swap(Expiry::Never, input)?,
-            COMPARE_AND_SWAP_EXPIRING => {
-                let expiry = decode_expiry(input)?;
-                decode_swap(expiry, input)?
-            }
-            ADD => Write::Add { key: input.bytes()?, delta: input.i64()? },
-            APPEND => Write::Append { key: input.bytes()?, value: input.bytes()? },
-            kind @ (BATCH | BATCH_IF_ALL_ABSENT) => Write::Batch {
-                changes: decode_changes(input)?,
-                if_all_absent: kind == BATCH_IF_ALL_ABSENT,
-            },
-            DELETE_RANGE => Write::DeleteRange { range: input.range()? },
-            ADD_FLOAT => Write::AddFloat { key: input.bytes()?, delta: input.bytes()? },
-            SET_RANGE => {
-                Write::SetRange { key: input.bytes()?, offset: input.u64()?, value: input.bytes()? }
-            }
-            EXPIRE => Write::Expire {
-                key: input.bytes()?,
-                expiry: decode_expiry(input)?,
-                condition: decode_expire_condition(input)?,
-                return_value: input.bool()?,
-            },
-            TAKE => Write::Take { key: input.bytes()? },
-            RENAME => Write::Rename {
-                from: input.bytes()?,
-                to: input.bytes()?,
-                only_if_absent: input.bool()?,
-            },
-            COPY => {
-                Write::Copy { from: input.bytes()?, to: input.bytes()?, replace: input.bool()? }
-            }
-            ATOMIC => decode_atomic(input)?,
-            REAP => Write::Reap { keys: input.keys()? },
-            later => Write::decode_risen_kind(later, input)?,
-        })
-    }
-
-    fn decode_risen_kind(kind: u8, input: &mut Reader) -> Result<Write, DecodeError> {
-        Ok(match kind {
-            CALL => Write::Call(Box::new(Call::decode(input)?)),
-            CALLED => Write::Called(Box::new(Called::decode(input)?)),
-            RESTORE => Write::Restore {
-                restore: input.u64()?,
-                range: input.range()?,
-                step: Box::new(RestoreStep::decode(input)?),
-            },
-            CONDITIONAL => Write::Conditional {
-                requirements: input.list(5, Requirement::decode)?,
-                rows: decode_rows(input)?,
-            },
-            TRANSACTION => Write::Transaction {
-                range: input.range()?,
-                step: Box::new(TransactionStep::decode(input)?),
-            },
-            HANDOVER => Write::Handover(Box::new(HandoverStep::decode(input)?)),
-            STEPS => Write::Steps {
-                requirements: input.list(5, Requirement::decode)?,
-                steps: input.list(5, |input| match input.peek() {
-                    Some(PUT | PUT_EXPIRING | DELETE | BATCH | ADD | EXPIRE) => {
-                        Write::decode(input)
-                    }
-                    _ => Err(DecodeError("a step of a batch that cannot be one")),
-                })?,
-            },
-            WATCH => Write::Watch { range: input.range()? },
-            SWEEP => Write::Sweep { pages: input.keys()? },
-            _ => return Err(DecodeError("unknown kind of write")),
+    pub(super) fn decode(input: &mut Reader) -> Result<Vec<Write>, DecodeError> {
+        input.list(5, |input| match input.peek() {
+            Some(PUT | PUT_EXPIRING | DELETE | BATCH | ADD | EXPIRE) => Write::decode(input),
+            _ => Err(DecodeError("a step of a batch that cannot be one")),
         })
     }
 }
 
-fn encode_step(step: &Step, out: &mut Writer<'_>) {
-    match step {
-        Step::Write(write) => {
-            out.u8(1);
-            write.encode(out);
-        }
-        Step::Get { key } => {
-            out.u8(2);
-            out.bytes(key);
-        }
+/// One step of [`Write::Atomic`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Any write of single keys but [`Write::Atomic`].
+    Write(Write),
+    /// Reads a value.
+    Get {
+        /// The key.
+        key: Bytes,
+    },
+}
+
+codec! {
+    enum Step,
+    min 5,
+    refuse [1, ATOMIC | DELETE_RANGE | RESTORE..=u8::MAX, ..] "a step of an atomic write that cannot be one",
+    unknown "unknown step of an atomic write" {
+        [1] => Write(write),
+        [2] => Get { key },
     }
-}
-
-fn decode_expire_condition(input: &mut Reader) -> Result<ExpireCondition, DecodeError> {
-    Ok(match input.u8()? {
-        0 => ExpireCondition::Always,
-        1 => ExpireCondition::IfNone,
-        2 => ExpireCondition::IfSome,
-        3 => ExpireCondition::IfGreater,
-        4 => ExpireCondition::IfLess,
-        5 => ExpireCondition::IfSomeAndLess,
-        _ => return Err(DecodeError("unknown condition of an expiry")),
-    })
-}
-
-fn encode_swap(key: &Bytes, expect: &Expect, new: Option<&Bytes>, out: &mut Writer<'_>) {
-    out.bytes(key);
-    encode_expect(expect, out);
-    out.bool(new.is_some());
-    if let Some(new) = new {
-        out.bytes(new);
-    }
-}
-
-fn decode_swap(expiry: Expiry, input: &mut Reader) -> Result<Write, DecodeError> {
-    let (key, expect) = (input.bytes()?, decode_expect(input)?);
-    let new = if input.bool()? { Some(input.bytes()?) } else { None };
-    Ok(Write::CompareAndSwap { key, expect, new, expiry })
-}
-
-fn encode_changes(changes: &[BatchChange], out: &mut Writer<'_>) {
-    out.u32(changes.len() as u32);
-    for change in changes {
-        match change {
-            BatchChange::Put { key, value } => {
-                out.u8(1);
-                out.bytes(key);
-                out.bytes(value);
-            }
-            BatchChange::Delete { key } => {
-                out.u8(2);
-                out.bytes(key);
-            }
-        }
-    }
-}
-
-fn decode_changes(input: &mut Reader) -> Result<Vec<BatchChange>, DecodeError> {
-    let count = input.count(5)?;
-    let mut changes = Vec::with_capacity(count);
-    for _ in 0..count {
-        changes.push(match input.u8()? {
-            1 => BatchChange::Put { key: input.bytes()?, value: input.bytes()? },
-            2 => BatchChange::Delete { key: input.bytes()? },
-            _ => return Err(DecodeError("unknown change in a batch")),
-        });
-    }
-    Ok(changes)
-}
-
-fn decode_atomic(input: &mut Reader) -> Result<Write, DecodeError> {
-    let guards = decode_guards(input)?;
-    let count = input.count(5)?;
-    let mut steps = Vec::with_capacity(count);
-    for _ in 0..count {
-        steps.push(match input.u8()? {
-            1 if matches!(input.peek(), Some(ATOMIC | DELETE_RANGE | RESTORE..)) => {
-                return Err(DecodeError("a step of an atomic write that cannot be one"));
-            }
-            1 => Step::Write(Write::decode(input)?),
-            2 => Step::Get { key: input.bytes()? },
-            _ => return Err(DecodeError("unknown step of an atomic write")),
-        });
-    }
-    Ok(Write::Atomic { guards, steps })
 }

@@ -1,12 +1,15 @@
 //! What lanes send to each other, and its bytes.
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::Codec;
 use flotilla_storage::GroupId;
 
 /// Identifies a period of a lane in which no replica that the other side relies on has departed.
 /// Unique across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LaneGeneration(pub u64);
+
+codec! { struct LaneGeneration(u64) }
 
 impl LaneGeneration {
     /// No generation: the replica exchanges heartbeats itself.
@@ -22,6 +25,11 @@ pub struct LaneGenerations {
     pub follower: LaneGeneration,
 }
 
+codec! {
+    #[inline]
+    struct LaneGenerations { leader, follower }
+}
+
 /// The replicas that have ended a generation of their lane. All others go on in the next one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Departures {
@@ -30,6 +38,8 @@ pub struct Departures {
     /// The groups of the replicas.
     pub groups: Vec<GroupId>,
 }
+
+codec! { struct Departures { generation, groups } size(12 + 8 * groups.len()) }
 
 /// Heartbeat between two lanes, on behalf of all their groups, or the reply to one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,45 +55,42 @@ pub struct LaneHeartbeat {
     pub departures: Option<Vec<Departures>>,
 }
 
+codec! {
+    // A heartbeat must be the last field of its message.
+    pub struct LaneHeartbeat { lane via lane_number, number, generations, departures via trailing }
+    size(departures.payload_len())
+}
+
+/// The number of a lane as a u32.
+mod lane_number {
+    use crate::codec::{DecodeError, Reader, Writer};
+
+    pub(super) fn encode(lane: &u16, out: &mut Writer<'_>) {
+        out.u32(u32::from(*lane));
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<u16, DecodeError> {
+        u16::try_from(input.u32()?).map_err(|_| DecodeError("no such lane"))
+    }
+}
+
+/// An `Option` without a flag, which is `None` if the message ends here.
+mod trailing {
+    use crate::codec::{Codec, DecodeError, Reader, Writer};
+
+    pub(super) fn encode<T: Codec>(value: &Option<T>, out: &mut Writer<'_>) {
+        value.iter().for_each(|value| out.put(value));
+    }
+
+    pub(super) fn decode<T: Codec>(input: &mut Reader) -> Result<Option<T>, DecodeError> {
+        (input.remaining() > 0).then(|| input.take()).transpose()
+    }
+}
+
 impl LaneHeartbeat {
-    /// Appends the heartbeat, which must be the end of its message.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        out.u32(u32::from(self.lane));
-        out.u64(self.number);
-        out.u64(self.generations.leader.0);
-        out.u64(self.generations.follower.0);
-        if let Some(departures) = &self.departures {
-            out.list(departures, |departures, out| {
-                out.u64(departures.generation.0);
-                out.list(&departures.groups, |group, out| out.u64(group.0));
-            });
-        }
-    }
-
-    /// Reads a heartbeat.
-    ///
-    /// # Errors
-    ///
-    /// If it ends early, or the lane's number is out of range.
-    pub fn decode(reader: &mut Reader) -> Result<LaneHeartbeat, DecodeError> {
-        let lane = u16::try_from(reader.u32()?).map_err(|_| DecodeError("no such lane"))?;
-        let number = reader.u64()?;
-        let generations = LaneGenerations {
-            leader: LaneGeneration(reader.u64()?),
-            follower: LaneGeneration(reader.u64()?),
-        };
-        let decode = |reader: &mut Reader| {
-            let generation = LaneGeneration(reader.u64()?);
-            let groups = reader.list(8, |reader| reader.u64().map(GroupId))?;
-            Ok(Departures { generation, groups })
-        };
-        let departures = (reader.remaining() > 0).then(|| reader.list(12, decode)).transpose()?;
-        Ok(LaneHeartbeat { lane, number, generations, departures })
-    }
-
     /// Length of the encoded departures.
     pub fn payload_bytes(&self) -> usize {
-        self.departures.iter().flatten().map(|it| 12 + 8 * it.groups.len()).sum()
+        self.payload_len()
     }
 
     /// The groups that have departed since the sender's lane had the generation `known`, which is

@@ -10,6 +10,7 @@
 //!
 //! What is absent: watchers, and waiting for changes (`replica::watchers`).
 
+use crate::codec;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::collection::Kind;
 use crate::command::{Changes, Entry, Happened, KeyChange, Seen};
@@ -45,6 +46,8 @@ struct Span {
     floor: u64,
     until_ms: u64,
 }
+
+codec! { struct Span { range, floor, until_ms } }
 
 impl History {
     /// True while no key is watched.
@@ -285,19 +288,14 @@ impl History {
     }
 
     pub(crate) fn encode(&self, out: &mut Writer<'_>) {
-        out.list(&self.spans, |span, out| {
-            out.range(&span.range);
-            out.u64(span.floor);
-            out.u64(span.until_ms);
-        });
+        out.put(&self.spans);
         out.u32(self.changes.len() as u32);
-        self.changes.iter().for_each(|change| change.encode(out));
+        self.changes.iter().for_each(|change| out.put(change));
     }
 
     pub(super) fn decode(input: &mut Reader) -> Result<History, DecodeError> {
-        let spans = input.list(5 + 16, |input| {
-            Ok(Span { range: owned(&input.range()?), floor: input.u64()?, until_ms: input.u64()? })
-        })?;
+        let mut spans: Vec<Span> = input.take()?;
+        spans.iter_mut().for_each(|span| span.range = owned(&span.range));
         let copy = |mut change: KeyChange| {
             match &mut change.what {
                 Happened::Put(key, entry) => {
@@ -309,7 +307,7 @@ impl History {
             }
             change
         };
-        let changes: VecDeque<_> = KeyChange::decode_list(input)?.into_iter().map(copy).collect();
+        let changes: VecDeque<_> = input.take::<Vec<_>>()?.into_iter().map(copy).collect();
         Ok(History { spans, bytes: changes.iter().map(KeyChange::bytes).sum(), changes })
     }
 }

@@ -5,8 +5,8 @@
 //!
 //! What is absent: when locks begin and end (`transactions`), and waiting for them (`replica::locks`).
 
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::command::{Claim, Lock, Transaction, TransactionId, range_bytes};
+use crate::codec::{Codec, DecodeError, Reader, Writer};
+use crate::command::{Claim, Lock, Transaction, TransactionId};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use flotilla_storage::pages::{into_unaliased, unaliased};
@@ -154,7 +154,7 @@ impl Locks {
             let own = self.ranges.entry(id).or_default();
             if !own.contains(range) {
                 own.push(range.clone());
-                bytes += range_bytes(range) + OVERHEAD_BYTES;
+                bytes += range.payload_len() + OVERHEAD_BYTES;
             }
         }
         held.bytes += bytes;

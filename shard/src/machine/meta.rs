@@ -4,7 +4,7 @@
 //! bytes as in its release. What is absent: checksums; the store's
 //! record has one.
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{Codec, DecodeError, Reader, Writer};
 use crate::command::HandoverRole;
 use crate::command::Restores;
 use crate::descriptor::Descriptor;
@@ -69,15 +69,12 @@ impl Handovers {
         self.role.encode(out);
         // A shard that has withdrawn has a first range, which stays the last item.
         let ranges: Vec<_> = self.withdrawn.iter().chain(&self.first).collect();
-        out.list(&ranges, |(range, version), out| {
-            out.range(range);
-            out.u64(*version);
-        });
+        out.list(&ranges, |range, out| out.put(*range));
     }
 
     fn decode(input: &mut Reader) -> Result<Handovers, DecodeError> {
         let role = HandoverRole::decode(input)?;
-        let mut ranges = input.list(5 + 8, |input| Ok((input.range()?, input.u64()?)))?;
+        let mut ranges: Vec<_> = input.take()?;
         Ok(Handovers { role, first: ranges.pop(), withdrawn: ranges })
     }
 }
@@ -135,11 +132,7 @@ impl ShardMeta {
         }
         out.u64(self.expiring_until_ms);
         if self.format > FORMAT_OLDEST {
-            out.bool(self.members.is_some());
-            if let Some((index, members)) = &self.members {
-                out.u64(index.0);
-                members.encode(&mut out);
-            }
+            self.members.encode(&mut out);
         }
         if self.format > FORMAT_FOUNDED {
             self.restores.encode(&mut out);

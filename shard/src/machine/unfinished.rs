@@ -3,8 +3,9 @@
 //! What is absent: the steps that change it (`transactions`).
 
 use super::locks::{Locks, hash};
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::command::{Decision, Expiry, Lock, NewRow, Transaction, TransactionId, rows_bytes};
+use crate::codec;
+use crate::codec::{Codec, DecodeError, Reader, Writer};
+use crate::command::{Decision, Expiry, Lock, NewRow, Transaction, TransactionId};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 use std::collections::BTreeMap;
@@ -40,6 +41,8 @@ struct Owed {
     decision: Decision,
 }
 
+codec! { struct Owed { transaction, stamp_ms, decision } }
+
 /// By the hash of keys: the shard's version when a transaction last wrote one of them, or a later one. No part of the
 /// replicated state: a replica that starts assumes that the last transaction wrote all keys.
 #[derive(Default)]
@@ -57,7 +60,7 @@ struct Slot {
 impl Owed {
     fn bytes(&self) -> usize {
         let rows = &self.decision.rows;
-        self.transaction.anchor.len() + rows_bytes(rows) + (rows.len() + 3) * ROW_OVERHEAD_BYTES
+        self.transaction.anchor.len() + rows.payload_len() + (rows.len() + 3) * ROW_OVERHEAD_BYTES
     }
 }
 
@@ -134,19 +137,14 @@ impl Transactions {
         out.u64(self.written_at);
         self.locks.encode(out);
         out.u32(self.owed.len() as u32);
-        for owed in self.owed.values() {
-            owed.transaction.encode(out);
-            out.u64(owed.stamp_ms);
-            owed.decision.encode(out);
-        }
+        self.owed.values().for_each(|owed| out.put(owed));
     }
 
     pub(super) fn decode(input: &mut Reader) -> Result<Transactions, DecodeError> {
         let (written_at, locks) = (input.u64()?, Arc::new(Locks::decode(input)?));
         let mut transactions = Transactions { locks, written_at, ..Transactions::default() };
-        for _ in 0..input.count(6 * 8 + 3 * 4)? {
-            let (transaction, stamp_ms) = (Transaction::decode(input)?, input.u64()?);
-            transactions.owe(transaction, stamp_ms, Decision::decode(input)?);
+        for Owed { transaction, stamp_ms, decision } in input.take::<Vec<_>>()? {
+            transactions.owe(transaction, stamp_ms, decision);
         }
         Ok(transactions)
     }

@@ -6,7 +6,8 @@
 use super::cut::CutAnswer;
 use super::handover::HandoverAnswer;
 use super::wait::Standing;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::{Codec, DecodeError, Reader, Writer, lossy_text};
 use crate::command::{Changes, Entry, Restores, WriteOutcome};
 use crate::descriptor::{Descriptor, NodeId};
 use crate::format::Format;
@@ -59,6 +60,23 @@ pub enum Answer {
     Standing(Standing),
 }
 
+codec! {
+    enum Answer {
+        [20] => Value(entry),
+        [21] => Values(entries),
+        [22] => Page { rows, rest },
+        [23] => Count(count),
+        [24] => Cut(answer),
+        [25] => HasKeys(has_keys),
+        [26] => Restoring { format, restores },
+        [27] => Marked { values, marks },
+        [28] => Handover(answer),
+        [29] => Changes(changes),
+        [30] => Standing(standing),
+        [] => Written(outcome),
+    }
+}
+
 /// What shows a reader of several shards that it has not seen half of a transaction.
 ///
 /// If the shard had the version `written_at` before the read began, all transactions in these values had committed by
@@ -72,6 +90,8 @@ pub struct Marks {
     /// No transaction has written one of the keys since it had this version.
     pub written_at: u64,
 }
+
+codec! { struct Marks { group, version, written_at } }
 
 impl Answer {
     /// Visits all entries in the answer.
@@ -166,6 +186,40 @@ pub enum Refusal {
     Locked,
 }
 
+codec! {
+    enum Refusal, unknown "unknown refusal" {
+        [64] => NotLeader { leader },
+        [65] => EpochMismatch { descriptors },
+        [66] => GroupNotFound,
+        [67] => OutOfRange { descriptor },
+        [68] => Busy { retry_after via nanoseconds },
+        [69] => Timeout { maybe_committed },
+        [70] => TooLarge { bytes, bytes_max },
+        [71] => Storage(text via lossy_text),
+        [72] => Corrupt(text via lossy_text),
+        [73] => Suspect,
+        [74] => Shutdown,
+        [75] => DiskFull,
+        [76] => Damaged,
+        [77] => Restoring,
+        [78] => Locked,
+    }
+}
+
+/// A duration in nanoseconds, at most `u64::MAX`.
+mod nanoseconds {
+    use crate::codec::{DecodeError, Reader, Writer};
+    use std::time::Duration;
+
+    pub(super) fn encode(duration: &Duration, out: &mut Writer<'_>) {
+        out.u64(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Duration, DecodeError> {
+        input.u64().map(Duration::from_nanos)
+    }
+}
+
 impl Refusal {
     /// True if the request may have taken effect, or still may.
     pub fn maybe_committed(&self) -> bool {
@@ -194,12 +248,30 @@ impl Refusal {
     }
 }
 
+/// There is no tag for `Ok` or `Err`: those of answers and refusals do not overlap.
+impl Codec for Result<Answer, Refusal> {
+    fn encode(&self, out: &mut Writer<'_>) {
+        match self {
+            Ok(answer) => out.put(answer),
+            Err(refusal) => out.put(refusal),
+        }
+    }
+
+    fn decode(input: &mut Reader) -> Result<Self, DecodeError> {
+        match input.peek() {
+            Some(..64) => input.take().map(Ok),
+            _ => input.take().map(Err),
+        }
+    }
+
+    fn payload_len(&self) -> usize {
+        self.as_ref().map_or_else(Refusal::payload_len, Answer::payload_len)
+    }
+}
+
 /// The bytes of `Result<Answer, Refusal>`, for a reply between nodes.
 pub fn encode_result(result: &Result<Answer, Refusal>, out: &mut Writer<'_>) {
-    match result {
-        Ok(answer) => encode_answer(answer, out),
-        Err(refusal) => encode_refusal(refusal, out),
-    }
+    out.put(result);
 }
 
 /// Reads the bytes that [`encode_result`] wrote.
@@ -208,184 +280,5 @@ pub fn encode_result(result: &Result<Answer, Refusal>, out: &mut Writer<'_>) {
 ///
 /// [`DecodeError`] when bytes are missing or invalid.
 pub fn decode_result(input: &mut Reader) -> Result<Result<Answer, Refusal>, DecodeError> {
-    match input.peek() {
-        Some(kind) if kind < 20 => Ok(Ok(Answer::Written(WriteOutcome::decode(input)?))),
-        Some(kind) if kind < 64 => decode_answer(input).map(Ok),
-        _ => decode_refusal(input).map(Err),
-    }
-}
-
-fn encode_answer(answer: &Answer, out: &mut Writer<'_>) {
-    match answer {
-        Answer::Written(outcome) => outcome.encode(out),
-        Answer::Value(entry) => {
-            out.u8(20);
-            Entry::encode(entry.as_ref(), out);
-        }
-        Answer::Values(entries) => {
-            out.u8(21);
-            out.list(entries, |entry, out| Entry::encode(entry.as_ref(), out));
-        }
-        Answer::Marked { values, marks } => {
-            out.u8(27);
-            out.list(values, |entry, out| Entry::encode(entry.as_ref(), out));
-            [marks.group.0, marks.version, marks.written_at].into_iter().for_each(|it| out.u64(it));
-        }
-        Answer::Page { rows, rest } => {
-            out.u8(22);
-            out.u32(rows.len() as u32);
-            for (key, entry) in rows {
-                out.bytes(key);
-                Entry::encode(Some(entry), out);
-            }
-            out.bool(rest.is_some());
-            if let Some(rest) = rest {
-                out.range(rest);
-            }
-        }
-        Answer::Count(count) => {
-            out.u8(23);
-            out.u64(*count);
-        }
-        Answer::Cut(answer) => {
-            out.u8(24);
-            answer.encode(out);
-        }
-        Answer::HasKeys(has_keys) => {
-            out.u8(25);
-            out.bool(*has_keys);
-        }
-        Answer::Restoring { format, restores } => {
-            out.u8(26);
-            out.u8(*format);
-            restores.encode(out);
-        }
-        Answer::Handover(answer) => {
-            out.u8(28);
-            answer.encode(out);
-        }
-        Answer::Changes(changes) => {
-            out.u8(29);
-            changes.encode(out);
-        }
-        Answer::Standing(standing) => {
-            out.u8(30);
-            standing.encode(out);
-        }
-    }
-}
-
-fn decode_answer(input: &mut Reader) -> Result<Answer, DecodeError> {
-    Ok(match input.u8()? {
-        20 => Answer::Value(Entry::decode(input)?),
-        21 => Answer::Values(input.list(1, Entry::decode)?),
-        27 => Answer::Marked {
-            values: input.list(1, Entry::decode)?,
-            marks: Marks {
-                group: GroupId(input.u64()?),
-                version: input.u64()?,
-                written_at: input.u64()?,
-            },
-        },
-        22 => {
-            let count = input.count(16)?;
-            let mut rows = Vec::with_capacity(count);
-            for _ in 0..count {
-                let key = input.bytes()?;
-                let entry = Entry::decode(input)?.ok_or(DecodeError("a row without an entry"))?;
-                rows.push((key, entry));
-            }
-            let rest = if input.bool()? { Some(input.range()?) } else { None };
-            Answer::Page { rows, rest }
-        }
-        23 => Answer::Count(input.u64()?),
-        24 => Answer::Cut(CutAnswer::decode(input)?),
-        25 => Answer::HasKeys(input.bool()?),
-        26 => {
-            Answer::Restoring { format: input.u8()?, restores: Box::new(Restores::decode(input)?) }
-        }
-        28 => Answer::Handover(HandoverAnswer::decode(input)?),
-        29 => Answer::Changes(Changes::decode(input)?),
-        30 => Answer::Standing(Standing::decode(input)?),
-        _ => return Err(DecodeError("unknown answer")),
-    })
-}
-
-fn encode_refusal(refusal: &Refusal, out: &mut Writer<'_>) {
-    match refusal {
-        Refusal::NotLeader { leader } => {
-            out.u8(64);
-            out.bool(leader.is_some());
-            if let Some(leader) = leader {
-                out.u64(leader.0);
-            }
-        }
-        Refusal::EpochMismatch { descriptors } => {
-            out.u8(65);
-            out.u32(descriptors.len() as u32);
-            descriptors.iter().for_each(|descriptor| descriptor.encode(out));
-        }
-        Refusal::GroupNotFound => out.u8(66),
-        Refusal::OutOfRange { descriptor } => {
-            out.u8(67);
-            descriptor.encode(out);
-        }
-        Refusal::Busy { retry_after } => {
-            out.u8(68);
-            out.u64(retry_after.as_nanos().min(u128::from(u64::MAX)) as u64);
-        }
-        Refusal::Timeout { maybe_committed } => {
-            out.u8(69);
-            out.bool(*maybe_committed);
-        }
-        Refusal::TooLarge { bytes, bytes_max } => {
-            out.u8(70);
-            out.u64(*bytes);
-            out.u64(*bytes_max);
-        }
-        Refusal::Storage(text) => {
-            out.u8(71);
-            out.bytes(text.as_bytes());
-        }
-        Refusal::Corrupt(text) => {
-            out.u8(72);
-            out.bytes(text.as_bytes());
-        }
-        Refusal::Suspect => out.u8(73),
-        Refusal::Shutdown => out.u8(74),
-        Refusal::DiskFull => out.u8(75),
-        Refusal::Damaged => out.u8(76),
-        Refusal::Restoring => out.u8(77),
-        Refusal::Locked => out.u8(78),
-    }
-}
-
-fn decode_refusal(input: &mut Reader) -> Result<Refusal, DecodeError> {
-    Ok(match input.u8()? {
-        64 => Refusal::NotLeader {
-            leader: if input.bool()? { Some(NodeId(input.u64()?)) } else { None },
-        },
-        65 => {
-            let count = input.count(Descriptor::ENCODED_BYTES_MIN)?;
-            let mut descriptors = Vec::with_capacity(count);
-            for _ in 0..count {
-                descriptors.push(Descriptor::decode(input)?);
-            }
-            Refusal::EpochMismatch { descriptors }
-        }
-        66 => Refusal::GroupNotFound,
-        67 => Refusal::OutOfRange { descriptor: Descriptor::decode(input)? },
-        68 => Refusal::Busy { retry_after: Duration::from_nanos(input.u64()?) },
-        69 => Refusal::Timeout { maybe_committed: input.bool()? },
-        70 => Refusal::TooLarge { bytes: input.u64()?, bytes_max: input.u64()? },
-        71 => Refusal::Storage(String::from_utf8_lossy(&input.bytes()?).into_owned()),
-        72 => Refusal::Corrupt(String::from_utf8_lossy(&input.bytes()?).into_owned()),
-        73 => Refusal::Suspect,
-        74 => Refusal::Shutdown,
-        75 => Refusal::DiskFull,
-        76 => Refusal::Damaged,
-        77 => Refusal::Restoring,
-        78 => Refusal::Locked,
-        _ => return Err(DecodeError("unknown refusal")),
-    })
+    input.take()
 }

@@ -19,7 +19,7 @@
 //!
 //! What is absent: who asks all shards (the router), and holding writes back (`replica::cuts`).
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
 use crate::descriptor::NodeId;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
@@ -55,6 +55,18 @@ pub enum CutStep {
     Release,
 }
 
+codec! {
+    enum CutStep, unknown "unknown step of a moment" {
+        [1] => Pin,
+        [2] => Confirm,
+        [3] => Record,
+        [4] => Chunk { after, since, bytes_max },
+        [5] => Keep,
+        [6] => Release,
+        [7] => Drain { lost },
+    }
+}
+
 /// The answer to a [`CutStep`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CutAnswer {
@@ -70,6 +82,16 @@ pub enum CutAnswer {
     Over,
 }
 
+codec! {
+    enum CutAnswer, unknown "unknown answer to a step of a moment" {
+        [1] => Pinned(shard),
+        [2] => Done,
+        [3] => Record(record),
+        [4] => Chunk(chunk),
+        [5] => Over,
+    }
+}
+
 /// A shard whose rows are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PinnedShard {
@@ -81,44 +103,9 @@ pub struct PinnedShard {
     pub keys_estimate: u64,
 }
 
+codec! { struct PinnedShard { node, version, keys_estimate } }
+
 impl CutStep {
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        match self {
-            CutStep::Pin => out.u8(1),
-            CutStep::Confirm => out.u8(2),
-            CutStep::Record => out.u8(3),
-            CutStep::Chunk { after, since, bytes_max } => {
-                out.u8(4);
-                encode_key(after.as_ref(), out);
-                out.u64(*since);
-                out.u32(*bytes_max);
-            }
-            CutStep::Keep => out.u8(5),
-            CutStep::Release => out.u8(6),
-            CutStep::Drain { lost } => {
-                out.u8(7);
-                out.ranges(lost);
-            }
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<CutStep, DecodeError> {
-        Ok(match input.u8()? {
-            1 => CutStep::Pin,
-            2 => CutStep::Confirm,
-            3 => CutStep::Record,
-            4 => CutStep::Chunk {
-                after: decode_key(input)?,
-                since: input.u64()?,
-                bytes_max: input.u32()?,
-            },
-            5 => CutStep::Keep,
-            6 => CutStep::Release,
-            7 => CutStep::Drain { lost: input.ranges()? },
-            _ => return Err(DecodeError("unknown step of a moment")),
-        })
-    }
-
     /// True if `answer` has the right type for this step.
     pub(super) fn is_answered_by(&self, answer: &CutAnswer) -> bool {
         matches!(
@@ -133,59 +120,4 @@ impl CutStep {
                 | (CutStep::Chunk { .. }, CutAnswer::Chunk(_))
         )
     }
-}
-
-impl CutAnswer {
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        match self {
-            CutAnswer::Pinned(shard) => {
-                out.u8(1);
-                out.u64(shard.node.0);
-                out.u64(shard.version);
-                out.u64(shard.keys_estimate);
-            }
-            CutAnswer::Done => out.u8(2),
-            CutAnswer::Record(record) => {
-                out.u8(3);
-                out.bytes(record);
-            }
-            CutAnswer::Chunk(chunk) => {
-                out.u8(4);
-                encode_key(chunk.last.as_ref(), out);
-                out.u64(chunk.older);
-                out.u64(chunk.digest);
-                out.bytes(&chunk.rows);
-            }
-            CutAnswer::Over => out.u8(5),
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<CutAnswer, DecodeError> {
-        Ok(match input.u8()? {
-            1 => CutAnswer::Pinned(PinnedShard {
-                node: NodeId(input.u64()?),
-                version: input.u64()?,
-                keys_estimate: input.u64()?,
-            }),
-            2 => CutAnswer::Done,
-            3 => CutAnswer::Record(input.bytes()?),
-            4 => CutAnswer::Chunk(PinnedChunk {
-                last: decode_key(input)?,
-                older: input.u64()?,
-                digest: input.u64()?,
-                rows: input.bytes()?,
-            }),
-            5 => CutAnswer::Over,
-            _ => return Err(DecodeError("unknown answer to a step of a moment")),
-        })
-    }
-}
-
-fn encode_key(key: Option<&Bytes>, out: &mut Writer<'_>) {
-    out.bool(key.is_some());
-    key.into_iter().for_each(|key| out.bytes(key));
-}
-
-fn decode_key(input: &mut Reader) -> Result<Option<Bytes>, DecodeError> {
-    Ok(if input.bool()? { Some(input.bytes()?) } else { None })
 }

@@ -1,6 +1,7 @@
 //! The reads of a [handover](crate::command::HandoverStep). They are addressed to a group, not to keys: it may have none.
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::option_as_list;
 use crate::command::{HandedPiece, Handover, HandoverRole};
 use crate::members::ShardReport;
 use bytes::Bytes;
@@ -34,6 +35,15 @@ pub enum HandoverQuery {
     },
 }
 
+codec! {
+    enum HandoverQuery, unknown "unknown read of a handover" {
+        [1] => State,
+        [2] => Middle,
+        [3] => Piece { handover, range, bytes_max },
+        [4] => Pages { handover, first, bytes_max },
+    }
+}
+
 /// The answer to a [`HandoverQuery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoverAnswer {
@@ -43,6 +53,14 @@ pub enum HandoverAnswer {
     Middle(Option<Bytes>),
     /// To [`HandoverQuery::Piece`]; `None` if the shard does not keep these rows for a taker.
     Piece(Option<Box<HandedPiece>>),
+}
+
+codec! {
+    enum HandoverAnswer, unknown "unknown answer to a read of a handover" {
+        [1] => State(state),
+        [2] => Middle(key via option_as_list),
+        [3] => Piece(piece via option_as_list),
+    }
 }
 
 /// A shard, according to its leader.
@@ -64,6 +82,12 @@ pub struct HandoverState {
     pub is_restoring: bool,
 }
 
+codec! {
+    struct HandoverState {
+        report, role, keys_estimate, rows_version, has_room, is_pinned, is_restoring,
+    }
+}
+
 impl HandoverQuery {
     pub(super) fn is_answered_by(&self, answer: &HandoverAnswer) -> bool {
         matches!(
@@ -75,84 +99,5 @@ impl HandoverQuery {
                     HandoverAnswer::Piece(_)
                 )
         )
-    }
-
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        match self {
-            HandoverQuery::State => out.u8(1),
-            HandoverQuery::Middle => out.u8(2),
-            HandoverQuery::Piece { handover, range, bytes_max } => {
-                out.u8(3);
-                handover.encode(out);
-                out.range(range);
-                out.u32(*bytes_max);
-            }
-            HandoverQuery::Pages { handover, first, bytes_max } => {
-                out.u8(4);
-                handover.encode(out);
-                out.bytes(first);
-                out.u32(*bytes_max);
-            }
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<HandoverQuery, DecodeError> {
-        Ok(match input.u8()? {
-            1 => HandoverQuery::State,
-            2 => HandoverQuery::Middle,
-            3 => HandoverQuery::Piece {
-                handover: Box::new(Handover::decode(input)?),
-                range: input.range()?,
-                bytes_max: input.u32()?,
-            },
-            4 => HandoverQuery::Pages {
-                handover: Box::new(Handover::decode(input)?),
-                first: input.bytes()?,
-                bytes_max: input.u32()?,
-            },
-            _ => return Err(DecodeError("unknown read of a handover")),
-        })
-    }
-}
-
-impl HandoverAnswer {
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        match self {
-            HandoverAnswer::State(state) => {
-                out.u8(1);
-                state.report.encode(out);
-                state.role.encode(out);
-                out.u64(state.keys_estimate);
-                out.u64(state.rows_version);
-                for flag in [state.has_room, state.is_pinned, state.is_restoring] {
-                    out.bool(flag);
-                }
-            }
-            HandoverAnswer::Middle(key) => {
-                out.u8(2);
-                out.keys(key.as_slice());
-            }
-            HandoverAnswer::Piece(piece) => {
-                out.u8(3);
-                out.list(piece.as_slice(), |piece, out| piece.encode(out));
-            }
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<HandoverAnswer, DecodeError> {
-        Ok(match input.u8()? {
-            1 => HandoverAnswer::State(Box::new(HandoverState {
-                report: ShardReport::decode(input)?,
-                role: HandoverRole::decode(input)?,
-                keys_estimate: input.u64()?,
-                rows_version: input.u64()?,
-                has_room: input.bool()?,
-                is_pinned: input.bool()?,
-                is_restoring: input.bool()?,
-            })),
-            2 => HandoverAnswer::Middle(input.keys()?.pop()),
-            3 => HandoverAnswer::Piece(input.list(5 * 8, HandedPiece::decode)?.pop().map(Box::new)),
-            _ => return Err(DecodeError("unknown answer to a read of a handover")),
-        })
     }
 }

@@ -25,6 +25,7 @@ pub use operation::{Operation, OperationKind, Target};
 pub use wait::{Standing, Turn, Wait, WaitStep};
 
 use crate::admission::Permit;
+use crate::codec;
 use crate::command::Origin;
 use crate::descriptor::{Epoch, NodeId};
 use flotilla_storage::GroupId;
@@ -105,6 +106,29 @@ pub enum Consistency {
     /// of the shard's clock: a key that was renewed may seem expired until the replica has applied
     /// the renewal.
     Local,
+}
+
+codec! {
+    #[inline]
+    enum Consistency, unknown "a request of an unknown consistency" {
+        [0] => Linearizable,
+        [1] => Stale { max_lag via milliseconds_down },
+        [2] => Local,
+    }
+}
+
+/// A duration in milliseconds, rounded down so that the receiver never allows more lag than requested.
+mod milliseconds_down {
+    use crate::codec::{DecodeError, Reader, Writer};
+    use std::time::Duration;
+
+    pub(super) fn encode(duration: &Duration, out: &mut Writer<'_>) {
+        out.u64(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Duration, DecodeError> {
+        input.u64().map(Duration::from_millis)
+    }
 }
 
 /// One operation and its context on the way to a replica.

@@ -7,8 +7,9 @@ use super::answer::Answer;
 use super::cut::CutStep;
 use super::handover::HandoverQuery;
 use super::wait::Wait;
-use crate::codec::{DecodeError, Reader, Writer};
-use crate::command::{Claim, Seen, Write, range_bytes};
+use crate::codec;
+use crate::codec::Codec;
+use crate::command::{Claim, Seen, Write};
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
 
@@ -113,6 +114,26 @@ pub enum Operation {
     },
     /// A client waits until its keys may have something for it. From format 19 on.
     Wait(Box<Wait>),
+}
+
+codec! {
+    pub enum Operation, unknown "unknown operation" {
+        [1] => Write(write),
+        [2] => Get { key },
+        [3] => GetMany { keys },
+        [4] => Page { range, rows_max, bytes_max, reverse, keys_only },
+        [5] => Count { range },
+        [6] => Watch { keys },
+        [7] => Cut { cut, range, step } size(range.payload_len()),
+        [8] => HasKeys { range },
+        [9] => Restoring { range },
+        [10] => GetWithin { keys, bytes_max, keys_only },
+        [11] => GetMarked { keys, bytes_max, keys_only },
+        [12] => LockedPage { range, rows_max, bytes_max, keys_only },
+        [13] => Handover(query) size(0),
+        [14] => Changes { seen, bytes_max, wait_ms },
+        [15] => Wait(wait) size(wait.keys.payload_len()),
+    }
 }
 
 /// What an operation concerns.
@@ -266,7 +287,7 @@ impl Operation {
         }
     }
 
-    /// What the operation concerns: all that finding its shard and counting its bytes need.
+    /// What the operation concerns: all that finding its shard needs.
     pub fn target(&self) -> Target<'_> {
         match self {
             Operation::Write(
@@ -329,135 +350,6 @@ impl Operation {
 
     /// Bytes of keys and values in the request itself.
     pub fn payload_bytes(&self) -> u64 {
-        match (self, self.target()) {
-            (Operation::Write(write), _) | (_, Target::Write(write)) => write.payload_bytes(),
-            (_, Target::Keys(keys)) => keys.iter().map(|key| key.len() as u64).sum(),
-            (_, Target::Range(range)) => range_bytes(range) as u64,
-        }
-    }
-
-    /// Appends the operation's bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        match self {
-            Operation::Write(write) => {
-                out.u8(1);
-                write.encode(out);
-            }
-            Operation::Get { key } => {
-                out.u8(2);
-                out.bytes(key);
-            }
-            Operation::GetMany { keys } | Operation::Watch { keys } => {
-                out.u8(if matches!(self, Operation::GetMany { .. }) { 3 } else { 6 });
-                out.keys(keys);
-            }
-            Operation::GetWithin { keys, bytes_max, keys_only }
-            | Operation::GetMarked { keys, bytes_max, keys_only } => {
-                out.u8(if matches!(self, Operation::GetWithin { .. }) { 10 } else { 11 });
-                out.keys(keys);
-                out.u64(*bytes_max);
-                out.bool(*keys_only);
-            }
-            Operation::Page { range, rows_max, bytes_max, reverse, keys_only } => {
-                out.u8(4);
-                out.range(range);
-                out.u32(*rows_max);
-                out.u64(*bytes_max);
-                out.bool(*reverse);
-                out.bool(*keys_only);
-            }
-            Operation::LockedPage { range, rows_max, bytes_max, keys_only } => {
-                out.u8(12);
-                out.range(range);
-                out.u32(*rows_max);
-                out.u64(*bytes_max);
-                out.bool(*keys_only);
-            }
-            Operation::Count { range } => {
-                out.u8(5);
-                out.range(range);
-            }
-            Operation::Cut { cut, range, step } => {
-                out.u8(7);
-                out.u64(*cut);
-                out.range(range);
-                step.encode(out);
-            }
-            Operation::HasKeys { range } => {
-                out.u8(8);
-                out.range(range);
-            }
-            Operation::Restoring { range } => {
-                out.u8(9);
-                out.range(range);
-            }
-            Operation::Handover(query) => {
-                out.u8(13);
-                query.encode(out);
-            }
-            Operation::Changes { seen, bytes_max, wait_ms } => {
-                out.u8(14);
-                seen.encode(out);
-                out.u32(*bytes_max);
-                out.u32(*wait_ms);
-            }
-            Operation::Wait(wait) => {
-                out.u8(15);
-                wait.encode(out);
-            }
-        }
-    }
-
-    /// Reads the bytes that [`Operation::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<Operation, DecodeError> {
-        Ok(match input.u8()? {
-            1 => Operation::Write(Write::decode(input)?),
-            2 => Operation::Get { key: input.bytes()? },
-            3 => Operation::GetMany { keys: input.keys()? },
-            4 => Operation::Page {
-                range: input.range()?,
-                rows_max: input.u32()?,
-                bytes_max: input.u64()?,
-                reverse: input.bool()?,
-                keys_only: input.bool()?,
-            },
-            5 => Operation::Count { range: input.range()? },
-            6 => Operation::Watch { keys: input.keys()? },
-            7 => Operation::Cut {
-                cut: input.u64()?,
-                range: input.range()?,
-                step: CutStep::decode(input)?,
-            },
-            8 => Operation::HasKeys { range: input.range()? },
-            9 => Operation::Restoring { range: input.range()? },
-            10 => Operation::GetWithin {
-                keys: input.keys()?,
-                bytes_max: input.u64()?,
-                keys_only: input.bool()?,
-            },
-            11 => Operation::GetMarked {
-                keys: input.keys()?,
-                bytes_max: input.u64()?,
-                keys_only: input.bool()?,
-            },
-            12 => Operation::LockedPage {
-                range: input.range()?,
-                rows_max: input.u32()?,
-                bytes_max: input.u64()?,
-                keys_only: input.bool()?,
-            },
-            13 => Operation::Handover(HandoverQuery::decode(input)?),
-            14 => Operation::Changes {
-                seen: Box::new(Seen::decode(input)?),
-                bytes_max: input.u32()?,
-                wait_ms: input.u32()?,
-            },
-            15 => Operation::Wait(Box::new(Wait::decode(input)?)),
-            _ => return Err(DecodeError("unknown operation")),
-        })
+        self.payload_len() as u64
     }
 }

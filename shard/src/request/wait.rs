@@ -5,7 +5,7 @@
 //!
 //! What is absent: who gets a turn (`replica::state::waiters`).
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
 use bytes::Bytes;
 
 /// A request of a waiter.
@@ -23,6 +23,8 @@ pub struct Wait {
     /// What it does.
     pub step: WaitStep,
 }
+
+codec! { struct Wait { waiter, keys, queue, takes, step } }
 
 /// What a waiter does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +44,14 @@ pub enum WaitStep {
     Leave,
 }
 
+codec! {
+    enum WaitStep, unknown "unknown step of a waiter" {
+        [0] => Arrive,
+        [1] => Stay { ticket, tried, waits },
+        [2] => Leave,
+    }
+}
+
 /// Where a waiter stands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
@@ -50,6 +60,8 @@ pub struct Standing {
     /// The first of its turns.
     pub turn: Option<Turn>,
 }
+
+codec! { struct Standing { ticket, turn } }
 
 /// A waiter's turn to try a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,58 +72,11 @@ pub struct Turn {
     pub number: u64,
 }
 
+codec! { struct Turn { key, number } }
+
 impl Wait {
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.waiter);
-        out.keys(&self.keys);
-        out.bytes(&self.queue);
-        out.u32(self.takes);
-        match self.step {
-            WaitStep::Arrive => out.u8(0),
-            WaitStep::Stay { ticket, tried, waits } => {
-                out.u8(1);
-                out.u64(ticket);
-                out.u64(tried);
-                out.bool(waits);
-            }
-            WaitStep::Leave => out.u8(2),
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<Wait, DecodeError> {
-        let (waiter, keys) = (input.u64()?, input.keys()?);
-        let (queue, takes) = (input.bytes()?, input.u32()?);
-        let step = match input.u8()? {
-            0 => WaitStep::Arrive,
-            1 => WaitStep::Stay { ticket: input.u64()?, tried: input.u64()?, waits: input.bool()? },
-            2 => WaitStep::Leave,
-            _ => return Err(DecodeError("unknown step of a waiter")),
-        };
-        Ok(Wait { waiter, keys, queue, takes, step })
-    }
-
     /// True if `standing` can answer this request.
     pub(super) fn is_answered_by(&self, standing: &Standing) -> bool {
         standing.turn.is_none_or(|turn| (turn.key as usize) < self.keys.len())
-    }
-}
-
-impl Standing {
-    pub(super) fn encode(&self, out: &mut Writer<'_>) {
-        out.u64(self.ticket);
-        out.bool(self.turn.is_some());
-        if let Some(Turn { key, number }) = self.turn {
-            out.u32(key);
-            out.u64(number);
-        }
-    }
-
-    pub(super) fn decode(input: &mut Reader) -> Result<Standing, DecodeError> {
-        let ticket = input.u64()?;
-        let turn = match input.bool()? {
-            true => Some(Turn { key: input.u32()?, number: input.u64()? }),
-            false => None,
-        };
-        Ok(Standing { ticket, turn })
     }
 }

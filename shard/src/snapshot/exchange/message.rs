@@ -8,9 +8,10 @@
 //! * Every message names its transfer; messages of an unknown transfer change nothing.
 //! * Decoding never panics and reserves no memory that the input does not back.
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec;
+use crate::codec::Codec;
 use bytes::Bytes;
-use flotilla_raft::{Index, Position, ReplicaId, Term};
+use flotilla_raft::{Position, ReplicaId, Term};
 use flotilla_storage::{GroupId, KeyRange};
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ pub struct TransferId {
     /// Counted by the sender from 1 in that run.
     pub number: u64,
 }
+
+codec! { struct TransferId { boot, number } }
 
 impl std::fmt::Display for TransferId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -51,6 +54,8 @@ pub struct Offer {
     pub resumed: bool,
 }
 
+codec! { struct Offer { transfer, group, to, term, position, range, rows, resumed } }
+
 /// Why a receiver declines a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeclineReason {
@@ -62,6 +67,15 @@ pub enum DeclineReason {
     DiskFull,
     /// It cannot write now, or is stopping.
     Unavailable,
+}
+
+codec! {
+    enum DeclineReason, unknown "a snapshot was declined for an unknown reason" {
+        [1] => Busy,
+        [2] => NotWanted,
+        [3] => DiskFull,
+        [4] => Unavailable,
+    }
 }
 
 /// Why one end aborts a transfer.
@@ -87,6 +101,20 @@ pub enum AbortReason {
     Shutdown,
 }
 
+codec! {
+    enum AbortReason, unknown "a snapshot was aborted for an unknown reason" {
+        [1] => Cancelled,
+        [2] => Superseded,
+        [3] => Unknown,
+        [4] => Corrupt,
+        [5] => Unreadable,
+        [6] => Unwritable,
+        [7] => TimedOut,
+        [8] => Protocol,
+        [9] => Shutdown,
+    }
+}
+
 /// The summary against which the receiver verifies the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
@@ -101,6 +129,8 @@ pub struct Summary {
     /// The metadata that the sender's replica stored with the rows.
     pub meta: Bytes,
 }
+
+codec! { struct Summary { chunks, rows, digest, version, meta } }
 
 /// A message about a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -165,17 +195,34 @@ pub enum SnapshotMessage {
     },
 }
 
-const OFFER: u8 = 1;
-const ACCEPT: u8 = 2;
-const DECLINE: u8 = 3;
-const CHUNK: u8 = 4;
-const CHUNK_DONE: u8 = 5;
-const END: u8 = 6;
-const INSTALLED: u8 = 7;
-const ABORT: u8 = 8;
+codec! {
+    pub enum SnapshotMessage, unknown "a snapshot message of an unknown kind" {
+        [1] => Offer(offer),
+        [2] => Accept { transfer, from_chunk },
+        [3] => Decline { transfer, reason, retry_after via retry_delay },
+        [4] => Chunk { transfer, number, crc, rows },
+        [5] => ChunkDone { transfer, number },
+        [6] => End { transfer, summary },
+        [7] => Installed { transfer },
+        [8] => Abort { transfer, by_sender, reason },
+    }
+}
 
-/// The longest accepted retry delay: keeps a hostile number out of time arithmetic.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+/// A delay in milliseconds, limited to an hour at both ends: time arithmetic with a larger one could overflow.
+mod retry_delay {
+    use crate::codec::{DecodeError, Reader, Writer};
+    use std::time::Duration;
+
+    const MAX: Duration = Duration::from_secs(3600);
+
+    pub(super) fn encode(delay: &Duration, out: &mut Writer<'_>) {
+        out.u64(MAX.min(*delay).as_millis() as u64);
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Duration, DecodeError> {
+        Ok(Duration::from_millis(input.u64()?).min(MAX))
+    }
+}
 
 impl SnapshotMessage {
     /// The transfer that the message belongs to.
@@ -205,122 +252,7 @@ impl SnapshotMessage {
 
     /// Bytes of opaque payload: rows and metadata.
     pub fn payload_bytes(&self) -> usize {
-        match self {
-            SnapshotMessage::Offer(offer) => {
-                offer.range.start.len() + offer.range.end.as_ref().map_or(0, Bytes::len)
-            }
-            SnapshotMessage::Chunk { rows, .. } => rows.len(),
-            SnapshotMessage::End { summary, .. } => summary.meta.len(),
-            _ => 0,
-        }
-    }
-
-    /// Appends the message's bytes to `out`.
-    pub fn encode(&self, out: &mut Writer<'_>) {
-        let mut open = |kind, transfer: &TransferId| {
-            out.u8(kind);
-            out.u64(transfer.boot);
-            out.u64(transfer.number);
-        };
-        match self {
-            SnapshotMessage::Offer(offer) => {
-                open(OFFER, &offer.transfer);
-                out.u64(offer.group.0);
-                out.u64(offer.to.0);
-                out.u64(offer.term.0);
-                out.u64(offer.position.index.0);
-                out.u64(offer.position.term.0);
-                out.range(&offer.range);
-                out.u64(offer.rows);
-                out.bool(offer.resumed);
-            }
-            SnapshotMessage::Accept { transfer, from_chunk } => {
-                open(ACCEPT, transfer);
-                out.u64(*from_chunk);
-            }
-            SnapshotMessage::Decline { transfer, reason, retry_after } => {
-                open(DECLINE, transfer);
-                out.u8(reason.code());
-                let retry_after = retry_after.min(&RETRY_AFTER_MAX);
-                out.u64(u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX));
-            }
-            SnapshotMessage::Chunk { transfer, number, rows, crc } => {
-                open(CHUNK, transfer);
-                out.u64(*number);
-                out.u32(*crc);
-                out.bytes(rows);
-            }
-            SnapshotMessage::ChunkDone { transfer, number } => {
-                open(CHUNK_DONE, transfer);
-                out.u64(*number);
-            }
-            SnapshotMessage::End { transfer, summary } => {
-                open(END, transfer);
-                out.u64(summary.chunks);
-                out.u64(summary.rows);
-                out.u64(summary.digest);
-                out.u64(summary.version);
-                out.bytes(&summary.meta);
-            }
-            SnapshotMessage::Installed { transfer } => open(INSTALLED, transfer),
-            SnapshotMessage::Abort { transfer, by_sender, reason } => {
-                open(ABORT, transfer);
-                out.bool(*by_sender);
-                out.u8(reason.code());
-            }
-        }
-    }
-
-    /// Reads the bytes that [`SnapshotMessage::encode`] wrote.
-    ///
-    /// # Errors
-    ///
-    /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<SnapshotMessage, DecodeError> {
-        let kind = input.u8()?;
-        let transfer = TransferId { boot: input.u64()?, number: input.u64()? };
-        Ok(match kind {
-            OFFER => SnapshotMessage::Offer(Offer {
-                transfer,
-                group: GroupId(input.u64()?),
-                to: ReplicaId(input.u64()?),
-                term: Term(input.u64()?),
-                position: Position { index: Index(input.u64()?), term: Term(input.u64()?) },
-                range: input.range()?,
-                rows: input.u64()?,
-                resumed: input.bool()?,
-            }),
-            ACCEPT => SnapshotMessage::Accept { transfer, from_chunk: input.u64()? },
-            DECLINE => SnapshotMessage::Decline {
-                transfer,
-                reason: DeclineReason::from_code(input.u8()?)?,
-                retry_after: Duration::from_millis(input.u64()?).min(RETRY_AFTER_MAX),
-            },
-            CHUNK => SnapshotMessage::Chunk {
-                transfer,
-                number: input.u64()?,
-                crc: input.u32()?,
-                rows: input.bytes()?,
-            },
-            CHUNK_DONE => SnapshotMessage::ChunkDone { transfer, number: input.u64()? },
-            END => SnapshotMessage::End {
-                transfer,
-                summary: Summary {
-                    chunks: input.u64()?,
-                    rows: input.u64()?,
-                    digest: input.u64()?,
-                    version: input.u64()?,
-                    meta: input.bytes()?,
-                },
-            },
-            INSTALLED => SnapshotMessage::Installed { transfer },
-            ABORT => SnapshotMessage::Abort {
-                transfer,
-                by_sender: input.bool()?,
-                reason: AbortReason::from_code(input.u8()?)?,
-            },
-            _ => return Err(DecodeError("a snapshot message of an unknown kind")),
-        })
+        self.payload_len()
     }
 }
 
@@ -341,16 +273,6 @@ impl DeclineReason {
             DeclineReason::DiskFull => "disk_full",
             DeclineReason::Unavailable => "unavailable",
         }
-    }
-
-    fn code(self) -> u8 {
-        self as u8 + 1
-    }
-
-    fn from_code(code: u8) -> Result<DeclineReason, DecodeError> {
-        let index = usize::from(code).checked_sub(1);
-        let reason = index.and_then(|index| DeclineReason::ALL.get(index));
-        reason.copied().ok_or(DecodeError("a snapshot was declined for an unknown reason"))
     }
 }
 
@@ -381,15 +303,5 @@ impl AbortReason {
             AbortReason::Protocol => "protocol",
             AbortReason::Shutdown => "shutdown",
         }
-    }
-
-    fn code(self) -> u8 {
-        self as u8 + 1
-    }
-
-    fn from_code(code: u8) -> Result<AbortReason, DecodeError> {
-        let index = usize::from(code).checked_sub(1);
-        let reason = index.and_then(|index| AbortReason::ALL.get(index));
-        reason.copied().ok_or(DecodeError("a snapshot was aborted for an unknown reason"))
     }
 }

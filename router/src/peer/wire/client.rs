@@ -2,8 +2,9 @@
 //!
 //! The client decides whether that is the cluster which it wants, so that its request needs no fields.
 
-use bytes::{Bytes, BytesMut};
-use flotilla_shard::{DecodeError, NodeId, Reader, Writer};
+use bytes::Bytes;
+use flotilla_shard::codec::lossy_text;
+use flotilla_shard::{DecodeError, NodeId, Reader, codec};
 
 /// The payload of a client's request. Redis and HTTP servers answer at the end of a line, so that a wrong port shows at once
 /// and not by a timeout.
@@ -19,27 +20,16 @@ pub(crate) struct ClientWelcome {
     pub(crate) settings: Bytes,
 }
 
+codec! { struct ClientWelcome { node, cluster_id, cluster_name via lossy_text, settings } }
+
 impl ClientWelcome {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut buffer = BytesMut::new();
-        let mut out = Writer::new(&mut buffer);
-        out.u64(self.node.0);
-        out.u64(self.cluster_id as u64);
-        out.u64((self.cluster_id >> 64) as u64);
-        out.bytes(self.cluster_name.as_bytes());
-        out.bytes(&self.settings);
-        buffer.freeze()
+        codec::to_bytes(self)
     }
 
     /// Ignores the rest, which a later release may add: programs are upgraded after their clusters.
     pub(crate) fn decode(payload: Bytes) -> Result<ClientWelcome, DecodeError> {
-        let mut input = Reader::new(payload);
-        Ok(ClientWelcome {
-            node: NodeId(input.u64()?),
-            cluster_id: u128::from(input.u64()?) | u128::from(input.u64()?) << 64,
-            cluster_name: String::from_utf8_lossy(&input.bytes()?).into_owned(),
-            settings: input.bytes()?,
-        })
+        Reader::new(payload).take()
     }
 }
 

@@ -6,8 +6,9 @@
 
 use super::handshake::{Greeting, HandshakeError, Identity, Kind, write_greeting};
 use crate::peer::starts::Start;
-use bytes::{Bytes, BytesMut};
-use flotilla_shard::{DecodeError, FRAMES_NEWEST, Reader, Writer};
+use bytes::Bytes;
+use flotilla_shard::codec::lossy_text;
+use flotilla_shard::{Codec, DecodeError, FRAMES_NEWEST, Reader, Writer, codec};
 use std::io;
 use tokio::io::AsyncWrite;
 
@@ -24,6 +25,20 @@ pub(crate) struct Inquiry {
     pub met: Vec<Start>,
 }
 
+codec! { struct Inquiry { cluster_id, who, met } }
+
+impl Codec for Start {
+    const BYTES_MIN: usize = 8;
+
+    fn encode(&self, out: &mut Writer<'_>) {
+        out.u64(self.to_wire());
+    }
+
+    fn decode(input: &mut Reader) -> Result<Start, DecodeError> {
+        input.u64().map(Start::from_wire)
+    }
+}
+
 /// The answer to an [`Inquiry`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Finding {
@@ -35,6 +50,28 @@ pub(crate) enum Finding {
     Later,
 }
 
+codec! {
+    enum Finding, unknown "an unknown answer about the starts of a node" {
+        [1] => Good { met via start_or_zero },
+        [2] => Rival { address via lossy_text },
+        [3] => Later,
+    }
+}
+
+/// An optional start without a flag: 0 stands for `None`.
+mod start_or_zero {
+    use super::{DecodeError, Reader, Start, Writer};
+
+    pub(super) fn encode(start: &Option<Start>, out: &mut Writer<'_>) {
+        out.u64(start.map_or(0, Start::to_wire));
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Option<Start>, DecodeError> {
+        let wire = input.u64()?;
+        Ok((wire != 0).then(|| Start::from_wire(wire)))
+    }
+}
+
 impl Inquiry {
     /// Adds a start that was met before.
     pub(crate) fn add(&mut self, met: Start) {
@@ -44,59 +81,21 @@ impl Inquiry {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut buffer = BytesMut::new();
-        let mut out = Writer::new(&mut buffer);
-        out.u64(self.cluster_id as u64);
-        out.u64((self.cluster_id >> 64) as u64);
-        self.who.encode(&mut out);
-        out.u32(self.met.len() as u32);
-        self.met.iter().for_each(|start| out.u64(start.to_wire()));
-        buffer.freeze()
+        codec::to_bytes(self)
     }
 
     pub(crate) fn decode(payload: Bytes) -> Result<Inquiry, DecodeError> {
-        let mut input = Reader::new(payload);
-        let cluster_id = u128::from(input.u64()?) | u128::from(input.u64()?) << 64;
-        let who = Identity::decode(&mut input)?;
-        let count = input.count(8)?;
-        let met =
-            (0..count).map(|_| input.u64().map(Start::from_wire)).collect::<Result<_, _>>()?;
-        input.finish()?;
-        Ok(Inquiry { cluster_id, who, met })
+        codec::from_bytes(payload)
     }
 }
 
 impl Finding {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut buffer = BytesMut::new();
-        let mut out = Writer::new(&mut buffer);
-        match self {
-            Finding::Good { met } => {
-                out.u8(1);
-                out.u64(met.map_or(0, Start::to_wire));
-            }
-            Finding::Rival { address } => {
-                out.u8(2);
-                out.bytes(address.as_bytes());
-            }
-            Finding::Later => out.u8(3),
-        }
-        buffer.freeze()
+        codec::to_bytes(self)
     }
 
     fn decode(payload: Bytes) -> Result<Finding, DecodeError> {
-        let mut input = Reader::new(payload);
-        let finding = match input.u8()? {
-            1 => {
-                let met = input.u64()?;
-                Finding::Good { met: (met != 0).then(|| Start::from_wire(met)) }
-            }
-            2 => Finding::Rival { address: String::from_utf8_lossy(&input.bytes()?).into_owned() },
-            3 => Finding::Later,
-            _ => return Err(DecodeError("an unknown answer about the starts of a node")),
-        };
-        input.finish()?;
-        Ok(finding)
+        codec::from_bytes(payload)
     }
 
     /// Reads the answer to an inquiry.

@@ -6,30 +6,23 @@
 //! Keys, values and log entries of a decoded message are slices of its frame. Copy them to keep them for
 //! long, since a slice keeps the whole frame in memory.
 
-use super::field::{Field, result_bytes};
+use super::field::{list_bytes, result_bytes};
 use crate::nodes::NodeList;
 use crate::nodes::figures::{NodeFigures, ShardFigures};
 use crate::nodes::order::Order;
 use crate::upgrade::Report;
 use crate::users::UserList;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flotilla_shard::raft::Index;
 use flotilla_shard::{
-    Answer, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_OLDEST,
+    Answer, Codec, Consistency, CutStep, DecodeError, Epoch, FORMAT_10, FORMAT_OLDEST,
     FORMAT_WITH_CLIENTS, FORMAT_WITH_LIMITS, FORMAT_WITH_SPLITS, FORMAT_WITH_TRANSACTIONS,
-    FORMAT_WITH_USERS, Format, GroupId, GroupMessage, LaneGeneration, LaneGenerations,
-    LaneHeartbeat, Message, NodeId, Operation, Origin, OutboundMessage, Piggyback, Placement,
-    Reader, Refusal, ReplicaId, ReplicaNote, ShardReport, SnapshotMessage, Write, Writer,
-    is_counted,
+    FORMAT_WITH_USERS, Format, GroupId, GroupMessage, LaneHeartbeat, NodeId, Operation, Origin,
+    OutboundMessage, Placement, Reader, Refusal, ReplicaNote, ShardReport, SnapshotMessage, Write,
+    Writer, codec, is_counted,
 };
 use std::time::Duration;
 
-/// The kinds of messages that are not in the table of [`kinds`]: a Raft message, one with the generations of
-/// two lanes, and one of a leader with additional fields before either of them, which has format 10.
-const RAFT: u8 = 1;
-const RAFT_WITH_GENERATIONS: u8 = 7;
-const RAFT_AND_MORE: u8 = 9;
-/// A piece of another message.
+/// The kind of a piece of another message. It is not in the table of [`kinds`].
 pub(crate) const FRAGMENT: u8 = 5;
 
 /// Stands for the questions to servers where messages of a group stay in order. No shard has this id.
@@ -86,6 +79,29 @@ pub struct ForwardedRequest {
     pub origin: Origin,
     /// Time until the caller's deadline. Sent in whole milliseconds, rounded up.
     pub timeout: Duration,
+}
+
+codec! {
+    struct ForwardedRequest {
+        group, epoch, timeout via milliseconds_up, origin, consistency, operation,
+    }
+}
+
+/// A timeout in milliseconds. Rounded up, so that a request always has some time left. At most a year, so that the
+/// receiver can add it to its clock.
+mod milliseconds_up {
+    use flotilla_shard::{DecodeError, Reader, Writer};
+    use std::time::Duration;
+
+    const YEAR_MS: u128 = 365 * 24 * 3600 * 1000;
+
+    pub(super) fn encode(timeout: &Duration, out: &mut Writer<'_>) {
+        out.u64(timeout.as_nanos().div_ceil(1_000_000).min(YEAR_MS) as u64);
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Duration, DecodeError> {
+        input.u64().map(Duration::from_millis)
+    }
 }
 
 /// A message between two nodes.
@@ -183,70 +199,42 @@ impl From<OutboundMessage> for PeerMessage {
     }
 }
 
-/// Implements the encoding of messages from a table. A row has the number of the kind, the format from which on
-/// nodes read it, and the fields in the order of their bytes, with a name for each; `0` is the field of a variant
-/// without names.
+/// A [`codec!`] table of the messages with one more column: the format from which on nodes read the message.
 macro_rules! kinds {
-    ($($kind:literal $since:ident $name:ident { $($field:tt: $value:ident),* })*) => {
+    ($($tag:tt $since:ident => $name:ident $fields:tt $(size $size:tt)?,)+) => {
+        codec! { enum PeerMessage { $($tag => $name $fields $(size $size)?,)+ } }
+
         impl PeerMessage {
             /// The format from which on nodes read such a message.
             fn since(&self) -> Format {
                 match self {
-                    PeerMessage::Raft(_) => FORMAT_OLDEST,
-                    $(PeerMessage::$name { .. } => $since,)*
+                    $(PeerMessage::$name { .. } => $since,)+
                 }
-            }
-
-            /// Approximate length of the fields, as far as it varies.
-            fn payload_bytes(&self) -> usize {
-                match self {
-                    PeerMessage::Raft(message) => message.message.encoded_len(),
-                    $(PeerMessage::$name { $($field: $value),* } => 0 $(+ $value.payload_bytes())*,)*
-                }
-            }
-
-            /// Appends kind and fields.
-            fn encode_kind(&self, buffer: &mut BytesMut) {
-                match self {
-                    PeerMessage::Raft(message) => encode_raft(message, buffer),
-                    $(PeerMessage::$name { $($field: $value),* } => {
-                        let mut out = Writer::new(buffer);
-                        out.u8($kind);
-                        $(Field::encode($value, &mut out);)*
-                    })*
-                }
-            }
-
-            /// Reads the fields of a message of this kind.
-            fn decode_kind(kind: u8, input: &mut Reader) -> Result<PeerMessage, DecodeError> {
-                Ok(match kind {
-                    $($kind => PeerMessage::$name { $($field: Field::decode(input)?),* },)*
-                    _ => return Err(DecodeError("a message of an unknown kind")),
-                })
             }
         }
     };
 }
 
 kinds! {
-    2 FORMAT_OLDEST Request { id: id, body: body }
-    3 FORMAT_OLDEST Reply { id: id, result: result }
-    4 FORMAT_OLDEST Snapshot { 0: message }
-    6 FORMAT_OLDEST LaneHeartbeat { 0: heartbeat }
-    8 FORMAT_10 Formats { 0: report }
-    10 FORMAT_10 CursorLookup { cursor: cursor }
-    11 FORMAT_10 CursorPosition { cursor: cursor, next: next }
-    12 FORMAT_10 Note { 0: note }
-    13 FORMAT_10 Nodes { 0: list }
-    14 FORMAT_10 Shards { 0: reports }
-    15 FORMAT_10 Placements { 0: placements }
-    16 FORMAT_10 Address { 0: address }
-    17 FORMAT_10 Question { id: id, question: question }
-    18 FORMAT_10 Answer { id: id, answer: answer }
-    19 FORMAT_WITH_USERS Users { 0: list }
-    20 FORMAT_WITH_SPLITS Figures { node: node, shards: shards }
-    21 FORMAT_WITH_SPLITS Orders { 0: orders }
-    22 FORMAT_WITH_CLIENTS Leading { risen: risen, is_rising: is_rising, groups: groups }
+    [2] FORMAT_OLDEST => Request { id, body },
+    [3] FORMAT_OLDEST => Reply { id, result } size(result_bytes(result, Bytes::len)),
+    [4] FORMAT_OLDEST => Snapshot(message),
+    [6] FORMAT_OLDEST => LaneHeartbeat(heartbeat),
+    [8] FORMAT_10 => Formats(report),
+    [10] FORMAT_10 => CursorLookup { cursor },
+    [11] FORMAT_10 => CursorPosition { cursor, next },
+    [12] FORMAT_10 => Note(note),
+    [13] FORMAT_10 => Nodes(list),
+    [14] FORMAT_10 => Shards(reports) size(list_bytes(reports)),
+    [15] FORMAT_10 => Placements(placements) size(list_bytes(placements)),
+    [16] FORMAT_10 => Address(address),
+    [17] FORMAT_10 => Question { id, question },
+    [18] FORMAT_10 => Answer { id, answer },
+    [19] FORMAT_WITH_USERS => Users(list),
+    [20] FORMAT_WITH_SPLITS => Figures { node, shards } size(node.payload_len() + list_bytes(shards)),
+    [21] FORMAT_WITH_SPLITS => Orders(orders) size(list_bytes(orders)),
+    [22] FORMAT_WITH_CLIENTS => Leading { risen, is_rising, groups } size(list_bytes(groups)),
+    [] FORMAT_OLDEST => Raft(message via raft_message) size(message.message.encoded_len()),
 }
 
 impl PeerMessage {
@@ -305,7 +293,7 @@ impl PeerMessage {
 
     /// Approximate length of the encoded message.
     pub fn wire_bytes(&self) -> usize {
-        self.payload_bytes().saturating_add(OVERHEAD_BYTES)
+        self.payload_len().saturating_add(OVERHEAD_BYTES)
     }
 
     /// True for a reply whose values alone are longer than `bytes_max`, which saves encoding it. One
@@ -325,7 +313,7 @@ impl PeerMessage {
     pub(crate) fn encode(&self, buffer: &mut BytesMut) {
         let start = buffer.len();
         buffer.put_u32_le(0);
-        self.encode_kind(buffer);
+        Writer::new(buffer).put(self);
         let length = u32::try_from(buffer.len() - start - 4).expect("a message below 4 GiB");
         buffer[start..start + 4].copy_from_slice(&length.to_le_bytes());
     }
@@ -340,11 +328,7 @@ impl PeerMessage {
             return Err(DecodeError("a message reaches beyond its frame"));
         }
         let mut reader = Reader::new(input.split_to(length));
-        let kind = reader.u8()?;
-        if let RAFT | RAFT_WITH_GENERATIONS | RAFT_AND_MORE = kind {
-            return Ok(PeerMessage::Raft(decode_raft(kind, reader)?));
-        }
-        let message = PeerMessage::decode_kind(kind, &mut reader)?;
+        let message = reader.take()?;
         reader.finish()?;
         Ok(message)
     }
@@ -405,45 +389,54 @@ fn remove_aliases(operation: &mut Operation, reads: Format) -> bool {
     true
 }
 
-fn encode_raft(message: &GroupMessage, buffer: &mut BytesMut) {
-    let GroupMessage { group, from, to, generations, piggyback, message } = message;
-    if let Some(Piggyback { clock_ms, acknowledged }) = piggyback {
-        buffer.put_u8(RAFT_AND_MORE);
-        buffer.put_u64_le(*clock_ms);
-        buffer.put_u64_le(acknowledged.0);
-    }
-    let names_generations = *generations != LaneGenerations::default();
-    buffer.put_u8(if names_generations { RAFT_WITH_GENERATIONS } else { RAFT });
-    buffer.put_u64_le(group.0);
-    buffer.put_u64_le(from.0);
-    buffer.put_u64_le(to.0);
-    if names_generations {
-        buffer.put_u64_le(generations.leader.0);
-        buffer.put_u64_le(generations.follower.0);
-    }
-    message.encode(buffer);
-}
+/// A Raft message with its addresses. Its kind says which optional fields it has, and it takes all remaining bytes.
+mod raft_message {
+    use flotilla_shard::{
+        DecodeError, GroupMessage, LaneGenerations, Message, Piggyback, Reader, Writer,
+    };
 
-fn decode_raft(mut kind: u8, mut reader: Reader) -> Result<GroupMessage, DecodeError> {
-    let mut piggyback = None;
-    if kind == RAFT_AND_MORE {
-        let (clock_ms, acknowledged) = (reader.u64()?, Index(reader.u64()?));
-        piggyback = Some(Piggyback { clock_ms, acknowledged });
-        kind = reader.u8()?;
-        if kind != RAFT && kind != RAFT_WITH_GENERATIONS {
+    const PLAIN: u8 = 1;
+    const WITH_GENERATIONS: u8 = 7;
+    /// A leader's additional fields, followed by one of the other two kinds. From format 10 on.
+    const WITH_PIGGYBACK: u8 = 9;
+
+    pub(super) fn encode(message: &GroupMessage, out: &mut Writer<'_>) {
+        let GroupMessage { group, from, to, generations, piggyback, message } = message;
+        if let Some(Piggyback { clock_ms, acknowledged }) = piggyback {
+            out.u8(WITH_PIGGYBACK);
+            out.put(clock_ms);
+            out.put(acknowledged);
+        }
+        let names_generations = *generations != LaneGenerations::default();
+        out.u8(if names_generations { WITH_GENERATIONS } else { PLAIN });
+        out.put(group);
+        out.put(from);
+        out.put(to);
+        if names_generations {
+            out.put(generations);
+        }
+        message.encode(out.buffer());
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<GroupMessage, DecodeError> {
+        let (piggyback, kind) = match input.u8()? {
+            kind @ (PLAIN | WITH_GENERATIONS) => (None, kind),
+            WITH_PIGGYBACK => {
+                let piggyback = Piggyback { clock_ms: input.take()?, acknowledged: input.take()? };
+                (Some(piggyback), input.u8()?)
+            }
+            _ => return Err(DecodeError("a message of an unknown kind")),
+        };
+        if kind != PLAIN && kind != WITH_GENERATIONS {
             return Err(DecodeError("only a Raft message has additional fields"));
         }
+        let (group, from, to) = (input.take()?, input.take()?, input.take()?);
+        let generations =
+            if kind == WITH_GENERATIONS { input.take()? } else { LaneGenerations::default() };
+        let message = Message::decode(input.take_rest())
+            .map_err(|_| DecodeError("a Raft message is invalid"))?;
+        Ok(GroupMessage { group, from, to, generations, piggyback, message })
     }
-    let group = GroupId(reader.u64()?);
-    let (from, to) = (ReplicaId(reader.u64()?), ReplicaId(reader.u64()?));
-    let mut generations = LaneGenerations::default();
-    if kind == RAFT_WITH_GENERATIONS {
-        generations.leader = LaneGeneration(reader.u64()?);
-        generations.follower = LaneGeneration(reader.u64()?);
-    }
-    let message =
-        Message::decode(reader.rest()).map_err(|_| DecodeError("a Raft message is invalid"))?;
-    Ok(GroupMessage { group, from, to, generations, piggyback, message })
 }
 
 /// Formats the name of a node.

@@ -7,7 +7,7 @@
 //! What is absent: the language of programs (the engine's), and running them (`machine::trial`,
 //! `replica::calls`).
 
-use super::parts::{Guard, Origin};
+use super::operands::{Guard, Origin};
 use crate::codec;
 use crate::codec::{Codec, DecodeError, Reader, Writer};
 use crate::collection::Kind;

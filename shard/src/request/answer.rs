@@ -3,7 +3,7 @@
 //! The first byte is the kind: below 20 the outcome of a write, below 64 another answer, from 64 on
 //! a refusal. What is absent: checksums and versions; the surrounding frame has those.
 
-use super::cut::CutAnswer;
+use super::backup::CutAnswer;
 use super::handover::HandoverAnswer;
 use super::wait::Standing;
 use crate::codec;

@@ -13,13 +13,13 @@
 //! What is absent: retries (the router's), and choosing the node.
 
 mod answer;
-mod cut;
+mod backup;
 mod handover;
 mod operation;
 mod wait;
 
 pub use answer::{Answer, Marks, Refusal, decode_result, encode_result};
-pub use cut::{CutAnswer, CutStep, PinnedShard};
+pub use backup::{CutAnswer, CutStep, PinnedShard};
 pub use handover::{HandoverAnswer, HandoverQuery, HandoverState};
 pub use operation::{Operation, OperationKind, Target};
 pub use wait::{Standing, Turn, Wait, WaitStep};

@@ -4,7 +4,7 @@
 //! What is absent: carrying them out (`replica`).
 
 use super::answer::Answer;
-use super::cut::CutStep;
+use super::backup::CutStep;
 use super::handover::HandoverQuery;
 use super::wait::Wait;
 use crate::codec;

@@ -69,10 +69,10 @@ impl Bundle {
 /// The commands in a log entry, in the order in which they are applied.
 pub struct Commands {
     /// `None` after the end.
-    rest: Option<Rest>,
+    unread: Option<Unread>,
 }
 
-enum Rest {
+enum Unread {
     /// An entry that is a command.
     Command(Bytes),
     Bundle {
@@ -93,7 +93,7 @@ impl Commands {
         let is_bundle =
             payload[0] == COMMAND_VERSION && payload.get(KIND_AT).is_some_and(|it| *it == BUNDLE);
         if !is_bundle {
-            return Ok(Commands { rest: Some(Rest::Command(payload)) });
+            return Ok(Commands { unread: Some(Unread::Command(payload)) });
         }
         let mut input = Reader::new(payload);
         input.u8()?;
@@ -104,12 +104,12 @@ impl Commands {
         if left == 0 {
             return Err(DecodeError("a bundle without writes"));
         }
-        Ok(Commands { rest: Some(Rest::Bundle { stamp_ms, value_bytes_max, left, input }) })
+        Ok(Commands { unread: Some(Unread::Bundle { stamp_ms, value_bytes_max, left, input }) })
     }
 
     /// True if the entry is a bundle.
     pub fn is_bundle(&self) -> bool {
-        matches!(self.rest, Some(Rest::Bundle { .. }))
+        matches!(self.unread, Some(Unread::Bundle { .. }))
     }
 }
 
@@ -117,13 +117,13 @@ impl Iterator for Commands {
     type Item = Result<Command, DecodeError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        match self.rest.take()? {
-            Rest::Command(payload) => Some(Command::decode(payload)),
-            Rest::Bundle { stamp_ms, value_bytes_max, left, mut input } => {
+        match self.unread.take()? {
+            Unread::Command(payload) => Some(Command::decode(payload)),
+            Unread::Bundle { stamp_ms, value_bytes_max, left, mut input } => {
                 let decoded = decode_one(stamp_ms, value_bytes_max, &mut input);
                 if decoded.is_ok() && left > 1 {
-                    self.rest =
-                        Some(Rest::Bundle { stamp_ms, value_bytes_max, left: left - 1, input });
+                    self.unread =
+                        Some(Unread::Bundle { stamp_ms, value_bytes_max, left: left - 1, input });
                 } else if decoded.is_ok()
                     && let Err(error) = input.finish()
                 {

@@ -4,20 +4,22 @@
 //! time. It contains everything that is needed to apply it, because every replica must reach the
 //! same state from the same log.
 //!
-//! | file or folder | subject |
+//! | file | subject |
 //! | --- | --- |
-//! | `parts` | names, values, expiries and conditions |
-//! | `outcome` | the results of writes, on which all replicas agree |
-//! | `properties`, `times` | keys and sizes of a write; converting its times |
+//! | `write` | the writes of clients |
+//! | `outcome` | their results, on which all replicas agree |
+//! | `operands` | origins, entries, expiries, conditions and rows, which several of these contain |
+//! | `properties` | the keys that a write reads and changes, and the format that it needs |
+//! | `expiry_times` | converting expiry times between the clocks of clients and of the shard |
 //! | `bundle` | several writes in one log entry |
 //! | `members` | changes of the shard's members |
-//! | `call` | programs of clients |
-//! | `transaction`, `decision` | the steps of writes over several shards, and their outcomes |
-//! | `rows` | what these, and batches with conditions, write |
-//! | `restore` | bringing back the rows of a backup |
-//! | `handover` | keys that move to a neighbour, when shards split or merge |
-//! | `seen`, `changes` | how far a watcher has got, and what it gets next |
-//! | `wire` | the encoding |
+//! | `call` | programs that the leader executes, and their effects |
+//! | `transaction` | the steps of writes over several shards |
+//! | `restore` | loading the rows of a backup |
+//! | `handover` | moving keys to a neighbour, when shards split or merge |
+//! | `watch` | changes of watched keys, and the position of a watcher |
+//!
+//! The encoding of each type stands next to it: see [`codec!`](crate::codec!).
 //!
 //! Invariants:
 //!
@@ -30,8 +32,6 @@
 
 mod bundle;
 mod call;
-mod changes;
-mod decision;
 mod expiry_times;
 mod handover;
 mod members;
@@ -39,25 +39,23 @@ mod operands;
 mod outcome;
 mod properties;
 mod restore;
-mod rows;
 mod transaction;
 mod watch;
 mod write;
 
 pub use bundle::{BUNDLED_BYTES_MAX, BUNDLED_WRITES_MAX, Bundle, Commands};
 pub use call::{Call, Called, CalledRow};
-pub use changes::{Changes, Happened, KeyChange};
-pub use decision::{Decision, Locked, TransactionOutcome};
 pub use handover::{HandedPiece, Handover, HandoverOutcome, HandoverRole, HandoverStep};
 pub use members::{MembersChange, configuration_in};
-pub use operands::{Entry, Expect, Expiry, Guard, Origin};
-pub(crate) use outcome::CLOSED;
+pub use operands::{Entry, Expect, Expiry, Guard, NewRow, Origin, Requirement};
+pub(crate) use outcome::RESTORING_MESSAGE;
 pub use outcome::{CommandFailure, StepOutcome, WriteOutcome};
 pub(crate) use properties::Claim;
 pub use restore::{RestoreStep, Restores, Restoring};
-pub use rows::{NewRow, Requirement};
-pub use transaction::{Lock, Transaction, TransactionId, TransactionStep};
-pub use watch::Seen;
+pub use transaction::{
+    Decision, Lock, Locked, Transaction, TransactionId, TransactionOutcome, TransactionStep,
+};
+pub use watch::{Changes, Happened, KeyChange, Seen};
 pub use write::{BatchChange, Condition, ExpireCondition, Step, Write};
 
 use crate::codec;

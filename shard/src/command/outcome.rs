@@ -53,7 +53,7 @@ pub enum CommandFailure {
         watermark_ms: u64,
     },
     /// A backup is being restored there: see [`RestoreStep`](super::RestoreStep).
-    #[error("{CLOSED}")]
+    #[error("{RESTORING_MESSAGE}")]
     Restoring,
     /// A step of a restore that has ended, or that another one has replaced.
     #[error("the restore has ended: it was cancelled, or another one has begun in its place")]
@@ -86,7 +86,7 @@ codec! {
 }
 
 /// What is said about keys to which a backup is being restored.
-pub(crate) const CLOSED: &str = "these keys are being restored from a backup. If that was interrupted, repeat it, \
+pub(crate) const RESTORING_MESSAGE: &str = "these keys are being restored from a backup. If that was interrupted, repeat it, \
                                  or end it with `flotilla backup restore --cancel`";
 
 /// The result of a write.

@@ -1,4 +1,4 @@
-//! The steps of a transaction: a write whose keys lie in several shards.
+//! The steps of a transaction, which is a write whose keys lie in several shards, and their outcomes.
 //!
 //! A router coordinates it, by two-phase locking:
 //!
@@ -12,8 +12,7 @@
 //!
 //! What is absent: applying the steps (`machine::transactions`), and waiting for locks (`replica::locks`).
 
-use super::rows::NewRow;
-use super::{Decision, Guard, Origin, TransactionOutcome, WriteOutcome};
+use super::{Entry, Guard, NewRow, Origin, WriteOutcome};
 use crate::codec;
 use bytes::Bytes;
 use flotilla_storage::KeyRange;
@@ -184,3 +183,60 @@ impl TransactionStep {
         }
     }
 }
+
+/// The rows of a committed transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Decision {
+    /// The version of all of them: above the counters that all locks reported.
+    pub version: u64,
+    /// In key order, each key once.
+    pub rows: Vec<NewRow>,
+}
+
+codec! { struct Decision { version, rows } }
+
+/// The result of a [`TransactionStep`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TransactionOutcome {
+    /// The keys are locked.
+    Locked(Box<Locked>),
+    /// Nothing was locked: other requests use the keys, or the transaction has ended here.
+    Conflict,
+    /// This command was the decision.
+    Committed,
+    /// The transaction had lost its locks: it never commits.
+    Aborted,
+    /// It has committed, and other shards may still lack these rows.
+    Owed(Box<Decision>),
+    /// Nothing is left to do in this shard.
+    Done,
+}
+
+codec! {
+    // Tags 0 and 32 are taken: see the table of `WriteOutcome`.
+    enum TransactionOutcome, unknown "unknown outcome of a transaction's step" {
+        [1] => Locked(locked),
+        [2] => Conflict,
+        [3] => Committed,
+        [4] => Aborted,
+        [5] => Owed(decision),
+        [6] => Done,
+    }
+}
+
+/// A shard as it was when keys were locked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Locked {
+    /// Its version counter.
+    pub version: u64,
+    /// Its clock, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// The longest value.
+    pub value_bytes_max: u64,
+    /// All guards of the lock hold.
+    pub guards_hold: bool,
+    /// The rows of the keys that the lock reads.
+    pub rows: Vec<Option<Entry>>,
+}
+
+codec! { struct Locked { version, now_ms, value_bytes_max, guards_hold, rows } }

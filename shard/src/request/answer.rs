@@ -179,7 +179,7 @@ pub enum Refusal {
     #[error("the rows of this replica are damaged: another replica may serve")]
     Damaged,
     /// A backup is being restored there. Nothing was proposed.
-    #[error("{}", crate::command::CLOSED)]
+    #[error("{}", crate::command::RESTORING_MESSAGE)]
     Restoring,
     /// Many requests wait for a transaction that does not end. Nothing was proposed.
     #[error("a transaction keeps the key locked")]

@@ -56,7 +56,7 @@ mod throttle;
 
 pub use admission::queue::{Admission, Waiting};
 pub use admission::{Account, Budget, Pace, Part, Permit, Rule};
-pub use codec::{DecodeError, Reader, Writer};
+pub use codec::{Codec, DecodeError, Reader, Writer};
 pub use collection::Kind;
 pub use command::{
     BatchChange, Call, Called, CalledRow, Changes, Command, CommandFailure, Condition, Decision,

@@ -1,0 +1,279 @@
+//! Watches: the changes of keys that a shard keeps for watchers, and the position of a watcher in them.
+
+use super::Entry;
+use crate::codec;
+use crate::codec::{Codec, DecodeError, Reader, Writer, option_as_list};
+use bytes::Bytes;
+use flotilla_storage::KeyRange;
+
+/// What one command has done to a key, or to a range of keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyChange {
+    /// The version of the shard after the command. A transaction's row may have a lower one.
+    pub version: u64,
+    /// What has happened.
+    pub what: Happened,
+}
+
+codec! { struct KeyChange { version, what } }
+
+/// See [`KeyChange`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Happened {
+    /// The key has got this row.
+    Put(Bytes, Entry),
+    /// The key is absent now.
+    Deleted(Bytes),
+    /// All these keys are absent now.
+    Cleared(KeyRange),
+}
+
+/// Puts and deletions share a tag: both are a key and an `Option<Entry>`.
+impl Codec for Happened {
+    const BYTES_MIN: usize = 1 + 5;
+
+    fn encode(&self, out: &mut Writer<'_>) {
+        match self {
+            Happened::Put(key, entry) => {
+                out.u8(1);
+                out.bytes(key);
+                entry.encode_present(out);
+            }
+            Happened::Deleted(key) => {
+                out.u8(1);
+                out.bytes(key);
+                out.put(&None::<Entry>);
+            }
+            Happened::Cleared(range) => {
+                out.u8(2);
+                out.range(range);
+            }
+        }
+    }
+
+    fn decode(input: &mut Reader) -> Result<Happened, DecodeError> {
+        Ok(match input.u8()? {
+            1 => match input.take::<(Bytes, Option<Entry>)>()? {
+                (key, Some(entry)) => Happened::Put(key, entry),
+                (key, None) => Happened::Deleted(key),
+            },
+            2 => Happened::Cleared(input.range()?),
+            _ => return Err(DecodeError("unknown kind of change")),
+        })
+    }
+
+    fn payload_len(&self) -> usize {
+        match self {
+            Happened::Put(key, entry) => key.len() + entry.value.len(),
+            Happened::Deleted(key) => key.len(),
+            Happened::Cleared(range) => range.payload_len(),
+        }
+    }
+}
+
+/// The answer to a watcher.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Changes {
+    /// The next changes, by version, and those of one version by key.
+    Next {
+        /// The changes.
+        changes: Vec<KeyChange>,
+        /// With these the watcher has all up to this version. `None`: more are there already.
+        through: Option<u64>,
+    },
+    /// The shard does not have all changes that the watcher lacks.
+    Gone,
+}
+
+codec! {
+    enum Changes, unknown "a flag is neither 0 nor 1" {
+        [0] => Gone,
+        [1] => Next { changes, through via option_as_list },
+    }
+}
+
+impl KeyChange {
+    /// The first key that it concerns.
+    pub(crate) fn start(&self) -> &Bytes {
+        match &self.what {
+            Happened::Put(key, _) | Happened::Deleted(key) => key,
+            Happened::Cleared(range) => &range.start,
+        }
+    }
+
+    /// The first key behind those that it concerns.
+    pub(crate) fn end(&self) -> Option<Bytes> {
+        match &self.what {
+            Happened::Put(key, _) | Happened::Deleted(key) => Some(KeyRange::successor(key)),
+            Happened::Cleared(range) => range.end.clone(),
+        }
+    }
+
+    /// The part that concerns `range`.
+    pub(crate) fn clip(&self, range: &KeyRange) -> Option<KeyChange> {
+        let Happened::Cleared(own) = &self.what else {
+            return range.contains(self.start()).then(|| self.clone());
+        };
+        Some(KeyChange { version: self.version, what: Happened::Cleared(own.clip(range)?) })
+    }
+
+    /// The memory that it takes.
+    pub fn bytes(&self) -> usize {
+        size_of::<KeyChange>() + self.payload_len()
+    }
+}
+
+impl Changes {
+    /// The changes in it.
+    pub fn list(&self) -> &[KeyChange] {
+        match self {
+            Changes::Next { changes, .. } => changes,
+            Changes::Gone => &[],
+        }
+    }
+
+    pub(crate) fn for_each_entry(&mut self, visit: &mut dyn FnMut(&mut Entry)) {
+        let Changes::Next { changes, .. } = self else { return };
+        for change in changes {
+            if let Happened::Put(_, entry) = &mut change.what {
+                visit(entry);
+            }
+        }
+    }
+}
+
+/// The position of a watcher: for each key of its range, the version of the shard up to which it has all changes.
+///
+/// The versions stay valid when keys move, because a shard that takes keys continues above the version of the
+/// shard that gave them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seen {
+    range: KeyRange,
+    /// The first key and the version of each part, in key order. The first part begins with the range.
+    parts: Vec<(Bytes, u64)>,
+}
+
+codec! { pub struct Seen { range, parts } size(range.payload_len()) check(Seen::check) }
+
+impl Seen {
+    /// All changes of `range` up to `version`.
+    pub fn new(range: KeyRange, version: u64) -> Seen {
+        Seen { parts: vec![(range.start.clone(), version)], range }
+    }
+
+    /// The watched keys.
+    pub fn range(&self) -> &KeyRange {
+        &self.range
+    }
+
+    /// The parts of the range with their versions, in key order.
+    pub fn parts(&self) -> impl Iterator<Item = (KeyRange, u64)> {
+        self.parts_from(0)
+    }
+
+    fn parts_from(&self, first: usize) -> impl Iterator<Item = (KeyRange, u64)> {
+        (first..self.parts.len()).map(|at| {
+            let end = self.parts.get(at + 1).map(|(next, _)| next).or(self.range.end.as_ref());
+            (KeyRange::new(self.parts[at].0.clone(), end.cloned()), self.parts[at].1)
+        })
+    }
+
+    /// The same within `range`.
+    pub(crate) fn parts_in(&self, range: &KeyRange) -> impl Iterator<Item = (KeyRange, u64)> {
+        let parts = self.parts_from(self.part_index(&range.start));
+        parts.map_while(|(part, version)| Some((part.clip(range)?, version)))
+    }
+
+    fn part_index(&self, key: &[u8]) -> usize {
+        self.parts.partition_point(|(start, _)| start <= key).saturating_sub(1)
+    }
+
+    /// True if the change of `key` at `version` is watched, and not seen yet.
+    pub(crate) fn lacks(&self, key: &[u8], version: u64) -> bool {
+        self.range.contains(key) && self.parts[self.part_index(key)].1 < version
+    }
+
+    /// What is seen of `range`, which must be a part of the watched keys.
+    pub fn clip(&self, range: &KeyRange) -> Seen {
+        let parts = self.parts_in(range).map(|(part, version)| (part.start, version));
+        Seen { range: range.clone(), parts: parts.collect() }
+    }
+
+    /// All changes of `range` up to `version` are seen too.
+    pub fn raise(&mut self, range: &KeyRange, version: u64) {
+        let Some(range) = range.clip(&self.range) else { return };
+        let first = self.divide_at(&range.start);
+        let inner_end = range.end.as_ref().filter(|end| self.range.contains(end));
+        let end = inner_end.map_or(usize::MAX, |end| self.divide_at(end)).min(self.parts.len());
+        self.parts[first..end].iter_mut().for_each(|(_, seen)| *seen = version.max(*seen));
+        self.parts.dedup_by_key(|(_, version)| *version);
+    }
+
+    /// The watcher has got the changes of `range` up to the `last` one, and with it all `through` a version if that is known.
+    pub fn pass(&mut self, range: &KeyRange, last: Option<&KeyChange>, through: Option<u64>) {
+        match (through, last) {
+            (Some(version), _) => self.raise(range, version),
+            // Its command may have changed further keys, which come behind it.
+            (None, Some(last)) => {
+                self.raise(range, last.version.saturating_sub(1));
+                self.raise(&KeyRange::new(range.start.clone(), last.end()), last.version);
+            }
+            (None, None) => {}
+        }
+    }
+
+    /// Has a part begin at `key`, and returns its index.
+    fn divide_at(&mut self, key: &Bytes) -> usize {
+        let at = self.part_index(key);
+        if self.parts[at].0 == key {
+            return at;
+        }
+        // A slice would keep a whole answer in memory.
+        self.parts.insert(at + 1, (Bytes::copy_from_slice(key), self.parts[at].1));
+        at + 1
+    }
+
+    /// Fails unless the parts divide the range.
+    fn check(&self) -> Result<(), DecodeError> {
+        let Seen { range, parts } = self;
+        let is_sound = parts.first().is_some_and(|(start, _)| *start == range.start)
+            && parts.is_sorted_by(|(one, _), (next, _)| one < next)
+            && parts[1..].iter().all(|(start, _)| range.encloses(start));
+        if is_sound { Ok(()) } else { Err(DecodeError("parts of no range")) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::BytesMut;
+    use proptest::prelude::*;
+
+    fn range(start: u8, end: u8) -> KeyRange {
+        KeyRange::new(vec![start], (end < 11).then(|| vec![end].into()))
+    }
+
+    proptest! {
+        #[test]
+        fn each_key_has_the_highest_version_that_it_was_raised_to(
+            end in 8..12_u8,
+            raises in prop::collection::vec((0..12_u8, 0..12_u8, 0..5_u64), 0..12),
+        ) {
+            let (mut seen, mut model) = (Seen::new(range(2, end), 0), [0; 12]);
+            for (start, end, version) in raises {
+                seen.raise(&range(start, end), version);
+                let raised = (0..12).filter(|key| range(start, end).contains(&[*key]));
+                raised.for_each(|key| model[key as usize] = version.max(model[key as usize]));
+            }
+            for seen in [seen.clip(&range(4, 7)), seen] {
+                for key in (0..12).filter(|key| seen.range().contains(&[*key])) {
+                    let version = model[key as usize];
+                    prop_assert!(seen.lacks(&[key], version + 1) && !seen.lacks(&[key], version));
+                }
+                let mut bytes = BytesMut::new();
+                seen.encode(&mut Writer::new(&mut bytes));
+                prop_assert_eq!(Seen::decode(&mut Reader::new(bytes.freeze())), Ok(seen));
+            }
+        }
+    }
+}

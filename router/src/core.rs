@@ -1,24 +1,25 @@
-//! What the clones of a router share: what it knows, and the parts of the node that it uses.
+//! [`RouterCore`], the state that all clones of a router share, and the small operations on it that several layers need.
 //!
-//! What is absent: the requests of callers, which use it.
+//! Each layer defines its own part of the state. Its logic is in functions that take the core as their first parameter,
+//! not in further methods, so that the imports of a file show which layers it depends on.
 
 use crate::environment::Environment;
 use crate::error::RouteError;
-use crate::forward::alarm::Alarm;
-use crate::forward::questions::{AdminAnswers, Answers, Positions, Questions, Topic};
-use crate::forward::table::Forwards;
+use crate::sweep::Alarm;
+use crate::cluster::rpc::{AdminAnswers, Answers, Positions, Questions, Topic};
+use crate::route::forwarding::Forwards;
 use crate::metrics::RouterMetrics;
-use crate::nodes::view::ClusterView;
-use crate::options::RouterOptions;
-use crate::peer::{PeerMessage, Transport};
-use crate::recovering::Prepared;
+use crate::metadata::cluster_view::ClusterView;
+use crate::router::RouterOptions;
+use crate::transport::{PeerMessage, Transport};
+use crate::cluster::forced_recovery::Prepared;
 use crate::route::in_flight::InFlight;
 use crate::route::leaders::LeaderHints;
 use crate::route::map::RangeMap;
 use crate::route::session::Sessions;
-use crate::shards::LocalShards;
-use crate::transaction::state::Transactions;
-use crate::upgrade::Report;
+use crate::local_shards::LocalShards;
+use crate::route::transaction::Transactions;
+use crate::metadata::format_report::Report;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use flotilla_shard::diagnosis::Diagnosis;

@@ -1,10 +1,12 @@
-//! Receives all messages of other nodes: Raft messages and requests for the shards on this node, and
-//! replies to requests that it forwarded.
+//! Dispatches everything that the transport receives from other nodes.
+//!
+//! Raft messages and forwarded requests go to the local shards, replies to the table of forwarded requests, metadata to the
+//! cluster view, and RPCs to their handlers. The events of connections go to all parts that wait for a peer.
 
 use crate::core::{Removal, RouterCore};
-use crate::forward::questions::Topic;
-use crate::peer::{Inbound, PeerMessage};
-use crate::users::UserList;
+use crate::cluster::rpc::Topic;
+use crate::transport::{Inbound, PeerMessage};
+use crate::metadata::user_list::UserList;
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
     Budget, NodeId, Operation, Part, Permit, Refusal, Reply, Request, charge_response,

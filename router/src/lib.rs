@@ -1,75 +1,59 @@
-//! Routes requests to the leader of a key's shard, and carries Raft messages between nodes.
+//! Routes requests to the leader of a key's shard, connects the nodes, and runs the cluster's control plane.
 //!
-//! * [`Router`] is the entry point: it finds the shard and its leader, sends the request, and retries until
-//!   the deadline. Scans, counts and deletions may span several shards.
-//! * [`RangeMap`] and [`LeaderHints`] are its caches. Both may be stale: the shards check each request.
-//! * [`transaction`] makes writes over several shards atomic.
-//! * [`handover`] splits and merges shards.
-//! * [`cursors`] resolves scan cursors that another node issued.
-//! * [`peer`] connects the nodes; a [`client`] uses them without being one.
-//! * [`questions`] are those of one node's servers to the other nodes'.
-//! * [`nodes`] lists the nodes of the cluster, [`users`] its users, which [`change_users`] changes.
-//! * [`bootstrap`] lets the nodes of a new cluster agree on its identity, members and shards.
-//! * [`sockets`] opens and accepts connections, also those of clients; [`tls`] encrypts them, and [`access`] has
-//!   their password. [`lobby`] bounds those that have not shown who they are.
-//! * [`rarely`] keeps frequent events out of the log, and [`printable`] control characters.
-//! * [`cut`] and [`restore`] are for backups; [`recovering`] is for the loss of most nodes.
-//! * [`upgrade`] lets them agree on the data format.
+//! [`Router`] is the entry point. The crate has five layers, and each uses only those above it in this table:
+//!
+//! | folder | contents |
+//! | --- | --- |
+//! | `metadata` | the values that describe a cluster (node list, users, load statistics), and a node's cache of them |
+//! | [`transport`] | connections between nodes: sockets, TLS, handshakes, frames and messages |
+//! | [`route`] | the data path: shard and leader lookup, retries, forwarding, scans, watches, transactions |
+//! | [`backup`] | consistent backup points over all shards, and restores into a running cluster |
+//! | [`cluster`] | the control plane: RPC, bootstrap, membership, planner, splits and merges, upgrades, forced recovery |
+//!
+//! [`client`] combines a transport and a router without replicas into a client of a cluster.
+//!
+//! The files beside the folders are common to all layers. `router`, `core`, `inbound` and `sweep` assemble the layers
+//! into one node: its handle, its shared state, the dispatch of incoming messages, and its periodic task. [`Environment`]
+//! and [`LocalShards`] are what a simulation replaces. [`log_limit`] and [`printable`] keep logs readable.
 //!
 //! Invariants:
 //!
-//! * A write that may have been proposed is sent again only under the same name, by which its shard
-//!   recognizes the repetition.
+//! * A write that may have been proposed is retried only with the same session and sequence number, by which its shard
+//!   detects the duplicate.
 //! * Every admitted request holds bytes of the node's memory budget until it is answered.
 //!
-//! What is absent: configuration files, disks, and the execution of a request in its shard.
+//! What is absent: configuration files, disk access, and the execution of a request in its shard.
 #![forbid(unsafe_code)]
 
-pub mod access;
-pub mod admin_questions;
-pub mod bootstrap;
-pub mod change_users;
+pub mod backup;
 pub mod client;
+pub mod cluster;
+mod compat;
 mod core;
-pub mod cursors;
-pub mod cut;
-mod direct;
 mod environment;
 mod error;
-mod forward;
-mod groups;
-pub mod handover;
-pub mod lobby;
+mod inbound;
+mod local_shards;
+pub mod log_limit;
+mod metadata;
 mod metrics;
-pub mod nodes;
-mod options;
-pub mod peer;
 pub mod printable;
-pub mod questions;
-pub mod rarely;
-pub mod recovering;
-pub mod restore;
-mod route;
+pub mod route;
 mod router;
-mod scan;
-mod shards;
-pub mod sockets;
-pub mod tls;
-pub mod transaction;
-pub mod upgrade;
-pub mod users;
-pub mod watch;
+mod sweep;
+pub mod transport;
 
 pub use self::core::Removal;
+#[doc(hidden)]
+pub use compat::*;
 pub use environment::Environment;
 pub use error::RouteError;
+pub use local_shards::LocalShards;
 pub use metrics::RouterMetrics;
-pub use options::RouterOptions;
-pub use peer::TransportSlot;
 pub use route::leaders::LeaderHints;
 pub use route::map::{Piece, RangeMap};
 pub use route::pending::Pending;
-pub use router::Router;
-pub use scan::{Page, PageOptions};
-pub use shards::LocalShards;
-pub use upgrade::Upgrade;
+pub use route::scan::{Page, PageOptions};
+pub use router::{Router, RouterOptions};
+pub use transport::TransportSlot;
+

@@ -1,5 +1,5 @@
-//! Keeps the log readable: of events that may come every second, only one in a while is logged, with the number of the
-//! others.
+//! Limits the rate of log lines: an event that may occur every second is logged once in ten minutes, with the number of
+//! occurrences that were suppressed.
 
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};

@@ -1,29 +1,28 @@
-//! The router of a node: takes operations from callers on this node and routes them to their shards.
+//! [`Router`], the handle by which a node's callers start operations, and its options.
 //!
-//! Invariant: the map learns only from descriptors that shards report.
+//! Each layer adds the methods of its own subject to `Router`: see [`crate::route`], [`crate::backup`] and
+//! [`crate::cluster`].
 //!
-//! What is absent: how one request is routed (see [`crate::route`]), and requests over several shards (see
-//! [`crate::scan`]).
+//! Invariant: the map of key ranges learns only from descriptors that shards have reported.
 
+use crate::sweep;
 use crate::core::{Removal, RouterCore};
 use crate::environment::{Environment, System};
 use crate::error::RouteError;
-use crate::forward::inbound::RouterInbound;
-use crate::forward::sweep;
+use crate::inbound::RouterInbound;
+use crate::local_shards::LocalShards;
+use crate::metadata::cluster_view::ClusterView;
+use crate::metadata::format_report::Report;
 use crate::metrics::RouterMetrics;
-use crate::nodes::view::ClusterView;
-use crate::options::RouterOptions;
-use crate::peer::{Inbound, Transport};
 use crate::route::attempt::Prepared;
 use crate::route::map::RangeMap;
 use crate::route::pending::Pending;
-use crate::shards::LocalShards;
-use crate::upgrade::Report;
+use crate::transport::{Inbound, Transport};
 use flotilla_shard::{Budget, Consistency, Descriptor, NodeId, Operation, Origin};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Largest time by which a caller's session may start after this node's clock: more than clocks differ, and
 /// less than the error of a time that is not in milliseconds.
@@ -81,7 +80,7 @@ impl Router {
     /// their shard in that order. Retries happen while the future is polled. Dropping the future does not
     /// cancel what was sent.
     ///
-    /// A write whose keys lie in several shards becomes a [transaction](crate::transaction). For reads, deletions and
+    /// A write whose keys lie in several shards becomes a [transaction](crate::route::transaction). For reads, deletions and
     /// ranges the result is [`RouteError::CrossShard`] then: see [`Router::get_many`] and its neighbours.
     pub fn start(&self, operation: Operation, deadline: Instant) -> Pending {
         let now = self.core.environment.now();
@@ -298,5 +297,54 @@ fn add<T>(items: &mut Vec<(NodeId, Vec<T>)>, node: NodeId, item: T) {
 impl std::fmt::Debug for Router {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Router").field("node", &self.core.options.node).finish_non_exhaustive()
+    }
+}
+
+/// Options of a [`Router`].
+#[derive(Clone, Debug)]
+pub struct RouterOptions {
+    /// The node on which the router runs.
+    pub node: NodeId,
+    /// The first pause before a retry. Pauses double, with jitter.
+    pub backoff_min: Duration,
+    /// The longest pause before a retry.
+    pub backoff_max: Duration,
+    /// Interval at which the deadlines of forwarded requests are checked.
+    pub sweep_interval: Duration,
+    /// The `retry_after` of [`RouteError::Busy`], when the memory budget is
+    /// exhausted.
+    pub busy_retry_after: Duration,
+    /// About how many bytes of rows move at a time when shards split or merge. No shard serves their keys meanwhile.
+    pub piece_bytes: u32,
+    /// No split or merge begins or goes on, and no replica of an ended group is deleted: the node only reads a copy of a
+    /// data directory.
+    pub holds_handovers: bool,
+    /// Writes carry no names, so that a repetition is applied again. Lets tests show that they notice.
+    #[cfg(feature = "test-switches")]
+    pub without_sessions: bool,
+}
+
+impl RouterOptions {
+    /// The defaults for `node`: pauses of 1 to 50 ms, a check every 20 ms.
+    pub fn new(node: NodeId) -> RouterOptions {
+        RouterOptions {
+            node,
+            backoff_min: Duration::from_millis(1),
+            backoff_max: Duration::from_millis(50),
+            sweep_interval: Duration::from_millis(20),
+            busy_retry_after: Duration::from_millis(10),
+            piece_bytes: 1 << 20,
+            holds_handovers: false,
+            #[cfg(feature = "test-switches")]
+            without_sessions: false,
+        }
+    }
+
+    /// True if writes carry names, by which shards recognize repetitions.
+    pub(crate) fn names_writes(&self) -> bool {
+        #[cfg(feature = "test-switches")]
+        return !self.without_sessions;
+        #[cfg(not(feature = "test-switches"))]
+        true
     }
 }

@@ -1,13 +1,14 @@
-//! The task that ends forwarded requests which are overdue. Without it callers would hang, so its panic
-//! halts the node.
+//! The router's periodic task. It times out forwarded requests and RPCs, and resumes transactions and handovers.
 //!
-//! On an idle node, waking the thread is most of the cost. So the task dozes while nothing waits for it.
+//! Callers would hang without it, so its panic halts the node. On an idle node most of its cost is waking the thread, so it
+//! runs less often until new work rings the [`Alarm`].
 
 use crate::core::RouterCore;
 use flotilla_shard::supervise;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
 /// The task dozes after so many sweeps without work.
@@ -47,5 +48,22 @@ async fn sweep(core: Weak<RouterCore>, interval: Duration) {
         core.sweep();
         let is_needed = has_rung || !core.in_flight.is_none() || !core.questions.is_empty();
         idle_sweeps = if is_needed { 0 } else { IDLE_SWEEPS.min(idle_sweeps + 1) };
+    }
+}
+
+/// Wakes the task from its idle pace.
+#[derive(Debug, Default)]
+pub(crate) struct Alarm {
+    has_rung: AtomicBool,
+    bell: Notify,
+}
+
+impl Alarm {
+    /// Something may wait for the next sweep. Costs one load, except for the first call between two sweeps.
+    pub(crate) fn ring(&self) {
+        if !self.has_rung.load(Ordering::Relaxed) {
+            self.has_rung.store(true, Ordering::Relaxed);
+            self.bell.notify_one();
+        }
     }
 }

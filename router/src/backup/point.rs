@@ -1,10 +1,10 @@
-//! Keeps the rows of all shards as of one moment, for a backup.
+//! A backup point: the rows of all shards as of one moment, pinned on their leaders while a backup reads them.
 //!
-//! The steps and the reason for them are those of [`CutStep`]. First each shard answers a read, so that
-//! one without a majority does not make the others wait. An attempt is void if a shard changes its leader or
-//! takes too long; writes have then waited for some milliseconds, and the next attempt begins after a pause.
+//! [`CutStep`] documents the protocol. Before it starts, each shard must answer a read, so that a shard without a quorum
+//! does not hold up the writes of the others. An attempt fails if a shard changes its leader or takes too long. Writes
+//! have then been delayed by some milliseconds, and the next attempt starts after a pause.
 //!
-//! What is absent: what becomes of the rows.
+//! What is absent: writing the rows to a file.
 
 use crate::Pending;
 use crate::core::RouterCore;

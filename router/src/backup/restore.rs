@@ -21,7 +21,7 @@
 //!
 //! What is absent: reading backups.
 
-use crate::cut::CutError;
+use crate::backup::point::CutError;
 use crate::error::RouteError;
 use crate::router::Router;
 use bytes::Bytes;

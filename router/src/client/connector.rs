@@ -8,19 +8,16 @@
 //! * A node has one connection, and only while it belongs to the cluster that answered first.
 //! * The end of a connection is reported to the router before the next one to that node opens: all tasks run on one thread.
 
-use super::dial::{Opened, dial};
-use super::error::{ConnectError, ConnectFailure};
-use super::links::Links;
-use crate::peer::{
-    Allowance, Ended, Inbound, PeerMessage, Queue, Side, Transport, exchange, node_name,
-};
 use crate::router::Router;
-use crate::tls::Tls;
+use crate::transport::{Allowance, Ended, Inbound, PeerMessage, Queue, Side, Transport, exchange, node_name};
+use crate::transport::tls::Tls;
 use flotilla_shard::{NodeId, supervise};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use super::dial::{ConnectError, ConnectFailure, Opened, dial};
+use super::links::Links;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

@@ -1,13 +1,9 @@
 //! Opens one connection of a client, and explains why that fails.
 
-use super::error::{ConnectError, ConnectFailure};
-use crate::peer::{
-    CLIENT_HELLO, ClientWelcome, HandshakeError, Kind, RefusalReason, read_greeting,
-    write_greeting, wrong_certificate,
-};
-use crate::tls::{Stream, Tls, explain};
+use crate::transport::{CLIENT_HELLO, ClientWelcome, HandshakeError, Kind, RefusalReason, read_greeting, write_greeting, wrong_certificate};
+use crate::transport::tls::{Stream, Tls, explain};
 use flotilla_shard::{FRAMES_NEWEST, Format};
-use std::io::{self, ErrorKind};
+use std::io::{ErrorKind, self};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -108,4 +104,32 @@ fn judge(error: HandshakeError, has_tls: bool) -> (ConnectFailure, String) {
         },
         other => (Cause::Refused, other.to_string()),
     }
+}
+
+/// What prevents a client from connecting to a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConnectFailure {
+    /// No node has answered, or none was ready in time. A later attempt may succeed.
+    Unreachable,
+    /// Another program answers, or a node's port for Redis clients or for operators.
+    NotAPeerPort,
+    /// The node is of a release that serves no such clients, or its cluster has not completed the upgrade.
+    OlderRelease,
+    /// The node requires a certificate, has none, or one side does not accept that of the other.
+    Tls,
+    /// The node belongs to another cluster than the expected one, or than another node that was named.
+    OtherCluster,
+    /// The node serves no further clients, or none at all.
+    Refused,
+}
+
+/// A failed attempt to connect.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{problem}")]
+pub struct ConnectError {
+    /// For programs.
+    pub cause: ConnectFailure,
+    /// For people: the address, what has happened there, and what to do.
+    pub problem: String,
 }

@@ -3,11 +3,14 @@
 //! Invariant: a node counts as the leader of a group only while it is connected and says so itself. Each connection keeps
 //! the order of its reports, so a late report of a former leader is corrected by its next one.
 
-use crate::peer::{PeerMessage, Queue, SendReport, Transport};
-use flotilla_shard::{Format, GroupId, NodeId};
+use crate::local_shards::LocalShards;
+use crate::transport::{PeerMessage, Queue, SendReport, Transport};
+use flotilla_shard::{Descriptor, Format, GroupId, GroupMessage, LaneHeartbeat, NodeId, Request, SnapshotMessage};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
@@ -74,6 +77,52 @@ impl Transport for Links {
 
     fn clock_offsets(&self) -> BTreeMap<NodeId, i64> {
         BTreeMap::new()
+    }
+}
+
+/// Stands in for the local replicas in the router of a client.
+///
+/// It reports leaders as a local replica would, so the router abandons a request to a silent node as soon as another node
+/// leads the shard.
+pub(super) struct NoShards {
+    pub(super) links: Arc<Links>,
+    pub(super) runtime: Handle,
+    /// Takes the reason why the client cannot go on.
+    pub(super) failure: watch::Sender<Option<String>>,
+}
+
+impl LocalShards for NoShards {
+    // No descriptor names the client, so that its router submits nothing here.
+    fn submit(&self, _: Request) {}
+
+    fn submit_all(&self, _: Vec<Request>) {}
+
+    fn deliver(&self, _: NodeId, _: Vec<GroupMessage>) {}
+
+    fn receive_heartbeats(&self, _: NodeId, _: Vec<LaneHeartbeat>) {}
+
+    fn unreachable(&self, _: NodeId) {}
+
+    fn receive_snapshots(&self, _: NodeId, _: Vec<SnapshotMessage>) {}
+
+    fn snapshots_connected(&self, _: NodeId) {}
+
+    fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.links.leader(group)
+    }
+
+    fn descriptors(&self) -> Vec<Descriptor> {
+        Vec::new()
+    }
+
+    fn halt(&self, reason: &str) {
+        self.failure.send_replace(Some(reason.to_owned()));
+    }
+
+    fn mark_old_copy(&self, _: &str) {}
+
+    fn handle(&self) -> Handle {
+        self.runtime.clone()
     }
 }
 

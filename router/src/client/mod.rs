@@ -5,31 +5,26 @@
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `seeds`, `dial`, `error` | the first contact, one handshake, and why they fail |
-//! | `keeper` | connects to all nodes, again and again |
-//! | `links` | the open connections, as the router's transport |
-//! | `no_shards` | what the router has instead of replicas |
+//! | `seeds`, `dial` | the first contact, one handshake, and why they fail |
+//! | `connector` | keeps a connection to every node |
+//! | `links` | the open connections, which are the router's transport and stand in for its replicas |
 //!
-//! What is absent: the node's side ([`ClientService`](crate::peer::ClientService)), and the thread.
+//! What is absent: the node's side ([`ClientService`](crate::transport::ClientService)), and the thread.
 
 mod dial;
-mod error;
-mod keeper;
+mod connector;
 mod links;
-mod no_shards;
 mod seeds;
 
-pub use error::{ConnectError, ConnectFailure};
+pub use dial::{ConnectError, ConnectFailure};
 
+use connector::Keeper;
 use crate::metrics::RouterMetrics;
-use crate::options::RouterOptions;
-use crate::peer::{SharedSettings, decode_settings};
-use crate::router::Router;
-use crate::tls::Tls;
+use crate::router::{Router, RouterOptions};
+use crate::transport::{SharedSettings, decode_settings};
+use crate::transport::tls::Tls;
 use flotilla_shard::{Budget, FORMAT_WITH_CLIENTS, GroupId, META_GROUP, NodeId, supervise};
-use keeper::Keeper;
-use links::Links;
-use no_shards::NoShards;
+use links::{Links, NoShards};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -13,9 +13,9 @@
 //! What is absent: the table of positions, which the server for Redis clients keeps.
 
 use crate::core::RouterCore;
-pub use crate::forward::questions::Positions;
-use crate::forward::questions::Topic;
-use crate::peer::PeerMessage;
+pub use crate::cluster::rpc::Positions;
+use crate::cluster::rpc::Topic;
+use crate::transport::PeerMessage;
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::NodeId;

@@ -3,9 +3,9 @@
 //! Invariant: the meta group decides; the copies of the nodes only follow.
 
 use crate::error::RouteError;
-use crate::peer::PeerMessage;
+use crate::transport::PeerMessage;
 use crate::router::Router;
-use crate::users::UserList;
+use crate::metadata::user_list::UserList;
 use bytes::Bytes;
 use flotilla_shard::{Answer, Expect, Expiry, Operation, Reader, Write, WriteOutcome};
 use futures_util::future::select;

@@ -154,13 +154,13 @@ impl BootstrapState {
 }
 
 /// Decodes a string.
-pub(super) fn text(input: &mut Reader) -> Result<String, DecodeError> {
+pub(crate) fn text(input: &mut Reader) -> Result<String, DecodeError> {
     String::from_utf8(input.bytes()?.to_vec()).map_err(|_| DecodeError("a name is not UTF-8"))
 }
 
 /// Decodes split keys: strictly ascending, none empty. Copied, so that they do not keep the buffer in
 /// memory.
-pub(super) fn split_keys(input: &mut Reader) -> Result<Vec<Bytes>, DecodeError> {
+pub(crate) fn split_keys(input: &mut Reader) -> Result<Vec<Bytes>, DecodeError> {
     let count = input.count(5)?;
     let mut keys: Vec<Bytes> = Vec::with_capacity(count);
     for _ in 0..count {

@@ -2,10 +2,10 @@
 //!
 //! Invariant: only newer values replace older ones, so late and repeated messages do no harm.
 
-use super::NodeList;
-use super::survey::Survey;
-use crate::groups::GroupList;
-use crate::users::Users;
+use super::node_list::NodeList;
+use super::load_stats::Survey;
+use crate::metadata::group_list::GroupList;
+use crate::metadata::user_list::Users;
 use arc_swap::ArcSwapOption;
 use flotilla_shard::{Descriptor, Epoch, Format, GroupId, NodeId, ReplicaId, ShardReport};
 use parking_lot::Mutex;

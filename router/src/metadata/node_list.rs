@@ -1,37 +1,16 @@
-//! The nodes of a cluster: which there are, where they are, and what is to become of them.
+//! The list of a cluster's nodes: their ids, addresses and membership states.
 //!
-//! The [`NodeList`] is a single value. Group 0 holds it, every node keeps the newest one that it has
-//! seen, and nodes pass it on to each other. So each node can reach all others without group 0.
+//! The [`NodeList`] is one row of the meta group (Raft group 0). Every node keeps the newest version that it has seen and
+//! passes it on to its peers, so nodes can find each other while the meta group is unavailable.
 //!
 //! Invariants:
 //!
-//! * A node's id is never given to another data directory.
-//! * Of two lists of a cluster the one with the higher version is newer; they are never merged.
+//! * A node id is never reused for another data directory.
+//! * Of two lists of a cluster, the one with the higher version is newer. Lists are never merged.
 //!
-//! `changes` holds what operators and joining nodes can do to a list, `placement` decides where replicas
-//! should be, and `progress` shows how far they are from there. `view` collects what a node knows about
-//! the cluster.
-//!
-//! For automatic placement each node measures its shards (`meter`) and sends `figures` to all others, which collect
-//! them (`survey`) and note who stays away (`absence`). `policy` has the thresholds, `order` what leaders are sent.
-//!
-//! What is absent: the disk.
+//! What is absent: the changes that are allowed (`cluster/membership`), and storing the list on disk.
 
-pub mod absence;
-pub mod changes;
-pub mod figures;
-pub mod meter;
-pub mod order;
-pub mod placement;
-pub mod policy;
-pub mod progress;
-pub mod survey;
-pub mod view;
 
-pub use changes::{ChangeRefused, Facts};
-pub use placement::{PlanView, plan, settled};
-pub use progress::{NodeProgress, Progress, Remaining, Waiting};
-pub use view::ClusterView;
 
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, GroupId, NodeId, Reader, Writer};

@@ -8,7 +8,7 @@
 //! * Of two lists the one with the higher version is newer; they are never merged.
 //! * A node that does not know the list accepts no login: a missing list never means that there are no users.
 //!
-//! What is absent: changing the list ([`change_users`](crate::change_users)), the meaning of the rules (see the servers), and
+//! What is absent: changing the list ([`change_users`](crate::cluster::users)), the meaning of the rules (see the servers), and
 //! the disk.
 
 use bytes::{Bytes, BytesMut};

@@ -4,9 +4,9 @@
 
 use crate::core::RouterCore;
 use crate::error::RouteError;
-use crate::forward::table::Sent;
+use crate::route::forwarding::Sent;
 use crate::metrics::Outcome;
-use crate::peer::{ForwardedRequest, PeerMessage};
+use crate::transport::{ForwardedRequest, PeerMessage};
 use flotilla_shard::request::OperationKind;
 use flotilla_shard::{
     Admission, Answer, Consistency, Epoch, GroupId, NodeId, Operation, Origin, Permit, Refusal,

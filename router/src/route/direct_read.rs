@@ -5,9 +5,9 @@
 //! What is absent: when a replica allows it (`flotilla_shard`'s grants).
 
 use crate::metrics::Outcome;
-use crate::route::locate::{Located, locate};
+use crate::route::map::{Located, locate};
 use crate::router::Router;
-use crate::scan::{Page, PageOptions, remaining};
+use crate::route::scan::{Page, PageOptions, remaining};
 use flotilla_shard::{Answer, Consistency, KeyRange, Operation};
 use std::sync::atomic::Ordering;
 

@@ -1,7 +1,7 @@
 //! The map from keys to shards, as known to this node.
 //!
 //! A [`RangeMap`] is immutable: readers hold a whole map, and an update builds a new one that replaces it.
-//! Look-ups neither lock nor allocate.
+//! Look-ups neither lock nor allocate. [`locate`] finds the shard that holds all keys of an operation.
 //!
 //! Invariants:
 //!
@@ -15,7 +15,9 @@
 //! What is absent: leaders (see [`crate::route::leaders`]) and the source of descriptors.
 
 use bytes::Bytes;
-use flotilla_shard::{Descriptor, KeyRange};
+use flotilla_shard::{Descriptor, KeyRange, Operation};
+use flotilla_shard::pages::is_alias;
+use flotilla_shard::request::Target;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -275,6 +277,56 @@ fn push(pieces: &mut Vec<Piece>, range: KeyRange, owner: &Arc<Descriptor>) {
         return;
     }
     pieces.push(Piece { range, descriptor: owner.clone() });
+}
+
+/// Result of [`locate`]: one piece with all keys, keys in several pieces, or keys that the map does not
+/// cover.
+pub(crate) enum Located<'a> {
+    In(&'a Piece),
+    Across,
+    Unknown,
+}
+
+/// Finds the piece of `map` that holds all keys of `operation`.
+pub(crate) fn locate<'a>(map: &'a RangeMap, operation: &Operation) -> Located<'a> {
+    let mut spot = Spot { map, found: None };
+    match operation.target() {
+        Target::Keys(keys) => keys.iter().for_each(|key| spot.key(key)),
+        // The anchor of a transaction. A border may lie between a key and its alias.
+        Target::Range(range) if operation.is_write() && is_alias(&range.start) => {
+            spot.key(&range.start);
+        }
+        Target::Range(range) => {
+            return match map.lookup_bound(&range.start) {
+                Some(piece) if piece.range.covers(range) => Located::In(piece),
+                Some(_) => Located::Across,
+                None => Located::Unknown,
+            };
+        }
+        Target::Write(write) => write.for_each_key(|key| spot.key(key)),
+    }
+    // An operation without keys can run on any shard.
+    spot.found.or_else(|| map.pieces().first().map(Located::In)).unwrap_or(Located::Unknown)
+}
+
+/// Collects the piece that holds all keys seen so far.
+struct Spot<'a> {
+    map: &'a RangeMap,
+    found: Option<Located<'a>>,
+}
+
+impl Spot<'_> {
+    fn key(&mut self, key: &[u8]) {
+        match &self.found {
+            None => {
+                self.found = Some(self.map.lookup(key).map_or(Located::Unknown, Located::In));
+            }
+            Some(Located::In(piece)) if !piece.range.contains(key) => {
+                self.found = Some(Located::Across);
+            }
+            Some(_) => {}
+        }
+    }
 }
 
 #[cfg(test)]

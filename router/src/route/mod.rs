@@ -1,18 +1,31 @@
-//! Routes one request: finds its shard and the shard's leader, sends it, and retries until the deadline.
+//! The data path: takes an operation to the leader of its shard, and retries until the deadline.
 //!
-//! * [`pending`] drives one request; its page has the rules for retries.
-//! * [`target`] chooses the replica of each attempt. For that, [`locate`] finds the shard of the keys in a
-//!   [`map`] of ranges, and [`leaders`] caches the leaders that other nodes reported. [`attempt`] builds the
-//!   attempt.
-//! * [`session`] names writes, so that a shard recognizes a repetition.
-//! * [`in_flight`] counts requests that have not ended; `timing` records the slow ones.
+//! One request:
+//!
+//! * `pending` drives it from start to result. Its page has the rules for retries.
+//! * `target` chooses the replica for each attempt, from the `map` of key ranges and the cached `leaders`.
+//! * `attempt` reserves memory and builds the attempt. `forwarding` tracks attempts that were sent to other nodes.
+//! * `session` gives each write a session and a sequence number, which makes retries idempotent.
+//! * `in_flight` counts the requests that have not ended, and `timing` records the slow ones.
+//! * `direct_read` bypasses all this for reads that a leader in this process can serve under its lease.
+//!
+//! Several shards:
+//!
+//! * `scan` reads ranges and sets of keys, [`watch`] follows their changes, and [`transaction`] writes them atomically.
+//! * `ownership` tells which shard has which keys, and which keys are between two shards.
 
 pub(crate) mod attempt;
+mod direct_read;
+pub(crate) mod forwarding;
 pub(crate) mod in_flight;
 pub(crate) mod leaders;
-pub(crate) mod locate;
 pub(crate) mod map;
+mod ownership;
 pub(crate) mod pending;
+pub(crate) mod scan;
 pub(crate) mod session;
-pub(crate) mod target;
+mod target;
 mod timing;
+pub mod transaction;
+pub mod watch;
+

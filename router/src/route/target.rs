@@ -13,7 +13,7 @@ use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::Cause;
 use crate::route::attempt::Terms;
-use crate::route::locate::{Located, locate};
+use crate::route::map::{Located, locate};
 use flotilla_shard::{Consistency, Descriptor, Epoch, GroupId, NodeId, Operation};
 use std::sync::atomic::Ordering;
 

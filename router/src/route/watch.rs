@@ -15,7 +15,7 @@ use crate::error::RouteError;
 use crate::route::map::RangeMap;
 use crate::route::pending::Pending;
 use crate::router::Router;
-use crate::scan::{gather, unexpected};
+use crate::route::scan::{gather, unexpected};
 use bytes::Bytes;
 use flotilla_shard::machine::WATCHED_FOR_MS;
 use flotilla_shard::{

@@ -2,13 +2,12 @@
 //!
 //! There may be several passwords, so that programs can move to a new one at their own pace.
 //!
-//! What is absent: users with different rights ([`users`](crate::users)), and the file with the passwords.
+//! What is absent: users with different rights ([`users`](crate::metadata::user_list)), and the file with the passwords.
 
-use crate::tls::Tls;
 use arc_swap::ArcSwap;
+use crate::transport::tls::Tls;
 use ring::digest::{SHA256, digest};
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -6,8 +6,8 @@
 //! What is absent: the change of the node list, which is a write to group 0.
 
 use super::wire::handshake::{HandshakeRefusal, RefusalReason};
-use crate::bootstrap::BootstrapRecord;
-use crate::nodes::NodeList;
+use crate::metadata::bootstrap_record::BootstrapRecord;
+use crate::metadata::node_list::NodeList;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, Format, NodeId, Reader, Writer};
 use std::fmt;

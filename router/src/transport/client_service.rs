@@ -1,11 +1,11 @@
 //! What a node offers to clients without data: who gets in, what they may ask, and what they learn about the cluster.
 //!
-//! What is absent: their connections (`tcp/clients.rs`), and the client itself ([`crate::client`]).
+//! What is absent: their connections (`tcp/client_connection.rs`), and the client itself ([`crate::client`]).
 
 use super::wire::handshake::HandshakeRefusal;
 use super::wire::message::{ForwardedRequest, PeerMessage};
-use crate::groups;
-use crate::nodes::NodeList;
+use crate::metadata::group_list;
+use crate::metadata::node_list::NodeList;
 use flotilla_shard::{
     Budget, Format, GroupId, HandoverQuery, META_GROUP, Operation, ShardReport, Write,
 };
@@ -75,7 +75,7 @@ impl Layout {
 /// nodes; of it a client reads only which shards have ended.
 pub(super) fn is_for_clients(request: &ForwardedRequest) -> bool {
     match &request.operation {
-        Operation::Get { key } if request.group == META_GROUP => *key == groups::ROW,
+        Operation::Get { key } if request.group == META_GROUP => *key == group_list::ROW,
         _ if request.group == META_GROUP => false,
         Operation::Handover(query) => matches!(query, HandoverQuery::State),
         Operation::Write(write) => !matches!(

@@ -10,9 +10,9 @@
 
 use super::admission::{JoinAnswer, JoinRequest, is_unspecified};
 use super::wire::handshake::{HandshakeError, Kind, RefusalReason, read_greeting, write_greeting};
-use crate::bootstrap::VIEW_BYTES_MAX;
-use crate::sockets::dial;
-use crate::tls::{Stream, Tls};
+use crate::transport::wire::bootstrap_view::VIEW_BYTES_MAX;
+use crate::transport::sockets::dial;
+use crate::transport::tls::{Stream, Tls};
 use flotilla_shard::NodeId;
 use std::io;
 use std::net::{IpAddr, SocketAddr};

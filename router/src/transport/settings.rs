@@ -6,7 +6,7 @@
 //! What is absent: which settings these are (the engine's).
 
 use super::wire::handshake::{HandshakeError, Kind, read_greeting, write_greeting};
-use crate::tls::Tls;
+use crate::transport::tls::Tls;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, FRAMES_NEWEST, Reader, Writer};
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@
 //! lanes. The slot breaks this cycle. Until it is filled, which never happens on a single node, it refuses
 //! all messages.
 
-use crate::peer::{PeerMessage, SendReport, Transport};
+use crate::transport::{PeerMessage, SendReport, Transport};
 use flotilla_shard::{Format, NodeId, OutboundMessage, Outbox};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -11,7 +11,7 @@
 //! Invariant: a start is stored durably before any message of its node is accepted. If that fails, the node
 //! is accepted all the same, and its start is known only until this process ends.
 //!
-//! What is absent: which of two living starts is the real one (`tcp/rivals`); the files (see the engine); and
+//! What is absent: which of two living starts is the real one (`tcp/duplicate_node.rs`); the files (see the engine); and
 //! copies that were taken while the directory was in use. Replicas on such a copy detect it by the messages of
 //! their leaders: see `replica/messages.rs` in the shard crate.
 

@@ -6,12 +6,10 @@
 
 use super::check::{check_options, check_record, describe_shards, list, other_addresses};
 use super::error::BootstrapError;
-use super::view::View;
-use super::{
-    BootstrapNode, BootstrapOptions, BootstrapRecord, BootstrapState, BootstrapStore,
-    FORMAT_VERSION,
-};
-use crate::peer::node_name;
+use crate::transport::wire::bootstrap_view::View;
+use crate::metadata::bootstrap_record::{BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION};
+use super::{BootstrapOptions, BootstrapStore};
+use crate::transport::node_name;
 use bytes::Bytes;
 use flotilla_shard::NodeId;
 use std::collections::BTreeMap;

@@ -1,17 +1,12 @@
 //! The bootstrap over the network: nodes exchange views until all have committed.
 
-use super::agreement::{Agreement, Learned, Source};
-use super::error::BootstrapError;
-use super::view::{View, ViewError, view_bytes_max};
-use super::{BootstrapOptions, BootstrapRecord, BootstrapStore, FORMAT_VERSION, VIEW_BYTES_MAX};
-use crate::lobby::{Displaced, Lobby, Seat};
-use crate::peer::{
-    HandshakeError, HandshakeRefusal, Kind, RefusalReason, node_name, read_greeting, refusal_for,
-    refuse, without_tls, write_greeting, wrong_certificate,
-};
-use crate::sockets::Port;
-use crate::tls::{Callers, Stream, Tls};
 use bytes::Bytes;
+use crate::metadata::bootstrap_record::{BootstrapRecord, FORMAT_VERSION};
+use crate::transport::{HandshakeError, HandshakeRefusal, Kind, RefusalReason, node_name, read_greeting, refusal_for, refuse, without_tls, write_greeting, wrong_certificate};
+use crate::transport::lobby::{Displaced, Lobby, Seat};
+use crate::transport::sockets::Port;
+use crate::transport::tls::{Callers, Stream, Tls};
+use crate::transport::wire::bootstrap_view::{VIEW_BYTES_MAX, View, ViewError, view_bytes_max};
 use flotilla_shard::{FRAMES_NEWEST, NodeId};
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -19,6 +14,9 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use super::{BootstrapOptions, BootstrapStore};
+use super::agreement::{Agreement, Learned, Source};
+use super::error::BootstrapError;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};

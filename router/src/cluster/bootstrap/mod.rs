@@ -14,9 +14,8 @@
 //! | file or folder | subject |
 //! | --- | --- |
 //! | `agreement`, `check` | one node's decisions, without the network |
-//! | `record` | the result, and the state of a node's directory |
-//! | `exchange`, `view` | the views that nodes exchange |
-//! | `who` | which node answers at an address |
+//! | `exchange` | sending and receiving views |
+//! | `probe` | which node answers at an address |
 //! | `error` | why a node cannot join |
 //!
 //! Invariants:
@@ -31,18 +30,15 @@ mod agreement;
 mod check;
 mod error;
 mod exchange;
-mod record;
-mod view;
-mod who;
+mod probe;
 
+pub use crate::metadata::bootstrap_record::{BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION};
 pub use check::check_options;
 pub use error::BootstrapError;
 pub use exchange::agree;
-pub use record::{BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION};
-pub(crate) use view::{VIEW_BYTES_MAX, View, view_bytes_max};
-pub use who::{Answering, Found, who_answers};
+pub use probe::{Answering, Found, who_answers};
 
-use crate::tls::Tls;
+use crate::transport::tls::Tls;
 use bytes::Bytes;
 use flotilla_shard::NodeId;
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
 //! Finds out which node answers at an address, with the views that all releases exchange.
 
 use super::exchange::exchange_over;
-use super::view::View;
-use super::{BootstrapRecord, BootstrapState};
-use crate::peer::is_oneself;
-use crate::tls::Tls;
+use crate::transport::wire::bootstrap_view::View;
+use crate::metadata::bootstrap_record::{BootstrapRecord, BootstrapState};
+use crate::transport::is_oneself;
+use crate::transport::tls::Tls;
 use flotilla_shard::NodeId;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};

@@ -2,8 +2,8 @@
 
 use super::AsideOutcome;
 use super::wire::{Look, Question, is_question};
-use crate::groups::GroupList;
-use crate::peer::golden::{NUMBER, node_list, replica, shard_report};
+use crate::metadata::group_list::GroupList;
+use crate::transport::golden::{NUMBER, node_list, replica, shard_report};
 use flotilla_shard::raft::{Index, Position, Term};
 use flotilla_shard::survivors::{Condition, GoOnAlone, Survivor};
 use flotilla_shard::{GroupId, NodeId, ReplicaId, ReplicaNews, ReplicaNote};
@@ -102,7 +102,7 @@ fn aside_outcomes() -> Samples<AsideOutcome> {
 #[test]
 fn questions_and_answers_keep_their_bytes() {
     assert!(questions().values().all(|question| is_question(&question.encode())));
-    golden::check(env!("CARGO_MANIFEST_DIR"), "src/recovering/golden.txt", |file| {
+    golden::check(env!("CARGO_MANIFEST_DIR"), "src/cluster/forced_recovery/golden.txt", |file| {
         file.codec("question", questions(), Question::encode, Question::decode).tag_at(0);
         file.codec("look", looks(), Look::encode, Look::decode);
         file.codec("aside", aside_outcomes(), AsideOutcome::encode, AsideOutcome::decode).tag_at(0);

@@ -1,10 +1,10 @@
-//! A node's answers when others are lost for good.
+//! Serves the RPC requests of a forced recovery on a surviving node.
 //!
-//! Its replicas describe themselves on their lanes, so an answer may take a moment. It leaves when the last one has.
+//! Replicas describe themselves on their own threads, so an inventory is sent later, when the last of them has done so.
 
 use super::wire::{Look, Question, is_question};
 use crate::core::RouterCore;
-use crate::peer::PeerMessage;
+use crate::transport::PeerMessage;
 use bytes::Bytes;
 use flotilla_shard::effects::Event;
 use flotilla_shard::survivors::Survivor;

@@ -4,7 +4,7 @@
 //! a key, the one with the higher version has got them later, and keeps them. What nodes have only heard of a shard never
 //! takes a key from a copy: there are no rows behind it.
 //!
-//! What is absent: the steps that make it so (`mending`).
+//! What is absent: the steps that make it so (`range_repair`).
 
 use crate::route::map::RangeMap;
 use flotilla_shard::{Descriptor, GroupId, KeyRange};
@@ -57,11 +57,11 @@ pub(super) mod tests {
     use bytes::Bytes;
     use flotilla_shard::Epoch;
 
-    pub(in crate::recovering) fn range(start: &'static str, end: &'static str) -> KeyRange {
+    pub(in crate::cluster::forced_recovery) fn range(start: &'static str, end: &'static str) -> KeyRange {
         KeyRange::new(start, (!end.is_empty()).then(|| Bytes::from(end)))
     }
 
-    pub(in crate::recovering) fn shard(group: u64, version: u64, range: KeyRange) -> Descriptor {
+    pub(in crate::cluster::forced_recovery) fn shard(group: u64, version: u64, range: KeyRange) -> Descriptor {
         let epoch = Epoch { version, ..Epoch::FIRST };
         Descriptor { group: GroupId(group), range, epoch, replicas: Vec::new() }
     }

@@ -1,46 +1,51 @@
-//! Shards that have lost most of their voters for good go on with what is left of them.
+//! Forced recovery from quorum loss: shards that have lost most of their voters for good continue with a surviving replica.
 //!
-//! An operator names the lost nodes. One of the others asks all that are left for their replicas ([`wire`]), chooses
-//! the one that goes on for each shard without a majority ([`plan`]), and orders that. Each shard is decided by a single
-//! durable step of one replica: whatever dies meanwhile, the same command can be repeated.
+//! An operator names the lost nodes. The node that receives the command coordinates the recovery, in this file. It asks all
+//! surviving nodes for an inventory of their replicas, chooses one replica for each shard without a quorum, and orders that
+//! replica to become the only voter. One durable step of one replica decides each shard, so the command can be repeated
+//! after any crash.
 //!
-//! Copies may have missed splits and merges: [`division`] says which shard has which keys then, [`mending`] makes it so, and
-//! [`aside`] keeps the rows that this deletes.
+//! | file | subject |
+//! | --- | --- |
+//! | [`plan`] | what becomes of each shard, as a pure function of the inventories |
+//! | `wire`, `handler` | the RPC requests, and how a surviving node serves them |
+//! | `node_state` | which nodes this node has fenced off, and which coordinator it obeys |
+//! | `key_ownership`, `range_repair` | replicas may have missed splits and merges: who owns each key, and the steps to get there |
+//! | `set_aside` | saving the rows that the repair of the ranges deletes |
 //!
 //! Invariants:
 //!
-//! * A node that was asked listens to none of the named ones for a while ([`prepared`]), so that these cannot form
-//!   a majority with it before the list of nodes excludes them. A question that leads to no order is withdrawn.
-//! * An order counts only if no later question was asked to the same node. So two operators do not have two replicas of
-//!   one shard go on.
-//! * No handover goes on from that question until the ranges fit together again.
-//! * Shards with a majority keep their members.
+//! * A node that is prepared for a recovery ignores the lost nodes for a while, so that they cannot form a quorum with it
+//!   before the node list excludes them. A preparation that leads to no order is withdrawn.
+//! * A node obeys an order only if it carries the token of the node's latest preparation. So two operators cannot make
+//!   two different replicas of one shard continue.
+//! * No handover makes progress from the preparation until the ranges are repaired.
+//! * Shards that have a quorum keep their members.
 //!
-//! What is absent: excluding the lost nodes for good, which is a change of the list of nodes.
+//! What is absent: excluding the lost nodes permanently, which is a change of the node list.
 
-mod answer;
-mod aside;
-mod aside_writer;
-mod division;
 mod error;
 #[cfg(test)]
 mod golden;
-mod mending;
+mod handler;
+mod key_ownership;
+mod node_state;
 pub mod plan;
-mod prepared;
+mod range_repair;
+mod set_aside;
 mod wire;
 
-pub use aside::SetAside;
-pub use aside_writer::{AsideOutcome, AsideWriter};
 pub use error::RecoveringError;
-pub use mending::Mended;
+pub(crate) use handler::RecoveryHandler;
+pub(crate) use node_state::Prepared;
 pub use plan::{Fate, LeftShard, Plan};
-pub(crate) use prepared::Prepared;
+pub use range_repair::Mended;
+pub use set_aside::{AsideOutcome, AsideWriter, SetAside};
 
 use crate::core::RouterCore;
-use crate::forward::questions::Topic;
-use crate::nodes::{ListedNode, NodeList};
-use crate::peer::PeerMessage;
+use crate::cluster::rpc::Topic;
+use crate::metadata::node_list::{ListedNode, NodeList};
+use crate::transport::PeerMessage;
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::long_wait::LongWait;

@@ -1,4 +1,4 @@
-//! What a node has promised to those who have shards go on without lost nodes, and what it remembers for them.
+//! A node's state during a forced recovery: which nodes it has fenced off, and which coordinator it obeys.
 
 use super::{AsideWriter, Plan};
 use arc_swap::ArcSwapOption;

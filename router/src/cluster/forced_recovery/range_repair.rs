@@ -1,21 +1,21 @@
-//! After a lost majority a shard may have forgotten steps of handovers on which its neighbours have relied. Then some keys
-//! are in two ranges, or in none, and other nodes know versions of its range that it has never had.
+//! Makes the key ranges of the shards fit together again after a forced recovery.
 //!
-//! Mending ends all handovers where they are, and gives each shard the keys that [`divide`] finds for it, at a version that
-//! no node knows yet.
+//! A recovered shard may have lost steps of handovers on which its neighbours have relied. Some keys are then in two ranges
+//! or in none, and other nodes know versions of its range that it has never had. The repair ends all handovers where they
+//! are. It then assigns each shard the keys that [`divide`] computes for it, at a version higher than any node knows.
 //!
 //! Invariants:
 //!
-//! * Ranges are compared only if they were all true at one moment, at which no shard took keys.
-//! * Each step names the version that it was decided for, so nothing is decided twice.
-//! * A shard gets keys only after all others have lost them.
+//! * Ranges are compared only if they were all current at one moment, at which no shard was taking keys.
+//! * Each step carries the version of the range for which it was decided, so it takes effect at most once.
+//! * A shard gains keys only after all other shards have lost them.
 //! * Rows are set aside before a step deletes them.
 
-use super::division::{Holding, beside, divide};
+use super::key_ownership::{Holding, beside, divide};
 use super::wire::Question;
 use super::{Fate, LeftShard, Plan, RecoveringError, Remains, SetAside};
 use crate::error::RouteError;
-use crate::restore::RestoreError;
+use crate::backup::restore::RestoreError;
 use crate::router::Router;
 use flotilla_shard::survivors::{Condition, SKIPPED};
 use flotilla_shard::{
@@ -346,7 +346,7 @@ fn fill_gaps(shards: &mut [(&HandoverState, KeyRange)]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recovering::division::tests::{range, shard};
+    use crate::cluster::forced_recovery::key_ownership::tests::{range, shard};
     use flotilla_shard::{Handover, Members, ShardReport};
 
     const SKIPPED_TO: u64 = 1000;

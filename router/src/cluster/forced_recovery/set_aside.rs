@@ -5,16 +5,16 @@
 //!
 //! What is absent: the file, which the engine writes.
 
-use super::aside_writer::{AsideOutcome, AsideWriter};
-use super::error::RecoveringError;
-use super::wire::Question;
+use bytes::{Bytes, BytesMut};
 use crate::core::RouterCore;
 use crate::router::Router;
-use bytes::Bytes;
+use flotilla_shard::{DecodeError, GroupId, KeyRange, NodeId, Reader, Writer};
 use flotilla_shard::effects::Event;
-use flotilla_shard::{GroupId, KeyRange, NodeId};
+use flotilla_shard::survivors::PinnedCopy;
 use std::sync::Arc;
 use std::time::Instant;
+use super::error::RecoveringError;
+use super::wire::Question;
 use tokio::sync::oneshot;
 
 /// Rows that a copy has given up.
@@ -81,5 +81,53 @@ impl RouterCore {
             let ended = |_| AsideOutcome::Failed("its replica has ended".to_owned());
             respond(outcome.unwrap_or_else(ended).encode());
         });
+    }
+}
+
+/// Stores rows durably outside of the shards.
+pub trait AsideWriter: Send + Sync {
+    /// Begins to write `rows`, without blocking. The same rows may be passed again.
+    fn write(&self, rows: PinnedCopy) -> oneshot::Receiver<AsideOutcome>;
+}
+
+/// What has become of rows that were to be set aside.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AsideOutcome {
+    /// There were none.
+    Empty,
+    /// They are in the file with this path.
+    Written(String),
+    /// They are damaged, and cannot be read.
+    Damaged,
+    /// They could not be written, for this reason.
+    Failed(String),
+}
+
+impl AsideOutcome {
+    pub(super) fn encode(&self) -> Bytes {
+        let (kind, text) = match self {
+            AsideOutcome::Empty => (1, ""),
+            AsideOutcome::Written(file) => (2, &file[..]),
+            AsideOutcome::Damaged => (3, ""),
+            AsideOutcome::Failed(reason) => (4, &reason[..]),
+        };
+        let mut buffer = BytesMut::new();
+        let mut out = Writer::new(&mut buffer);
+        out.u8(kind);
+        out.bytes(text.as_bytes());
+        buffer.freeze()
+    }
+
+    pub(super) fn decode(bytes: Bytes) -> Result<AsideOutcome, DecodeError> {
+        let mut input = Reader::new(bytes);
+        let (kind, text) = (input.u8()?, String::from_utf8_lossy(&input.bytes()?).into_owned());
+        input.finish()?;
+        Ok(match kind {
+            1 => AsideOutcome::Empty,
+            2 => AsideOutcome::Written(text),
+            3 => AsideOutcome::Damaged,
+            4 => AsideOutcome::Failed(text),
+            _ => return Err(DecodeError("unknown outcome of setting rows aside")),
+        })
     }
 }

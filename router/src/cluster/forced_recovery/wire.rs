@@ -1,10 +1,10 @@
-//! What nodes ask each other when others are lost for good, as bytes.
+//! The requests and responses of a forced recovery, and their encoding.
 //!
-//! They travel as questions of servers do ([`questions`](crate::questions)). A release that does not know them answers
-//! with nothing.
+//! They are sent as RPCs of [`Topic::Recovery`](crate::cluster::rpc::Topic::Recovery). A release that does not know a
+//! request sends an empty response.
 
-use crate::groups::GroupList;
-use crate::nodes::NodeList;
+use crate::metadata::group_list::GroupList;
+use crate::metadata::node_list::NodeList;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::survivors::{GoOnAlone, Survivor};
 use flotilla_shard::{

@@ -15,7 +15,7 @@
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::HandoverEnd;
-use crate::peer::PeerMessage;
+use crate::transport::PeerMessage;
 use crate::route::pending::Pending;
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::pages::{self, PageId};

@@ -4,7 +4,7 @@
 
 use crate::core::RouterCore;
 use crate::error::RouteError;
-use crate::groups::{GroupList, ROW};
+use crate::metadata::group_list::{GroupList, ROW};
 use crate::route::pending::Pending;
 use bytes::BytesMut;
 use flotilla_shard::{

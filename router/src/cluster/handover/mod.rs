@@ -1,32 +1,28 @@
-//! Shards split and merge by handing keys over to a neighbour: see [`HandoverStep`].
+//! Splits and merges. Both are a *handover*: one shard, the giver, passes keys to a neighbouring shard, the taker.
 //!
-//! A split founds a group without keys on this node, which gets its copies like any other shard and then takes the upper
-//! part. A merge hands over all keys, and the emptied group ends. The caller only has the taker expect them, and waits.
+//! A split creates a Raft group without keys on this node. The group gets its replicas like any other shard, and then takes
+//! the upper part of the keys. In a merge the taker gets all keys, and the giver's group ends. The caller only tells the
+//! taker to expect the keys and then waits: the taker's leader drives the protocol, which [`HandoverStep`] documents.
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `asking` | requests to a group, whatever keys it has |
-//! | `taking` | the steps, on the node that leads the taker |
-//! | `numbers` | new groups, and those that have ended |
-//! | `ended` | when the replicas of those are deleted |
+//! | `driver` | the steps of a handover, on the node that leads the taker |
+//! | `requests` | requests that are addressed to a group, and not to a key |
+//! | `group_ids` | allocating ids of groups, and recording the groups that have ended |
+//! | `replica_cleanup` | deleting the replicas of ended groups |
 //!
-//! What is absent: when shards should split or merge (the planner's, or an operator's).
+//! What is absent: when shards should split or merge. The planner or an operator decides that.
 
-mod asking;
-mod ended;
-mod numbers;
-mod taking;
+pub(crate) mod driver;
+pub(super) mod group_ids;
+mod replica_cleanup;
+pub(super) mod requests;
 
+use bytes::Bytes;
 use crate::error::RouteError;
 use crate::router::Router;
-use bytes::Bytes;
+use flotilla_shard::{Descriptor, Epoch, FORMAT_WITH_SPLITS, GroupId, Handover, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, NodeId, ReplicaDescriptor, ReplicaId};
 use flotilla_shard::effects::Event;
-use flotilla_shard::{
-    Descriptor, Epoch, FORMAT_WITH_SPLITS, GroupId, Handover, HandoverAnswer, HandoverOutcome,
-    HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, META_GROUP, Members,
-    NodeId, Operation, ReplicaDescriptor, ReplicaId, ShardReport,
-};
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// How often a caller looks whether its handover has ended.
@@ -38,8 +34,6 @@ const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a split waits for nodes that may just be connecting.
 const CONNECTING_MAX: Duration = Duration::from_secs(3);
 
-/// A handover that goes on changes the map more often.
-const STRANDED_AFTER: Duration = Duration::from_secs(3);
 
 /// Where a shard is split.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -213,58 +207,9 @@ impl Router {
         Ok(core.state_of(&known, deadline).await?)
     }
 
-    /// The shards that this node knows of.
-    pub fn known_shards(&self) -> Vec<ShardReport> {
-        let core = &self.core;
-        core.refresh();
-        let mut shards = core.cluster.shards();
-        let map = self.map();
-        for descriptor in map.pieces().iter().map(|piece| Descriptor::clone(&piece.descriptor)) {
-            if shards.get(&descriptor.group).is_none_or(|it| it.descriptor.epoch < descriptor.epoch)
-            {
-                let members = Members::of_voters(descriptor.replicas.clone());
-                shards.insert(descriptor.group, ShardReport { descriptor, members });
-            }
-        }
-        shards.retain(|group, _| *group != META_GROUP && !core.cluster.has_ended(*group));
-        shards.into_values().collect()
-    }
 
-    /// The keys that have left a shard, and of which no other one has said that it has them.
-    pub fn unowned_keys(&self) -> Vec<KeyRange> {
-        let known = self.known_shards().into_iter().map(|shard| shard.descriptor);
-        let mut versions: BTreeMap<GroupId, u64> = BTreeMap::new();
-        for shard in known.chain(self.core.lanes.descriptors()) {
-            self.core.learn(vec![shard.clone()]);
-            let version = versions.entry(shard.group).or_default();
-            *version = shard.epoch.version.max(*version);
-        }
-        let is_outdated = |it: &Descriptor| {
-            versions.get(&it.group).is_none_or(|version| it.epoch.version < *version)
-        };
-        let map = self.map();
-        let unowned = map.pieces().iter().filter(|piece| is_outdated(&piece.descriptor));
-        unowned.map(|piece| piece.range.clone()).collect()
-    }
 
-    /// As [`Router::unowned_keys`], without those that are just on their way.
-    pub fn stranded_keys(&self) -> Vec<KeyRange> {
-        let (unowned, core) = (self.unowned_keys(), &self.core);
-        let is_still = core.environment.now() >= *core.map_changed_at.lock() + STRANDED_AFTER;
-        if is_still { unowned } else { Vec::new() }
-    }
 
-    /// The shard that has `key`, according to its leader.
-    ///
-    /// # Errors
-    ///
-    /// [`RouteError`] if it cannot be reached.
-    pub async fn shard_of(&self, key: &Bytes, deadline: Instant) -> Result<Descriptor, RouteError> {
-        // It is answered only if the map has the shard's present range.
-        self.start(Operation::Restoring { range: KeyRange::only(key) }, deadline).await?;
-        let shard = self.map().lookup_bound(key).map(|piece| Descriptor::clone(&piece.descriptor));
-        Ok(shard.expect("a key that was routed stays in the map"))
-    }
 
     /// The present descriptor of a shard that has keys and can take part in a handover.
     async fn idle_shard(

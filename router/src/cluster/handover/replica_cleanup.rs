@@ -4,7 +4,7 @@
 //! Invariant: such a replica is deleted only after other shards have served all its keys, and their replicas on this node
 //! have caught up with that. So a node that has replicas of all shards has every key throughout a merge.
 //!
-//! What is absent: the list of ended groups (`numbers`), and reviving one (`recovering`).
+//! What is absent: the list of ended groups (`group_ids`), and reviving one (`forced_recovery`).
 
 use crate::core::RouterCore;
 use crate::route::pending::Pending;

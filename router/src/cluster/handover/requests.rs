@@ -1,4 +1,4 @@
-//! Requests to the leader of a group, whatever keys it has. All of them may be repeated at will.
+//! Requests that are addressed to the leader of a group, whichever keys the group has. All of them are idempotent.
 
 use crate::core::RouterCore;
 use crate::error::RouteError;

@@ -1,6 +1,6 @@
 //! Why a change of a node list is refused, in words for operators.
 
-use crate::nodes::MemberState;
+use crate::metadata::node_list::MemberState;
 use flotilla_shard::NodeId;
 
 /// The most voters that a shard can be given.

@@ -8,16 +8,16 @@
 //! * Ids are given in ascending order. Removed nodes stay in the list, so no id is given twice.
 //! * A node that is lost or removed never returns.
 //!
-//! What is absent: moving replicas, which follows from the states (`placement`).
+//! What is absent: moving replicas, which follows from the states ([`planner`](super::planner)).
 
-mod refused;
+mod error;
 #[cfg(test)]
 mod tests;
 
-pub use refused::{COPIES_MAX, ChangeRefused};
+pub use crate::metadata::node_list::{ListedNode, META_GROUP, MemberState, NodeList};
+pub use error::{COPIES_MAX, ChangeRefused};
 
-use super::{ListedNode, META_GROUP, MemberState, NodeList};
-use crate::bootstrap::BootstrapRecord;
+use crate::metadata::bootstrap_record::BootstrapRecord;
 use flotilla_shard::{GroupId, NodeId, ReplicaDescriptor, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -251,7 +251,7 @@ fn copies_are_odd_and_may_wait_for_nodes() {
 
 #[test]
 fn a_bootstrapped_cluster_has_its_founders() {
-    use crate::bootstrap::{BootstrapNode, FORMAT_VERSION};
+    use crate::metadata::bootstrap_record::{BootstrapNode, FORMAT_VERSION};
     let node = |id: u64| BootstrapNode { incarnation: id, address: format!("host{id}:7") };
     let record = BootstrapRecord {
         format_version: FORMAT_VERSION,

@@ -5,9 +5,9 @@
 //! * A node is away only while no node that this one reaches has a connection to it.
 //! * No time counts while more than a third of the nodes are away: that is a failure of the network.
 //!
-//! What is absent: clocks, and replacing (`placement`).
+//! What is absent: clocks, and replacing (the repairs of the plan).
 
-use super::figures::NodeFigures;
+use crate::metadata::load_stats::NodeFigures;
 use flotilla_shard::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -8,14 +8,15 @@
 //! * A shard gets one step at most.
 //! * While placement is paused the plan has repairs only, and no node counts as dead.
 
-use super::outlook::{Outlook, Steady};
+use bytes::Bytes;
+use crate::cluster::planner::policy::Policy;
+use crate::metadata::load_stats::{Figures, ShardFigures};
+use crate::metadata::node_list::{MemberState, NodeList};
+use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
+use std::collections::{BTreeMap, BTreeSet};
+use super::{PlanView, Planner, Zones, leaders, ranges};
 use super::replicas::Spread;
 use super::step::{Action, Hold, Reason, Step};
-use super::zones::Zones;
-use super::{PlanView, Planner, leaders, ranges};
-use crate::nodes::{MemberState, NodeList};
-use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
-use std::collections::BTreeSet;
 
 /// Most shards that are repaired at the same time, unless there are more nodes.
 const REPAIRS_MAX: usize = 16;
@@ -151,4 +152,31 @@ impl<'v> Outlook<'v> {
         };
         Step { group: placement.group, action: Action::Place(placement), reason }
     }
+}
+
+/// The cluster at one moment. [`Outlook::steps`] makes the plan.
+#[derive(Clone, Copy, Debug)]
+pub struct Outlook<'v> {
+    /// Nodes and shards.
+    pub view: PlanView<'v>,
+    /// The leaders of the shards, as far as known.
+    pub leaders: &'v BTreeMap<GroupId, NodeId>,
+    /// Sizes, load and zones.
+    pub figures: &'v Figures,
+    /// The nodes that have been away for too long.
+    pub dead: &'v BTreeSet<NodeId>,
+    /// The borders between the shards of the bootstrap, in ascending order. No merge removes them.
+    pub borders: &'v [Bytes],
+    /// The thresholds.
+    pub policy: &'v Policy,
+    /// True if only repairs are wanted.
+    pub is_paused: bool,
+}
+
+/// A shard that needs no repair, whose nodes all respond, and whose figures are those of its present range.
+#[derive(Clone, Copy)]
+pub(super) struct Steady<'v> {
+    pub(super) report: &'v ShardReport,
+    pub(super) figures: &'v ShardFigures,
+    pub(super) leader: NodeId,
 }

@@ -6,9 +6,9 @@
 //! What is absent: shards that are not busy. Nodes return those to their preferred leaders without a plan.
 
 use super::Planner;
-use super::outlook::{Outlook, Steady};
+use super::balance::{Outlook, Steady};
 use super::step::{Action, Reason, Step};
-use crate::nodes::order::{Duty, Order};
+use crate::metadata::order::{Duty, Order};
 use flotilla_shard::NodeId;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

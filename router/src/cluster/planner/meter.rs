@@ -5,7 +5,7 @@
 //!
 //! What is absent: clocks, and sending the figures.
 
-use super::figures::{Declined, ShardFigures};
+use crate::metadata::load_stats::{Declined, ShardFigures};
 use super::policy::Policy;
 use flotilla_shard::{GroupId, ShardReading};
 use std::collections::BTreeMap;

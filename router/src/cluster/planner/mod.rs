@@ -1,36 +1,51 @@
-//! Decides on which nodes the replicas of each shard should be.
+//! The planner: decides where replicas and leaders belong, and which shards split or merge.
 //!
-//! [`plan`] depends only on what is there, not on earlier plans: it can be repeated, and another node can
-//! continue it. What a shard needs first comes first: to finish a move, to replace lost replicas, to
-//! empty draining nodes, to get missing copies, to lose surplus ones. Then joining nodes get their share.
+//! A plan is a pure function of the cluster's present state, not of earlier plans. So it can be recomputed at any time, and
+//! any node can take over planning.
+//!
+//! This file plans the *repairs* ([`plan`]). In order of urgency, they finish moves, replace lost replicas, empty draining
+//! nodes, add missing replicas, remove surplus ones, and give joining nodes their share. [`Outlook::steps`] adds the
+//! balancing by size, load and zone.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `balance` | the complete plan: repairs, then the steps of `ranges`, `leaders` and `replicas` |
+//! | `step`, `policy` | one step with its reason; the thresholds |
+//! | `meter`, `absence` | inputs: the load of each shard; the nodes that have been away for too long |
+//! | `progress` | how far the replicas are from where they belong, for operators |
 //!
 //! Invariants:
 //!
-//! * A plan never reduces the number of a shard's voters that respond, unless fewer copies are wanted.
-//! * Replicas move only to nodes that respond, and one at a time for each shard. Only new copies are
-//!   added together, so that the number of voters does not become even in between.
-//! * When no node is joining, draining or lost, and every shard has its copies, the plan is empty.
+//! * A plan never reduces the number of a shard's responding voters, unless fewer replicas are configured.
+//! * Replicas move only to nodes that respond, one at a time for each shard. Only new replicas are added together, so that
+//!   the number of voters is not even in between.
+//! * No repair is planned when no node is joining, draining or lost, and every shard has all its replicas.
 //!
-//! These are the *repairs*. [`Outlook`] adds what sizes, load and zones ask for.
-//!
-//! What is absent: the steps from one placement to the next (the shard's leader).
+//! What is absent: the Raft membership changes that carry a placement out. The shard's leader makes them.
 
+mod absence;
+mod balance;
 mod leaders;
-mod outlook;
+mod meter;
+mod policy;
+mod progress;
 mod ranges;
 mod replicas;
 mod step;
-mod whole;
-mod zones;
 
-pub use outlook::Outlook;
+pub use crate::metadata::load_stats::{Declined, Figures, NodeFigures, ShardFigures, Survey};
+pub use crate::metadata::order::{Duty, Order};
+pub use absence::Absences;
+pub use balance::Outlook;
+pub use meter::Meter;
+pub use policy::Policy;
+pub use progress::{NodeProgress, Progress, Remaining, Waiting};
 pub use step::{Action, Hold, Reason, Step};
 
-use super::changes::covers_all_keys;
-use super::{META_GROUP, MemberState, NodeList};
+use crate::metadata::node_list::{META_GROUP, MemberState, NodeList};
 use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
-use zones::Zones;
+use super::membership::covers_all_keys;
 
 /// The most voters of group 0, unless other shards have more.
 const META_VOTERS_MAX: usize = 5;
@@ -76,7 +91,7 @@ pub fn settled(view: &PlanView<'_>) -> Vec<NodeId> {
 
 /// Why a replica cannot leave its node now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
+enum Obstacle {
     /// Most of the shard's voters do not respond.
     NoMajority,
     /// Each node that responds has a replica of the shard, or is not to get any.
@@ -139,7 +154,7 @@ struct Wanted {
 }
 
 /// The view, prepared for looking at many shards.
-pub(super) struct Planner<'v> {
+struct Planner<'v> {
     view: PlanView<'v>,
     places: BTreeMap<NodeId, Place>,
     /// The nodes to which replicas can move now.
@@ -156,7 +171,7 @@ pub(super) struct Planner<'v> {
 }
 
 impl<'v> Planner<'v> {
-    pub(super) fn new(view: PlanView<'v>) -> Planner<'v> {
+    fn new(view: PlanView<'v>) -> Planner<'v> {
         let mut places: BTreeMap<NodeId, Place> = BTreeMap::new();
         for (node, listed) in &view.nodes.nodes {
             let is_reachable = !listed.state.has_left() && view.reachable.contains(node);
@@ -257,7 +272,7 @@ impl<'v> Planner<'v> {
     }
 
     /// The number of replicas on each node, without the learners that are on their way to become voters.
-    pub(super) fn replicas_in_place(&self) -> BTreeMap<NodeId, usize> {
+    fn replicas_in_place(&self) -> BTreeMap<NodeId, usize> {
         let mut replicas: BTreeMap<NodeId, usize> = BTreeMap::new();
         for report in self.view.shards.values() {
             let members = &report.members;
@@ -272,12 +287,12 @@ impl<'v> Planner<'v> {
 
     /// The number of replicas that a joining node should get; `None` if no node is joining, or while
     /// shards have not reported.
-    pub(super) fn share(&self) -> Option<usize> {
+    fn share(&self) -> Option<usize> {
         self.share
     }
 
     /// What keeps the shard's replica on `node`, if anything does.
-    pub(super) fn obstacle(&self, report: &ShardReport, node: NodeId) -> Option<Obstacle> {
+    fn obstacle(&self, report: &ShardReport, node: NodeId) -> Option<Obstacle> {
         let members = &report.members;
         let votes = |node: &NodeId| members.voters.iter().any(|voter| voter.node == *node);
         if !self.has_majority(report) {
@@ -620,5 +635,39 @@ fn mix(group: GroupId, node: NodeId) -> u64 {
     hash ^ (hash >> 31)
 }
 
+/// The zones of the nodes that have one, as numbers. A node without one shares none.
+#[derive(Debug, Default)]
+struct Zones {
+    of: BTreeMap<NodeId, usize>,
+}
+
+impl Zones {
+    fn new(figures: &Figures) -> Zones {
+        let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut of = BTreeMap::new();
+        for (node, figures) in figures.nodes.iter().filter(|(_, it)| !it.zone.is_empty()) {
+            let next = numbers.len();
+            of.insert(*node, *numbers.entry(&figures.zone).or_insert(next));
+        }
+        Zones { of }
+    }
+
+    fn are_used(&self) -> bool {
+        !self.of.is_empty()
+    }
+
+    /// How many of the `others` are in the zone of `node`.
+    fn shared(&self, node: NodeId, others: impl Iterator<Item = NodeId>) -> usize {
+        let Some(zone) = self.of.get(&node) else { return 0 };
+        others.filter(|other| self.of.get(other) == Some(zone)).count()
+    }
+
+    /// One of `nodes` for each zone among them, and one without a zone.
+    fn one_of_each(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+        let by_zone: BTreeMap<_, _> = nodes.iter().map(|node| (self.of.get(node), *node)).collect();
+        by_zone.into_values().collect()
+    }
+}
+
 #[cfg(test)]
-pub(super) mod tests;
+mod tests;

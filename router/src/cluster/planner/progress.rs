@@ -2,8 +2,8 @@
 //!
 //! What is absent: when a move will end, which depends on sizes that reports do not contain.
 
-use super::placement::{Obstacle, PlanView, Planner};
-use super::{MemberState, NodeList};
+use super::{Obstacle, PlanView, Planner};
+use crate::metadata::node_list::{MemberState, NodeList};
 use flotilla_shard::{GroupId, NodeId, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -217,7 +217,7 @@ fn list(nodes: &BTreeSet<NodeId>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nodes::placement::tests::cluster::{Cluster, nodes};
+    use crate::cluster::planner::tests::cluster::{Cluster, nodes};
 
     fn remaining(cluster: &Cluster, node: u64) -> String {
         cluster.view(|view| Progress::of(view, None)).remaining(NodeId(node)).to_string()

@@ -6,9 +6,9 @@
 //! What is absent: the key at which a shard splits (its leader chooses it), and handing keys over.
 
 use super::Planner;
-use super::outlook::{Outlook, Steady};
+use super::balance::{Outlook, Steady};
 use super::step::{Action, Hold, Reason, Step};
-use crate::nodes::order::{Duty, Order};
+use crate::metadata::order::{Duty, Order};
 use flotilla_shard::{GroupId, NodeId, ShardReport};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

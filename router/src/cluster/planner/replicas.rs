@@ -13,7 +13,7 @@
 //!
 //! A move under way shows as a learner that its shard does not need. The plan finds the voter to replace anew each time.
 
-use super::outlook::{Outlook, Steady};
+use super::balance::{Outlook, Steady};
 use super::step::{Action, Reason, Step};
 use super::{META_GROUP, Planner, mix};
 use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};

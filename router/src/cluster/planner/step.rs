@@ -1,6 +1,6 @@
 //! One step of the plan, and its reason in words.
 
-use crate::nodes::order::{Duty, Order};
+use crate::metadata::order::{Duty, Order};
 use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
 use std::fmt;
 

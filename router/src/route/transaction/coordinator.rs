@@ -13,14 +13,14 @@
 
 use super::footprint::Footprint;
 use super::latches::Latch;
-use super::state::Shards;
+use super::Shards;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::TransactionEnd;
 use crate::route::pending::Pending;
 use crate::route::session::Ticket;
 use crate::router::Router;
-use crate::scan::{Page, PageOptions, remaining};
+use crate::route::scan::{Page, PageOptions, remaining};
 use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::machine::LockedRows;

@@ -5,7 +5,7 @@
 //! * Every step may be repeated, by any router.
 //! * Nothing here has to succeed: a leader reports a transaction for as long as it is unfinished there.
 
-use super::state::Shards;
+use super::Shards;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::TransactionEnd;

@@ -13,12 +13,9 @@ mod queue;
 
 pub(crate) use queue::{Allowance, FRAME_BYTES_MAX, Queue, withhold};
 
-use super::wire::frame::{
-    Assembly, Cut, FrameError, Keepalive, Parsed, decode_frame, encode_frame, encode_keepalive,
-    parse,
-};
+use super::wire::frame::{Assembly, Cut, FrameError, Keepalive, Parsed, decode_frame, encode_frame, encode_keepalive, parse};
 use super::wire::message::PeerMessage;
-use crate::tls::{ReadHalf, Stream, WriteHalf};
+use crate::transport::tls::{ReadHalf, Stream, WriteHalf};
 use bytes::BytesMut;
 use queue::too_large;
 use std::convert::Infallible;

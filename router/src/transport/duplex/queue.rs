@@ -8,8 +8,8 @@
 //! * Connections that share an [`Allowance`] exceed it by one message, by [`GUARANTEED_BYTES`] each, and by the short
 //!   replies to requests that were admitted before.
 
-use crate::peer::transport::SendReport;
-use crate::peer::wire::message::PeerMessage;
+use crate::transport::SendReport;
+use crate::transport::wire::message::PeerMessage;
 use flotilla_shard::{Account, Answer, Format, Refusal};
 use parking_lot::Mutex;
 use std::collections::VecDeque;

@@ -1,16 +1,13 @@
 //! The golden bytes of frames and of every message in them.
 
 use super::{NUMBER, check, node_list, node_lists, shard_report};
-use crate::groups::{self, GroupList};
-use crate::nodes::figures::{Declined, NodeFigures, ShardFigures};
-use crate::nodes::order::{Duty, Order};
-use crate::peer::frame::{
-    Assembly, Cut, Decoded, FrameError, Keepalive, Parsed, decode_frame, encode_fragment,
-    encode_frame, encode_keepalive, parse,
-};
-use crate::peer::{ForwardedRequest, PeerMessage};
-use crate::upgrade::Report;
-use crate::users::UserList;
+use crate::metadata::group_list::{GroupList, self};
+use crate::metadata::load_stats::{Declined, NodeFigures, ShardFigures};
+use crate::metadata::order::{Duty, Order};
+use crate::transport::frame::{Assembly, Cut, Decoded, FrameError, Keepalive, Parsed, decode_frame, encode_fragment, encode_frame, encode_keepalive, parse};
+use crate::transport::{ForwardedRequest, PeerMessage};
+use crate::metadata::format_report::Report;
+use crate::metadata::user_list::UserList;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::raft::{Index, Term};
 use flotilla_shard::snapshot::TransferId;
@@ -246,7 +243,7 @@ fn pin_frames(file: &mut Golden) {
 
 /// The lists of nodes and of groups in the meta group. The Redis server's tests pin the row of the users.
 fn pin_rows(file: &mut Golden) {
-    let decode = |bytes| crate::nodes::NodeList::decode(&mut Reader::new(bytes));
+    let decode = |bytes| crate::metadata::node_list::NodeList::decode(&mut Reader::new(bytes));
     file.codec("row", Samples::of([("nodes", node_list())]), |list| list.to_bytes(), decode);
 
     let mut list = GroupList::default();
@@ -259,7 +256,7 @@ fn pin_rows(file: &mut Golden) {
     };
     let decode = |bytes| GroupList::decode(&mut Reader::new(bytes));
     file.codec("row", Samples::of([("groups", list)]), encode, decode);
-    file.bytes("row.groups.key", groups::ROW);
+    file.bytes("row.groups.key", group_list::ROW);
 }
 
 #[test]
@@ -268,6 +265,6 @@ fn frames_and_messages_keep_their_bytes() {
         file.codec("message", messages(), |message| encoded(message).slice(4..), decoded).tag_at(0);
         pin_frames(file);
         pin_rows(file);
-        file.bytes("admin_question.tag", [crate::forward::questions::ADMIN_QUESTION]);
+        file.bytes("admin_question.tag", [crate::transport::ADMIN_TAG]);
     });
 }

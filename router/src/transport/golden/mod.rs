@@ -5,7 +5,7 @@
 mod handshakes;
 mod messages;
 
-use crate::nodes::{ListedNode, MemberState, NodeList};
+use crate::metadata::node_list::{ListedNode, MemberState, NodeList};
 use flotilla_shard::{
     Descriptor, Epoch, GroupId, KeyRange, Members, NodeId, ReplicaDescriptor, ReplicaId,
     ShardReport,
@@ -17,7 +17,7 @@ use flotilla_testkit::unit_variants;
 pub(crate) const NUMBER: u64 = 0x0102_0304_0506_0708;
 
 fn check(name: &str, pin: impl FnOnce(&mut Golden)) {
-    golden::check(env!("CARGO_MANIFEST_DIR"), &format!("src/peer/golden/{name}.txt"), pin);
+    golden::check(env!("CARGO_MANIFEST_DIR"), &format!("src/transport/golden/{name}.txt"), pin);
 }
 
 pub(crate) fn node_list() -> NodeList {

@@ -4,13 +4,11 @@
 //! as handshakes, so that members can connect meanwhile.
 
 use super::core::TransportCore;
-use crate::peer::Admission;
-use crate::peer::admission::{JoinAnswer, JoinRequest, is_unspecified};
-use crate::peer::wire::handshake::{
-    HandshakeRefusal, Kind, RefusalReason, judge_format, refuse, write_greeting,
-};
-use crate::peer::wire::message::node_name;
-use crate::tls::Stream;
+use crate::transport::Admission;
+use crate::transport::admission::{JoinAnswer, JoinRequest, is_unspecified};
+use crate::transport::wire::handshake::{HandshakeRefusal, Kind, RefusalReason, judge_format, refuse, write_greeting};
+use crate::transport::wire::message::node_name;
+use crate::transport::tls::Stream;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;

@@ -3,23 +3,20 @@
 //! Invariant: of all that a client sends, only requests for which [`is_for_clients`] holds reach the router. Any other kind
 //! of message closes the connection.
 
-use super::clients::{CLIENTS_MAX, Entered};
-use super::core::{TaskScope, TransportCore};
-use super::standstill::has_heard_all;
-use crate::peer::clients::{Layout, is_for_clients};
-use crate::peer::duplex::{Ended, Queue, Side, exchange, withhold};
-use crate::peer::metrics::Counted;
-use crate::peer::settings;
-use crate::peer::transport::SendReport;
-use crate::peer::wire::client::ClientWelcome;
-use crate::peer::wire::handshake::{
-    HandshakeError, HandshakeRefusal, Kind, RefusalReason, write_greeting,
-};
-use crate::peer::wire::message::{PeerMessage, node_name};
-use crate::tls::Stream;
+use crate::transport::{SendReport, settings};
+use crate::transport::client_service::{Layout, is_for_clients};
+use crate::transport::duplex::{Ended, Queue, Side, exchange, withhold};
+use crate::transport::metrics::Counted;
+use crate::transport::tls::Stream;
+use crate::transport::wire::client::ClientWelcome;
+use crate::transport::wire::handshake::{HandshakeError, HandshakeRefusal, Kind, RefusalReason, write_greeting};
+use crate::transport::wire::message::{PeerMessage, node_name};
 use flotilla_shard::{Format, Refusal};
 use std::sync::Arc;
 use std::time::Duration;
+use super::client_table::{CLIENTS_MAX, Entered};
+use super::core::{TaskScope, TransportCore};
+use super::process_pause::has_heard_all;
 
 /// How often a connection looks for changes of the layout. Until then refusals lead its requests to a new leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);

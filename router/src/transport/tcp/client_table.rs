@@ -5,8 +5,8 @@
 //!
 //! Invariant: number and memory of all clients together are bounded.
 
-use crate::peer::clients::ClientService;
-use crate::peer::duplex::{Allowance, FRAME_BYTES_MAX, Queue};
+use crate::transport::client_service::ClientService;
+use crate::transport::duplex::{Allowance, FRAME_BYTES_MAX, Queue};
 use flotilla_shard::{Format, NodeId, Part};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;

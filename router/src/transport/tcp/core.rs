@@ -1,22 +1,25 @@
-//! What all tasks of a transport share.
+//! The state that all tasks of a TCP transport share, and the decision whether this node was removed from its cluster.
+//!
+//! Peers refuse a node that was removed. But a single peer can be wrong: its address may lead to a copy of it, whose
+//! cluster has removed this node. So the peers that refuse this node are counted against those that accept it.
 
-use super::clients::Clients;
-use super::options::TransportOptions;
-use super::peers::{Peer, PeerSet};
-use super::standstill::Standstill;
-use super::timing::TransportTiming;
-use crate::peer::metrics::PeerMetrics;
-use crate::peer::transport::Inbound;
-use crate::peer::wire::handshake::{Formats, Identity};
-use crate::peer::wire::message::PeerMessage;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use crate::transport::Inbound;
+use crate::transport::metrics::PeerMetrics;
+use crate::transport::wire::handshake::{Formats, Identity};
+use crate::transport::wire::message::PeerMessage;
 use flotilla_shard::{FRAMES_NEWEST, NodeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use super::client_table::Clients;
+use super::options::{TransportOptions, TransportTiming};
+use super::peers::{Peer, PeerSet};
+use super::process_pause::Standstill;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
@@ -105,5 +108,43 @@ impl TransportCore {
             }
         }
         self.inbound.receive(peer.node, messages);
+    }
+}
+
+/// For this time after its start or a standstill, one node is enough to end a node that was given up with others. All that were lost
+/// may have returned, and are a majority of the old cluster. One that has long served may have been given up by mistake.
+const RECENT_START: Duration = Duration::from_secs(60);
+
+impl TransportCore {
+    /// `peer` says that the cluster has recovered without this node.
+    pub(super) fn was_given_up(&self, peer: &Peer, reason: &str) {
+        if self.standstill.awake_for() >= RECENT_START {
+            return self.was_removed(peer, reason);
+        }
+        self.standstill.is_given_up.store(true, Relaxed);
+        self.inbound.has_left(reason);
+    }
+
+    /// `peer` says that this node was removed from the cluster. Ends this node if most say so: all that it knows, or
+    /// those that have answered after a while.
+    pub(super) fn was_removed(&self, peer: &Peer, reason: &str) {
+        peer.refuses_as_removed.store(true, Relaxed);
+        let peers = self.peers.load();
+        let refuses = |peer: &Peer| peer.refuses_as_removed.load(Relaxed);
+        let refusing = peers.listed.values().filter(|it| refuses(it)).count();
+        let accepts = |peer: &Peer| !refuses(peer) && peer.outbox.is_connected();
+        let accepting = peers.listed.values().filter(|it| accepts(it)).count();
+        let mut removed_since = self.removed_since.lock();
+        if refusing <= accepting {
+            *removed_since = None;
+            return;
+        }
+        let since = *removed_since.get_or_insert_with(Instant::now);
+        // After a start, the others may not have answered yet.
+        let have_answered = since.elapsed() >= 2 * self.sign_of_life();
+        drop(removed_since);
+        if 2 * refusing > peers.listed.len() || have_answered {
+            self.inbound.has_left(reason);
+        }
     }
 }

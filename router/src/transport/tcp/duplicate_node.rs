@@ -1,42 +1,43 @@
-//! Which start of a peer is the real one, when it comes in another start than the one that was met last.
+//! Decides which process is the real node when two of them claim the same node id.
 //!
-//! Copies of data directories have the ids of their originals, remember their addresses, and may have been
-//! started more often. So numbers cannot tell which one is real, and a start that is alive outranks every
-//! other one. Before a node admits another start of a peer, it finds out whether the known one is alive:
+//! A *start* is one run of a node's process on its data directory. A copy of a directory has the id and the peer addresses
+//! of its original, and may have been started more often, so counters cannot tell which one is real. The rule is that a
+//! start which is alive wins. Before a node admits a new start of a peer, it checks whether the known start is alive:
 //!
-//! * by its connections, which carry something at least once a second;
-//! * by a question at the address of the peer, where the known start answers itself;
-//! * by questions to the other nodes, which may be connected to it.
+//! * by its connections, which carry bytes at least once a second ([`Pulse`]);
+//! * by an inquiry at the peer's address, which the known start would answer itself;
+//! * by inquiries to the other nodes, which may be connected to it.
 //!
-//! Only then it asks the new start whether its directory remembers those that were met before ([`Lineage`]).
-//! If not, the directory has forgotten votes and entries, and its replicas have to be replaced.
+//! Only then does it ask the new start whether its directory remembers the earlier starts ([`Lineage`]). If it does not,
+//! the directory has lost votes and log entries, and its replicas must be replaced.
 //!
 //! Invariants:
 //!
-//! * A node announces which start it is about to admit before it asks the others. So of two starts that appear
-//!   at the same time, at different nodes, at most one is admitted.
-//! * Once another start is admitted, nothing that the former one sends is accepted any more.
-//! * For [`ANSWER_AWAITED`] no start is admitted while a node that was asked, and that gives signs of life, has not answered.
-//! * Otherwise a decision takes little more than a second. Only one per peer is under way.
+//! * A node announces the start that it is about to admit before it asks the others. So if two starts appear at the same
+//!   time at different nodes, at most one is admitted.
+//! * Once a new start is admitted, no message of the previous one is accepted.
+//! * While a live node has not answered an inquiry, no start is admitted, for up to [`ANSWER_AWAITED`].
+//! * Otherwise a decision takes little more than a second. At most one decision per peer is in progress.
 //!
-//! What is absent: a node that is cut off from the others, and reaches only the copy, takes it for the real one.
+//! What is absent: protection for a node that is partitioned from the others and reaches only the copy. It admits the copy.
 //!
-//! [`Lineage`]: crate::peer::Lineage
+//! [`Lineage`]: crate::transport::Lineage
 
-use super::core::{Outranked, TransportCore};
-use super::peers::Peer;
-use super::pulse::Pulse;
-use crate::peer::starts::{Start, compare};
-use crate::peer::wire::handshake::{HandshakeError, Identity, Kind, read_greeting, write_greeting};
-use crate::peer::wire::inquiry::{Finding, Inquiry};
-use crate::tls::{Stream, Tls};
+use crate::transport::start_history::{Start, compare};
+use crate::transport::tls::{Stream, Tls};
+use crate::transport::wire::handshake::{HandshakeError, Identity, Kind, read_greeting, write_greeting};
+use crate::transport::wire::inquiry::{Finding, Inquiry};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::{FORMAT_WITH_INQUIRIES, FRAMES_NEWEST, Format, NodeId};
 use futures_util::future::{BoxFuture, FutureExt, try_join_all};
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use super::core::{Outranked, TransportCore};
+use super::peers::Peer;
+use tokio::time::{Instant, sleep, timeout};
 
 /// A node asks others that it is not connected to only for this time after its own start.
 const YOUNG: Duration = Duration::from_secs(10);
@@ -303,4 +304,78 @@ async fn ask(tls: &Tls, address: &str, inquiry: &Inquiry) -> Result<Finding, Han
 async fn exchange(stream: &mut Stream, inquiry: &Inquiry) -> Result<Finding, HandshakeError> {
     write_greeting(stream, Kind::Inquiry, FRAMES_NEWEST, &inquiry.encode()).await?;
     Finding::read(read_greeting(stream, 0).await?)
+}
+
+/// How often the connections of a peer are looked at while a decision waits for them.
+const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Signs of life of one start of a peer. Exists as long as a connection with it.
+#[derive(Debug)]
+pub(crate) struct Pulse {
+    pub(super) start: Start,
+    /// Grows with everything that is received.
+    beats: AtomicU64,
+}
+
+impl Pulse {
+    /// Something was received.
+    pub(crate) fn beat(&self) {
+        self.beats.fetch_add(1, Relaxed);
+    }
+}
+
+/// The starts of a peer that are connected, or about to be admitted.
+#[derive(Debug, Default)]
+pub(super) struct Rivals {
+    pulses: Mutex<Vec<Weak<Pulse>>>,
+    /// The start that is about to be admitted.
+    pub(super) candidate: Mutex<Option<Start>>,
+    /// The last start that was judged, and when that was first tried.
+    pub(super) first_tried: Mutex<Option<(Start, Instant)>>,
+    /// Held during a decision. The last refusal because of another start: when, of which one, and where that is.
+    pub(super) verdict: tokio::sync::Mutex<Option<(Instant, Start, String)>>,
+}
+
+impl Rivals {
+    /// The signs of life of `start`, for a connection with it.
+    pub(super) fn pulse(&self, start: Start) -> Arc<Pulse> {
+        let mut pulses = self.pulses.lock();
+        pulses.retain(|pulse| pulse.strong_count() > 0);
+        if let Some(known) = pulses.iter().filter_map(Weak::upgrade).find(|it| it.start == start) {
+            return known;
+        }
+        let pulse = Arc::new(Pulse { start, beats: AtomicU64::new(0) });
+        pulses.push(Arc::downgrade(&pulse));
+        pulse
+    }
+
+    /// The starts that are connected, each with a number that grows with everything that it sends.
+    pub(super) fn beats(&self) -> Vec<(Start, u64)> {
+        let pulses = self.pulses.lock();
+        let connected = pulses.iter().filter_map(Weak::upgrade);
+        connected.map(|pulse| (pulse.start, pulse.beats.load(Relaxed))).collect()
+    }
+
+    /// True if another start than `start` is alive: it is still connected after `time`, and something has arrived
+    /// from it meanwhile. What arrives at once may be older than its end, which closes the connection.
+    pub(super) async fn is_other_alive(&self, start: Start, time: Duration) -> bool {
+        let beats = |pulse: &Weak<Pulse>| pulse.upgrade().map(|pulse| pulse.beats.load(Relaxed));
+        let others: Vec<(Weak<Pulse>, Option<u64>)> = {
+            let pulses = self.pulses.lock();
+            let others =
+                pulses.iter().filter(|it| it.upgrade().is_some_and(|it| it.start != start));
+            others.map(|pulse| (pulse.clone(), beats(pulse))).collect()
+        };
+        let until = Instant::now() + time;
+        while others.iter().any(|(pulse, _)| pulse.strong_count() > 0) {
+            if Instant::now() >= until {
+                return others.iter().any(|(pulse, before)| {
+                    let now = beats(pulse);
+                    now.is_some() && now != *before
+                });
+            }
+            sleep(LOOK_INTERVAL).await;
+        }
+        false
+    }
 }

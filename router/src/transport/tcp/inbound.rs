@@ -1,6 +1,6 @@
 //! The receiving side: accepts connections, handles the handshake, then decodes frames in batches.
 //!
-//! All messages of one read are passed to [`Inbound::receive`](crate::peer::Inbound::receive) together.
+//! All messages of one read are passed to [`Inbound::receive`](crate::transport::Inbound::receive) together.
 //! Reading never waits for the receiver: the amount of data is bounded by memory budgets and by Raft's
 //! windows.
 //!
@@ -14,38 +14,31 @@
 //! * A peer has one incoming connection per class. A newer one replaces an older one, which may be dead
 //!   without the kernel having noticed.
 
-use super::admission;
-use super::admission::Joining;
-use super::clients::Entered;
-use super::clock::wall_us;
-use super::core::{TaskScope, TransportCore};
-use super::foreign::ForeignTraffic;
-use super::peers::Peer;
-use super::pulse::Pulse;
-use super::rivals::Way;
-use super::serving;
-use crate::bootstrap::view_bytes_max;
-use crate::lobby::{Lobby, Seat};
-use crate::peer::admission::JoinRequest;
-use crate::peer::metrics::Counted;
-use crate::peer::settings;
-use crate::peer::wire::frame::{
-    Assembly, Decoded, FrameError, Keepalive, Parsed, decode_frame, encode_keepalive, parse,
-};
-use crate::peer::wire::handshake::{
-    HandshakeError, HandshakeRefusal, Hello, Kind, PROTOCOL_VERSION, RefusalReason, judge,
-    judge_format, read_greeting, refuse, without_tls, write_greeting, write_welcome,
-    wrong_certificate,
-};
-use crate::peer::wire::inquiry::Inquiry;
-use crate::peer::wire::message::{Class, PeerMessage, node_name};
-use crate::sockets::Port;
-use crate::tls::{Callers, Stream, WriteHalf};
 use bytes::{Buf, BytesMut};
+use crate::log_limit::Rarely;
+use crate::transport::settings;
+use crate::transport::admission::JoinRequest;
+use crate::transport::lobby::{Lobby, Seat};
+use crate::transport::metrics::Counted;
+use crate::transport::sockets::Port;
+use crate::transport::tls::{Callers, Stream, WriteHalf};
+use crate::transport::wire::bootstrap_view::view_bytes_max;
+use crate::transport::wire::frame::{Assembly, Decoded, FrameError, Keepalive, Parsed, decode_frame, encode_keepalive, parse};
+use crate::transport::wire::handshake::{HandshakeError, HandshakeRefusal, Hello, Kind, PROTOCOL_VERSION, RefusalReason, judge, judge_format, read_greeting, refuse, without_tls, write_greeting, write_welcome, wrong_certificate};
+use crate::transport::wire::inquiry::Inquiry;
+use crate::transport::wire::message::{Class, PeerMessage, node_name};
 use flotilla_shard::{Format, NodeId, supervise};
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use super::client_connection;
+use super::admission::{Joining, self};
+use super::client_table::Entered;
+use super::clock::wall_us;
+use super::core::{TaskScope, TransportCore};
+use super::duplicate_node::{Pulse, Way};
+use super::peers::Peer;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -139,7 +132,7 @@ pub(crate) async fn accept(shared: Arc<TransportCore>, port: Port, scope: TaskSc
                     admission::answer(&shared, stream, from, joining).await;
                 }
                 Ok((Greeted::Client(client), stream)) => {
-                    serving::start(shared, client, stream, scope);
+                    client_connection::start(shared, client, stream, scope);
                 }
                 Ok((Greeted::Answered, _)) => {}
                 Err(error) => {
@@ -255,7 +248,7 @@ async fn answer(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted, 
             Ok(Greeted::Joining(joining))
         }
         Kind::ClientHello => {
-            serving::welcome(shared, stream, greeting.reads).await.map(Greeted::Client)
+            client_connection::welcome(shared, stream, greeting.reads).await.map(Greeted::Client)
         }
         _ => Err(MISPLACED),
     }
@@ -518,5 +511,23 @@ fn make_room(buffer: &mut BytesMut, missing: usize) {
     let room = buffer.capacity() - buffer.len();
     if room < READ_BYTES_MIN {
         buffer.reserve(missing.min(buffer.len()).max(READ_BYTES));
+    }
+}
+
+/// Warns of connections that speak another protocol, such as HTTP health checks, Redis clients and port scanners.
+#[derive(Debug, Default)]
+struct ForeignTraffic(Rarely);
+
+impl ForeignTraffic {
+    /// Records a connection, and logs it unless another one was logged recently.
+    fn warn(&self, from: SocketAddr) {
+        if let Some(unlogged) = self.0.note() {
+            tracing::warn!(
+                %from,
+                unlogged,
+                "this connection to the peer port is not from a node, or from one with certificates that this node \
+                 lacks: health checks belong to the admin port"
+            );
+        }
     }
 }

@@ -1,56 +1,50 @@
-//! The transport between processes: a listener, and writers and readers for each peer.
+//! The transport between processes: one listener, and tasks that write to and read from each peer.
 //!
-//! * [`outbound`] dials and writes, from the queues in [`outbox`]; [`inbound`] accepts and reads.
-//! * [`core`] has what all tasks share, [`options`] how they behave.
-//! * [`peers`] has the peers, which may change at any time; [`tasks`] starts and ends their tasks.
-//! * [`status`] holds the state of the connections to a peer, [`clock`] compares wall clocks.
-//! * [`pulse`] has the signs of life of a peer's starts, [`rivals`] decides which of them is the real one, [`removal`] whether this node was removed.
-//! * [`standstill`] notices that the process stood still.
+//! * [`outbound`] dials and writes, from the queues in [`outbox`]. [`inbound`] accepts and reads.
+//! * [`core`] has the state that all tasks share, and [`options`] their settings and timeouts.
+//! * [`peers`] has the set of peers, which may change at any time. [`tasks`] starts and stops their tasks.
+//! * [`status`] tracks the connections to a peer, and [`clock`] estimates the offset of its wall clock.
+//! * [`duplicate_node`] decides which of two processes with the same node id is admitted.
+//! * [`process_pause`] detects that this process was suspended, during which the cluster may have removed it.
 //! * [`admission`] answers new nodes that want to join the cluster.
-//! * [`clients`] lists the clients without data, and [`serving`] handles their connections.
-//! * [`timing`] has the timeouts; [`foreign`] logs connections of other programs.
+//! * [`client_table`] lists the clients without data, and [`client_connection`] serves one of them.
 //!
-//! All tasks of one peer run on one runtime; peers are distributed over the runtimes. No task blocks its
-//! thread.
+//! All tasks of one peer run on one runtime, and the peers are spread over the runtimes. No task blocks its thread.
 
 mod admission;
-mod clients;
+mod client_connection;
+mod client_table;
 mod clock;
 mod core;
-mod foreign;
+mod duplicate_node;
 mod inbound;
 mod options;
 mod outbound;
 mod outbox;
 mod peers;
-mod pulse;
-mod removal;
-mod rivals;
-mod serving;
-mod standstill;
+mod process_pause;
 mod status;
 mod tasks;
-mod timing;
 
 pub(crate) use inbound::refusal_for;
-pub use options::{PeerAddress, PeerError, TransportOptions};
+pub use options::{PeerAddress, PeerError, TransportOptions, TransportTiming};
 pub use status::PeerStatus;
-pub use timing::TransportTiming;
 
-use self::clients::Clients;
+use arc_swap::ArcSwap;
+use crate::metadata::bootstrap_record::{BootstrapRecord, BootstrapState};
+use crate::transport::{Inbound, SendReport, Transport};
+use crate::transport::metrics::PeerMetrics;
+use crate::transport::sockets::Port;
+use crate::transport::start_history::Start;
+use crate::transport::wire::bootstrap_view::View;
+use crate::transport::wire::handshake::{Identity, Standing};
+use crate::transport::wire::message::PeerMessage;
+use flotilla_shard::{FRAMES_NEWEST, Format, NodeId};
+use parking_lot::Mutex;
+use self::client_table::Clients;
 use self::core::{Outranked, TaskScope, TransportCore};
 use self::peers::Peer;
 use self::tasks::PeerTasks;
-use crate::bootstrap::View;
-use crate::peer::metrics::PeerMetrics;
-use crate::peer::starts::Start;
-use crate::peer::transport::{Inbound, SendReport, Transport};
-use crate::peer::wire::handshake::{Identity, Standing};
-use crate::peer::wire::message::PeerMessage;
-use crate::sockets::Port;
-use arc_swap::ArcSwap;
-use flotilla_shard::{FRAMES_NEWEST, Format, NodeId};
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -101,7 +95,7 @@ impl TcpTransport {
         let bootstrap_view = options
             .bootstrap
             .as_ref()
-            .map(|bootstrap| View::of_member(&options, bootstrap).encode());
+            .map(|bootstrap| member_view(&options, bootstrap).encode());
         let shared = Arc::new(TransportCore {
             me,
             peers: ArcSwap::default(),
@@ -111,7 +105,7 @@ impl TcpTransport {
             outranked: Mutex::new(Outranked::NotYet),
             removed_since: Mutex::default(),
             started: Instant::now(),
-            standstill: standstill::Standstill::new(),
+            standstill: process_pause::Standstill::new(),
             inbound,
             metrics,
             bootstrap_view,
@@ -174,7 +168,7 @@ impl TcpTransport {
 
     /// True once every peer has answered since the start, or could not be reached. One that is silent may never be.
     pub fn has_heard_all(&self) -> bool {
-        standstill::has_heard_all(&self.shared.peers.load())
+        process_pause::has_heard_all(&self.shared.peers.load())
     }
 
     /// What a node of another cluster said that takes this one for a member, if one has called lately.
@@ -220,7 +214,7 @@ impl Transport for TcpTransport {
         let peers = self.shared.peers.load();
         let Some(peer) = peers.listed.get(&to) else {
             if let Some(queue) = self.shared.clients.as_ref().and_then(|it| it.queue(to)) {
-                return serving::reply(&self.shared, &queue, messages);
+                return client_connection::reply(&self.shared, &queue, messages);
             }
             let mut report = SendReport::default();
             messages.iter().for_each(|message| report.refuse(message));
@@ -267,5 +261,21 @@ impl Transport for TcpTransport {
         let offset =
             |(node, peer): (&NodeId, &Arc<Peer>)| Some((*node, peer.clock_offset_us()? / 1000));
         self.shared.peers.load().listed.iter().filter_map(offset).collect()
+    }
+}
+
+/// The view with which a running member answers nodes that are still in the bootstrap.
+fn member_view(options: &TransportOptions, record: &BootstrapRecord) -> View {
+    let address = |node, listed: &String| {
+        options.peers.get(node).map_or_else(|| listed.clone(), |peer| peer.address.clone())
+    };
+    let members = record.nodes.iter();
+    View {
+        cluster_name: record.cluster_name.clone(),
+        from: options.me,
+        incarnation: options.incarnation,
+        members: members.map(|(node, listed)| (*node, address(node, &listed.address))).collect(),
+        split_keys: Some(record.split_keys.clone()),
+        state: BootstrapState::Committed(record.clone()),
     }
 }

@@ -1,17 +1,17 @@
-//! Options of a transport, and why it cannot start with them.
+//! Options and timeouts of a TCP transport, and the errors that prevent it from starting.
 
-use super::timing::TransportTiming;
-use crate::bootstrap::BootstrapRecord;
-use crate::peer::admission::Admission;
-use crate::peer::clients::ClientService;
-use crate::peer::settings::SharedSettings;
-use crate::peer::starts::{Lineage, Start, Starts};
-use crate::peer::wire::message::node_name;
-use crate::tls::Tls;
+use crate::metadata::bootstrap_record::BootstrapRecord;
+use crate::transport::admission::Admission;
+use crate::transport::client_service::ClientService;
+use crate::transport::settings::SharedSettings;
+use crate::transport::start_history::{Lineage, Start, Starts};
+use crate::transport::tls::Tls;
+use crate::transport::wire::message::node_name;
 use flotilla_shard::{Account, FORMAT_OLDEST, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
+use std::time::Duration;
 
 /// Options of a [`TcpTransport`](super::TcpTransport).
 #[derive(Clone, Debug)]
@@ -146,4 +146,34 @@ pub(super) fn check(options: &TransportOptions) -> Result<(), PeerError> {
         ));
     }
     Ok(())
+}
+
+/// Intervals and timeouts of a [`TcpTransport`](super::TcpTransport).
+#[derive(Clone, Copy, Debug)]
+pub struct TransportTiming {
+    /// Idle time after which a keepalive is sent.
+    pub keep_alive: Duration,
+    /// A connection without incoming bytes is closed after this time.
+    pub silence_max: Duration,
+    /// Timeout for connecting and the handshake together.
+    pub handshake_timeout: Duration,
+    /// Time within which the cluster must decide on a new node: it writes to its node list.
+    pub admission_timeout: Duration,
+    /// First pause before reconnecting. Each further pause is twice as long.
+    pub reconnect_min: Duration,
+    /// Longest pause before reconnecting.
+    pub reconnect_max: Duration,
+}
+
+impl Default for TransportTiming {
+    fn default() -> Self {
+        TransportTiming {
+            keep_alive: Duration::from_secs(1),
+            silence_max: Duration::from_secs(5),
+            handshake_timeout: Duration::from_secs(3),
+            admission_timeout: Duration::from_secs(10),
+            reconnect_min: Duration::from_millis(20),
+            reconnect_max: Duration::from_millis(300),
+        }
+    }
 }

@@ -16,30 +16,23 @@
 //! * A request is reported as unsent only if the last byte of its frame never reached the socket, so that
 //!   no receiver can have decoded it.
 
-use super::clock::{Samples, monotonic_us, wall_us};
-use super::core::TransportCore;
-use super::peers::Peer;
-use super::pulse::Pulse;
-use super::rivals::Way;
-use crate::peer::metrics::Counted;
-use crate::peer::wire::frame::{
-    Assembly, Cut, Decoded, FrameError, Keepalive, Parsed, decode_frame, encode_fragment,
-    encode_frame, encode_keepalive, parse,
-};
-use crate::peer::wire::handshake::{
-    HandshakeError, Hello, Identity, Kind, RefusalReason, read_greeting, read_welcome,
-    write_greeting,
-};
-use crate::peer::wire::inquiry::Inquiry;
-use crate::peer::wire::message::{Class, PeerMessage};
-use crate::tls::{ReadHalf, Stream, WriteHalf};
 use bytes::{Bytes, BytesMut};
+use crate::transport::metrics::Counted;
+use crate::transport::tls::{ReadHalf, Stream, WriteHalf};
+use crate::transport::wire::frame::{Assembly, Cut, Decoded, FrameError, Keepalive, Parsed, decode_frame, encode_fragment, encode_frame, encode_keepalive, parse};
+use crate::transport::wire::handshake::{HandshakeError, Hello, Identity, Kind, RefusalReason, read_greeting, read_welcome, write_greeting};
+use crate::transport::wire::inquiry::Inquiry;
+use crate::transport::wire::message::{Class, PeerMessage};
 use flotilla_shard::{Answer, Format, GroupId, Refusal};
-use std::collections::VecDeque;
 use std::io;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
+use super::clock::{Samples, monotonic_us, wall_us};
+use super::core::TransportCore;
+use super::duplicate_node::{Pulse, Way};
+use super::peers::Peer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;

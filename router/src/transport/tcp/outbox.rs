@@ -16,9 +16,9 @@
 //! * Requests are accepted only while a connection is open. Those that have not reached the socket when it
 //!   breaks are dropped and reported.
 
-use crate::peer::metrics::PeerMetrics;
-use crate::peer::transport::SendReport;
-use crate::peer::wire::message::{Class, PeerMessage};
+use crate::transport::metrics::PeerMetrics;
+use crate::transport::SendReport;
+use crate::transport::wire::message::{Class, PeerMessage};
 use flotilla_shard::{Account, FRAMES_NEWEST, Format, GroupId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};

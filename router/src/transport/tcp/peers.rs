@@ -5,11 +5,11 @@
 //! Invariant: a [`Peer`] has one incarnation. If a node is listed with another one, a new value replaces it.
 
 use super::outbox::Outbox;
-use super::pulse::Rivals;
+use super::duplicate_node::Rivals;
 use super::status::Status;
-use crate::peer::starts::Start;
-use crate::peer::wire::handshake::Standing;
-use crate::peer::wire::message::Class;
+use crate::transport::start_history::Start;
+use crate::transport::wire::handshake::Standing;
+use crate::transport::wire::message::Class;
 use flotilla_shard::{Format, NodeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,11 +1,12 @@
-//! A process that stood still, for example with its machine: the cluster may have gone on without it meanwhile.
+//! Detects that the whole process was paused, for example with its virtual machine. The cluster may have given this node
+//! up in the meantime, so results are withheld from callers until the peers have answered again.
 //!
-//! Invariant: the thread that asks first after a standstill notices it. So nothing depends on the order in which threads resume.
+//! The pause is measured by the wall clock, because monotonic clocks stop while a machine is suspended. A wall clock that
+//! is set forward looks like a pause, and delays responses once.
 //!
-//! It is measured by the wall clock, because others stop when the machine is suspended. A clock that is set forward looks
-//! the same, and delays responses once.
+//! Invariant: the first thread that asks after a pause detects it, so the order in which threads resume does not matter.
 //!
-//! What is absent: what waits meanwhile (the results of this node's requests), and ending the node ([`removal`](super::removal)).
+//! What is absent: stopping a node that was given up (see [`core`](super::core)).
 
 use super::clock::wall_us;
 use super::peers::PeerSet;
@@ -77,7 +78,7 @@ impl Standstill {
         self.ran_at_us.store(wall_us(), Release);
     }
 
-    /// See [`Transport::may_be_given_up`](crate::peer::Transport::may_be_given_up).
+    /// See [`Transport::may_be_given_up`](crate::transport::Transport::may_be_given_up).
     pub(super) fn may_be_given_up(&self, peers: &ArcSwap<PeerSet>) -> bool {
         if self.has_stood() {
             self.note_running(peers);

@@ -1,9 +1,9 @@
 //! State of the connections between this node and a peer, in both directions.
 
 use super::peers::Peer;
-use crate::peer::metrics::PeerMetrics;
-use crate::peer::wire::handshake::{HandshakeError, HandshakeRefusal, Identity, RefusalReason};
-use crate::peer::wire::message::Class;
+use crate::transport::metrics::PeerMetrics;
+use crate::transport::wire::handshake::{HandshakeError, HandshakeRefusal, Identity, RefusalReason};
+use crate::transport::wire::message::Class;
 use flotilla_shard::NodeId;
 
 /// State of the connections with one peer.

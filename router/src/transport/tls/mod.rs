@@ -2,7 +2,7 @@
 //!
 //! A node has a certificate, its key, and the authorities that it trusts: see [`contents`]. Between
 //! nodes both sides show a certificate ([`nodes`]); clients verify that of the node, and may show one of a user
-//! ([`users`]). A node verifies its own as they will ([`own`]), also before it takes up a new one ([`renewal`]).
+//! ([`users`]). A node verifies its own as they will ([`own_certificate`]), also before it takes up a new one ([`renewal`]).
 //!
 //! Invariants:
 //!
@@ -15,29 +15,26 @@
 //! What is absent: passwords, and the files with the certificates.
 
 mod contents;
-mod errors;
 mod expiry;
 mod nodes;
-mod own;
+mod own_certificate;
 mod renewal;
 mod stream;
 mod users;
 
 pub use contents::{AUTHORITIES, CERTIFICATE, CertsError, Contents, KEY, plain_pem, signing_key};
-pub use errors::explain;
-pub use own::{Check, Holder, Objection};
-pub use stream::{Detached, ReadHalf, Stream, WriteHalf};
+pub use own_certificate::{Check, Holder, Objection};
+pub use stream::{Detached, ReadHalf, Stream, WriteHalf, explain};
 
-use crate::sockets;
 use arc_swap::ArcSwap;
 use contents::Certificates;
+use crate::transport::sockets;
 use flotilla_shard::NodeId;
-use own::OwnCertificate;
+use own_certificate::OwnCertificate;
+use rustls::{ClientConfig, ServerConfig};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ServerConfig};
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use stream::Session;

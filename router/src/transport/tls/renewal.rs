@@ -3,7 +3,7 @@
 //! Invariant: new files replace the present ones only if they pass every check that the present ones pass.
 
 use super::contents::{CERTIFICATE, CertsError, Contents};
-use super::own::{Check, Holder};
+use super::own_certificate::{Check, Holder};
 use super::{Certified, Configs, Tls};
 use flotilla_shard::long_wait::LongWait;
 use std::sync::Arc;

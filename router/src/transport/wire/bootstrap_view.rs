@@ -1,14 +1,13 @@
 //! A node's view during the bootstrap: its identity, options and state. Requests and responses are both
 //! views.
 
-use super::record::{BootstrapRecord, BootstrapState, FORMAT_VERSION, split_keys, text};
-use crate::peer::TransportOptions;
-use crate::tls::{Stream, Tls};
 use bytes::{Bytes, BytesMut};
+use crate::metadata::bootstrap_record::{BootstrapRecord, BootstrapState, FORMAT_VERSION, split_keys, text};
+use crate::transport::tls::{Stream, Tls};
 use flotilla_shard::{DecodeError, NodeId, Reader, Writer};
 use std::collections::BTreeMap;
 
-/// Maximum length of a view. [`check_options`](super::check_options) keeps split keys far below.
+/// Maximum length of a view. The bootstrap's `check_options` keeps split keys far below.
 pub(crate) const VIEW_BYTES_MAX: usize = 8 << 20;
 
 /// What is read of a caller that lacks a certificate, only to tell it so.
@@ -44,23 +43,6 @@ impl From<DecodeError> for ViewError {
 }
 
 impl View {
-    /// The view of a running member.
-    pub(crate) fn of_member(options: &TransportOptions, record: &BootstrapRecord) -> View {
-        let address = |node, listed: &String| {
-            options.peers.get(node).map_or_else(|| listed.clone(), |peer| peer.address.clone())
-        };
-        let members = record.nodes.iter();
-        View {
-            cluster_name: record.cluster_name.clone(),
-            from: options.me,
-            incarnation: options.incarnation,
-            members: members
-                .map(|(node, listed)| (*node, address(node, &listed.address)))
-                .collect(),
-            split_keys: Some(record.split_keys.clone()),
-            state: BootstrapState::Committed(record.clone()),
-        }
-    }
 
     pub(crate) fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();

@@ -1,11 +1,11 @@
 //! The fields of messages. Every type that a message contains implements [`Field`].
 
 use super::message::ForwardedRequest;
-use crate::nodes::figures::{NodeFigures, ShardFigures};
-use crate::nodes::order::Order;
-use crate::nodes::{ListedNode, NodeList};
-use crate::upgrade::Report;
-use crate::users::UserList;
+use crate::metadata::load_stats::{NodeFigures, ShardFigures};
+use crate::metadata::order::Order;
+use crate::metadata::node_list::{ListedNode, NodeList};
+use crate::metadata::format_report::Report;
+use crate::metadata::user_list::UserList;
 use bytes::Bytes;
 use flotilla_shard::request::{decode_result, encode_result};
 use flotilla_shard::{

@@ -17,7 +17,7 @@
 //! What is absent: encryption and authentication. A peer port needs a trusted network.
 
 use super::message::{Class, node_name};
-use crate::peer::starts::{OldCopy, Start};
+use crate::transport::start_history::{OldCopy, Start};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_shard::{DecodeError, FORMAT_OLDEST, Format, NodeId, Reader, Writer};
 use std::io;

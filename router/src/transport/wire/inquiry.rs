@@ -5,7 +5,7 @@
 //! specified in `docs/internals/formats/peer-protocol.md`.
 
 use super::handshake::{Greeting, HandshakeError, Identity, Kind, write_greeting};
-use crate::peer::starts::Start;
+use crate::transport::start_history::Start;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, FRAMES_NEWEST, Reader, Writer};
 use std::io;

@@ -7,11 +7,11 @@
 //! long, since a slice keeps the whole frame in memory.
 
 use super::field::{Field, result_bytes};
-use crate::nodes::NodeList;
-use crate::nodes::figures::{NodeFigures, ShardFigures};
-use crate::nodes::order::Order;
-use crate::upgrade::Report;
-use crate::users::UserList;
+use crate::metadata::node_list::NodeList;
+use crate::metadata::load_stats::{NodeFigures, ShardFigures};
+use crate::metadata::order::Order;
+use crate::metadata::format_report::Report;
+use crate::metadata::user_list::UserList;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_shard::raft::Index;
 use flotilla_shard::{

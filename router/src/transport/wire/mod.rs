@@ -1,11 +1,23 @@
-//! The bytes of a peer connection: the greeting that opens it, then frames of messages.
+//! The bytes of a peer connection: a handshake that opens it, then frames of messages.
 //!
-//! [`handshake`] is the greeting, [`client`] that of a client, [`inquiry`] a question before it is accepted, [`frame`] the frames,
-//! [`message`] the messages within them, [`field`] their fields. The format is specified in `docs/internals/formats/peer-protocol.md`.
+//! * [`handshake`] has the handshake between members, and the envelope of all other handshakes: that of a [`client`], the
+//!   [`bootstrap_view`] of a node that is founding a cluster, and an [`inquiry`] about a duplicate node.
+//! * [`frame`] has the frames, [`message`] the messages within them, and [`field`] their fields.
+//!
+//! The format is specified in `docs/internals/formats/peer-protocol.md`.
 
+pub(crate) mod bootstrap_view;
 pub(crate) mod client;
 mod field;
 pub mod frame;
 pub(crate) mod handshake;
 pub(crate) mod inquiry;
 pub(crate) mod message;
+
+use std::ops::RangeInclusive;
+
+/// The first byte of a `Question` message for an admin server.
+pub(crate) const ADMIN_TAG: u8 = 96;
+
+/// The first bytes of the `Question` messages of a forced recovery. All other bytes are for the Redis server.
+pub(crate) const RECOVERY_TAGS: RangeInclusive<u8> = 64..=71;

@@ -1,11 +1,11 @@
 //! What sizes, load, zones and dead nodes ask for.
 
 use super::cluster::Cluster;
-use crate::nodes::MemberState;
-use crate::nodes::figures::{Declined, Figures, NodeFigures, ShardFigures};
-use crate::nodes::order::Duty;
-use crate::nodes::placement::{Action, Hold, Outlook, Step};
-use crate::nodes::policy::Policy;
+use crate::metadata::node_list::MemberState;
+use crate::metadata::load_stats::{Declined, Figures, NodeFigures, ShardFigures};
+use crate::metadata::order::Duty;
+use crate::cluster::planner::{Action, Hold, Outlook, Step};
+use crate::cluster::planner::policy::Policy;
 use bytes::Bytes;
 use flotilla_shard::{GroupId, KeyRange, NodeId};
 use std::collections::{BTreeMap, BTreeSet};

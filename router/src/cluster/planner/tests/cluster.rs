@@ -1,8 +1,9 @@
 //! A simulated cluster: its leaders carry out placements as they do in production, in part or whole, and
 //! each step is checked against the rules of placement.
 
-use crate::nodes::placement::{PlanView, plan, settled};
-use crate::nodes::{Facts, ListedNode, META_GROUP, MemberState, NodeList};
+use crate::cluster::planner::{PlanView, plan, settled};
+use crate::cluster::membership::Facts;
+use crate::metadata::node_list::{ListedNode, META_GROUP, MemberState, NodeList};
 use bytes::Bytes;
 use flotilla_shard::{
     Descriptor, Epoch, GroupId, KeyRange, Members, NodeId, Placement, ReplicaDescriptor, ReplicaId,

@@ -1,0 +1,46 @@
+//! The report that nodes exchange to agree on a newer data format, and its encoding.
+//!
+//! The protocol that uses it is in `cluster/upgrade.rs`.
+
+use flotilla_shard::{DecodeError, Format, Reader, Writer};
+
+/// A node's state in the agreement, as sent to one peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Increases with every change, across restarts too.
+    pub serial: u64,
+    /// The serial of the last report received from the peer; 0: none since this node's start.
+    pub acknowledged: u64,
+    /// The highest format that the sender's release reads, frame formats included, as in its handshakes.
+    pub speaks: Format,
+    /// The mark of its directory. While an operator holds the sender (`is_held`): the format it has risen to.
+    pub marked: Format,
+    /// The format that it has risen to.
+    pub risen: Format,
+    /// The format that an operator ordered at once; 0: none.
+    pub wanted: Format,
+    /// True if an operator holds the sender at its present format.
+    pub is_held: bool,
+}
+
+impl Report {
+    pub(crate) fn encode(&self, out: &mut Writer<'_>) {
+        out.u64(self.serial);
+        out.u64(self.acknowledged);
+        [self.speaks, self.marked, self.risen, self.wanted].into_iter().for_each(|it| out.u8(it));
+        out.bool(self.is_held);
+    }
+
+    /// Ignores bytes at the end, which a later release may add.
+    pub(crate) fn decode(input: &mut Reader) -> Result<Report, DecodeError> {
+        Ok(Report {
+            serial: input.u64()?,
+            acknowledged: input.u64()?,
+            speaks: input.u8()?,
+            marked: input.u8()?,
+            risen: input.u8()?,
+            wanted: input.u8()?,
+            is_held: input.bool()?,
+        })
+    }
+}

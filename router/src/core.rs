@@ -3,33 +3,32 @@
 //! Each layer defines its own part of the state. Its logic is in functions that take the core as their first parameter,
 //! not in further methods, so that the imports of a file show which layers it depends on.
 
+use arc_swap::{ArcSwap, ArcSwapOption};
+use crate::cluster::forced_recovery::Prepared;
+use crate::cluster::handover::HandoverTasks;
+use crate::cluster::rpc::Rpc;
 use crate::environment::Environment;
 use crate::error::RouteError;
-use crate::sweep::Alarm;
-use crate::cluster::rpc::{AdminAnswers, Answers, Positions, Questions, Topic};
-use crate::route::forwarding::Forwards;
-use crate::metrics::RouterMetrics;
+use crate::local_shards::LocalShards;
 use crate::metadata::cluster_view::ClusterView;
-use crate::router::RouterOptions;
-use crate::transport::{PeerMessage, Transport};
-use crate::cluster::forced_recovery::Prepared;
+use crate::metadata::format_report::Report;
+use crate::metrics::RouterMetrics;
+use crate::route::forwarding::Forwards;
 use crate::route::in_flight::InFlight;
 use crate::route::leaders::LeaderHints;
 use crate::route::map::RangeMap;
 use crate::route::session::Sessions;
-use crate::local_shards::LocalShards;
 use crate::route::transaction::Transactions;
-use crate::metadata::format_report::Report;
-use arc_swap::{ArcSwap, ArcSwapOption};
-use bytes::Bytes;
+use crate::router::RouterOptions;
+use crate::sweep::Alarm;
+use crate::transport::Transport;
+use flotilla_shard::{Budget, Descriptor, GroupId, META_GROUP, NodeId, Request};
 use flotilla_shard::diagnosis::Diagnosis;
-use flotilla_shard::{Budget, Descriptor, FORMAT_10, GroupId, META_GROUP, NodeId, Request};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::oneshot;
 
 /// See [`RouterCore::refresh_rarely`].
 const REFRESH_INTERVAL: Duration = Duration::from_millis(20);
@@ -61,12 +60,7 @@ pub(crate) struct RouterCore {
     pub(crate) hints: LeaderHints,
     pub(crate) sessions: Sessions,
     pub(crate) transactions: Transactions,
-    /// The takers whose handovers go on here.
-    pub(crate) handovers: Mutex<BTreeSet<GroupId>>,
-    /// The ended groups of which the node is finding out whether their replicas are still needed.
-    pub(crate) ending: Mutex<BTreeSet<GroupId>>,
-    /// When the node last looked for groups that have ended.
-    pub(crate) looked_for_ended: Mutex<Option<Instant>>,
+    pub(crate) handovers: HandoverTasks,
     pub(crate) map_changed_at: Mutex<Instant>,
     /// When requests for keys that are moving may next have the map refreshed.
     refresh_at: Mutex<Instant>,
@@ -74,16 +68,7 @@ pub(crate) struct RouterCore {
     pub(crate) reports: Mutex<BTreeMap<NodeId, Report>>,
     /// The nodes and shards of the cluster, as other nodes describe them.
     pub(crate) cluster: Arc<ClusterView>,
-    /// Questions to other nodes.
-    pub(crate) questions: Questions,
-    /// The number of the last question of a server.
-    pub(crate) question_last: AtomicU64,
-    /// Positions of cursors that this node issued; empty until its server for Redis clients runs.
-    pub(crate) positions: ArcSwapOption<Arc<dyn Positions>>,
-    /// Answers the questions of other nodes' servers; empty until a server runs here.
-    pub(crate) answers: ArcSwapOption<Arc<dyn Answers>>,
-    /// Answers those of their admin servers; empty unless one runs here.
-    pub(crate) admin_answers: ArcSwapOption<Arc<dyn AdminAnswers>>,
+    pub(crate) rpc: Rpc,
     /// What the node remembers for its operators; `None` in simulations, and in clients without data.
     pub(crate) diagnosis: Option<Arc<Diagnosis>>,
     /// Number of requests that have not ended.
@@ -98,7 +83,6 @@ pub(crate) struct RouterCore {
     /// Another node has accepted this one since its start.
     pub(crate) was_connected: AtomicBool,
     pub(crate) removal: OnceLock<Removal>,
-    /// For shards that go on after a loss.
     pub(crate) prepared: Prepared,
 }
 
@@ -127,20 +111,14 @@ impl RouterCore {
             hints: LeaderHints::new(),
             sessions: Sessions::new(&*environment),
             transactions: Transactions::new(&*environment),
-            handovers: Mutex::default(),
-            ending: Mutex::default(),
-            looked_for_ended: Mutex::default(),
+            handovers: HandoverTasks::default(),
             map_changed_at: Mutex::new(environment.now()),
             refresh_at: Mutex::new(environment.now()),
             prepared: Prepared::new(environment.now()),
             environment,
             reports: Mutex::default(),
             cluster: Arc::default(),
-            questions: Questions::default(),
-            question_last: AtomicU64::new(0),
-            positions: ArcSwapOption::empty(),
-            answers: ArcSwapOption::empty(),
-            admin_answers: ArcSwapOption::empty(),
+            rpc: Rpc::default(),
             in_flight: InFlight::default(),
             is_stopping: AtomicBool::new(false),
             is_unfit: AtomicBool::new(false),
@@ -156,7 +134,7 @@ impl RouterCore {
         self.closed.store(true, Ordering::Release);
         self.budget.end_waiting();
         self.forwards.lose_all();
-        self.questions.lose_all();
+        self.rpc.lose_all();
         self.transactions.latches.close();
     }
 
@@ -182,15 +160,6 @@ impl RouterCore {
         pause.mul_f64(millionths as f64 / 1e6)
     }
 
-    pub(crate) fn sweep(self: &Arc<Self>) {
-        let now = self.environment.now();
-        self.budget.tend(now);
-        self.forwards.sweep(now);
-        self.questions.sweep(now);
-        self.forwards.lose_overtaken(now, |group| self.known_leader(group));
-        self.sweep_transactions(now);
-        self.sweep_handovers(now);
-    }
 
     /// The leader of `group` according to the local replica, or else to other nodes.
     pub(crate) fn known_leader(&self, group: GroupId) -> Option<NodeId> {
@@ -249,24 +218,35 @@ impl RouterCore {
         self.refresh()
     }
 
-    /// True if `node` can answer questions; `None` before the first handshake with it.
-    pub(crate) fn answers_questions(&self, node: NodeId) -> Option<bool> {
-        self.transport.reads(node).map(|reads| reads >= FORMAT_10)
+    /// The error for a request that finds no room in the memory budget.
+    pub(crate) fn busy(&self) -> RouteError {
+        RouteError::Busy { retry_after: self.options.busy_retry_after }
     }
 
-    /// Sends a question to `node`. `None` if that is impossible now.
-    pub(crate) fn ask(
-        &self,
-        node: NodeId,
-        topic: Topic,
-        message: PeerMessage,
-        deadline: Instant,
-    ) -> Option<oneshot::Receiver<Option<Bytes>>> {
-        let answer = self.questions.enter(node, topic, deadline);
-        self.alarm.ring();
-        // Checked after the registration, so that a concurrent shutdown ends this question.
-        let is_sent = !self.closed.load(Ordering::Acquire)
-            && self.transport.send(node, vec![message]).dropped == 0;
-        is_sent.then_some(answer)
+    /// The other nodes that have not left the cluster. Until the node list is known, those with replicas in the map.
+    pub(crate) fn other_nodes(&self) -> BTreeSet<NodeId> {
+        let mut nodes: BTreeSet<NodeId> = match self.cluster.nodes() {
+            Some(list) => {
+                let admitted = list.nodes.iter().filter(|(_, node)| !node.state.has_left());
+                admitted.map(|(node, _)| *node).collect()
+            }
+            None => {
+                let map = self.map.load();
+                let replicas = map.pieces().iter().flat_map(|piece| &piece.descriptor.replicas);
+                replicas.map(|replica| replica.node).collect()
+            }
+        };
+        nodes.remove(&self.options.node);
+        nodes
+    }
+
+    /// False for a node that a forced recovery has fenced off.
+    pub(crate) fn listens_to(&self, node: NodeId) -> bool {
+        !self.prepared.ignores(node, || self.environment.now())
+    }
+
+    /// True while no split or merge may begin or continue here, and no replica of an ended group may be deleted.
+    pub(crate) fn holds_handovers(&self) -> bool {
+        self.options.holds_handovers || self.prepared.holds_handovers(|| self.environment.now())
     }
 }

@@ -3,14 +3,12 @@
 //! Raft messages and forwarded requests go to the local shards, replies to the table of forwarded requests, metadata to the
 //! cluster view, and RPCs to their handlers. The events of connections go to all parts that wait for a peer.
 
+use crate::cluster::rpc;
 use crate::core::{Removal, RouterCore};
-use crate::cluster::rpc::Topic;
-use crate::transport::{Inbound, PeerMessage};
 use crate::metadata::user_list::UserList;
+use crate::transport::{Inbound, PeerMessage};
+use flotilla_shard::{Budget, NodeId, Operation, Part, Permit, Refusal, Reply, Request, charge_response};
 use flotilla_shard::effects::Event;
-use flotilla_shard::{
-    Budget, NodeId, Operation, Part, Permit, Refusal, Reply, Request, charge_response,
-};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -67,18 +65,10 @@ impl Inbound for RouterInbound {
                 PeerMessage::Leading { .. } => {} // Clients take it before their routers.
                 PeerMessage::Users(list) => core.cluster.users().receive(list),
                 PeerMessage::Address(address) => core.cluster.receive_address(from, address),
-                PeerMessage::CursorLookup { cursor } => {
-                    replies.push(core.answer_lookup(cursor));
-                }
-                PeerMessage::CursorPosition { cursor, next } => {
-                    core.questions.complete(from, Topic::Cursor(cursor), next);
-                }
-                PeerMessage::Question { id, question } => {
-                    replies.extend(core.answer_question(from, id, question));
-                }
-                PeerMessage::Answer { id, answer } => {
-                    core.questions.complete(from, Topic::Server(id), Some(answer));
-                }
+                PeerMessage::Question { .. }
+| PeerMessage::Answer { .. }
+| PeerMessage::CursorLookup { .. }
+| PeerMessage::CursorPosition { .. } => rpc::receive(&core, from, message, &mut replies),
                 PeerMessage::Reply { id, result } => {
                     let result = result.map(|answer| charge_response(answer, &answers));
                     core.forwards.complete(from, id, result);
@@ -144,7 +134,7 @@ impl Inbound for RouterInbound {
         core.prepared.note_disconnected(node, core.environment.now());
         core.hints.forget_node(node);
         core.forwards.lose_node(node);
-        core.questions.lose_node(node);
+        core.rpc.lose_node(node);
         core.lanes.unreachable(node);
     }
 

@@ -6,6 +6,8 @@
 //! Invariant: the map of key ranges learns only from descriptors that shards have reported.
 
 use crate::sweep;
+use crate::cluster::forced_recovery::RecoveryHandler;
+use crate::cluster::rpc::Topic;
 use crate::core::{Removal, RouterCore};
 use crate::environment::{Environment, System};
 use crate::error::RouteError;
@@ -66,12 +68,15 @@ impl Router {
         let core =
             RouterCore::new(options, Box::new(lanes), transport, budget, metrics, environment);
         core.refresh();
-        Router { core }
+        let recovery = RecoveryHandler::new(&core);
+        let router = Router { core };
+        router.serve_rpc(Topic::Recovery, Arc::new(recovery));
+        router
     }
 
     /// Ends forwarded requests that are overdue, or whose node is no longer the leader.
     pub fn sweep(&self) {
-        self.core.sweep();
+        sweep::sweep(&self.core);
     }
 
     /// Starts `operation` and returns the future of its result.

@@ -3,7 +3,9 @@
 //! Callers would hang without it, so its panic halts the node. On an idle node most of its cost is waking the thread, so it
 //! runs less often until new work rings the [`Alarm`].
 
+use crate::cluster::handover::driver;
 use crate::core::RouterCore;
+use crate::route::transaction::resolution;
 use flotilla_shard::supervise;
 use std::sync::{Arc, Weak};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,10 +27,10 @@ pub(crate) async fn run(core: Weak<RouterCore>, interval: Duration) {
             core.lanes.halt("the router panicked");
         }
     };
-    supervise(sweep(core, interval), halt).await;
+    supervise(sweep_periodically(core, interval), halt).await;
 }
 
-async fn sweep(core: Weak<RouterCore>, interval: Duration) {
+async fn sweep_periodically(core: Weak<RouterCore>, interval: Duration) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let Some(alarm) = core.upgrade().map(|core| Arc::clone(&core.alarm)) else { return };
@@ -45,10 +47,21 @@ async fn sweep(core: Weak<RouterCore>, interval: Duration) {
             return;
         };
         let has_rung = alarm.has_rung.swap(false, Ordering::Relaxed);
-        core.sweep();
-        let is_needed = has_rung || !core.in_flight.is_none() || !core.questions.is_empty();
+        sweep(&core);
+        let is_needed = has_rung || !core.in_flight.is_none() || !core.rpc.is_idle();
         idle_sweeps = if is_needed { 0 } else { IDLE_SWEEPS.min(idle_sweeps + 1) };
     }
+}
+
+/// Does the periodic work once.
+pub(crate) fn sweep(core: &Arc<RouterCore>) {
+    let now = core.environment.now();
+    core.budget.tend(now);
+    core.forwards.sweep(now);
+    core.rpc.sweep(now);
+    core.forwards.lose_overtaken(now, |group| core.known_leader(group));
+    resolution::sweep_transactions(core, now);
+    driver::sweep_handovers(core, now);
 }
 
 /// Wakes the task from its idle pace.

@@ -1,106 +1,406 @@
-//! Questions to other nodes that wait for their answers: about the cursors that a node has issued, and those
-//! of its servers.
+//! RPC between the services of two nodes, over the peer connections.
+//!
+//! A caller sends opaque bytes under a [`Topic`], and the [`RpcHandler`] that the other node has registered for that topic
+//! responds with opaque bytes. [`Topic::rules`] is the table of all differences between topics: how a request is framed,
+//! which nodes can be called, the timeout, and whether calls are retried.
 //!
 //! Invariants:
 //!
-//! * The answer to a question never changes: one answer ends all that wait for it.
-//! * Only nodes whose release reads format 10 are asked.
-//! * A question ends with its answer, its deadline, the connection to the node, or a shutdown.
+//! * A call ends with its response, its deadline, the loss of the connection, or the shutdown of this node.
+//! * Without retries, requests reach a node in the order of the calls, and at most once.
+//! * Calls share an id only if they have the same response, so one response completes all of them.
 //!
-//! What is absent: repetition. A question is lost with the connection on which it was sent.
+//! What is absent: the meaning of requests, and requests to shards, which [`crate::route`] forwards.
 
+use crate::core::RouterCore;
+use crate::router::Router;
+use crate::transport::{ADMIN_TAG, PeerMessage, RECOVERY_TAGS};
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use flotilla_shard::NodeId;
+use flotilla_shard::{FORMAT_10, FORMAT_WITH_ADMIN_QUESTIONS, Format, NodeId};
+use futures_util::future::{Either, FutureExt, join_all};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Positions behind the cursors that this node has issued.
-pub trait Positions: Send + Sync {
-    /// The key at which the scan continues; `None` if the cursor is unknown or was dropped.
-    fn position(&self, cursor: u64) -> Option<Bytes>;
+/// The service that a request is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Topic {
+    /// Requests between Redis servers: published messages, subscriptions, endpoints.
+    Redis,
+    /// The key at which a scan continues. The request is the cursor, as eight bytes in little endian.
+    Cursor,
+    /// Requests between admin servers, so that an operator needs only one address.
+    Admin,
+    /// The requests of a [forced recovery](super::forced_recovery).
+    Recovery,
 }
 
-/// Answers the questions of other nodes.
-pub trait Answers: Send + Sync {
-    /// The answer to `question`. Called on transport threads: must not block.
-    fn answer(&self, question: Bytes) -> Bytes;
+/// How the calls of one topic are made.
+struct TopicRules {
+    framing: Framing,
+    /// Only nodes whose release reads this format are called. `None`: the caller deals with older releases.
+    format_min: Option<Format>,
+    /// A call fails at once unless the node is connected. Otherwise the transport decides whether it takes the request.
+    needs_connection: bool,
+    /// Shortens the caller's deadline.
+    timeout: Option<Duration>,
+    /// A call that does not reach the node is retried after this pause. Only for idempotent requests.
+    retry_pause: Option<Duration>,
 }
 
-/// The first byte of a question of an admin server.
-pub(crate) const ADMIN_QUESTION: u8 = 96;
-
-/// Answers the questions of other nodes' admin servers.
-pub trait AdminAnswers: Send + Sync {
-    /// Calls `respond` with the answer, perhaps later; with nothing if there is none. Called on transport threads:
-    /// must not block.
-    fn answer(&self, question: Bytes, respond: Box<dyn FnOnce(Bytes) + Send>);
+/// How a request is put into a message, so that the receiver can tell its topic. Released formats have fixed this.
+enum Framing {
+    /// A `Question` whose first byte no other topic claims.
+    Untagged,
+    /// A `Question` with this byte before the request.
+    Prefix(u8),
+    /// A `Question` whose request itself begins with one of these bytes.
+    FirstByte(RangeInclusive<u8>),
+    /// A `CursorLookup`, in which the cursor is both the request and the id of the call.
+    CursorLookup,
 }
 
-/// What a question is about, by which its answer is recognized.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Topic {
-    /// The key behind this cursor.
-    Cursor(u64),
-    /// What a server wants to know: the number of the question.
-    Server(u64),
-}
+impl Topic {
+    const ALL: [Topic; 4] = [Topic::Redis, Topic::Cursor, Topic::Admin, Topic::Recovery];
 
-/// Questions that wait for their answers.
-#[derive(Debug, Default)]
-pub(crate) struct Questions {
-    waiting: Mutex<BTreeMap<(NodeId, Topic), Vec<Waiting>>>,
-}
-
-#[derive(Debug)]
-struct Waiting {
-    deadline: Instant,
-    answer: oneshot::Sender<Option<Bytes>>,
-}
-
-impl Questions {
-    /// Registers a question that is about to be sent. If it ends without an answer, the channel closes.
-    pub(crate) fn enter(
-        &self,
-        node: NodeId,
-        topic: Topic,
-        deadline: Instant,
-    ) -> oneshot::Receiver<Option<Bytes>> {
-        let (answer, receiver) = oneshot::channel();
-        let waiting = Waiting { deadline, answer };
-        self.waiting.lock().entry((node, topic)).or_default().push(waiting);
-        receiver
-    }
-
-    /// Passes the answer of `node` to all that wait for it.
-    pub(crate) fn complete(&self, node: NodeId, topic: Topic, answer: Option<Bytes>) {
-        for waiting in self.waiting.lock().remove(&(node, topic)).unwrap_or_default() {
-            // The caller may be gone.
-            let _ = waiting.answer.send(answer.clone());
+    fn rules(self) -> TopicRules {
+        match self {
+            Topic::Redis => TopicRules {
+                framing: Framing::Untagged,
+                format_min: Some(FORMAT_10),
+                needs_connection: true,
+                timeout: Some(Duration::from_secs(1)),
+                retry_pause: None,
+            },
+            // The node that issued the cursor may be reconnecting, and no other node can answer.
+            Topic::Cursor => TopicRules {
+                framing: Framing::CursorLookup,
+                format_min: Some(FORMAT_10),
+                needs_connection: false,
+                timeout: Some(Duration::from_secs(1)),
+                retry_pause: Some(Duration::from_millis(20)),
+            },
+            Topic::Admin => TopicRules {
+                framing: Framing::Prefix(ADMIN_TAG),
+                format_min: Some(FORMAT_WITH_ADMIN_QUESTIONS),
+                needs_connection: true,
+                timeout: None,
+                retry_pause: None,
+            },
+            Topic::Recovery => TopicRules {
+                framing: Framing::FirstByte(RECOVERY_TAGS),
+                format_min: None,
+                needs_connection: false,
+                timeout: None,
+                retry_pause: None,
+            },
         }
     }
 
-    /// Ends all questions to `node`, since its answers may be lost with the connection.
+    /// The topic of a received `Question`, and the request in it.
+    pub(super) fn unframe(question: Bytes) -> (Topic, Bytes) {
+        for topic in Topic::ALL {
+            match (topic.rules().framing, question.first()) {
+                (Framing::Prefix(tag), Some(first)) if *first == tag => {
+                    return (topic, question.slice(1..));
+                }
+                (Framing::FirstByte(tags), Some(first)) if tags.contains(first) => {
+                    return (topic, question);
+                }
+                _ => {}
+            }
+        }
+        (Topic::Redis, question)
+    }
+}
+
+/// Why a call has no response. Admin servers show these texts to operators.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RpcError {
+    /// There is no connection to the node. The request was not sent.
+    #[error("not connected")]
+    Unconnected,
+    /// The node's release does not know the topic. The request was not sent.
+    #[error("it runs an earlier release")]
+    EarlierRelease,
+    /// The deadline has passed, or the connection broke. The request may have been served.
+    #[error("no answer in time")]
+    Late,
+    /// The node has responded with nothing: it has no handler for the topic, or the handler has no result.
+    #[error("it has no admin server, or that is starting or busy")]
+    Unserved,
+}
+
+/// Serves the requests of one topic.
+pub trait RpcHandler: Send + Sync {
+    /// Responds to `request`, now or later. Called on transport threads, so it must not block.
+    fn handle(&self, request: Bytes, responder: Responder<'_>);
+}
+
+/// Takes the response to one request. If it is dropped unused, the caller gets [`RpcError::Late`].
+pub struct Responder<'a>(Caller<'a>);
+
+enum Caller<'a> {
+    /// Another node. `batch` is sent to it once all messages that arrived with the request are handled.
+    Remote { core: &'a Arc<RouterCore>, node: NodeId, id: CallId, batch: &'a mut Vec<PeerMessage> },
+    /// This node has called itself.
+    Local(oneshot::Sender<Option<Bytes>>),
+}
+
+impl Responder<'_> {
+    /// Responds now. The caller gets `None` as [`RpcError::Unserved`], and also an empty response unless the topic is
+    /// [`Topic::Cursor`].
+    pub fn send(self, response: Option<Bytes>) {
+        match self.0 {
+            Caller::Remote { id, batch, .. } => batch.push(id.response(response)),
+            Caller::Local(sender) => drop(sender.send(response.and_then(non_empty))),
+        }
+    }
+
+    /// Returns a function that responds when it is called, on any thread. It does not keep the router alive.
+    pub fn defer(self) -> Box<dyn FnOnce(Bytes) + Send> {
+        match self.0 {
+            Caller::Remote { core, node, id, .. } => {
+                let core = Arc::downgrade(core);
+                Box::new(move |response| {
+                    if let Some(core) = core.upgrade() {
+                        // If the response is lost, the call times out.
+                        let _ = core.transport.send(node, vec![id.response(Some(response))]);
+                    }
+                })
+            }
+            Caller::Local(sender) => Box::new(|response| drop(sender.send(non_empty(response)))),
+        }
+    }
+}
+
+/// Matches a response to its calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum CallId {
+    Cursor(u64),
+    Sequence(u64),
+}
+
+impl CallId {
+    fn response(self, response: Option<Bytes>) -> PeerMessage {
+        match self {
+            CallId::Cursor(cursor) => PeerMessage::CursorPosition { cursor, next: response },
+            CallId::Sequence(id) => PeerMessage::Answer { id, answer: response.unwrap_or_default() },
+        }
+    }
+}
+
+fn non_empty(response: Bytes) -> Option<Bytes> {
+    (!response.is_empty()).then_some(response)
+}
+
+/// A node's handlers, and its calls that wait for a response.
+#[derive(Default)]
+pub(crate) struct Rpc {
+    /// Indexed by topic.
+    handlers: [ArcSwapOption<Arc<dyn RpcHandler>>; Topic::ALL.len()],
+    calls: Mutex<BTreeMap<(NodeId, CallId), Vec<OpenCall>>>,
+    last_sequence: AtomicU64,
+}
+
+/// Dropping it ends the call with [`RpcError::Late`].
+struct OpenCall {
+    deadline: Instant,
+    response: oneshot::Sender<Option<Bytes>>,
+}
+
+impl Rpc {
+    /// True if no call waits for a response.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.calls.lock().is_empty()
+    }
+
+    /// Ends all calls to `node`, whose responses may have been lost with the connection.
     pub(crate) fn lose_node(&self, node: NodeId) {
-        self.waiting.lock().retain(|(asked, _), _| *asked != node);
+        self.calls.lock().retain(|(called, _), _| *called != node);
     }
 
-    /// True if no question waits.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.lock().is_empty()
-    }
-
-    /// Ends all questions.
+    /// Ends all calls.
     pub(crate) fn lose_all(&self) {
-        self.waiting.lock().clear();
+        self.calls.lock().clear();
     }
 
-    /// Ends questions whose deadline has passed or whose caller is gone.
+    /// Ends the calls whose deadline has passed or whose caller is gone.
     pub(crate) fn sweep(&self, now: Instant) {
-        self.waiting.lock().retain(|_, all| {
-            all.retain(|waiting| waiting.deadline > now && !waiting.answer.is_closed());
-            !all.is_empty()
+        self.calls.lock().retain(|_, calls| {
+            calls.retain(|call| call.deadline > now && !call.response.is_closed());
+            !calls.is_empty()
         });
     }
+
+    fn frame(&self, framing: Framing, request: Bytes) -> (CallId, PeerMessage) {
+        let question = match framing {
+            Framing::CursorLookup => {
+                let cursor = cursor_of(&request).expect("a cursor has eight bytes");
+                return (CallId::Cursor(cursor), PeerMessage::CursorLookup { cursor });
+            }
+            Framing::Prefix(tag) => [&[tag], &request[..]].concat().into(),
+            Framing::FirstByte(tags) => {
+                debug_assert!(request.first().is_some_and(|first| tags.contains(first)));
+                request
+            }
+            Framing::Untagged => request,
+        };
+        let id = self.last_sequence.fetch_add(1, Ordering::Relaxed) + 1;
+        (CallId::Sequence(id), PeerMessage::Question { id, question })
+    }
+
+    fn open(&self, node: NodeId, id: CallId, call: OpenCall) {
+        let mut all = self.calls.lock();
+        let calls = all.entry((node, id)).or_default();
+        assert!(calls.is_empty() || matches!(id, CallId::Cursor(_)), "the id of a call was reused");
+        calls.push(call);
+    }
+
+    fn complete(&self, node: NodeId, id: CallId, response: Option<Bytes>) {
+        for call in self.calls.lock().remove(&(node, id)).unwrap_or_default() {
+            // The caller may be gone.
+            let _ = call.response.send(response.clone());
+        }
+    }
+
+    fn dispatch(&self, topic: Topic, request: Bytes, responder: Responder<'_>) {
+        match &*self.handlers[topic as usize].load() {
+            Some(handler) => handler.handle(request, responder),
+            None => responder.send(None),
+        }
+    }
+}
+
+/// The request of [`Topic::Cursor`] for `cursor`.
+pub(super) fn cursor_request(cursor: u64) -> Bytes {
+    Bytes::copy_from_slice(&cursor.to_le_bytes())
+}
+
+/// The cursor in such a request.
+pub(super) fn cursor_of(request: &[u8]) -> Option<u64> {
+    request.try_into().ok().map(u64::from_le_bytes)
+}
+
+impl Router {
+    /// From now on `handler` serves the requests of `topic`.
+    pub fn serve_rpc(&self, topic: Topic, handler: Arc<dyn RpcHandler>) {
+        self.core.rpc.handlers[topic as usize].store(Some(Arc::new(handler)));
+    }
+
+    /// Calls all other nodes that have not left the cluster. The result has each of them, in the order of their ids.
+    /// Unless the topic has retries, the requests are sent before this returns.
+    ///
+    /// # Panics
+    ///
+    /// If a request of [`Topic::Cursor`] does not have eight bytes.
+    pub fn broadcast_rpc(
+        &self,
+        topic: Topic,
+        request: Bytes,
+        deadline: Instant,
+    ) -> impl Future<Output = Vec<(NodeId, Result<Bytes, RpcError>)>> + Send + use<> {
+        let call_node = |node| {
+            call(&self.core, topic, node, request.clone(), deadline).map(move |it| (node, it))
+        };
+        join_all(self.core.other_nodes().into_iter().map(call_node).collect::<Vec<_>>())
+    }
+}
+
+/// Calls `node`, which may be this one. Unless the topic has retries, the request is sent before this returns.
+pub(super) fn call(
+    core: &Arc<RouterCore>,
+    topic: Topic,
+    node: NodeId,
+    request: Bytes,
+    deadline: Instant,
+) -> impl Future<Output = Result<Bytes, RpcError>> + Send + use<> {
+    let TopicRules { timeout, retry_pause, .. } = topic.rules();
+    let deadline = timeout.map_or(deadline, |it| deadline.min(core.environment.now() + it));
+    let Some(pause) = retry_pause else {
+        return Either::Left(response(send(core, topic, node, request, deadline)));
+    };
+    let core = core.clone();
+    Either::Right(async move {
+        loop {
+            let left = deadline.saturating_duration_since(core.environment.now());
+            if left.is_zero() || core.closed.load(Ordering::Acquire) {
+                return Err(RpcError::Late);
+            }
+            match response(send(&core, topic, node, request.clone(), deadline)).await {
+                Err(RpcError::Unconnected | RpcError::Late) => {}
+                result => return result,
+            }
+            // Fails when the runtime of the timers has stopped.
+            core.environment.after(pause.min(left)).await.map_err(|_| RpcError::Late)?;
+        }
+    })
+}
+
+type ResponseReceiver = oneshot::Receiver<Option<Bytes>>;
+
+/// Sends one request.
+fn send(
+    core: &RouterCore,
+    topic: Topic,
+    node: NodeId,
+    request: Bytes,
+    deadline: Instant,
+) -> Result<ResponseReceiver, RpcError> {
+    let (rules, (response, receiver)) = (topic.rules(), oneshot::channel());
+    if node == core.options.node {
+        core.rpc.dispatch(topic, request, Responder(Caller::Local(response)));
+        return Ok(receiver);
+    }
+    if rules.needs_connection && !core.transport.is_connected(node) {
+        return Err(RpcError::Unconnected);
+    }
+    if let Some(format_min) = rules.format_min {
+        match core.transport.reads(node) {
+            Some(reads) if reads >= format_min => {}
+            // There was no handshake with the node yet.
+            None if !rules.needs_connection => return Err(RpcError::Unconnected),
+            _ => return Err(RpcError::EarlierRelease),
+        }
+    }
+    let (id, message) = core.rpc.frame(rules.framing, request);
+    core.rpc.open(node, id, OpenCall { deadline, response });
+    core.alarm.ring();
+    // Checked after the call is registered, so that a concurrent shutdown ends it.
+    let is_sent =
+        !core.closed.load(Ordering::Acquire) && core.transport.send(node, vec![message]).dropped == 0;
+    if is_sent { Ok(receiver) } else { Err(RpcError::Unconnected) }
+}
+
+async fn response(sent: Result<ResponseReceiver, RpcError>) -> Result<Bytes, RpcError> {
+    sent?.await.map_err(|_| RpcError::Late)?.ok_or(RpcError::Unserved)
+}
+
+/// Handles a request or a response from `node`. Responses that are ready at once are appended to `batch`.
+pub(crate) fn receive(
+    core: &Arc<RouterCore>,
+    node: NodeId,
+    message: PeerMessage,
+    batch: &mut Vec<PeerMessage>,
+) {
+    let (id, (topic, request)) = match message {
+        PeerMessage::Question { id, question } => (CallId::Sequence(id), Topic::unframe(question)),
+        PeerMessage::CursorLookup { cursor } => {
+            (CallId::Cursor(cursor), (Topic::Cursor, cursor_request(cursor)))
+        }
+        PeerMessage::Answer { id, answer } => {
+            return core.rpc.complete(node, CallId::Sequence(id), non_empty(answer));
+        }
+        PeerMessage::CursorPosition { cursor, next } => {
+            return core.rpc.complete(node, CallId::Cursor(cursor), next);
+        }
+        _ => unreachable!("only the messages of RPCs are passed here"),
+    };
+    core.rpc.dispatch(topic, request, Responder(Caller::Remote { core, node, id, batch }));
 }

@@ -1,7 +1,7 @@
 //! `/cluster/status` and `/cluster/upgrade`: what each node of the cluster says about itself, asked by this one.
 //!
 //! Nodes ask each other over their peer connections, so an operator needs one address, and the admin ports need not
-//! reach each other. A question is the name of a [`Topic`], and its answer is JSON.
+//! reach each other. An RPC request is the name of a [`Topic`], and its response is JSON.
 //!
 //! Invariant: every answer was made after the request had arrived, and each node that has not left the cluster is
 //! either among the answers or silent.
@@ -14,8 +14,8 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
 use flotilla_engine::host::Host;
-use flotilla_router::admin_questions::Silence;
-use flotilla_router::questions::AdminAnswers;
+use flotilla_router::Router;
+use flotilla_router::cluster::rpc::{self, Responder, RpcError, RpcHandler};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -110,6 +110,11 @@ impl Asker {
         }
     }
 
+    /// From now on serves the requests that other nodes' admin servers send to `router`.
+    pub(super) fn serve(&self, router: &Router) {
+        router.serve_rpc(rpc::Topic::Admin, Arc::new(self.clone()));
+    }
+
     /// Asks all nodes, this one too.
     pub(super) async fn gather<T>(&self, topic: Topic) -> Result<Gathered<T>, NotOpen>
     where
@@ -117,7 +122,8 @@ impl Asker {
     {
         let engine = self.node.upgrade().and_then(|node| node.engine()).ok_or(NotOpen)?;
         let (router, name) = (Host::router(&engine), Topic::ALL[topic as usize].1);
-        let others = router.ask_admins(name.as_bytes(), Instant::now() + ANSWER_WITHIN);
+        let deadline = Instant::now() + ANSWER_WITHIN;
+        let others = router.broadcast_rpc(rpc::Topic::Admin, name.into(), deadline);
         let own = (engine.status().node_id, Ok(self.own(topic).await.ok_or(NotOpen)?));
         let others = others.await;
         // Megabytes, if there are thousands of shards.
@@ -125,8 +131,8 @@ impl Asker {
             let mut gathered = Gathered { answers: Vec::new(), silent: Vec::new() };
             for (node, answer) in [own].into_iter().chain(others) {
                 let invalid = |error| format!("its answer is invalid: {error}");
-                let is_earlier_release = answer == Err(Silence::EarlierRelease);
-                let answer = answer.map_err(|silence| silence.to_string());
+                let is_earlier_release = answer == Err(RpcError::EarlierRelease);
+                let answer = answer.map_err(|error| error.to_string());
                 match answer.and_then(|json| serde_json::from_slice(&json).map_err(invalid)) {
                     Ok(body) => gathered.answers.push(NodeAnswer { node_id: node.0, body }),
                     Err(reason) => gathered.silent.push(SilentNode {
@@ -161,9 +167,10 @@ impl Asker {
     }
 }
 
-impl AdminAnswers for Asker {
-    fn answer(&self, question: Bytes, respond: Box<dyn FnOnce(Bytes) + Send>) {
-        let topic = Topic::ALL.into_iter().find(|(_, name)| name.as_bytes() == question);
+impl RpcHandler for Asker {
+    fn handle(&self, request: Bytes, responder: Responder<'_>) {
+        let respond = responder.defer();
+        let topic = Topic::ALL.into_iter().find(|(_, name)| name.as_bytes() == request);
         let (Some((topic, _)), Ok(place)) = (topic, self.questions.clone().try_acquire_owned())
         else {
             return respond(Bytes::new());

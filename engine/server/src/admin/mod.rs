@@ -187,7 +187,7 @@ impl AdminServer {
 
     /// Answers the admin servers of the other nodes of `engine` from now on.
     pub fn answer_peers(&self, engine: &Engine) {
-        Host::router(engine).answer_admins(Arc::new(self.asker.clone()));
+        self.asker.serve(Host::router(engine));
     }
 
     /// Accepts no more requests, completes those in progress, and ends; after two seconds

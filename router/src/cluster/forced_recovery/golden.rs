@@ -1,14 +1,15 @@
 //! The golden bytes of the questions and answers of a forced recovery.
 
-use super::AsideOutcome;
-use super::wire::{Look, Question, is_question};
+use crate::cluster::rpc::Topic;
 use crate::metadata::group_list::GroupList;
 use crate::transport::golden::{NUMBER, node_list, replica, shard_report};
+use flotilla_shard::{GroupId, NodeId, ReplicaId, ReplicaNews, ReplicaNote};
 use flotilla_shard::raft::{Index, Position, Term};
 use flotilla_shard::survivors::{Condition, GoOnAlone, Survivor};
-use flotilla_shard::{GroupId, NodeId, ReplicaId, ReplicaNews, ReplicaNote};
 use flotilla_testkit::every_variant;
-use flotilla_testkit::golden::{self, Samples};
+use flotilla_testkit::golden::{Samples, self};
+use super::AsideOutcome;
+use super::wire::{Look, Question};
 
 fn questions() -> Samples<Question> {
     let look = |prepares, with_handovers| Question::Look {
@@ -101,7 +102,7 @@ fn aside_outcomes() -> Samples<AsideOutcome> {
 
 #[test]
 fn questions_and_answers_keep_their_bytes() {
-    assert!(questions().values().all(|question| is_question(&question.encode())));
+    assert!(questions().values().all(|question| Topic::unframe(question.encode()).0 == Topic::Recovery));
     golden::check(env!("CARGO_MANIFEST_DIR"), "src/cluster/forced_recovery/golden.txt", |file| {
         file.codec("question", questions(), Question::encode, Question::decode).tag_at(0);
         file.codec("look", looks(), Look::encode, Look::decode);

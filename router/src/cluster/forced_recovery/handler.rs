@@ -2,16 +2,16 @@
 //!
 //! Replicas describe themselves on their own threads, so an inventory is sent later, when the last of them has done so.
 
-use super::wire::{Look, Question, is_question};
-use crate::core::RouterCore;
-use crate::transport::PeerMessage;
 use bytes::Bytes;
+use crate::cluster::rpc::{Responder, RpcHandler};
+use crate::core::RouterCore;
+use flotilla_shard::{Descriptor, Members, NodeId, ReplicaNote, ShardReport};
 use flotilla_shard::effects::Event;
 use flotilla_shard::survivors::Survivor;
-use flotilla_shard::{Descriptor, Members, NodeId, ReplicaNote, ShardReport};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use super::wire::{Look, Question};
 
 /// Collects what the replicas of the node have. The last one that has described itself, or is gone, completes the
 /// answer.
@@ -39,41 +39,35 @@ fn done(is_done: bool) -> Bytes {
     Bytes::from_static(if is_done { b"+" } else { b"" })
 }
 
+/// The handler of [`Topic::Recovery`](crate::cluster::rpc::Topic::Recovery). Every router has one.
+pub(crate) struct RecoveryHandler(Weak<RouterCore>);
+
+impl RecoveryHandler {
+    pub(crate) fn new(core: &Arc<RouterCore>) -> RecoveryHandler {
+        RecoveryHandler(Arc::downgrade(core))
+    }
+}
+
+impl RpcHandler for RecoveryHandler {
+    fn handle(&self, request: Bytes, responder: Responder<'_>) {
+        if let Some(core) = self.0.upgrade() {
+            serve(&core, request, responder.defer());
+        }
+    }
+}
+
 impl RouterCore {
-    /// False for a node that is taken for lost while others go on without it.
-    pub(crate) fn listens_to(&self, node: NodeId) -> bool {
-        !self.prepared.ignores(node, || self.environment.now())
-    }
 
-    /// True while no split or merge may begin or go on here, and no replica of an ended group is deleted.
-    pub(crate) fn holds_handovers(&self) -> bool {
-        self.options.holds_handovers || self.prepared.holds_handovers(|| self.environment.now())
-    }
 
-    /// True if the question is one about lost nodes.
-    pub(crate) fn is_for_survivors(question: &[u8]) -> bool {
-        is_question(question)
-    }
 
-    /// Answers such a question of another node, perhaps later.
-    pub(crate) fn answer_later(self: &Arc<Self>, from: NodeId, id: u64, question: Bytes) {
-        let asked = Arc::downgrade(self);
-        self.answer_survivors(question, move |answer| {
-            if let Some(core) = asked.upgrade() {
-                // If it is lost, the question is asked again.
-                let _ = core.transport.send(from, vec![PeerMessage::Answer { id, answer }]);
-            }
-        });
-    }
 
-    /// Answers such a question, perhaps later.
-    pub(crate) fn answer_survivors(
+    fn answer_survivors(
         &self,
-        question: Bytes,
+        request: Bytes,
         respond: impl FnOnce(Bytes) + Send + 'static,
     ) {
         let me = self.options.node;
-        match Question::decode(question) {
+        match Question::decode(request) {
             Ok(Question::Look { lost, prepares, with_handovers }) => {
                 self.answer_look(lost, prepares, with_handovers, respond)
             }

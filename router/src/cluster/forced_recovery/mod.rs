@@ -42,22 +42,19 @@ pub use plan::{Fate, LeftShard, Plan};
 pub use range_repair::Mended;
 pub use set_aside::{AsideOutcome, AsideWriter, SetAside};
 
-use crate::core::RouterCore;
-use crate::cluster::rpc::Topic;
-use crate::metadata::node_list::{ListedNode, NodeList};
-use crate::transport::PeerMessage;
-use crate::router::Router;
 use bytes::Bytes;
+use crate::cluster::rpc::{RpcError, Topic, self};
+use crate::core::RouterCore;
+use crate::metadata::node_list::{ListedNode, NodeList};
+use crate::router::Router;
+use flotilla_shard::{FORMAT_20, GroupId, NodeId};
 use flotilla_shard::long_wait::LongWait;
 use flotilla_shard::survivors::Condition;
-use flotilla_shard::{FORMAT_20, GroupId, NodeId};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use plan::Orders;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use tokio::sync::oneshot;
 use wire::{Look, Question};
 
 /// Longest wait for the answer of a node. Its lanes may be busy.
@@ -117,9 +114,11 @@ impl Router {
         let (mut looks, mut failure) = (BTreeMap::new(), None);
         for (node, answer) in self.ask_each(&asked, question, deadline).await {
             match answer.map(Look::decode) {
-                Some(Ok(look)) => drop(looks.insert(node, look)),
-                Some(Err(_)) => failure = failure.or(Some(RecoveringError::OlderRelease(node))),
-                None => failure = failure.or(Some(RecoveringError::Silent(node))),
+                Ok(Ok(look)) => drop(looks.insert(node, look)),
+                Ok(Err(_)) | Err(RpcError::Unserved) => {
+                    failure = failure.or(Some(RecoveringError::OlderRelease(node)));
+                }
+                Err(_) => failure = failure.or(Some(RecoveringError::Silent(node))),
             }
         }
         let tokens = looks.iter().map(|(node, look)| (*node, look.token)).collect();
@@ -255,7 +254,7 @@ impl Router {
         let token = |node| remains.tokens.get(&node).copied().unwrap_or(0);
         let question = |node| question(token(node), parts[&node].clone());
         let answers = self.ask_each(&parts.keys().copied().collect(), question, deadline).await;
-        match answers.into_iter().all(|(_, answer)| answer.is_some_and(|it| !it.is_empty())) {
+        match answers.into_iter().all(|(_, answer)| answer.is_ok()) {
             true => Ok(()),
             false => Err(RecoveringError::Changed),
         }
@@ -333,27 +332,20 @@ impl Router {
         }
     }
 
-    /// Asks each of these nodes its question, this one too. `None`: it did not answer.
+    /// Sends each of `nodes`, which may include this one, its request.
     async fn ask_each(
         &self,
         nodes: &BTreeSet<NodeId>,
         question: impl Fn(NodeId) -> Question,
         deadline: Instant,
-    ) -> Vec<(NodeId, Option<Bytes>)> {
+    ) -> Vec<(NodeId, Result<Bytes, RpcError>)> {
         let deadline = deadline.min(self.core.environment.now() + ANSWER_TIMEOUT);
-        let asked = nodes.iter().map(|node| {
-            let question = question(*node).encode();
-            (*node, self.core.ask_survivor(*node, question, deadline))
-        });
-        let asked: Vec<_> = asked.collect();
-        let answers = asked.into_iter().map(async |(node, answer)| {
-            let answer = match answer {
-                Some(answer) => answer.await.ok().flatten(),
-                None => None,
-            };
-            (node, answer)
-        });
-        join_all(answers).await
+        let call = |&node: &NodeId| {
+            let request = question(node).encode();
+            rpc::call(&self.core, Topic::Recovery, node, request, deadline).map(move |it| (node, it))
+        };
+        let calls: Vec<_> = nodes.iter().map(call).collect();
+        join_all(calls).await
     }
 }
 
@@ -366,18 +358,4 @@ impl RouterCore {
         }
     }
 
-    fn ask_survivor(
-        self: &Arc<Self>,
-        node: NodeId,
-        question: Bytes,
-        deadline: Instant,
-    ) -> Option<oneshot::Receiver<Option<Bytes>>> {
-        if node == self.options.node {
-            let (sender, answer) = oneshot::channel();
-            self.answer_survivors(question, move |answer| drop(sender.send(Some(answer))));
-            return Some(answer);
-        }
-        let id = self.question_last.fetch_add(1, Ordering::Relaxed) + 1;
-        self.ask(node, Topic::Server(id), PeerMessage::Question { id, question }, deadline)
-    }
 }

@@ -88,7 +88,7 @@ impl Prepared {
     }
 
     /// True while no handover may begin or go on here.
-    pub(super) fn holds_handovers(&self, now: impl Fn() -> Instant) -> bool {
+    pub(crate) fn holds_handovers(&self, now: impl Fn() -> Instant) -> bool {
         self.is_deaf.load(Relaxed) && {
             let promise = &self.state.lock().promise;
             promise.holds_handovers && !promise.is_over(now())
@@ -107,6 +107,7 @@ impl Prepared {
         holds_handovers: bool,
         now: Instant,
     ) {
+        assert_ne!(token, 0, "the token 0 means that there is no preparation");
         let promise = Promise { deaf_to: lost, holds_handovers, until: Some(now + DEAF_FOR) };
         let mut state = self.state.lock();
         *state = State { token, promise, before: std::mem::take(&mut state.promise) };

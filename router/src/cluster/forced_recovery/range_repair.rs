@@ -11,20 +11,18 @@
 //! * A shard gains keys only after all other shards have lost them.
 //! * Rows are set aside before a step deletes them.
 
-use super::key_ownership::{Holding, beside, divide};
-use super::wire::Question;
-use super::{Fate, LeftShard, Plan, RecoveringError, Remains, SetAside};
-use crate::error::RouteError;
 use crate::backup::restore::RestoreError;
+use crate::cluster::rpc::RpcError;
+use crate::error::RouteError;
 use crate::router::Router;
+use flotilla_shard::{Descriptor, GroupId, HandoverRole, HandoverState, HandoverStep, KeyRange, META_GROUP, NodeId, ReplicaDescriptor};
 use flotilla_shard::survivors::{Condition, SKIPPED};
-use flotilla_shard::{
-    Descriptor, GroupId, HandoverRole, HandoverState, HandoverStep, KeyRange, META_GROUP, NodeId,
-    ReplicaDescriptor,
-};
 use futures_util::future::try_join_all;
 use std::collections::BTreeSet;
 use std::time::Instant;
+use super::{Fate, LeftShard, Plan, RecoveringError, Remains, SetAside};
+use super::key_ownership::{Holding, beside, divide};
+use super::wire::Question;
 
 /// How a recovery has ended.
 #[derive(Clone, Debug)]
@@ -120,7 +118,8 @@ impl Mending<'_> {
         let groups = core.renew_groups(plan.next_group, &living, self.deadline).await?;
         let question = Question::Learn { groups, shards };
         let answers = self.router.ask_each(&plan.left, |_| question.clone(), self.deadline).await;
-        if let Some((node, _)) = answers.iter().find(|(_, answer)| answer.is_none()) {
+        let is_silent = |error: RpcError| error != RpcError::Unserved;
+        if let Some((node, _)) = answers.iter().find(|(_, it)| it.as_ref().is_err_and(|it| is_silent(*it))) {
             return Err(RecoveringError::Silent(*node));
         }
         self.skipped_to = Some(plan.highest_version + SKIPPED);

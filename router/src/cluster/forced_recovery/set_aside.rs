@@ -6,6 +6,7 @@
 //! What is absent: the file, which the engine writes.
 
 use bytes::{Bytes, BytesMut};
+use crate::cluster::rpc::{RpcError, Topic, self};
 use crate::core::RouterCore;
 use crate::router::Router;
 use flotilla_shard::{DecodeError, GroupId, KeyRange, NodeId, Reader, Writer};
@@ -45,18 +46,15 @@ impl Router {
         deadline: Instant,
     ) -> Result<Option<SetAside>, RecoveringError> {
         let question = Question::SetAside { group, keys: keys.clone() }.encode();
-        let answer = match self.core.ask_survivor(node, question, deadline) {
-            Some(answer) => answer.await.ok().flatten(),
-            None => None,
-        };
+        let answer = rpc::call(&self.core, Topic::Recovery, node, question, deadline).await;
         let failed = |reason| Err(RecoveringError::NotSetAside { node, group, reason });
         let file = match answer.map(AsideOutcome::decode) {
-            Some(Ok(AsideOutcome::Empty)) => return Ok(None),
-            Some(Ok(AsideOutcome::Written(file))) => Some(file),
-            Some(Ok(AsideOutcome::Damaged)) => None,
-            Some(Ok(AsideOutcome::Failed(reason))) => return failed(reason),
-            Some(Err(_)) => return Err(RecoveringError::OlderRelease(node)),
-            None => return failed("it has not finished in time, and goes on".to_owned()),
+            Ok(Ok(AsideOutcome::Empty)) => return Ok(None),
+            Ok(Ok(AsideOutcome::Written(file))) => Some(file),
+            Ok(Ok(AsideOutcome::Damaged)) => None,
+            Ok(Ok(AsideOutcome::Failed(reason))) => return failed(reason),
+            Ok(Err(_)) | Err(RpcError::Unserved) => return Err(RecoveringError::OlderRelease(node)),
+            Err(_) => return failed("it has not finished in time, and goes on".to_owned()),
         };
         Ok(Some(SetAside { node, group, keys, file }))
     }

@@ -3,14 +3,12 @@
 //! They are sent as RPCs of [`Topic::Recovery`](crate::cluster::rpc::Topic::Recovery). A release that does not know a
 //! request sends an empty response.
 
+use bytes::{Bytes, BytesMut};
 use crate::metadata::group_list::GroupList;
 use crate::metadata::node_list::NodeList;
-use bytes::{Bytes, BytesMut};
+use crate::transport::RECOVERY_TAGS;
+use flotilla_shard::{DecodeError, Descriptor, Format, GroupId, KeyRange, NodeId, Reader, ReplicaNote, ShardReport, Writer};
 use flotilla_shard::survivors::{GoOnAlone, Survivor};
-use flotilla_shard::{
-    DecodeError, Descriptor, Format, GroupId, KeyRange, NodeId, Reader, ReplicaNote, ShardReport,
-    Writer,
-};
 use std::collections::BTreeSet;
 
 const LOOK: u8 = 64;
@@ -22,6 +20,8 @@ const LOOK_WITH_HANDOVERS: u8 = 68;
 const LEARN: u8 = 69;
 const SET_ASIDE: u8 = 70;
 const RESUME_HANDOVERS: u8 = 71;
+
+const _: () = assert!(LOOK == *RECOVERY_TAGS.start() && RESUME_HANDOVERS == *RECOVERY_TAGS.end());
 
 /// Its group and its epoch.
 const DESCRIPTOR_BYTES_MIN: usize = 3 * 8;
@@ -99,10 +99,6 @@ pub struct Look {
     pub(super) next_group: Option<u64>,
 }
 
-/// True for the bytes of a [`Question`].
-pub(super) fn is_question(bytes: &[u8]) -> bool {
-    matches!(bytes.first(), Some(LOOK..=RESUME_HANDOVERS))
-}
 
 impl Question {
     pub(super) fn encode(&self) -> Bytes {

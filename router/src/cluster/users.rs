@@ -1,20 +1,22 @@
-//! Changes of the users: read from the meta group, changed, and written back if nothing else has changed them.
+//! Changes of the cluster's users, which are one row of the meta group.
 //!
-//! Invariant: the meta group decides; the copies of the nodes only follow.
+//! Invariant: the meta group has the authoritative list. Each node keeps a copy ([`Users`]), which only follows it.
 
-use crate::error::RouteError;
-use crate::transport::PeerMessage;
-use crate::router::Router;
-use crate::metadata::user_list::UserList;
+pub use crate::metadata::user_list::{LIST_BYTES_MAX, UserList, Users};
+
 use bytes::Bytes;
-use flotilla_shard::{Answer, Expect, Expiry, Operation, Reader, Write, WriteOutcome};
+use crate::error::RouteError;
+use crate::router::Router;
+use crate::transport::PeerMessage;
 use futures_util::future::select;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow::{Break, Continue};
 use std::pin::pin;
 use std::time::{Duration, Instant};
+use super::meta_row::{MetaRow, MetaRowError};
 
 /// The row of the meta group that has the list.
-const ROW: &[u8] = b"users";
+const ROW: MetaRow<UserList> = MetaRow::new(b"users", UserList::to_bytes, UserList::decode);
 
 /// Longest time until the node has stored the list.
 const KEPT_MAX: Duration = Duration::from_secs(2);
@@ -35,35 +37,35 @@ impl Router {
         edit: Edit<E>,
         deadline: Instant,
     ) -> Result<Result<(), E>, RouteError> {
-        loop {
-            let (mut list, row) = self.read_users(deadline).await?;
-            // Those of a restored backup are not in the meta group yet.
-            if let Some(known) = self.cluster().users().list()
-                && known.version > list.version
-            {
+        let users = self.cluster().users();
+        let change = |stored: Option<UserList>| {
+            let exists = stored.is_some();
+            let mut list = stored.unwrap_or_default();
+            // The users of a restored backup are not in the meta group yet.
+            if let Some(known) = users.list().filter(|known| known.version > list.version) {
                 list = UserList::clone(&known);
             }
-            let users = match edit(&list.users) {
-                Ok(Some(users)) => users,
+            match edit(&list.users) {
+                Ok(Some(users)) => Continue(UserList { version: list.version + 1, users }),
                 Ok(None) => {
-                    if row.is_some() {
-                        self.cluster().users().receive(list);
+                    if exists {
+                        users.receive(list);
                     }
-                    return Ok(Ok(()));
+                    Break(Ok(()))
                 }
-                Err(error) => return Ok(Err(error)),
-            };
-            let list = UserList { version: list.version + 1, users };
-            if self.write_users(&list, row, deadline).await? {
-                let version = list.version;
-                self.cluster().users().receive(list);
-                self.share_users();
-                let kept = pin!(self.cluster().users().keep(version));
-                // On a full disk it is stored later.
-                select(kept, pin!(self.core.environment.after(KEPT_MAX))).await;
-                return Ok(Ok(()));
+                Err(error) => Break(Err(error)),
             }
-        }
+        };
+        let list = match ROW.update(self, deadline, change).await.map_err(route_error)? {
+            Continue(list) => list,
+            Break(result) => return Ok(result),
+        };
+        let version = list.version;
+        users.receive(list);
+        self.share_users();
+        // On a full disk the list is stored later.
+        select(pin!(users.keep(version)), pin!(self.core.environment.after(KEPT_MAX))).await;
+        Ok(Ok(()))
     }
 
     /// Takes the newer list of this node and the meta group for both. A cluster without users has an empty one there: if
@@ -78,7 +80,7 @@ impl Router {
         match known.filter(|known| row.is_none() || known.version > list.version) {
             // Another node may write at the same time. The next look will tell.
             Some(known) => {
-                if self.write_users(&known, row, deadline).await? {
+                if ROW.compare_and_swap(self, row, &known, deadline).await? {
                     tracing::info!(version = known.version, "the meta group has the list of users");
                 }
                 Ok(true)
@@ -92,22 +94,6 @@ impl Router {
         }
     }
 
-    /// Replaces the list in the meta group if its row still has this version. False: it has another one.
-    async fn write_users(
-        &self,
-        list: &UserList,
-        row: Option<u64>,
-        deadline: Instant,
-    ) -> Result<bool, RouteError> {
-        let swap = Write::CompareAndSwap {
-            key: Bytes::from_static(ROW),
-            expect: row.map_or(Expect::Absent, Expect::Version),
-            new: Some(list.to_bytes()),
-            expiry: Expiry::Never,
-        };
-        let answer = self.start_meta(Operation::Write(swap), deadline).await?;
-        Ok(matches!(answer, Answer::Written(WriteOutcome::Swap { swapped: true, .. })))
-    }
 
     /// The list in the meta group, and the version of its row.
     ///
@@ -118,14 +104,8 @@ impl Router {
         &self,
         deadline: Instant,
     ) -> Result<(UserList, Option<u64>), RouteError> {
-        let read = Operation::Get { key: Bytes::from_static(ROW) };
-        let Answer::Value(Some(row)) = self.start_meta(read, deadline).await? else {
-            return Ok((UserList::default(), None));
-        };
-        match UserList::decode(&mut Reader::new(row.value)) {
-            Ok(list) => Ok((list, Some(row.version))),
-            Err(error) => Err(RouteError::Unfit(format!("the list of users is damaged: {error}"))),
-        }
+        let row = ROW.read(self, deadline).await.map_err(route_error)?;
+        Ok(row.map(|row| (row.value, Some(row.version))).unwrap_or_default())
     }
 
     /// Sends the list to all other nodes that are connected.
@@ -139,5 +119,12 @@ impl Router {
             let message = PeerMessage::Users(UserList::clone(&list));
             let _ = self.core.transport.send(*node, vec![message]);
         }
+    }
+}
+
+fn route_error(error: MetaRowError) -> RouteError {
+    match error {
+        MetaRowError::Route(error) => error,
+        MetaRowError::Decode(error) => RouteError::Unfit(format!("the list of users is damaged: {error}")),
     }
 }

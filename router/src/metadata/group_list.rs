@@ -7,13 +7,13 @@
 //!   others serve the keys, without asking a member: there may be none left.
 //! * Only a forced recovery takes a group off the list. It begins a new era, whose lists replace those of earlier ones.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, GroupId, Reader, Writer};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// The row of the meta group that has the list.
-pub(crate) const ROW: Bytes = Bytes::from_static(b"groups");
+pub(crate) const ROW: &[u8] = b"groups";
 
 /// An era has so many numbers. A recovery skips as many: lost nodes may have used the next ones.
 const ERA: u64 = 1 << 16;
@@ -70,6 +70,12 @@ impl GroupList {
             (first, last) = (first.min(from), last.max(to));
         }
         self.ended.insert(first, last);
+    }
+
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        let mut buffer = BytesMut::new();
+        self.encode(&mut Writer::new(&mut buffer));
+        buffer.freeze()
     }
 
     pub(crate) fn encode(&self, out: &mut Writer<'_>) {

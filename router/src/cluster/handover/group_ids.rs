@@ -2,18 +2,19 @@
 //!
 //! No node keeps that list on its disk, or is sent it. A node reads it when it knows of a group that has no keys in its map.
 
+use crate::cluster::meta_row::{MetaRow, MetaRowError};
 use crate::core::RouterCore;
 use crate::error::RouteError;
-use crate::metadata::group_list::{GroupList, ROW};
-use crate::route::pending::Pending;
-use bytes::BytesMut;
-use flotilla_shard::{
-    Answer, Expect, Expiry, FORMAT_WITH_SPLITS, GroupId, META_GROUP, Operation, Origin, Reader,
-    Write, WriteOutcome, Writer,
-};
+use crate::metadata::group_list::{GroupList, self};
+use crate::router::Router;
+use flotilla_shard::{FORMAT_WITH_SPLITS, GroupId, META_GROUP};
 use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::ops::ControlFlow::Continue;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+const ROW: MetaRow<GroupList> = MetaRow::new(group_list::ROW, GroupList::to_bytes, GroupList::decode).internal();
 
 /// How often a node looks for groups that have ended: after a change of its map, and at least. An order to bear a replica
 /// may arrive long after the end of its group.
@@ -64,46 +65,28 @@ impl RouterCore {
         change: impl Fn(&mut GroupList),
         deadline: Instant,
     ) -> Result<GroupList, RouteError> {
-        loop {
-            let (mut list, version) = self.read_groups(deadline).await?;
+        let change = |stored: Option<GroupList>| {
+            stored.iter().for_each(|list| self.learn_groups(list));
+            let mut list = stored.unwrap_or_default();
             change(&mut list);
-            let mut bytes = BytesMut::new();
-            list.encode(&mut Writer::new(&mut bytes));
-            let expect = version.map_or(Expect::Absent, Expect::Version);
-            let swap = Write::CompareAndSwap {
-                key: ROW,
-                expect,
-                new: Some(bytes.freeze()),
-                expiry: Expiry::Never,
-            };
-            // If a repetition finds its own effect, a number is skipped.
-            let answer = self.ask_meta(Operation::Write(swap), deadline).await?;
-            if matches!(answer, Answer::Written(WriteOutcome::Swap { swapped: true, .. })) {
-                self.learn_groups(&list);
-                return Ok(list);
-            }
-        }
-    }
-
-    /// The list, and the version of its row.
-    pub(super) async fn read_groups(
-        self: &Arc<Self>,
-        deadline: Instant,
-    ) -> Result<(GroupList, Option<u64>), RouteError> {
-        let Answer::Value(Some(row)) = self.ask_meta(Operation::Get { key: ROW }, deadline).await?
-        else {
-            return Ok((GroupList::default(), None));
+            Continue::<Infallible, _>(list)
         };
-        let list = GroupList::decode(&mut Reader::new(row.value));
-        let list =
-            list.map_err(|error| RouteError::Corrupt(format!("the list of groups: {error}")))?;
+        // If a retried write is applied twice, some ids are skipped.
+        let router = Router { core: self.clone() };
+        let Continue(list) = ROW.update(&router, deadline, change).await.map_err(route_error)?;
         self.learn_groups(&list);
-        Ok((list, Some(row.version)))
+        Ok(list)
     }
 
-    fn ask_meta(self: &Arc<Self>, operation: Operation, deadline: Instant) -> Pending {
-        Pending::step(self.clone(), operation, Some(Origin::default()), deadline).for_meta()
+    /// Reads the list, and learns from it which groups have ended.
+    pub(super) async fn read_groups(self: &Arc<Self>, deadline: Instant) -> Result<(), RouteError> {
+        let router = Router { core: self.clone() };
+        if let Some(row) = ROW.read(&router, deadline).await.map_err(route_error)? {
+            self.learn_groups(&row.value);
+        }
+        Ok(())
     }
+
 
     /// Forgets the groups that have ended, and ends their replicas here.
     fn learn_groups(self: &Arc<Self>, list: &GroupList) {
@@ -140,5 +123,12 @@ impl RouterCore {
                 core.handovers.lock().remove(&META_GROUP);
             });
         }
+    }
+}
+
+fn route_error(error: MetaRowError) -> RouteError {
+    match error {
+        MetaRowError::Route(error) => error,
+        MetaRowError::Decode(error) => RouteError::Corrupt(format!("the list of groups: {error}")),
     }
 }

@@ -249,13 +249,8 @@ fn pin_rows(file: &mut Golden) {
     let mut list = GroupList::default();
     list.next = NUMBER;
     [2, 3, 4, 7].into_iter().for_each(|group| list.end(GroupId(group)));
-    let encode = |list: &GroupList| {
-        let mut buffer = BytesMut::new();
-        list.encode(&mut Writer::new(&mut buffer));
-        buffer
-    };
     let decode = |bytes| GroupList::decode(&mut Reader::new(bytes));
-    file.codec("row", Samples::of([("groups", list)]), encode, decode);
+    file.codec("row", Samples::of([("groups", list)]), GroupList::to_bytes, decode);
     file.bytes("row.groups.key", group_list::ROW);
 }
 

@@ -6,17 +6,13 @@
 //!
 //! What is absent: writing the rows to a file.
 
+use bytes::Bytes;
 use crate::Pending;
 use crate::core::RouterCore;
 use crate::error::RouteError;
-use crate::route::attempt::{Prepared, Terms};
+use crate::route::attempt::{Destination, Prepared, Terms, self};
 use crate::router::Router;
-use bytes::Bytes;
-use flotilla_shard::{
-    Answer, Consistency, CutAnswer, CutStep, Descriptor, Epoch, FORMAT_10,
-    FORMAT_WITH_TRANSACTIONS, GroupId, KeyRange, NodeId, Operation, Origin, PinnedChunk,
-    PinnedShard, Refusal,
-};
+use flotilla_shard::{Answer, Consistency, CutAnswer, CutStep, Descriptor, Epoch, FORMAT_10, FORMAT_WITH_TRANSACTIONS, GroupId, KeyRange, NodeId, Operation, Origin, PinnedChunk, PinnedShard, Refusal};
 use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -183,7 +179,8 @@ impl Router {
     /// Has `shards` refuse new locks for the cut `id`, and waits until they have none.
     async fn drain(
         &self,
-        (id, shards): (u64, &[Descriptor]),
+        id: u64,
+ shards: &[Descriptor],
         lost: Vec<KeyRange>,
         deadline: Instant,
     ) -> Result<(), CutError> {
@@ -192,7 +189,7 @@ impl Router {
         }
         let until = deadline.min(self.core.environment.now() + DRAIN_TIMEOUT);
         let drained =
-            join_all(self.start_steps((id, shards), &CutStep::Drain { lost }, until)).await;
+            join_all(self.start_steps(id, shards, &CutStep::Drain { lost }, until)).await;
         match shards.iter().zip(drained).find_map(|(shard, it)| Some((shard, it.err()?))) {
             Some((shard, error)) => {
                 Err(void_by(shard, format!("transactions have not ended: {error}")))
@@ -203,12 +200,13 @@ impl Router {
 
     fn start_steps(
         &self,
-        (cut, shards): (u64, &[Descriptor]),
+        id: u64,
+ shards: &[Descriptor],
         step: &CutStep,
         deadline: Instant,
     ) -> Vec<Pending> {
         let operation =
-            |it: &Descriptor| Operation::Cut { cut, range: it.range.clone(), step: step.clone() };
+            |it: &Descriptor| Operation::Cut { cut: id, range: it.range.clone(), step: step.clone() };
         if matches!(step, CutStep::Pin | CutStep::Confirm) {
             return self.start_all(shards.iter().map(operation).collect(), deadline);
         }
@@ -274,13 +272,13 @@ impl Router {
         let lost = others.iter().filter(|it| others_are_lost && !is_wanted(it));
         let lost: Vec<KeyRange> = lost.map(|it| it.range.clone()).collect();
         let may_lack = !lost.is_empty();
-        let chosen = match self.drain((id, &asked), lost, deadline).await {
+        let chosen = match self.drain(id, &asked, lost, deadline).await {
             Ok(()) => self.choose_at_rest(&is_wanted, may_lack, deadline).await,
             Err(error) => Err(error),
         };
         let begun = core.environment.now();
         let (pinned, (mut descriptors, missing)) = match chosen {
-            Ok(chosen) => (self.pin((id, &chosen.0), deadline).await, chosen),
+            Ok(chosen) => (self.pin(id, &chosen.0, deadline).await, chosen),
             Err(error) => (Err(error), Chosen::default()),
         };
         if pinned.is_err() {
@@ -288,7 +286,7 @@ impl Router {
             let groups: BTreeSet<GroupId> = descriptors.iter().map(|it| it.group).collect();
             descriptors.extend(asked.into_iter().filter(|it| !groups.contains(&it.group)));
             let until = core.environment.now() + STEP_TIMEOUT;
-            join_all(self.start_steps((id, &descriptors), &CutStep::Release, until)).await;
+            join_all(self.start_steps(id, &descriptors, &CutStep::Release, until)).await;
         }
         let held = core.environment.now() - begun;
         let cut = Cut { core: core.clone(), id, shards: Arc::new(pinned?), missing, held };
@@ -299,13 +297,14 @@ impl Router {
     /// Has all shards keep their rows, and confirm that they did so at one moment.
     async fn pin(
         &self,
-        cut: (u64, &[Descriptor]),
+        id: u64,
+ descriptors: &[Descriptor],
         deadline: Instant,
     ) -> Result<Vec<(Descriptor, PinnedShard)>, CutError> {
         let until = deadline.min(self.core.environment.now() + PIN_TIMEOUT);
         let (mut shards, mut void) = (Vec::new(), None);
-        let pins = join_all(self.start_steps(cut, &CutStep::Pin, until)).await;
-        for (descriptor, pin) in cut.1.iter().zip(pins) {
+        let pins = join_all(self.start_steps(id, descriptors, &CutStep::Pin, until)).await;
+        for (descriptor, pin) in descriptors.iter().zip(pins) {
             match pin {
                 Ok(Answer::Cut(CutAnswer::Pinned(pinned))) => {
                     shards.push((descriptor.clone(), pinned));
@@ -318,8 +317,8 @@ impl Router {
             }
         }
         if void.is_none() {
-            let confirmations = join_all(self.start_steps(cut, &CutStep::Confirm, deadline)).await;
-            for (descriptor, confirmation) in cut.1.iter().zip(confirmations) {
+            let confirmations = join_all(self.start_steps(id, descriptors, &CutStep::Confirm, deadline)).await;
+            for (descriptor, confirmation) in descriptors.iter().zip(confirmations) {
                 match confirmation {
                     Ok(Answer::Cut(CutAnswer::Done)) => {}
                     Ok(_) => void = Some(void_by(descriptor, "went on too early")),
@@ -497,8 +496,8 @@ impl Borrowed<'_> {
             is_meta: false,
         };
         // Writes that wait for this moment may use up the budget: it must not wait for them.
-        let permit = core.readmit(&operation, Some(group));
-        let (prepared, reply) = core.prepare(operation, &terms, (node, group, epoch, permit));
+        let permit = attempt::readmit(&core, &operation, Some(group));
+        let (prepared, reply) = attempt::prepare(&core, operation, &terms, Destination { node, group, epoch }, permit);
         match prepared {
             Prepared::Local(request) => core.lanes.submit(request),
             Prepared::InProcess { node, request } => core.submit_in_process(node, request),

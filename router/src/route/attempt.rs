@@ -3,15 +3,11 @@
 //! What is absent: the choice of the node (see [`crate::route::target`]).
 
 use crate::core::RouterCore;
-use crate::error::RouteError;
-use crate::route::forwarding::Sent;
 use crate::metrics::Outcome;
+use crate::route::forwarding::Sent;
 use crate::transport::{ForwardedRequest, PeerMessage};
+use flotilla_shard::{Admission, Answer, Consistency, Epoch, GroupId, NodeId, Operation, Origin, Permit, Refusal, Reply, Request};
 use flotilla_shard::request::OperationKind;
-use flotilla_shard::{
-    Admission, Answer, Consistency, Epoch, GroupId, NodeId, Operation, Origin, Permit, Refusal,
-    Reply, Request,
-};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -41,6 +37,15 @@ pub(crate) enum Prepared {
     },
 }
 
+/// The replica that gets an attempt.
+#[derive(Clone, Copy)]
+pub(crate) struct Destination {
+    pub(crate) node: NodeId,
+    pub(crate) group: GroupId,
+    /// The epoch of the shard according to this node's map.
+    pub(crate) epoch: Epoch,
+}
+
 /// Properties of a request that all its attempts share.
 #[derive(Clone, Copy)]
 pub(crate) struct Terms {
@@ -62,98 +67,91 @@ impl Terms {
     }
 }
 
-impl RouterCore {
-    /// A request begins.
-    pub(crate) fn note_start(&self, terms: &Terms) {
-        if !terms.is_waiting() {
-            self.in_flight.enter();
-        }
+/// A request begins.
+pub(crate) fn note_start(core: &RouterCore, terms: &Terms) {
+    if !terms.is_waiting() {
+        core.in_flight.enter();
     }
+}
 
-    /// It ends. Returns the time that it took, unless it waits by design.
-    pub(crate) fn note_end(&self, terms: &Terms, outcome: Outcome) -> Option<Duration> {
-        let took = (!terms.is_waiting()).then(|| terms.entered.elapsed());
-        if took.is_some() {
-            self.in_flight.leave();
-        }
-        self.metrics.ended(terms.kind, outcome, took);
-        took
+/// It ends. Returns the time that it took, unless it waits by design.
+pub(crate) fn note_end(core: &RouterCore, terms: &Terms, outcome: Outcome) -> Option<Duration> {
+    let took = (!terms.is_waiting()).then(|| terms.entered.elapsed());
+    if took.is_some() {
+        core.in_flight.leave();
     }
+    core.metrics.ended(terms.kind, outcome, took);
+    took
+}
 
-    /// Reserves memory for `operation` until the permit is dropped, or lets it wait for that. One shard
-    /// cannot use up the budget of all.
-    pub(crate) fn admit(
-        &self,
-        operation: &Operation,
-        group: Option<GroupId>,
-        deadline: Instant,
-    ) -> Admission {
-        let until = || {
-            let left = deadline.saturating_duration_since(self.environment.now());
-            deadline - left / SERVED_WITHIN_PART
+/// Reserves memory for `operation` until the permit is dropped, or lets it wait for that. One shard
+/// cannot use up the budget of all.
+pub(crate) fn admit(core: &RouterCore,
+    operation: &Operation,
+    group: Option<GroupId>,
+    deadline: Instant,
+) -> Admission {
+    let until = || {
+        let left = deadline.saturating_duration_since(core.environment.now());
+        deadline - left / SERVED_WITHIN_PART
+    };
+    let admission = core.budget.admit(group, cost_bytes(operation), until);
+    if matches!(admission, Admission::Waits(_)) {
+        core.alarm.ring();
+    }
+    admission
+}
+
+
+/// Reserves memory for an `operation` that must not wait, even beyond the budget.
+pub(crate) fn readmit(core: &RouterCore, operation: &Operation, group: Option<GroupId>) -> Permit {
+    core.budget.carry_on(group, cost_bytes(operation))
+}
+
+/// Builds the attempt for the chosen replica, and the receiver of its reply.
+pub(crate) fn prepare(core: &RouterCore,
+    operation: Operation,
+    terms: &Terms,
+    Destination { node, group, epoch }: Destination,
+    permit: Permit,
+) -> (Prepared, ReplyReceiver) {
+    let Terms { origin, consistency, entered, sent, deadline, .. } = *terms;
+    let is_own = node == core.options.node;
+    // The node that plans reads the meta group every second, also while all clients are idle.
+    if !(is_own && terms.is_meta) {
+        core.alarm.ring();
+    }
+    if is_own || core.is_in_process(node) {
+        let (reply, receiver) = oneshot::channel();
+        let reply = Reply::Oneshot(reply);
+        let request = Request {
+            group,
+            epoch,
+            operation,
+            consistency,
+            origin,
+            deadline,
+            entered,
+            sent,
+            permit,
+            reply,
         };
-        let admission = self.budget.admit(group, cost_bytes(operation), until);
-        if matches!(admission, Admission::Waits(_)) {
-            self.alarm.ring();
+        if is_own {
+            return (Prepared::Local(request), receiver);
         }
-        admission
+        core.metrics.forwarded.inc();
+        return (Prepared::InProcess { node, request }, receiver);
     }
-
-    /// The error of a request for which there is no room.
-    pub(crate) fn busy(&self) -> RouteError {
-        RouteError::Busy { retry_after: self.options.busy_retry_after }
-    }
-
-    /// Reserves memory for an `operation` that must not wait, even beyond the budget.
-    pub(crate) fn readmit(&self, operation: &Operation, group: Option<GroupId>) -> Permit {
-        self.budget.carry_on(group, cost_bytes(operation))
-    }
-
-    /// Builds the attempt for the chosen replica, and the receiver of its reply.
-    pub(crate) fn prepare(
-        &self,
-        operation: Operation,
-        terms: &Terms,
-        (node, group, epoch, permit): (NodeId, GroupId, Epoch, Permit),
-    ) -> (Prepared, ReplyReceiver) {
-        let Terms { origin, consistency, entered, sent, deadline, .. } = *terms;
-        let is_own = node == self.options.node;
-        // The node that plans reads the meta group every second, also while all clients are idle.
-        if !(is_own && terms.is_meta) {
-            self.alarm.ring();
-        }
-        if is_own || self.is_in_process(node) {
-            let (reply, receiver) = oneshot::channel();
-            let reply = Reply::Oneshot(reply);
-            let request = Request {
-                group,
-                epoch,
-                operation,
-                consistency,
-                origin,
-                deadline,
-                entered,
-                sent,
-                permit,
-                reply,
-            };
-            if is_own {
-                return (Prepared::Local(request), receiver);
-            }
-            self.metrics.forwarded.inc();
-            return (Prepared::InProcess { node, request }, receiver);
-        }
-        let (is_write, leader) = (operation.is_write(), self.known_leader(group));
-        let at = self.environment.now();
-        let is_call = matches!(operation, Operation::Write(flotilla_shard::Write::Call(_)));
-        let sent = Sent { node, group, leader, is_write, is_call, at, deadline };
-        let permit = (!terms.is_waiting()).then_some(permit);
-        let (id, receiver) = self.forwards.enter(sent, permit);
-        let timeout = deadline.saturating_duration_since(at);
-        let body = ForwardedRequest { group, epoch, operation, consistency, origin, timeout };
-        self.metrics.forwarded.inc();
-        (Prepared::Remote { node, id, message: PeerMessage::Request { id, body } }, receiver)
-    }
+    let (is_write, leader) = (operation.is_write(), core.known_leader(group));
+    let at = core.environment.now();
+    let is_call = matches!(operation, Operation::Write(flotilla_shard::Write::Call(_)));
+    let sent = Sent { node, group, leader, is_write, is_call, at, deadline };
+    let permit = (!terms.is_waiting()).then_some(permit);
+    let (id, receiver) = core.forwards.enter(sent, permit);
+    let timeout = deadline.saturating_duration_since(at);
+    let body = ForwardedRequest { group, epoch, operation, consistency, origin, timeout };
+    core.metrics.forwarded.inc();
+    (Prepared::Remote { node, id, message: PeerMessage::Request { id, body } }, receiver)
 }
 
 fn cost_bytes(operation: &Operation) -> u64 {

@@ -61,10 +61,11 @@
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::{Cause, Outcome};
-use crate::route::attempt::{Prepared, ReplyReceiver, Terms};
+use crate::route::attempt::{Destination, Prepared, ReplyReceiver, Terms, self};
 use crate::route::session::Ticket;
-use crate::route::target::{Target, Tries};
+use crate::route::target::{Target, Tries, self};
 use crate::route::timing::{Ended, first_key};
+use crate::route::transaction::writes::{WriteId, self};
 use flotilla_shard::{Admission, Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX, FORMAT_20, FORMAT_WITH_COLLECTIONS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP, NodeId, Operation, Origin, Permit, Refusal, Waiting, Write, WriteOutcome};
 use flotilla_shard::calls::NO_INTERPRETER;
 use flotilla_shard::request::OperationKind;
@@ -176,7 +177,7 @@ impl Pending {
         let consistency = Consistency::Linearizable;
         let terms =
             Terms { kind, origin, consistency, entered: now, sent: now, deadline, is_meta: false };
-        core.note_start(&terms);
+        attempt::note_start(&core, &terms);
         Pending {
             core,
             operation,
@@ -256,16 +257,15 @@ impl Pending {
             self.coordinate();
             return None;
         }
-        match self.core.choose_target(&self.operation, &self.terms, &mut self.tries) {
-            Target::Replica { node, group, epoch } => {
+        match target::choose_target(&self.core, &self.operation, &self.terms, &mut self.tries) {
+            Target::Replica(to @ Destination { node, group, .. }) => {
                 if self.permit.is_none() && !self.admit(Some(group)) {
                     // The next choice may be another one.
                     self.tries.next = Some(node).filter(|_| !first);
                     return None;
                 }
                 let permit = self.permit.take()?;
-                let to = (node, group, epoch, permit);
-                let (prepared, reply) = self.core.prepare(self.operation.clone(), &self.terms, to);
+                let (prepared, reply) = attempt::prepare(&self.core, self.operation.clone(), &self.terms, to, permit);
                 let forward = match &prepared {
                     Prepared::Local(_) | Prepared::InProcess { .. } => None,
                     Prepared::Remote { id, .. } => Some(*id),
@@ -324,8 +324,9 @@ impl Pending {
         let (Some(permit), Operation::Write(write)) = (self.permit.take(), &self.operation) else {
             unreachable!("only admitted writes are coordinated")
         };
-        let name = (self.terms.origin, self.in_doubt || self.is_named_by_caller());
-        let result = self.core.transact(write.clone(), name, self.terms.deadline, permit);
+        let may_repeat = self.in_doubt || self.is_named_by_caller();
+        let id = WriteId { origin: self.terms.origin, may_repeat };
+        let result = writes::transact(&self.core, write.clone(), id, self.terms.deadline, permit);
         (self.state, self.was_coordinated) = (State::Coordinated(result), true);
     }
 
@@ -344,10 +345,10 @@ impl Pending {
     /// retry can settle it. So is a step of a backup, because the writes that hold the room may wait for it.
     fn admit(&mut self, group: Option<GroupId>) -> bool {
         if self.in_doubt || self.is_admitted || self.is_step() {
-            self.permit = Some(self.core.readmit(&self.operation, group));
+            self.permit = Some(attempt::readmit(&self.core, &self.operation, group));
             return true;
         }
-        match self.core.admit(&self.operation, group, self.terms.deadline) {
+        match attempt::admit(&self.core, &self.operation, group, self.terms.deadline) {
             Admission::Admitted(permit) => self.permit = Some(permit),
             Admission::Waits(waiting) => {
                 self.terms.sent = self.core.environment.now();
@@ -475,6 +476,7 @@ impl Pending {
     }
 
     fn end(&mut self, result: Result<Answer, RouteError>) -> Poll<Result<Answer, RouteError>> {
+        debug_assert!(!matches!(self.state, State::Ended), "a request ended twice");
         self.state = State::Ended;
         if self.in_doubt && result.is_ok() {
             self.core.metrics.doubts_resolved.inc();
@@ -486,7 +488,7 @@ impl Pending {
     }
 
     fn note_end(&self, outcome: Outcome) {
-        let took = self.core.note_end(&self.terms, outcome);
+        let took = attempt::note_end(&self.core, &self.terms, outcome);
         let is_clients = !self.is_admitted && !self.terms.is_meta && !self.is_step();
         if let (Some(took), Some(diagnosis), true) = (took, &self.core.diagnosis, is_clients) {
             let Pending { operation, terms, tries, waited, .. } = self;
@@ -639,7 +641,7 @@ impl Pending {
                 self.lost(node, group);
                 return None;
             }
-            Err(Refusal::Storage(why)) if why == NO_INTERPRETER && self.core.can_run_calls() => {
+            Err(Refusal::Storage(why)) if why == NO_INTERPRETER && writes::can_run_calls(&self.core) => {
                 self.needs_locks = true;
                 self.follow(Cause::Unable);
                 return None;
@@ -682,7 +684,7 @@ impl Pending {
                 self.core.refresh();
                 self.elsewhere(node, group, Cause::GroupNotFound);
             }
-            Refusal::Suspect | Refusal::Damaged if self.core.is_only_replica(group, node) => {
+            Refusal::Suspect | Refusal::Damaged if target::is_only_replica(&self.core, group, node) => {
                 let what = match refusal {
                     Refusal::Damaged => "its rows are damaged",
                     _ => {
@@ -718,7 +720,7 @@ impl Pending {
         if let Operation::Write(Write::Call(call)) = &self.operation
             && has_led
             && now < self.terms.deadline
-            && self.core.has_script(call)
+            && writes::has_script(&self.core, call)
         {
             let (first, lost_at) = **self.lost_leader.get_or_insert_with(|| Box::new((node, now)));
             if first != node || self.terms.sent >= lost_at + RESTART_MIN {
@@ -766,6 +768,7 @@ impl Pending {
             }
             _ => self.core.sessions.begin(self.core.environment.thread_slot()),
         };
+        debug_assert!(self.ticket.is_some(), "a write that its caller named was renamed");
         self.terms.origin = ticket.origin();
         self.ticket = Some(ticket);
         self.follow(Cause::Session);

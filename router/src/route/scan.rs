@@ -29,8 +29,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// After so many looks in vain a read of several shards locks its keys.
-const LOOKS_MAX: u64 = 3;
+/// Optimistic attempts of a multi-shard read before it takes locks.
+const OPTIMISTIC_READS_MAX: u64 = 3;
 
 /// Limits and direction of one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,7 +205,7 @@ impl Router {
         let operation = |keys| Operation::GetMany { keys };
         match consistency {
             Consistency::Linearizable => {
-                Either::Left(self.read_whole(keys, operation, (u64::MAX, false), deadline))
+                Either::Left(self.read_whole(keys, operation, u64::MAX, false, deadline))
             }
             _ => Either::Right(self.read_keys(keys, operation, consistency, deadline)),
         }
@@ -227,7 +227,7 @@ impl Router {
         deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static {
         let operation = move |keys| Operation::GetWithin { keys, bytes_max, keys_only };
-        self.read_whole(keys, operation, (bytes_max, keys_only), deadline)
+        self.read_whole(keys, operation, bytes_max, keys_only, deadline)
     }
 
     /// Reads `keys` by `operation` if one shard has them all, also when it answers. Else as [`Router::read_together`].
@@ -235,7 +235,8 @@ impl Router {
         &self,
         keys: Vec<Bytes>,
         operation: impl Fn(Vec<Bytes>) -> Operation + Send + 'static,
-        (bytes_max, keys_only): (u64, bool),
+        bytes_max: u64,
+        keys_only: bool,
         deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static {
         if !self.is_in_one_shard(&keys) {
@@ -271,25 +272,25 @@ impl Router {
         deadline: Instant,
     ) -> impl Future<Output = Result<Vec<Option<Entry>>, RouteError>> + Send + 'static {
         let (router, keys): (_, Arc<[Bytes]>) = (self.clone(), keys.into());
-        let mut look = self.look(keys.clone(), bytes_max, keys_only, deadline);
+        let mut read = self.read_optimistically(keys.clone(), bytes_max, keys_only, deadline);
         async move {
-            for looks in 1.. {
-                if let Some(values) = look.await? {
+            for attempts in 1.. {
+                if let Some(values) = read.await? {
                     return Ok(values);
                 }
-                if looks == LOOKS_MAX
+                if attempts == OPTIMISTIC_READS_MAX
                     && let Some(values) = router.read_locked(&keys, deadline).await?
                 {
                     return Ok(values);
                 }
-                look = router.look(keys.clone(), bytes_max, keys_only, deadline);
+                read = router.read_optimistically(keys.clone(), bytes_max, keys_only, deadline);
             }
             unreachable!("the deadline ends it")
         }
     }
 
     /// `None`: the values may have half of a transaction.
-    fn look(
+    fn read_optimistically(
         &self,
         keys: Arc<[Bytes]>,
         bytes_max: u64,

@@ -12,9 +12,9 @@
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::Cause;
-use crate::route::attempt::Terms;
+use crate::route::attempt::{Destination, Terms};
 use crate::route::map::{Located, locate};
-use flotilla_shard::{Consistency, Descriptor, Epoch, GroupId, NodeId, Operation};
+use flotilla_shard::{Consistency, Descriptor, GroupId, NodeId, Operation};
 use std::sync::atomic::Ordering;
 
 /// Number of attempts that wait until the local replica learns of a leader. Then other replicas are tried.
@@ -43,164 +43,161 @@ pub(crate) struct Tries {
 
 /// Where the next attempt goes.
 pub(crate) enum Target {
-    /// The replica of `group` on `node`.
-    Replica { node: NodeId, group: GroupId, epoch: Epoch },
+    /// To this replica.
+    Replica(Destination),
     /// No replica can be tried now; a later attempt may find one.
     NoneNow(Cause),
     /// The request cannot succeed.
     Never(RouteError),
 }
 
-impl RouterCore {
-    /// Chooses the target of the next attempt.
-    pub(crate) fn choose_target(
-        &self,
-        operation: &Operation,
-        terms: &Terms,
-        tries: &mut Tries,
-    ) -> Target {
-        if self.closed.load(Ordering::Acquire) {
-            return Target::Never(RouteError::Shutdown);
-        }
-        if terms.is_meta {
-            return self.choose_meta(tries);
-        }
-        if let Some(shard) = tries.addressee.take() {
-            return self.choose_in(shard, tries);
-        }
-        let mut map = self.map.load();
-        let mut found = locate(&map, operation);
-        if matches!(found, Located::Unknown) && self.refresh() {
-            map = self.map.load();
-            found = locate(&map, operation);
-        }
-        let descriptor = match found {
-            Located::In(piece) => &*piece.descriptor,
-            Located::Unknown => {
-                tries.group = None;
-                return Target::NoneNow(Cause::NoRoute);
-            }
-            Located::Across => return Target::Never(RouteError::CrossShard),
-        };
-        tries.group = Some(descriptor.group);
-        let any = terms.consistency != Consistency::Linearizable && !operation.is_write();
-        let node = match any.then(|| self.any_replica(descriptor, tries)).flatten() {
-            Some(node) => Some(node),
-            None => self.likely_leader(descriptor, tries),
-        };
-        let Some(node) = node else { return Target::NoneNow(Cause::NoLeader) };
-        Target::Replica { node, group: descriptor.group, epoch: descriptor.epoch }
+/// Chooses the target of the next attempt.
+pub(crate) fn choose_target(core: &RouterCore,
+    operation: &Operation,
+    terms: &Terms,
+    tries: &mut Tries,
+) -> Target {
+    if core.closed.load(Ordering::Acquire) {
+        return Target::Never(RouteError::Shutdown);
     }
-
-    /// Chooses a replica of `shard`, or of what it has become since.
-    fn choose_in(&self, mut shard: Box<Descriptor>, tries: &mut Tries) -> Target {
-        if let Some(newer) =
-            self.cluster.descriptor_of(shard.group).filter(|it| it.epoch > shard.epoch)
-        {
-            // After a lost majority a newer report may name only lost nodes.
-            let replicas = if newer.epoch.conf_version > shard.epoch.conf_version {
-                &newer.replicas
-            } else {
-                &shard.replicas
-            };
-            *shard = Descriptor { replicas: replicas.clone(), ..newer };
-        }
-        let (group, epoch, leader) = (shard.group, shard.epoch, self.likely_leader(&shard, tries));
-        (tries.group, tries.addressee) = (Some(group), Some(shard));
-        leader.map_or(Target::NoneNow(Cause::NoLeader), |node| Target::Replica {
-            node,
-            group,
-            epoch,
-        })
+    if terms.is_meta {
+        return choose_meta(&core, tries);
     }
-
-    /// Chooses the replica of the meta group for the next attempt.
-    fn choose_meta(&self, tries: &mut Tries) -> Target {
-        if self.cluster.meta().is_none() {
-            self.refresh();
-        }
-        let Some(descriptor) = self.cluster.meta() else {
+    if let Some(shard) = tries.addressee.take() {
+        return choose_in(&core, shard, tries);
+    }
+    let mut map = core.map.load();
+    let mut found = locate(&map, operation);
+    if matches!(found, Located::Unknown) && core.refresh() {
+        map = core.map.load();
+        found = locate(&map, operation);
+    }
+    let descriptor = match found {
+        Located::In(piece) => &*piece.descriptor,
+        Located::Unknown => {
             tries.group = None;
             return Target::NoneNow(Cause::NoRoute);
-        };
-        tries.group = Some(descriptor.group);
-        match self.likely_leader(&descriptor, tries) {
-            Some(node) => {
-                Target::Replica { node, group: descriptor.group, epoch: descriptor.epoch }
-            }
-            None => Target::NoneNow(Cause::NoLeader),
         }
-    }
+        Located::Across => return Target::Never(RouteError::CrossShard),
+    };
+    tries.group = Some(descriptor.group);
+    let any = terms.consistency != Consistency::Linearizable && !operation.is_write();
+    let node = match any.then(|| any_replica(&core, descriptor, tries)).flatten() {
+        Some(node) => Some(node),
+        None => likely_leader(&core, descriptor, tries),
+    };
+    let Some(node) = node else { return Target::NoneNow(Cause::NoLeader) };
+    Target::Replica(Destination { node, group: descriptor.group, epoch: descriptor.epoch })
+}
 
-    /// True if `node` has the only replica of `group`, according to the map.
-    pub(crate) fn is_only_replica(&self, group: GroupId, node: NodeId) -> bool {
-        let map = self.map.load();
-        let piece = map.pieces().iter().find(|piece| piece.descriptor.group == group);
-        piece.is_some_and(|piece| match &piece.descriptor.replicas[..] {
-            [only] => only.node == node,
-            _ => false,
+/// Chooses a replica of `shard`, or of what it has become since.
+fn choose_in(core: &RouterCore, mut shard: Box<Descriptor>, tries: &mut Tries) -> Target {
+    if let Some(newer) =
+        core.cluster.descriptor_of(shard.group).filter(|it| it.epoch > shard.epoch)
+    {
+        // After a lost majority a newer report may name only lost nodes.
+        let replicas = if newer.epoch.conf_version > shard.epoch.conf_version {
+            &newer.replicas
+        } else {
+            &shard.replicas
+        };
+        *shard = Descriptor { replicas: replicas.clone(), ..newer };
+    }
+    let (group, epoch, leader) = (shard.group, shard.epoch, likely_leader(&core, &shard, tries));
+    (tries.group, tries.addressee) = (Some(group), Some(shard));
+    leader.map_or(Target::NoneNow(Cause::NoLeader), |node| Target::Replica(Destination {
+        node,
+        group,
+        epoch,
+    }))
+}
+
+/// Chooses the replica of the meta group for the next attempt.
+fn choose_meta(core: &RouterCore, tries: &mut Tries) -> Target {
+    if core.cluster.meta().is_none() {
+        core.refresh();
+    }
+    let Some(descriptor) = core.cluster.meta() else {
+        tries.group = None;
+        return Target::NoneNow(Cause::NoRoute);
+    };
+    tries.group = Some(descriptor.group);
+    match likely_leader(&core, &descriptor, tries) {
+        Some(node) => {
+            Target::Replica(Destination { node, group: descriptor.group, epoch: descriptor.epoch })
+        }
+        None => Target::NoneNow(Cause::NoLeader),
+    }
+}
+
+/// True if `node` has the only replica of `group`, according to the map.
+pub(crate) fn is_only_replica(core: &RouterCore, group: GroupId, node: NodeId) -> bool {
+    let map = core.map.load();
+    let piece = map.pieces().iter().find(|piece| piece.descriptor.group == group);
+    piece.is_some_and(|piece| match &piece.descriptor.replicas[..] {
+        [only] => only.node == node,
+        _ => false,
+    })
+}
+
+/// The replica for a read that may be stale: the local one or else the leader, then each connected one in turn.
+/// `None` once a reply named the leader, or after all replicas were tried.
+fn any_replica(core: &RouterCore, descriptor: &Descriptor, tries: &Tries) -> Option<NodeId> {
+    let me = core.options.node;
+    if tries.next.is_some() {
+        return None;
+    }
+    let has_own = descriptor.replica_on(me).is_some();
+    if has_own && tries.cause.is_none() {
+        return Some(me);
+    }
+    // If the leader falls silent, its successor's report ends the attempt. Nothing reports a silent follower.
+    if !has_own
+        && let Some(leader) = core.known_leader(descriptor.group)
+        && Some(leader) != tries.avoid
+        && core.transport.is_connected(leader)
+    {
+        return Some(leader);
+    }
+    let others = descriptor.replicas.iter().map(|replica| replica.node);
+    let mut others = others.filter(|node| *node != me && core.transport.is_connected(*node));
+    // Each replica tried cost one pause, except the local one.
+    let tried = tries.attempt.saturating_sub(u32::from(has_own));
+    others.nth(tried as usize).filter(|node| Some(*node) != tries.avoid)
+}
+
+/// The node that most likely leads the shard. `None`: wait for the local replica to learn of a leader, or no
+/// other replica is connected.
+fn likely_leader(core: &RouterCore, descriptor: &Descriptor, tries: &mut Tries) -> Option<NodeId> {
+    tries.is_guess = false;
+    if let Some(next) = tries.next.take() {
+        return Some(next);
+    }
+    let avoid = tries.avoid.take();
+    let group = descriptor.group;
+    if let Some(leader) = core.lanes.leader(group)
+        && Some(leader) != avoid
+    {
+        return Some(leader);
+    }
+    if let Some(leader) = core.hints.get(group)
+        && Some(leader) != avoid
+    {
+        return Some(leader);
+    }
+    let me = core.options.node;
+    let has_own = descriptor.replica_on(me).is_some();
+    if has_own && avoid.is_none() && tries.attempt < OWN_REPLICA_ATTEMPTS {
+        return None;
+    }
+    let others = || {
+        descriptor.replicas.iter().map(|replica| replica.node).filter(|node| {
+            *node != me && Some(*node) != avoid && core.transport.is_connected(*node)
         })
-    }
-
-    /// The replica for a read that may be stale: the local one or else the leader, then each connected one in turn.
-    /// `None` once a reply named the leader, or after all replicas were tried.
-    fn any_replica(&self, descriptor: &Descriptor, tries: &Tries) -> Option<NodeId> {
-        let me = self.options.node;
-        if tries.next.is_some() {
-            return None;
-        }
-        let has_own = descriptor.replica_on(me).is_some();
-        if has_own && tries.cause.is_none() {
-            return Some(me);
-        }
-        // If the leader falls silent, its successor's report ends the attempt. Nothing reports a silent follower.
-        if !has_own
-            && let Some(leader) = self.known_leader(descriptor.group)
-            && Some(leader) != tries.avoid
-            && self.transport.is_connected(leader)
-        {
-            return Some(leader);
-        }
-        let others = descriptor.replicas.iter().map(|replica| replica.node);
-        let mut others = others.filter(|node| *node != me && self.transport.is_connected(*node));
-        // Each replica tried cost one pause, except the local one.
-        let tried = tries.attempt.saturating_sub(u32::from(has_own));
-        others.nth(tried as usize).filter(|node| Some(*node) != tries.avoid)
-    }
-
-    /// The node that most likely leads the shard. `None`: wait for the local replica to learn of a leader, or no
-    /// other replica is connected.
-    fn likely_leader(&self, descriptor: &Descriptor, tries: &mut Tries) -> Option<NodeId> {
-        tries.is_guess = false;
-        if let Some(next) = tries.next.take() {
-            return Some(next);
-        }
-        let avoid = tries.avoid.take();
-        let group = descriptor.group;
-        if let Some(leader) = self.lanes.leader(group)
-            && Some(leader) != avoid
-        {
-            return Some(leader);
-        }
-        if let Some(leader) = self.hints.get(group)
-            && Some(leader) != avoid
-        {
-            return Some(leader);
-        }
-        let me = self.options.node;
-        let has_own = descriptor.replica_on(me).is_some();
-        if has_own && avoid.is_none() && tries.attempt < OWN_REPLICA_ATTEMPTS {
-            return None;
-        }
-        let others = || {
-            descriptor.replicas.iter().map(|replica| replica.node).filter(|node| {
-                *node != me && Some(*node) != avoid && self.transport.is_connected(*node)
-            })
-        };
-        tries.is_guess = true;
-        let count = others().count();
-        let other = others().nth(tries.attempt as usize % count.max(1));
-        // The only replica is tried even if it does not lead: its refusal says why.
-        other.or_else(|| self.is_only_replica(group, me).then_some(me))
-    }
+    };
+    tries.is_guess = true;
+    let count = others().count();
+    let other = others().nth(tries.attempt as usize % count.max(1));
+    // The only replica is tried even if it does not lead: its refusal says why.
+    other.or_else(|| is_only_replica(&core, group, me).then_some(me))
 }

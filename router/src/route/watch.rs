@@ -10,20 +10,18 @@
 //!
 //! What is absent: keeping the changes (the shards do that), and an order between keys of different shards.
 
+use bytes::Bytes;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::route::map::RangeMap;
 use crate::route::pending::Pending;
-use crate::router::Router;
 use crate::route::scan::{gather, unexpected};
-use bytes::Bytes;
+use crate::router::Router;
+use flotilla_shard::{Answer, Changes, KeyChange, KeyRange, Operation, Origin, Seen, Write, WriteOutcome};
 use flotilla_shard::machine::WATCHED_FOR_MS;
-use flotilla_shard::{
-    Answer, Changes, KeyChange, KeyRange, Operation, Origin, Seen, Write, WriteOutcome,
-};
+use futures_util::{FutureExt, StreamExt};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -90,7 +88,7 @@ impl Router {
         timeout: Duration,
     ) -> Result<Watcher, RouteError> {
         let mut seen = Seen::new(range.clone(), 0);
-        for (part, version) in self.core.have_kept(range, timeout).await? {
+        for (part, version) in retain_changes(&self.core, range, timeout).await? {
             seen.raise(&part, version);
         }
         Ok(Watcher::new(self.core.clone(), seen, timeout))
@@ -102,41 +100,39 @@ impl Router {
     ///
     /// As [`Router::watch_range`].
     pub async fn watch_from(&self, seen: Seen, timeout: Duration) -> Result<Watcher, RouteError> {
-        self.core.have_kept(seen.range().clone(), timeout).await?;
+        retain_changes(&self.core, seen.range().clone(), timeout).await?;
         Ok(Watcher::new(self.core.clone(), seen, timeout))
     }
 }
 
-impl RouterCore {
-    /// Has the shards keep the changes of `range`. Returns their parts and present versions.
-    async fn have_kept(
-        self: &Arc<Self>,
-        range: KeyRange,
-        timeout: Duration,
-    ) -> Result<Vec<(KeyRange, u64)>, RouteError> {
-        if self.refuses_new() {
-            return Err(self.refusal());
-        }
-        let deadline = self.environment.now() + timeout;
-        let start = |range: KeyRange| {
-            let write = Operation::Write(Write::Watch { range: range.clone() });
-            (range, Pending::step(self.clone(), write, Some(Origin::default()), deadline))
-        };
-        let cut = |ranges: &[KeyRange]| -> Vec<_> {
-            let map = self.map.load();
-            ranges.iter().flat_map(|range| map.split(range)).map(start).collect()
-        };
-        let answers = gather(cut(&[range]), cut).await.map_err(|error| match error {
-            // No key is changed.
-            RouteError::Partial { cause } => *cause,
-            error => error,
-        })?;
-        let version_of = |(part, answer)| match answer {
-            Answer::Written(WriteOutcome::Batch { version, .. }) => (part, version),
-            other => unexpected(&other),
-        };
-        Ok(answers.into_iter().map(version_of).collect())
+/// Has the shards keep the changes of `range`. Returns their parts and present versions.
+async fn retain_changes(
+    core: &Arc<RouterCore>,
+    range: KeyRange,
+    timeout: Duration,
+) -> Result<Vec<(KeyRange, u64)>, RouteError> {
+    if core.refuses_new() {
+        return Err(core.refusal());
     }
+    let deadline = core.environment.now() + timeout;
+    let start = |range: KeyRange| {
+        let write = Operation::Write(Write::Watch { range: range.clone() });
+        (range, Pending::step(core.clone(), write, Some(Origin::default()), deadline))
+    };
+    let cut = |ranges: &[KeyRange]| -> Vec<_> {
+        let map = core.map.load();
+        ranges.iter().flat_map(|range| map.split(range)).map(start).collect()
+    };
+    let answers = gather(cut(&[range]), cut).await.map_err(|error| match error {
+        // No key is changed.
+        RouteError::Partial { cause } => *cause,
+        error => error,
+    })?;
+    let version_of = |(part, answer)| match answer {
+        Answer::Written(WriteOutcome::Batch { version, .. }) => (part, version),
+        other => unexpected(&other),
+    };
+    Ok(answers.into_iter().map(version_of).collect())
 }
 
 impl Watcher {
@@ -249,7 +245,7 @@ impl Watcher {
             let (core, range, timeout) =
                 (self.core.clone(), self.seen.range().clone(), self.timeout);
             // If it fails, the requests for changes do too, and tell the caller.
-            self.core.spawn(async move { drop(core.have_kept(range, timeout).await) });
+            self.core.spawn(async move { drop(retain_changes(&core, range, timeout).await) });
         }
     }
 }

@@ -158,7 +158,7 @@ pub async fn join(
     addresses: &[String],
     request: JoinRequest,
 ) -> Result<JoinAnswer, JoinError> {
-    ask_all(tls, addresses, (Kind::Join, &request)).await
+    ask_all(tls, addresses, Kind::Join, &request).await
 }
 
 /// As [`join`], but a node that is listed under the same address and does not respond is given up: this one stands where
@@ -172,7 +172,7 @@ pub async fn join_in_place(
     addresses: &[String],
     request: JoinRequest,
 ) -> Result<JoinAnswer, JoinError> {
-    match ask_all(tls, addresses, (Kind::JoinInPlace, &request)).await {
+    match ask_all(tls, addresses, Kind::JoinInPlace, &request).await {
         Err(JoinError::OlderRelease { .. }) => join(tls, addresses, request).await,
         answered => answered,
     }
@@ -181,7 +181,8 @@ pub async fn join_in_place(
 async fn ask_all(
     tls: &Tls,
     addresses: &[String],
-    request: (Kind, &JoinRequest),
+    kind: Kind,
+    request: &JoinRequest,
 ) -> Result<JoinAnswer, JoinError> {
     let mut errors = Vec::new();
     for address in addresses {
@@ -195,7 +196,7 @@ async fn ask_all(
         for target in &targets {
             // A name with several addresses does not tell which member is meant.
             let dialed = if targets.len() == 1 { address.clone() } else { target.to_string() };
-            match ask(tls, *target, &dialed, request).await {
+            match ask(tls, *target, &dialed, kind, request).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => {
                     tracing::debug!(address = dialed, %error, "cannot join the cluster here");
@@ -205,7 +206,7 @@ async fn ask_all(
         }
     }
     // Members of this release admit the node later, in which case the others need not.
-    if request.0 == Kind::JoinInPlace
+    if kind == Kind::JoinInPlace
         && errors.iter().any(|it| matches!(it, JoinError::NotReady { .. }))
     {
         errors.retain(|error| !matches!(error, JoinError::OlderRelease { .. }));
@@ -251,7 +252,8 @@ async fn ask(
     tls: &Tls,
     target: SocketAddr,
     address: &str,
-    (kind, request): (Kind, &JoinRequest),
+    kind: Kind,
+    request: &JoinRequest,
 ) -> Result<JoinAnswer, JoinError> {
     let connected = timeout(CONNECT_TIMEOUT, tls.dial(target)).await;
     let mut stream = connected

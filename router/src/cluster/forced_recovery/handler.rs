@@ -11,6 +11,7 @@ use flotilla_shard::survivors::Survivor;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
+use super::set_aside;
 use super::wire::{Look, Question};
 
 /// Collects what the replicas of the node have. The last one that has described itself, or is gone, completes the
@@ -56,91 +57,87 @@ impl RpcHandler for RecoveryHandler {
     }
 }
 
-impl RouterCore {
 
 
 
 
-    fn answer_survivors(
-        &self,
-        request: Bytes,
-        respond: impl FnOnce(Bytes) + Send + 'static,
-    ) {
-        let me = self.options.node;
-        match Question::decode(request) {
-            Ok(Question::Look { lost, prepares, with_handovers }) => {
-                self.answer_look(lost, prepares, with_handovers, respond)
-            }
-            Ok(Question::GoOn { token, orders }) => {
-                let order = |(group, order)| (group, Event::GoOnAlone(Box::new(order)));
-                let events = orders.into_iter().map(order).collect();
-                respond(done(self.prepared.if_latest(token, || self.lanes.tell(events))));
-            }
-            Ok(Question::Begin { token, notes }) => {
-                let tell = |note: ReplicaNote| (note.group, Event::Note(me, note));
-                let events = notes.into_iter().map(tell).collect();
-                respond(done(self.prepared.if_latest(token, || self.lanes.tell(events))));
-            }
-            Ok(Question::Withdraw { token }) => respond(done(self.prepared.withdraw(token))),
-            Ok(Question::Learn { groups, shards }) => {
-                self.cluster.receive_groups(&groups);
-                self.learn(shards);
-                respond(done(true));
-            }
-            Ok(Question::SetAside { group, keys }) => self.answer_set_aside(group, keys, respond),
-            Ok(Question::ResumeHandovers) => {
-                self.prepared.resume_handovers();
-                respond(done(true));
-            }
-            Err(_) => respond(Bytes::new()),
+fn serve(core: &RouterCore,
+    request: Bytes,
+    respond: impl FnOnce(Bytes) + Send + 'static,
+) {
+    let me = core.options.node;
+    match Question::decode(request) {
+        Ok(Question::Look { lost, prepares, with_handovers }) => {
+            serve_inventory(&core, lost, prepares, with_handovers, respond)
         }
+        Ok(Question::GoOn { token, orders }) => {
+            let order = |(group, order)| (group, Event::GoOnAlone(Box::new(order)));
+            let events = orders.into_iter().map(order).collect();
+            respond(done(core.prepared.if_latest(token, || core.lanes.tell(events))));
+        }
+        Ok(Question::Begin { token, notes }) => {
+            let tell = |note: ReplicaNote| (note.group, Event::Note(me, note));
+            let events = notes.into_iter().map(tell).collect();
+            respond(done(core.prepared.if_latest(token, || core.lanes.tell(events))));
+        }
+        Ok(Question::Withdraw { token }) => respond(done(core.prepared.withdraw(token))),
+        Ok(Question::Learn { groups, shards }) => {
+            core.cluster.receive_groups(&groups);
+            core.learn(shards);
+            respond(done(true));
+        }
+        Ok(Question::SetAside { group, keys }) => set_aside::serve_set_aside(&core, group, keys, respond),
+        Ok(Question::ResumeHandovers) => {
+            core.prepared.resume_handovers();
+            respond(done(true));
+        }
+        Err(_) => respond(Bytes::new()),
     }
+}
 
-    fn answer_look(
-        &self,
-        lost: BTreeSet<NodeId>,
-        prepares: bool,
-        with_handovers: bool,
-        respond: impl FnOnce(Bytes) + Send + 'static,
-    ) {
-        let (me, now) = (self.options.node, self.environment.now());
-        let connected: Vec<NodeId> =
-            lost.iter().copied().filter(|it| self.transport.is_connected(*it)).collect();
-        // The order will be refused: nodes that respond are not lost.
-        let prepares = prepares && connected.is_empty();
-        let token = if prepares { self.environment.random() | 1 } else { 0 };
-        // Only leaders report shards. Of others the bootstrap is known.
-        let mut reports = self.cluster.shards();
-        for piece in self.map.load().pieces() {
-            let descriptor = Descriptor::clone(&piece.descriptor);
-            let members = Members::of_voters(descriptor.replicas.clone());
-            let report = ShardReport { members, descriptor };
-            reports.entry(report.descriptor.group).or_insert(report);
-        }
-        let look = Look {
-            token,
-            nodes: self.cluster.nodes().map(|list| (*list).clone()),
-            stored: self.cluster.stored_version(),
-            risen: self.cluster.risen(),
-            connected,
-            silent_ms: self.prepared.silence(&lost, now).as_millis() as u64,
-            reports: reports.into_values().collect(),
-            survivors: Vec::new(),
-            next_group: with_handovers.then(|| self.cluster.group_list().next),
-        };
-        if prepares {
-            self.prepared.prepare(token, lost, with_handovers, now);
-        }
-        let gathering = Gathering { look: Mutex::new(look), respond: Mutex::new(Some(respond)) };
-        let gathering = Arc::new(gathering);
-        let groups = self.lanes.descriptors().into_iter().map(|shard| shard.group);
-        let describe = |group| {
-            let gathering = gathering.clone();
-            let tell = Box::new(move |survivor| gathering.add(survivor));
-            (group, Event::Describe(me, tell))
-        };
-        self.lanes.tell(groups.map(describe).collect());
+fn serve_inventory(core: &RouterCore,
+    lost: BTreeSet<NodeId>,
+    prepares: bool,
+    with_handovers: bool,
+    respond: impl FnOnce(Bytes) + Send + 'static,
+) {
+    let (me, now) = (core.options.node, core.environment.now());
+    let connected: Vec<NodeId> =
+        lost.iter().copied().filter(|it| core.transport.is_connected(*it)).collect();
+    // The order will be refused: nodes that respond are not lost.
+    let prepares = prepares && connected.is_empty();
+    let token = if prepares { core.environment.random() | 1 } else { 0 };
+    // Only leaders report shards. Of others the bootstrap is known.
+    let mut reports = core.cluster.shards();
+    for piece in core.map.load().pieces() {
+        let descriptor = Descriptor::clone(&piece.descriptor);
+        let members = Members::of_voters(descriptor.replicas.clone());
+        let report = ShardReport { members, descriptor };
+        reports.entry(report.descriptor.group).or_insert(report);
     }
+    let look = Look {
+        token,
+        nodes: core.cluster.nodes().map(|list| (*list).clone()),
+        stored: core.cluster.stored_version(),
+        risen: core.cluster.risen(),
+        connected,
+        silent_ms: core.prepared.silence(&lost, now).as_millis() as u64,
+        reports: reports.into_values().collect(),
+        survivors: Vec::new(),
+        next_group: with_handovers.then(|| core.cluster.group_list().next),
+    };
+    if prepares {
+        core.prepared.prepare(token, lost, with_handovers, now);
+    }
+    let gathering = Gathering { look: Mutex::new(look), respond: Mutex::new(Some(respond)) };
+    let gathering = Arc::new(gathering);
+    let groups = core.lanes.descriptors().into_iter().map(|shard| shard.group);
+    let describe = |group| {
+        let gathering = gathering.clone();
+        let tell = Box::new(move |survivor| gathering.add(survivor));
+        (group, Event::Describe(me, tell))
+    };
+    core.lanes.tell(groups.map(describe).collect());
 }
 
 #[cfg(test)]

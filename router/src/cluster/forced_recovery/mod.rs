@@ -101,7 +101,7 @@ impl Router {
             return Err(RecoveringError::NoneLeft);
         }
         if core.cluster.nodes().is_some()
-            && let Some(node) = lost.difference(&core.known_nodes()).next()
+            && let Some(node) = lost.difference(&known_nodes(&core)).next()
         {
             let known = asked.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
             return Err(RecoveringError::UnknownNode { node: *node, known });
@@ -349,13 +349,10 @@ impl Router {
     }
 }
 
-impl RouterCore {
-    /// All nodes that have ever been listed.
-    fn known_nodes(&self) -> BTreeSet<NodeId> {
-        match self.cluster.nodes() {
-            Some(list) => list.nodes.keys().copied().collect(),
-            None => self.other_nodes(),
-        }
+/// All nodes that have ever been listed.
+fn known_nodes(core: &RouterCore) -> BTreeSet<NodeId> {
+    match core.cluster.nodes() {
+        Some(list) => list.nodes.keys().copied().collect(),
+        None => core.other_nodes(),
     }
-
 }

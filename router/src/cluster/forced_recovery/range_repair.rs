@@ -12,6 +12,7 @@
 //! * Rows are set aside before a step deletes them.
 
 use crate::backup::restore::RestoreError;
+use crate::cluster::handover::{group_ids, requests};
 use crate::cluster::rpc::RpcError;
 use crate::error::RouteError;
 use crate::router::Router;
@@ -82,12 +83,12 @@ impl Router {
         loop {
             let mut present = core.lanes.descriptors();
             present.retain(|it| it.group != META_GROUP && groups.contains(&it.group));
-            let states = try_join_all(present.iter().map(|it| core.state_of(it, deadline))).await?;
+            let states = try_join_all(present.iter().map(|it| requests::state_of(&core, it, deadline))).await?;
             let steps = next_steps(&states, 0, false);
             if steps.is_empty() {
                 return Ok(());
             }
-            let take = |(state, step)| core.step(descriptor(state), step, deadline);
+            let take = |(state, step)| requests::step(&core, descriptor(state), step, deadline);
             try_join_all(steps.into_iter().map(take)).await?;
         }
     }
@@ -115,7 +116,7 @@ impl Mending<'_> {
         let shards: Vec<Descriptor> = plan.stored().cloned().collect();
         let living: Vec<GroupId> = shards.iter().map(|shard| shard.group).collect();
         let core = &self.router.core;
-        let groups = core.renew_groups(plan.next_group, &living, self.deadline).await?;
+        let groups = group_ids::renew_groups(&core, plan.next_group, &living, self.deadline).await?;
         let question = Question::Learn { groups, shards };
         let answers = self.router.ask_each(&plan.left, |_| question.clone(), self.deadline).await;
         let is_silent = |error: RpcError| error != RpcError::Unserved;
@@ -155,7 +156,7 @@ impl Mending<'_> {
             for (state, step) in &steps {
                 self.set_aside_before(&plan, state, step).await?;
             }
-            let take = |(state, step)| router.core.step(descriptor(state), step, deadline);
+            let take = |(state, step)| requests::step(&router.core, descriptor(state), step, deadline);
             try_join_all(steps.into_iter().map(take)).await?;
         }
     }
@@ -163,14 +164,14 @@ impl Mending<'_> {
     /// What the leaders of the shards with a copy say; `None` unless all answer in time.
     async fn states(&self, plan: &Plan) -> Option<Vec<HandoverState>> {
         let core = &self.router.core;
-        let deadline = core.soon().min(self.deadline);
+        let deadline = requests::step_deadline(&core).min(self.deadline);
         let asked = plan.stored().map(async |stored| {
             let copies = plan.shards[&stored.group].copies.iter();
             let replicas =
                 copies.map(|it| ReplicaDescriptor { node: it.node, replica: it.replica });
             let epoch = plan.shards[&stored.group].epoch;
             let shard = Descriptor { replicas: replicas.collect(), epoch, ..stored.clone() };
-            core.state_of(&shard, deadline).await
+            requests::state_of(&core, &shard, deadline).await
         });
         try_join_all(asked.collect::<Vec<_>>()).await.ok()
     }
@@ -268,7 +269,7 @@ impl Mending<'_> {
             }
         }
         for group in groups {
-            self.router.core.end_group(group).await?;
+            group_ids::end_group(&self.router.core, group).await?;
         }
         Ok(())
     }

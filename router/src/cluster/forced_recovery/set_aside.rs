@@ -60,26 +60,23 @@ impl Router {
     }
 }
 
-impl RouterCore {
-    /// Answers [`Question::SetAside`] when the rows are durable.
-    pub(super) fn answer_set_aside(
-        &self,
-        group: GroupId,
-        keys: Vec<KeyRange>,
-        respond: impl FnOnce(Bytes) + Send + 'static,
-    ) {
-        let Some(writer) = self.prepared.aside_writer.load_full() else {
-            return respond(AsideOutcome::Empty.encode());
-        };
-        let (sender, pinned) = oneshot::channel();
-        let tell = Box::new(move |rows| drop(sender.send(rows)));
-        self.lanes.tell(vec![(group, Event::PinRows(keys, tell))]);
-        self.spawn(async move {
-            let outcome = async { writer.write(pinned.await?).await }.await;
-            let ended = |_| AsideOutcome::Failed("its replica has ended".to_owned());
-            respond(outcome.unwrap_or_else(ended).encode());
-        });
-    }
+/// Answers [`Question::SetAside`] when the rows are durable.
+pub(super) fn serve_set_aside(core: &RouterCore,
+    group: GroupId,
+    keys: Vec<KeyRange>,
+    respond: impl FnOnce(Bytes) + Send + 'static,
+) {
+    let Some(writer) = core.prepared.aside_writer.load_full() else {
+        return respond(AsideOutcome::Empty.encode());
+    };
+    let (sender, pinned) = oneshot::channel();
+    let tell = Box::new(move |rows| drop(sender.send(rows)));
+    core.lanes.tell(vec![(group, Event::PinRows(keys, tell))]);
+    core.spawn(async move {
+        let outcome = async { writer.write(pinned.await?).await }.await;
+        let ended = |_| AsideOutcome::Failed("its replica has ended".to_owned());
+        respond(outcome.unwrap_or_else(ended).encode());
+    });
 }
 
 /// Stores rows durably outside of the shards.

@@ -15,17 +15,15 @@
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::HandoverEnd;
-use crate::transport::PeerMessage;
 use crate::route::pending::Pending;
+use crate::transport::PeerMessage;
+use flotilla_shard::{Answer, Consistency, Descriptor, FORMAT_20, HandedPiece, Handover, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, Operation};
 use flotilla_shard::diagnosis::EventKind;
-use flotilla_shard::pages::{self, PageId};
-use flotilla_shard::{
-    Answer, Consistency, Descriptor, FORMAT_20, HandedPiece, Handover, HandoverAnswer,
-    HandoverOutcome, HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, Operation,
-};
-use std::ops::ControlFlow::{self, Break, Continue};
+use flotilla_shard::pages::{PageId, self};
+use std::ops::ControlFlow::{Break, Continue, self};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use super::{group_ids, requests};
 
 /// The rows of the first piece, before their size is known, and the most of any.
 const ROWS: [u32; 2] = [16, 8192];
@@ -60,66 +58,64 @@ struct Taking {
     next_page: Option<PageId>,
 }
 
-impl RouterCore {
-    /// Goes on with the handovers that leaders on this node have reported.
-    pub(crate) fn sweep_handovers(self: &Arc<Self>, now: Instant) {
-        let reported = self.lanes.take_handovers();
-        // Leaders report them again.
-        if self.holds_handovers() {
-            return;
-        }
-        for shard in reported {
-            if !self.handovers.lock().insert(shard.group) {
-                continue;
-            }
-            let core = self.clone();
-            self.spawn(async move {
-                if let Err(error) = core.go_on_with(&shard).await {
-                    tracing::debug!(group = shard.group.0, %error, "a handover waits");
-                }
-                core.handovers.lock().remove(&shard.group);
-            });
-        }
-        self.look_for_ended_groups(now);
+/// Goes on with the handovers that leaders on this node have reported.
+pub(crate) fn sweep_handovers(core: &Arc<RouterCore>, now: Instant) {
+    let reported = core.lanes.take_handovers();
+    // Leaders report them again.
+    if core.holds_handovers() {
+        return;
     }
+    for shard in reported {
+        if !core.handovers.running.lock().insert(shard.group) {
+            continue;
+        }
+        let owned = core.clone();
+        core.spawn(async move {
+            if let Err(error) = resume(&owned, &shard).await {
+                tracing::debug!(group = shard.group.0, %error, "a handover waits");
+            }
+            owned.handovers.running.lock().remove(&shard.group);
+        });
+    }
+    group_ids::check_for_ended_groups(&core, now);
+}
 
-    async fn go_on_with(self: &Arc<Self>, shard: &Descriptor) -> Result<(), RouteError> {
-        let state = self.state_of(shard, self.soon()).await?;
-        self.announce(&state);
-        let taker = state.report.descriptor;
-        match state.role {
-            HandoverRole::Idle if taker.range.is_empty() => {
-                self.step(&taker, HandoverStep::Retire, self.soon()).await.map(drop)
-            }
-            HandoverRole::Idle | HandoverRole::Giving(_) => Ok(()),
-            HandoverRole::Ended => self.end_group(taker.group).await,
-            HandoverRole::Taking(handover) => {
-                let (core, giver, begun) =
-                    (self.clone(), handover.giver.clone(), self.environment.now());
-                let mut taking = Taking {
-                    core,
-                    handover: *handover,
-                    giver,
-                    taker,
-                    begun,
-                    rows: ROWS[0],
-                    put_off_since: None,
-                    next_page: None,
-                };
-                taking.run().await
-            }
+async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteError> {
+    let state = requests::state_of(&core, shard, requests::step_deadline(&core)).await?;
+    announce(&core, &state);
+    let taker = state.report.descriptor;
+    match state.role {
+        HandoverRole::Idle if taker.range.is_empty() => {
+            requests::step(&core, &taker, HandoverStep::Retire, requests::step_deadline(&core)).await.map(drop)
+        }
+        HandoverRole::Idle | HandoverRole::Giving(_) => Ok(()),
+        HandoverRole::Ended => group_ids::end_group(&core, taker.group).await,
+        HandoverRole::Taking(handover) => {
+            let (core, giver, begun) =
+                (core.clone(), handover.giver.clone(), core.environment.now());
+            let mut taking = Taking {
+                core,
+                handover: *handover,
+                giver,
+                taker,
+                begun,
+                rows: ROWS[0],
+                put_off_since: None,
+                next_page: None,
+            };
+            taking.run().await
         }
     }
+}
 
-    /// Requests for the piece wait for this, and the next report would take long.
-    fn announce(&self, state: &HandoverState) {
-        // Who reports a shard counts as its leader.
-        if self.lanes.leader(state.report.descriptor.group) == Some(self.options.node) {
-            for node in self.other_nodes() {
-                let _ = self
-                    .transport
-                    .send(node, vec![PeerMessage::Shards(vec![state.report.clone()])]);
-            }
+/// Requests for the piece wait for this, and the next report would take long.
+fn announce(core: &RouterCore, state: &HandoverState) {
+    // Who reports a shard counts as its leader.
+    if core.lanes.leader(state.report.descriptor.group) == Some(core.options.node) {
+        for node in core.other_nodes() {
+            let _ = core
+                .transport
+                .send(node, vec![PeerMessage::Shards(vec![state.report.clone()])]);
         }
     }
 }
@@ -138,7 +134,7 @@ impl Taking {
                     BLOCKED_PAUSE
                 }
             };
-            self.core.pause(pause).await?;
+            requests::pause(&self.core, pause).await?;
         }
         Ok(())
     }
@@ -162,13 +158,13 @@ impl Taking {
         if !has_begun && self.giver.epoch.version != self.handover.giver.epoch.version {
             return self.finish().await;
         }
-        if core.is_outranked(&self.giver) || core.is_outranked(&self.taker) {
+        if requests::is_superseded(&core, &self.giver) || requests::is_superseded(&core, &self.taker) {
             return Ok(Continue(BLOCKED_PAUSE));
         }
         if has_begun && self.must_stop() {
             // The taker has another handover then, with which its leader goes on.
             let step = HandoverStep::Withdraw(self.handover.clone());
-            core.step(&self.taker, step, core.soon()).await?;
+            requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await?;
             return Ok(Continue(WAITING_PAUSE));
         }
         let mut given = rest.without(&self.giver.range).unwrap_or_else(KeyRange::empty);
@@ -188,10 +184,10 @@ impl Taking {
     }
 
     async fn look_at_taker(&mut self) -> Result<HandoverState, RouteError> {
-        let state = self.core.state_of(&self.taker, self.core.soon()).await?;
+        let state = requests::state_of(&self.core, &self.taker, requests::step_deadline(&self.core)).await?;
         if self.taker != state.report.descriptor {
             self.taker = state.report.descriptor.clone();
-            self.core.announce(&state);
+            announce(&self.core, &state);
         }
         Ok(state)
     }
@@ -202,12 +198,12 @@ impl Taking {
         if core.cluster.has_ended(self.giver.group) {
             return Ok(None);
         }
-        match core.state_of(&self.giver, core.soon()).await {
+        match requests::state_of(&core, &self.giver, requests::step_deadline(&core)).await {
             Ok(state) => {
                 self.giver = state.report.descriptor.clone();
                 Ok(Some(state))
             }
-            Err(error) => core.read_groups(core.soon()).await.and(Err(error)),
+            Err(error) => group_ids::read_groups(&core, requests::step_deadline(&core)).await.and(Err(error)),
         }
     }
 
@@ -220,7 +216,7 @@ impl Taking {
     ) -> Result<ControlFlow<Duration, KeyRange>, RouteError> {
         let (core, now) = (self.core.clone(), self.core.environment.now());
         if !has_begun && now >= self.begun + WAITING_MAX {
-            core.step(&self.giver, HandoverStep::Withdraw(self.handover.clone()), core.soon())
+            requests::step(&core, &self.giver, HandoverStep::Withdraw(self.handover.clone()), requests::step_deadline(&core))
                 .await?;
             return Ok(Break(Duration::ZERO));
         }
@@ -238,7 +234,7 @@ impl Taking {
             return Err(RouteError::Corrupt(words.to_owned()));
         };
         let step = HandoverStep::Give(self.handover.clone(), gone);
-        if core.step(&self.giver, step, core.soon()).await? == HandoverOutcome::Done {
+        if requests::step(&core, &self.giver, step, requests::step_deadline(&core)).await? == HandoverOutcome::Done {
             self.put_off_since = None;
             return Ok(Continue(piece));
         }
@@ -253,7 +249,7 @@ impl Taking {
         let bytes_max = self.core.options.piece_bytes.into();
         let page = Operation::Page { range, rows_max, bytes_max, reverse, keys_only: true };
         // It need not be exact, and must not wait for locks.
-        let asked = Pending::to_shard(self.core.clone(), &self.giver, page, self.core.soon());
+        let asked = Pending::to_shard(self.core.clone(), &self.giver, page, requests::step_deadline(&self.core));
         match asked.with_consistency(Consistency::Local).await? {
             Answer::Page { rest: left, .. } => Ok(left.unwrap_or_else(KeyRange::empty)),
             other => unreachable!("{other:?} is no page"),
@@ -269,7 +265,7 @@ impl Taking {
             let query =
                 HandoverQuery::Piece { handover, range: given.clone(), bytes_max: bytes_max * 2 };
             let HandoverAnswer::Piece(Some(piece)) =
-                core.query(&self.giver, query, core.soon()).await?
+                requests::query(&core, &self.giver, query, requests::step_deadline(&core)).await?
             else {
                 return Ok(());
             };
@@ -282,7 +278,7 @@ impl Taking {
             self.rows = rows_of_next_piece(&piece, bytes_max);
             core.metrics.handed_bytes.inc_by(piece.payload_bytes() as u64);
             let step = HandoverStep::Take(self.handover.clone(), *piece);
-            if core.step(&self.taker, step, core.soon()).await? != HandoverOutcome::Done {
+            if requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await? != HandoverOutcome::Done {
                 return Ok(());
             }
             self.look_at_taker().await?;
@@ -302,7 +298,7 @@ impl Taking {
             let query =
                 HandoverQuery::Pages { handover, first, bytes_max: core.options.piece_bytes * 2 };
             let HandoverAnswer::Piece(Some(piece)) =
-                core.query(&self.giver, query, core.soon()).await?
+                requests::query(&core, &self.giver, query, requests::step_deadline(&core)).await?
             else {
                 return Ok(false);
             };
@@ -311,7 +307,7 @@ impl Taking {
             };
             core.metrics.handed_bytes.inc_by(piece.payload_bytes() as u64);
             let step = HandoverStep::Take(self.handover.clone(), *piece);
-            if core.step(&self.taker, step, core.soon()).await? != HandoverOutcome::Done {
+            if requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await? != HandoverOutcome::Done {
                 return Ok(false);
             }
             next = last.page + 1;
@@ -327,12 +323,12 @@ impl Taking {
     ) -> Result<ControlFlow<(), Duration>, RouteError> {
         let core = &self.core;
         if !self.handover.is_merge() {
-            core.step(&self.giver, HandoverStep::Finish(self.handover.clone()), core.soon())
+            requests::step(&core, &self.giver, HandoverStep::Finish(self.handover.clone()), requests::step_deadline(&core))
                 .await?;
         } else if giver.is_pinned {
             return Ok(Continue(BLOCKED_PAUSE));
         } else {
-            core.end_group(self.giver.group).await?;
+            group_ids::end_group(&core, self.giver.group).await?;
         }
         self.finish().await
     }
@@ -340,7 +336,7 @@ impl Taking {
     /// The taker has withdrawn: the giver deletes the rows that were taken, and serves all others.
     async fn finish_at_border(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
         let (core, step) = (self.core.clone(), HandoverStep::Finish(self.handover.clone()));
-        if core.step(&self.giver, step, core.soon()).await? != HandoverOutcome::Done {
+        if requests::step(&core, &self.giver, step, requests::step_deadline(&core)).await? != HandoverOutcome::Done {
             // Its format is about to rise, or another round was faster.
             return Ok(Continue(BLOCKED_PAUSE));
         }
@@ -358,7 +354,7 @@ impl Taking {
 
     async fn finish_as(&mut self, is_whole: bool) -> Result<ControlFlow<(), Duration>, RouteError> {
         let core = &self.core;
-        core.step(&self.taker, HandoverStep::Finish(self.handover.clone()), core.soon()).await?;
+        requests::step(&core, &self.taker, HandoverStep::Finish(self.handover.clone()), requests::step_deadline(&core)).await?;
         let (end, words) = match (is_whole, self.handover.is_merge()) {
             (true, true) => (HandoverEnd::Merged, "two shards have merged"),
             (true, false) => (HandoverEnd::Split, "a shard has split"),

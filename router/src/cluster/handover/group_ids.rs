@@ -13,6 +13,7 @@ use std::convert::Infallible;
 use std::ops::ControlFlow::Continue;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use super::{replica_cleanup, requests};
 
 const ROW: MetaRow<GroupList> = MetaRow::new(group_list::ROW, GroupList::to_bytes, GroupList::decode).internal();
 
@@ -20,109 +21,107 @@ const ROW: MetaRow<GroupList> = MetaRow::new(group_list::ROW, GroupList::to_byte
 /// may arrive long after the end of its group.
 const LOOK_INTERVALS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(30)];
 
-impl RouterCore {
-    /// Reserves `count` numbers, and returns the first.
-    pub(super) async fn reserve_groups(
-        self: &Arc<Self>,
-        count: u64,
-        deadline: Instant,
-    ) -> Result<GroupId, RouteError> {
-        // Until the list exists no key has moved, so a map with all keys has all groups.
-        self.refresh();
-        while !self.map.load().covers_all_keys() {
-            if self.environment.now() >= deadline {
-                return Err(RouteError::NoLeader { group: None });
-            }
-            self.pause(self.options.backoff_max).await?;
+/// Reserves `count` numbers, and returns the first.
+pub(super) async fn reserve_groups(
+    core: &Arc<RouterCore>,
+    count: u64,
+    deadline: Instant,
+) -> Result<GroupId, RouteError> {
+    // Until the list exists no key has moved, so a map with all keys has all groups.
+    core.refresh();
+    while !core.map.load().covers_all_keys() {
+        if core.environment.now() >= deadline {
+            return Err(RouteError::NoLeader { group: None });
         }
-        let mapped = self.map.load().pieces().iter().map(|piece| piece.descriptor.group.0).max();
-        let above = mapped.unwrap_or(0) + 1;
-        let list =
-            self.change_groups(|list| list.next = list.next.max(above) + count, deadline).await?;
-        Ok(GroupId(list.next - count))
+        requests::pause(&core, core.options.backoff_max).await?;
     }
+    let mapped = core.map.load().pieces().iter().map(|piece| piece.descriptor.group.0).max();
+    let above = mapped.unwrap_or(0) + 1;
+    let list =
+        change_groups(&core, |list| list.next = list.next.max(above) + count, deadline).await?;
+    Ok(GroupId(list.next - count))
+}
 
-    /// Lists a group as ended, in which no key can be any more.
-    pub(crate) async fn end_group(self: &Arc<Self>, group: GroupId) -> Result<(), RouteError> {
-        self.change_groups(|list| list.end(group), self.soon()).await.map(drop)
+/// Lists a group as ended, in which no key can be any more.
+pub(crate) async fn end_group(core: &Arc<RouterCore>, group: GroupId) -> Result<(), RouteError> {
+    change_groups(&core, |list| list.end(group), requests::step_deadline(&core)).await.map(drop)
+}
+
+/// After a lost majority: skips the numbers from `next` on that lost nodes may have used, and takes the `living` groups
+/// off the list of ended ones.
+pub(crate) async fn renew_groups(
+    core: &Arc<RouterCore>,
+    next: u64,
+    living: &[GroupId],
+    deadline: Instant,
+) -> Result<GroupList, RouteError> {
+    // The meta group may have gone on with a copy that knows less.
+    let known = core.cluster.group_list();
+    change_groups(&core, |list| list.begin_era(&known, next, living), deadline).await
+}
+
+async fn change_groups(
+    core: &Arc<RouterCore>,
+    change: impl Fn(&mut GroupList),
+    deadline: Instant,
+) -> Result<GroupList, RouteError> {
+    let change = |stored: Option<GroupList>| {
+        stored.iter().for_each(|list| learn_groups(&core, list));
+        let mut list = stored.unwrap_or_default();
+        change(&mut list);
+        Continue::<Infallible, _>(list)
+    };
+    // If a retried write is applied twice, some ids are skipped.
+    let router = Router { core: core.clone() };
+    let Continue(list) = ROW.update(&router, deadline, change).await.map_err(route_error)?;
+    learn_groups(&core, &list);
+    Ok(list)
+}
+
+/// Reads the list, and learns from it which groups have ended.
+pub(super) async fn read_groups(core: &Arc<RouterCore>, deadline: Instant) -> Result<(), RouteError> {
+    let router = Router { core: core.clone() };
+    if let Some(row) = ROW.read(&router, deadline).await.map_err(route_error)? {
+        learn_groups(&core, &row.value);
     }
+    Ok(())
+}
 
-    /// After a lost majority: skips the numbers from `next` on that lost nodes may have used, and takes the `living` groups
-    /// off the list of ended ones.
-    pub(crate) async fn renew_groups(
-        self: &Arc<Self>,
-        next: u64,
-        living: &[GroupId],
-        deadline: Instant,
-    ) -> Result<GroupList, RouteError> {
-        // The meta group may have gone on with a copy that knows less.
-        let known = self.cluster.group_list();
-        self.change_groups(|list| list.begin_era(&known, next, living), deadline).await
+
+/// Forgets the groups that have ended, and ends their replicas here.
+fn learn_groups(core: &Arc<RouterCore>, list: &GroupList) {
+    core.cluster.receive_groups(list);
+    replica_cleanup::end_replicas(&core);
+}
+
+/// Reads the list if it is time, and a group may have ended.
+pub(super) fn check_for_ended_groups(core: &Arc<RouterCore>, now: Instant) {
+    if core.cluster.risen() < FORMAT_WITH_SPLITS {
+        return;
     }
-
-    async fn change_groups(
-        self: &Arc<Self>,
-        change: impl Fn(&mut GroupList),
-        deadline: Instant,
-    ) -> Result<GroupList, RouteError> {
-        let change = |stored: Option<GroupList>| {
-            stored.iter().for_each(|list| self.learn_groups(list));
-            let mut list = stored.unwrap_or_default();
-            change(&mut list);
-            Continue::<Infallible, _>(list)
-        };
-        // If a retried write is applied twice, some ids are skipped.
-        let router = Router { core: self.clone() };
-        let Continue(list) = ROW.update(&router, deadline, change).await.map_err(route_error)?;
-        self.learn_groups(&list);
-        Ok(list)
+    let (mut last, changed_at) = (core.handovers.checked_at.lock(), *core.map_changed_at.lock());
+    let unchanged = now.saturating_duration_since(changed_at);
+    let interval = (unchanged / 2).clamp(LOOK_INTERVALS[0], LOOK_INTERVALS[1]);
+    if last.is_some_and(|at| now < at + interval) {
+        return;
     }
-
-    /// Reads the list, and learns from it which groups have ended.
-    pub(super) async fn read_groups(self: &Arc<Self>, deadline: Instant) -> Result<(), RouteError> {
-        let router = Router { core: self.clone() };
-        if let Some(row) = ROW.read(&router, deadline).await.map_err(route_error)? {
-            self.learn_groups(&row.value);
-        }
-        Ok(())
+    let present = core.lanes.descriptors();
+    let mut known: BTreeSet<GroupId> = present.iter().map(|shard| shard.group).collect();
+    known.extend(core.cluster.groups());
+    known.remove(&META_GROUP);
+    core.learn(present);
+    for piece in core.map.load().pieces() {
+        known.remove(&piece.descriptor.group);
     }
-
-
-    /// Forgets the groups that have ended, and ends their replicas here.
-    fn learn_groups(self: &Arc<Self>, list: &GroupList) {
-        self.cluster.receive_groups(list);
-        self.end_replicas();
-    }
-
-    /// Reads the list if it is time, and a group may have ended.
-    pub(super) fn look_for_ended_groups(self: &Arc<Self>, now: Instant) {
-        if self.cluster.risen() < FORMAT_WITH_SPLITS {
-            return;
-        }
-        let (mut last, changed_at) = (self.looked_for_ended.lock(), *self.map_changed_at.lock());
-        let unchanged = now.saturating_duration_since(changed_at);
-        let interval = (unchanged / 2).clamp(LOOK_INTERVALS[0], LOOK_INTERVALS[1]);
-        if last.is_some_and(|at| now < at + interval) {
-            return;
-        }
-        let present = self.lanes.descriptors();
-        let mut known: BTreeSet<GroupId> = present.iter().map(|shard| shard.group).collect();
-        known.extend(self.cluster.groups());
-        known.remove(&META_GROUP);
-        self.learn(present);
-        for piece in self.map.load().pieces() {
-            known.remove(&piece.descriptor.group);
-        }
-        *last = Some(now);
-        // One at a time, like the handovers of a shard.
-        if !known.is_empty() && self.handovers.lock().insert(META_GROUP) {
-            let core = self.clone();
-            self.spawn(async move {
-                // The next look tries again.
-                let _ = core.read_groups(core.soon()).await;
-                core.handovers.lock().remove(&META_GROUP);
-            });
-        }
+    *last = Some(now);
+    // One at a time, like the handovers of a shard.
+    if !known.is_empty() && core.handovers.running.lock().insert(META_GROUP) {
+        let owned = core.clone();
+        core.spawn(async move {
+            // The next look tries again.
+            let _ = read_groups(&owned, requests::step_deadline(&owned)).await;
+            owned.handovers.running.lock().remove(&META_GROUP);
+        });
     }
 }
 

@@ -23,6 +23,8 @@ use crate::error::RouteError;
 use crate::router::Router;
 use flotilla_shard::{Descriptor, Epoch, FORMAT_WITH_SPLITS, GroupId, Handover, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, NodeId, ReplicaDescriptor, ReplicaId};
 use flotilla_shard::effects::Event;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// How often a caller looks whether its handover has ended.
@@ -34,6 +36,17 @@ const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a split waits for nodes that may just be connecting.
 const CONNECTING_MAX: Duration = Duration::from_secs(3);
 
+
+/// The background tasks of handovers on this node, tracked so that at most one of each kind runs for a group.
+#[derive(Debug, Default)]
+pub(crate) struct HandoverTasks {
+    /// The takers whose handovers this node drives. The meta group stands for a read of the group list.
+    running: Mutex<BTreeSet<GroupId>>,
+    /// The ended groups for which the node is checking whether their replicas are still needed.
+    cleaning_up: Mutex<BTreeSet<GroupId>>,
+    /// When the node last checked for groups that have ended.
+    checked_at: Mutex<Option<Instant>>,
+}
 
 /// Where a shard is split.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,7 +127,7 @@ impl Router {
         let giver = self.idle_shard(group, deadline).await?;
         let key = match at {
             SplitAt::Key(key) => key,
-            SplitAt::Middle => match core.query(&giver, HandoverQuery::Middle, deadline).await? {
+            SplitAt::Middle => match requests::query(&core, &giver, HandoverQuery::Middle, deadline).await? {
                 HandoverAnswer::Middle(Some(key)) => key,
                 _ => return Err(HandoverError::TooSmall(group)),
             },
@@ -125,7 +138,7 @@ impl Router {
         self.await_nodes(&giver, deadline).await?;
         let node = core.options.node;
         let child = Descriptor {
-            group: core.reserve_groups(1, core.soon().min(deadline)).await?,
+            group: group_ids::reserve_groups(&core, 1, requests::step_deadline(&core).min(deadline)).await?,
             range: KeyRange::empty(),
             epoch: Epoch::FIRST,
             replicas: vec![ReplicaDescriptor { node, replica: ReplicaId(node.0) }],
@@ -136,7 +149,7 @@ impl Router {
             core.lanes.found(child.clone());
             core.lanes.tell(vec![(child.group, Event::RaiseFormat(core.cluster.risen()))]);
             let until = deadline.min(core.environment.now() + FOUNDING_INTERVAL);
-            match core.step(&child, HandoverStep::Expect(handover.clone()), until).await {
+            match requests::step(&core, &child, HandoverStep::Expect(handover.clone()), until).await {
                 Ok(HandoverOutcome::Done) => break,
                 Ok(_) => return Err(HandoverError::Withdrawn(group)),
                 Err(_) => self.look_again(group, deadline).await?,
@@ -156,7 +169,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<bool, HandoverError> {
         let shard = self.idle_shard(group, deadline).await?;
-        let answer = self.core.query(&shard, HandoverQuery::Middle, deadline).await?;
+        let answer = requests::query(&self.core, &shard, HandoverQuery::Middle, deadline).await?;
         Ok(matches!(answer, HandoverAnswer::Middle(Some(_))))
     }
 
@@ -179,8 +192,8 @@ impl Router {
             return Err(HandoverError::Apart(giver, taker));
         }
         // The giver's number is about to vanish from all maps.
-        self.core.reserve_groups(0, self.core.soon().min(deadline)).await?;
-        match self.core.step(&to, HandoverStep::Expect(handover.clone()), deadline).await {
+        group_ids::reserve_groups(&self.core, 0, requests::step_deadline(&self.core).min(deadline)).await?;
+        match requests::step(&self.core, &to, HandoverStep::Expect(handover.clone()), deadline).await {
             Ok(HandoverOutcome::Done) => self.await_handover(&handover, to, deadline).await,
             Ok(_) => Err(HandoverError::Busy(taker)),
             Err(_) => Err(HandoverError::Unfinished(giver)),
@@ -203,8 +216,8 @@ impl Router {
                 return Err(HandoverError::OlderFormat);
             }
         }
-        let known = core.descriptor_of(group).ok_or(HandoverError::NoShard(group))?;
-        Ok(core.state_of(&known, deadline).await?)
+        let known = requests::descriptor_of(&core, group).ok_or(HandoverError::NoShard(group))?;
+        Ok(requests::state_of(&core, &known, deadline).await?)
     }
 
 
@@ -217,12 +230,12 @@ impl Router {
         group: GroupId,
         deadline: Instant,
     ) -> Result<Descriptor, HandoverError> {
-        let state = self.shard_state(group, self.core.soon().min(deadline)).await?;
+        let state = self.shard_state(group, requests::step_deadline(&self.core).min(deadline)).await?;
         match state.role {
             HandoverRole::Giving(_) | HandoverRole::Taking(_) => Err(HandoverError::Busy(group)),
             _ if state.report.descriptor.range.is_empty() => Err(HandoverError::NoShard(group)),
             _ if self.core.holds_handovers()
-                || self.core.is_outranked(&state.report.descriptor) =>
+                || requests::is_superseded(&self.core, &state.report.descriptor) =>
             {
                 Err(HandoverError::Busy(group))
             }
@@ -257,7 +270,7 @@ impl Router {
         let (mut has_begun, mut is_whole) = (false, false);
         // A new shard that gets no keys ends.
         while !core.cluster.has_ended(taker.group) {
-            if let Ok(state) = core.state_of(&taker, core.soon().min(deadline)).await {
+            if let Ok(state) = requests::state_of(&core, &taker, requests::step_deadline(&core).min(deadline)).await {
                 taker = state.report.descriptor;
                 has_begun |= taker.range.clip(&handover.range).is_some();
                 is_whole |= taker.range.covers(&handover.range);
@@ -279,15 +292,15 @@ impl Router {
         }
         // So that the caller finds its node knowing the result.
         match handover.is_merge() {
-            true => drop(core.read_groups(core.soon()).await),
-            false => drop(core.state_of(&handover.giver, core.soon()).await),
+            true => drop(group_ids::read_groups(&core, requests::step_deadline(&core)).await),
+            false => drop(requests::state_of(&core, &handover.giver, requests::step_deadline(&core)).await),
         }
         Ok(())
     }
 
     async fn look_again(&self, giver: GroupId, deadline: Instant) -> Result<(), HandoverError> {
         let is_in_time =
-            self.core.environment.now() < deadline && self.core.pause(LOOK_INTERVAL).await.is_ok();
+            self.core.environment.now() < deadline && requests::pause(&self.core, LOOK_INTERVAL).await.is_ok();
         if is_in_time { Ok(()) } else { Err(HandoverError::Unfinished(giver)) }
     }
 }

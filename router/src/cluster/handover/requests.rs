@@ -3,10 +3,7 @@
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::route::pending::Pending;
-use flotilla_shard::{
-    Answer, Descriptor, GroupId, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverState,
-    HandoverStep, META_GROUP, Operation, Write, WriteOutcome,
-};
+use flotilla_shard::{Answer, Descriptor, GroupId, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverState, HandoverStep, META_GROUP, Operation, Write, WriteOutcome};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,81 +11,79 @@ use std::time::{Duration, Instant};
 /// Longest time for one request. Then the present state is looked at again.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl RouterCore {
-    /// The deadline of a request that begins now.
-    pub(crate) fn soon(&self) -> Instant {
-        self.environment.now() + STEP_TIMEOUT
-    }
+/// The deadline of a request that begins now.
+pub(crate) fn step_deadline(core: &RouterCore) -> Instant {
+    core.environment.now() + STEP_TIMEOUT
+}
 
-    /// Fails if the node stops.
-    pub(super) async fn pause(&self, pause: Duration) -> Result<(), RouteError> {
-        let has_paused = self.environment.after(pause).await.is_ok();
-        let goes_on = has_paused
-            && !self.is_stopping.load(Ordering::Acquire)
-            && !self.closed.load(Ordering::Acquire);
-        if goes_on { Ok(()) } else { Err(RouteError::Shutdown) }
-    }
+/// Fails if the node stops.
+pub(super) async fn pause(core: &RouterCore, pause: Duration) -> Result<(), RouteError> {
+    let has_paused = core.environment.after(pause).await.is_ok();
+    let goes_on = has_paused
+        && !core.is_stopping.load(Ordering::Acquire)
+        && !core.closed.load(Ordering::Acquire);
+    if goes_on { Ok(()) } else { Err(RouteError::Shutdown) }
+}
 
-    /// A descriptor of the shard `group`, by which it can be asked.
-    pub(super) fn descriptor_of(&self, group: GroupId) -> Option<Descriptor> {
-        let known = self.cluster.descriptor_of(group).or_else(|| {
-            self.refresh();
-            let map = self.map.load();
-            let mapped = map.pieces().iter().filter(|piece| piece.descriptor.group == group);
-            mapped.map(|piece| Descriptor::clone(&piece.descriptor)).max_by_key(|it| it.epoch)
-        });
-        known.filter(|_| group != META_GROUP && !self.cluster.has_ended(group))
-    }
+/// A descriptor of the shard `group`, by which it can be asked.
+pub(super) fn descriptor_of(core: &RouterCore, group: GroupId) -> Option<Descriptor> {
+    let known = core.cluster.descriptor_of(group).or_else(|| {
+        core.refresh();
+        let map = core.map.load();
+        let mapped = map.pieces().iter().filter(|piece| piece.descriptor.group == group);
+        mapped.map(|piece| Descriptor::clone(&piece.descriptor)).max_by_key(|it| it.epoch)
+    });
+    known.filter(|_| group != META_GROUP && !core.cluster.has_ended(group))
+}
 
-    /// True if a newer shard is known to have keys of `shard`, which an interrupted recovery has not taken from it yet. Steps
-    /// of a handover would raise its version above that of the newer one.
-    pub(super) fn is_outranked(&self, shard: &Descriptor) -> bool {
-        let map = self.map.load();
-        let mut owners =
-            map.split(&shard.range).into_iter().filter_map(|part| map.lookup(&part.start));
-        owners.any(|piece| piece.descriptor.group != shard.group)
-    }
+/// True if a newer shard is known to have keys of `shard`, which an interrupted recovery has not taken from it yet. Steps
+/// of a handover would raise its version above that of the newer one.
+pub(super) fn is_superseded(core: &RouterCore, shard: &Descriptor) -> bool {
+    let map = core.map.load();
+    let mut owners =
+        map.split(&shard.range).into_iter().filter_map(|part| map.lookup(&part.start));
+    owners.any(|piece| piece.descriptor.group != shard.group)
+}
 
-    pub(super) async fn query(
-        self: &Arc<Self>,
-        shard: &Descriptor,
-        query: HandoverQuery,
-        deadline: Instant,
-    ) -> Result<HandoverAnswer, RouteError> {
-        match Pending::to_shard(self.clone(), shard, Operation::Handover(query), deadline).await? {
-            Answer::Handover(answer) => Ok(answer),
-            other => unreachable!("{other:?} does not answer the query"),
-        }
+pub(super) async fn query(
+    core: &Arc<RouterCore>,
+    shard: &Descriptor,
+    query: HandoverQuery,
+    deadline: Instant,
+) -> Result<HandoverAnswer, RouteError> {
+    match Pending::to_shard(core.clone(), shard, Operation::Handover(query), deadline).await? {
+        Answer::Handover(answer) => Ok(answer),
+        other => unreachable!("{other:?} does not answer the query"),
     }
+}
 
-    /// Asks the shard's leader, and learns from the answer.
-    pub(crate) async fn state_of(
-        self: &Arc<Self>,
-        shard: &Descriptor,
-        deadline: Instant,
-    ) -> Result<HandoverState, RouteError> {
-        let HandoverAnswer::State(state) =
-            self.query(shard, HandoverQuery::State, deadline).await?
-        else {
-            unreachable!("the router has checked the type")
-        };
-        self.learn(vec![state.report.descriptor.clone()]);
-        self.cluster.receive_shards(vec![state.report.clone()]);
-        Ok(*state)
-    }
+/// Asks the shard's leader, and learns from the answer.
+pub(crate) async fn state_of(
+    core: &Arc<RouterCore>,
+    shard: &Descriptor,
+    deadline: Instant,
+) -> Result<HandoverState, RouteError> {
+    let HandoverAnswer::State(state) =
+        query(&core, shard, HandoverQuery::State, deadline).await?
+    else {
+        unreachable!("the router has checked the type")
+    };
+    core.learn(vec![state.report.descriptor.clone()]);
+    core.cluster.receive_shards(vec![state.report.clone()]);
+    Ok(*state)
+}
 
-    pub(crate) async fn step(
-        self: &Arc<Self>,
-        shard: &Descriptor,
-        step: HandoverStep,
-        deadline: Instant,
-    ) -> Result<HandoverOutcome, RouteError> {
-        let write = Operation::Write(Write::Handover(Box::new(step)));
-        match Pending::to_shard(self.clone(), shard, write, deadline).await? {
-            Answer::Written(WriteOutcome::Handover(outcome)) => Ok(outcome),
-            other => {
-                Err(RouteError::Storage(format!("shard {} has answered {other:?}", shard.group)))
-            }
+pub(crate) async fn step(
+    core: &Arc<RouterCore>,
+    shard: &Descriptor,
+    step: HandoverStep,
+    deadline: Instant,
+) -> Result<HandoverOutcome, RouteError> {
+    let write = Operation::Write(Write::Handover(Box::new(step)));
+    match Pending::to_shard(core.clone(), shard, write, deadline).await? {
+        Answer::Written(WriteOutcome::Handover(outcome)) => Ok(outcome),
+        other => {
+            Err(RouteError::Storage(format!("shard {} has answered {other:?}", shard.group)))
         }
     }
 }

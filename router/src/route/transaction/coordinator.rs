@@ -11,23 +11,17 @@
 //!
 //! What is absent: what is made of the rows (`writes`, and the closures of the engine).
 
-use super::footprint::Footprint;
-use super::latches::Latch;
-use super::Shards;
+use bytes::Bytes;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::TransactionEnd;
 use crate::route::pending::Pending;
+use crate::route::scan::{Page, PageOptions, remaining};
 use crate::route::session::Ticket;
 use crate::router::Router;
-use crate::route::scan::{Page, PageOptions, remaining};
-use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
+use flotilla_shard::{Answer, CommandFailure, Decision, FORMAT_WITH_TRANSACTIONS, KeyRange, Lock, NewRow, Operation, Origin, Transaction, TransactionOutcome, TransactionStep, WriteOutcome};
 use flotilla_shard::machine::LockedRows;
-use flotilla_shard::{
-    Answer, CommandFailure, Decision, FORMAT_WITH_TRANSACTIONS, KeyRange, Lock, NewRow, Operation,
-    Origin, Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
-};
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
@@ -35,6 +29,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
+use super::{Shards, resolution};
+use super::footprint::Footprint;
+use super::latches::Latch;
 
 /// The most bytes of keys and values that a transaction writes, and of keys that it locks: one entry of a log has them.
 pub const TRANSACTION_BYTES_MAX: usize = 32 << 20;
@@ -277,9 +274,7 @@ impl Coordinator {
         let id = current.transaction.id();
         let step = TransactionStep::Commit { id, rows, owed: owed.clone(), reply };
         current.may_have_committed = true;
-        let outcome = match self
-            .core
-            .start_step(name, (KeyRange::only(&self.anchor), step), self.deadline)
+        let outcome = match resolution::start_step(&self.core, name, KeyRange::only(&self.anchor), step, self.deadline)
             .await
         {
             Ok(Answer::Written(outcome)) => outcome,
@@ -295,7 +290,7 @@ impl Coordinator {
                 let Current { transaction, shards, .. } =
                     self.current.take().expect("it was just there");
                 self.core.metrics.transaction_ended(TransactionEnd::Committed);
-                self.core.spawn(self.core.release(transaction, shards, Some(owed)));
+                self.core.spawn(resolution::release(&self.core, transaction, shards, Some(owed)));
             }
             WriteOutcome::Transaction(TransactionOutcome::Aborted) => {
                 self.core.metrics.transaction_ended(TransactionEnd::Slow);
@@ -335,8 +330,8 @@ impl Coordinator {
         };
         let core = &self.core;
         match may_have_committed && !planted(Mutation::UnlockBeforeAnchor) {
-            true => core.spawn(core.resolve(transaction, shards)),
-            false => core.spawn(core.release(transaction, shards, None)),
+            true => core.spawn(resolution::resolve(&core, transaction, shards)),
+            false => core.spawn(resolution::release(&core, transaction, shards, None)),
         }
     }
 
@@ -425,7 +420,7 @@ impl Coordinator {
                 if !current.shards.contains(&shard) {
                     current.shards.push(shard.clone());
                 }
-                asked.push(core.lock_shard(shard, Lock { waits, stores, ..lock }, until));
+                asked.push(lock_shard(&core, shard, Lock { waits, stores, ..lock }, until));
             }
             let Some(answer) = asked.next().await else { return Ok(()) };
             let (shard, reads, locked) = answer?;
@@ -446,59 +441,57 @@ impl Coordinator {
 /// A shard, the keys that were read there, and its answer.
 type LockedShard = (KeyRange, Vec<Bytes>, Box<flotilla_shard::Locked>);
 
-impl RouterCore {
-    /// The step is sent before this returns.
-    fn lock_shard(
-        self: &Arc<Self>,
-        shard: KeyRange,
-        lock: Lock,
-        until: Instant,
-    ) -> impl Future<Output = Result<LockedShard, Setback>> + Send + use<> {
-        let (name, reads, begun) =
-            (lock.transaction.name, lock.reads.clone(), self.environment.now());
-        let waits = lock.waits;
-        let step = (shard.clone(), TransactionStep::Lock(lock));
-        let (asked, core) = (self.start_step(Some(Origin::default()), step, until), self.clone());
-        async move {
-            let failure = match asked.await {
-                Ok(Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Locked(
-                    locked,
-                )))) => {
-                    // Else the time says little about the shard.
-                    if !waits {
-                        let micros = (core.environment.now() - begun).as_micros() as u64;
-                        let usual = &core.transactions.lock_micros;
-                        usual.store((usual.load(Relaxed) * 7 + micros) / 8, Relaxed);
-                    }
-                    return Ok((shard, reads, locked));
+/// The step is sent before this returns.
+fn lock_shard(
+    core: &Arc<RouterCore>,
+    shard: KeyRange,
+    lock: Lock,
+    until: Instant,
+) -> impl Future<Output = Result<LockedShard, Setback>> + Send + use<> {
+    let (name, reads, begun) =
+        (lock.transaction.name, lock.reads.clone(), core.environment.now());
+    let waits = lock.waits;
+    let step = TransactionStep::Lock(lock);
+    let (asked, core) = (resolution::start_step(&core, Some(Origin::default()), shard.clone(), step, until), core.clone());
+    async move {
+        let failure = match asked.await {
+            Ok(Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Locked(
+                locked,
+            )))) => {
+                // Else the time says little about the shard.
+                if !waits {
+                    let micros = (core.environment.now() - begun).as_micros() as u64;
+                    let usual = &core.transactions.lock_micros;
+                    usual.store((usual.load(Relaxed) * 7 + micros) / 8, Relaxed);
                 }
-                Ok(Answer::Written(WriteOutcome::Failed(failure))) => failure,
-                // Or the shard has given keys away.
-                Ok(_) | Err(RouteError::CrossShard) => return Err(Setback::Conflict),
-                Err(
-                    error @ (RouteError::Timeout { .. }
-                    | RouteError::NoLeader { .. }
-                    | RouteError::Busy { .. }),
-                ) => {
-                    core.transactions.silent.lock().insert(shard.start);
-                    return Err(Setback::Passing(error));
-                }
-                Err(error) => return Err(Setback::Final(error)),
-            };
-            Err(match failure {
-                CommandFailure::RowDamaged => {
-                    Setback::Final(RouteError::Corrupt(failure.to_string()))
-                }
-                CommandFailure::TooLarge => {
-                    Setback::Final(too_large(READ_BYTES_MAX + 1, READ_BYTES_MAX))
-                }
-                CommandFailure::SessionExpired { watermark_ms } => {
-                    core.transactions.sessions.renew(&name, watermark_ms, &*core.environment);
-                    Setback::Conflict
-                }
-                _ => Setback::Conflict,
-            })
-        }
+                return Ok((shard, reads, locked));
+            }
+            Ok(Answer::Written(WriteOutcome::Failed(failure))) => failure,
+            // Or the shard has given keys away.
+            Ok(_) | Err(RouteError::CrossShard) => return Err(Setback::Conflict),
+            Err(
+                error @ (RouteError::Timeout { .. }
+                | RouteError::NoLeader { .. }
+                | RouteError::Busy { .. }),
+            ) => {
+                core.transactions.silent.lock().insert(shard.start);
+                return Err(Setback::Passing(error));
+            }
+            Err(error) => return Err(Setback::Final(error)),
+        };
+        Err(match failure {
+            CommandFailure::RowDamaged => {
+                Setback::Final(RouteError::Corrupt(failure.to_string()))
+            }
+            CommandFailure::TooLarge => {
+                Setback::Final(too_large(READ_BYTES_MAX + 1, READ_BYTES_MAX))
+            }
+            CommandFailure::SessionExpired { watermark_ms } => {
+                core.transactions.sessions.renew(&name, watermark_ms, &*core.environment);
+                Setback::Conflict
+            }
+            _ => Setback::Conflict,
+        })
     }
 }
 

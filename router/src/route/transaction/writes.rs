@@ -9,24 +9,30 @@
 //!
 //! What is absent: when a write becomes a transaction ([`Pending`](crate::Pending)).
 
-use super::coordinator::{Coordinator, TRANSACTION_BYTES_MAX, check_size};
-use super::footprint::Footprint;
+use bytes::Bytes;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::router::Router;
-use bytes::Bytes;
+use flotilla_shard::{Answer, BatchChange, Call, CommandFailure, FORMAT_WITH_TRANSACTIONS, Guard, NewRow, Origin, Permit, Step, StepOutcome, TransactionOutcome, Write, WriteOutcome};
 use flotilla_shard::calls::{CallEnd, RunCalls};
 use flotilla_shard::machine::{LockedRows, Trial, Unlocked};
-use flotilla_shard::{
-    Answer, BatchChange, Call, CommandFailure, FORMAT_WITH_TRANSACTIONS, Guard, NewRow, Origin,
-    Permit, Step, StepOutcome, TransactionOutcome, Write, WriteOutcome,
-};
 use std::sync::Arc;
 use std::time::Instant;
+use super::coordinator::{Coordinator, TRANSACTION_BYTES_MAX, check_size};
+use super::footprint::Footprint;
 use tokio::sync::oneshot;
 
 /// Longer replies are not kept for repetitions, which then end as "maybe committed".
 const KEPT_REPLY_BYTES_MAX: u64 = 1 << 20;
+
+/// What makes a write idempotent.
+#[derive(Clone, Copy)]
+pub(crate) struct WriteId {
+    /// Its session and sequence number.
+    pub(crate) origin: Origin,
+    /// False if `origin` was not used before, and will not be used again.
+    pub(crate) may_repeat: bool,
+}
 
 /// What a write would do.
 struct Ran {
@@ -46,158 +52,152 @@ impl Router {
     }
 }
 
-impl RouterCore {
-    /// True if this node can run a program as a transaction.
-    pub(crate) fn can_run_calls(&self) -> bool {
-        self.cluster.risen() >= FORMAT_WITH_TRANSACTIONS
-            && self.transactions.interpreter.load().is_some()
-    }
+/// True if this node can run a program as a transaction.
+pub(crate) fn can_run_calls(core: &RouterCore) -> bool {
+    core.cluster.risen() >= FORMAT_WITH_TRANSACTIONS
+        && core.transactions.interpreter.load().is_some()
+}
 
-    /// True if `call` holds code of a client. Only the interpreter can read it.
-    pub(crate) fn has_script(&self, call: &Call) -> bool {
-        self.transactions.interpreter.load().as_ref().is_some_and(|it| it.has_script(call))
-    }
+/// True if `call` holds code of a client. Only the interpreter can read it.
+pub(crate) fn has_script(core: &RouterCore, call: &Call) -> bool {
+    core.transactions.interpreter.load().as_ref().is_some_and(|it| it.has_script(call))
+}
 
-    /// Does `write` under its `name`, as a task of its own: it has locks, so it must not depend on being polled. Unless it
-    /// `may_repeat`, the name was not used before and will not be again.
-    pub(crate) fn transact(
-        self: &Arc<Self>,
-        mut write: Write,
-        (name, may_repeat): (Origin, bool),
-        deadline: Instant,
-        mut permit: Permit,
-    ) -> oneshot::Receiver<Result<Answer, RouteError>> {
-        let (sender, result) = oneshot::channel();
-        let core = self.clone();
-        self.spawn(async move {
-            let stores = !write.is_delete_only();
-            let footprint = Footprint::of(&mut write);
-            let mut coordinator = Coordinator::new(core.clone(), footprint, stores, deadline);
-            let mut done = core.write_locked(&mut coordinator, &write, (name, may_repeat)).await;
-            if matches!((&done, &write), (Err(RouteError::DiskFull), Write::Call(_))) {
-                coordinator.stores = false;
-                done = core.write_locked(&mut coordinator, &write, (name, may_repeat)).await;
-            }
-            drop(coordinator);
-            if done.is_err() {
-                permit.note_unserved();
-            }
-            drop(permit);
-            // The caller may be gone.
-            let _ = sender.send(done.map(Answer::Written));
-        });
-        result
-    }
+/// Runs `write` as a transaction, in a task of its own: it holds locks, so it must not depend on being polled.
+pub(crate) fn transact(
+    core: &Arc<RouterCore>,
+    mut write: Write,
+    id: WriteId,
+    deadline: Instant,
+    mut permit: Permit,
+) -> oneshot::Receiver<Result<Answer, RouteError>> {
+    let (sender, result) = oneshot::channel();
+    let owned = core.clone();
+    core.spawn(async move {
+        let stores = !write.is_delete_only();
+        let footprint = Footprint::of(&mut write);
+        let mut coordinator = Coordinator::new(owned.clone(), footprint, stores, deadline);
+        let mut done = write_locked(&owned, &mut coordinator, &write, id).await;
+        if matches!((&done, &write), (Err(RouteError::DiskFull), Write::Call(_))) {
+            coordinator.stores = false;
+            done = write_locked(&owned, &mut coordinator, &write, id).await;
+        }
+        drop(coordinator);
+        if done.is_err() {
+            permit.note_unserved();
+        }
+        drop(permit);
+        // The caller may be gone.
+        let _ = sender.send(done.map(Answer::Written));
+    });
+    result
+}
 
-    async fn write_locked(
-        &self,
-        coordinator: &mut Coordinator,
-        write: &Write,
-        (name, may_repeat): (Origin, bool),
-    ) -> Result<WriteOutcome, RouteError> {
-        check_size(write.payload_bytes() as usize, TRANSACTION_BYTES_MAX)?;
-        loop {
-            coordinator.lock().await?;
-            let Some(Ran { outcome, rows, is_cut_off, stores, .. }) =
-                self.run_locked(coordinator, write).await?
-            else {
-                continue;
-            };
-            if stores && !coordinator.stores {
-                return Err(RouteError::DiskFull);
-            }
-            // It may have outlived its locks, and would do so again.
-            if is_cut_off && !may_repeat {
+async fn write_locked(core: &RouterCore,
+    coordinator: &mut Coordinator,
+    write: &Write,
+    WriteId { origin: name, may_repeat }: WriteId,
+) -> Result<WriteOutcome, RouteError> {
+    check_size(write.payload_bytes() as usize, TRANSACTION_BYTES_MAX)?;
+    loop {
+        coordinator.lock().await?;
+        let Some(Ran { outcome, rows, is_cut_off, stores, .. }) =
+            run_locked(&core, coordinator, write).await?
+        else {
+            continue;
+        };
+        if stores && !coordinator.stores {
+            return Err(RouteError::DiskFull);
+        }
+        // It may have outlived its locks, and would do so again.
+        if is_cut_off && !may_repeat {
+            return Ok(outcome);
+        }
+        let name = if rows.is_empty() && !may_repeat { Origin::default() } else { name };
+        let kept = match name.session != 0 && outcome.payload_bytes() <= KEPT_REPLY_BYTES_MAX {
+            true => outcome.clone(),
+            false => WriteOutcome::Failed(CommandFailure::Acknowledged),
+        };
+        match coordinator.commit_as(Some(name), rows, kept).await? {
+            Some(WriteOutcome::Transaction(TransactionOutcome::Committed)) => {
                 return Ok(outcome);
             }
-            let name = if rows.is_empty() && !may_repeat { Origin::default() } else { name };
-            let kept = match name.session != 0 && outcome.payload_bytes() <= KEPT_REPLY_BYTES_MAX {
-                true => outcome.clone(),
-                false => WriteOutcome::Failed(CommandFailure::Acknowledged),
-            };
-            match coordinator.commit_as(Some(name), rows, kept).await? {
-                Some(WriteOutcome::Transaction(TransactionOutcome::Committed)) => {
-                    return Ok(outcome);
-                }
-                Some(earlier) => return Ok(earlier),
-                None => {}
+            Some(earlier) => return Ok(earlier),
+            None => {}
+        }
+    }
+}
+
+/// Runs the write until it has read only what is locked. `None`: the transaction has ended meanwhile.
+async fn run_locked(core: &RouterCore,
+    coordinator: &mut Coordinator,
+    write: &Write,
+) -> Result<Option<Ran>, RouteError> {
+    while let Some(rows) = coordinator.rows().cloned() {
+        let guards_hold = coordinator.guards_hold();
+        let ran = match write {
+            Write::Call(call) => run_call(&core, call, guards_hold, rows).await?,
+            write => run_write(write, guards_hold, rows),
+        };
+        if ran.unlocked == Unlocked::default() {
+            return Ok(Some(ran));
+        }
+        let Unlocked { keys: reads, ranges } = ran.unlocked;
+        let more = Footprint { reads, ranges: ranges.clone(), ..Footprint::default() };
+        if coordinator.extend(more).await? {
+            for range in ranges {
+                coordinator.list(range).await?;
             }
         }
     }
+    Ok(None)
+}
 
-    /// Runs the write until it has read only what is locked. `None`: the transaction has ended meanwhile.
-    async fn run_locked(
-        &self,
-        coordinator: &mut Coordinator,
-        write: &Write,
-    ) -> Result<Option<Ran>, RouteError> {
-        while let Some(rows) = coordinator.rows().cloned() {
-            let guards_hold = coordinator.guards_hold();
-            let ran = match write {
-                Write::Call(call) => self.run_call(call, guards_hold, rows).await?,
-                write => run_write(write, guards_hold, rows),
-            };
-            if ran.unlocked == Unlocked::default() {
-                return Ok(Some(ran));
-            }
-            let Unlocked { keys: reads, ranges } = ran.unlocked;
-            let more = Footprint { reads, ranges: ranges.clone(), ..Footprint::default() };
-            if coordinator.extend(more).await? {
-                for range in ranges {
-                    coordinator.list(range).await?;
-                }
-            }
-        }
-        Ok(None)
+async fn run_call(core: &RouterCore,
+    call: &Call,
+    guards_hold: bool,
+    rows: Arc<LockedRows>,
+) -> Result<Ran, RouteError> {
+    let no_result = || RouteError::Storage("this node cannot run the script".to_owned());
+    let interpreter =
+        Arc::clone(&*core.transactions.interpreter.load_full().ok_or_else(no_result)?);
+    let mut call = call.clone();
+    if !guards_hold {
+        // The interpreter has the reply for that.
+        let key = rows.rows.keys().next().cloned().unwrap_or_default();
+        call.guards.push(Guard { key, version: Guard::NEVER });
     }
-
-    async fn run_call(
-        &self,
-        call: &Call,
-        guards_hold: bool,
-        rows: Arc<LockedRows>,
-    ) -> Result<Ran, RouteError> {
-        let no_result = || RouteError::Storage("this node cannot run the script".to_owned());
-        let interpreter =
-            Arc::clone(&*self.transactions.interpreter.load_full().ok_or_else(no_result)?);
-        let mut call = call.clone();
-        if !guards_hold {
-            // The interpreter has the reply for that.
-            let key = rows.rows.keys().next().cloned().unwrap_or_default();
-            call.guards.push(Guard { key, version: Guard::NEVER });
+    let (sender, ran) = oneshot::channel();
+    interpreter.clone().spawn(Box::new(move || {
+        let mut trial = Trial::over_locked(rows, TRANSACTION_BYTES_MAX);
+        let end = interpreter.run(&call, &mut trial, None);
+        if let CallEnd::Done(_) = end {
+            trial.keep();
         }
-        let (sender, ran) = oneshot::channel();
-        interpreter.clone().spawn(Box::new(move || {
-            let mut trial = Trial::over_locked(rows, TRANSACTION_BYTES_MAX);
-            let end = interpreter.run(&call, &mut trial, None);
-            if let CallEnd::Done(_) = end {
-                trial.keep();
-            }
-            let _ = sender.send((end, trial.stores(), trial.into_rows()));
-        }));
-        let (end, stores, (rows, unlocked)) = ran.await.map_err(|_| no_result())?;
-        let stores = stores && rows.iter().any(|row| row.value.is_some());
-        let is_cut_off = matches!(end, CallEnd::Failed(_));
-        match end {
-            CallEnd::Done(reply) | CallEnd::Read(reply) | CallEnd::Failed(reply) => Ok(Ran {
-                outcome: WriteOutcome::Called { reply },
-                rows,
-                unlocked,
-                is_cut_off,
-                stores,
-            }),
-            // It lacks a page of a collection, and is run again with it.
-            CallEnd::Unread(_) if unlocked != Unlocked::default() => Ok(Ran {
-                outcome: WriteOutcome::Called { reply: Bytes::new() },
-                rows,
-                unlocked,
-                is_cut_off,
-                stores,
-            }),
-            CallEnd::Unread(error) => Err(RouteError::Storage(error)),
-            // A trial over locked rows has all keys, and its own limit on time.
-            _ => Err(no_result()),
-        }
+        let _ = sender.send((end, trial.stores(), trial.into_rows()));
+    }));
+    let (end, stores, (rows, unlocked)) = ran.await.map_err(|_| no_result())?;
+    let stores = stores && rows.iter().any(|row| row.value.is_some());
+    let is_cut_off = matches!(end, CallEnd::Failed(_));
+    match end {
+        CallEnd::Done(reply) | CallEnd::Read(reply) | CallEnd::Failed(reply) => Ok(Ran {
+            outcome: WriteOutcome::Called { reply },
+            rows,
+            unlocked,
+            is_cut_off,
+            stores,
+        }),
+        // It lacks a page of a collection, and is run again with it.
+        CallEnd::Unread(_) if unlocked != Unlocked::default() => Ok(Ran {
+            outcome: WriteOutcome::Called { reply: Bytes::new() },
+            rows,
+            unlocked,
+            is_cut_off,
+            stores,
+        }),
+        CallEnd::Unread(error) => Err(RouteError::Storage(error)),
+        // A trial over locked rows has all keys, and its own limit on time.
+        _ => Err(no_result()),
     }
 }
 

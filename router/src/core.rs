@@ -3,8 +3,7 @@
 //! Each layer defines its own part of the state. Its logic is in functions that take the core as their first parameter,
 //! not in further methods, so that the imports of a file show which layers it depends on.
 
-use arc_swap::{ArcSwap, ArcSwapOption};
-use crate::cluster::forced_recovery::Prepared;
+use crate::cluster::forced_recovery::RecoveryState;
 use crate::cluster::handover::HandoverTasks;
 use crate::cluster::rpc::Rpc;
 use crate::environment::Environment;
@@ -13,7 +12,7 @@ use crate::local_shards::LocalShards;
 use crate::metadata::cluster_view::ClusterView;
 use crate::metadata::format_report::Report;
 use crate::metrics::RouterMetrics;
-use crate::route::forwarding::Forwards;
+use crate::route::forwarding::ForwardTable;
 use crate::route::in_flight::InFlight;
 use crate::route::leaders::LeaderHints;
 use crate::route::map::RangeMap;
@@ -22,15 +21,16 @@ use crate::route::transaction::Transactions;
 use crate::router::RouterOptions;
 use crate::sweep::Alarm;
 use crate::transport::Transport;
-use flotilla_shard::{Budget, Descriptor, GroupId, META_GROUP, NodeId, Request};
+use arc_swap::{ArcSwap, ArcSwapOption};
 use flotilla_shard::diagnosis::Diagnosis;
+use flotilla_shard::{Budget, Descriptor, GroupId, META_GROUP, NodeId, Request};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock, Weak};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-/// See [`RouterCore::refresh_rarely`].
+/// See [`RouterCore::refresh_throttled`].
 const REFRESH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// When a node was removed from its cluster. It never returns.
@@ -50,7 +50,7 @@ pub(crate) struct RouterCore {
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) budget: Budget,
     pub(crate) metrics: RouterMetrics,
-    pub(crate) forwards: Forwards,
+    pub(crate) forwards: ForwardTable,
     pub(crate) alarm: Arc<Alarm>,
     /// The other nodes of this process.
     pub(crate) in_process: ArcSwap<BTreeMap<NodeId, Weak<RouterCore>>>,
@@ -83,7 +83,7 @@ pub(crate) struct RouterCore {
     /// Another node has accepted this one since its start.
     pub(crate) was_connected: AtomicBool,
     pub(crate) removal: OnceLock<Removal>,
-    pub(crate) prepared: Prepared,
+    pub(crate) recovery: RecoveryState,
 }
 
 impl RouterCore {
@@ -102,7 +102,7 @@ impl RouterCore {
             transport,
             budget,
             // A random start keeps the ids of two runs of a node apart.
-            forwards: Forwards::new(environment.random(), metrics.clone()),
+            forwards: ForwardTable::new(environment.random(), metrics.clone()),
             metrics,
             alarm: Arc::default(),
             in_process: ArcSwap::default(),
@@ -114,7 +114,7 @@ impl RouterCore {
             handovers: HandoverTasks::default(),
             map_changed_at: Mutex::new(environment.now()),
             refresh_at: Mutex::new(environment.now()),
-            prepared: Prepared::new(environment.now()),
+            recovery: RecoveryState::new(environment.now()),
             environment,
             reports: Mutex::default(),
             cluster: Arc::default(),
@@ -159,7 +159,6 @@ impl RouterCore {
         let millionths = 500_000 + self.environment.random() % 1_000_000;
         pause.mul_f64(millionths as f64 / 1e6)
     }
-
 
     /// The leader of `group` according to the local replica, or else to other nodes.
     pub(crate) fn known_leader(&self, group: GroupId) -> Option<NodeId> {
@@ -207,7 +206,7 @@ impl RouterCore {
 
     /// As [`RouterCore::refresh`], for requests whose keys have left their shard. They come in thousands, and each refresh
     /// visits all shards.
-    pub(crate) fn refresh_rarely(&self) -> bool {
+    pub(crate) fn refresh_throttled(&self) -> bool {
         let now = self.environment.now();
         let mut at = self.refresh_at.lock();
         if now < *at {
@@ -242,11 +241,11 @@ impl RouterCore {
 
     /// False for a node that a forced recovery has fenced off.
     pub(crate) fn listens_to(&self, node: NodeId) -> bool {
-        !self.prepared.ignores(node, || self.environment.now())
+        !self.recovery.ignores(node, || self.environment.now())
     }
 
     /// True while no split or merge may begin or continue here, and no replica of an ended group may be deleted.
     pub(crate) fn holds_handovers(&self) -> bool {
-        self.options.holds_handovers || self.prepared.holds_handovers(|| self.environment.now())
+        self.options.holds_handovers || self.recovery.holds_handovers(|| self.environment.now())
     }
 }

@@ -7,8 +7,10 @@ use crate::cluster::rpc;
 use crate::core::{Removal, RouterCore};
 use crate::metadata::user_list::UserList;
 use crate::transport::{Inbound, PeerMessage};
-use flotilla_shard::{Budget, NodeId, Operation, Part, Permit, Refusal, Reply, Request, charge_response};
 use flotilla_shard::effects::Event;
+use flotilla_shard::{
+    Budget, NodeId, Operation, Part, Permit, Refusal, Reply, Request, charge_response,
+};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -66,9 +68,11 @@ impl Inbound for RouterInbound {
                 PeerMessage::Users(list) => core.cluster.users().receive(list),
                 PeerMessage::Address(address) => core.cluster.receive_address(from, address),
                 PeerMessage::Question { .. }
-| PeerMessage::Answer { .. }
-| PeerMessage::CursorLookup { .. }
-| PeerMessage::CursorPosition { .. } => rpc::receive(&core, from, message, &mut replies),
+                | PeerMessage::Answer { .. }
+                | PeerMessage::CursorLookup { .. }
+                | PeerMessage::CursorPosition { .. } => {
+                    rpc::receive(&core, from, message, &mut replies)
+                }
                 PeerMessage::Reply { id, result } => {
                     let result = result.map(|answer| charge_response(answer, &answers));
                     core.forwards.complete(from, id, result);
@@ -131,7 +135,7 @@ impl Inbound for RouterInbound {
 
     fn disconnected(&self, node: NodeId) {
         let Some(core) = self.core.upgrade() else { return };
-        core.prepared.note_disconnected(node, core.environment.now());
+        core.recovery.note_disconnected(node, core.environment.now());
         core.hints.forget_node(node);
         core.forwards.lose_node(node);
         core.rpc.lose_node(node);

@@ -56,4 +56,3 @@ pub use route::pending::Pending;
 pub use route::scan::{Page, PageOptions};
 pub use router::{Router, RouterOptions};
 pub use transport::TransportSlot;
-

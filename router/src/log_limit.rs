@@ -9,9 +9,9 @@ const INTERVAL: Duration = Duration::from_secs(600);
 
 /// When an event of one kind was last logged, and how many there were since.
 #[derive(Debug, Default)]
-pub struct Rarely(Mutex<Option<(Instant, u64)>>);
+pub struct LogLimit(Mutex<Option<(Instant, u64)>>);
 
-impl Rarely {
+impl LogLimit {
     /// Counts an event. Returns the number of those that were not logged before this one; `None`: do not log it.
     pub fn note(&self) -> Option<u64> {
         self.note_at(Instant::now())
@@ -35,7 +35,7 @@ mod tests {
 
     #[test]
     fn one_event_in_a_while_is_logged_and_the_others_are_counted() {
-        let (rarely, start) = (Rarely::default(), Instant::now());
+        let (rarely, start) = (LogLimit::default(), Instant::now());
         let noted: Vec<_> =
             (0..1300).map(|n| rarely.note_at(start + Duration::from_secs(n))).collect();
         let logged: Vec<_> =

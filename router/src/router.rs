@@ -5,7 +5,6 @@
 //!
 //! Invariant: the map of key ranges learns only from descriptors that shards have reported.
 
-use crate::sweep;
 use crate::cluster::forced_recovery::RecoveryHandler;
 use crate::cluster::rpc::Topic;
 use crate::core::{Removal, RouterCore};
@@ -16,9 +15,10 @@ use crate::local_shards::LocalShards;
 use crate::metadata::cluster_view::ClusterView;
 use crate::metadata::format_report::Report;
 use crate::metrics::RouterMetrics;
-use crate::route::attempt::Prepared;
+use crate::route::attempt::Attempt;
 use crate::route::map::RangeMap;
 use crate::route::pending::Pending;
+use crate::sweep;
 use crate::transport::{Inbound, Transport};
 use flotilla_shard::{Budget, Consistency, Descriptor, NodeId, Operation, Origin};
 use std::collections::BTreeMap;
@@ -171,11 +171,11 @@ impl Router {
                 let pending = Pending::new(self.core.clone(), operation, deadline, now);
                 let mut pending = pending.with_consistency(consistency);
                 match pending.prepare() {
-                    Some(Prepared::Local(request)) => local.push(request),
-                    Some(Prepared::InProcess { node, request }) => {
+                    Some(Attempt::Local(request)) => local.push(request),
+                    Some(Attempt::InProcess { node, request }) => {
                         add(&mut in_process, node, request)
                     }
-                    Some(Prepared::Remote { node, message, .. }) => {
+                    Some(Attempt::Remote { node, message, .. }) => {
                         add(&mut remote, node, message);
                     }
                     None => {}

@@ -6,13 +6,17 @@
 //!
 //! What is absent: writing the rows to a file.
 
-use bytes::Bytes;
 use crate::Pending;
 use crate::core::RouterCore;
 use crate::error::RouteError;
-use crate::route::attempt::{Destination, Prepared, Terms, self};
+use crate::route::attempt::{self, Attempt, Destination, RequestParams};
 use crate::router::Router;
-use flotilla_shard::{Answer, Consistency, CutAnswer, CutStep, Descriptor, Epoch, FORMAT_10, FORMAT_WITH_TRANSACTIONS, GroupId, KeyRange, NodeId, Operation, Origin, PinnedChunk, PinnedShard, Refusal};
+use bytes::Bytes;
+use flotilla_shard::{
+    Answer, Consistency, CutAnswer, CutStep, Descriptor, Epoch, FORMAT_10,
+    FORMAT_WITH_TRANSACTIONS, GroupId, KeyRange, NodeId, Operation, Origin, PinnedChunk,
+    PinnedShard, Refusal,
+};
 use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,7 +49,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Why the rows of a cut cannot be had.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum CutError {
+pub enum BackupPointError {
     /// A node runs an older release.
     #[error("node {0} runs a release that cannot take part: upgrade all nodes first")]
     OlderRelease(NodeId),
@@ -72,10 +76,10 @@ pub enum CutError {
 }
 
 /// The shards of a cut, and the others.
-type Chosen = (Vec<Descriptor>, Vec<Descriptor>);
+type ShardSelection = (Vec<Descriptor>, Vec<Descriptor>);
 
 /// The rows of all shards as of one moment, kept until this is dropped.
-pub struct Cut {
+pub struct BackupPoint {
     core: Arc<RouterCore>,
     id: u64,
     shards: Arc<Vec<(Descriptor, PinnedShard)>>,
@@ -89,8 +93,8 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// [`CutError`] if that was not possible until `deadline`.
-    pub async fn take_cut(&self, deadline: Instant) -> Result<Cut, CutError> {
+    /// [`BackupPointError`] if that was not possible until `deadline`.
+    pub async fn take_cut(&self, deadline: Instant) -> Result<BackupPoint, BackupPointError> {
         self.take_cut_of(None, deadline).await
     }
 
@@ -99,8 +103,12 @@ impl Router {
     /// # Errors
     ///
     /// As [`Router::take_cut`].
-    pub async fn take_cut_in(&self, range: &KeyRange, deadline: Instant) -> Result<Cut, CutError> {
-        self.repeat_cut(|shard| shard.range.clip(range).is_some(), false, deadline).await
+    pub async fn take_cut_in(
+        &self,
+        range: &KeyRange,
+        deadline: Instant,
+    ) -> Result<BackupPoint, BackupPointError> {
+        self.take_with_retries(|shard| shard.range.clip(range).is_some(), false, deadline).await
     }
 
     /// As [`Router::take_cut`], without the shards that are not among the `remaining` ones. `None`: there are all. Of a
@@ -113,25 +121,25 @@ impl Router {
         &self,
         remaining: Option<&BTreeSet<GroupId>>,
         deadline: Instant,
-    ) -> Result<Cut, CutError> {
+    ) -> Result<BackupPoint, BackupPointError> {
         let stranded = if remaining.is_some() { self.unowned_keys() } else { Vec::new() };
         let is_there = |shard: &Descriptor| {
             remaining.is_none_or(|it| it.contains(&shard.group))
                 && !(stranded.contains(&shard.range) && self.stranded_keys().contains(&shard.range))
         };
-        self.repeat_cut(is_there, true, deadline).await
+        self.take_with_retries(is_there, true, deadline).await
     }
 
-    async fn repeat_cut(
+    async fn take_with_retries(
         &self,
         is_wanted: impl Fn(&Descriptor) -> bool,
         others_are_lost: bool,
         deadline: Instant,
-    ) -> Result<Cut, CutError> {
+    ) -> Result<BackupPoint, BackupPointError> {
         let (core, mut pause) = (&self.core, PAUSE_MIN);
         loop {
-            let error = match self.try_cut(&is_wanted, others_are_lost, deadline).await {
-                Err(CutError::Void(why)) => CutError::Void(why),
+            let error = match self.try_take(&is_wanted, others_are_lost, deadline).await {
+                Err(BackupPointError::Void(why)) => BackupPointError::Void(why),
                 settled => return settled,
             };
             if core.environment.now() + pause >= deadline
@@ -147,8 +155,11 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// [`CutError`] if not all shards are known here.
-    pub async fn answering_shards(&self, deadline: Instant) -> Result<BTreeSet<GroupId>, CutError> {
+    /// [`BackupPointError`] if not all shards are known here.
+    pub async fn answering_shards(
+        &self,
+        deadline: Instant,
+    ) -> Result<BTreeSet<GroupId>, BackupPointError> {
         let descriptors = self.all_shards()?;
         let answers = join_all(self.read_each(&descriptors, deadline)).await;
         let answered = descriptors.iter().zip(answers).filter(|(_, answer)| answer.is_ok());
@@ -180,16 +191,15 @@ impl Router {
     async fn drain(
         &self,
         id: u64,
- shards: &[Descriptor],
+        shards: &[Descriptor],
         lost: Vec<KeyRange>,
         deadline: Instant,
-    ) -> Result<(), CutError> {
+    ) -> Result<(), BackupPointError> {
         if self.core.cluster.risen() < FORMAT_WITH_TRANSACTIONS {
             return Ok(());
         }
         let until = deadline.min(self.core.environment.now() + DRAIN_TIMEOUT);
-        let drained =
-            join_all(self.start_steps(id, shards, &CutStep::Drain { lost }, until)).await;
+        let drained = join_all(self.start_steps(id, shards, &CutStep::Drain { lost }, until)).await;
         match shards.iter().zip(drained).find_map(|(shard, it)| Some((shard, it.err()?))) {
             Some((shard, error)) => {
                 Err(void_by(shard, format!("transactions have not ended: {error}")))
@@ -201,12 +211,15 @@ impl Router {
     fn start_steps(
         &self,
         id: u64,
- shards: &[Descriptor],
+        shards: &[Descriptor],
         step: &CutStep,
         deadline: Instant,
     ) -> Vec<Pending> {
-        let operation =
-            |it: &Descriptor| Operation::Cut { cut: id, range: it.range.clone(), step: step.clone() };
+        let operation = |it: &Descriptor| Operation::Cut {
+            cut: id,
+            range: it.range.clone(),
+            step: step.clone(),
+        };
         if matches!(step, CutStep::Pin | CutStep::Confirm) {
             return self.start_all(shards.iter().map(operation).collect(), deadline);
         }
@@ -222,7 +235,7 @@ impl Router {
         &self,
         is_wanted: &impl Fn(&Descriptor) -> bool,
         moving: bool,
-    ) -> Result<Chosen, CutError> {
+    ) -> Result<ShardSelection, BackupPointError> {
         let (shards, map) = (self.all_shards()?, self.map());
         let is_whole = |it: &Descriptor| {
             map.lookup_bound(&it.range.start).is_some_and(|piece| *piece.descriptor == *it)
@@ -236,7 +249,7 @@ impl Router {
         is_wanted: &impl Fn(&Descriptor) -> bool,
         may_lack: bool,
         deadline: Instant,
-    ) -> Result<Chosen, CutError> {
+    ) -> Result<ShardSelection, BackupPointError> {
         let until = deadline.min(self.core.environment.now() + REST_TIMEOUT);
         loop {
             let chosen = self.choose(is_wanted, false)?;
@@ -252,18 +265,19 @@ impl Router {
             if self.core.environment.now() >= until
                 || self.core.environment.after(REST_PAUSE).await.is_err()
             {
-                let moving = CutError::Void("keys are on their way to another shard".to_owned());
+                let moving =
+                    BackupPointError::Void("keys are on their way to another shard".to_owned());
                 return if may_lack { self.choose(is_wanted, true) } else { Err(moving) };
             }
         }
     }
 
-    async fn try_cut(
+    async fn try_take(
         &self,
         is_wanted: impl Fn(&Descriptor) -> bool,
         others_are_lost: bool,
         deadline: Instant,
-    ) -> Result<Cut, CutError> {
+    ) -> Result<BackupPoint, BackupPointError> {
         let core = &self.core;
         let (asked, others) = self.choose(&is_wanted, true)?;
         // Each shard has a majority, or the others need not wait.
@@ -279,7 +293,7 @@ impl Router {
         let begun = core.environment.now();
         let (pinned, (mut descriptors, missing)) = match chosen {
             Ok(chosen) => (self.pin(id, &chosen.0, deadline).await, chosen),
-            Err(error) => (Err(error), Chosen::default()),
+            Err(error) => (Err(error), ShardSelection::default()),
         };
         if pinned.is_err() {
             // The other shards need not hold writes any longer.
@@ -289,7 +303,7 @@ impl Router {
             join_all(self.start_steps(id, &descriptors, &CutStep::Release, until)).await;
         }
         let held = core.environment.now() - begun;
-        let cut = Cut { core: core.clone(), id, shards: Arc::new(pinned?), missing, held };
+        let cut = BackupPoint { core: core.clone(), id, shards: Arc::new(pinned?), missing, held };
         cut.keep();
         Ok(cut)
     }
@@ -298,9 +312,9 @@ impl Router {
     async fn pin(
         &self,
         id: u64,
- descriptors: &[Descriptor],
+        descriptors: &[Descriptor],
         deadline: Instant,
-    ) -> Result<Vec<(Descriptor, PinnedShard)>, CutError> {
+    ) -> Result<Vec<(Descriptor, PinnedShard)>, BackupPointError> {
         let until = deadline.min(self.core.environment.now() + PIN_TIMEOUT);
         let (mut shards, mut void) = (Vec::new(), None);
         let pins = join_all(self.start_steps(id, descriptors, &CutStep::Pin, until)).await;
@@ -317,7 +331,8 @@ impl Router {
             }
         }
         if void.is_none() {
-            let confirmations = join_all(self.start_steps(id, descriptors, &CutStep::Confirm, deadline)).await;
+            let confirmations =
+                join_all(self.start_steps(id, descriptors, &CutStep::Confirm, deadline)).await;
             for (descriptor, confirmation) in descriptors.iter().zip(confirmations) {
                 match confirmation {
                     Ok(Answer::Cut(CutAnswer::Done)) => {}
@@ -331,12 +346,12 @@ impl Router {
 
     /// The shards of the whole key space, if all nodes that hold them read the frames of a cut. Keys that are on their way
     /// to another shard count as a shard of their own.
-    pub(crate) fn all_shards(&self) -> Result<Vec<Descriptor>, CutError> {
+    pub(crate) fn all_shards(&self) -> Result<Vec<Descriptor>, BackupPointError> {
         let core = &self.core;
         core.refresh();
         let map = self.map();
         if !map.covers_all_keys() {
-            return Err(CutError::Void("not all shards are known here yet".to_owned()));
+            return Err(BackupPointError::Void("not all shards are known here yet".to_owned()));
         }
         let descriptors = map.pieces().iter().map(|piece| Descriptor {
             range: piece.range.clone(),
@@ -346,18 +361,18 @@ impl Router {
         for replica in descriptors.iter().flat_map(|descriptor| &descriptor.replicas) {
             let reads = core.transport.reads(replica.node);
             if replica.node != core.options.node && reads.is_some_and(|reads| reads < FORMAT_10) {
-                return Err(CutError::OlderRelease(replica.node));
+                return Err(BackupPointError::OlderRelease(replica.node));
             }
         }
         Ok(descriptors)
     }
 }
 
-fn void_by(shard: &Descriptor, reason: impl std::fmt::Display) -> CutError {
-    CutError::Void(format!("shard {}: {reason}", shard.group))
+fn void_by(shard: &Descriptor, reason: impl std::fmt::Display) -> BackupPointError {
+    BackupPointError::Void(format!("shard {}: {reason}", shard.group))
 }
 
-impl Cut {
+impl BackupPoint {
     /// The shards in key order, with what their leaders said.
     pub fn shards(&self) -> &[(Descriptor, PinnedShard)] {
         &self.shards
@@ -376,15 +391,15 @@ impl Cut {
     /// Lets the rows go, and returns when all nodes know it or do not respond.
     pub async fn end(mut self) {
         let shards = std::mem::take(&mut self.shards);
-        self.borrowed().ask_all(&shards, CutStep::Release).await;
+        self.replicas().ask_all(&shards, CutStep::Release).await;
     }
 
     /// The record of the shard `at` this position.
     ///
     /// # Errors
     ///
-    /// As [`Cut::chunk`].
-    pub async fn record(&self, at: usize) -> Result<Bytes, CutError> {
+    /// As [`BackupPoint::chunk`].
+    pub async fn record(&self, at: usize) -> Result<Bytes, BackupPointError> {
         match self.ask_again(at, CutStep::Record).await? {
             CutAnswer::Record(record) => Ok(record),
             _ => Err(self.over(at)),
@@ -396,23 +411,23 @@ impl Cut {
     ///
     /// # Errors
     ///
-    /// [`CutError`] if the rows are not kept any more, or their node cannot be reached.
+    /// [`BackupPointError`] if the rows are not kept any more, or their node cannot be reached.
     pub async fn chunk(
         &self,
         at: usize,
         after: Option<Bytes>,
         since: u64,
         bytes_max: u32,
-    ) -> Result<PinnedChunk, CutError> {
+    ) -> Result<PinnedChunk, BackupPointError> {
         match self.ask_again(at, CutStep::Chunk { after, since, bytes_max }).await? {
             CutAnswer::Chunk(chunk) => Ok(chunk),
             _ => Err(self.over(at)),
         }
     }
 
-    fn over(&self, at: usize) -> CutError {
+    fn over(&self, at: usize) -> BackupPointError {
         let (descriptor, pinned) = &self.shards[at];
-        CutError::Over { group: descriptor.group.0, node: pinned.node }
+        BackupPointError::Over { group: descriptor.group.0, node: pinned.node }
     }
 
     /// Asks until the node answers; for some twenty seconds at most.
@@ -421,7 +436,7 @@ impl Cut {
         let mut pause = PAUSE_MIN;
         let mut attempt = 1;
         loop {
-            match self.borrowed().ask(descriptor, pinned.node, step.clone()).await {
+            match self.replicas().ask(descriptor, pinned.node, step.clone()).await {
                 Ok(answer) => return Ok(answer),
                 Err(error)
                     if attempt == CHUNK_ATTEMPTS
@@ -445,23 +460,23 @@ impl Cut {
                 && let Some(shards) = shards.upgrade()
             {
                 // Whether they are still kept is found when they are read.
-                Borrowed { core: &core, id }.ask_all(&shards, CutStep::Keep).await;
+                PinnedReplicas { core: &core, id }.ask_all(&shards, CutStep::Keep).await;
             }
         });
     }
 
-    fn borrowed(&self) -> Borrowed<'_> {
-        Borrowed { core: &self.core, id: self.id }
+    fn replicas(&self) -> PinnedReplicas<'_> {
+        PinnedReplicas { core: &self.core, id: self.id }
     }
 }
 
-/// What a step needs of a [`Cut`], whose end it must not delay.
-struct Borrowed<'a> {
+/// What a step needs of a [`BackupPoint`], whose end it must not delay.
+struct PinnedReplicas<'a> {
     core: &'a Arc<RouterCore>,
     id: u64,
 }
 
-impl Borrowed<'_> {
+impl PinnedReplicas<'_> {
     /// Asks all replicas at once; the answers do not matter.
     async fn ask_all(&self, shards: &[(Descriptor, PinnedShard)], step: CutStep) {
         let ask = |(descriptor, pinned): &(Descriptor, PinnedShard)| {
@@ -486,7 +501,7 @@ impl Borrowed<'_> {
         };
         let operation = Operation::Cut { cut: self.id, range: descriptor.range.clone(), step };
         let now = core.environment.now();
-        let terms = Terms {
+        let terms = RequestParams {
             kind: operation.kind(),
             origin: Origin::default(),
             consistency: Consistency::Local,
@@ -497,11 +512,12 @@ impl Borrowed<'_> {
         };
         // Writes that wait for this moment may use up the budget: it must not wait for them.
         let permit = attempt::readmit(&core, &operation, Some(group));
-        let (prepared, reply) = attempt::prepare(&core, operation, &terms, Destination { node, group, epoch }, permit);
+        let (prepared, reply) =
+            attempt::prepare(&core, operation, &terms, Destination { node, group, epoch }, permit);
         match prepared {
-            Prepared::Local(request) => core.lanes.submit(request),
-            Prepared::InProcess { node, request } => core.submit_in_process(node, request),
-            Prepared::Remote { node, id, message } => {
+            Attempt::Local(request) => core.lanes.submit(request),
+            Attempt::InProcess { node, request } => core.submit_in_process(node, request),
+            Attempt::Remote { node, id, message } => {
                 let report = core.transport.send(node, vec![message]);
                 if !report.refused_requests.is_empty() {
                     core.forwards.retract(id);
@@ -521,19 +537,19 @@ impl Borrowed<'_> {
     }
 }
 
-impl Drop for Cut {
+impl Drop for BackupPoint {
     fn drop(&mut self) {
         if !self.shards.is_empty() {
             let (core, id, shards) = (self.core.clone(), self.id, self.shards.clone());
             self.core.lanes.handle().spawn(async move {
-                Borrowed { core: &core, id }.ask_all(&shards, CutStep::Release).await;
+                PinnedReplicas { core: &core, id }.ask_all(&shards, CutStep::Release).await;
             });
         }
     }
 }
 
-impl std::fmt::Debug for Cut {
+impl std::fmt::Debug for BackupPoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Cut").field("shards", &self.shards.len()).finish_non_exhaustive()
+        f.debug_struct("BackupPoint").field("shards", &self.shards.len()).finish_non_exhaustive()
     }
 }

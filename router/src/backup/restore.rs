@@ -21,7 +21,7 @@
 //!
 //! What is absent: reading backups.
 
-use crate::backup::point::CutError;
+use crate::backup::point::BackupPointError;
 use crate::error::RouteError;
 use crate::router::Router;
 use bytes::Bytes;
@@ -55,7 +55,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub enum RestoreError {
     /// Not all shards can take part.
     #[error(transparent)]
-    Shards(#[from] CutError),
+    Shards(#[from] BackupPointError),
     /// The upgrade is not complete.
     #[error(
         "the data still has the format of an older release: complete the upgrade first, with `flotilla upgrade \

@@ -8,16 +8,18 @@
 //! * A node has one connection, and only while it belongs to the cluster that answered first.
 //! * The end of a connection is reported to the router before the next one to that node opens: all tasks run on one thread.
 
+use super::dial::{ConnectError, ConnectFailure, Opened, dial};
+use super::links::Links;
 use crate::router::Router;
-use crate::transport::{Allowance, Ended, Inbound, PeerMessage, Queue, Side, Transport, exchange, node_name};
 use crate::transport::tls::Tls;
+use crate::transport::{
+    Allowance, CloseReason, Inbound, PeerMessage, Queue, Side, Transport, exchange, node_name,
+};
 use flotilla_shard::{NodeId, supervise};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use super::dial::{ConnectError, ConnectFailure, Opened, dial};
-use super::links::Links;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -28,7 +30,7 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(
 const ALLOWANCE_BYTES: usize = 256 << 20;
 
 /// See the module's documentation.
-pub(super) struct Keeper {
+pub(super) struct Connector {
     pub(super) router: Router,
     pub(super) sink: Arc<dyn Inbound>,
     pub(super) links: Arc<Links>,
@@ -41,7 +43,7 @@ pub(super) struct Keeper {
     pub(super) news: watch::Sender<()>,
 }
 
-impl Keeper {
+impl Connector {
     /// Runs the tasks of all addresses. The connections that are `opened` are used first. Never returns.
     pub(super) async fn run(self: Arc<Self>, mut opened: BTreeMap<String, Opened>) {
         let mut news = self.news.subscribe();
@@ -141,7 +143,7 @@ impl Keeper {
         let receive = |messages| self.receive(node, messages);
         let ended = tokio::select! {
             ended = exchange(&mut stream, &queue, Side::Client, receive) => ended,
-            () = self.left(node) => Ended::Unwanted("it has left the cluster".to_owned()),
+            () = self.left(node) => CloseReason::Unwanted("it has left the cluster".to_owned()),
         };
         tracing::debug!(%node, %ended, "the connection to a node ended");
         self.links.close(node);
@@ -156,7 +158,7 @@ impl Keeper {
         }
     }
 
-    fn receive(&self, node: NodeId, messages: Vec<PeerMessage>) -> Result<(), Ended> {
+    fn receive(&self, node: NodeId, messages: Vec<PeerMessage>) -> Result<(), CloseReason> {
         let (mut for_router, mut has_news) = (Vec::with_capacity(messages.len()), false);
         for message in messages {
             has_news |= !matches!(message, PeerMessage::Reply { .. });
@@ -169,7 +171,7 @@ impl Keeper {
                     self.router.cluster().note_rising(is_rising);
                     self.links.note_led(node, groups);
                 }
-                _ => return Err(Ended::Misplaced),
+                _ => return Err(CloseReason::Misplaced),
             }
         }
         self.sink.receive(node, for_router);

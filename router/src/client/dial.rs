@@ -1,9 +1,12 @@
 //! Opens one connection of a client, and explains why that fails.
 
-use crate::transport::{CLIENT_HELLO, ClientWelcome, HandshakeError, Kind, RefusalReason, read_greeting, write_greeting, wrong_certificate};
 use crate::transport::tls::{Stream, Tls, explain};
+use crate::transport::{
+    CLIENT_HELLO, ClientWelcome, HandshakeError, Kind, RefusalReason, read_greeting,
+    write_greeting, wrong_certificate,
+};
 use flotilla_shard::{FRAMES_NEWEST, Format};
-use std::io::{ErrorKind, self};
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 

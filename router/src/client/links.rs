@@ -5,7 +5,9 @@
 
 use crate::local_shards::LocalShards;
 use crate::transport::{PeerMessage, Queue, SendReport, Transport};
-use flotilla_shard::{Descriptor, Format, GroupId, GroupMessage, LaneHeartbeat, NodeId, Request, SnapshotMessage};
+use flotilla_shard::{
+    Descriptor, Format, GroupId, GroupMessage, LaneHeartbeat, NodeId, Request, SnapshotMessage,
+};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

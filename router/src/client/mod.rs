@@ -11,18 +11,18 @@
 //!
 //! What is absent: the node's side ([`ClientService`](crate::transport::ClientService)), and the thread.
 
-mod dial;
 mod connector;
+mod dial;
 mod links;
 mod seeds;
 
 pub use dial::{ConnectError, ConnectFailure};
 
-use connector::Keeper;
 use crate::metrics::RouterMetrics;
 use crate::router::{Router, RouterOptions};
-use crate::transport::{SharedSettings, decode_settings};
 use crate::transport::tls::Tls;
+use crate::transport::{SharedSettings, decode_settings};
+use connector::Connector;
 use flotilla_shard::{Budget, FORMAT_WITH_CLIENTS, GroupId, META_GROUP, NodeId, supervise};
 use links::{Links, NoShards};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +99,7 @@ impl Client {
         router.cluster().note_risen(FORMAT_WITH_CLIENTS);
         let (news, mut reported) = watch::channel(());
         tokio::spawn(tls.clone().watch());
-        let keeper = Arc::new(Keeper {
+        let connector = Arc::new(Connector {
             router: router.clone(),
             sink: router.sink(),
             links: links.clone(),
@@ -110,7 +110,7 @@ impl Client {
             news,
         });
         let sink = router.sink();
-        tokio::spawn(supervise(keeper.run(opened), move || sink.panicked("the client")));
+        tokio::spawn(supervise(connector.run(opened), move || sink.panicked("the client")));
 
         let informed = reported.wait_for(|()| router.map().covers_all_keys());
         drop(tokio::time::timeout(SHARDS_AWAITED.min(patience), informed).await);

@@ -3,12 +3,12 @@
 //! One node that answers is enough. But addresses that lead to two clusters are an error: otherwise the faster one would get
 //! the data.
 
+use super::dial::{ConnectError, ConnectFailure, Opened, dial};
 use crate::transport::tls::Tls;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use super::dial::{ConnectError, ConnectFailure, Opened, dial};
 use tokio::time::{Instant, timeout_at};
 
 /// How long the other addresses may take once a node has answered. Those that take longer are compared later.

@@ -9,7 +9,9 @@ use crate::error::RouteError;
 use crate::route::pending::Pending;
 use crate::router::Router;
 use bytes::Bytes;
-use flotilla_shard::{Answer, DecodeError, Expect, Expiry, Operation, Origin, Reader, Write, WriteOutcome};
+use flotilla_shard::{
+    Answer, DecodeError, Expect, Expiry, Operation, Origin, Reader, Write, WriteOutcome,
+};
 use std::ops::ControlFlow;
 use std::time::Instant;
 
@@ -111,7 +113,8 @@ impl<T> MetaRow<T> {
         mut change: impl FnMut(Option<T>) -> ControlFlow<B, T>,
     ) -> Result<ControlFlow<B, T>, MetaRowError> {
         loop {
-            let (value, version) = self.read(router, deadline).await?.map(|it| (it.value, it.version)).unzip();
+            let (value, version) =
+                self.read(router, deadline).await?.map(|it| (it.value, it.version)).unzip();
             let value = match change(value) {
                 ControlFlow::Continue(value) => value,
                 unchanged => return Ok(unchanged),

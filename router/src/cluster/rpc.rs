@@ -191,7 +191,9 @@ impl CallId {
     fn response(self, response: Option<Bytes>) -> PeerMessage {
         match self {
             CallId::Cursor(cursor) => PeerMessage::CursorPosition { cursor, next: response },
-            CallId::Sequence(id) => PeerMessage::Answer { id, answer: response.unwrap_or_default() },
+            CallId::Sequence(id) => {
+                PeerMessage::Answer { id, answer: response.unwrap_or_default() }
+            }
         }
     }
 }
@@ -373,8 +375,8 @@ fn send(
     core.rpc.open(node, id, OpenCall { deadline, response });
     core.alarm.ring();
     // Checked after the call is registered, so that a concurrent shutdown ends it.
-    let is_sent =
-        !core.closed.load(Ordering::Acquire) && core.transport.send(node, vec![message]).dropped == 0;
+    let is_sent = !core.closed.load(Ordering::Acquire)
+        && core.transport.send(node, vec![message]).dropped == 0;
     if is_sent { Ok(receiver) } else { Err(RpcError::Unconnected) }
 }
 

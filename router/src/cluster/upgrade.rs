@@ -29,8 +29,6 @@ use flotilla_shard::{FORMAT_OLDEST, Format, NodeId, frames_format, stored_format
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-
-
 /// Format marks of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marks {

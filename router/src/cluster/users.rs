@@ -4,16 +4,16 @@
 
 pub use crate::metadata::user_list::{LIST_BYTES_MAX, UserList, Users};
 
-use bytes::Bytes;
+use super::meta_row::{MetaRow, MetaRowError};
 use crate::error::RouteError;
 use crate::router::Router;
 use crate::transport::PeerMessage;
+use bytes::Bytes;
 use futures_util::future::select;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{Break, Continue};
 use std::pin::pin;
 use std::time::{Duration, Instant};
-use super::meta_row::{MetaRow, MetaRowError};
 
 /// The row of the meta group that has the list.
 const ROW: MetaRow<UserList> = MetaRow::new(b"users", UserList::to_bytes, UserList::decode);
@@ -94,7 +94,6 @@ impl Router {
         }
     }
 
-
     /// The list in the meta group, and the version of its row.
     ///
     /// # Errors
@@ -125,6 +124,8 @@ impl Router {
 fn route_error(error: MetaRowError) -> RouteError {
     match error {
         MetaRowError::Route(error) => error,
-        MetaRowError::Decode(error) => RouteError::Unfit(format!("the list of users is damaged: {error}")),
+        MetaRowError::Decode(error) => {
+            RouteError::Unfit(format!("the list of users is damaged: {error}"))
+        }
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Invariant: only newer values replace older ones, so late and repeated messages do no harm.
 
+use super::load_stats::StatsTable;
 use super::node_list::NodeList;
-use super::load_stats::Survey;
 use crate::metadata::group_list::GroupList;
 use crate::metadata::user_list::Users;
 use arc_swap::ArcSwapOption;
@@ -31,7 +31,7 @@ pub struct ClusterView {
     /// The newest descriptor of the meta group.
     meta: ArcSwapOption<Descriptor>,
     users: Arc<Users>,
-    survey: Survey,
+    survey: StatsTable,
     /// Grows whenever `shards` or `leaders` change.
     changes: AtomicU64,
 }
@@ -87,7 +87,7 @@ impl ClusterView {
     }
 
     /// Sizes, load and absences.
-    pub fn survey(&self) -> &Survey {
+    pub fn survey(&self) -> &StatsTable {
         &self.survey
     }
 

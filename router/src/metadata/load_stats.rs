@@ -1,27 +1,27 @@
 //! Load statistics: what each node reports about itself and about the shards that it leads.
 //!
-//! Every node receives the statistics of all others and keeps the latest in its [`Survey`]. So any node can take over
+//! Every node receives the statistics of all others and keeps the latest in its [`StatsTable`]. So any node can take over
 //! planning, or show the plan to an operator.
 //!
 //! What is absent: measuring (`cluster/planner/meter.rs`), and the decisions that follow (`cluster/planner`).
 
+use super::order::{Order, OrderKind};
 use flotilla_shard::{DecodeError, GroupId, NodeId, Reader, Writer};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use super::order::{Duty, Order};
 
 /// The latest figures of all nodes and shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct LoadStats {
     /// By node. One that is away keeps its last ones.
-    pub nodes: BTreeMap<NodeId, NodeFigures>,
+    pub nodes: BTreeMap<NodeId, NodeStats>,
     /// By shard, from the last leader that has measured it.
-    pub shards: BTreeMap<GroupId, ShardFigures>,
+    pub shards: BTreeMap<GroupId, ShardStats>,
 }
 
 /// A node as it describes itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeFigures {
+pub struct NodeStats {
     /// Names the nodes that may fail together with it; empty: none does.
     pub zone: String,
     /// The number of its lanes.
@@ -40,7 +40,7 @@ pub struct NodeFigures {
 
 /// A shard as its leader has measured it over one period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShardFigures {
+pub struct ShardStats {
     /// The shard.
     pub group: GroupId,
     /// The version of its range throughout that period.
@@ -56,12 +56,12 @@ pub struct ShardFigures {
     /// It has been small and quiet for long enough to be merged.
     pub is_small: bool,
     /// Orders that have failed a short time ago; all during a handover.
-    pub declined: Declined,
+    pub declined: DeclinedOrders,
 }
 
 /// Orders that a shard's leader does not want for a while.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Declined {
+pub struct DeclinedOrders {
     /// To transfer the leadership.
     pub transfer: bool,
     /// To split by load: no key divides the requests.
@@ -70,33 +70,34 @@ pub struct Declined {
     pub handover: bool,
 }
 
-impl Declined {
+impl DeclinedOrders {
     /// What a shard declines while its keys are on their way.
-    pub(crate) const ALL: Declined =
-        Declined { transfer: true, split_by_load: true, handover: true };
+    pub(crate) const ALL: DeclinedOrders =
+        DeclinedOrders { transfer: true, split_by_load: true, handover: true };
 
     /// What a shard with a single key declines. Others never report this, since `handover` includes splits by load.
-    pub(crate) const SINGLE_KEY: Declined = Declined { transfer: false, ..Declined::ALL };
+    pub(crate) const SINGLE_KEY: DeclinedOrders =
+        DeclinedOrders { transfer: false, ..DeclinedOrders::ALL };
 
     pub(crate) fn is_handing_over(self) -> bool {
-        self == Declined::ALL
+        self == DeclinedOrders::ALL
     }
 
     pub(crate) fn has_single_key(self) -> bool {
-        self == Declined::SINGLE_KEY
+        self == DeclinedOrders::SINGLE_KEY
     }
 
     /// True if such an order is not wanted.
-    pub fn includes(self, duty: Duty) -> bool {
+    pub fn includes(self, duty: OrderKind) -> bool {
         match duty {
-            Duty::Transfer(_) => self.transfer,
-            Duty::SplitByLoad => self.split_by_load || self.handover,
-            Duty::SplitBySize | Duty::Merge(_) => self.handover,
+            OrderKind::Transfer(_) => self.transfer,
+            OrderKind::SplitByLoad => self.split_by_load || self.handover,
+            OrderKind::SplitBySize | OrderKind::Merge(_) => self.handover,
         }
     }
 }
 
-impl NodeFigures {
+impl NodeStats {
     /// The least number of bytes of encoded figures.
     pub const ENCODED_BYTES_MIN: usize = 4 + 4 + 4 + 4;
 
@@ -111,14 +112,14 @@ impl NodeFigures {
         out.list(&self.away, |node, out| out.u64(node.0));
     }
 
-    /// Reads the bytes that [`NodeFigures::encode`] wrote.
+    /// Reads the bytes that [`NodeStats::encode`] wrote.
     ///
     /// # Errors
     ///
     /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<NodeFigures, DecodeError> {
+    pub fn decode(input: &mut Reader) -> Result<NodeStats, DecodeError> {
         let zone = String::from_utf8(input.bytes()?.to_vec());
-        Ok(NodeFigures {
+        Ok(NodeStats {
             zone: zone.map_err(|_| DecodeError("the zone of a node is not text"))?,
             lanes: input.u32()?,
             takes_replicas: input.bool()?,
@@ -130,7 +131,7 @@ impl NodeFigures {
     }
 }
 
-impl ShardFigures {
+impl ShardStats {
     /// The number of bytes of encoded figures.
     pub const ENCODED_BYTES: usize = 5 * 8 + 5;
 
@@ -139,19 +140,19 @@ impl ShardFigures {
         for number in [self.group.0, self.version, self.bytes, self.load, self.writes] {
             out.u64(number);
         }
-        let Declined { transfer, split_by_load, handover } = self.declined;
+        let DeclinedOrders { transfer, split_by_load, handover } = self.declined;
         for flag in [self.is_busy, self.is_small, transfer, split_by_load, handover] {
             out.bool(flag);
         }
     }
 
-    /// Reads the bytes that [`ShardFigures::encode`] wrote.
+    /// Reads the bytes that [`ShardStats::encode`] wrote.
     ///
     /// # Errors
     ///
     /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(input: &mut Reader) -> Result<ShardFigures, DecodeError> {
-        Ok(ShardFigures {
+    pub fn decode(input: &mut Reader) -> Result<ShardStats, DecodeError> {
+        Ok(ShardStats {
             group: GroupId(input.u64()?),
             version: input.u64()?,
             bytes: input.u64()?,
@@ -159,7 +160,7 @@ impl ShardFigures {
             writes: input.u64()?,
             is_busy: input.bool()?,
             is_small: input.bool()?,
-            declined: Declined {
+            declined: DeclinedOrders {
                 transfer: input.bool()?,
                 split_by_load: input.bool()?,
                 handover: input.bool()?,
@@ -173,13 +174,13 @@ const ORDERS_MAX: usize = 64;
 
 /// Sizes, load and absences in the cluster, as known to this node.
 #[derive(Debug, Default)]
-pub struct Survey {
+pub struct StatsTable {
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    figures: Figures,
+    figures: LoadStats,
     /// The shards among them that are busy.
     busy: BTreeSet<GroupId>,
     dead: BTreeSet<NodeId>,
@@ -187,9 +188,9 @@ struct State {
     orders: Vec<Order>,
 }
 
-impl Survey {
+impl StatsTable {
     /// Takes the figures of the node `from`, and of some shards that it leads.
-    pub fn receive(&self, from: NodeId, node: NodeFigures, shards: &[ShardFigures]) {
+    pub fn receive(&self, from: NodeId, node: NodeStats, shards: &[ShardStats]) {
         let mut state = self.state.lock();
         let mut has_changed = state.figures.nodes.get(&from) != Some(&node);
         state.figures.nodes.insert(from, node);
@@ -211,12 +212,12 @@ impl Survey {
     }
 
     /// All figures.
-    pub fn figures(&self) -> Figures {
+    pub fn figures(&self) -> LoadStats {
         self.state.lock().figures.clone()
     }
 
     /// The figures of the nodes.
-    pub fn nodes(&self) -> BTreeMap<NodeId, NodeFigures> {
+    pub fn nodes(&self) -> BTreeMap<NodeId, NodeStats> {
         self.state.lock().figures.nodes.clone()
     }
 
@@ -234,7 +235,7 @@ impl Survey {
     }
 
     /// The figures of one shard.
-    pub fn shard(&self, group: GroupId) -> Option<ShardFigures> {
+    pub fn shard(&self, group: GroupId) -> Option<ShardStats> {
         self.state.lock().figures.shards.get(&group).copied()
     }
 

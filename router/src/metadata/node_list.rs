@@ -10,8 +10,6 @@
 //!
 //! What is absent: the changes that are allowed (`cluster/membership`), and storing the list on disk.
 
-
-
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, GroupId, NodeId, Reader, Writer};
 use std::collections::BTreeMap;

@@ -10,12 +10,12 @@ pub struct Order {
     /// The version of its range. At any other the order has no effect, so it can be repeated.
     pub version: u64,
     /// What is to be done.
-    pub duty: Duty,
+    pub duty: OrderKind,
 }
 
 /// The content of an [`Order`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Duty {
+pub enum OrderKind {
     /// Transfer the leadership to the replica on this node.
     Transfer(NodeId),
     /// Split into halves with as many bytes.
@@ -38,10 +38,10 @@ impl Order {
     /// Appends the order's bytes to `out`.
     pub fn encode(&self, out: &mut Writer<'_>) {
         let (kind, argument) = match self.duty {
-            Duty::Transfer(node) => (TRANSFER, node.0),
-            Duty::SplitBySize => (SPLIT_BY_SIZE, 0),
-            Duty::SplitByLoad => (SPLIT_BY_LOAD, 0),
-            Duty::Merge(taker) => (MERGE, taker.0),
+            OrderKind::Transfer(node) => (TRANSFER, node.0),
+            OrderKind::SplitBySize => (SPLIT_BY_SIZE, 0),
+            OrderKind::SplitByLoad => (SPLIT_BY_LOAD, 0),
+            OrderKind::Merge(taker) => (MERGE, taker.0),
         };
         out.u64(self.group.0);
         out.u64(self.version);
@@ -57,10 +57,10 @@ impl Order {
     pub fn decode(input: &mut Reader) -> Result<Order, DecodeError> {
         let (group, version) = (GroupId(input.u64()?), input.u64()?);
         let duty = match (input.u8()?, input.u64()?) {
-            (TRANSFER, node) => Duty::Transfer(NodeId(node)),
-            (SPLIT_BY_SIZE, 0) => Duty::SplitBySize,
-            (SPLIT_BY_LOAD, 0) => Duty::SplitByLoad,
-            (MERGE, taker) => Duty::Merge(GroupId(taker)),
+            (TRANSFER, node) => OrderKind::Transfer(NodeId(node)),
+            (SPLIT_BY_SIZE, 0) => OrderKind::SplitBySize,
+            (SPLIT_BY_LOAD, 0) => OrderKind::SplitByLoad,
+            (MERGE, taker) => OrderKind::Merge(GroupId(taker)),
             _ => return Err(DecodeError("an unknown order to the leader of a shard")),
         };
         Ok(Order { group, version, duty })

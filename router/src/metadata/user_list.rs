@@ -85,7 +85,7 @@ pub struct Users {
     /// What the node knew before its start. Others may have changed it since.
     former: Mutex<Option<Arc<UserList>>>,
     /// Has the list stored at once, if it is stored at all.
-    keeper: Mutex<Option<Box<dyn Fn() + Send>>>,
+    persist: Mutex<Option<Box<dyn Fn() + Send>>>,
     /// The version that is stored.
     kept: watch::Sender<u64>,
 }
@@ -101,7 +101,7 @@ impl Default for Users {
         let list = watch::Sender::new(None);
         let [serial, jumps] = [0, 0].map(AtomicU64::new);
         let kept = watch::Sender::new(0);
-        Users { list, serial, jumps, former: Mutex::default(), keeper: Mutex::default(), kept }
+        Users { list, serial, jumps, former: Mutex::default(), persist: Mutex::default(), kept }
     }
 }
 
@@ -154,9 +154,9 @@ impl Users {
         });
     }
 
-    /// `keeper` has the list stored, and [`Users::note_kept`] called.
-    pub fn keep_with(&self, keeper: Box<dyn Fn() + Send>) {
-        *self.keeper.lock() = Some(keeper);
+    /// `persist` has the list stored, and [`Users::note_kept`] called.
+    pub fn keep_with(&self, persist: Box<dyn Fn() + Send>) {
+        *self.persist.lock() = Some(persist);
     }
 
     /// This version is stored.
@@ -166,8 +166,8 @@ impl Users {
 
     /// Returns when the node has stored this version: after a restart it relies on that until it hears of a newer one.
     pub(crate) async fn keep(&self, version: u64) {
-        match &*self.keeper.lock() {
-            Some(keeper) => keeper(),
+        match &*self.persist.lock() {
+            Some(persist) => persist(),
             None => return,
         }
         let _ = self.kept.subscribe().wait_for(|kept| *kept >= version).await;

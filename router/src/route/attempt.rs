@@ -4,10 +4,13 @@
 
 use crate::core::RouterCore;
 use crate::metrics::Outcome;
-use crate::route::forwarding::Sent;
+use crate::route::forwarding::ForwardInfo;
 use crate::transport::{ForwardedRequest, PeerMessage};
-use flotilla_shard::{Admission, Answer, Consistency, Epoch, GroupId, NodeId, Operation, Origin, Permit, Refusal, Reply, Request};
 use flotilla_shard::request::OperationKind;
+use flotilla_shard::{
+    Admission, Answer, Consistency, Epoch, GroupId, NodeId, Operation, Origin, Permit, Refusal,
+    Reply, Request,
+};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -23,7 +26,7 @@ const REQUEST_OVERHEAD_BYTES: u64 = 256;
 const SERVED_WITHIN_PART: u32 = 5;
 
 /// An attempt that is ready to be sent.
-pub(crate) enum Prepared {
+pub(crate) enum Attempt {
     Local(Request),
     /// For another node of this process.
     InProcess {
@@ -48,7 +51,7 @@ pub(crate) struct Destination {
 
 /// Properties of a request that all its attempts share.
 #[derive(Clone, Copy)]
-pub(crate) struct Terms {
+pub(crate) struct RequestParams {
     pub(crate) kind: OperationKind,
     pub(crate) origin: Origin,
     pub(crate) consistency: Consistency,
@@ -60,7 +63,7 @@ pub(crate) struct Terms {
     pub(crate) is_meta: bool,
 }
 
-impl Terms {
+impl RequestParams {
     /// True for a watcher or a blocked client. It waits by design, so it counts neither as work in flight nor in latencies.
     pub(crate) fn is_waiting(&self) -> bool {
         matches!(self.kind, OperationKind::Changes | OperationKind::Wait)
@@ -68,14 +71,18 @@ impl Terms {
 }
 
 /// A request begins.
-pub(crate) fn note_start(core: &RouterCore, terms: &Terms) {
+pub(crate) fn note_start(core: &RouterCore, terms: &RequestParams) {
     if !terms.is_waiting() {
         core.in_flight.enter();
     }
 }
 
 /// It ends. Returns the time that it took, unless it waits by design.
-pub(crate) fn note_end(core: &RouterCore, terms: &Terms, outcome: Outcome) -> Option<Duration> {
+pub(crate) fn note_end(
+    core: &RouterCore,
+    terms: &RequestParams,
+    outcome: Outcome,
+) -> Option<Duration> {
     let took = (!terms.is_waiting()).then(|| terms.entered.elapsed());
     if took.is_some() {
         core.in_flight.leave();
@@ -86,7 +93,8 @@ pub(crate) fn note_end(core: &RouterCore, terms: &Terms, outcome: Outcome) -> Op
 
 /// Reserves memory for `operation` until the permit is dropped, or lets it wait for that. One shard
 /// cannot use up the budget of all.
-pub(crate) fn admit(core: &RouterCore,
+pub(crate) fn admit(
+    core: &RouterCore,
     operation: &Operation,
     group: Option<GroupId>,
     deadline: Instant,
@@ -102,20 +110,20 @@ pub(crate) fn admit(core: &RouterCore,
     admission
 }
 
-
 /// Reserves memory for an `operation` that must not wait, even beyond the budget.
 pub(crate) fn readmit(core: &RouterCore, operation: &Operation, group: Option<GroupId>) -> Permit {
     core.budget.carry_on(group, cost_bytes(operation))
 }
 
 /// Builds the attempt for the chosen replica, and the receiver of its reply.
-pub(crate) fn prepare(core: &RouterCore,
+pub(crate) fn prepare(
+    core: &RouterCore,
     operation: Operation,
-    terms: &Terms,
+    terms: &RequestParams,
     Destination { node, group, epoch }: Destination,
     permit: Permit,
-) -> (Prepared, ReplyReceiver) {
-    let Terms { origin, consistency, entered, sent, deadline, .. } = *terms;
+) -> (Attempt, ReplyReceiver) {
+    let RequestParams { origin, consistency, entered, sent, deadline, .. } = *terms;
     let is_own = node == core.options.node;
     // The node that plans reads the meta group every second, also while all clients are idle.
     if !(is_own && terms.is_meta) {
@@ -137,21 +145,21 @@ pub(crate) fn prepare(core: &RouterCore,
             reply,
         };
         if is_own {
-            return (Prepared::Local(request), receiver);
+            return (Attempt::Local(request), receiver);
         }
         core.metrics.forwarded.inc();
-        return (Prepared::InProcess { node, request }, receiver);
+        return (Attempt::InProcess { node, request }, receiver);
     }
     let (is_write, leader) = (operation.is_write(), core.known_leader(group));
     let at = core.environment.now();
     let is_call = matches!(operation, Operation::Write(flotilla_shard::Write::Call(_)));
-    let sent = Sent { node, group, leader, is_write, is_call, at, deadline };
+    let sent = ForwardInfo { node, group, leader, is_write, is_call, at, deadline };
     let permit = (!terms.is_waiting()).then_some(permit);
     let (id, receiver) = core.forwards.enter(sent, permit);
     let timeout = deadline.saturating_duration_since(at);
     let body = ForwardedRequest { group, epoch, operation, consistency, origin, timeout };
     core.metrics.forwarded.inc();
-    (Prepared::Remote { node, id, message: PeerMessage::Request { id, body } }, receiver)
+    (Attempt::Remote { node, id, message: PeerMessage::Request { id, body } }, receiver)
 }
 
 fn cost_bytes(operation: &Operation) -> u64 {

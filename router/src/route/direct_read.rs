@@ -6,8 +6,8 @@
 
 use crate::metrics::Outcome;
 use crate::route::map::{Located, locate};
-use crate::router::Router;
 use crate::route::scan::{Page, PageOptions, remaining};
+use crate::router::Router;
 use flotilla_shard::{Answer, Consistency, KeyRange, Operation};
 use std::sync::atomic::Ordering;
 

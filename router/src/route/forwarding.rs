@@ -33,7 +33,7 @@ const OVERTAKEN_AFTER: Duration = Duration::from_millis(200);
 
 /// Forwarded requests without a reply.
 #[derive(Debug)]
-pub(crate) struct Forwards {
+pub(crate) struct ForwardTable {
     next_id: AtomicU64,
     stripes: Vec<Mutex<Stripe>>,
     metrics: RouterMetrics,
@@ -44,13 +44,13 @@ struct Stripe {
     entries: HashMap<u64, Entry>,
     /// Lower bound of all deadlines. Raised by a sweep only.
     earliest: Option<Instant>,
-    /// Lower bound of all send times. Raised by [`Forwards::lose_overtaken`] only.
+    /// Lower bound of all send times. Raised by [`ForwardTable::lose_overtaken`] only.
     oldest: Option<Instant>,
 }
 
 /// Properties of a forwarded request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sent {
+pub(crate) struct ForwardInfo {
     pub(crate) node: NodeId,
     pub(crate) group: GroupId,
     /// The group's leader when it was sent, as known to this node.
@@ -64,7 +64,7 @@ pub(crate) struct Sent {
 
 #[derive(Debug)]
 struct Entry {
-    sent: Sent,
+    sent: ForwardInfo,
     reply: ReplySender,
     permit: Option<Permit>,
 }
@@ -81,10 +81,10 @@ impl Entry {
     }
 }
 
-impl Forwards {
+impl ForwardTable {
     /// Creates an empty table whose ids start at `id_first`.
-    pub(crate) fn new(id_first: u64, metrics: RouterMetrics) -> Forwards {
-        Forwards {
+    pub(crate) fn new(id_first: u64, metrics: RouterMetrics) -> ForwardTable {
+        ForwardTable {
             next_id: AtomicU64::new(id_first),
             stripes: (0..STRIPES).map(|_| Mutex::default()).collect(),
             metrics,
@@ -92,11 +92,11 @@ impl Forwards {
     }
 
     /// Registers a request that is about to be sent. Returns its id and the receiver of its result.
-    pub(crate) fn enter(&self, sent: Sent, permit: Option<Permit>) -> (u64, ReplyReceiver) {
+    pub(crate) fn enter(&self, sent: ForwardInfo, permit: Option<Permit>) -> (u64, ReplyReceiver) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (reply, receiver) = oneshot::channel();
         let mut stripe = self.stripe(id).lock();
-        let Sent { at, deadline, .. } = sent;
+        let ForwardInfo { at, deadline, .. } = sent;
         stripe.earliest = Some(stripe.earliest.map_or(deadline, |earliest| earliest.min(deadline)));
         stripe.oldest = Some(stripe.oldest.map_or(at, |oldest| oldest.min(at)));
         let entry = Entry { sent, reply, permit };
@@ -156,7 +156,7 @@ impl Forwards {
     /// Ends requests to a node if this one has learned of another leader since they were sent.
     pub(crate) fn lose_overtaken(&self, now: Instant, leader: impl Fn(GroupId) -> Option<NodeId>) {
         let is_due = |at: Instant| now.saturating_duration_since(at) >= OVERTAKEN_AFTER;
-        let is_overtaken = |sent: &Sent| {
+        let is_overtaken = |sent: &ForwardInfo| {
             let leader = leader(sent.group);
             leader.is_some_and(|leader| leader != sent.node) && leader != sent.leader
         };
@@ -214,14 +214,14 @@ mod tests {
     const IN_DOUBT: Result<Answer, Refusal> = Err(Refusal::Timeout { maybe_committed: true });
     const LOST_READ: Result<Answer, Refusal> = Err(Refusal::Timeout { maybe_committed: false });
 
-    fn forwards() -> (Forwards, Budget) {
+    fn forwards() -> (ForwardTable, Budget) {
         let metrics = RouterMetrics::register(&Registry::new()).unwrap();
-        (Forwards::new(7, metrics), Budget::new(1000))
+        (ForwardTable::new(7, metrics), Budget::new(1000))
     }
 
-    fn sent(node: u64, is_write: bool, deadline: Instant) -> Sent {
+    fn sent(node: u64, is_write: bool, deadline: Instant) -> ForwardInfo {
         let at = Instant::now();
-        Sent {
+        ForwardInfo {
             node: NodeId(node),
             group: GroupId(1),
             leader: None,
@@ -287,7 +287,7 @@ mod tests {
         let now = Instant::now();
         let (leader, deadline) = (Some(NodeId(2)), now + Duration::from_secs(60));
         let enter = |node, is_write| {
-            let sent = Sent { leader, at: now, ..sent(node, is_write, deadline) };
+            let sent = ForwardInfo { leader, at: now, ..sent(node, is_write, deadline) };
             forwards.enter(sent, budget.acquire(1)).1
         };
         // The third went to a node that the local replica did not take for the leader, because of a hint.

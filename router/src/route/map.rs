@@ -15,9 +15,9 @@
 //! What is absent: leaders (see [`crate::route::leaders`]) and the source of descriptors.
 
 use bytes::Bytes;
-use flotilla_shard::{Descriptor, KeyRange, Operation};
 use flotilla_shard::pages::is_alias;
 use flotilla_shard::request::Target;
+use flotilla_shard::{Descriptor, KeyRange, Operation};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -289,7 +289,7 @@ pub(crate) enum Located<'a> {
 
 /// Finds the piece of `map` that holds all keys of `operation`.
 pub(crate) fn locate<'a>(map: &'a RangeMap, operation: &Operation) -> Located<'a> {
-    let mut spot = Spot { map, found: None };
+    let mut spot = PieceSearch { map, found: None };
     match operation.target() {
         Target::Keys(keys) => keys.iter().for_each(|key| spot.key(key)),
         // The anchor of a transaction. A border may lie between a key and its alias.
@@ -310,12 +310,12 @@ pub(crate) fn locate<'a>(map: &'a RangeMap, operation: &Operation) -> Located<'a
 }
 
 /// Collects the piece that holds all keys seen so far.
-struct Spot<'a> {
+struct PieceSearch<'a> {
     map: &'a RangeMap,
     found: Option<Located<'a>>,
 }
 
-impl Spot<'_> {
+impl PieceSearch<'_> {
     fn key(&mut self, key: &[u8]) {
         match &self.found {
             None => {

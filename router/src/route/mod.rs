@@ -28,4 +28,3 @@ mod target;
 mod timing;
 pub mod transaction;
 pub mod watch;
-

@@ -56,19 +56,21 @@
 //!
 //! What is absent: the choice of the replica (see [`crate::route::target`]).
 
-
-
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::{Cause, Outcome};
-use crate::route::attempt::{Destination, Prepared, ReplyReceiver, Terms, self};
+use crate::route::attempt::{self, Attempt, Destination, ReplyReceiver, RequestParams};
 use crate::route::session::Ticket;
-use crate::route::target::{Target, Tries, self};
-use crate::route::timing::{Ended, first_key};
-use crate::route::transaction::writes::{WriteId, self};
-use flotilla_shard::{Admission, Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX, FORMAT_20, FORMAT_WITH_COLLECTIONS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_TRANSACTIONS, GroupId, META_GROUP, NodeId, Operation, Origin, Permit, Refusal, Waiting, Write, WriteOutcome};
+use crate::route::target::{self, RetryState, Target};
+use crate::route::timing::{FinishedRequest, first_key};
+use crate::route::transaction::writes::{self, WriteId};
 use flotilla_shard::calls::NO_INTERPRETER;
 use flotilla_shard::request::OperationKind;
+use flotilla_shard::{
+    Admission, Answer, CommandFailure, Consistency, Descriptor, ENTRY_BYTES_MAX, FORMAT_20,
+    FORMAT_WITH_COLLECTIONS, FORMAT_WITH_LONG_ENTRIES, FORMAT_WITH_TRANSACTIONS, GroupId,
+    META_GROUP, NodeId, Operation, Origin, Permit, Refusal, Waiting, Write, WriteOutcome,
+};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -86,12 +88,12 @@ const FOLLOWS_MAX: u32 = 3;
 pub struct Pending {
     core: Arc<RouterCore>,
     operation: Operation,
-    terms: Terms,
+    terms: RequestParams,
     /// Reserved memory between attempts. An attempt takes the permit along and releases it at its end.
     permit: Option<Permit>,
     /// Keeps a write's sequence unfinished; `None` for reads, and for writes whose name the caller chose.
     ticket: Option<Ticket>,
-    tries: Tries,
+    tries: RetryState,
     /// The time for which it has waited for room.
     waited: Duration,
     /// The outcome of an attempt is unknown; see the table above.
@@ -175,8 +177,15 @@ impl Pending {
         let origin = ticket.as_ref().map(Ticket::origin).or(name).unwrap_or_default();
         let kind = operation.kind();
         let consistency = Consistency::Linearizable;
-        let terms =
-            Terms { kind, origin, consistency, entered: now, sent: now, deadline, is_meta: false };
+        let terms = RequestParams {
+            kind,
+            origin,
+            consistency,
+            entered: now,
+            sent: now,
+            deadline,
+            is_meta: false,
+        };
         attempt::note_start(&core, &terms);
         Pending {
             core,
@@ -184,7 +193,7 @@ impl Pending {
             terms,
             permit: None,
             ticket,
-            tries: Tries::default(),
+            tries: RetryState::default(),
             waited: Duration::ZERO,
             in_doubt: false,
             was_coordinated: false,
@@ -217,11 +226,11 @@ impl Pending {
     /// Makes the next attempt and sends it.
     pub(crate) fn advance(&mut self) {
         match self.prepare() {
-            Some(Prepared::Local(request)) => self.core.lanes.submit(request),
-            Some(Prepared::InProcess { node, request }) => {
+            Some(Attempt::Local(request)) => self.core.lanes.submit(request),
+            Some(Attempt::InProcess { node, request }) => {
                 self.core.submit_in_process(node, request);
             }
-            Some(Prepared::Remote { node, id, message }) => {
+            Some(Attempt::Remote { node, id, message }) => {
                 let report = self.core.transport.send(node, vec![message]);
                 if !report.refused_requests.is_empty() {
                     self.refused(node, id);
@@ -232,7 +241,7 @@ impl Pending {
     }
 
     /// Prepares the next attempt, which the caller must send. `None`: there is nothing to send.
-    pub(crate) fn prepare(&mut self) -> Option<Prepared> {
+    pub(crate) fn prepare(&mut self) -> Option<Attempt> {
         if !matches!(self.state, State::Due) {
             return None;
         }
@@ -265,10 +274,11 @@ impl Pending {
                     return None;
                 }
                 let permit = self.permit.take()?;
-                let (prepared, reply) = attempt::prepare(&self.core, self.operation.clone(), &self.terms, to, permit);
+                let (prepared, reply) =
+                    attempt::prepare(&self.core, self.operation.clone(), &self.terms, to, permit);
                 let forward = match &prepared {
-                    Prepared::Local(_) | Prepared::InProcess { .. } => None,
-                    Prepared::Remote { id, .. } => Some(*id),
+                    Attempt::Local(_) | Attempt::InProcess { .. } => None,
+                    Attempt::Remote { id, .. } => Some(*id),
                 };
                 self.state = State::Sent { node, group, forward, reply };
                 Some(prepared)
@@ -493,7 +503,7 @@ impl Pending {
         if let (Some(took), Some(diagnosis), true) = (took, &self.core.diagnosis, is_clients) {
             let Pending { operation, terms, tries, waited, .. } = self;
             let (waited, was_coordinated) = (*waited, self.was_coordinated);
-            Ended { operation, terms, tries, waited, took, outcome, was_coordinated }
+            FinishedRequest { operation, terms, tries, waited, took, outcome, was_coordinated }
                 .record(diagnosis);
         }
     }
@@ -641,7 +651,9 @@ impl Pending {
                 self.lost(node, group);
                 return None;
             }
-            Err(Refusal::Storage(why)) if why == NO_INTERPRETER && writes::can_run_calls(&self.core) => {
+            Err(Refusal::Storage(why))
+                if why == NO_INTERPRETER && writes::can_run_calls(&self.core) =>
+            {
                 self.needs_locks = true;
                 self.follow(Cause::Unable);
                 return None;
@@ -684,7 +696,9 @@ impl Pending {
                 self.core.refresh();
                 self.elsewhere(node, group, Cause::GroupNotFound);
             }
-            Refusal::Suspect | Refusal::Damaged if target::is_only_replica(&self.core, group, node) => {
+            Refusal::Suspect | Refusal::Damaged
+                if target::is_only_replica(&self.core, group, node) =>
+            {
                 let what = match refusal {
                     Refusal::Damaged => "its rows are damaged",
                     _ => {
@@ -804,7 +818,7 @@ impl Pending {
 
     fn learned(&mut self, descriptors: Vec<Descriptor>, cause: Cause) {
         // Nothing new: the queried replica is behind this map, or the keys are on their way to another shard.
-        let is_new = self.core.learn(descriptors) || self.core.refresh_rarely();
+        let is_new = self.core.learn(descriptors) || self.core.refresh_throttled();
         if is_new { self.follow(cause) } else { self.pause(cause) }
     }
 

@@ -12,7 +12,7 @@
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::Cause;
-use crate::route::attempt::{Destination, Terms};
+use crate::route::attempt::{Destination, RequestParams};
 use crate::route::map::{Located, locate};
 use flotilla_shard::{Consistency, Descriptor, GroupId, NodeId, Operation};
 use std::sync::atomic::Ordering;
@@ -22,7 +22,7 @@ const OWN_REPLICA_ATTEMPTS: u32 = 3;
 
 /// State that a request carries from one attempt to the next.
 #[derive(Debug, Default)]
-pub(crate) struct Tries {
+pub(crate) struct RetryState {
     /// Number of pauses so far.
     pub(crate) attempt: u32,
     /// Attempts without a pause since the last pause.
@@ -52,10 +52,11 @@ pub(crate) enum Target {
 }
 
 /// Chooses the target of the next attempt.
-pub(crate) fn choose_target(core: &RouterCore,
+pub(crate) fn choose_target(
+    core: &RouterCore,
     operation: &Operation,
-    terms: &Terms,
-    tries: &mut Tries,
+    terms: &RequestParams,
+    tries: &mut RetryState,
 ) -> Target {
     if core.closed.load(Ordering::Acquire) {
         return Target::Never(RouteError::Shutdown);
@@ -91,9 +92,8 @@ pub(crate) fn choose_target(core: &RouterCore,
 }
 
 /// Chooses a replica of `shard`, or of what it has become since.
-fn choose_in(core: &RouterCore, mut shard: Box<Descriptor>, tries: &mut Tries) -> Target {
-    if let Some(newer) =
-        core.cluster.descriptor_of(shard.group).filter(|it| it.epoch > shard.epoch)
+fn choose_in(core: &RouterCore, mut shard: Box<Descriptor>, tries: &mut RetryState) -> Target {
+    if let Some(newer) = core.cluster.descriptor_of(shard.group).filter(|it| it.epoch > shard.epoch)
     {
         // After a lost majority a newer report may name only lost nodes.
         let replicas = if newer.epoch.conf_version > shard.epoch.conf_version {
@@ -105,15 +105,13 @@ fn choose_in(core: &RouterCore, mut shard: Box<Descriptor>, tries: &mut Tries) -
     }
     let (group, epoch, leader) = (shard.group, shard.epoch, likely_leader(&core, &shard, tries));
     (tries.group, tries.addressee) = (Some(group), Some(shard));
-    leader.map_or(Target::NoneNow(Cause::NoLeader), |node| Target::Replica(Destination {
-        node,
-        group,
-        epoch,
-    }))
+    leader.map_or(Target::NoneNow(Cause::NoLeader), |node| {
+        Target::Replica(Destination { node, group, epoch })
+    })
 }
 
 /// Chooses the replica of the meta group for the next attempt.
-fn choose_meta(core: &RouterCore, tries: &mut Tries) -> Target {
+fn choose_meta(core: &RouterCore, tries: &mut RetryState) -> Target {
     if core.cluster.meta().is_none() {
         core.refresh();
     }
@@ -142,7 +140,7 @@ pub(crate) fn is_only_replica(core: &RouterCore, group: GroupId, node: NodeId) -
 
 /// The replica for a read that may be stale: the local one or else the leader, then each connected one in turn.
 /// `None` once a reply named the leader, or after all replicas were tried.
-fn any_replica(core: &RouterCore, descriptor: &Descriptor, tries: &Tries) -> Option<NodeId> {
+fn any_replica(core: &RouterCore, descriptor: &Descriptor, tries: &RetryState) -> Option<NodeId> {
     let me = core.options.node;
     if tries.next.is_some() {
         return None;
@@ -168,7 +166,11 @@ fn any_replica(core: &RouterCore, descriptor: &Descriptor, tries: &Tries) -> Opt
 
 /// The node that most likely leads the shard. `None`: wait for the local replica to learn of a leader, or no
 /// other replica is connected.
-fn likely_leader(core: &RouterCore, descriptor: &Descriptor, tries: &mut Tries) -> Option<NodeId> {
+fn likely_leader(
+    core: &RouterCore,
+    descriptor: &Descriptor,
+    tries: &mut RetryState,
+) -> Option<NodeId> {
     tries.is_guess = false;
     if let Some(next) = tries.next.take() {
         return Some(next);

@@ -1,7 +1,7 @@
 //! The time of a request that has ended, for the [diagnosis](flotilla_shard::diagnosis) of its node.
 
-use super::attempt::Terms;
-use super::target::Tries;
+use super::attempt::RequestParams;
+use super::target::RetryState;
 use crate::metrics::{Cause, Outcome};
 use bytes::Bytes;
 use flotilla_shard::Operation;
@@ -10,11 +10,11 @@ use flotilla_shard::request::{OperationKind, Target};
 use std::time::{Duration, SystemTime};
 
 /// A request of a client that has ended.
-pub(super) struct Ended<'r> {
+pub(super) struct FinishedRequest<'r> {
     /// If it has failed, only its key is left.
     pub(super) operation: &'r Operation,
-    pub(super) terms: &'r Terms,
-    pub(super) tries: &'r Tries,
+    pub(super) terms: &'r RequestParams,
+    pub(super) tries: &'r RetryState,
     /// For room.
     pub(super) waited: Duration,
     pub(super) took: Duration,
@@ -23,7 +23,7 @@ pub(super) struct Ended<'r> {
     pub(super) was_coordinated: bool,
 }
 
-impl Ended<'_> {
+impl FinishedRequest<'_> {
     /// Records it if it is slow, or a write of the sample.
     pub(super) fn record(&self, diagnosis: &Diagnosis) {
         let name = self.terms.origin.name();

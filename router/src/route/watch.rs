@@ -10,18 +10,20 @@
 //!
 //! What is absent: keeping the changes (the shards do that), and an order between keys of different shards.
 
-use bytes::Bytes;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::route::map::RangeMap;
 use crate::route::pending::Pending;
 use crate::route::scan::{gather, unexpected};
 use crate::router::Router;
-use flotilla_shard::{Answer, Changes, KeyChange, KeyRange, Operation, Origin, Seen, Write, WriteOutcome};
+use bytes::Bytes;
 use flotilla_shard::machine::WATCHED_FOR_MS;
-use futures_util::{FutureExt, StreamExt};
+use flotilla_shard::{
+    Answer, Changes, KeyChange, KeyRange, Operation, Origin, Seen, Write, WriteOutcome,
+};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -61,12 +63,12 @@ pub struct Watcher {
     /// By their first keys: the parts of the range, each with the number of the request that counts for it.
     parts: BTreeMap<Bytes, (KeyRange, u64)>,
     requests: u64,
-    answers: FuturesUnordered<BoxFuture<'static, Answered>>,
+    answers: FuturesUnordered<BoxFuture<'static, PartResult>>,
     renewed_at: Instant,
 }
 
 /// The first key of a part, the number of a request, and its result.
-type Answered = (Bytes, u64, Result<Answer, RouteError>);
+type PartResult = (Bytes, u64, Result<Answer, RouteError>);
 
 /// The answer whose changes are being returned.
 struct Page {

@@ -4,12 +4,12 @@
 //!
 //! What is absent: users with different rights ([`users`](crate::metadata::user_list)), and the file with the passwords.
 
-use arc_swap::ArcSwap;
 use crate::transport::tls::Tls;
+use arc_swap::ArcSwap;
 use ring::digest::{SHA256, digest};
-use std::{fmt, io};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 /// Interval of looking for new passwords.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);

@@ -10,9 +10,9 @@
 
 use super::admission::{JoinAnswer, JoinRequest, is_unspecified};
 use super::wire::handshake::{HandshakeError, Kind, RefusalReason, read_greeting, write_greeting};
-use crate::transport::wire::bootstrap_view::VIEW_BYTES_MAX;
 use crate::transport::sockets::dial;
 use crate::transport::tls::{Stream, Tls};
+use crate::transport::wire::bootstrap_view::VIEW_BYTES_MAX;
 use flotilla_shard::NodeId;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -206,8 +206,7 @@ async fn ask_all(
         }
     }
     // Members of this release admit the node later, in which case the others need not.
-    if kind == Kind::JoinInPlace
-        && errors.iter().any(|it| matches!(it, JoinError::NotReady { .. }))
+    if kind == Kind::JoinInPlace && errors.iter().any(|it| matches!(it, JoinError::NotReady { .. }))
     {
         errors.retain(|error| !matches!(error, JoinError::OlderRelease { .. }));
     }

@@ -32,9 +32,9 @@ const MINORITY_FACTOR: u32 = 10;
 
 /// The connections of one port that are not known yet. Clones share them.
 #[derive(Clone)]
-pub struct Lobby(Arc<Shared>);
+pub struct Lobby(Arc<LobbyState>);
 
-struct Shared {
+struct LobbyState {
     capacity: usize,
     grace: Duration,
     seats: Mutex<Seats>,
@@ -72,7 +72,12 @@ impl Lobby {
     /// A lobby for `capacity` connections, each of which gets at least `grace` while it is full. So it passes at least
     /// `capacity / grace` connections from the kernel's queue.
     pub fn new(capacity: usize, grace: Duration) -> Lobby {
-        Lobby(Arc::new(Shared { capacity, grace, seats: Mutex::default(), vacated: Notify::new() }))
+        Lobby(Arc::new(LobbyState {
+            capacity,
+            grace,
+            seats: Mutex::default(),
+            vacated: Notify::new(),
+        }))
     }
 
     /// Seats a connection that was just accepted, as soon as there is room.

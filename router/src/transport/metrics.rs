@@ -146,16 +146,16 @@ impl PeerMetrics {
 }
 
 /// Counts in a gauge until it is dropped.
-pub(crate) struct Counted<'g>(&'g IntGauge);
+pub(crate) struct GaugeGuard<'g>(&'g IntGauge);
 
-impl<'g> Counted<'g> {
-    pub(crate) fn new(gauge: &'g IntGauge) -> Counted<'g> {
+impl<'g> GaugeGuard<'g> {
+    pub(crate) fn new(gauge: &'g IntGauge) -> GaugeGuard<'g> {
         gauge.inc();
-        Counted(gauge)
+        GaugeGuard(gauge)
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for GaugeGuard<'_> {
     fn drop(&mut self) {
         self.0.dec();
     }

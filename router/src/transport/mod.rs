@@ -53,7 +53,7 @@ pub(crate) mod wire;
 
 pub use admission::{Admission, AdmissionFuture, DecisionFuture, JoinAnswer, JoinRequest};
 pub use client_service::{ClientService, Layout};
-pub(crate) use duplex::{Allowance, Ended, Queue, Side, exchange};
+pub(crate) use duplex::{Allowance, CloseReason, Queue, Side, exchange};
 pub(crate) use join::is_oneself;
 pub use join::{JoinError, join, join_in_place};
 pub use local::{LocalNetwork, LocalTransport};
@@ -61,7 +61,7 @@ pub use metrics::PeerMetrics;
 pub(crate) use settings::decode as decode_settings;
 pub use settings::{SharedSettings, settings_of};
 pub use slot::TransportSlot;
-pub use start_history::{Lineage, OldCopy, SaveStarts, Start, Starts};
+pub use start_history::{OldCopy, OwnStartHistory, SaveStarts, Start, Starts};
 pub(crate) use tcp::refusal_for;
 pub use tcp::{
     PeerAddress, PeerError, PeerStatus, TcpTransport, TransportOptions, TransportTiming,
@@ -81,8 +81,6 @@ pub(crate) use wire::{ADMIN_TAG, RECOVERY_TAGS};
 
 use flotilla_shard::{Format, NodeId, Refusal};
 use std::collections::BTreeMap;
-
-
 
 /// The messages that [`Transport::send`] refused. All others were queued, which does not mean that they
 /// arrive.

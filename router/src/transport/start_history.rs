@@ -3,7 +3,7 @@
 //! A node that runs on an old copy of its directory has lost votes and log entries that others rely on.
 //! Each start of a directory has a number, which the directory counts, and a random nonce. Every node keeps
 //! the start in which it met each other one last ([`Starts`]). A directory that does not remember that start
-//! among its own ([`Lineage`]) was copied before it, and has forgotten what its node did since.
+//! among its own ([`OwnStartHistory`]) was copied before it, and has forgotten what its node did since.
 //!
 //! Releases that do not read format 11 cannot be asked. For them the numbers decide: a copy continues from the
 //! number at which it was taken, so its next number was used before with another nonce, or is even lower.
@@ -53,13 +53,13 @@ impl Start {
 }
 
 /// What a data directory remembers about the starts of its own node.
-pub trait Lineage: Send + Sync {
+pub trait OwnStartHistory: Send + Sync {
     /// Other nodes have `met` these starts of this node. True if the directory remembers all of them, or if
     /// nothing depends any more on what it has forgotten. False if that is still under way. May block.
     fn continues(&self, met: &[Start]) -> bool;
 }
 
-impl fmt::Debug for dyn Lineage {
+impl fmt::Debug for dyn OwnStartHistory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Lineage")
     }

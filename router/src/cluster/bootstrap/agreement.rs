@@ -6,10 +6,12 @@
 
 use super::check::{check_options, check_record, describe_shards, list, other_addresses};
 use super::error::BootstrapError;
-use crate::transport::wire::bootstrap_view::View;
-use crate::metadata::bootstrap_record::{BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION};
 use super::{BootstrapOptions, BootstrapStore};
+use crate::metadata::bootstrap_record::{
+    BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION,
+};
 use crate::transport::node_name;
+use crate::transport::wire::bootstrap_view::View;
 use bytes::Bytes;
 use flotilla_shard::NodeId;
 use std::collections::BTreeMap;
@@ -25,7 +27,7 @@ pub(super) enum Source {
 
 /// Result of processing a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Learned {
+pub(super) enum ViewOutcome {
     Nothing,
     /// This node's state changed; the other nodes should learn of it now.
     Advanced,
@@ -124,7 +126,11 @@ impl<'a> Agreement<'a> {
     ///
     /// If this node has to give up: the view was a response and takes precedence over this node's, or the
     /// store failed.
-    pub(super) fn learn(&mut self, view: &View, source: Source) -> Result<Learned, BootstrapError> {
+    pub(super) fn learn(
+        &mut self,
+        view: &View,
+        source: Source,
+    ) -> Result<ViewOutcome, BootstrapError> {
         let who = match source {
             Source::Dialed(listed) if listed != view.from => {
                 format!("{} (at the address of node {listed})", node_name(view.from))
@@ -143,21 +149,21 @@ impl<'a> Agreement<'a> {
             }
             let listed = if let Source::Dialed(listed) = source { listed } else { view.from };
             self.contradicted(listed, contradiction_from_here(&error, view));
-            return Ok(Learned::Nothing);
+            return Ok(ViewOutcome::Nothing);
         }
         if view.from == self.options.me {
             // A caller has this node's id: either this node reached itself, which the dialing side detects,
             // or there are two nodes with one id.
             let oneself = view.incarnation == self.options.incarnation;
-            return Ok(if oneself { Learned::Nothing } else { Learned::Duplicate });
+            return Ok(if oneself { ViewOutcome::Nothing } else { ViewOutcome::Duplicate });
         }
         match self.remember(view, source) {
             Trust::Full => {
                 self.compare_addresses(view);
                 self.follow(view)
             }
-            Trust::None => Ok(Learned::Nothing),
-            Trust::Impostor => Ok(Learned::Duplicate),
+            Trust::None => Ok(ViewOutcome::Nothing),
+            Trust::Impostor => Ok(ViewOutcome::Duplicate),
         }
     }
 
@@ -301,7 +307,7 @@ impl<'a> Agreement<'a> {
     }
 
     /// Takes the step that a consistent view allows.
-    fn follow(&mut self, view: &View) -> Result<Learned, BootstrapError> {
+    fn follow(&mut self, view: &View) -> Result<ViewOutcome, BootstrapError> {
         let before = self.state.rank();
         match (&self.state, &view.state) {
             (BootstrapState::Blank, BootstrapState::Prepared(record))
@@ -316,7 +322,7 @@ impl<'a> Agreement<'a> {
             _ => {}
         }
         self.advance()?;
-        Ok(if self.state.rank() > before { Learned::Advanced } else { Learned::Nothing })
+        Ok(if self.state.rank() > before { ViewOutcome::Advanced } else { ViewOutcome::Nothing })
     }
 
     /// Takes the coordinator's steps that are due.

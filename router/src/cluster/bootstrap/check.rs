@@ -1,8 +1,8 @@
 //! Checks the operator's options, alone and against a bootstrap record. No network.
 
+use super::BootstrapOptions;
 use super::error::BootstrapError;
 use crate::metadata::bootstrap_record::{BootstrapRecord, FORMAT_VERSION};
-use super::BootstrapOptions;
 use bytes::Bytes;
 use flotilla_shard::NodeId;
 use std::collections::BTreeMap;

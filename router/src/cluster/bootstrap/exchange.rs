@@ -1,12 +1,18 @@
 //! The bootstrap over the network: nodes exchange views until all have committed.
 
-use bytes::Bytes;
+use super::agreement::{Agreement, Source, ViewOutcome};
+use super::error::BootstrapError;
+use super::{BootstrapOptions, BootstrapStore};
 use crate::metadata::bootstrap_record::{BootstrapRecord, FORMAT_VERSION};
-use crate::transport::{HandshakeError, HandshakeRefusal, Kind, RefusalReason, node_name, read_greeting, refusal_for, refuse, without_tls, write_greeting, wrong_certificate};
 use crate::transport::lobby::{Displaced, Lobby, Seat};
 use crate::transport::sockets::Port;
 use crate::transport::tls::{Callers, Stream, Tls};
 use crate::transport::wire::bootstrap_view::{VIEW_BYTES_MAX, View, ViewError, view_bytes_max};
+use crate::transport::{
+    HandshakeError, HandshakeRefusal, Kind, RefusalReason, node_name, read_greeting, refusal_for,
+    refuse, without_tls, write_greeting, wrong_certificate,
+};
+use bytes::Bytes;
 use flotilla_shard::{FRAMES_NEWEST, NodeId};
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -14,9 +20,6 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use super::{BootstrapOptions, BootstrapStore};
-use super::agreement::{Agreement, Learned, Source};
-use super::error::BootstrapError;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -122,7 +125,7 @@ impl Exchange<'_> {
         match View::decode(answer) {
             Ok(view) => {
                 let learned = self.agreement.lock().learn(&view, Source::Dialed(node))?;
-                if learned == Learned::Advanced {
+                if learned == ViewOutcome::Advanced {
                     self.advanced.send_replace(());
                 }
                 Ok(())
@@ -231,7 +234,7 @@ impl Exchange<'_> {
                 agreement.learn(&request, Source::Called).map_err(ExchangeError::Store)?;
             (learned, agreement.view(), agreement.is_due(request.from))
         };
-        if learned == Learned::Duplicate {
+        if learned == ViewOutcome::Duplicate {
             let refusal = HandshakeRefusal {
                 reason: RefusalReason::DuplicateNode,
                 text: format!("another {} runs already", node_name(request.from)),
@@ -241,7 +244,7 @@ impl Exchange<'_> {
         // Respond first, then act on the view: this process may exit afterwards.
         let written =
             write_greeting(&mut stream, Kind::BootstrapView, FRAMES_NEWEST, &answer.encode()).await;
-        if learned == Learned::Advanced {
+        if learned == ViewOutcome::Advanced {
             self.advanced.send_replace(());
         }
         if is_due && let Some(poke) = self.poke.get(&request.from) {

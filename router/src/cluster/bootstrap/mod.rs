@@ -32,11 +32,13 @@ mod error;
 mod exchange;
 mod probe;
 
-pub use crate::metadata::bootstrap_record::{BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION};
+pub use crate::metadata::bootstrap_record::{
+    BootstrapNode, BootstrapRecord, BootstrapState, FORMAT_VERSION,
+};
 pub use check::check_options;
 pub use error::BootstrapError;
 pub use exchange::agree;
-pub use probe::{Answering, Found, who_answers};
+pub use probe::{AddressProbe, NodeIncarnation, probe_address};
 
 use crate::transport::tls::Tls;
 use bytes::Bytes;

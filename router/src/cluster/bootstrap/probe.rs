@@ -1,10 +1,10 @@
 //! Finds out which node answers at an address, with the views that all releases exchange.
 
 use super::exchange::exchange_over;
-use crate::transport::wire::bootstrap_view::View;
 use crate::metadata::bootstrap_record::{BootstrapRecord, BootstrapState};
 use crate::transport::is_oneself;
 use crate::transport::tls::Tls;
+use crate::transport::wire::bootstrap_view::View;
 use flotilla_shard::NodeId;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node that answers at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answering {
+pub struct NodeIncarnation {
     /// Its id.
     pub node: NodeId,
     /// The incarnation of its data directory.
@@ -24,9 +24,9 @@ pub struct Answering {
 
 /// What is found at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum AddressProbe {
     /// A member of the cluster.
-    Member(Answering),
+    Member(NodeIncarnation),
     /// The machine answers that no program listens there.
     Nothing,
     /// Something listens, and has not answered in time: a node that is starting, or a program of another kind.
@@ -37,25 +37,27 @@ pub enum Found {
 
 /// Asks who answers at `address`, on behalf of the node `me`, which belongs to the cluster of `record` and listens
 /// on `own`. Takes at most a second. Needs a tokio runtime with IO and time.
-pub async fn who_answers(
+pub async fn probe_address(
     tls: &Tls,
     address: &str,
-    me: Answering,
+    me: NodeIncarnation,
     own: &str,
     record: &BootstrapRecord,
-) -> Found {
+) -> AddressProbe {
     let begun = Instant::now();
     let stream = match timeout(ANSWER_TIMEOUT, tls.dial(address)).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Found::Nothing,
-        Ok(Err(_)) | Err(_) => return Found::Other,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+            return AddressProbe::Nothing;
+        }
+        Ok(Err(_)) | Err(_) => return AddressProbe::Other,
     };
     let is_own = match (stream.tcp().local_addr(), stream.tcp().peer_addr()) {
         (Ok(local), Ok(target)) => is_oneself(local.ip(), target, own),
         _ => true,
     };
     if is_own {
-        return Found::Other;
+        return AddressProbe::Other;
     }
     let members = record.nodes.iter().map(|(node, listed)| (*node, listed.address.clone()));
     let view = View {
@@ -69,13 +71,13 @@ pub async fn who_answers(
     let left = ANSWER_TIMEOUT.saturating_sub(begun.elapsed());
     let answer = match timeout(left, exchange_over(stream, &view.encode())).await {
         Ok(Ok(answer)) => answer,
-        Ok(Err(_)) => return Found::Other,
-        Err(_) => return Found::Silence,
+        Ok(Err(_)) => return AddressProbe::Other,
+        Err(_) => return AddressProbe::Silence,
     };
     match View::decode(answer) {
         Ok(view) if view.state.record().is_some_and(|it| it.cluster_id == record.cluster_id) => {
-            Found::Member(Answering { node: view.from, incarnation: view.incarnation })
+            AddressProbe::Member(NodeIncarnation { node: view.from, incarnation: view.incarnation })
         }
-        _ => Found::Other,
+        _ => AddressProbe::Other,
     }
 }

@@ -6,7 +6,7 @@ use flotilla_shard::{GroupId, NodeId};
 /// Why a recovery cannot go on. The texts say what to do instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum RecoveringError {
+pub enum ForcedRecoveryError {
     /// No node is named, or all are.
     #[error("name the lost nodes, and ask one of the others")]
     NoneLeft,

@@ -1,18 +1,18 @@
 //! The golden bytes of the questions and answers of a forced recovery.
 
+use super::SetAsideOutcome;
+use super::wire::{NodeInventory, RecoveryRequest};
 use crate::cluster::rpc::Topic;
 use crate::metadata::group_list::GroupList;
 use crate::transport::golden::{NUMBER, node_list, replica, shard_report};
-use flotilla_shard::{GroupId, NodeId, ReplicaId, ReplicaNews, ReplicaNote};
 use flotilla_shard::raft::{Index, Position, Term};
 use flotilla_shard::survivors::{Condition, GoOnAlone, Survivor};
+use flotilla_shard::{GroupId, NodeId, ReplicaId, ReplicaNews, ReplicaNote};
 use flotilla_testkit::every_variant;
-use flotilla_testkit::golden::{Samples, self};
-use super::AsideOutcome;
-use super::wire::{Look, Question};
+use flotilla_testkit::golden::{self, Samples};
 
-fn questions() -> Samples<Question> {
-    let look = |prepares, with_handovers| Question::Look {
+fn questions() -> Samples<RecoveryRequest> {
+    let inventory = |prepares, with_handovers| RecoveryRequest::Inventory {
         lost: [NodeId(1), NodeId(2)].into(),
         prepares,
         with_handovers,
@@ -33,24 +33,24 @@ fn questions() -> Samples<Question> {
     let news = ReplicaNews::Birth { meta: "meta".into() };
     let birth = ReplicaNote { group: GroupId(1), replica: ReplicaId(7), news };
     let samples = Samples::of([
-        ("look", look(false, false)),
-        ("look.preparing", look(true, false)),
-        ("look.with_handovers", look(true, true)),
-        ("learn", Question::Learn { groups, shards: vec![shard.clone()] }),
-        ("set_aside", Question::SetAside { group: GroupId(11), keys: vec![shard.range] }),
-        ("resume_handovers", Question::ResumeHandovers),
-        ("go_on", Question::GoOn { token: NUMBER, orders: vec![(GroupId(11), order)] }),
-        ("begin", Question::Begin { token: NUMBER, notes: vec![birth] }),
-        ("withdraw", Question::Withdraw { token: NUMBER }),
+        ("look", inventory(false, false)),
+        ("look.preparing", inventory(true, false)),
+        ("look.with_handovers", inventory(true, true)),
+        ("learn", RecoveryRequest::Learn { groups, shards: vec![shard.clone()] }),
+        ("set_aside", RecoveryRequest::SetAside { group: GroupId(11), keys: vec![shard.range] }),
+        ("resume_handovers", RecoveryRequest::ResumeHandovers),
+        ("go_on", RecoveryRequest::GoOn { token: NUMBER, orders: vec![(GroupId(11), order)] }),
+        ("begin", RecoveryRequest::Begin { token: NUMBER, notes: vec![birth] }),
+        ("withdraw", RecoveryRequest::Withdraw { token: NUMBER }),
     ]);
     every_variant!(
         samples,
-        Question,
-        [Look, GoOn, Begin, Withdraw, Learn, SetAside, ResumeHandovers]
+        RecoveryRequest,
+        [Inventory, GoOn, Begin, Withdraw, Learn, SetAside, ResumeHandovers]
     )
 }
 
-fn looks() -> Samples<Look> {
+fn inventories() -> Samples<NodeInventory> {
     let survivor = Survivor {
         node: NodeId(1),
         before_giving: None,
@@ -70,7 +70,7 @@ fn looks() -> Samples<Look> {
         leaderless_ms: 16,
         complete_until_ms: 18,
     };
-    let look = |nodes| Look {
+    let inventory = |nodes| NodeInventory {
         token: NUMBER,
         nodes,
         stored: 20,
@@ -84,28 +84,32 @@ fn looks() -> Samples<Look> {
     let giver = Survivor { before_giving: Some(shard_report().descriptor), ..survivor.clone() };
     let survivors = vec![survivor.clone(), giver];
     Samples::of([
-        ("with_nodes", look(Some(node_list()))),
-        ("without_nodes", look(None)),
-        ("with_handovers", Look { survivors, next_group: Some(24), ..look(None) }),
+        ("with_nodes", inventory(Some(node_list()))),
+        ("without_nodes", inventory(None)),
+        ("with_handovers", NodeInventory { survivors, next_group: Some(24), ..inventory(None) }),
     ])
 }
 
-fn aside_outcomes() -> Samples<AsideOutcome> {
+fn aside_outcomes() -> Samples<SetAsideOutcome> {
     let samples = Samples::of([
-        ("empty", AsideOutcome::Empty),
-        ("written", AsideOutcome::Written("file".to_owned())),
-        ("damaged", AsideOutcome::Damaged),
-        ("failed", AsideOutcome::Failed("reason".to_owned())),
+        ("empty", SetAsideOutcome::Empty),
+        ("written", SetAsideOutcome::Written("file".to_owned())),
+        ("damaged", SetAsideOutcome::Damaged),
+        ("failed", SetAsideOutcome::Failed("reason".to_owned())),
     ]);
-    every_variant!(samples, AsideOutcome, [Empty, Written, Damaged, Failed])
+    every_variant!(samples, SetAsideOutcome, [Empty, Written, Damaged, Failed])
 }
 
 #[test]
 fn questions_and_answers_keep_their_bytes() {
-    assert!(questions().values().all(|question| Topic::unframe(question.encode()).0 == Topic::Recovery));
+    assert!(
+        questions().values().all(|request| Topic::unframe(request.encode()).0 == Topic::Recovery)
+    );
     golden::check(env!("CARGO_MANIFEST_DIR"), "src/cluster/forced_recovery/golden.txt", |file| {
-        file.codec("question", questions(), Question::encode, Question::decode).tag_at(0);
-        file.codec("look", looks(), Look::encode, Look::decode);
-        file.codec("aside", aside_outcomes(), AsideOutcome::encode, AsideOutcome::decode).tag_at(0);
+        file.codec("question", questions(), RecoveryRequest::encode, RecoveryRequest::decode)
+            .tag_at(0);
+        file.codec("look", inventories(), NodeInventory::encode, NodeInventory::decode);
+        file.codec("aside", aside_outcomes(), SetAsideOutcome::encode, SetAsideOutcome::decode)
+            .tag_at(0);
     });
 }

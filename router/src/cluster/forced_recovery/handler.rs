@@ -2,35 +2,35 @@
 //!
 //! Replicas describe themselves on their own threads, so an inventory is sent later, when the last of them has done so.
 
-use bytes::Bytes;
+use super::set_aside;
+use super::wire::{NodeInventory, RecoveryRequest};
 use crate::cluster::rpc::{Responder, RpcHandler};
 use crate::core::RouterCore;
-use flotilla_shard::{Descriptor, Members, NodeId, ReplicaNote, ShardReport};
+use bytes::Bytes;
 use flotilla_shard::effects::Event;
 use flotilla_shard::survivors::Survivor;
+use flotilla_shard::{Descriptor, Members, NodeId, ReplicaNote, ShardReport};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
-use super::set_aside;
-use super::wire::{Look, Question};
 
 /// Collects what the replicas of the node have. The last one that has described itself, or is gone, completes the
 /// answer.
-struct Gathering<F: FnOnce(Bytes)> {
-    look: Mutex<Look>,
+struct InventoryBuilder<F: FnOnce(Bytes)> {
+    inventory: Mutex<NodeInventory>,
     respond: Mutex<Option<F>>,
 }
 
-impl<F: FnOnce(Bytes)> Gathering<F> {
+impl<F: FnOnce(Bytes)> InventoryBuilder<F> {
     fn add(&self, survivor: Survivor) {
-        self.look.lock().survivors.push(survivor);
+        self.inventory.lock().survivors.push(survivor);
     }
 }
 
-impl<F: FnOnce(Bytes)> Drop for Gathering<F> {
+impl<F: FnOnce(Bytes)> Drop for InventoryBuilder<F> {
     fn drop(&mut self) {
         if let Some(respond) = self.respond.lock().take() {
-            respond(self.look.lock().encode());
+            respond(self.inventory.lock().encode());
         }
     }
 }
@@ -57,45 +57,41 @@ impl RpcHandler for RecoveryHandler {
     }
 }
 
-
-
-
-
-fn serve(core: &RouterCore,
-    request: Bytes,
-    respond: impl FnOnce(Bytes) + Send + 'static,
-) {
+fn serve(core: &RouterCore, request: Bytes, respond: impl FnOnce(Bytes) + Send + 'static) {
     let me = core.options.node;
-    match Question::decode(request) {
-        Ok(Question::Look { lost, prepares, with_handovers }) => {
+    match RecoveryRequest::decode(request) {
+        Ok(RecoveryRequest::Inventory { lost, prepares, with_handovers }) => {
             serve_inventory(&core, lost, prepares, with_handovers, respond)
         }
-        Ok(Question::GoOn { token, orders }) => {
+        Ok(RecoveryRequest::GoOn { token, orders }) => {
             let order = |(group, order)| (group, Event::GoOnAlone(Box::new(order)));
             let events = orders.into_iter().map(order).collect();
-            respond(done(core.prepared.if_latest(token, || core.lanes.tell(events))));
+            respond(done(core.recovery.if_latest(token, || core.lanes.tell(events))));
         }
-        Ok(Question::Begin { token, notes }) => {
+        Ok(RecoveryRequest::Begin { token, notes }) => {
             let tell = |note: ReplicaNote| (note.group, Event::Note(me, note));
             let events = notes.into_iter().map(tell).collect();
-            respond(done(core.prepared.if_latest(token, || core.lanes.tell(events))));
+            respond(done(core.recovery.if_latest(token, || core.lanes.tell(events))));
         }
-        Ok(Question::Withdraw { token }) => respond(done(core.prepared.withdraw(token))),
-        Ok(Question::Learn { groups, shards }) => {
+        Ok(RecoveryRequest::Withdraw { token }) => respond(done(core.recovery.withdraw(token))),
+        Ok(RecoveryRequest::Learn { groups, shards }) => {
             core.cluster.receive_groups(&groups);
             core.learn(shards);
             respond(done(true));
         }
-        Ok(Question::SetAside { group, keys }) => set_aside::serve_set_aside(&core, group, keys, respond),
-        Ok(Question::ResumeHandovers) => {
-            core.prepared.resume_handovers();
+        Ok(RecoveryRequest::SetAside { group, keys }) => {
+            set_aside::serve_set_aside(&core, group, keys, respond)
+        }
+        Ok(RecoveryRequest::ResumeHandovers) => {
+            core.recovery.resume_handovers();
             respond(done(true));
         }
         Err(_) => respond(Bytes::new()),
     }
 }
 
-fn serve_inventory(core: &RouterCore,
+fn serve_inventory(
+    core: &RouterCore,
     lost: BTreeSet<NodeId>,
     prepares: bool,
     with_handovers: bool,
@@ -115,26 +111,27 @@ fn serve_inventory(core: &RouterCore,
         let report = ShardReport { members, descriptor };
         reports.entry(report.descriptor.group).or_insert(report);
     }
-    let look = Look {
+    let inventory = NodeInventory {
         token,
         nodes: core.cluster.nodes().map(|list| (*list).clone()),
         stored: core.cluster.stored_version(),
         risen: core.cluster.risen(),
         connected,
-        silent_ms: core.prepared.silence(&lost, now).as_millis() as u64,
+        silent_ms: core.recovery.silence(&lost, now).as_millis() as u64,
         reports: reports.into_values().collect(),
         survivors: Vec::new(),
         next_group: with_handovers.then(|| core.cluster.group_list().next),
     };
     if prepares {
-        core.prepared.prepare(token, lost, with_handovers, now);
+        core.recovery.prepare(token, lost, with_handovers, now);
     }
-    let gathering = Gathering { look: Mutex::new(look), respond: Mutex::new(Some(respond)) };
-    let gathering = Arc::new(gathering);
+    let builder =
+        InventoryBuilder { inventory: Mutex::new(inventory), respond: Mutex::new(Some(respond)) };
+    let builder = Arc::new(builder);
     let groups = core.lanes.descriptors().into_iter().map(|shard| shard.group);
     let describe = |group| {
-        let gathering = gathering.clone();
-        let tell = Box::new(move |survivor| gathering.add(survivor));
+        let builder = builder.clone();
+        let tell = Box::new(move |survivor| builder.add(survivor));
         (group, Event::Describe(me, tell))
     };
     core.lanes.tell(groups.map(describe).collect());

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// The keys of a shard that has a usable copy.
 #[derive(Clone, Copy)]
-pub(super) struct Holding<'a> {
+pub(super) struct HeldKeys<'a> {
     /// The keys whose rows it has, with the version at which it served them all.
     pub(super) stored: &'a Descriptor,
     /// Those that it serves: a giver has the rows of more.
@@ -23,7 +23,7 @@ pub(super) struct Holding<'a> {
 ///
 /// A shard has one range. If newer copies take the middle of it, it keeps the part that it serves, or the first.
 pub(super) fn divide(
-    holdings: &[Holding<'_>],
+    holdings: &[HeldKeys<'_>],
     without_copy: Vec<Descriptor>,
 ) -> BTreeMap<GroupId, KeyRange> {
     let served: BTreeMap<_, _> = holdings.iter().map(|it| (it.stored.group, it.served)).collect();
@@ -57,17 +57,24 @@ pub(super) mod tests {
     use bytes::Bytes;
     use flotilla_shard::Epoch;
 
-    pub(in crate::cluster::forced_recovery) fn range(start: &'static str, end: &'static str) -> KeyRange {
+    pub(in crate::cluster::forced_recovery) fn range(
+        start: &'static str,
+        end: &'static str,
+    ) -> KeyRange {
         KeyRange::new(start, (!end.is_empty()).then(|| Bytes::from(end)))
     }
 
-    pub(in crate::cluster::forced_recovery) fn shard(group: u64, version: u64, range: KeyRange) -> Descriptor {
+    pub(in crate::cluster::forced_recovery) fn shard(
+        group: u64,
+        version: u64,
+        range: KeyRange,
+    ) -> Descriptor {
         let epoch = Epoch { version, ..Epoch::FIRST };
         Descriptor { group: GroupId(group), range, epoch, replicas: Vec::new() }
     }
 
     fn divided(copies: &[Descriptor], without_copy: &[Descriptor]) -> Vec<(u64, KeyRange)> {
-        let holding = |stored| Holding { stored, served: &stored.range };
+        let holding = |stored| HeldKeys { stored, served: &stored.range };
         let holdings: Vec<_> = copies.iter().map(holding).collect();
         let ranges = divide(&holdings, without_copy.to_vec());
         ranges.into_iter().map(|(group, range)| (group.0, range)).collect()
@@ -84,8 +91,8 @@ pub(super) mod tests {
         let (giver, middle) = (shard(1, 1, range("", "")), shard(2, 9, range("f", "m")));
         let served = range("t", "");
         let holdings = [
-            Holding { stored: &giver, served: &served },
-            Holding { stored: &middle, served: &middle.range },
+            HeldKeys { stored: &giver, served: &served },
+            HeldKeys { stored: &middle, served: &middle.range },
         ];
         assert_eq!(divide(&holdings, Vec::new())[&GroupId(1)], range("m", ""));
         assert_eq!(divided(&[giver, middle], &[]), [(1, range("", "f")), (2, range("f", "m"))]);

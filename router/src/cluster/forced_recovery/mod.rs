@@ -35,27 +35,27 @@ mod range_repair;
 mod set_aside;
 mod wire;
 
-pub use error::RecoveringError;
+pub use error::ForcedRecoveryError;
 pub(crate) use handler::RecoveryHandler;
-pub(crate) use node_state::Prepared;
-pub use plan::{Fate, LeftShard, Plan};
-pub use range_repair::Mended;
-pub use set_aside::{AsideOutcome, AsideWriter, SetAside};
+pub(crate) use node_state::RecoveryState;
+pub use plan::{Fate, Plan, ShardPlan};
+pub use range_repair::RecoveryOutcome;
+pub use set_aside::{SetAsideOutcome, SetAsideRows, SetAsideWriter};
 
-use bytes::Bytes;
-use crate::cluster::rpc::{RpcError, Topic, self};
+use crate::cluster::rpc::{self, RpcError, Topic};
 use crate::core::RouterCore;
 use crate::metadata::node_list::{ListedNode, NodeList};
 use crate::router::Router;
-use flotilla_shard::{FORMAT_20, GroupId, NodeId};
+use bytes::Bytes;
 use flotilla_shard::long_wait::LongWait;
 use flotilla_shard::survivors::Condition;
+use flotilla_shard::{FORMAT_20, GroupId, NodeId};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use plan::Orders;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
-use wire::{Look, Question};
+use wire::{NodeInventory, RecoveryRequest};
 
 /// Longest wait for the answer of a node. Its lanes may be busy.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// What is left of a cluster without some nodes.
 #[derive(Debug)]
-pub struct Remains {
+pub struct RecoveryAssessment {
     /// All nodes that are left have stored this version of the list of nodes, or a later one.
     pub list_version: u64,
     /// What becomes of each shard.
@@ -87,99 +87,102 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// [`RecoveringError`] if a lost node responds, or another one does not.
+    /// [`ForcedRecoveryError`] if a lost node responds, or another one does not.
     pub async fn look_at_remains(
         &self,
         lost: &BTreeSet<NodeId>,
         prepares: bool,
         deadline: Instant,
-    ) -> Result<Remains, RecoveringError> {
+    ) -> Result<RecoveryAssessment, ForcedRecoveryError> {
         let core = &self.core;
         let mut asked = core.other_nodes();
         asked.insert(core.options.node);
         if lost.is_empty() || lost.contains(&core.options.node) {
-            return Err(RecoveringError::NoneLeft);
+            return Err(ForcedRecoveryError::NoneLeft);
         }
         if core.cluster.nodes().is_some()
             && let Some(node) = lost.difference(&known_nodes(&core)).next()
         {
             let known = asked.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
-            return Err(RecoveringError::UnknownNode { node: *node, known });
+            return Err(ForcedRecoveryError::UnknownNode { node: *node, known });
         }
         asked.retain(|node| !lost.contains(node));
-        let question = |node| {
+        let request = |node| {
             let is_older = core.transport.reads(node).is_some_and(|reads| reads < FORMAT_20);
-            Question::Look { lost: lost.clone(), prepares, with_handovers: !is_older }
+            RecoveryRequest::Inventory { lost: lost.clone(), prepares, with_handovers: !is_older }
         };
-        let (mut looks, mut failure) = (BTreeMap::new(), None);
-        for (node, answer) in self.ask_each(&asked, question, deadline).await {
-            match answer.map(Look::decode) {
-                Ok(Ok(look)) => drop(looks.insert(node, look)),
+        let (mut inventories, mut failure) = (BTreeMap::new(), None);
+        for (node, answer) in self.call_each(&asked, request, deadline).await {
+            match answer.map(NodeInventory::decode) {
+                Ok(Ok(inventory)) => drop(inventories.insert(node, inventory)),
                 Ok(Err(_)) | Err(RpcError::Unserved) => {
-                    failure = failure.or(Some(RecoveringError::OlderRelease(node)));
+                    failure = failure.or(Some(ForcedRecoveryError::OlderRelease(node)));
                 }
-                Err(_) => failure = failure.or(Some(RecoveringError::Silent(node))),
+                Err(_) => failure = failure.or(Some(ForcedRecoveryError::Silent(node))),
             }
         }
-        let tokens = looks.iter().map(|(node, look)| (*node, look.token)).collect();
-        if let Err(error) = failure.map_or_else(|| self.check_looks(lost, &looks), Err) {
+        let tokens = inventories.iter().map(|(node, inventory)| (*node, inventory.token)).collect();
+        if let Err(error) = failure.map_or_else(|| self.check_inventories(lost, &inventories), Err)
+        {
             self.withdraw_tokens(&tokens).await;
             return Err(error);
         }
-        let list_version = looks.values().map(|look| look.stored).min().unwrap_or(0);
-        let older = looks.iter().find(|(_, it)| it.next_group.is_none()).map(|(node, _)| *node);
-        let plan = Plan::of(lost, looks, |group| core.cluster.has_ended(group));
+        let list_version =
+            inventories.values().map(|inventory| inventory.stored).min().unwrap_or(0);
+        let older =
+            inventories.iter().find(|(_, it)| it.next_group.is_none()).map(|(node, _)| *node);
+        let plan = Plan::of(lost, inventories, |group| core.cluster.has_ended(group));
         // It neither says which rows its givers have, nor holds handovers, nor sets rows aside.
         if let Some(node) = older.filter(|_| plan.has_handovers()) {
             self.withdraw_tokens(&tokens).await;
-            return Err(RecoveringError::OlderRelease(node));
+            return Err(ForcedRecoveryError::OlderRelease(node));
         }
-        Ok(Remains { list_version, plan, tokens })
+        Ok(RecoveryAssessment { list_version, plan, tokens })
     }
 
     /// Fails unless each node is either lost or has answered.
-    fn check_looks(
+    fn check_inventories(
         &self,
         lost: &BTreeSet<NodeId>,
-        looks: &BTreeMap<NodeId, Look>,
-    ) -> Result<(), RecoveringError> {
-        if let Some(node) = looks.values().flat_map(|look| &look.connected).next() {
-            return Err(RecoveringError::Responds(*node));
+        inventories: &BTreeMap<NodeId, NodeInventory>,
+    ) -> Result<(), ForcedRecoveryError> {
+        if let Some(node) = inventories.values().flat_map(|inventory| &inventory.connected).next() {
+            return Err(ForcedRecoveryError::Responds(*node));
         }
         // One of them may know nodes that this one has not heard of.
-        let lists = || looks.values().filter_map(|look| look.nodes.as_ref());
+        let lists = || inventories.values().filter_map(|inventory| inventory.nodes.as_ref());
         let newest = lists().max_by_key(|list| list.version);
         newest.iter().for_each(|list| self.core.cluster.receive_nodes(NodeList::clone(list)));
         let mut listed = newest.iter().flat_map(|list| &list.nodes);
         let is_unasked = |(node, listed): &(&NodeId, &ListedNode)| {
-            !listed.state.has_left() && !lost.contains(node) && !looks.contains_key(node)
+            !listed.state.has_left() && !lost.contains(node) && !inventories.contains_key(node)
         };
         if let Some((node, _)) = listed.find(is_unasked) {
-            return Err(RecoveringError::Silent(*node));
+            return Err(ForcedRecoveryError::Silent(*node));
         }
         Ok(())
     }
 
     /// Has the nodes listen as they did before `remains` were prepared. No order may have been given by these.
-    pub async fn withdraw_recovery(&self, remains: Remains) {
+    pub async fn withdraw_recovery(&self, remains: RecoveryAssessment) {
         self.withdraw_tokens(&remains.tokens).await;
     }
 
     async fn withdraw_tokens(&self, tokens: &BTreeMap<NodeId, u64>) {
         let prepared = tokens.iter().filter(|(_, token)| **token != 0).map(|(node, _)| *node);
-        let question = |node| Question::Withdraw { token: tokens[&node] };
+        let request = |node| RecoveryRequest::Withdraw { token: tokens[&node] };
         let deadline = self.core.environment.now() + WITHDRAW_TIMEOUT;
-        self.ask_each(&prepared.collect(), question, deadline).await;
+        self.call_each(&prepared.collect(), request, deadline).await;
     }
 
     /// Remembers the plan that an operator is shown, until the next one.
     pub fn note_shown(&self, plan: &Plan) {
-        *self.core.prepared.shown.lock() = Some(plan.clone());
+        *self.core.recovery.shown.lock() = Some(plan.clone());
     }
 
     /// The last plan that an operator was shown here, if it is for these `lost` nodes.
     pub fn shown(&self, lost: &BTreeSet<NodeId>) -> Option<Plan> {
-        self.core.prepared.shown.lock().clone().filter(|plan| plan.lost == *lost)
+        self.core.recovery.shown.lock().clone().filter(|plan| plan.lost == *lost)
     }
 
     /// Prepares a recovery: as [`Router::look_at_remains`], once the lost nodes have been silent for long enough. One
@@ -187,12 +190,12 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// As [`Router::look_at_remains`], and [`RecoveringError::TooEarly`] at the deadline.
+    /// As [`Router::look_at_remains`], and [`ForcedRecoveryError::TooEarly`] at the deadline.
     pub async fn prepare_recovery(
         &self,
         lost: &BTreeSet<NodeId>,
         deadline: Instant,
-    ) -> Result<Remains, RecoveringError> {
+    ) -> Result<RecoveryAssessment, ForcedRecoveryError> {
         let (environment, mut prepares) = (&self.core.environment, false);
         loop {
             let remains = self.look_at_remains(lost, prepares, deadline).await?;
@@ -205,7 +208,7 @@ impl Router {
             prepares = early.is_zero();
             let is_in_time = environment.now() + early < deadline;
             if !prepares && (!is_in_time || environment.after(early).await.is_err()) {
-                return Err(RecoveringError::TooEarly { seconds: early.as_secs() + 1 });
+                return Err(ForcedRecoveryError::TooEarly { seconds: early.as_secs() + 1 });
             }
         }
     }
@@ -215,13 +218,13 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// [`RecoveringError`]; some shards may have gone on. The call may be repeated after another look.
+    /// [`ForcedRecoveryError`]; some shards may have gone on. The call may be repeated after another look.
     pub async fn go_on(
         &self,
-        remains: &Remains,
+        remains: &RecoveryAssessment,
         groups: impl Fn(GroupId) -> bool,
         deadline: Instant,
-    ) -> Result<(), RecoveringError> {
+    ) -> Result<(), ForcedRecoveryError> {
         let orders = remains.plan.orders(self.core.environment.random(), groups);
         self.order(remains, orders, deadline).await
     }
@@ -229,43 +232,43 @@ impl Router {
     /// Gives the orders, and waits until their shards have leaders.
     async fn order(
         &self,
-        remains: &Remains,
+        remains: &RecoveryAssessment,
         orders: Orders,
         deadline: Instant,
-    ) -> Result<(), RecoveringError> {
+    ) -> Result<(), ForcedRecoveryError> {
         let ordered: BTreeMap<GroupId, u64> =
             orders.values().flatten().map(|(group, order)| (*group, order.conf_version)).collect();
-        let question = |token, orders| Question::GoOn { token, orders };
-        self.tell_each(remains, orders, question, deadline).await?;
+        let request = |token, orders| RecoveryRequest::GoOn { token, orders };
+        self.tell_each(remains, orders, request, deadline).await?;
         self.await_leaders(&remains.plan.lost, &ordered, deadline).await
     }
 
     /// Has each of these nodes do its part, unless it was asked by another operator since `remains`.
     async fn tell_each<Part: Clone>(
         &self,
-        remains: &Remains,
+        remains: &RecoveryAssessment,
         parts: BTreeMap<NodeId, Part>,
-        question: impl Fn(u64, Part) -> Question,
+        request: impl Fn(u64, Part) -> RecoveryRequest,
         deadline: Instant,
-    ) -> Result<(), RecoveringError> {
+    ) -> Result<(), ForcedRecoveryError> {
         if remains.plan.is_older_format() {
-            return Err(RecoveringError::OlderFormat);
+            return Err(ForcedRecoveryError::OlderFormat);
         }
         let token = |node| remains.tokens.get(&node).copied().unwrap_or(0);
-        let question = |node| question(token(node), parts[&node].clone());
-        let answers = self.ask_each(&parts.keys().copied().collect(), question, deadline).await;
+        let request = |node| request(token(node), parts[&node].clone());
+        let answers = self.call_each(&parts.keys().copied().collect(), request, deadline).await;
         match answers.into_iter().all(|(_, answer)| answer.is_ok()) {
             true => Ok(()),
-            false => Err(RecoveringError::Changed),
+            false => Err(ForcedRecoveryError::Changed),
         }
     }
 
     /// Waits until it is time to look again.
-    async fn pause(&self, deadline: Instant) -> Result<(), RecoveringError> {
+    async fn pause(&self, deadline: Instant) -> Result<(), ForcedRecoveryError> {
         let environment = &self.core.environment;
         match environment.now() + PAUSE < deadline && environment.after(PAUSE).await.is_ok() {
             true => Ok(()),
-            false => Err(RecoveringError::Changed),
+            false => Err(ForcedRecoveryError::Changed),
         }
     }
 
@@ -275,7 +278,7 @@ impl Router {
         lost: &BTreeSet<NodeId>,
         ordered: &BTreeMap<GroupId, u64>,
         deadline: Instant,
-    ) -> Result<(), RecoveringError> {
+    ) -> Result<(), ForcedRecoveryError> {
         loop {
             let remains = self.look_at_remains(lost, false, deadline).await?;
             let is_led = |(group, version): (&GroupId, &u64)| {
@@ -303,7 +306,7 @@ impl Router {
         plan: &Plan,
         groups: impl Fn(GroupId) -> bool,
         deadline: Instant,
-    ) -> Result<(), RecoveringError> {
+    ) -> Result<(), ForcedRecoveryError> {
         let without = plan.dead().filter(|(group, it)| it.fate.has_no_copy() && groups(*group));
         let groups: BTreeSet<GroupId> = without.map(|(group, _)| group).collect();
         if groups.is_empty() {
@@ -314,7 +317,7 @@ impl Router {
             let remains = self.prepare_recovery(&plan.lost, deadline).await?;
             let shards = || remains.plan.dead().filter(|(group, _)| groups.contains(group));
             if shards().any(|(_, shard)| shard.chosen().is_some()) {
-                return Err(RecoveringError::Changed);
+                return Err(ForcedRecoveryError::Changed);
             }
             // It is about to become a copy.
             let mut copies = shards().flat_map(|(_, shard)| &shard.copies);
@@ -325,24 +328,25 @@ impl Router {
                     let orders = remains.plan.orders_anew(environment.random(), now_ms, &groups);
                     return self.order(&remains, orders, deadline).await;
                 }
-                let question = |token, notes| Question::Begin { token, notes };
-                self.tell_each(&remains, births, question, deadline).await?;
+                let request = |token, notes| RecoveryRequest::Begin { token, notes };
+                self.tell_each(&remains, births, request, deadline).await?;
             }
             self.pause(deadline).await?;
         }
     }
 
     /// Sends each of `nodes`, which may include this one, its request.
-    async fn ask_each(
+    async fn call_each(
         &self,
         nodes: &BTreeSet<NodeId>,
-        question: impl Fn(NodeId) -> Question,
+        request: impl Fn(NodeId) -> RecoveryRequest,
         deadline: Instant,
     ) -> Vec<(NodeId, Result<Bytes, RpcError>)> {
         let deadline = deadline.min(self.core.environment.now() + ANSWER_TIMEOUT);
         let call = |&node: &NodeId| {
-            let request = question(node).encode();
-            rpc::call(&self.core, Topic::Recovery, node, request, deadline).map(move |it| (node, it))
+            let request = request(node).encode();
+            rpc::call(&self.core, Topic::Recovery, node, request, deadline)
+                .map(move |it| (node, it))
         };
         let calls: Vec<_> = nodes.iter().map(call).collect();
         join_all(calls).await

@@ -1,6 +1,6 @@
 //! A node's state during a forced recovery: which nodes it has fenced off, and which coordinator it obeys.
 
-use super::{AsideWriter, Plan};
+use super::{Plan, SetAsideWriter};
 use arc_swap::ArcSwapOption;
 use flotilla_shard::NodeId;
 use parking_lot::Mutex;
@@ -11,49 +11,49 @@ use std::time::{Duration, Instant};
 
 /// A node that prepares a recovery does not listen to the lost ones for so long. Then the list of nodes excludes them,
 /// or the recovery was given up.
-const DEAF_FOR: Duration = Duration::from_secs(30);
+const FENCE_DURATION: Duration = Duration::from_secs(30);
 
 /// What a node has promised to those who recover shards.
-pub(crate) struct Prepared {
+pub(crate) struct RecoveryState {
     /// False: it listens to all nodes.
-    is_deaf: AtomicBool,
+    is_fencing: AtomicBool,
     state: Mutex<State>,
     started: Instant,
     /// When a connection with each node last ended.
     disconnected: Mutex<BTreeMap<NodeId, Instant>>,
     /// The last plan that an operator was shown.
     pub(super) shown: Mutex<Option<Plan>>,
-    pub(super) aside_writer: ArcSwapOption<Arc<dyn AsideWriter>>,
+    pub(super) aside_writer: ArcSwapOption<Arc<dyn SetAsideWriter>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// Of the latest question that prepares a recovery; 0: there was none.
     token: u64,
-    promise: Promise,
+    fence: Fence,
     /// That before this question: orders may have been given by an earlier one.
-    before: Promise,
+    before: Fence,
 }
 
 #[derive(Debug, Default)]
-struct Promise {
-    deaf_to: BTreeSet<NodeId>,
+struct Fence {
+    nodes: BTreeSet<NodeId>,
     /// A copy that has missed steps of a handover must not go on with it, nor begin another: its version would rise above
     /// that of a newer copy of the same keys.
     holds_handovers: bool,
     until: Option<Instant>,
 }
 
-impl Promise {
+impl Fence {
     fn is_over(&self, now: Instant) -> bool {
         self.until.is_none_or(|until| until <= now)
     }
 }
 
-impl Prepared {
-    pub(crate) fn new(started: Instant) -> Prepared {
-        Prepared {
-            is_deaf: AtomicBool::new(false),
+impl RecoveryState {
+    pub(crate) fn new(started: Instant) -> RecoveryState {
+        RecoveryState {
+            is_fencing: AtomicBool::new(false),
             state: Mutex::default(),
             started,
             disconnected: Mutex::default(),
@@ -76,28 +76,28 @@ impl Prepared {
 
     /// True if messages of `node` are to be ignored.
     pub(crate) fn ignores(&self, node: NodeId, now: impl Fn() -> Instant) -> bool {
-        if !self.is_deaf.load(Relaxed) {
+        if !self.is_fencing.load(Relaxed) {
             return false;
         }
         let state = self.state.lock();
-        let is_over = state.promise.is_over(now());
+        let is_over = state.fence.is_over(now());
         if is_over {
-            self.is_deaf.store(false, Relaxed);
+            self.is_fencing.store(false, Relaxed);
         }
-        !is_over && state.promise.deaf_to.contains(&node)
+        !is_over && state.fence.nodes.contains(&node)
     }
 
     /// True while no handover may begin or go on here.
     pub(crate) fn holds_handovers(&self, now: impl Fn() -> Instant) -> bool {
-        self.is_deaf.load(Relaxed) && {
-            let promise = &self.state.lock().promise;
-            promise.holds_handovers && !promise.is_over(now())
+        self.is_fencing.load(Relaxed) && {
+            let fence = &self.state.lock().fence;
+            fence.holds_handovers && !fence.is_over(now())
         }
     }
 
     /// The ranges fit together again.
     pub(super) fn resume_handovers(&self) {
-        self.state.lock().promise.holds_handovers = false;
+        self.state.lock().fence.holds_handovers = false;
     }
 
     pub(super) fn prepare(
@@ -108,10 +108,10 @@ impl Prepared {
         now: Instant,
     ) {
         assert_ne!(token, 0, "the token 0 means that there is no preparation");
-        let promise = Promise { deaf_to: lost, holds_handovers, until: Some(now + DEAF_FOR) };
+        let fence = Fence { nodes: lost, holds_handovers, until: Some(now + FENCE_DURATION) };
         let mut state = self.state.lock();
-        *state = State { token, promise, before: std::mem::take(&mut state.promise) };
-        self.is_deaf.store(true, Relaxed);
+        *state = State { token, fence, before: std::mem::take(&mut state.fence) };
+        self.is_fencing.store(true, Relaxed);
     }
 
     /// Takes back the question with this token, unless a later one was asked. No order counts until the next one.
@@ -119,7 +119,7 @@ impl Prepared {
         let mut state = self.state.lock();
         let is_latest = token != 0 && state.token == token;
         if is_latest {
-            *state = State { promise: std::mem::take(&mut state.before), ..State::default() };
+            *state = State { fence: std::mem::take(&mut state.before), ..State::default() };
         }
         is_latest
     }
@@ -143,28 +143,28 @@ mod tests {
     #[test]
     fn a_withdrawn_question_leaves_what_an_earlier_one_has_promised() {
         let (now, lost) = (Instant::now(), NodeId(2));
-        let prepared = Prepared::new(now);
-        prepared.prepare(1, [lost].into(), true, now);
-        assert!(!prepared.withdraw(3) && prepared.ignores(lost, || now));
-        assert!(prepared.withdraw(1) && !prepared.ignores(lost, || now));
-        assert!(!prepared.if_latest(1, || ()));
+        let state = RecoveryState::new(now);
+        state.prepare(1, [lost].into(), true, now);
+        assert!(!state.withdraw(3) && state.ignores(lost, || now));
+        assert!(state.withdraw(1) && !state.ignores(lost, || now));
+        assert!(!state.if_latest(1, || ()));
 
-        prepared.prepare(3, [lost].into(), true, now);
-        prepared.prepare(5, [lost].into(), true, now + DEAF_FOR / 2);
-        assert!(!prepared.withdraw(3) && prepared.withdraw(5));
-        assert!(prepared.ignores(lost, || now + DEAF_FOR / 2));
-        assert!(!prepared.ignores(lost, || now + DEAF_FOR));
+        state.prepare(3, [lost].into(), true, now);
+        state.prepare(5, [lost].into(), true, now + FENCE_DURATION / 2);
+        assert!(!state.withdraw(3) && state.withdraw(5));
+        assert!(state.ignores(lost, || now + FENCE_DURATION / 2));
+        assert!(!state.ignores(lost, || now + FENCE_DURATION));
     }
 
     #[test]
     fn handovers_are_held_until_the_recovery_ends_or_is_given_up() {
         let now = Instant::now();
-        let prepared = Prepared::new(now);
-        prepared.prepare(1, [NodeId(2)].into(), true, now);
-        assert!(prepared.holds_handovers(|| now) && !prepared.holds_handovers(|| now + DEAF_FOR));
-        assert!(prepared.withdraw(1) && !prepared.holds_handovers(|| now));
-        prepared.prepare(3, [NodeId(2)].into(), true, now);
-        prepared.resume_handovers();
-        assert!(!prepared.holds_handovers(|| now) && prepared.ignores(NodeId(2), || now));
+        let state = RecoveryState::new(now);
+        state.prepare(1, [NodeId(2)].into(), true, now);
+        assert!(state.holds_handovers(|| now) && !state.holds_handovers(|| now + FENCE_DURATION));
+        assert!(state.withdraw(1) && !state.holds_handovers(|| now));
+        state.prepare(3, [NodeId(2)].into(), true, now);
+        state.resume_handovers();
+        assert!(!state.holds_handovers(|| now) && state.ignores(NodeId(2), || now));
     }
 }

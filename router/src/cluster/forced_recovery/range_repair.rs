@@ -11,27 +11,30 @@
 //! * A shard gains keys only after all other shards have lost them.
 //! * Rows are set aside before a step deletes them.
 
+use super::key_ownership::{HeldKeys, beside, divide};
+use super::wire::RecoveryRequest;
+use super::{Fate, ForcedRecoveryError, Plan, RecoveryAssessment, SetAsideRows, ShardPlan};
 use crate::backup::restore::RestoreError;
 use crate::cluster::handover::{group_ids, requests};
 use crate::cluster::rpc::RpcError;
 use crate::error::RouteError;
 use crate::router::Router;
-use flotilla_shard::{Descriptor, GroupId, HandoverRole, HandoverState, HandoverStep, KeyRange, META_GROUP, NodeId, ReplicaDescriptor};
 use flotilla_shard::survivors::{Condition, SKIPPED};
+use flotilla_shard::{
+    Descriptor, GroupId, HandoverRole, HandoverState, HandoverStep, KeyRange, META_GROUP, NodeId,
+    ReplicaDescriptor,
+};
 use futures_util::future::try_join_all;
 use std::collections::BTreeSet;
 use std::time::Instant;
-use super::{Fate, LeftShard, Plan, RecoveringError, Remains, SetAside};
-use super::key_ownership::{Holding, beside, divide};
-use super::wire::Question;
 
 /// How a recovery has ended.
 #[derive(Clone, Debug)]
-pub struct Mended {
+pub struct RecoveryOutcome {
     /// What has become of each shard. If shards were to begin empty, the keys that it has as missing are served now.
     pub plan: Plan,
     /// The rows that copies have given up.
-    pub set_aside: Vec<SetAside>,
+    pub set_aside: Vec<SetAsideRows>,
 }
 
 impl Router {
@@ -40,32 +43,35 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// [`RecoveringError`]; some shards may have gone on. The call may be repeated after another preparation.
+    /// [`ForcedRecoveryError`]; some shards may have gone on. The call may be repeated after another preparation.
     pub async fn recover_shards(
         &self,
-        remains: &Remains,
+        remains: &RecoveryAssessment,
         begins_empty: bool,
         deadline: Instant,
-    ) -> Result<Mended, RecoveringError> {
+    ) -> Result<RecoveryOutcome, ForcedRecoveryError> {
         let (lost, skipped_to, set_aside) = (&remains.plan.lost, None, Vec::new());
-        let mut mending =
-            Mending { router: self, lost, begins_empty, deadline, skipped_to, set_aside };
-        mending.set_aside_given(&remains.plan).await?;
-        mending.begin(&remains.plan).await?;
+        let mut repair =
+            RangeRepair { router: self, lost, begins_empty, deadline, skipped_to, set_aside };
+        repair.set_aside_given(&remains.plan).await?;
+        repair.begin(&remains.plan).await?;
         self.go_on(remains, |_| true, deadline).await?;
         // Logs may have had steps of handovers that no copy had applied when it was described.
-        let plan = mending.mend(false).await?;
+        let plan = repair.repair_ranges(false).await?;
         if begins_empty {
             plan.check_gaps(&remains.plan)?;
             for (group, shard) in plan.dead().filter(|(_, shard)| shard.fate.has_no_copy()) {
-                mending.set_aside_unusable(group, shard).await?;
+                repair.set_aside_unusable(group, shard).await?;
             }
             self.begin_anew(&plan, |_| true, deadline).await?;
-            mending.mend(true).await?;
+            repair.repair_ranges(true).await?;
         }
         // A node that misses it resumes a little later.
-        self.ask_each(&plan.left, |_| Question::ResumeHandovers, deadline).await;
-        Ok(Mended { plan: remains.plan.clone().corrected_by(plan), set_aside: mending.set_aside })
+        self.call_each(&plan.left, |_| RecoveryRequest::ResumeHandovers, deadline).await;
+        Ok(RecoveryOutcome {
+            plan: remains.plan.clone().corrected_by(plan),
+            set_aside: repair.set_aside,
+        })
     }
 
     /// Makes the ranges of `groups` fit together on a node without others and without clients, whose router
@@ -83,7 +89,9 @@ impl Router {
         loop {
             let mut present = core.lanes.descriptors();
             present.retain(|it| it.group != META_GROUP && groups.contains(&it.group));
-            let states = try_join_all(present.iter().map(|it| requests::state_of(&core, it, deadline))).await?;
+            let states =
+                try_join_all(present.iter().map(|it| requests::state_of(&core, it, deadline)))
+                    .await?;
             let steps = next_steps(&states, 0, false);
             if steps.is_empty() {
                 return Ok(());
@@ -94,7 +102,7 @@ impl Router {
     }
 }
 
-struct Mending<'a> {
+struct RangeRepair<'a> {
     router: &'a Router,
     lost: &'a BTreeSet<NodeId>,
     /// The operator accepts the loss of what is damaged.
@@ -102,40 +110,43 @@ struct Mending<'a> {
     deadline: Instant,
     /// The least version of ranges afterwards; `None` until a handover is known.
     skipped_to: Option<u64>,
-    set_aside: Vec<SetAside>,
+    set_aside: Vec<SetAsideRows>,
 }
 
-impl Mending<'_> {
+impl RangeRepair<'_> {
     /// Revives the ended groups that go on, and has all nodes learn which copies are the newest: else they would send
     /// requests to an older one, which goes on with keys that it is about to lose. Returns the least version of ranges
     /// afterwards; `None` if no range has ever changed.
-    async fn begin(&mut self, plan: &Plan) -> Result<Option<u64>, RecoveringError> {
+    async fn begin(&mut self, plan: &Plan) -> Result<Option<u64>, ForcedRecoveryError> {
         if self.skipped_to.is_some() || !plan.has_handovers() {
             return Ok(self.skipped_to);
         }
         let shards: Vec<Descriptor> = plan.stored().cloned().collect();
         let living: Vec<GroupId> = shards.iter().map(|shard| shard.group).collect();
         let core = &self.router.core;
-        let groups = group_ids::renew_groups(&core, plan.next_group, &living, self.deadline).await?;
-        let question = Question::Learn { groups, shards };
-        let answers = self.router.ask_each(&plan.left, |_| question.clone(), self.deadline).await;
+        let groups =
+            group_ids::renew_groups(&core, plan.next_group, &living, self.deadline).await?;
+        let request = RecoveryRequest::Learn { groups, shards };
+        let answers = self.router.call_each(&plan.left, |_| request.clone(), self.deadline).await;
         let is_silent = |error: RpcError| error != RpcError::Unserved;
-        if let Some((node, _)) = answers.iter().find(|(_, it)| it.as_ref().is_err_and(|it| is_silent(*it))) {
-            return Err(RecoveringError::Silent(*node));
+        if let Some((node, _)) =
+            answers.iter().find(|(_, it)| it.as_ref().is_err_and(|it| is_silent(*it)))
+        {
+            return Err(ForcedRecoveryError::Silent(*node));
         }
         self.skipped_to = Some(plan.highest_version + SKIPPED);
         Ok(self.skipped_to)
     }
 
     /// Takes steps until the ranges fit, and returns what is left then.
-    async fn mend(&mut self, fills_gaps: bool) -> Result<Plan, RecoveringError> {
+    async fn repair_ranges(&mut self, fills_gaps: bool) -> Result<Plan, ForcedRecoveryError> {
         let (router, deadline, mut before) = (self.router, self.deadline, None);
         loop {
             let plan = router.look_at_remains(self.lost, false, deadline).await?.plan;
             let Some(skipped_to) = self.begin(&plan).await? else { return Ok(plan) };
             // An ended group has become the only one with some rows, and has to be revived.
             if plan.stored().any(|shard| router.cluster().has_ended(shard.group)) {
-                return Err(RecoveringError::Changed);
+                return Err(ForcedRecoveryError::Changed);
             }
             let states = self.states(&plan).await;
             let versions = states.as_ref().map(|states| {
@@ -156,7 +167,8 @@ impl Mending<'_> {
             for (state, step) in &steps {
                 self.set_aside_before(&plan, state, step).await?;
             }
-            let take = |(state, step)| requests::step(&router.core, descriptor(state), step, deadline);
+            let take =
+                |(state, step)| requests::step(&router.core, descriptor(state), step, deadline);
             try_join_all(steps.into_iter().map(take)).await?;
         }
     }
@@ -182,7 +194,7 @@ impl Mending<'_> {
         plan: &Plan,
         state: &HandoverState,
         step: &HandoverStep,
-    ) -> Result<(), RecoveringError> {
+    ) -> Result<(), ForcedRecoveryError> {
         let HandoverStep::Assign { range, .. } = step else { return Ok(()) };
         let (group, keys) = (descriptor(state).group, beside(&stored(state).range, range));
         let copies = plan.shards[&group].copies.iter();
@@ -195,7 +207,7 @@ impl Mending<'_> {
 
     /// The end of a copy's log is committed when it goes on, and may have the step by which a giver deletes its rows. No
     /// copy of the taker has those of the keys that are to return.
-    async fn set_aside_given(&mut self, plan: &Plan) -> Result<(), RecoveringError> {
+    async fn set_aside_given(&mut self, plan: &Plan) -> Result<(), ForcedRecoveryError> {
         // The giver of a merge never takes that step.
         let router = self.router;
         for (group, shard) in plan.dead().filter(|(group, _)| !router.cluster().has_ended(*group)) {
@@ -210,8 +222,8 @@ impl Mending<'_> {
     async fn set_aside_unusable(
         &mut self,
         group: GroupId,
-        shard: &LeftShard,
-    ) -> Result<(), RecoveringError> {
+        shard: &ShardPlan,
+    ) -> Result<(), ForcedRecoveryError> {
         for copy in shard.copies.iter().filter(|_| group != META_GROUP) {
             if !copy.is_newborn() && copy.condition != Condition::Installing {
                 self.set_aside(copy.node, group, vec![copy.stored().range.clone()]).await?;
@@ -225,14 +237,14 @@ impl Mending<'_> {
         node: NodeId,
         group: GroupId,
         mut keys: Vec<KeyRange>,
-    ) -> Result<(), RecoveringError> {
+    ) -> Result<(), ForcedRecoveryError> {
         keys.retain(|range| !range.is_empty());
         if keys.is_empty() {
             return Ok(());
         }
         let done = self.router.set_aside(node, group, keys, self.deadline).await?;
         if done.as_ref().is_some_and(|done| done.file.is_none()) && !self.begins_empty {
-            return Err(RecoveringError::Damaged { node, group });
+            return Err(ForcedRecoveryError::Damaged { node, group });
         }
         let done = done.filter(|done| !self.set_aside.contains(done));
         self.set_aside.extend(done);
@@ -240,13 +252,16 @@ impl Mending<'_> {
     }
 
     /// A copy may have been in a restore of keys that it has lost now.
-    async fn end_stray_restores(&self, states: &[HandoverState]) -> Result<(), RecoveringError> {
+    async fn end_stray_restores(
+        &self,
+        states: &[HandoverState],
+    ) -> Result<(), ForcedRecoveryError> {
         let restoring = states.iter().filter(|state| state.is_restoring);
         for range in restoring.map(|it| &descriptor(it).range).filter(|range| !range.is_empty()) {
             match self.router.end_stray_restore(range, self.deadline).await {
                 Ok(()) => {}
                 Err(RestoreError::Route(error)) => return Err(error.into()),
-                Err(_) => return Err(RecoveringError::Changed),
+                Err(_) => return Err(ForcedRecoveryError::Changed),
             }
         }
         Ok(())
@@ -256,7 +271,7 @@ impl Mending<'_> {
         &mut self,
         plan: &Plan,
         states: &[HandoverState],
-    ) -> Result<(), RecoveringError> {
+    ) -> Result<(), ForcedRecoveryError> {
         let emptied = states.iter().filter(|state| state.role == HandoverRole::Ended);
         let mut groups: Vec<GroupId> = emptied.map(|state| descriptor(state).group).collect();
         groups.extend(&plan.stillborn);
@@ -327,7 +342,7 @@ fn next_steps(states: &[HandoverState], skipped_to: u64, fills_gaps: bool) -> St
 
 /// Each shard with the range that it is to have.
 fn with_ranges(states: &[HandoverState]) -> Vec<(&HandoverState, KeyRange)> {
-    let holding = |state| Holding { stored: stored(state), served: &descriptor(state).range };
+    let holding = |state| HeldKeys { stored: stored(state), served: &descriptor(state).range };
     let mut ranges = divide(&Vec::from_iter(states.iter().map(holding)), Vec::new());
     let mut range_of = |state| ranges.remove(&descriptor(state).group);
     states.iter().map(|it| (it, range_of(it).unwrap_or_else(KeyRange::empty))).collect()

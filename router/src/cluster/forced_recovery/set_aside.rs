@@ -5,22 +5,22 @@
 //!
 //! What is absent: the file, which the engine writes.
 
-use bytes::{Bytes, BytesMut};
-use crate::cluster::rpc::{RpcError, Topic, self};
+use super::error::ForcedRecoveryError;
+use super::wire::RecoveryRequest;
+use crate::cluster::rpc::{self, RpcError, Topic};
 use crate::core::RouterCore;
 use crate::router::Router;
-use flotilla_shard::{DecodeError, GroupId, KeyRange, NodeId, Reader, Writer};
+use bytes::{Bytes, BytesMut};
 use flotilla_shard::effects::Event;
 use flotilla_shard::survivors::PinnedCopy;
+use flotilla_shard::{DecodeError, GroupId, KeyRange, NodeId, Reader, Writer};
 use std::sync::Arc;
 use std::time::Instant;
-use super::error::RecoveringError;
-use super::wire::Question;
 use tokio::sync::oneshot;
 
 /// Rows that a copy has given up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SetAside {
+pub struct SetAsideRows {
     /// The node of the copy.
     pub node: NodeId,
     /// Its shard.
@@ -33,8 +33,8 @@ pub struct SetAside {
 
 impl Router {
     /// From now on `writer` gets the rows that replicas on this node give up in a recovery. Without one they are dropped.
-    pub fn set_aside_with(&self, writer: Arc<dyn AsideWriter>) {
-        self.core.prepared.aside_writer.store(Some(Arc::new(writer)));
+    pub fn set_aside_with(&self, writer: Arc<dyn SetAsideWriter>) {
+        self.core.recovery.aside_writer.store(Some(Arc::new(writer)));
     }
 
     /// Has the replica of `group` on `node` set the rows of `keys` aside. `None`: it has no such rows.
@@ -44,50 +44,53 @@ impl Router {
         group: GroupId,
         keys: Vec<KeyRange>,
         deadline: Instant,
-    ) -> Result<Option<SetAside>, RecoveringError> {
-        let question = Question::SetAside { group, keys: keys.clone() }.encode();
-        let answer = rpc::call(&self.core, Topic::Recovery, node, question, deadline).await;
-        let failed = |reason| Err(RecoveringError::NotSetAside { node, group, reason });
-        let file = match answer.map(AsideOutcome::decode) {
-            Ok(Ok(AsideOutcome::Empty)) => return Ok(None),
-            Ok(Ok(AsideOutcome::Written(file))) => Some(file),
-            Ok(Ok(AsideOutcome::Damaged)) => None,
-            Ok(Ok(AsideOutcome::Failed(reason))) => return failed(reason),
-            Ok(Err(_)) | Err(RpcError::Unserved) => return Err(RecoveringError::OlderRelease(node)),
+    ) -> Result<Option<SetAsideRows>, ForcedRecoveryError> {
+        let request = RecoveryRequest::SetAside { group, keys: keys.clone() }.encode();
+        let answer = rpc::call(&self.core, Topic::Recovery, node, request, deadline).await;
+        let failed = |reason| Err(ForcedRecoveryError::NotSetAside { node, group, reason });
+        let file = match answer.map(SetAsideOutcome::decode) {
+            Ok(Ok(SetAsideOutcome::Empty)) => return Ok(None),
+            Ok(Ok(SetAsideOutcome::Written(file))) => Some(file),
+            Ok(Ok(SetAsideOutcome::Damaged)) => None,
+            Ok(Ok(SetAsideOutcome::Failed(reason))) => return failed(reason),
+            Ok(Err(_)) | Err(RpcError::Unserved) => {
+                return Err(ForcedRecoveryError::OlderRelease(node));
+            }
             Err(_) => return failed("it has not finished in time, and goes on".to_owned()),
         };
-        Ok(Some(SetAside { node, group, keys, file }))
+        Ok(Some(SetAsideRows { node, group, keys, file }))
     }
 }
 
-/// Answers [`Question::SetAside`] when the rows are durable.
-pub(super) fn serve_set_aside(core: &RouterCore,
+/// Answers [`RecoveryRequest::SetAside`] when the rows are durable.
+pub(super) fn serve_set_aside(
+    core: &RouterCore,
     group: GroupId,
     keys: Vec<KeyRange>,
     respond: impl FnOnce(Bytes) + Send + 'static,
 ) {
-    let Some(writer) = core.prepared.aside_writer.load_full() else {
-        return respond(AsideOutcome::Empty.encode());
+    let Some(writer) = core.recovery.aside_writer.load_full() else {
+        return respond(SetAsideOutcome::Empty.encode());
     };
     let (sender, pinned) = oneshot::channel();
     let tell = Box::new(move |rows| drop(sender.send(rows)));
     core.lanes.tell(vec![(group, Event::PinRows(keys, tell))]);
     core.spawn(async move {
         let outcome = async { writer.write(pinned.await?).await }.await;
-        let ended = |_| AsideOutcome::Failed("its replica has ended".to_owned());
+        let ended = |_| SetAsideOutcome::Failed("its replica has ended".to_owned());
         respond(outcome.unwrap_or_else(ended).encode());
     });
 }
 
 /// Stores rows durably outside of the shards.
-pub trait AsideWriter: Send + Sync {
+pub trait SetAsideWriter: Send + Sync {
     /// Begins to write `rows`, without blocking. The same rows may be passed again.
-    fn write(&self, rows: PinnedCopy) -> oneshot::Receiver<AsideOutcome>;
+    fn write(&self, rows: PinnedCopy) -> oneshot::Receiver<SetAsideOutcome>;
 }
 
 /// What has become of rows that were to be set aside.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AsideOutcome {
+pub enum SetAsideOutcome {
     /// There were none.
     Empty,
     /// They are in the file with this path.
@@ -98,13 +101,13 @@ pub enum AsideOutcome {
     Failed(String),
 }
 
-impl AsideOutcome {
+impl SetAsideOutcome {
     pub(super) fn encode(&self) -> Bytes {
         let (kind, text) = match self {
-            AsideOutcome::Empty => (1, ""),
-            AsideOutcome::Written(file) => (2, &file[..]),
-            AsideOutcome::Damaged => (3, ""),
-            AsideOutcome::Failed(reason) => (4, &reason[..]),
+            SetAsideOutcome::Empty => (1, ""),
+            SetAsideOutcome::Written(file) => (2, &file[..]),
+            SetAsideOutcome::Damaged => (3, ""),
+            SetAsideOutcome::Failed(reason) => (4, &reason[..]),
         };
         let mut buffer = BytesMut::new();
         let mut out = Writer::new(&mut buffer);
@@ -113,15 +116,15 @@ impl AsideOutcome {
         buffer.freeze()
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Result<AsideOutcome, DecodeError> {
+    pub(super) fn decode(bytes: Bytes) -> Result<SetAsideOutcome, DecodeError> {
         let mut input = Reader::new(bytes);
         let (kind, text) = (input.u8()?, String::from_utf8_lossy(&input.bytes()?).into_owned());
         input.finish()?;
         Ok(match kind {
-            1 => AsideOutcome::Empty,
-            2 => AsideOutcome::Written(text),
-            3 => AsideOutcome::Damaged,
-            4 => AsideOutcome::Failed(text),
+            1 => SetAsideOutcome::Empty,
+            2 => SetAsideOutcome::Written(text),
+            3 => SetAsideOutcome::Damaged,
+            4 => SetAsideOutcome::Failed(text),
             _ => return Err(DecodeError("unknown outcome of setting rows aside")),
         })
     }

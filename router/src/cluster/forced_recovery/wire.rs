@@ -3,34 +3,38 @@
 //! They are sent as RPCs of [`Topic::Recovery`](crate::cluster::rpc::Topic::Recovery). A release that does not know a
 //! request sends an empty response.
 
-use bytes::{Bytes, BytesMut};
 use crate::metadata::group_list::GroupList;
 use crate::metadata::node_list::NodeList;
 use crate::transport::RECOVERY_TAGS;
-use flotilla_shard::{DecodeError, Descriptor, Format, GroupId, KeyRange, NodeId, Reader, ReplicaNote, ShardReport, Writer};
+use bytes::{Bytes, BytesMut};
 use flotilla_shard::survivors::{GoOnAlone, Survivor};
+use flotilla_shard::{
+    DecodeError, Descriptor, Format, GroupId, KeyRange, NodeId, Reader, ReplicaNote, ShardReport,
+    Writer,
+};
 use std::collections::BTreeSet;
 
-const LOOK: u8 = 64;
+const INVENTORY: u8 = 64;
 const GO_ON: u8 = 65;
 const BEGIN: u8 = 66;
 const WITHDRAW: u8 = 67;
 // From format 20 on.
-const LOOK_WITH_HANDOVERS: u8 = 68;
+const INVENTORY_WITH_HANDOVERS: u8 = 68;
 const LEARN: u8 = 69;
 const SET_ASIDE: u8 = 70;
 const RESUME_HANDOVERS: u8 = 71;
 
-const _: () = assert!(LOOK == *RECOVERY_TAGS.start() && RESUME_HANDOVERS == *RECOVERY_TAGS.end());
+const _: () =
+    assert!(INVENTORY == *RECOVERY_TAGS.start() && RESUME_HANDOVERS == *RECOVERY_TAGS.end());
 
 /// Its group and its epoch.
 const DESCRIPTOR_BYTES_MIN: usize = 3 * 8;
 
 /// What a node is asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Question {
-    /// Which replicas do you have? The answer is a [`Look`].
-    Look {
+pub(super) enum RecoveryRequest {
+    /// Which replicas do you have? The answer is a [`NodeInventory`].
+    Inventory {
         /// The lost nodes.
         lost: BTreeSet<NodeId>,
         /// Do not listen to them for a while.
@@ -47,14 +51,14 @@ pub(super) enum Question {
     },
     /// Replicas are born on the asked node, or make room for that: their shards are to begin empty.
     Begin {
-        /// As for [`Question::GoOn`].
+        /// As for [`RecoveryRequest::GoOn`].
         token: u64,
         /// What a leader would say about them.
         notes: Vec<ReplicaNote>,
     },
     /// No node gets an order by this preparation: listen as before it.
     Withdraw {
-        /// As for [`Question::GoOn`].
+        /// As for [`RecoveryRequest::GoOn`].
         token: u64,
     },
     /// Shards are about to go on: this is known of them.
@@ -64,7 +68,7 @@ pub(super) enum Question {
         /// The keys whose rows the copies have.
         shards: Vec<Descriptor>,
     },
-    /// The replica is about to give up rows. The answer is an [`AsideOutcome`](super::AsideOutcome).
+    /// The replica is about to give up rows. The answer is an [`SetAsideOutcome`](super::SetAsideOutcome).
     SetAside {
         /// Its group.
         group: GroupId,
@@ -77,7 +81,7 @@ pub(super) enum Question {
 
 /// What a node has and knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Look {
+pub struct NodeInventory {
     /// Identifies the question in later ones; 0: it prepared nothing.
     pub(super) token: u64,
     /// The newest list of nodes that it knows.
@@ -99,19 +103,18 @@ pub struct Look {
     pub(super) next_group: Option<u64>,
 }
 
-
-impl Question {
+impl RecoveryRequest {
     pub(super) fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();
         let mut out = Writer::new(&mut buffer);
         match self {
-            Question::Look { lost, prepares, with_handovers } => {
-                out.u8(if *with_handovers { LOOK_WITH_HANDOVERS } else { LOOK });
+            RecoveryRequest::Inventory { lost, prepares, with_handovers } => {
+                out.u8(if *with_handovers { INVENTORY_WITH_HANDOVERS } else { INVENTORY });
                 out.bool(*prepares);
                 out.u32(lost.len() as u32);
                 lost.iter().for_each(|node| out.u64(node.0));
             }
-            Question::GoOn { token, orders } => {
+            RecoveryRequest::GoOn { token, orders } => {
                 out.u8(GO_ON);
                 out.u64(*token);
                 out.u32(orders.len() as u32);
@@ -120,67 +123,73 @@ impl Question {
                     order.encode(&mut out);
                 }
             }
-            Question::Begin { token, notes } => {
+            RecoveryRequest::Begin { token, notes } => {
                 out.u8(BEGIN);
                 out.u64(*token);
                 out.u32(notes.len() as u32);
                 notes.iter().for_each(|note| note.encode(&mut out));
             }
-            Question::Withdraw { token } => {
+            RecoveryRequest::Withdraw { token } => {
                 out.u8(WITHDRAW);
                 out.u64(*token);
             }
-            Question::Learn { groups, shards } => {
+            RecoveryRequest::Learn { groups, shards } => {
                 out.u8(LEARN);
                 groups.encode(&mut out);
                 out.list(shards, Descriptor::encode);
             }
-            Question::SetAside { group, keys } => {
+            RecoveryRequest::SetAside { group, keys } => {
                 out.u8(SET_ASIDE);
                 out.u64(group.0);
                 out.ranges(keys);
             }
-            Question::ResumeHandovers => out.u8(RESUME_HANDOVERS),
+            RecoveryRequest::ResumeHandovers => out.u8(RESUME_HANDOVERS),
         }
         buffer.freeze()
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Result<Question, DecodeError> {
+    pub(super) fn decode(bytes: Bytes) -> Result<RecoveryRequest, DecodeError> {
         let mut input = Reader::new(bytes);
-        let question = match input.u8()? {
-            kind @ (LOOK | LOOK_WITH_HANDOVERS) => {
-                let (prepares, with_handovers) = (input.bool()?, kind != LOOK);
+        let request = match input.u8()? {
+            kind @ (INVENTORY | INVENTORY_WITH_HANDOVERS) => {
+                let (prepares, with_handovers) = (input.bool()?, kind != INVENTORY);
                 let count = input.count(8)?;
                 let lost = (0..count).map(|_| Ok(NodeId(input.u64()?)));
-                Question::Look { lost: lost.collect::<Result<_, _>>()?, prepares, with_handovers }
+                RecoveryRequest::Inventory {
+                    lost: lost.collect::<Result<_, _>>()?,
+                    prepares,
+                    with_handovers,
+                }
             }
             GO_ON => {
                 let (token, count) = (input.u64()?, input.count(8 + 16 + 16 + 4 + 24)?);
                 let orders = (0..count)
                     .map(|_| Ok((GroupId(input.u64()?), GoOnAlone::decode(&mut input)?)))
                     .collect::<Result<_, _>>()?;
-                Question::GoOn { token, orders }
+                RecoveryRequest::GoOn { token, orders }
             }
             BEGIN => {
                 let (token, count) = (input.u64()?, input.count(8 + 8 + 1)?);
                 let notes = (0..count).map(|_| ReplicaNote::decode(&mut input));
-                Question::Begin { token, notes: notes.collect::<Result<_, _>>()? }
+                RecoveryRequest::Begin { token, notes: notes.collect::<Result<_, _>>()? }
             }
-            WITHDRAW => Question::Withdraw { token: input.u64()? },
-            LEARN => Question::Learn {
+            WITHDRAW => RecoveryRequest::Withdraw { token: input.u64()? },
+            LEARN => RecoveryRequest::Learn {
                 groups: GroupList::decode(&mut input)?,
                 shards: input.list(DESCRIPTOR_BYTES_MIN, Descriptor::decode)?,
             },
-            SET_ASIDE => Question::SetAside { group: GroupId(input.u64()?), keys: input.ranges()? },
-            RESUME_HANDOVERS => Question::ResumeHandovers,
+            SET_ASIDE => {
+                RecoveryRequest::SetAside { group: GroupId(input.u64()?), keys: input.ranges()? }
+            }
+            RESUME_HANDOVERS => RecoveryRequest::ResumeHandovers,
             _ => return Err(DecodeError("unknown question")),
         };
         input.finish()?;
-        Ok(question)
+        Ok(request)
     }
 }
 
-impl Look {
+impl NodeInventory {
     pub(super) fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();
         let mut out = Writer::new(&mut buffer);
@@ -205,7 +214,7 @@ impl Look {
         buffer.freeze()
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Result<Look, DecodeError> {
+    pub(super) fn decode(bytes: Bytes) -> Result<NodeInventory, DecodeError> {
         let mut input = Reader::new(bytes);
         let token = input.u64()?;
         let nodes = if input.bool()? { Some(NodeList::decode(&mut input)?) } else { None };
@@ -223,7 +232,7 @@ impl Look {
             survivor.before_giving = input.list(DESCRIPTOR_BYTES_MIN, Descriptor::decode)?.pop();
         }
         input.finish()?;
-        Ok(Look {
+        Ok(NodeInventory {
             token,
             nodes,
             stored,
@@ -258,23 +267,23 @@ mod tests {
         };
         let news = ReplicaNews::Birth { meta: "meta".into() };
         let birth = ReplicaNote { group: GroupId(1), replica: ReplicaId(7), news };
-        for question in [
-            Question::Look {
+        for request in [
+            RecoveryRequest::Inventory {
                 lost: [NodeId(1), NodeId(2)].into(),
                 prepares: true,
                 with_handovers: true,
             },
-            Question::Learn { groups: GroupList::default(), shards: Vec::new() },
-            Question::SetAside { group: GroupId(4), keys: vec![KeyRange::whole()] },
-            Question::GoOn { token: 7, orders: vec![(GroupId(4), order)] },
-            Question::Begin { token: 7, notes: vec![birth] },
-            Question::Withdraw { token: 7 },
+            RecoveryRequest::Learn { groups: GroupList::default(), shards: Vec::new() },
+            RecoveryRequest::SetAside { group: GroupId(4), keys: vec![KeyRange::whole()] },
+            RecoveryRequest::GoOn { token: 7, orders: vec![(GroupId(4), order)] },
+            RecoveryRequest::Begin { token: 7, notes: vec![birth] },
+            RecoveryRequest::Withdraw { token: 7 },
         ] {
-            let bytes = question.encode();
+            let bytes = request.encode();
             assert!(is_question(&bytes));
-            assert_eq!(Question::decode(bytes.clone()), Ok(question));
+            assert_eq!(RecoveryRequest::decode(bytes.clone()), Ok(request));
             for length in 0..bytes.len() {
-                assert!(Question::decode(bytes.slice(..length)).is_err(), "cut at {length}");
+                assert!(RecoveryRequest::decode(bytes.slice(..length)).is_err(), "cut at {length}");
             }
         }
     }

@@ -12,18 +12,21 @@
 //!   that were taken twice on the disk, and a large collection that is being copied would use up the reserve.
 //! * A handover takes half of the time at most: clients have the other half to themselves.
 
+use super::{group_ids, requests};
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::HandoverEnd;
 use crate::route::pending::Pending;
 use crate::transport::PeerMessage;
-use flotilla_shard::{Answer, Consistency, Descriptor, FORMAT_20, HandedPiece, Handover, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, Operation};
 use flotilla_shard::diagnosis::EventKind;
-use flotilla_shard::pages::{PageId, self};
-use std::ops::ControlFlow::{Break, Continue, self};
+use flotilla_shard::pages::{self, PageId};
+use flotilla_shard::{
+    Answer, Consistency, Descriptor, FORMAT_20, HandedPiece, Handover, HandoverAnswer,
+    HandoverOutcome, HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, Operation,
+};
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use super::{group_ids, requests};
 
 /// The rows of the first piece, before their size is known, and the most of any.
 const ROWS: [u32; 2] = [16, 8192];
@@ -44,7 +47,7 @@ const LOCKED_PAUSE: Duration = Duration::from_secs(2);
 /// The longest pause after a piece, however long it took.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-struct Taking {
+struct HandoverDriver {
     core: Arc<RouterCore>,
     handover: Handover,
     giver: Descriptor,
@@ -86,14 +89,16 @@ async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteE
     let taker = state.report.descriptor;
     match state.role {
         HandoverRole::Idle if taker.range.is_empty() => {
-            requests::step(&core, &taker, HandoverStep::Retire, requests::step_deadline(&core)).await.map(drop)
+            requests::step(&core, &taker, HandoverStep::Retire, requests::step_deadline(&core))
+                .await
+                .map(drop)
         }
         HandoverRole::Idle | HandoverRole::Giving(_) => Ok(()),
         HandoverRole::Ended => group_ids::end_group(&core, taker.group).await,
         HandoverRole::Taking(handover) => {
             let (core, giver, begun) =
                 (core.clone(), handover.giver.clone(), core.environment.now());
-            let mut taking = Taking {
+            let mut driver = HandoverDriver {
                 core,
                 handover: *handover,
                 giver,
@@ -103,7 +108,7 @@ async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteE
                 put_off_since: None,
                 next_page: None,
             };
-            taking.run().await
+            driver.run().await
         }
     }
 }
@@ -113,14 +118,13 @@ fn announce(core: &RouterCore, state: &HandoverState) {
     // Who reports a shard counts as its leader.
     if core.lanes.leader(state.report.descriptor.group) == Some(core.options.node) {
         for node in core.other_nodes() {
-            let _ = core
-                .transport
-                .send(node, vec![PeerMessage::Shards(vec![state.report.clone()])]);
+            let _ =
+                core.transport.send(node, vec![PeerMessage::Shards(vec![state.report.clone()])]);
         }
     }
 }
 
-impl Taking {
+impl HandoverDriver {
     /// Takes rounds for as long as this node leads the taker, also after errors: else it would never withdraw.
     async fn run(&mut self) -> Result<(), RouteError> {
         while self.core.lanes.leader(self.taker.group) == Some(self.core.options.node)
@@ -142,11 +146,11 @@ impl Taking {
     /// Takes a piece, if that is possible now. Returns the pause until the next round.
     async fn round(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
         let (core, begun) = (self.core.clone(), self.core.environment.now());
-        let taker = self.look_at_taker().await?;
+        let taker = self.refresh_taker().await?;
         if !taker.role.takes(&self.handover) {
             return Ok(Break(()));
         }
-        let Some(giver) = self.look_at_giver().await? else { return self.finish().await };
+        let Some(giver) = self.refresh_giver().await? else { return self.finish().await };
         if giver.role.gives_more_than(&self.handover) {
             return self.finish_at_border().await;
         }
@@ -158,7 +162,9 @@ impl Taking {
         if !has_begun && self.giver.epoch.version != self.handover.giver.epoch.version {
             return self.finish().await;
         }
-        if requests::is_superseded(&core, &self.giver) || requests::is_superseded(&core, &self.taker) {
+        if requests::is_superseded(&core, &self.giver)
+            || requests::is_superseded(&core, &self.taker)
+        {
             return Ok(Continue(BLOCKED_PAUSE));
         }
         if has_begun && self.must_stop() {
@@ -183,8 +189,10 @@ impl Taking {
         self.core.lanes.lacks_space() && self.core.cluster.risen() >= FORMAT_20
     }
 
-    async fn look_at_taker(&mut self) -> Result<HandoverState, RouteError> {
-        let state = requests::state_of(&self.core, &self.taker, requests::step_deadline(&self.core)).await?;
+    async fn refresh_taker(&mut self) -> Result<HandoverState, RouteError> {
+        let state =
+            requests::state_of(&self.core, &self.taker, requests::step_deadline(&self.core))
+                .await?;
         if self.taker != state.report.descriptor {
             self.taker = state.report.descriptor.clone();
             announce(&self.core, &state);
@@ -193,7 +201,7 @@ impl Taking {
     }
 
     /// `None`: its group has ended.
-    async fn look_at_giver(&mut self) -> Result<Option<HandoverState>, RouteError> {
+    async fn refresh_giver(&mut self) -> Result<Option<HandoverState>, RouteError> {
         let core = &self.core;
         if core.cluster.has_ended(self.giver.group) {
             return Ok(None);
@@ -203,7 +211,9 @@ impl Taking {
                 self.giver = state.report.descriptor.clone();
                 Ok(Some(state))
             }
-            Err(error) => group_ids::read_groups(&core, requests::step_deadline(&core)).await.and(Err(error)),
+            Err(error) => {
+                group_ids::read_groups(&core, requests::step_deadline(&core)).await.and(Err(error))
+            }
         }
     }
 
@@ -216,8 +226,13 @@ impl Taking {
     ) -> Result<ControlFlow<Duration, KeyRange>, RouteError> {
         let (core, now) = (self.core.clone(), self.core.environment.now());
         if !has_begun && now >= self.begun + WAITING_MAX {
-            requests::step(&core, &self.giver, HandoverStep::Withdraw(self.handover.clone()), requests::step_deadline(&core))
-                .await?;
+            requests::step(
+                &core,
+                &self.giver,
+                HandoverStep::Withdraw(self.handover.clone()),
+                requests::step_deadline(&core),
+            )
+            .await?;
             return Ok(Break(Duration::ZERO));
         }
         let members = &taker.report.members;
@@ -234,7 +249,9 @@ impl Taking {
             return Err(RouteError::Corrupt(words.to_owned()));
         };
         let step = HandoverStep::Give(self.handover.clone(), gone);
-        if requests::step(&core, &self.giver, step, requests::step_deadline(&core)).await? == HandoverOutcome::Done {
+        if requests::step(&core, &self.giver, step, requests::step_deadline(&core)).await?
+            == HandoverOutcome::Done
+        {
             self.put_off_since = None;
             return Ok(Continue(piece));
         }
@@ -249,7 +266,12 @@ impl Taking {
         let bytes_max = self.core.options.piece_bytes.into();
         let page = Operation::Page { range, rows_max, bytes_max, reverse, keys_only: true };
         // It need not be exact, and must not wait for locks.
-        let asked = Pending::to_shard(self.core.clone(), &self.giver, page, requests::step_deadline(&self.core));
+        let asked = Pending::to_shard(
+            self.core.clone(),
+            &self.giver,
+            page,
+            requests::step_deadline(&self.core),
+        );
         match asked.with_consistency(Consistency::Local).await? {
             Answer::Page { rest: left, .. } => Ok(left.unwrap_or_else(KeyRange::empty)),
             other => unreachable!("{other:?} is no page"),
@@ -278,10 +300,12 @@ impl Taking {
             self.rows = rows_of_next_piece(&piece, bytes_max);
             core.metrics.handed_bytes.inc_by(piece.payload_bytes() as u64);
             let step = HandoverStep::Take(self.handover.clone(), *piece);
-            if requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await? != HandoverOutcome::Done {
+            if requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await?
+                != HandoverOutcome::Done
+            {
                 return Ok(());
             }
-            self.look_at_taker().await?;
+            self.refresh_taker().await?;
         }
         Ok(())
     }
@@ -307,7 +331,9 @@ impl Taking {
             };
             core.metrics.handed_bytes.inc_by(piece.payload_bytes() as u64);
             let step = HandoverStep::Take(self.handover.clone(), *piece);
-            if requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await? != HandoverOutcome::Done {
+            if requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await?
+                != HandoverOutcome::Done
+            {
                 return Ok(false);
             }
             next = last.page + 1;
@@ -323,8 +349,13 @@ impl Taking {
     ) -> Result<ControlFlow<(), Duration>, RouteError> {
         let core = &self.core;
         if !self.handover.is_merge() {
-            requests::step(&core, &self.giver, HandoverStep::Finish(self.handover.clone()), requests::step_deadline(&core))
-                .await?;
+            requests::step(
+                &core,
+                &self.giver,
+                HandoverStep::Finish(self.handover.clone()),
+                requests::step_deadline(&core),
+            )
+            .await?;
         } else if giver.is_pinned {
             return Ok(Continue(BLOCKED_PAUSE));
         } else {
@@ -336,14 +367,16 @@ impl Taking {
     /// The taker has withdrawn: the giver deletes the rows that were taken, and serves all others.
     async fn finish_at_border(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
         let (core, step) = (self.core.clone(), HandoverStep::Finish(self.handover.clone()));
-        if requests::step(&core, &self.giver, step, requests::step_deadline(&core)).await? != HandoverOutcome::Done {
+        if requests::step(&core, &self.giver, step, requests::step_deadline(&core)).await?
+            != HandoverOutcome::Done
+        {
             // Its format is about to rise, or another round was faster.
             return Ok(Continue(BLOCKED_PAUSE));
         }
         let (giver, taker) = (self.giver.group.0, self.taker.group.0);
         tracing::warn!(giver, taker, "a split or merge ends early, because the disk has no room");
         // Requests for the keys that have returned wait for this.
-        self.look_at_giver().await?;
+        self.refresh_giver().await?;
         self.finish_as(false).await
     }
 
@@ -354,7 +387,13 @@ impl Taking {
 
     async fn finish_as(&mut self, is_whole: bool) -> Result<ControlFlow<(), Duration>, RouteError> {
         let core = &self.core;
-        requests::step(&core, &self.taker, HandoverStep::Finish(self.handover.clone()), requests::step_deadline(&core)).await?;
+        requests::step(
+            &core,
+            &self.taker,
+            HandoverStep::Finish(self.handover.clone()),
+            requests::step_deadline(&core),
+        )
+        .await?;
         let (end, words) = match (is_whole, self.handover.is_merge()) {
             (true, true) => (HandoverEnd::Merged, "two shards have merged"),
             (true, false) => (HandoverEnd::Split, "a shard has split"),
@@ -383,7 +422,7 @@ impl Taking {
         };
         core.diagnosis.iter().for_each(|it| it.events.record(event.0, Some(taker), &event.1));
         core.metrics.handover_ended(end);
-        self.look_at_taker().await.map(|_| Break(()))
+        self.refresh_taker().await.map(|_| Break(()))
     }
 }
 

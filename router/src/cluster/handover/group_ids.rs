@@ -2,10 +2,11 @@
 //!
 //! No node keeps that list on its disk, or is sent it. A node reads it when it knows of a group that has no keys in its map.
 
+use super::{replica_cleanup, requests};
 use crate::cluster::meta_row::{MetaRow, MetaRowError};
 use crate::core::RouterCore;
 use crate::error::RouteError;
-use crate::metadata::group_list::{GroupList, self};
+use crate::metadata::group_list::{self, GroupList};
 use crate::router::Router;
 use flotilla_shard::{FORMAT_WITH_SPLITS, GroupId, META_GROUP};
 use std::collections::BTreeSet;
@@ -13,13 +14,13 @@ use std::convert::Infallible;
 use std::ops::ControlFlow::Continue;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use super::{replica_cleanup, requests};
 
-const ROW: MetaRow<GroupList> = MetaRow::new(group_list::ROW, GroupList::to_bytes, GroupList::decode).internal();
+const ROW: MetaRow<GroupList> =
+    MetaRow::new(group_list::ROW, GroupList::to_bytes, GroupList::decode).internal();
 
 /// How often a node looks for groups that have ended: after a change of its map, and at least. An order to bear a replica
 /// may arrive long after the end of its group.
-const LOOK_INTERVALS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(30)];
+const CHECK_INTERVALS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(30)];
 
 /// Reserves `count` numbers, and returns the first.
 pub(super) async fn reserve_groups(
@@ -79,14 +80,16 @@ async fn change_groups(
 }
 
 /// Reads the list, and learns from it which groups have ended.
-pub(super) async fn read_groups(core: &Arc<RouterCore>, deadline: Instant) -> Result<(), RouteError> {
+pub(super) async fn read_groups(
+    core: &Arc<RouterCore>,
+    deadline: Instant,
+) -> Result<(), RouteError> {
     let router = Router { core: core.clone() };
     if let Some(row) = ROW.read(&router, deadline).await.map_err(route_error)? {
         learn_groups(&core, &row.value);
     }
     Ok(())
 }
-
 
 /// Forgets the groups that have ended, and ends their replicas here.
 fn learn_groups(core: &Arc<RouterCore>, list: &GroupList) {
@@ -101,7 +104,7 @@ pub(super) fn check_for_ended_groups(core: &Arc<RouterCore>, now: Instant) {
     }
     let (mut last, changed_at) = (core.handovers.checked_at.lock(), *core.map_changed_at.lock());
     let unchanged = now.saturating_duration_since(changed_at);
-    let interval = (unchanged / 2).clamp(LOOK_INTERVALS[0], LOOK_INTERVALS[1]);
+    let interval = (unchanged / 2).clamp(CHECK_INTERVALS[0], CHECK_INTERVALS[1]);
     if last.is_some_and(|at| now < at + interval) {
         return;
     }

@@ -18,24 +18,27 @@ pub(super) mod group_ids;
 mod replica_cleanup;
 pub(super) mod requests;
 
-use bytes::Bytes;
 use crate::error::RouteError;
 use crate::router::Router;
-use flotilla_shard::{Descriptor, Epoch, FORMAT_WITH_SPLITS, GroupId, Handover, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, NodeId, ReplicaDescriptor, ReplicaId};
+use bytes::Bytes;
 use flotilla_shard::effects::Event;
+use flotilla_shard::{
+    Descriptor, Epoch, FORMAT_WITH_SPLITS, GroupId, Handover, HandoverAnswer, HandoverOutcome,
+    HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, NodeId, ReplicaDescriptor,
+    ReplicaId,
+};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// How often a caller looks whether its handover has ended.
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a new group may take to answer before it is founded again.
 const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a split waits for nodes that may just be connecting.
 const CONNECTING_MAX: Duration = Duration::from_secs(3);
-
 
 /// The background tasks of handovers on this node, tracked so that at most one of each kind runs for a group.
 #[derive(Debug, Default)]
@@ -127,10 +130,12 @@ impl Router {
         let giver = self.idle_shard(group, deadline).await?;
         let key = match at {
             SplitAt::Key(key) => key,
-            SplitAt::Middle => match requests::query(&core, &giver, HandoverQuery::Middle, deadline).await? {
-                HandoverAnswer::Middle(Some(key)) => key,
-                _ => return Err(HandoverError::TooSmall(group)),
-            },
+            SplitAt::Middle => {
+                match requests::query(&core, &giver, HandoverQuery::Middle, deadline).await? {
+                    HandoverAnswer::Middle(Some(key)) => key,
+                    _ => return Err(HandoverError::TooSmall(group)),
+                }
+            }
         };
         if key == giver.range.start || !giver.range.encloses(&key) {
             return Err(HandoverError::Outside(group));
@@ -138,7 +143,12 @@ impl Router {
         self.await_nodes(&giver, deadline).await?;
         let node = core.options.node;
         let child = Descriptor {
-            group: group_ids::reserve_groups(&core, 1, requests::step_deadline(&core).min(deadline)).await?,
+            group: group_ids::reserve_groups(
+                &core,
+                1,
+                requests::step_deadline(&core).min(deadline),
+            )
+            .await?,
             range: KeyRange::empty(),
             epoch: Epoch::FIRST,
             replicas: vec![ReplicaDescriptor { node, replica: ReplicaId(node.0) }],
@@ -149,10 +159,11 @@ impl Router {
             core.lanes.found(child.clone());
             core.lanes.tell(vec![(child.group, Event::RaiseFormat(core.cluster.risen()))]);
             let until = deadline.min(core.environment.now() + FOUNDING_INTERVAL);
-            match requests::step(&core, &child, HandoverStep::Expect(handover.clone()), until).await {
+            match requests::step(&core, &child, HandoverStep::Expect(handover.clone()), until).await
+            {
                 Ok(HandoverOutcome::Done) => break,
                 Ok(_) => return Err(HandoverError::Withdrawn(group)),
-                Err(_) => self.look_again(group, deadline).await?,
+                Err(_) => self.await_next_poll(group, deadline).await?,
             }
         }
         self.await_handover(&handover, child, deadline).await.map(|()| handover.taker)
@@ -192,8 +203,11 @@ impl Router {
             return Err(HandoverError::Apart(giver, taker));
         }
         // The giver's number is about to vanish from all maps.
-        group_ids::reserve_groups(&self.core, 0, requests::step_deadline(&self.core).min(deadline)).await?;
-        match requests::step(&self.core, &to, HandoverStep::Expect(handover.clone()), deadline).await {
+        group_ids::reserve_groups(&self.core, 0, requests::step_deadline(&self.core).min(deadline))
+            .await?;
+        match requests::step(&self.core, &to, HandoverStep::Expect(handover.clone()), deadline)
+            .await
+        {
             Ok(HandoverOutcome::Done) => self.await_handover(&handover, to, deadline).await,
             Ok(_) => Err(HandoverError::Busy(taker)),
             Err(_) => Err(HandoverError::Unfinished(giver)),
@@ -212,7 +226,7 @@ impl Router {
     ) -> Result<HandoverState, HandoverError> {
         let core = &self.core;
         while core.cluster.risen() < FORMAT_WITH_SPLITS {
-            if !core.cluster.is_rising() || self.look_again(group, deadline).await.is_err() {
+            if !core.cluster.is_rising() || self.await_next_poll(group, deadline).await.is_err() {
                 return Err(HandoverError::OlderFormat);
             }
         }
@@ -220,17 +234,14 @@ impl Router {
         Ok(requests::state_of(&core, &known, deadline).await?)
     }
 
-
-
-
-
     /// The present descriptor of a shard that has keys and can take part in a handover.
     async fn idle_shard(
         &self,
         group: GroupId,
         deadline: Instant,
     ) -> Result<Descriptor, HandoverError> {
-        let state = self.shard_state(group, requests::step_deadline(&self.core).min(deadline)).await?;
+        let state =
+            self.shard_state(group, requests::step_deadline(&self.core).min(deadline)).await?;
         match state.role {
             HandoverRole::Giving(_) | HandoverRole::Taking(_) => Err(HandoverError::Busy(group)),
             _ if state.report.descriptor.range.is_empty() => Err(HandoverError::NoShard(group)),
@@ -254,7 +265,7 @@ impl Router {
         let until = deadline.min(core.environment.now() + CONNECTING_MAX);
         let is_connected = |node: &&NodeId| core.transport.is_connected(**node);
         while 1 + core.other_nodes().iter().filter(is_connected).count() < copies {
-            let paused = self.look_again(giver.group, until).await;
+            let paused = self.await_next_poll(giver.group, until).await;
             paused.map_err(|_| HandoverError::TooFewNodes { group: giver.group, copies })?;
         }
         Ok(())
@@ -270,7 +281,10 @@ impl Router {
         let (mut has_begun, mut is_whole) = (false, false);
         // A new shard that gets no keys ends.
         while !core.cluster.has_ended(taker.group) {
-            if let Ok(state) = requests::state_of(&core, &taker, requests::step_deadline(&core).min(deadline)).await {
+            if let Ok(state) =
+                requests::state_of(&core, &taker, requests::step_deadline(&core).min(deadline))
+                    .await
+            {
                 taker = state.report.descriptor;
                 has_begun |= taker.range.clip(&handover.range).is_some();
                 is_whole |= taker.range.covers(&handover.range);
@@ -282,7 +296,7 @@ impl Router {
                     break;
                 }
             }
-            self.look_again(giver, deadline).await?;
+            self.await_next_poll(giver, deadline).await?;
         }
         if !has_begun {
             return Err(HandoverError::Withdrawn(giver));
@@ -293,14 +307,20 @@ impl Router {
         // So that the caller finds its node knowing the result.
         match handover.is_merge() {
             true => drop(group_ids::read_groups(&core, requests::step_deadline(&core)).await),
-            false => drop(requests::state_of(&core, &handover.giver, requests::step_deadline(&core)).await),
+            false => drop(
+                requests::state_of(&core, &handover.giver, requests::step_deadline(&core)).await,
+            ),
         }
         Ok(())
     }
 
-    async fn look_again(&self, giver: GroupId, deadline: Instant) -> Result<(), HandoverError> {
-        let is_in_time =
-            self.core.environment.now() < deadline && requests::pause(&self.core, LOOK_INTERVAL).await.is_ok();
+    async fn await_next_poll(
+        &self,
+        giver: GroupId,
+        deadline: Instant,
+    ) -> Result<(), HandoverError> {
+        let is_in_time = self.core.environment.now() < deadline
+            && requests::pause(&self.core, POLL_INTERVAL).await.is_ok();
         if is_in_time { Ok(()) } else { Err(HandoverError::Unfinished(giver)) }
     }
 }

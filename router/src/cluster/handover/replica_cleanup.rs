@@ -6,14 +6,14 @@
 //!
 //! What is absent: the list of ended groups (`group_ids`), and reviving one (`forced_recovery`).
 
+use super::requests;
 use crate::core::RouterCore;
 use crate::route::pending::Pending;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_shard::{GroupId, KeyRange, Operation};
 use flotilla_shard::effects::Event;
+use flotilla_shard::{GroupId, KeyRange, Operation};
 use futures_util::future::try_join_all;
 use std::sync::Arc;
-use super::requests;
 use tokio::sync::oneshot;
 
 /// Ends the replicas of ended groups whose rows are not needed any more. The next look tries the others again.
@@ -60,8 +60,7 @@ async fn is_replaced(core: &Arc<RouterCore>, group: GroupId) -> bool {
     parts.iter().flat_map(|part| map.split(part)).all(|part| {
         map.lookup(&part.start).map(|piece| &piece.descriptor).is_some_and(|owner| {
             let own = present.iter().find(|own| own.group == owner.group);
-            owner.group != group
-                && own.is_none_or(|own| own.epoch.version >= owner.epoch.version)
+            owner.group != group && own.is_none_or(|own| own.epoch.version >= owner.epoch.version)
         })
     })
 }

@@ -3,7 +3,10 @@
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::route::pending::Pending;
-use flotilla_shard::{Answer, Descriptor, GroupId, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverState, HandoverStep, META_GROUP, Operation, Write, WriteOutcome};
+use flotilla_shard::{
+    Answer, Descriptor, GroupId, HandoverAnswer, HandoverOutcome, HandoverQuery, HandoverState,
+    HandoverStep, META_GROUP, Operation, Write, WriteOutcome,
+};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -40,8 +43,7 @@ pub(super) fn descriptor_of(core: &RouterCore, group: GroupId) -> Option<Descrip
 /// of a handover would raise its version above that of the newer one.
 pub(super) fn is_superseded(core: &RouterCore, shard: &Descriptor) -> bool {
     let map = core.map.load();
-    let mut owners =
-        map.split(&shard.range).into_iter().filter_map(|part| map.lookup(&part.start));
+    let mut owners = map.split(&shard.range).into_iter().filter_map(|part| map.lookup(&part.start));
     owners.any(|piece| piece.descriptor.group != shard.group)
 }
 
@@ -63,8 +65,7 @@ pub(crate) async fn state_of(
     shard: &Descriptor,
     deadline: Instant,
 ) -> Result<HandoverState, RouteError> {
-    let HandoverAnswer::State(state) =
-        query(&core, shard, HandoverQuery::State, deadline).await?
+    let HandoverAnswer::State(state) = query(&core, shard, HandoverQuery::State, deadline).await?
     else {
         unreachable!("the router has checked the type")
     };
@@ -82,8 +83,6 @@ pub(crate) async fn step(
     let write = Operation::Write(Write::Handover(Box::new(step)));
     match Pending::to_shard(core.clone(), shard, write, deadline).await? {
         Answer::Written(WriteOutcome::Handover(outcome)) => Ok(outcome),
-        other => {
-            Err(RouteError::Storage(format!("shard {} has answered {other:?}", shard.group)))
-        }
+        other => Err(RouteError::Storage(format!("shard {} has answered {other:?}", shard.group))),
     }
 }

@@ -32,7 +32,7 @@ const ADDRESS_BYTES_MAX: usize = 253 + 1 + 5;
 
 /// What decides whether a change is allowed, besides the list itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Facts {
+pub struct ChangeContext {
     /// The number of replicas on each node, learners included. Nodes without any may be absent.
     pub replicas_on: BTreeMap<NodeId, usize>,
     /// The nodes with a replica of the meta group, which `replicas_on` counts too.
@@ -49,15 +49,18 @@ pub struct Facts {
     pub accepts_loss: bool,
 }
 
-impl Facts {
+impl ChangeContext {
     /// The facts that follow from the newest reports of all shards.
     pub fn of(
         nodes: &NodeList,
         shards: &BTreeMap<GroupId, ShardReport>,
         reachable: BTreeSet<NodeId>,
-    ) -> Facts {
-        let mut facts =
-            Facts { reachable, is_complete: covers_all_keys(shards), ..Facts::default() };
+    ) -> ChangeContext {
+        let mut facts = ChangeContext {
+            reachable,
+            is_complete: covers_all_keys(shards),
+            ..ChangeContext::default()
+        };
         for (group, report) in shards {
             let members = &report.members;
             let all: BTreeSet<NodeId> = members.all().iter().map(|member| member.node).collect();
@@ -188,7 +191,7 @@ impl NodeList {
         &self,
         incarnation: u64,
         address: &str,
-        facts: &Facts,
+        facts: &ChangeContext,
     ) -> Result<(NodeList, NodeId), ChangeRefused> {
         let vacated = match self.occupant(incarnation, address) {
             Some(occupant) => self.replace(occupant, facts)?,
@@ -217,7 +220,11 @@ impl NodeList {
     /// # Errors
     ///
     /// [`ChangeRefused`] if the other nodes are too few for the copies of each shard.
-    pub fn drain(&self, node: NodeId, facts: &Facts) -> Result<Option<NodeList>, ChangeRefused> {
+    pub fn drain(
+        &self,
+        node: NodeId,
+        facts: &ChangeContext,
+    ) -> Result<Option<NodeList>, ChangeRefused> {
         let listed = self.admitted(node)?;
         if listed.state == MemberState::Draining {
             return Ok(None);
@@ -253,7 +260,11 @@ impl NodeList {
     ///
     /// [`ChangeRefused`] if the node responds, or if shards have no majority without it and the operator
     /// has not accepted their loss.
-    pub fn replace(&self, node: NodeId, facts: &Facts) -> Result<Option<NodeList>, ChangeRefused> {
+    pub fn replace(
+        &self,
+        node: NodeId,
+        facts: &ChangeContext,
+    ) -> Result<Option<NodeList>, ChangeRefused> {
         let listed = self.listed(node)?;
         match listed.state {
             MemberState::Lost => return Ok(None),
@@ -282,7 +293,11 @@ impl NodeList {
     /// # Errors
     ///
     /// [`ChangeRefused`] if the node is in use, or still holds replicas.
-    pub fn remove(&self, node: NodeId, facts: &Facts) -> Result<Option<NodeList>, ChangeRefused> {
+    pub fn remove(
+        &self,
+        node: NodeId,
+        facts: &ChangeContext,
+    ) -> Result<Option<NodeList>, ChangeRefused> {
         let listed = self.listed(node)?;
         // Operators compare this number with the node list, which counts shards.
         let replicas = facts.replicas(node) - usize::from(facts.meta_on.contains(&node));
@@ -311,7 +326,7 @@ impl NodeList {
     pub fn give_up(
         &self,
         lost: &BTreeSet<NodeId>,
-        facts: &Facts,
+        facts: &ChangeContext,
         known: &NodeList,
     ) -> Result<Option<NodeList>, ChangeRefused> {
         let newest = if known.version > self.version { known } else { self };

@@ -21,17 +21,18 @@ fn lost_nodes_are_given_up_whatever_list_they_return_with() {
     let (old, known) = (list(4, &[MemberState::Member; 4]), list(5, &[MemberState::Member; 5]));
     let known = NodeList { version: 9, ..known };
     let lost = BTreeSet::from([NodeId(2), NodeId(3)]);
-    let next = old.give_up(&lost, &Facts::default(), &known).unwrap().unwrap();
+    let next = old.give_up(&lost, &ChangeContext::default(), &known).unwrap().unwrap();
     assert!(next.has_recovered() && !known.has_recovered());
     let states: Vec<_> = next.nodes.values().map(|node| node.state).collect();
     use MemberState::{Lost, Member};
     let expected = [Member, Lost, Lost, Member, Member, MemberState::Removed];
     assert_eq!(states, expected, "the newest known list counts");
     assert_eq!(next.admit(7, "host:1").unwrap().1, NodeId(106));
-    assert_eq!(next.give_up(&lost, &Facts::default(), &next), Ok(None));
-    let again = next.give_up(&[NodeId(4)].into(), &Facts::default(), &next).unwrap().unwrap();
+    assert_eq!(next.give_up(&lost, &ChangeContext::default(), &next), Ok(None));
+    let again =
+        next.give_up(&[NodeId(4)].into(), &ChangeContext::default(), &next).unwrap().unwrap();
     assert!(again.version > next.version + 1000 && again.nodes[&NodeId(2)].state == Lost);
-    let facts = Facts { reachable: lost.clone(), ..Facts::default() };
+    let facts = ChangeContext { reachable: lost.clone(), ..ChangeContext::default() };
     let responds = Err(ChangeRefused::Responds { node: NodeId(2) });
     assert_eq!(old.give_up(&lost, &facts, &known), responds);
 }
@@ -50,9 +51,9 @@ fn report(group: u64, start: &str, end: Option<&str>, nodes: &[u64]) -> (GroupId
 }
 
 /// The facts of a cluster whose nodes all respond but `down`.
-fn facts(list: &NodeList, shards: &[(GroupId, ShardReport)], down: &[u64]) -> Facts {
+fn facts(list: &NodeList, shards: &[(GroupId, ShardReport)], down: &[u64]) -> ChangeContext {
     let reachable = list.nodes.keys().copied().filter(|node| !down.contains(&node.0));
-    Facts::of(list, &shards.iter().cloned().collect(), reachable.collect())
+    ChangeContext::of(list, &shards.iter().cloned().collect(), reachable.collect())
 }
 
 fn state_of(list: Option<NodeList>, node: u64) -> MemberState {
@@ -151,7 +152,7 @@ fn a_drained_node_that_stays_gets_its_share_again() {
     let list = list(3, &[Member, Draining, Joining, Removed]);
     assert_eq!(state_of(list.undrain(NodeId(2)).expect("allowed"), 2), Joining);
     assert_eq!(list.undrain(NodeId(1)), Ok(None));
-    assert_eq!(list.drain(NodeId(2), &Facts::default()), Ok(None));
+    assert_eq!(list.drain(NodeId(2), &ChangeContext::default()), Ok(None));
     assert!(list.undrain(NodeId(4)).is_err());
     assert_eq!(state_of(list.settled(NodeId(3)).expect("allowed"), 3), Member);
     assert_eq!(list.settled(NodeId(2)), Ok(None));
@@ -165,8 +166,8 @@ fn only_a_silent_node_is_given_up_and_only_if_the_shards_survive_it() {
     assert_eq!(state_of(replaced.expect("allowed"), 3), Lost);
     let responds = list.replace(NodeId(3), &facts(&list, &all, &[])).expect_err("responds");
     assert!(responds.to_string().contains("flotilla node drain 3"));
-    assert_eq!(list.replace(NodeId(4), &Facts::default()), Ok(None));
-    assert!(list.replace(NodeId(5), &Facts::default()).is_err());
+    assert_eq!(list.replace(NodeId(4), &ChangeContext::default()), Ok(None));
+    assert!(list.replace(NodeId(5), &ChangeContext::default()).is_err());
 
     // Shard 1 has lost node 4, so it needs both others; shard 2 has a single copy.
     let few = [
@@ -179,7 +180,7 @@ fn only_a_silent_node_is_given_up_and_only_if_the_shards_survive_it() {
     assert_eq!(without(3), majority(3, 2));
     assert_eq!(without(1), majority(1, 1));
     assert_eq!(state_of(without(2).expect("allowed"), 2), Lost);
-    let facts_few = Facts { accepts_loss: true, ..facts(&list, &few, &[3]) };
+    let facts_few = ChangeContext { accepts_loss: true, ..facts(&list, &few, &[3]) };
     assert_eq!(state_of(list.replace(NodeId(3), &facts_few).expect("accepted"), 3), Lost);
 }
 
@@ -280,7 +281,8 @@ fn a_node_is_not_replaced_while_its_shards_have_no_majority_among_those_that_res
 fn a_node_takes_the_place_of_another_only_if_that_could_be_replaced() {
     let old = list(3, &[MemberState::Member; 3]);
     let shards = BTreeMap::from([report(0, "", None, &[1, 2, 3]), report(1, "", None, &[1, 2, 3])]);
-    let facts = |up: &[u64]| Facts::of(&old, &shards, up.iter().copied().map(NodeId).collect());
+    let facts =
+        |up: &[u64]| ChangeContext::of(&old, &shards, up.iter().copied().map(NodeId).collect());
     let refusal = |up: &[u64]| old.admit_in_place(7, "host3:7", &facts(up)).unwrap_err();
     assert_eq!(refusal(&[1, 2, 3]), ChangeRefused::Responds { node: NodeId(3) });
     assert_eq!(refusal(&[1]), ChangeRefused::MajorityLost { node: NodeId(3), shards: 2 });

@@ -7,7 +7,7 @@
 //!
 //! What is absent: clocks, and replacing (the repairs of the plan).
 
-use crate::metadata::load_stats::NodeFigures;
+use crate::metadata::load_stats::NodeStats;
 use flotilla_shard::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ impl Absences {
         limit: Duration,
         others: &[NodeId],
         away: &[NodeId],
-        figures: &BTreeMap<NodeId, NodeFigures>,
+        figures: &BTreeMap<NodeId, NodeStats>,
     ) -> &BTreeSet<NodeId> {
         let reached = || others.iter().filter(|node| !away.contains(node));
         let is_missed = |node: &&NodeId| {
@@ -71,7 +71,7 @@ mod tests {
         fn run(&mut self, minutes: u32, away: &[u64], also_away: &[u64]) -> Vec<u64> {
             let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
             let (others, away) = (nodes(&[2, 3, 4, 5, 6]), nodes(away));
-            let of_other = NodeFigures { away: nodes(also_away), ..NodeFigures::default() };
+            let of_other = NodeStats { away: nodes(also_away), ..NodeStats::default() };
             let figures = others.iter().map(|node| (*node, of_other.clone())).collect();
             for _ in 0..minutes {
                 self.now += Duration::from_secs(60);

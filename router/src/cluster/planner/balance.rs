@@ -8,20 +8,20 @@
 //! * A shard gets one step at most.
 //! * While placement is paused the plan has repairs only, and no node counts as dead.
 
-use bytes::Bytes;
-use crate::cluster::planner::policy::Policy;
-use crate::metadata::load_stats::{Figures, ShardFigures};
-use crate::metadata::node_list::{MemberState, NodeList};
-use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
-use std::collections::{BTreeMap, BTreeSet};
-use super::{PlanView, Planner, Zones, leaders, ranges};
 use super::replicas::Spread;
 use super::step::{Action, Hold, Reason, Step};
+use super::{PlanView, Planner, Zones, leaders, ranges};
+use crate::cluster::planner::policy::Policy;
+use crate::metadata::load_stats::{LoadStats, ShardStats};
+use crate::metadata::node_list::{MemberState, NodeList};
+use bytes::Bytes;
+use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Most shards that are repaired at the same time, unless there are more nodes.
 const REPAIRS_MAX: usize = 16;
 
-impl<'v> Outlook<'v> {
+impl<'v> PlannerInput<'v> {
     /// What should happen now, the most urgent first. Send each step to the leader of its shard, and plan again every
     /// few seconds.
     pub fn steps(&self) -> Vec<Step> {
@@ -40,11 +40,11 @@ impl<'v> Outlook<'v> {
         if !is_automatic {
             return steps;
         }
-        let mut steady: Vec<Steady<'v>> =
+        let mut steady: Vec<StableShard<'v>> =
             self.view.shards.values().filter_map(|report| self.steady(&planner, report)).collect();
         let mut spread = Spread::new(self, &planner, &steps);
         steps.extend(moving.into_iter().map(|report| spread.finish(report)));
-        let mut add = |steady: &mut Vec<Steady<'v>>, new: Vec<Step>| {
+        let mut add = |steady: &mut Vec<StableShard<'v>>, new: Vec<Step>| {
             let taken = new.iter().flat_map(|step| step.taker().into_iter().chain([step.group]));
             let taken: BTreeSet<GroupId> = taken.collect();
             steady.retain(|shard| !taken.contains(&shard.report.descriptor.group));
@@ -116,14 +116,14 @@ impl<'v> Outlook<'v> {
         list
     }
 
-    fn steady(&self, planner: &Planner<'_>, report: &'v ShardReport) -> Option<Steady<'v>> {
+    fn steady(&self, planner: &Planner<'_>, report: &'v ShardReport) -> Option<StableShard<'v>> {
         let descriptor = &report.descriptor;
         let figures = self.figures.shards.get(&descriptor.group)?;
         let leader = *self.leaders.get(&descriptor.group)?;
         let is_steady = figures.version == descriptor.epoch.version
             && !descriptor.range.is_empty()
             && planner.is_at_rest(report);
-        is_steady.then_some(Steady { report, figures, leader })
+        is_steady.then_some(StableShard { report, figures, leader })
     }
 
     /// A repair with its reason.
@@ -154,15 +154,15 @@ impl<'v> Outlook<'v> {
     }
 }
 
-/// The cluster at one moment. [`Outlook::steps`] makes the plan.
+/// The cluster at one moment. [`PlannerInput::steps`] makes the plan.
 #[derive(Clone, Copy, Debug)]
-pub struct Outlook<'v> {
+pub struct PlannerInput<'v> {
     /// Nodes and shards.
     pub view: PlanView<'v>,
     /// The leaders of the shards, as far as known.
     pub leaders: &'v BTreeMap<GroupId, NodeId>,
     /// Sizes, load and zones.
-    pub figures: &'v Figures,
+    pub figures: &'v LoadStats,
     /// The nodes that have been away for too long.
     pub dead: &'v BTreeSet<NodeId>,
     /// The borders between the shards of the bootstrap, in ascending order. No merge removes them.
@@ -175,8 +175,8 @@ pub struct Outlook<'v> {
 
 /// A shard that needs no repair, whose nodes all respond, and whose figures are those of its present range.
 #[derive(Clone, Copy)]
-pub(super) struct Steady<'v> {
+pub(super) struct StableShard<'v> {
     pub(super) report: &'v ShardReport,
-    pub(super) figures: &'v ShardFigures,
+    pub(super) figures: &'v ShardStats,
     pub(super) leader: NodeId,
 }

@@ -6,9 +6,9 @@
 //! What is absent: shards that are not busy. Nodes return those to their preferred leaders without a plan.
 
 use super::Planner;
-use super::balance::{Outlook, Steady};
+use super::balance::{PlannerInput, StableShard};
 use super::step::{Action, Reason, Step};
-use crate::metadata::order::{Duty, Order};
+use crate::metadata::order::{Order, OrderKind};
 use flotilla_shard::NodeId;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,9 +18,9 @@ const MARGIN_PART: u64 = 10;
 
 /// At most one transfer from each node.
 pub(super) fn plan(
-    outlook: &Outlook<'_>,
+    outlook: &PlannerInput<'_>,
     planner: &Planner<'_>,
-    steady: &[Steady<'_>],
+    steady: &[StableShard<'_>],
 ) -> Vec<Step> {
     let mut loads: BTreeMap<NodeId, u64> = planner.ready.iter().map(|node| (*node, 0)).collect();
     let busy = outlook.figures.shards.values().filter(|figures| figures.is_busy);
@@ -30,7 +30,7 @@ pub(super) fn plan(
             *load += figures.load;
         }
     }
-    let mut led: BTreeMap<NodeId, Vec<&Steady<'_>>> = BTreeMap::new();
+    let mut led: BTreeMap<NodeId, Vec<&StableShard<'_>>> = BTreeMap::new();
     for shard in steady.iter().filter(|it| it.figures.is_busy && !it.figures.declined.transfer) {
         if loads.contains_key(&shard.leader) {
             led.entry(shard.leader).or_default().push(shard);
@@ -53,7 +53,7 @@ pub(super) fn plan(
         });
         let Some((_, shard, to)) = gains.max_by_key(|(gain, ..)| *gain) else { continue };
         let (group, version) = (shard.figures.group, shard.figures.version);
-        let action = Action::Order(from, Order { group, version, duty: Duty::Transfer(to) });
+        let action = Action::Order(from, Order { group, version, duty: OrderKind::Transfer(to) });
         steps.push(Step { group, action, reason: Reason::Leads(loads[&from], loads[&to]) });
         loads.entry(from).and_modify(|load| *load -= shard.figures.load);
         loads.entry(to).and_modify(|load| *load += shard.figures.load);

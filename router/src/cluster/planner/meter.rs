@@ -5,8 +5,8 @@
 //!
 //! What is absent: clocks, and sending the figures.
 
-use crate::metadata::load_stats::{Declined, ShardFigures};
 use super::policy::Policy;
+use crate::metadata::load_stats::{DeclinedOrders, ShardStats};
 use flotilla_shard::{GroupId, ShardReading};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,18 +24,18 @@ const STOPS_MAX: u32 = 5;
 #[derive(Debug)]
 pub struct Meter {
     policy: Policy,
-    shards: BTreeMap<GroupId, Measured>,
+    shards: BTreeMap<GroupId, ShardMeter>,
 }
 
 #[derive(Debug)]
-struct Measured {
+struct ShardMeter {
     /// The beginning of the period, and the counters then.
     since: Instant,
     start: ShardReading,
     /// `None` until the first period has ended.
-    figures: Option<ShardFigures>,
+    figures: Option<ShardStats>,
     small_since: Option<Instant>,
-    declined: Declined,
+    declined: DeclinedOrders,
     declined_until: Instant,
     /// Handovers that have stopped halfway since one was complete, and the end of the pause after the last.
     stops: Option<(u32, Instant)>,
@@ -55,12 +55,12 @@ impl Meter {
         &mut self,
         now: Instant,
         readings: &[ShardReading],
-        inherited: impl Fn(GroupId) -> Option<ShardFigures>,
-    ) -> Vec<ShardFigures> {
+        inherited: impl Fn(GroupId) -> Option<ShardStats>,
+    ) -> Vec<ShardStats> {
         self.shards.retain(|group, _| readings.binary_search_by_key(group, |it| it.group).is_ok());
         let mut changed = Vec::new();
         for reading in readings {
-            let shard = self.shards.entry(reading.group).or_insert(Measured::new(now, *reading));
+            let shard = self.shards.entry(reading.group).or_insert(ShardMeter::new(now, *reading));
             if shard.start.version != reading.version || reading.is_handing_over {
                 (shard.since, shard.start) = (now, *reading);
             }
@@ -70,14 +70,15 @@ impl Meter {
                 shard.end_period(now, *reading, earlier, &self.policy);
             }
             if now >= shard.declined_until {
-                shard.declined = Declined::default();
+                shard.declined = DeclinedOrders::default();
             }
             shard.declined.handover |= shard.stops.is_some_and(|(_, until)| now < until);
             // Its key may have been deleted, or the shard split by hand.
             shard
                 .single_key
                 .take_if(|_| reading.bytes <= self.policy.split_bytes || reading.is_handing_over);
-            let declined = if reading.is_handing_over { Declined::ALL } else { shard.reported() };
+            let declined =
+                if reading.is_handing_over { DeclinedOrders::ALL } else { shard.reported() };
             shard.figures.iter_mut().for_each(|figures| figures.declined = declined);
             changed.extend(shard.figures.filter(|figures| before != Some(*figures)));
         }
@@ -85,19 +86,24 @@ impl Meter {
     }
 
     /// The latest figures of all shards that are led here.
-    pub fn all(&self) -> Vec<ShardFigures> {
+    pub fn all(&self) -> Vec<ShardStats> {
         self.shards.values().filter_map(|shard| shard.figures).collect()
     }
 
     /// The orders that `group` declines now; `None` if it is not led here.
-    pub fn declined(&self, group: GroupId) -> Option<Declined> {
-        self.shards.get(&group).map(Measured::reported)
+    pub fn declined(&self, group: GroupId) -> Option<DeclinedOrders> {
+        self.shards.get(&group).map(ShardMeter::reported)
     }
 
     /// An order has failed: `mark` sets its kind among those that `group` declines.
-    pub fn decline(&mut self, now: Instant, group: GroupId, mark: impl FnOnce(&mut Declined)) {
+    pub fn decline(
+        &mut self,
+        now: Instant,
+        group: GroupId,
+        mark: impl FnOnce(&mut DeclinedOrders),
+    ) {
         if let Some(shard) = self.shards.get_mut(&group) {
-            if shard.declined == Declined::default() || now >= shard.declined_until {
+            if shard.declined == DeclinedOrders::default() || now >= shard.declined_until {
                 shard.declined_until = now + self.policy.period * DECLINED_PERIODS;
             }
             mark(&mut shard.declined);
@@ -113,7 +119,7 @@ impl Meter {
 
     /// The shards that had a single key a while ago, and may have got others since.
     pub fn to_recount(&self, now: Instant) -> impl Iterator<Item = GroupId> {
-        let is_due = move |shard: &Measured| shard.single_key.is_some_and(|at| now >= at);
+        let is_due = move |shard: &ShardMeter| shard.single_key.is_some_and(|at| now >= at);
         self.shards.iter().filter(move |(_, shard)| is_due(shard)).map(|(group, _)| *group)
     }
 
@@ -135,10 +141,10 @@ impl Meter {
     }
 }
 
-impl Measured {
-    fn new(now: Instant, start: ShardReading) -> Measured {
-        let declined = Declined::default();
-        Measured {
+impl ShardMeter {
+    fn new(now: Instant, start: ShardReading) -> ShardMeter {
+        let declined = DeclinedOrders::default();
+        ShardMeter {
             since: now,
             start,
             figures: None,
@@ -151,11 +157,13 @@ impl Measured {
     }
 
     /// The orders that it declines, as the plan gets them.
-    fn reported(&self) -> Declined {
-        let Declined { transfer, split_by_load, handover } = self.declined;
+    fn reported(&self) -> DeclinedOrders {
+        let DeclinedOrders { transfer, split_by_load, handover } = self.declined;
         match self.single_key {
-            Some(_) => Declined { transfer, ..Declined::SINGLE_KEY },
-            None => Declined { transfer, split_by_load: split_by_load && !handover, handover },
+            Some(_) => DeclinedOrders { transfer, ..DeclinedOrders::SINGLE_KEY },
+            None => {
+                DeclinedOrders { transfer, split_by_load: split_by_load && !handover, handover }
+            }
         }
     }
 
@@ -163,7 +171,7 @@ impl Measured {
         &mut self,
         now: Instant,
         reading: ShardReading,
-        earlier: ShardFigures,
+        earlier: ShardStats,
         policy: &Policy,
     ) {
         let elapsed = now.duration_since(self.since);
@@ -172,7 +180,7 @@ impl Measured {
         let is_small = policy.is_small(reading.bytes, load);
         self.small_since = self.small_since.or(Some(self.since)).filter(|_| is_small);
         let has_stayed = |since| earlier.is_small || now - since >= policy.merge_after;
-        self.figures = Some(ShardFigures {
+        self.figures = Some(ShardStats {
             group: reading.group,
             version: reading.version,
             bytes: reading.bytes,
@@ -219,7 +227,7 @@ mod tests {
         }
 
         /// The figures that were sent in so many periods with this load.
-        fn run(&mut self, periods: u32, load: u64) -> Vec<ShardFigures> {
+        fn run(&mut self, periods: u32, load: u64) -> Vec<ShardStats> {
             let mut sent = Vec::new();
             for _ in 0..periods {
                 self.now += Duration::from_secs(10);
@@ -233,8 +241,8 @@ mod tests {
     #[test]
     fn an_idle_shard_is_reported_once_and_again_when_it_may_be_merged() {
         let mut watched = Watched::new();
-        assert!(matches!(watched.run(359, 0)[..], [ShardFigures { is_small: false, .. }]));
-        assert!(matches!(watched.run(1000, 0)[..], [ShardFigures { is_small: true, .. }]));
+        assert!(matches!(watched.run(359, 0)[..], [ShardStats { is_small: false, .. }]));
+        assert!(matches!(watched.run(1000, 0)[..], [ShardStats { is_small: true, .. }]));
     }
 
     #[test]
@@ -251,7 +259,7 @@ mod tests {
         watched.reading.version = 2;
         assert_eq!(watched.run(1, 30_000), []);
         let sent = watched.run(1, 15_000);
-        assert!(matches!(sent[..], [ShardFigures { version: 2, load: 15_000, .. }]), "{sent:?}");
+        assert!(matches!(sent[..], [ShardStats { version: 2, load: 15_000, .. }]), "{sent:?}");
     }
 
     #[test]
@@ -271,7 +279,7 @@ mod tests {
             watched.meter.handover_stopped(watched.now, GroupId(1));
             let has_ended = |_: &u32| {
                 watched.run(1, 0);
-                watched.meter.declined(GroupId(1)) == Some(Declined::default())
+                watched.meter.declined(GroupId(1)) == Some(DeclinedOrders::default())
             };
             (1..10_000).find(has_ended).expect("it ends")
         };
@@ -290,7 +298,7 @@ mod tests {
         assert!(watched.run(100, 0).iter().map(|sent| sent.declined.has_single_key()).eq([true]));
         assert!(watched.meter.to_recount(watched.now).eq([GroupId(1)]));
         watched.reading.bytes = 1 << 20;
-        assert!(watched.run(1, 0).iter().map(|sent| sent.declined).eq([Declined::default()]));
+        assert!(watched.run(1, 0).iter().map(|sent| sent.declined).eq([DeclinedOrders::default()]));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! any node can take over planning.
 //!
 //! This file plans the *repairs* ([`plan`]). In order of urgency, they finish moves, replace lost replicas, empty draining
-//! nodes, add missing replicas, remove surplus ones, and give joining nodes their share. [`Outlook::steps`] adds the
+//! nodes, add missing replicas, remove surplus ones, and give joining nodes their share. [`PlannerInput::steps`] adds the
 //! balancing by size, load and zone.
 //!
 //! | file | subject |
@@ -33,19 +33,21 @@ mod ranges;
 mod replicas;
 mod step;
 
-pub use crate::metadata::load_stats::{Declined, Figures, NodeFigures, ShardFigures, Survey};
-pub use crate::metadata::order::{Duty, Order};
+pub use crate::metadata::load_stats::{
+    DeclinedOrders, LoadStats, NodeStats, ShardStats, StatsTable,
+};
+pub use crate::metadata::order::{Order, OrderKind};
 pub use absence::Absences;
-pub use balance::Outlook;
+pub use balance::PlannerInput;
 pub use meter::Meter;
 pub use policy::Policy;
-pub use progress::{NodeProgress, Progress, Remaining, Waiting};
+pub use progress::{NodeProgress, Progress, RemainingMoves, WaitReason};
 pub use step::{Action, Hold, Reason, Step};
 
+use super::membership::covers_all_keys;
 use crate::metadata::node_list::{META_GROUP, MemberState, NodeList};
 use flotilla_shard::{GroupId, NodeId, Placement, ReplicaDescriptor, ShardReport};
 use std::collections::{BTreeMap, BTreeSet};
-use super::membership::covers_all_keys;
 
 /// The most voters of group 0, unless other shards have more.
 const META_VOTERS_MAX: usize = 5;
@@ -136,7 +138,7 @@ struct Task {
 }
 
 /// A node, as far as placement is concerned.
-struct Place {
+struct NodeSlot {
     state: MemberState,
     is_reachable: bool,
     /// Its replicas, as they will be after what has been planned.
@@ -147,7 +149,7 @@ struct Place {
 
 /// The numbers that a shard should reach.
 #[derive(Clone, Copy)]
-struct Wanted {
+struct ReplicaTarget {
     voters: usize,
     /// Voters, and learners on nodes that cannot vote yet: their number would become even.
     copies: usize,
@@ -156,11 +158,11 @@ struct Wanted {
 /// The view, prepared for looking at many shards.
 struct Planner<'v> {
     view: PlanView<'v>,
-    places: BTreeMap<NodeId, Place>,
+    places: BTreeMap<NodeId, NodeSlot>,
     /// The nodes to which replicas can move now.
     ready: Vec<NodeId>,
-    wanted: Wanted,
-    wanted_of_meta: Wanted,
+    wanted: ReplicaTarget,
+    wanted_of_meta: ReplicaTarget,
     /// See [`Planner::share`].
     share: Option<usize>,
     /// The most planned replicas that may be on their way to a node.
@@ -172,10 +174,10 @@ struct Planner<'v> {
 
 impl<'v> Planner<'v> {
     fn new(view: PlanView<'v>) -> Planner<'v> {
-        let mut places: BTreeMap<NodeId, Place> = BTreeMap::new();
+        let mut places: BTreeMap<NodeId, NodeSlot> = BTreeMap::new();
         for (node, listed) in &view.nodes.nodes {
             let is_reachable = !listed.state.has_left() && view.reachable.contains(node);
-            let place = Place { state: listed.state, is_reachable, replicas: 0, arriving: 0 };
+            let place = NodeSlot { state: listed.state, is_reachable, replicas: 0, arriving: 0 };
             places.insert(*node, place);
         }
         for report in view.shards.values() {
@@ -185,15 +187,15 @@ impl<'v> Planner<'v> {
                 }
             }
         }
-        let is_ready = |place: &Place| place.state.is_usable() && place.is_reachable;
+        let is_ready = |place: &NodeSlot| place.state.is_usable() && place.is_reachable;
         let ready = places.iter().filter(|(_, place)| is_ready(place)).map(|(node, _)| *node);
         let ready = ready.collect();
         let usable = view.nodes.usable().count();
         let copies = view.nodes.copies_wanted();
-        let wanted = Wanted { voters: copies, copies };
+        let wanted = ReplicaTarget { voters: copies, copies };
         let meta_voters = copies.max(odd_up_to(usable.min(META_VOTERS_MAX)));
         let wanted_of_meta =
-            Wanted { voters: meta_voters, copies: meta_voters.max(META_COPIES_MIN) };
+            ReplicaTarget { voters: meta_voters, copies: meta_voters.max(META_COPIES_MIN) };
         let mut planner = Planner {
             view,
             places,
@@ -239,7 +241,7 @@ impl<'v> Planner<'v> {
         placements
     }
 
-    fn wanted(&self, group: GroupId) -> Wanted {
+    fn wanted(&self, group: GroupId) -> ReplicaTarget {
         if group == META_GROUP { self.wanted_of_meta } else { self.wanted }
     }
 
@@ -642,7 +644,7 @@ struct Zones {
 }
 
 impl Zones {
-    fn new(figures: &Figures) -> Zones {
+    fn new(figures: &LoadStats) -> Zones {
         let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
         let mut of = BTreeMap::new();
         for (node, figures) in figures.nodes.iter().filter(|(_, it)| !it.zone.is_empty()) {

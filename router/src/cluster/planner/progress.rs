@@ -25,21 +25,21 @@ pub struct NodeProgress {
     /// The number of shards that the node leads, if known.
     pub leaders: Option<usize>,
     /// What is left to do before the node's state is reached.
-    pub remaining: Remaining,
+    pub remaining: RemainingMoves,
 }
 
 /// The shards that still have to move to a joining node, or away from one that is draining or lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Remaining {
+pub struct RemainingMoves {
     /// Their number.
     pub shards: usize,
     /// Why some of them, or all, cannot move now. Empty: they wait only for others to finish.
-    pub waits: Vec<Waiting>,
+    pub waits: Vec<WaitReason>,
 }
 
 /// Why shards cannot move now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Waiting {
+pub enum WaitReason {
     /// All nodes that respond and may hold replicas already have one of the shard.
     ForNode {
         /// The number of such shards.
@@ -96,8 +96,8 @@ impl Progress {
     }
 
     /// How many shards still have to move to `node` or away from it, and what they wait for.
-    pub fn remaining(&self, node: NodeId) -> Remaining {
-        self.nodes.get(&node).map_or_else(Remaining::default, |node| node.remaining.clone())
+    pub fn remaining(&self, node: NodeId) -> RemainingMoves {
+        self.nodes.get(&node).map_or_else(RemainingMoves::default, |node| node.remaining.clone())
     }
 }
 
@@ -112,13 +112,13 @@ fn add_joining(
     for (node, progress) in nodes.iter_mut().filter(|(node, _)| is_joining(view.nodes, node)) {
         let remaining = &mut progress.remaining;
         match planner.share() {
-            None => remaining.waits.push(Waiting::ForReports),
+            None => remaining.waits.push(WaitReason::ForReports),
             Some(share) => {
                 remaining.shards = share.saturating_sub(in_place.get(node).copied().unwrap_or(0));
             }
         }
         if !view.reachable.contains(node) {
-            remaining.waits.push(Waiting::ForResponse(*node));
+            remaining.waits.push(WaitReason::ForResponse(*node));
         }
     }
 }
@@ -129,21 +129,22 @@ fn unreachable(view: &PlanView<'_>) -> Vec<(NodeId, MemberState)> {
     nodes.filter(|(node, state)| !state.has_left() && !view.reachable.contains(node)).collect()
 }
 
-impl Remaining {
+impl RemainingMoves {
     /// Counts a shard that cannot move, and notes which of the nodes that are `down` would help it.
     fn add(&mut self, report: &ShardReport, obstacle: Obstacle, down: &[(NodeId, MemberState)]) {
         let needs_node = obstacle == Obstacle::NoNode;
-        let at = self.waits.iter().position(|w| matches!(w, Waiting::ForNode { .. }) == needs_node);
+        let at =
+            self.waits.iter().position(|w| matches!(w, WaitReason::ForNode { .. }) == needs_node);
         let at = at.unwrap_or_else(|| {
             let (shards, down) = (0, BTreeSet::new());
             self.waits.push(match obstacle {
-                Obstacle::NoNode => Waiting::ForNode { shards, down },
-                Obstacle::NoMajority => Waiting::ForMajority { shards, down },
+                Obstacle::NoNode => WaitReason::ForNode { shards, down },
+                Obstacle::NoMajority => WaitReason::ForMajority { shards, down },
             });
             self.waits.len() - 1
         });
-        let (Waiting::ForNode { shards, down: helpful }
-        | Waiting::ForMajority { shards, down: helpful }) = &mut self.waits[at]
+        let (WaitReason::ForNode { shards, down: helpful }
+        | WaitReason::ForMajority { shards, down: helpful }) = &mut self.waits[at]
         else {
             return;
         };
@@ -162,7 +163,7 @@ impl Remaining {
     }
 }
 
-impl fmt::Display for Remaining {
+impl fmt::Display for RemainingMoves {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.shards {
             0 if self.waits.is_empty() => f.write_str("nothing is left to move")?,
@@ -178,14 +179,14 @@ impl fmt::Display for Remaining {
     }
 }
 
-impl fmt::Display for Waiting {
+impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Waiting::ForNode { shards, down } => {
+            WaitReason::ForNode { shards, down } => {
                 write!(f, "no node is free for {}: let another one join", count(*shards))?;
                 if down.is_empty() { Ok(()) } else { write!(f, ", or start {}", list(down)) }
             }
-            Waiting::ForMajority { shards, down } => {
+            WaitReason::ForMajority { shards, down } => {
                 write!(f, "most voters of {} do not respond: ", count(*shards))?;
                 match down.is_empty() {
                     true => f.write_str("run `flotilla recover --lost`"),
@@ -196,8 +197,8 @@ impl fmt::Display for Waiting {
                     ),
                 }
             }
-            Waiting::ForResponse(node) => write!(f, "node {node} does not respond: start it"),
-            Waiting::ForReports => {
+            WaitReason::ForResponse(node) => write!(f, "node {node} does not respond: start it"),
+            WaitReason::ForReports => {
                 f.write_str("not all shards have reported yet where their replicas are")
             }
         }

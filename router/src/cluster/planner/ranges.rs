@@ -6,9 +6,9 @@
 //! What is absent: the key at which a shard splits (its leader chooses it), and handing keys over.
 
 use super::Planner;
-use super::balance::{Outlook, Steady};
+use super::balance::{PlannerInput, StableShard};
 use super::step::{Action, Hold, Reason, Step};
-use crate::metadata::order::{Duty, Order};
+use crate::metadata::order::{Order, OrderKind};
 use flotilla_shard::{GroupId, NodeId, ShardReport};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -19,9 +19,9 @@ const LANE_TENTHS: u64 = 6;
 
 /// At most one split and one merge for each node, of shards that it leads.
 pub(super) fn plan(
-    outlook: &Outlook<'_>,
+    outlook: &PlannerInput<'_>,
     planner: &Planner<'_>,
-    steady: &[Steady<'_>],
+    steady: &[StableShard<'_>],
 ) -> Vec<Step> {
     let mut due = due_splits(outlook, planner, steady);
     due.sort_by_key(|(shard, _)| Reverse((shard.figures.load, shard.figures.bytes)));
@@ -33,15 +33,15 @@ pub(super) fn plan(
 
 /// The shards that split as soon as their leaders have time.
 pub(super) fn waiting(
-    outlook: &Outlook<'_>,
+    outlook: &PlannerInput<'_>,
     planner: &Planner<'_>,
-    steady: &[Steady<'_>],
+    steady: &[StableShard<'_>],
 ) -> BTreeSet<GroupId> {
     due_splits(outlook, planner, steady).iter().map(|(shard, _)| shard.figures.group).collect()
 }
 
 /// The shards above the limit of bytes that cannot split now.
-pub(super) fn held(outlook: &Outlook<'_>) -> Vec<(GroupId, Hold)> {
+pub(super) fn held(outlook: &PlannerInput<'_>) -> Vec<(GroupId, Hold)> {
     let hold = |report: &ShardReport| {
         let figures = outlook.figures.shards.get(&report.descriptor.group)?;
         let (bytes, declined) = (figures.bytes, figures.declined);
@@ -65,10 +65,10 @@ pub(super) fn held(outlook: &Outlook<'_>) -> Vec<(GroupId, Hold)> {
 }
 
 fn due_splits<'s, 'v>(
-    outlook: &Outlook<'_>,
+    outlook: &PlannerInput<'_>,
     planner: &Planner<'_>,
-    shards: &'s [Steady<'v>],
-) -> Vec<(&'s Steady<'v>, (Duty, Reason))> {
+    shards: &'s [StableShard<'v>],
+) -> Vec<(&'s StableShard<'v>, (OrderKind, Reason))> {
     let (policy, nodes) = (outlook.policy, &outlook.figures.nodes);
     let lanes: u64 = planner.ready.iter().map(|node| u64::from(nodes[node].lanes)).sum();
     let known = outlook.figures.shards.values();
@@ -79,22 +79,22 @@ fn due_splits<'s, 'v>(
         true => policy.split_load.max(total / lanes * LANE_TENTHS / 10),
         false => u64::MAX,
     };
-    let split = |shard: &Steady<'_>| {
+    let split = |shard: &StableShard<'_>| {
         let figures = shard.figures;
         if figures.load > load_max && !figures.declined.split_by_load {
-            return Some((Duty::SplitByLoad, Reason::Hot(figures.load)));
+            return Some((OrderKind::SplitByLoad, Reason::Hot(figures.load)));
         }
         let is_large = (1..figures.bytes).contains(&policy.split_bytes);
-        is_large.then_some((Duty::SplitBySize, Reason::Large(figures.bytes)))
+        is_large.then_some((OrderKind::SplitBySize, Reason::Large(figures.bytes)))
     };
     let due = shards.iter().filter_map(|shard| Some((shard, split(shard)?)));
     // Rows are copied before the old ones are deleted.
     due.filter(|(shard, _)| !shard.figures.declined.handover && has_room(outlook, shard)).collect()
 }
 
-fn merges(outlook: &Outlook<'_>, shards: &[Steady<'_>]) -> Vec<Step> {
+fn merges(outlook: &PlannerInput<'_>, shards: &[StableShard<'_>]) -> Vec<Step> {
     let small = shards.iter().filter(|it| it.figures.is_small && !it.figures.declined.handover);
-    let mut small: Vec<&Steady<'_>> = small.collect();
+    let mut small: Vec<&StableShard<'_>> = small.collect();
     small.sort_unstable_by_key(|shard| &shard.report.descriptor.range.start);
     let mut occupied: BTreeSet<NodeId> = BTreeSet::new();
     let (mut steps, mut rest) = (Vec::new(), &small[..]);
@@ -110,19 +110,19 @@ fn merges(outlook: &Outlook<'_>, shards: &[Steady<'_>]) -> Vec<Step> {
             && has_room(outlook, taker)
             && occupied.insert(giver.leader);
         if merges {
-            steps.push(step(giver, Duty::Merge(taker.figures.group), Reason::Small(bytes)));
+            steps.push(step(giver, OrderKind::Merge(taker.figures.group), Reason::Small(bytes)));
         }
         rest = &rest[1 + usize::from(merges)..];
     }
     steps
 }
 
-fn has_room(outlook: &Outlook<'_>, shard: &Steady<'_>) -> bool {
+fn has_room(outlook: &PlannerInput<'_>, shard: &StableShard<'_>) -> bool {
     let mut voters = shard.report.members.voters.iter();
     voters.all(|voter| outlook.figures.nodes[&voter.node].takes_replicas)
 }
 
-fn step(shard: &Steady<'_>, duty: Duty, reason: Reason) -> Step {
+fn step(shard: &StableShard<'_>, duty: OrderKind, reason: Reason) -> Step {
     let (group, version) = (shard.figures.group, shard.figures.version);
     Step { group, action: Action::Order(shard.leader, Order { group, version, duty }), reason }
 }

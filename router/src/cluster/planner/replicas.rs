@@ -13,7 +13,7 @@
 //!
 //! A move under way shows as a learner that its shard does not need. The plan finds the voter to replace anew each time.
 
-use super::balance::{Outlook, Steady};
+use super::balance::{PlannerInput, StableShard};
 use super::step::{Action, Reason, Step};
 use super::{META_GROUP, Planner, mix};
 use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
@@ -44,7 +44,7 @@ struct Host {
 
 /// The replicas of all nodes.
 pub(super) struct Spread<'p, 'v> {
-    outlook: &'p Outlook<'v>,
+    outlook: &'p PlannerInput<'v>,
     planner: &'p Planner<'p>,
     hosts: BTreeMap<NodeId, Host>,
     /// The upper lines.
@@ -60,7 +60,7 @@ pub(super) struct Spread<'p, 'v> {
 impl<'p, 'v> Spread<'p, 'v> {
     /// Counts the replicas as they will be after the `repairs`.
     pub(super) fn new(
-        outlook: &'p Outlook<'v>,
+        outlook: &'p PlannerInput<'v>,
         planner: &'p Planner<'p>,
         repairs: &[Step],
     ) -> Self {
@@ -119,7 +119,7 @@ impl<'p, 'v> Spread<'p, 'v> {
     }
 
     /// Begins as many moves as the nodes take at a time.
-    pub(super) fn begin(&mut self, steady: &[Steady<'v>]) -> Vec<Step> {
+    pub(super) fn begin(&mut self, steady: &[StableShard<'v>]) -> Vec<Step> {
         let movable = steady.iter().map(|shard| shard.report);
         let movable: Vec<&ShardReport> =
             movable.filter(|it| self.planner.is_complete(it)).collect();

@@ -1,6 +1,6 @@
 //! One step of the plan, and its reason in words.
 
-use crate::metadata::order::{Duty, Order};
+use crate::metadata::order::{Order, OrderKind};
 use flotilla_shard::{GroupId, NodeId, Placement, ShardReport};
 use std::fmt;
 
@@ -66,7 +66,7 @@ impl Step {
     /// The shard that takes the keys, if this is a merge.
     pub(super) fn taker(&self) -> Option<GroupId> {
         match self.action {
-            Action::Order(_, Order { duty: Duty::Merge(taker), .. }) => Some(taker),
+            Action::Order(_, Order { duty: OrderKind::Merge(taker), .. }) => Some(taker),
             _ => None,
         }
     }
@@ -78,9 +78,11 @@ impl Action {
         match self {
             Action::Place(placement) => describe(placement, report),
             Action::Order(from, order) => match order.duty {
-                Duty::Transfer(to) => format!("move the leadership from node {from} to node {to}"),
-                Duty::SplitBySize | Duty::SplitByLoad => "split".to_owned(),
-                Duty::Merge(taker) => format!("merge into shard {}", taker.0),
+                OrderKind::Transfer(to) => {
+                    format!("move the leadership from node {from} to node {to}")
+                }
+                OrderKind::SplitBySize | OrderKind::SplitByLoad => "split".to_owned(),
+                OrderKind::Merge(taker) => format!("merge into shard {}", taker.0),
             },
         }
     }

@@ -11,7 +11,9 @@
 //!
 //! What is absent: what is made of the rows (`writes`, and the closures of the engine).
 
-use bytes::Bytes;
+use super::footprint::Footprint;
+use super::latches::Latch;
+use super::{Shards, resolution};
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::TransactionEnd;
@@ -19,9 +21,13 @@ use crate::route::pending::Pending;
 use crate::route::scan::{Page, PageOptions, remaining};
 use crate::route::session::Ticket;
 use crate::router::Router;
+use bytes::Bytes;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_shard::{Answer, CommandFailure, Decision, FORMAT_WITH_TRANSACTIONS, KeyRange, Lock, NewRow, Operation, Origin, Transaction, TransactionOutcome, TransactionStep, WriteOutcome};
 use flotilla_shard::machine::LockedRows;
+use flotilla_shard::{
+    Answer, CommandFailure, Decision, FORMAT_WITH_TRANSACTIONS, KeyRange, Lock, NewRow, Operation,
+    Origin, Transaction, TransactionOutcome, TransactionStep, WriteOutcome,
+};
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
@@ -29,9 +35,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
-use super::{Shards, resolution};
-use super::footprint::Footprint;
-use super::latches::Latch;
 
 /// The most bytes of keys and values that a transaction writes, and of keys that it locks: one entry of a log has them.
 pub const TRANSACTION_BYTES_MAX: usize = 32 << 20;
@@ -59,13 +62,13 @@ pub struct Coordinator {
     pub(super) stores: bool,
     patience: Duration,
     conflicts: u32,
-    current: Option<Current>,
+    current: Option<OpenTransaction>,
     /// Dropped after the locks were ended.
     latch: Option<Latch>,
 }
 
 /// The transaction that has locks, or may have.
-struct Current {
+struct OpenTransaction {
     /// Keeps its name unfinished.
     _ticket: Ticket,
     transaction: Transaction,
@@ -79,7 +82,7 @@ struct Current {
 }
 
 /// Why a transaction did not get its locks.
-enum Setback {
+enum LockFailure {
     Conflict,
     /// The next transaction may.
     Passing(RouteError),
@@ -274,8 +277,14 @@ impl Coordinator {
         let id = current.transaction.id();
         let step = TransactionStep::Commit { id, rows, owed: owed.clone(), reply };
         current.may_have_committed = true;
-        let outcome = match resolution::start_step(&self.core, name, KeyRange::only(&self.anchor), step, self.deadline)
-            .await
+        let outcome = match resolution::start_step(
+            &self.core,
+            name,
+            KeyRange::only(&self.anchor),
+            step,
+            self.deadline,
+        )
+        .await
         {
             Ok(Answer::Written(outcome)) => outcome,
             Ok(other) => unreachable!("{other:?} is no outcome"),
@@ -287,7 +296,7 @@ impl Coordinator {
         match outcome {
             // A repetition of this step may get the same as its recorded reply. Its rows are the same.
             WriteOutcome::Transaction(TransactionOutcome::Committed) => {
-                let Current { transaction, shards, .. } =
+                let OpenTransaction { transaction, shards, .. } =
                     self.current.take().expect("it was just there");
                 self.core.metrics.transaction_ended(TransactionEnd::Committed);
                 self.core.spawn(resolution::release(&self.core, transaction, shards, Some(owed)));
@@ -310,7 +319,7 @@ impl Coordinator {
         let lifetime_ms = self.patience.as_millis() as u32 * LIFETIME_FACTOR;
         let transaction =
             Transaction { name: ticket.origin(), anchor: self.anchor.clone(), lifetime_ms };
-        self.current = Some(Current {
+        self.current = Some(OpenTransaction {
             _ticket: ticket,
             transaction,
             begun: self.core.environment.now(),
@@ -324,7 +333,8 @@ impl Coordinator {
 
     /// Ends the present transaction, if there is one.
     fn abort(&mut self) {
-        let Some(Current { transaction, shards, may_have_committed, .. }) = self.current.take()
+        let Some(OpenTransaction { transaction, shards, may_have_committed, .. }) =
+            self.current.take()
         else {
             return;
         };
@@ -336,20 +346,20 @@ impl Coordinator {
     }
 
     /// Ends the transaction. Returns the error for the case that it was the last one.
-    fn note_setback(&mut self, setback: Setback) -> Result<RouteError, RouteError> {
+    fn note_setback(&mut self, setback: LockFailure) -> Result<RouteError, RouteError> {
         self.abort();
         match setback {
-            Setback::Conflict => {
+            LockFailure::Conflict => {
                 self.core.metrics.transaction_ended(TransactionEnd::Conflict);
                 self.conflicts += 1;
                 Ok(self.core.busy())
             }
-            Setback::Passing(error) => {
+            LockFailure::Passing(error) => {
                 self.core.metrics.transaction_ended(TransactionEnd::Slow);
                 self.patience = (self.patience * 2).min(PATIENCE[1]);
                 Ok(without_effect(error))
             }
-            Setback::Final(error) => Err(error),
+            LockFailure::Final(error) => Err(error),
         }
     }
 
@@ -405,12 +415,12 @@ impl Coordinator {
     }
 
     /// Locks `wanted` for the present transaction: in all shards at once, or in order with `waits`.
-    async fn lock_all(&mut self, wanted: &Footprint, waits: bool) -> Result<(), Setback> {
+    async fn lock_all(&mut self, wanted: &Footprint, waits: bool) -> Result<(), LockFailure> {
         let (core, stores) = (self.core.clone(), self.stores);
         let current = self.current.as_mut().expect("a transaction has begun");
         let Some(parts) = wanted.divide(&core.map.load(), &current.transaction) else {
             core.refresh();
-            return Err(Setback::Passing(RouteError::NoLeader { group: None }));
+            return Err(LockFailure::Passing(RouteError::NoLeader { group: None }));
         };
         let until = self.deadline.min(core.environment.now() + self.patience);
         let mut asked = FuturesUnordered::new();
@@ -427,7 +437,7 @@ impl Coordinator {
             current.guards_hold &= locked.guards_hold;
             current.read_bytes +=
                 locked.rows.iter().flatten().map(|it| it.value.len()).sum::<usize>();
-            check_size(current.read_bytes, READ_BYTES_MAX).map_err(Setback::Final)?;
+            check_size(current.read_bytes, READ_BYTES_MAX).map_err(LockFailure::Final)?;
             let rows = Arc::make_mut(&mut current.rows);
             rows.version = rows.version.max(locked.version + 1);
             rows.rows.extend(reads.into_iter().zip(locked.rows));
@@ -447,17 +457,17 @@ fn lock_shard(
     shard: KeyRange,
     lock: Lock,
     until: Instant,
-) -> impl Future<Output = Result<LockedShard, Setback>> + Send + use<> {
-    let (name, reads, begun) =
-        (lock.transaction.name, lock.reads.clone(), core.environment.now());
+) -> impl Future<Output = Result<LockedShard, LockFailure>> + Send + use<> {
+    let (name, reads, begun) = (lock.transaction.name, lock.reads.clone(), core.environment.now());
     let waits = lock.waits;
     let step = TransactionStep::Lock(lock);
-    let (asked, core) = (resolution::start_step(&core, Some(Origin::default()), shard.clone(), step, until), core.clone());
+    let (asked, core) = (
+        resolution::start_step(&core, Some(Origin::default()), shard.clone(), step, until),
+        core.clone(),
+    );
     async move {
         let failure = match asked.await {
-            Ok(Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Locked(
-                locked,
-            )))) => {
+            Ok(Answer::Written(WriteOutcome::Transaction(TransactionOutcome::Locked(locked)))) => {
                 // Else the time says little about the shard.
                 if !waits {
                     let micros = (core.environment.now() - begun).as_micros() as u64;
@@ -468,29 +478,29 @@ fn lock_shard(
             }
             Ok(Answer::Written(WriteOutcome::Failed(failure))) => failure,
             // Or the shard has given keys away.
-            Ok(_) | Err(RouteError::CrossShard) => return Err(Setback::Conflict),
+            Ok(_) | Err(RouteError::CrossShard) => return Err(LockFailure::Conflict),
             Err(
                 error @ (RouteError::Timeout { .. }
                 | RouteError::NoLeader { .. }
                 | RouteError::Busy { .. }),
             ) => {
                 core.transactions.silent.lock().insert(shard.start);
-                return Err(Setback::Passing(error));
+                return Err(LockFailure::Passing(error));
             }
-            Err(error) => return Err(Setback::Final(error)),
+            Err(error) => return Err(LockFailure::Final(error)),
         };
         Err(match failure {
             CommandFailure::RowDamaged => {
-                Setback::Final(RouteError::Corrupt(failure.to_string()))
+                LockFailure::Final(RouteError::Corrupt(failure.to_string()))
             }
             CommandFailure::TooLarge => {
-                Setback::Final(too_large(READ_BYTES_MAX + 1, READ_BYTES_MAX))
+                LockFailure::Final(too_large(READ_BYTES_MAX + 1, READ_BYTES_MAX))
             }
             CommandFailure::SessionExpired { watermark_ms } => {
                 core.transactions.sessions.renew(&name, watermark_ms, &*core.environment);
-                Setback::Conflict
+                LockFailure::Conflict
             }
-            _ => Setback::Conflict,
+            _ => LockFailure::Conflict,
         })
     }
 }

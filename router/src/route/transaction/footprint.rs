@@ -81,7 +81,7 @@ impl Footprint {
         map: &RangeMap,
         transaction: &Transaction,
     ) -> Option<Vec<(KeyRange, Lock)>> {
-        let mut parts = Parts { map, transaction, locks: BTreeMap::new() };
+        let mut parts = ShardLocks { map, transaction, locks: BTreeMap::new() };
         for key in self.keys.difference(&self.reads) {
             parts.of(key)?.keys.push(key.clone());
         }
@@ -98,13 +98,13 @@ impl Footprint {
     }
 }
 
-struct Parts<'a> {
+struct ShardLocks<'a> {
     map: &'a RangeMap,
     transaction: &'a Transaction,
     locks: BTreeMap<&'a Bytes, (KeyRange, Lock)>,
 }
 
-impl Parts<'_> {
+impl ShardLocks<'_> {
     /// The locks in the shard of `key`.
     fn of(&mut self, key: &[u8]) -> Option<&mut Lock> {
         let shard = &self.map.lookup(key)?.range;

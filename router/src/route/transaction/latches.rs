@@ -29,11 +29,11 @@ pub(crate) struct Latches {
 #[derive(Default)]
 struct Queues {
     by_key: BTreeMap<Bytes, VecDeque<u64>>,
-    places: BTreeMap<u64, Place>,
+    places: BTreeMap<u64, Waiter>,
     last: u64,
 }
 
-struct Place {
+struct Waiter {
     keys: Vec<Bytes>,
     /// In so many queues it is not the first.
     behind: usize,
@@ -63,7 +63,7 @@ impl Latches {
     /// Ends the waits and turns that are over.
     pub(crate) fn sweep(&self, now: Instant) {
         let mut queues = self.queues.lock();
-        let is_over = |place: &mut Place| *place.until.get_or_insert(now + TURN_MAX) <= now;
+        let is_over = |place: &mut Waiter| *place.until.get_or_insert(now + TURN_MAX) <= now;
         let places = queues.places.iter_mut();
         let over: Vec<u64> =
             places.filter_map(|(number, it)| is_over(it).then_some(*number)).collect();
@@ -89,7 +89,7 @@ impl Queues {
         }
         let (wake, turn) = (behind > 0).then(oneshot::channel).unzip();
         self.places
-            .insert(self.last, Place { keys, behind, until: (behind > 0).then_some(until), wake });
+            .insert(self.last, Waiter { keys, behind, until: (behind > 0).then_some(until), wake });
         (self.last, turn)
     }
 
@@ -107,7 +107,7 @@ impl Queues {
     }
 }
 
-impl Place {
+impl Waiter {
     /// It has become the first in another queue.
     fn advance(&mut self) {
         self.behind -= 1;

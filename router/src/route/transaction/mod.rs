@@ -27,19 +27,17 @@ pub(crate) mod writes;
 pub use coordinator::{Coordinator, TRANSACTION_BYTES_MAX};
 pub use footprint::Footprint;
 
-use arc_swap::ArcSwapOption;
-use bytes::Bytes;
 use crate::environment::Environment;
 use crate::route::session::Sessions;
-use flotilla_shard::{GroupId, KeyRange, TransactionId};
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
 use flotilla_shard::calls::RunCalls;
+use flotilla_shard::{GroupId, KeyRange, TransactionId};
 use latches::Latches;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-
-
 
 /// The ranges that shards had when they were asked.
 type Shards = Vec<KeyRange>;

@@ -5,16 +5,19 @@
 //! * Every step may be repeated, by any router.
 //! * Nothing here has to succeed: a leader reports a transaction for as long as it is unfinished there.
 
+use super::Shards;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::TransactionEnd;
 use crate::route::pending::Pending;
-use flotilla_shard::{Answer, Decision, KeyRange, NewRow, Operation, Origin, Overdue, Transaction, TransactionOutcome, TransactionStep, Write, WriteOutcome};
+use flotilla_shard::{
+    Answer, Decision, KeyRange, NewRow, Operation, Origin, Overdue, Transaction,
+    TransactionOutcome, TransactionStep, Write, WriteOutcome,
+};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use super::Shards;
 
 /// The longest time for one of these steps.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,7 +99,8 @@ fn start_releases(
     }
     let release = |(range, rows): (&KeyRange, Vec<NewRow>)| {
         let decision = Decision { version: decided.map_or(0, |it| it.version), rows };
-        start_end(&core, 
+        start_end(
+            &core,
             range.clone(),
             TransactionStep::Release { name: transaction.name, decision },
         )

@@ -9,17 +9,20 @@
 //!
 //! What is absent: when a write becomes a transaction ([`Pending`](crate::Pending)).
 
-use bytes::Bytes;
+use super::coordinator::{Coordinator, TRANSACTION_BYTES_MAX, check_size};
+use super::footprint::Footprint;
 use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::router::Router;
-use flotilla_shard::{Answer, BatchChange, Call, CommandFailure, FORMAT_WITH_TRANSACTIONS, Guard, NewRow, Origin, Permit, Step, StepOutcome, TransactionOutcome, Write, WriteOutcome};
+use bytes::Bytes;
 use flotilla_shard::calls::{CallEnd, RunCalls};
 use flotilla_shard::machine::{LockedRows, Trial, Unlocked};
+use flotilla_shard::{
+    Answer, BatchChange, Call, CommandFailure, FORMAT_WITH_TRANSACTIONS, Guard, NewRow, Origin,
+    Permit, Step, StepOutcome, TransactionOutcome, Write, WriteOutcome,
+};
 use std::sync::Arc;
 use std::time::Instant;
-use super::coordinator::{Coordinator, TRANSACTION_BYTES_MAX, check_size};
-use super::footprint::Footprint;
 use tokio::sync::oneshot;
 
 /// Longer replies are not kept for repetitions, which then end as "maybe committed".
@@ -35,7 +38,7 @@ pub(crate) struct WriteId {
 }
 
 /// What a write would do.
-struct Ran {
+struct TrialRun {
     outcome: WriteOutcome,
     rows: Vec<NewRow>,
     unlocked: Unlocked,
@@ -93,7 +96,8 @@ pub(crate) fn transact(
     result
 }
 
-async fn write_locked(core: &RouterCore,
+async fn write_locked(
+    core: &RouterCore,
     coordinator: &mut Coordinator,
     write: &Write,
     WriteId { origin: name, may_repeat }: WriteId,
@@ -101,7 +105,7 @@ async fn write_locked(core: &RouterCore,
     check_size(write.payload_bytes() as usize, TRANSACTION_BYTES_MAX)?;
     loop {
         coordinator.lock().await?;
-        let Some(Ran { outcome, rows, is_cut_off, stores, .. }) =
+        let Some(TrialRun { outcome, rows, is_cut_off, stores, .. }) =
             run_locked(&core, coordinator, write).await?
         else {
             continue;
@@ -129,10 +133,11 @@ async fn write_locked(core: &RouterCore,
 }
 
 /// Runs the write until it has read only what is locked. `None`: the transaction has ended meanwhile.
-async fn run_locked(core: &RouterCore,
+async fn run_locked(
+    core: &RouterCore,
     coordinator: &mut Coordinator,
     write: &Write,
-) -> Result<Option<Ran>, RouteError> {
+) -> Result<Option<TrialRun>, RouteError> {
     while let Some(rows) = coordinator.rows().cloned() {
         let guards_hold = coordinator.guards_hold();
         let ran = match write {
@@ -153,11 +158,12 @@ async fn run_locked(core: &RouterCore,
     Ok(None)
 }
 
-async fn run_call(core: &RouterCore,
+async fn run_call(
+    core: &RouterCore,
     call: &Call,
     guards_hold: bool,
     rows: Arc<LockedRows>,
-) -> Result<Ran, RouteError> {
+) -> Result<TrialRun, RouteError> {
     let no_result = || RouteError::Storage("this node cannot run the script".to_owned());
     let interpreter =
         Arc::clone(&*core.transactions.interpreter.load_full().ok_or_else(no_result)?);
@@ -180,7 +186,7 @@ async fn run_call(core: &RouterCore,
     let stores = stores && rows.iter().any(|row| row.value.is_some());
     let is_cut_off = matches!(end, CallEnd::Failed(_));
     match end {
-        CallEnd::Done(reply) | CallEnd::Read(reply) | CallEnd::Failed(reply) => Ok(Ran {
+        CallEnd::Done(reply) | CallEnd::Read(reply) | CallEnd::Failed(reply) => Ok(TrialRun {
             outcome: WriteOutcome::Called { reply },
             rows,
             unlocked,
@@ -188,7 +194,7 @@ async fn run_call(core: &RouterCore,
             stores,
         }),
         // It lacks a page of a collection, and is run again with it.
-        CallEnd::Unread(_) if unlocked != Unlocked::default() => Ok(Ran {
+        CallEnd::Unread(_) if unlocked != Unlocked::default() => Ok(TrialRun {
             outcome: WriteOutcome::Called { reply: Bytes::new() },
             rows,
             unlocked,
@@ -201,8 +207,8 @@ async fn run_call(core: &RouterCore,
     }
 }
 
-fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> Ran {
-    let ran = |outcome, (rows, unlocked)| Ran {
+fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> TrialRun {
+    let ran = |outcome, (rows, unlocked)| TrialRun {
         outcome,
         rows,
         unlocked,

@@ -13,7 +13,10 @@ mod queue;
 
 pub(crate) use queue::{Allowance, FRAME_BYTES_MAX, Queue, withhold};
 
-use super::wire::frame::{Assembly, Cut, FrameError, Keepalive, Parsed, decode_frame, encode_frame, encode_keepalive, parse};
+use super::wire::frame::{
+    Assembly, FrameError, FrameLimits, Keepalive, ParseResult, decode_frame, encode_frame,
+    encode_keepalive, parse,
+};
 use super::wire::message::PeerMessage;
 use crate::transport::tls::{ReadHalf, Stream, WriteHalf};
 use bytes::BytesMut;
@@ -44,7 +47,7 @@ pub(crate) enum Side<'a> {
 
 /// Why the connection is over.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Ended {
+pub(crate) enum CloseReason {
     #[error("the other side closed it")]
     Closed,
     #[error("the other side sent or read nothing for too long")]
@@ -64,8 +67,8 @@ pub(crate) async fn exchange(
     stream: &mut Stream,
     queue: &Queue,
     side: Side<'_>,
-    receive: impl Fn(Vec<PeerMessage>) -> Result<(), Ended>,
-) -> Ended {
+    receive: impl Fn(Vec<PeerMessage>) -> Result<(), CloseReason>,
+) -> CloseReason {
     let (reading, writing) = stream.split();
     let Err(ended) = tokio::select! {
         ended = read(reading, queue, side, &receive) => ended,
@@ -78,8 +81,8 @@ async fn read(
     mut reading: ReadHalf<'_>,
     queue: &Queue,
     side: Side<'_>,
-    receive: &impl Fn(Vec<PeerMessage>) -> Result<(), Ended>,
-) -> Result<Infallible, Ended> {
+    receive: &impl Fn(Vec<PeerMessage>) -> Result<(), CloseReason>,
+) -> Result<Infallible, CloseReason> {
     let (mut buffer, mut missing, mut reserved) = (BytesMut::new(), 1, None);
     // Without room for pieces.
     let mut assembly = Assembly::new(0);
@@ -97,14 +100,14 @@ async fn read(
             buffer.reserve(missing.max(BUFFER_BYTES));
         }
         let read = timeout(SILENCE_MAX, reading.read_buf(&mut buffer)).await;
-        if read.map_err(|_| Ended::Silent)?? == 0 {
-            return Err(Ended::Closed);
+        if read.map_err(|_| CloseReason::Silent)?? == 0 {
+            return Err(CloseReason::Closed);
         }
         let mut messages = Vec::new();
         missing = loop {
             let frame = match parse(&mut buffer, FRAME_BYTES_MAX)? {
-                Parsed::Missing(bytes) => break bytes,
-                Parsed::Frame(frame) => frame,
+                ParseResult::Missing(bytes) => break bytes,
+                ParseResult::Frame(frame) => frame,
             };
             if frame.len() > LONG_BYTES {
                 buffer = BytesMut::from(&buffer[..]);
@@ -122,9 +125,10 @@ async fn write(
     mut writing: WriteHalf<'_>,
     queue: &Queue,
     side: Side<'_>,
-    receive: &impl Fn(Vec<PeerMessage>) -> Result<(), Ended>,
-) -> Result<Infallible, Ended> {
-    const CUT: Cut = Cut { target_bytes: BUFFER_BYTES, frame_bytes_max: FRAME_BYTES_MAX };
+    receive: &impl Fn(Vec<PeerMessage>) -> Result<(), CloseReason>,
+) -> Result<Infallible, CloseReason> {
+    const CUT: FrameLimits =
+        FrameLimits { target_bytes: BUFFER_BYTES, frame_bytes_max: FRAME_BYTES_MAX };
     let mut buffer = BytesMut::new();
     loop {
         let Ok(mut batch) = timeout(KEEP_ALIVE, queue.take()).await else {
@@ -156,7 +160,7 @@ async fn flush(
     writing: &mut WriteHalf<'_>,
     buffer: &mut BytesMut,
     side: Side<'_>,
-) -> Result<(), Ended> {
+) -> Result<(), CloseReason> {
     for part in buffer.chunks(LONG_BYTES) {
         let written = async {
             writing.write_all(part).await?;
@@ -165,7 +169,9 @@ async fn flush(
         match side {
             // A node may have no room for a while. Its keepalives show that it is alive.
             Side::Client => written.await?,
-            Side::Node(_) => timeout(SILENCE_MAX, written).await.map_err(|_| Ended::Silent)??,
+            Side::Node(_) => {
+                timeout(SILENCE_MAX, written).await.map_err(|_| CloseReason::Silent)??
+            }
         }
     }
     buffer.clear();

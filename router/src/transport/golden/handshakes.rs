@@ -3,9 +3,14 @@
 use super::{NUMBER, check, node_list};
 use crate::metadata::bootstrap_record::{BootstrapNode, BootstrapRecord, BootstrapState};
 use crate::transport::wire::bootstrap_view::View;
-use crate::transport::wire::handshake::{Formats, Greeting, Hello, envelope, read_greeting, read_welcome, refuse, write_welcome};
+use crate::transport::wire::handshake::{
+    Formats, Greeting, Hello, envelope, read_greeting, read_welcome, refuse, write_welcome,
+};
 use crate::transport::wire::inquiry::{Finding, Inquiry};
-use crate::transport::{CLIENT_HELLO, Class, ClientWelcome, HandshakeError, HandshakeRefusal, Identity, JoinAnswer, JoinRequest, Kind, RefusalReason, SharedSettings, Start, settings};
+use crate::transport::{
+    CLIENT_HELLO, Class, ClientWelcome, HandshakeError, HandshakeRefusal, Identity, JoinAnswer,
+    JoinRequest, Kind, RefusalReason, SharedSettings, Start, settings,
+};
 use bytes::Bytes;
 use flotilla_shard::{Format, NodeId};
 use flotilla_testkit::golden::{Golden, Samples};

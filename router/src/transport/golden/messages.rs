@@ -1,13 +1,16 @@
 //! The golden bytes of frames and of every message in them.
 
 use super::{NUMBER, check, node_list, node_lists, shard_report};
-use crate::metadata::group_list::{GroupList, self};
-use crate::metadata::load_stats::{Declined, NodeFigures, ShardFigures};
-use crate::metadata::order::{Duty, Order};
-use crate::transport::frame::{Assembly, Cut, Decoded, FrameError, Keepalive, Parsed, decode_frame, encode_fragment, encode_frame, encode_keepalive, parse};
-use crate::transport::{ForwardedRequest, PeerMessage};
 use crate::metadata::format_report::Report;
+use crate::metadata::group_list::{self, GroupList};
+use crate::metadata::load_stats::{DeclinedOrders, NodeStats, ShardStats};
+use crate::metadata::order::{Order, OrderKind};
 use crate::metadata::user_list::UserList;
+use crate::transport::frame::{
+    Assembly, FrameContent, FrameError, FrameLimits, Keepalive, ParseResult, decode_frame,
+    encode_fragment, encode_frame, encode_keepalive, parse,
+};
+use crate::transport::{ForwardedRequest, PeerMessage};
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::raft::{Index, Term};
 use flotilla_shard::snapshot::TransferId;
@@ -69,7 +72,7 @@ fn requests() -> Samples<ForwardedRequest> {
 fn figures() -> Samples<PeerMessage> {
     let flags = [("first", 0), ("second", 1), ("third", 2), ("fourth", 3), ("fifth", 4)];
     Samples::of(flags).map(|flag| PeerMessage::Figures {
-        node: NodeFigures {
+        node: NodeStats {
             zone: "zone".to_owned(),
             lanes: 1,
             takes_replicas: flag == 0,
@@ -78,7 +81,7 @@ fn figures() -> Samples<PeerMessage> {
             is_planning: flag == 3,
             away: vec![NodeId(2), NodeId(3)],
         },
-        shards: vec![ShardFigures {
+        shards: vec![ShardStats {
             group: GroupId(4),
             version: 5,
             bytes: NUMBER,
@@ -86,7 +89,7 @@ fn figures() -> Samples<PeerMessage> {
             writes: 6,
             is_busy: flag == 0,
             is_small: flag == 1,
-            declined: Declined {
+            declined: DeclinedOrders {
                 transfer: flag == 2,
                 split_by_load: flag == 3,
                 handover: flag == 4,
@@ -97,16 +100,13 @@ fn figures() -> Samples<PeerMessage> {
 
 fn orders() -> Samples<Order> {
     let samples = Samples::of([
-        ("transfer", Duty::Transfer(NodeId(1))),
-        ("split_by_size", Duty::SplitBySize),
-        ("split_by_load", Duty::SplitByLoad),
-        ("merge", Duty::Merge(GroupId(2))),
+        ("transfer", OrderKind::Transfer(NodeId(1))),
+        ("split_by_size", OrderKind::SplitBySize),
+        ("split_by_load", OrderKind::SplitByLoad),
+        ("merge", OrderKind::Merge(GroupId(2))),
     ]);
-    every_variant!(samples, Duty, [Transfer, SplitBySize, SplitByLoad, Merge]).map(|duty| Order {
-        group: GroupId(3),
-        version: 4,
-        duty,
-    })
+    every_variant!(samples, OrderKind, [Transfer, SplitBySize, SplitByLoad, Merge])
+        .map(|duty| Order { group: GroupId(3), version: 4, duty })
 }
 
 fn simple_messages() -> Samples<PeerMessage> {
@@ -211,10 +211,10 @@ fn decoded(bytes: Vec<u8>) -> Result<PeerMessage, DecodeError> {
 }
 
 /// What each frame in `bytes` was, and the messages of all.
-fn read_frames(bytes: &[u8]) -> Result<(Vec<Decoded>, Vec<PeerMessage>), FrameError> {
+fn read_frames(bytes: &[u8]) -> Result<(Vec<FrameContent>, Vec<PeerMessage>), FrameError> {
     let (mut buffer, mut assembly) = (BytesMut::from(bytes), Assembly::new(FRAME_BYTES_MAX));
     let (mut frames, mut messages) = (Vec::new(), Vec::new());
-    while let Parsed::Frame(frame) = parse(&mut buffer, FRAME_BYTES_MAX)? {
+    while let ParseResult::Frame(frame) = parse(&mut buffer, FRAME_BYTES_MAX)? {
         frames.push(decode_frame(frame, &mut assembly, &mut messages)?);
     }
     assert!(buffer.is_empty(), "bytes follow the last frame");
@@ -223,22 +223,22 @@ fn read_frames(bytes: &[u8]) -> Result<(Vec<Decoded>, Vec<PeerMessage>), FrameEr
 
 fn pin_frames(file: &mut Golden) {
     let two = vec![PeerMessage::CursorLookup { cursor: 1 }, PeerMessage::Address("a:1".to_owned())];
-    let cut = Cut { target_bytes: FRAME_BYTES_MAX, frame_bytes_max: FRAME_BYTES_MAX };
+    let cut = FrameLimits { target_bytes: FRAME_BYTES_MAX, frame_bytes_max: FRAME_BYTES_MAX };
     let mut buffer = BytesMut::new();
     encode_frame(&mut two.clone().into(), cut, &mut buffer, |_| {});
     let read = read_frames(&file.bytes("frame.messages", buffer.split()));
-    assert_eq!(read, Ok((vec![Decoded::Messages(2)], two.clone())));
+    assert_eq!(read, Ok((vec![FrameContent::Messages(2)], two.clone())));
 
     let keepalive = Keepalive { token: 2, wall_us: NUMBER };
     encode_keepalive(&mut buffer, keepalive);
     let read = read_frames(&file.bytes("frame.keepalive", buffer.split()));
-    assert_eq!(read, Ok((vec![Decoded::Keepalive(keepalive)], Vec::new())));
+    assert_eq!(read, Ok((vec![FrameContent::Keepalive(keepalive)], Vec::new())));
 
     let whole = encoded(&two[1]);
     encode_fragment(&mut buffer, &whole[..7], false);
     encode_fragment(&mut buffer, &whole[7..], true);
     let read = read_frames(&file.bytes("frame.fragments", buffer.split()));
-    assert_eq!(read, Ok((vec![Decoded::Messages(1); 2], two[1..].to_vec())));
+    assert_eq!(read, Ok((vec![FrameContent::Messages(1); 2], two[1..].to_vec())));
 }
 
 /// The lists of nodes and of groups in the meta group. The Redis server's tests pin the row of the users.

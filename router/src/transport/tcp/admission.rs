@@ -6,9 +6,11 @@
 use super::core::TransportCore;
 use crate::transport::Admission;
 use crate::transport::admission::{JoinAnswer, JoinRequest, is_unspecified};
-use crate::transport::wire::handshake::{HandshakeRefusal, Kind, RefusalReason, judge_format, refuse, write_greeting};
-use crate::transport::wire::message::node_name;
 use crate::transport::tls::Stream;
+use crate::transport::wire::handshake::{
+    HandshakeRefusal, Kind, RefusalReason, judge_format, refuse, write_greeting,
+};
+use crate::transport::wire::message::node_name;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
@@ -18,7 +20,7 @@ use tokio::time::timeout;
 pub(super) const JOINING_MAX: usize = 64;
 
 /// A request on which the cluster has to decide.
-pub(super) struct Joining {
+pub(super) struct PendingJoin {
     request: JoinRequest,
     takes_place: bool,
     admission: Arc<dyn Admission>,
@@ -30,7 +32,7 @@ pub(super) fn check(
     shared: &TransportCore,
     request: JoinRequest,
     takes_place: bool,
-) -> Result<Joining, HandshakeRefusal> {
+) -> Result<PendingJoin, HandshakeRefusal> {
     let refuse = |reason, text| Err(HandshakeRefusal { reason, text });
     let me = node_name(shared.me.node);
     if let Some(record) = &shared.options.bootstrap
@@ -49,7 +51,7 @@ pub(super) fn check(
         return refuse(RefusalReason::NotAdmitted, text);
     };
     match shared.joining.clone().try_acquire_owned() {
-        Ok(_permit) => Ok(Joining { request, takes_place, admission, _permit }),
+        Ok(_permit) => Ok(PendingJoin { request, takes_place, admission, _permit }),
         Err(_) => refuse(
             RefusalReason::NotReady,
             format!("{JOINING_MAX} nodes are joining through {me} at the moment: try again"),
@@ -62,7 +64,7 @@ pub(super) async fn answer(
     shared: &TransportCore,
     mut stream: Stream,
     from: SocketAddr,
-    mut joining: Joining,
+    mut joining: PendingJoin,
 ) {
     let address = complete(&joining.request.address, from);
     joining.request.address.clone_from(&address);
@@ -87,7 +89,10 @@ pub(super) async fn answer(
     }
 }
 
-async fn decide(shared: &TransportCore, joining: &Joining) -> Result<JoinAnswer, HandshakeRefusal> {
+async fn decide(
+    shared: &TransportCore,
+    joining: &PendingJoin,
+) -> Result<JoinAnswer, HandshakeRefusal> {
     let limit = shared.timing().admission_timeout;
     let deciding = joining.admission.decide(joining.request.clone(), joining.takes_place);
     timeout(limit, deciding).await.unwrap_or_else(|_| {

@@ -3,20 +3,22 @@
 //! Invariant: of all that a client sends, only requests for which [`is_for_clients`] holds reach the router. Any other kind
 //! of message closes the connection.
 
-use crate::transport::{SendReport, settings};
+use super::client_table::{CLIENTS_MAX, ClientEntry};
+use super::core::{TaskScope, TransportCore};
+use super::process_pause::has_heard_all;
 use crate::transport::client_service::{Layout, is_for_clients};
-use crate::transport::duplex::{Ended, Queue, Side, exchange, withhold};
-use crate::transport::metrics::Counted;
+use crate::transport::duplex::{CloseReason, Queue, Side, exchange, withhold};
+use crate::transport::metrics::GaugeGuard;
 use crate::transport::tls::Stream;
 use crate::transport::wire::client::ClientWelcome;
-use crate::transport::wire::handshake::{HandshakeError, HandshakeRefusal, Kind, RefusalReason, write_greeting};
+use crate::transport::wire::handshake::{
+    HandshakeError, HandshakeRefusal, Kind, RefusalReason, write_greeting,
+};
 use crate::transport::wire::message::{PeerMessage, node_name};
+use crate::transport::{SendReport, settings};
 use flotilla_shard::{Format, Refusal};
 use std::sync::Arc;
 use std::time::Duration;
-use super::client_table::{CLIENTS_MAX, Entered};
-use super::core::{TaskScope, TransportCore};
-use super::process_pause::has_heard_all;
 
 /// How often a connection looks for changes of the layout. Until then refusals lead its requests to a new leader.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,7 +31,7 @@ pub(super) async fn welcome(
     shared: &TransportCore,
     stream: &mut Stream,
     reads: Format,
-) -> Result<Entered, HandshakeError> {
+) -> Result<ClientEntry, HandshakeError> {
     let entered = admit(shared, stream, reads).map_err(HandshakeError::Refused)?;
     let options = &shared.options;
     let welcome = ClientWelcome {
@@ -46,7 +48,7 @@ fn admit(
     shared: &TransportCore,
     stream: &Stream,
     reads: Format,
-) -> Result<Entered, HandshakeRefusal> {
+) -> Result<ClientEntry, HandshakeRefusal> {
     let me = node_name(shared.me.node);
     let refusal = |reason, text| HandshakeRefusal { reason, text };
     if shared.options.tls.is_required() && !stream.is_encrypted() {
@@ -74,18 +76,23 @@ fn admit(
 }
 
 /// Serves a client that was welcomed, on its runtime.
-pub(super) fn start(shared: Arc<TransportCore>, client: Entered, stream: Stream, scope: TaskScope) {
+pub(super) fn start(
+    shared: Arc<TransportCore>,
+    client: ClientEntry,
+    stream: Stream,
+    scope: TaskScope,
+) {
     let Ok(stream) = stream.detach() else { return };
     client.runtime().spawn(scope.run(async move {
         let Ok(mut stream) = stream.attach() else { return };
-        let _counted = Counted::new(&shared.metrics.clients);
+        let _counted = GaugeGuard::new(&shared.metrics.clients);
         let (is_certified, side) = (stream.is_encrypted(), Side::Node(&client.clients.long_frames));
         let receive = |messages| receive(&shared, &client, messages);
         let ended = tokio::select! {
             ended = exchange(&mut stream, &client.queue, side, receive) => ended,
             ended = inform(&client, is_certified) => ended,
         };
-        if let Ended::Malformed(_) | Ended::Misplaced = ended {
+        if let CloseReason::Malformed(_) | CloseReason::Misplaced = ended {
             shared.metrics.malformed_frames.inc();
         }
         tracing::debug!(%ended, "the connection of a client ended");
@@ -99,7 +106,7 @@ pub(super) fn reply(
     mut replies: Vec<PeerMessage>,
 ) -> SendReport {
     // Other nodes check this for their own callers; a client cannot.
-    if shared.standstill.may_be_given_up(&shared.peers) {
+    if shared.pause_detector.may_be_given_up(&shared.peers) {
         let lost = Refusal::Timeout { maybe_committed: false };
         replies.iter_mut().for_each(|reply| withhold(reply, lost.clone()));
     }
@@ -108,12 +115,14 @@ pub(super) fn reply(
 
 fn receive(
     shared: &TransportCore,
-    client: &Entered,
+    client: &ClientEntry,
     messages: Vec<PeerMessage>,
-) -> Result<(), Ended> {
+) -> Result<(), CloseReason> {
     let mut requests = Vec::with_capacity(messages.len());
     for message in messages {
-        let PeerMessage::Request { id, body } = &message else { return Err(Ended::Misplaced) };
+        let PeerMessage::Request { id, body } = &message else {
+            return Err(CloseReason::Misplaced);
+        };
         if is_for_clients(body) {
             requests.push(message);
         } else {
@@ -126,11 +135,11 @@ fn receive(
 }
 
 /// Sends the layout and its changes, for as long as the client would be admitted.
-async fn inform(client: &Entered, is_certified: bool) -> Ended {
+async fn inform(client: &ClientEntry, is_certified: bool) -> CloseReason {
     let (service, mut sent) = (&client.clients.service, Layout::default());
     loop {
         if let Err(refusal) = service.admit(is_certified) {
-            return Ended::Unwanted(refusal.text);
+            return CloseReason::Unwanted(refusal.text);
         }
         if client.queue.has_room() {
             let layout = service.layout();

@@ -36,7 +36,7 @@ pub(super) struct Clients {
 }
 
 /// One client. Dropping it frees its place and its replies.
-pub(super) struct Entered {
+pub(super) struct ClientEntry {
     pub(super) clients: Arc<Clients>,
     pub(super) id: NodeId,
     pub(super) queue: Arc<Queue>,
@@ -57,7 +57,7 @@ impl Clients {
     }
 
     /// Adds a client whose release reads formats up to `reads`; `None` if there are too many.
-    pub(super) fn enter(self: &Arc<Self>, reads: Format) -> Option<Entered> {
+    pub(super) fn enter(self: &Arc<Self>, reads: Format) -> Option<ClientEntry> {
         let mut queues = self.queues.write();
         if queues.len() >= CLIENTS_MAX {
             return None;
@@ -65,7 +65,7 @@ impl Clients {
         let id = NodeId(self.id_next.fetch_add(1, Relaxed));
         let queue = Queue::new(reads, self.replies.clone());
         queues.insert(id, queue.clone());
-        Some(Entered { clients: self.clone(), id, queue })
+        Some(ClientEntry { clients: self.clone(), id, queue })
     }
 
     /// The queue of the client `id`, if that is one and it is still connected.
@@ -74,7 +74,7 @@ impl Clients {
     }
 }
 
-impl Entered {
+impl ClientEntry {
     /// The runtime for its connection: clients are spread over all.
     pub(super) fn runtime(&self) -> Handle {
         let runtimes = &self.clients.runtimes;
@@ -82,7 +82,7 @@ impl Entered {
     }
 }
 
-impl Drop for Entered {
+impl Drop for ClientEntry {
     fn drop(&mut self) {
         self.clients.queues.write().remove(&self.id);
         self.queue.close();

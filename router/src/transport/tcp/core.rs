@@ -3,12 +3,16 @@
 //! Peers refuse a node that was removed. But a single peer can be wrong: its address may lead to a copy of it, whose
 //! cluster has removed this node. So the peers that refuse this node are counted against those that accept it.
 
-use arc_swap::ArcSwap;
-use bytes::Bytes;
+use super::client_table::Clients;
+use super::options::{TransportOptions, TransportTiming};
+use super::peers::{Peer, PeerSet};
+use super::process_pause::PauseDetector;
 use crate::transport::Inbound;
 use crate::transport::metrics::PeerMetrics;
 use crate::transport::wire::handshake::{Formats, Identity};
 use crate::transport::wire::message::PeerMessage;
+use arc_swap::ArcSwap;
+use bytes::Bytes;
 use flotilla_shard::{FRAMES_NEWEST, NodeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,10 +20,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use super::client_table::Clients;
-use super::options::{TransportOptions, TransportTiming};
-use super::peers::{Peer, PeerSet};
-use super::process_pause::Standstill;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
@@ -35,11 +35,11 @@ pub(crate) struct TransportCore {
     pub(crate) unknown: Mutex<BTreeMap<NodeId, Instant>>,
     /// See [`TcpTransport::claim`](super::TcpTransport::claim).
     pub(crate) claim: Mutex<Option<(Instant, String)>>,
-    pub(super) outranked: Mutex<Outranked>,
+    pub(super) outranked: Mutex<StartStanding>,
     /// Since then, more peers say that this node was removed than accept it.
     pub(super) removed_since: Mutex<Option<Instant>>,
     pub(super) started: Instant,
-    pub(super) standstill: Standstill,
+    pub(super) pause_detector: PauseDetector,
     pub(crate) inbound: Arc<dyn Inbound>,
     pub(crate) metrics: PeerMetrics,
     pub(crate) bootstrap_view: Option<Bytes>,
@@ -75,7 +75,7 @@ impl TaskScope {
 
 /// Whether other starts of this node keep it out of the cluster.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Outranked {
+pub(crate) enum StartStanding {
     /// No peer has answered.
     NotYet,
     /// All answers since then were refusals.
@@ -118,10 +118,10 @@ const RECENT_START: Duration = Duration::from_secs(60);
 impl TransportCore {
     /// `peer` says that the cluster has recovered without this node.
     pub(super) fn was_given_up(&self, peer: &Peer, reason: &str) {
-        if self.standstill.awake_for() >= RECENT_START {
+        if self.pause_detector.awake_for() >= RECENT_START {
             return self.was_removed(peer, reason);
         }
-        self.standstill.is_given_up.store(true, Relaxed);
+        self.pause_detector.is_given_up.store(true, Relaxed);
         self.inbound.has_left(reason);
     }
 

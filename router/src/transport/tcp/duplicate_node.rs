@@ -4,11 +4,11 @@
 //! of its original, and may have been started more often, so counters cannot tell which one is real. The rule is that a
 //! start which is alive wins. Before a node admits a new start of a peer, it checks whether the known start is alive:
 //!
-//! * by its connections, which carry bytes at least once a second ([`Pulse`]);
+//! * by its connections, which carry bytes at least once a second ([`ActivityCounter`]);
 //! * by an inquiry at the peer's address, which the known start would answer itself;
 //! * by inquiries to the other nodes, which may be connected to it.
 //!
-//! Only then does it ask the new start whether its directory remembers the earlier starts ([`Lineage`]). If it does not,
+//! Only then does it ask the new start whether its directory remembers the earlier starts ([`OwnStartHistory`]). If it does not,
 //! the directory has lost votes and log entries, and its replicas must be replaced.
 //!
 //! Invariants:
@@ -21,26 +21,28 @@
 //!
 //! What is absent: protection for a node that is partitioned from the others and reaches only the copy. It admits the copy.
 //!
-//! [`Lineage`]: crate::transport::Lineage
+//! [`OwnStartHistory`]: crate::transport::Lineage
 
+use super::core::{StartStanding, TransportCore};
+use super::peers::Peer;
 use crate::transport::start_history::{Start, compare};
 use crate::transport::tls::{Stream, Tls};
-use crate::transport::wire::handshake::{HandshakeError, Identity, Kind, read_greeting, write_greeting};
+use crate::transport::wire::handshake::{
+    HandshakeError, Identity, Kind, read_greeting, write_greeting,
+};
 use crate::transport::wire::inquiry::{Finding, Inquiry};
 use flotilla_mutation::{Mutation, planted};
 use flotilla_shard::{FORMAT_WITH_INQUIRIES, FRAMES_NEWEST, Format, NodeId};
 use futures_util::future::{BoxFuture, FutureExt, try_join_all};
 use parking_lot::Mutex;
-use std::sync::{Arc, Weak};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
-use super::core::{Outranked, TransportCore};
-use super::peers::Peer;
 use tokio::time::{Instant, sleep, timeout};
 
 /// A node asks others that it is not connected to only for this time after its own start.
-const YOUNG: Duration = Duration::from_secs(10);
+const RECENT_START: Duration = Duration::from_secs(10);
 /// A decision against a start counts for its next attempts until then.
 const VERDICT_VALID: Duration = Duration::from_secs(1);
 /// A node that lives may be unable to accept a connection. It keeps the start of another one out for so long at most.
@@ -64,7 +66,7 @@ impl Drop for Candidacy<'_> {
 }
 
 /// How the new start of a peer can be asked.
-pub(super) enum Way<'a> {
+pub(super) enum InquiryChannel<'a> {
     /// It has called: on its connection, before the welcome.
     Caller(&'a mut Stream),
     /// It has answered at this address.
@@ -79,13 +81,13 @@ impl TransportCore {
         peer: &Peer,
         who: Identity,
         reads: Format,
-        way: Way<'_>,
-    ) -> Result<Arc<Pulse>, HandshakeError> {
+        way: InquiryChannel<'_>,
+    ) -> Result<Arc<ActivityCounter>, HandshakeError> {
         let starts = &self.options.starts;
         if starts.has_met(who.node, who.start) {
-            return Ok(peer.rivals.pulse(who.start));
+            return Ok(peer.live_starts.activity(who.start));
         }
-        let mut verdict = peer.rivals.verdict.lock().await;
+        let mut verdict = peer.live_starts.verdict.lock().await;
         if !starts.has_met(who.node, who.start) {
             if let Some((at, start, address)) = &*verdict
                 && *start == who.start
@@ -93,7 +95,7 @@ impl TransportCore {
             {
                 return Err(HandshakeError::Rival { node: who.node, address: address.clone() });
             }
-            let candidacy = Candidacy::begin(&peer.rivals.candidate, who.start);
+            let candidacy = Candidacy::begin(&peer.live_starts.candidate, who.start);
             let judged = self.judge_start(peer, who, reads, way).await;
             if judged.is_ok() {
                 self.record(who).await;
@@ -105,7 +107,7 @@ impl TransportCore {
             }
             judged?;
         }
-        Ok(peer.rivals.pulse(who.start))
+        Ok(peer.live_starts.activity(who.start))
     }
 
     /// Compares the start of `who` with those that were met before.
@@ -114,7 +116,7 @@ impl TransportCore {
         peer: &Peer,
         who: Identity,
         reads: Format,
-        way: Way<'_>,
+        way: InquiryChannel<'_>,
     ) -> Result<(), HandshakeError> {
         // A node that was never met has no other start.
         let Some(known) = self.options.starts.known(who.node) else { return Ok(()) };
@@ -131,8 +133,8 @@ impl TransportCore {
                 .try_for_each(|met| compare(who.node, who.start, *met))?);
         }
         let finding = match way {
-            Way::Caller(stream) => exchange(stream, &inquiry).await?,
-            Way::Called(address) => ask(&self.options.tls, address, &inquiry).await?,
+            InquiryChannel::Caller(stream) => exchange(stream, &inquiry).await?,
+            InquiryChannel::Called(address) => ask(&self.options.tls, address, &inquiry).await?,
         };
         match finding {
             Finding::Good { .. } => Ok(()),
@@ -151,13 +153,13 @@ impl TransportCore {
         let rival = |address| HandshakeError::Rival { node, address };
         let time = self.sign_of_life();
         let heard = async {
-            match peer.rivals.is_other_alive(start, time).await {
+            match peer.live_starts.is_other_alive(start, time).await {
                 true => Err(rival(peer.address())),
                 false => Ok(None),
             }
         };
         let since = {
-            let mut first = peer.rivals.first_tried.lock();
+            let mut first = peer.live_starts.first_tried.lock();
             first.take_if(|(tried, _)| *tried != start);
             first.get_or_insert((start, Instant::now())).1
         };
@@ -194,11 +196,11 @@ impl TransportCore {
         let time = self.sign_of_life();
         let mut asking = std::pin::pin!(ask(&self.options.tls, address, inquiry));
         loop {
-            let before = other.rivals.beats();
+            let before = other.live_starts.beats();
             if let Ok(answered) = timeout(time + time / 4, &mut asking).await {
                 return answered.ok();
             }
-            if other.rivals.beats().iter().all(|beats| before.contains(beats)) {
+            if other.live_starts.beats().iter().all(|beats| before.contains(beats)) {
                 return None;
             }
             if since.elapsed() >= ANSWER_AWAITED {
@@ -216,7 +218,9 @@ impl TransportCore {
         let reads = other.reads();
         !other.address().is_empty()
             && (reads == 0 || reads >= FORMAT_WITH_INQUIRIES)
-            && (other.node == node || other.outbox.is_connected() || self.started.elapsed() < YOUNG)
+            && (other.node == node
+                || other.outbox.is_connected()
+                || self.started.elapsed() < RECENT_START)
     }
 
     /// The time within which something arrives over every living connection.
@@ -258,8 +262,11 @@ impl TransportCore {
         let peers = self.peers.load_full();
         let peer = peers.listed.get(&who.node).filter(|peer| peer.incarnation == who.incarnation);
         let Some(peer) = peer else { return Finding::Good { met: None } };
-        let has_other_candidate = peer.rivals.candidate.lock().is_some_and(|it| it != who.start);
-        if has_other_candidate || peer.rivals.is_other_alive(who.start, self.sign_of_life()).await {
+        let has_other_candidate =
+            peer.live_starts.candidate.lock().is_some_and(|it| it != who.start);
+        if has_other_candidate
+            || peer.live_starts.is_other_alive(who.start, self.sign_of_life()).await
+        {
             return Finding::Rival { address: peer.address() };
         }
         Finding::Good { met: self.options.starts.known(who.node).filter(|met| *met != who.start) }
@@ -275,7 +282,7 @@ impl TransportCore {
 
     /// This node was welcomed by a peer, which ends all doubts about its own start.
     pub(super) fn was_welcomed(&self) {
-        *self.outranked.lock() = Outranked::Never;
+        *self.outranked.lock() = StartStanding::Never;
     }
 
     /// This node was refused because another start of it is alive. If no peer has ever welcomed it, it is the
@@ -283,14 +290,14 @@ impl TransportCore {
     pub(super) fn was_outranked(&self, reason: &str) {
         let mut outranked = self.outranked.lock();
         match *outranked {
-            Outranked::Never => {}
-            Outranked::NotYet => *outranked = Outranked::Since(Instant::now()),
-            Outranked::Since(at) if at.elapsed() >= 2 * self.sign_of_life() => {
-                *outranked = Outranked::Never;
+            StartStanding::Never => {}
+            StartStanding::NotYet => *outranked = StartStanding::Since(Instant::now()),
+            StartStanding::Since(at) if at.elapsed() >= 2 * self.sign_of_life() => {
+                *outranked = StartStanding::Never;
                 drop(outranked);
                 self.inbound.is_outranked(reason);
             }
-            Outranked::Since(_) => {}
+            StartStanding::Since(_) => {}
         }
     }
 }
@@ -307,17 +314,17 @@ async fn exchange(stream: &mut Stream, inquiry: &Inquiry) -> Result<Finding, Han
 }
 
 /// How often the connections of a peer are looked at while a decision waits for them.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Signs of life of one start of a peer. Exists as long as a connection with it.
 #[derive(Debug)]
-pub(crate) struct Pulse {
+pub(crate) struct ActivityCounter {
     pub(super) start: Start,
     /// Grows with everything that is received.
     beats: AtomicU64,
 }
 
-impl Pulse {
+impl ActivityCounter {
     /// Something was received.
     pub(crate) fn beat(&self) {
         self.beats.fetch_add(1, Relaxed);
@@ -326,8 +333,8 @@ impl Pulse {
 
 /// The starts of a peer that are connected, or about to be admitted.
 #[derive(Debug, Default)]
-pub(super) struct Rivals {
-    pulses: Mutex<Vec<Weak<Pulse>>>,
+pub(super) struct LiveStarts {
+    counters: Mutex<Vec<Weak<ActivityCounter>>>,
     /// The start that is about to be admitted.
     pub(super) candidate: Mutex<Option<Start>>,
     /// The last start that was judged, and when that was first tried.
@@ -336,45 +343,48 @@ pub(super) struct Rivals {
     pub(super) verdict: tokio::sync::Mutex<Option<(Instant, Start, String)>>,
 }
 
-impl Rivals {
+impl LiveStarts {
     /// The signs of life of `start`, for a connection with it.
-    pub(super) fn pulse(&self, start: Start) -> Arc<Pulse> {
-        let mut pulses = self.pulses.lock();
-        pulses.retain(|pulse| pulse.strong_count() > 0);
-        if let Some(known) = pulses.iter().filter_map(Weak::upgrade).find(|it| it.start == start) {
+    pub(super) fn activity(&self, start: Start) -> Arc<ActivityCounter> {
+        let mut counters = self.counters.lock();
+        counters.retain(|activity| activity.strong_count() > 0);
+        if let Some(known) = counters.iter().filter_map(Weak::upgrade).find(|it| it.start == start)
+        {
             return known;
         }
-        let pulse = Arc::new(Pulse { start, beats: AtomicU64::new(0) });
-        pulses.push(Arc::downgrade(&pulse));
-        pulse
+        let activity = Arc::new(ActivityCounter { start, beats: AtomicU64::new(0) });
+        counters.push(Arc::downgrade(&activity));
+        activity
     }
 
     /// The starts that are connected, each with a number that grows with everything that it sends.
     pub(super) fn beats(&self) -> Vec<(Start, u64)> {
-        let pulses = self.pulses.lock();
-        let connected = pulses.iter().filter_map(Weak::upgrade);
-        connected.map(|pulse| (pulse.start, pulse.beats.load(Relaxed))).collect()
+        let counters = self.counters.lock();
+        let connected = counters.iter().filter_map(Weak::upgrade);
+        connected.map(|activity| (activity.start, activity.beats.load(Relaxed))).collect()
     }
 
     /// True if another start than `start` is alive: it is still connected after `time`, and something has arrived
     /// from it meanwhile. What arrives at once may be older than its end, which closes the connection.
     pub(super) async fn is_other_alive(&self, start: Start, time: Duration) -> bool {
-        let beats = |pulse: &Weak<Pulse>| pulse.upgrade().map(|pulse| pulse.beats.load(Relaxed));
-        let others: Vec<(Weak<Pulse>, Option<u64>)> = {
-            let pulses = self.pulses.lock();
+        let beats = |activity: &Weak<ActivityCounter>| {
+            activity.upgrade().map(|activity| activity.beats.load(Relaxed))
+        };
+        let others: Vec<(Weak<ActivityCounter>, Option<u64>)> = {
+            let counters = self.counters.lock();
             let others =
-                pulses.iter().filter(|it| it.upgrade().is_some_and(|it| it.start != start));
-            others.map(|pulse| (pulse.clone(), beats(pulse))).collect()
+                counters.iter().filter(|it| it.upgrade().is_some_and(|it| it.start != start));
+            others.map(|activity| (activity.clone(), beats(activity))).collect()
         };
         let until = Instant::now() + time;
-        while others.iter().any(|(pulse, _)| pulse.strong_count() > 0) {
+        while others.iter().any(|(activity, _)| activity.strong_count() > 0) {
             if Instant::now() >= until {
-                return others.iter().any(|(pulse, before)| {
-                    let now = beats(pulse);
+                return others.iter().any(|(activity, before)| {
+                    let now = beats(activity);
                     now.is_some() && now != *before
                 });
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
         false
     }

@@ -14,31 +14,38 @@
 //! * A peer has one incoming connection per class. A newer one replaces an older one, which may be dead
 //!   without the kernel having noticed.
 
-use bytes::{Buf, BytesMut};
-use crate::log_limit::Rarely;
-use crate::transport::settings;
+use super::admission::{self, PendingJoin};
+use super::client_connection;
+use super::client_table::ClientEntry;
+use super::clock::wall_us;
+use super::core::{TaskScope, TransportCore};
+use super::duplicate_node::{ActivityCounter, InquiryChannel};
+use super::peers::Peer;
+use crate::log_limit::LogLimit;
 use crate::transport::admission::JoinRequest;
 use crate::transport::lobby::{Lobby, Seat};
-use crate::transport::metrics::Counted;
+use crate::transport::metrics::GaugeGuard;
+use crate::transport::settings;
 use crate::transport::sockets::Port;
 use crate::transport::tls::{Callers, Stream, WriteHalf};
 use crate::transport::wire::bootstrap_view::view_bytes_max;
-use crate::transport::wire::frame::{Assembly, Decoded, FrameError, Keepalive, Parsed, decode_frame, encode_keepalive, parse};
-use crate::transport::wire::handshake::{HandshakeError, HandshakeRefusal, Hello, Kind, PROTOCOL_VERSION, RefusalReason, judge, judge_format, read_greeting, refuse, without_tls, write_greeting, write_welcome, wrong_certificate};
+use crate::transport::wire::frame::{
+    Assembly, FrameContent, FrameError, Keepalive, ParseResult, decode_frame, encode_keepalive,
+    parse,
+};
+use crate::transport::wire::handshake::{
+    HandshakeError, HandshakeRefusal, Hello, Kind, PROTOCOL_VERSION, RefusalReason, judge,
+    judge_format, read_greeting, refuse, without_tls, write_greeting, write_welcome,
+    wrong_certificate,
+};
 use crate::transport::wire::inquiry::Inquiry;
 use crate::transport::wire::message::{Class, PeerMessage, node_name};
+use bytes::{Buf, BytesMut};
 use flotilla_shard::{Format, NodeId, supervise};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use super::client_connection;
-use super::admission::{Joining, self};
-use super::client_table::Entered;
-use super::clock::wall_us;
-use super::core::{TaskScope, TransportCore};
-use super::duplicate_node::{Pulse, Way};
-use super::peers::Peer;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -125,16 +132,16 @@ pub(crate) async fn accept(shared: Arc<TransportCore>, port: Port, scope: TaskSc
                 }
             };
             match greeted {
-                Ok((Greeted::Peer(peer, class, pulse), stream)) => {
-                    hand_over(shared, peer, class, pulse, stream, scope);
+                Ok((HandshakeOutcome::Peer(peer, class, activity), stream)) => {
+                    hand_over(shared, peer, class, activity, stream, scope);
                 }
-                Ok((Greeted::Joining(joining), stream)) => {
+                Ok((HandshakeOutcome::Joining(joining), stream)) => {
                     admission::answer(&shared, stream, from, joining).await;
                 }
-                Ok((Greeted::Client(client), stream)) => {
+                Ok((HandshakeOutcome::Client(client), stream)) => {
                     client_connection::start(shared, client, stream, scope);
                 }
-                Ok((Greeted::Answered, _)) => {}
+                Ok((HandshakeOutcome::Answered, _)) => {}
                 Err(error) => {
                     if matches!(error, HandshakeError::Foreign) {
                         shared.metrics.foreign_connections.inc();
@@ -148,13 +155,13 @@ pub(crate) async fn accept(shared: Arc<TransportCore>, port: Port, scope: TaskSc
 }
 
 /// The outcome of a handshake.
-enum Greeted {
+enum HandshakeOutcome {
     /// The connection is one of this peer.
-    Peer(Arc<Peer>, Class, Arc<Pulse>),
+    Peer(Arc<Peer>, Class, Arc<ActivityCounter>),
     /// A new node waits for the decision of the cluster.
-    Joining(Joining),
+    Joining(PendingJoin),
     /// The connection is that of a client without data.
-    Client(Entered),
+    Client(ClientEntry),
     /// The exchange is complete, and the connection is not needed.
     Answered,
 }
@@ -164,7 +171,7 @@ async fn greet(
     shared: &TransportCore,
     stream: TcpStream,
     mut seat: Seat,
-) -> Result<(Greeted, Stream), HandshakeError> {
+) -> Result<(HandshakeOutcome, Stream), HandshakeError> {
     stream.set_nodelay(true)?;
     let conversation = timeout(shared.timing().handshake_timeout, async {
         seat.await_first_byte(&stream).await;
@@ -175,7 +182,10 @@ async fn greet(
     conversation.await.unwrap_or(Err(HandshakeError::TimedOut))
 }
 
-async fn converse(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted, HandshakeError> {
+async fn converse(
+    shared: &TransportCore,
+    stream: &mut Stream,
+) -> Result<HandshakeOutcome, HandshakeError> {
     let answered = answer(shared, stream).await;
     let refusal = match &answered {
         Err(HandshakeError::Refused(refusal)) => Some(refusal.clone()),
@@ -195,7 +205,10 @@ async fn converse(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted
 }
 
 /// Reads the first message of the handshake and responds, unless the peer must be refused.
-async fn answer(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted, HandshakeError> {
+async fn answer(
+    shared: &TransportCore,
+    stream: &mut Stream,
+) -> Result<HandshakeOutcome, HandshakeError> {
     const MISPLACED: HandshakeError = HandshakeError::Malformed("a response instead of a request");
     let bytes_max = view_bytes_max(&shared.options.tls, stream);
     let greeting = match read_greeting(stream, bytes_max).await {
@@ -210,18 +223,18 @@ async fn answer(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted, 
     match greeting.kind {
         Kind::Hello => {
             let hello = Hello::decode(greeting.payload)?;
-            let (peer, pulse) = receive_hello(shared, stream, &hello, greeting.reads).await?;
+            let (peer, activity) = receive_hello(shared, stream, &hello, greeting.reads).await?;
             write_welcome(stream, &shared.me, shared.formats().newest).await?;
-            Ok(Greeted::Peer(peer, hello.class, pulse))
+            Ok(HandshakeOutcome::Peer(peer, hello.class, activity))
         }
         Kind::Inquiry => {
             shared.find(Inquiry::decode(greeting.payload)?).await.write(stream).await?;
-            Ok(Greeted::Answered)
+            Ok(HandshakeOutcome::Answered)
         }
         Kind::SettingsQuestion => {
             let settings = settings::encode(&shared.options.settings);
             write_greeting(stream, Kind::Settings, shared.formats().newest, &settings).await?;
-            Ok(Greeted::Answered)
+            Ok(HandshakeOutcome::Answered)
         }
         Kind::BootstrapView => {
             let answer = shared
@@ -229,7 +242,7 @@ async fn answer(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted, 
                 .as_ref()
                 .ok_or(HandshakeError::Malformed("this node has no bootstrap record"))?;
             write_greeting(stream, Kind::BootstrapView, shared.formats().newest, answer).await?;
-            Ok(Greeted::Answered)
+            Ok(HandshakeOutcome::Answered)
         }
         Kind::Join | Kind::JoinInPlace => {
             let takes_place = greeting.kind == Kind::JoinInPlace;
@@ -245,11 +258,11 @@ async fn answer(shared: &TransportCore, stream: &mut Stream) -> Result<Greeted, 
             }
             let joining =
                 admission::check(shared, request, takes_place).map_err(HandshakeError::Refused)?;
-            Ok(Greeted::Joining(joining))
+            Ok(HandshakeOutcome::Joining(joining))
         }
-        Kind::ClientHello => {
-            client_connection::welcome(shared, stream, greeting.reads).await.map(Greeted::Client)
-        }
+        Kind::ClientHello => client_connection::welcome(shared, stream, greeting.reads)
+            .await
+            .map(HandshakeOutcome::Client),
         _ => Err(MISPLACED),
     }
 }
@@ -260,7 +273,7 @@ async fn receive_hello(
     stream: &mut Stream,
     hello: &Hello,
     reads: Format,
-) -> Result<(Arc<Peer>, Arc<Pulse>), HandshakeError> {
+) -> Result<(Arc<Peer>, Arc<ActivityCounter>), HandshakeError> {
     let from = hello.from.node;
     let peers = shared.peers.load_full();
     let peer = peers.listed.get(&from);
@@ -274,10 +287,10 @@ async fn receive_hello(
         // If it was removed meanwhile, its reader ends at once.
         (Ok(()), peer) => {
             let peer = peer.expect("only peers are admitted");
-            match shared.admit(peer, hello.from, reads, Way::Caller(stream)).await {
-                Ok(pulse) => {
+            match shared.admit(peer, hello.from, reads, InquiryChannel::Caller(stream)).await {
+                Ok(activity) => {
                     peer.set_reads(reads);
-                    return Ok((peer.clone(), pulse));
+                    return Ok((peer.clone(), activity));
                 }
                 Err(error) => refuse_start(error)?,
             }
@@ -321,7 +334,7 @@ fn hand_over(
     shared: Arc<TransportCore>,
     peer: Arc<Peer>,
     class: Class,
-    pulse: Arc<Pulse>,
+    activity: Arc<ActivityCounter>,
     stream: Stream,
     scope: TaskScope,
 ) {
@@ -334,8 +347,8 @@ fn hand_over(
     };
     // The peer is back: this node's writers need not wait for their backoff.
     Class::ALL.iter().for_each(|class| peer.came_back[*class as usize].notify_one());
-    let replaced = peer.replace_inbound(class, pulse.start);
-    if !shared.options.starts.has_met(peer.node, pulse.start) {
+    let replaced = peer.replace_inbound(class, activity.start);
+    if !shared.options.starts.has_met(peer.node, activity.start) {
         tracing::debug!(peer = %peer.node, "another start of the node was admitted meanwhile");
         return;
     }
@@ -345,13 +358,13 @@ fn hand_over(
             Ok(stream) => {
                 let _open = peer.count_inbound(class);
                 tokio::select! {
-                    ended = serve(&shared, &peer, &pulse, stream, &replaced) => ended,
-                    () = peer.removed() => Ended::Removed,
+                    ended = serve(&shared, &peer, &activity, stream, &replaced) => ended,
+                    () = peer.removed() => CloseReason::Removed,
                 }
             }
-            Err(error) => Ended::Io(error),
+            Err(error) => CloseReason::Io(error),
         };
-        if let Ended::Malformed(error) = &ended {
+        if let CloseReason::Malformed(error) = &ended {
             shared.metrics.malformed_frames.inc();
             tracing::warn!(peer = %peer.node, class = class.name(), %error,
                 "closed a peer connection because of an invalid frame");
@@ -368,7 +381,7 @@ fn hand_over(
 
 /// Why a connection is no longer read.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum CloseReason {
     #[error("the peer closed it")]
     Closed,
     #[error("the peer sent nothing for too long")]
@@ -386,21 +399,21 @@ enum Ended {
 async fn serve(
     shared: &TransportCore,
     peer: &Peer,
-    pulse: &Pulse,
+    activity: &ActivityCounter,
     mut stream: Stream,
     replaced: &Notify,
-) -> Ended {
-    let _counted = Counted::new(&shared.metrics.connections_inbound);
-    read(shared, peer, pulse, &mut stream, replaced).await
+) -> CloseReason {
+    let _counted = GaugeGuard::new(&shared.metrics.connections_inbound);
+    read(shared, peer, activity, &mut stream, replaced).await
 }
 
 async fn read(
     shared: &TransportCore,
     peer: &Peer,
-    pulse: &Pulse,
+    activity: &ActivityCounter,
     stream: &mut Stream,
     replaced: &Notify,
-) -> Ended {
+) -> CloseReason {
     let timing = shared.timing();
     let frame_bytes_max = shared.options.frame_bytes_max;
     let mut keepalives = KeepaliveReplies::default();
@@ -417,24 +430,24 @@ async fn read(
         make_room(&mut buffer, missing);
         let count = tokio::select! {
             read = reading.read_buf(&mut buffer) => match read {
-                Ok(0) => return Ended::Closed,
+                Ok(0) => return CloseReason::Closed,
                 Ok(count) => count,
-                Err(error) => return Ended::Io(error),
+                Err(error) => return CloseReason::Io(error),
             },
             _ = clock.tick() => {
                 idle_ticks += 1;
                 if idle_ticks > idle_ticks_max {
-                    return Ended::Silent;
+                    return CloseReason::Silent;
                 }
                 if let Err(error) = keepalives.send(&mut writing, 0) {
-                    return Ended::Io(error);
+                    return CloseReason::Io(error);
                 }
                 continue;
             }
-            () = replaced.notified() => return Ended::Replaced,
+            () = replaced.notified() => return CloseReason::Replaced,
         };
         idle_ticks = 0;
-        pulse.beat();
+        activity.beat();
         shared.metrics.received_bytes.inc_by(count as u64);
         let mut messages = Vec::new();
         let decoded = decode(shared, &mut buffer, &mut assembly, &mut messages);
@@ -447,10 +460,10 @@ async fn read(
                 if token != 0
                     && let Err(error) = keepalives.send(&mut writing, token)
                 {
-                    return Ended::Io(error);
+                    return CloseReason::Io(error);
                 }
             }
-            Err(error) => return Ended::Malformed(error),
+            Err(error) => return CloseReason::Malformed(error),
         }
     }
 }
@@ -488,12 +501,12 @@ fn decode(
     let mut token = 0;
     loop {
         match parse(buffer, shared.options.frame_bytes_max)? {
-            Parsed::Missing(bytes) => return Ok((bytes, token)),
-            Parsed::Frame(frame) => {
+            ParseResult::Missing(bytes) => return Ok((bytes, token)),
+            ParseResult::Frame(frame) => {
                 let whole = messages.len();
                 match decode_frame(frame, assembly, messages) {
-                    Ok(Decoded::Keepalive(keepalive)) => token = keepalive.token,
-                    Ok(Decoded::Messages(_)) => shared.metrics.received_frames.inc(),
+                    Ok(FrameContent::Keepalive(keepalive)) => token = keepalive.token,
+                    Ok(FrameContent::Messages(_)) => shared.metrics.received_frames.inc(),
                     Err(error) => {
                         // A frame is accepted as a whole or not at all.
                         messages.truncate(whole);
@@ -516,7 +529,7 @@ fn make_room(buffer: &mut BytesMut, missing: usize) {
 
 /// Warns of connections that speak another protocol, such as HTTP health checks, Redis clients and port scanners.
 #[derive(Debug, Default)]
-struct ForeignTraffic(Rarely);
+struct ForeignTraffic(LogLimit);
 
 impl ForeignTraffic {
     /// Records a connection, and logs it unless another one was logged recently.

@@ -30,21 +30,21 @@ pub(crate) use inbound::refusal_for;
 pub use options::{PeerAddress, PeerError, TransportOptions, TransportTiming};
 pub use status::PeerStatus;
 
-use arc_swap::ArcSwap;
+use self::client_table::Clients;
+use self::core::{StartStanding, TaskScope, TransportCore};
+use self::peers::Peer;
+use self::tasks::PeerTasks;
 use crate::metadata::bootstrap_record::{BootstrapRecord, BootstrapState};
-use crate::transport::{Inbound, SendReport, Transport};
 use crate::transport::metrics::PeerMetrics;
 use crate::transport::sockets::Port;
 use crate::transport::start_history::Start;
 use crate::transport::wire::bootstrap_view::View;
 use crate::transport::wire::handshake::{Identity, Standing};
 use crate::transport::wire::message::PeerMessage;
+use crate::transport::{Inbound, SendReport, Transport};
+use arc_swap::ArcSwap;
 use flotilla_shard::{FRAMES_NEWEST, Format, NodeId};
 use parking_lot::Mutex;
-use self::client_table::Clients;
-use self::core::{Outranked, TaskScope, TransportCore};
-use self::peers::Peer;
-use self::tasks::PeerTasks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -92,20 +92,18 @@ impl TcpTransport {
         };
         let local_address = port.local_addr().map_err(PeerError::Listener)?;
 
-        let bootstrap_view = options
-            .bootstrap
-            .as_ref()
-            .map(|bootstrap| member_view(&options, bootstrap).encode());
+        let bootstrap_view =
+            options.bootstrap.as_ref().map(|bootstrap| member_view(&options, bootstrap).encode());
         let shared = Arc::new(TransportCore {
             me,
             peers: ArcSwap::default(),
             unlisted: Mutex::default(),
             unknown: Mutex::default(),
             claim: Mutex::default(),
-            outranked: Mutex::new(Outranked::NotYet),
+            outranked: Mutex::new(StartStanding::NotYet),
             removed_since: Mutex::default(),
             started: Instant::now(),
-            standstill: process_pause::Standstill::new(),
+            pause_detector: process_pause::PauseDetector::new(),
             inbound,
             metrics,
             bootstrap_view,
@@ -122,7 +120,7 @@ impl TcpTransport {
         let tasks = Mutex::new(PeerTasks::new(runtimes, scope.clone()));
         tasks.lock().set_peers(&shared, &shared.options.peers, &BTreeSet::new(), false);
         let core = shared.clone();
-        let watch = async move { core.standstill.watch(&core.peers).await };
+        let watch = async move { core.pause_detector.watch(&core.peers).await };
         first.spawn(scope.clone().run(shared.watch("the watch for standstills", watch)));
         first.spawn(scope.run(shared.watch("the peer listener", accept)));
         let ended = tokio::sync::Mutex::new(ended);
@@ -249,7 +247,7 @@ impl Transport for TcpTransport {
     }
 
     fn may_be_given_up(&self) -> bool {
-        self.shared.standstill.may_be_given_up(&self.shared.peers)
+        self.shared.pause_detector.may_be_given_up(&self.shared.peers)
     }
 
     fn reads(&self, node: NodeId) -> Option<Format> {

@@ -4,7 +4,7 @@ use crate::metadata::bootstrap_record::BootstrapRecord;
 use crate::transport::admission::Admission;
 use crate::transport::client_service::ClientService;
 use crate::transport::settings::SharedSettings;
-use crate::transport::start_history::{Lineage, Start, Starts};
+use crate::transport::start_history::{OwnStartHistory, Start, Starts};
 use crate::transport::tls::Tls;
 use crate::transport::wire::message::node_name;
 use flotilla_shard::{Account, FORMAT_OLDEST, NodeId};
@@ -50,7 +50,7 @@ pub struct TransportOptions {
     /// The present start of this node, as its directory remembers it. `None`: drawn from `boot`.
     pub start: Option<Start>,
     /// What this node's directory remembers about its own starts. `None`: their numbers decide.
-    pub lineage: Option<Arc<dyn Lineage>>,
+    pub lineage: Option<Arc<dyn OwnStartHistory>>,
     /// Settings of this node that others should have too.
     pub settings: SharedSettings,
     /// Protects the connections.

@@ -16,23 +16,29 @@
 //! * A request is reported as unsent only if the last byte of its frame never reached the socket, so that
 //!   no receiver can have decoded it.
 
-use bytes::{Bytes, BytesMut};
-use crate::transport::metrics::Counted;
+use super::clock::{Samples, monotonic_us, wall_us};
+use super::core::TransportCore;
+use super::duplicate_node::{ActivityCounter, InquiryChannel};
+use super::peers::Peer;
+use crate::transport::metrics::GaugeGuard;
 use crate::transport::tls::{ReadHalf, Stream, WriteHalf};
-use crate::transport::wire::frame::{Assembly, Cut, Decoded, FrameError, Keepalive, Parsed, decode_frame, encode_fragment, encode_frame, encode_keepalive, parse};
-use crate::transport::wire::handshake::{HandshakeError, Hello, Identity, Kind, RefusalReason, read_greeting, read_welcome, write_greeting};
+use crate::transport::wire::frame::{
+    Assembly, FrameContent, FrameError, FrameLimits, Keepalive, ParseResult, decode_frame,
+    encode_fragment, encode_frame, encode_keepalive, parse,
+};
+use crate::transport::wire::handshake::{
+    HandshakeError, Hello, Identity, Kind, RefusalReason, read_greeting, read_welcome,
+    write_greeting,
+};
 use crate::transport::wire::inquiry::Inquiry;
 use crate::transport::wire::message::{Class, PeerMessage};
+use bytes::{Bytes, BytesMut};
 use flotilla_shard::{Answer, Format, GroupId, Refusal};
-use std::io;
 use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
-use super::clock::{Samples, monotonic_us, wall_us};
-use super::core::TransportCore;
-use super::duplicate_node::{Pulse, Way};
-use super::peers::Peer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -67,9 +73,9 @@ pub(crate) async fn run(shared: Arc<TransportCore>, peer: Arc<Peer>, class: Clas
             Ok(()) = addresses.changed() => continue,
         };
         // The answer may be the first sign of a standstill.
-        shared.standstill.note_running(&shared.peers);
+        shared.pause_detector.note_running(&shared.peers);
         match dialed {
-            Ok((stream, answered, reads, pulse)) => {
+            Ok((stream, answered, reads, activity)) => {
                 shared.was_welcomed();
                 peer.set_reads(reads);
                 peer.refuses_as_removed.store(false, Relaxed);
@@ -80,7 +86,7 @@ pub(crate) async fn run(shared: Arc<TransportCore>, peer: Arc<Peer>, class: Clas
                 }
                 had_connection = true;
                 let since = Instant::now();
-                let error = serve(&shared, &peer, class, reads, stream, &pulse).await;
+                let error = serve(&shared, &peer, class, reads, stream, &activity).await;
                 peer.broke(class, &error.to_string());
                 if since.elapsed() >= STABLE_AFTER {
                     backoff = timing.reconnect_min;
@@ -135,7 +141,7 @@ async fn dial(
     peer: &Peer,
     class: Class,
     address: &str,
-) -> Result<(Stream, Identity, Format, Arc<Pulse>), HandshakeError> {
+) -> Result<(Stream, Identity, Format, Arc<ActivityCounter>), HandshakeError> {
     let hello = Hello {
         class,
         cluster_id: shared.options.cluster_id,
@@ -150,8 +156,8 @@ async fn dial(
         if !stream.is_for(answered.node) {
             return Err(HandshakeError::WrongCertificate { node: answered.node });
         }
-        let pulse = shared.admit(peer, answered, reads, Way::Called(address)).await?;
-        Ok((stream, answered, reads, pulse))
+        let activity = shared.admit(peer, answered, reads, InquiryChannel::Called(address)).await?;
+        Ok((stream, answered, reads, activity))
     });
     dialed.await.unwrap_or(Err(HandshakeError::TimedOut))
 }
@@ -186,10 +192,10 @@ async fn serve(
     class: Class,
     reads: Format,
     mut stream: Stream,
-    pulse: &Pulse,
+    activity: &ActivityCounter,
 ) -> io::Error {
     let mut writer = Writer::new(shared, peer, class);
-    let counted = Counted::new(&shared.metrics.connections_outbound);
+    let counted = GaugeGuard::new(&shared.metrics.connections_outbound);
     peer.outbox.connect(class, reads);
     match class {
         Class::Liveness => {}
@@ -199,7 +205,7 @@ async fn serve(
     let (read, write) = stream.split();
     let error = tokio::select! {
         error = writer.run(write) => error,
-        error = receive_keepalives(shared, peer, read, pulse) => error,
+        error = receive_keepalives(shared, peer, read, activity) => error,
         () = peer.removed() => io::Error::other("the node is no longer a peer"),
     };
     drop(stream);
@@ -223,7 +229,7 @@ async fn receive_keepalives(
     shared: &TransportCore,
     peer: &Peer,
     mut read: ReadHalf<'_>,
-    pulse: &Pulse,
+    activity: &ActivityCounter,
 ) -> io::Error {
     let silence_max = shared.timing().silence_max;
     let mut samples = Samples::default();
@@ -231,7 +237,7 @@ async fn receive_keepalives(
     loop {
         match timeout(silence_max, read.read_buf(&mut buffer)).await {
             Ok(Ok(0)) => return io::Error::new(io::ErrorKind::ConnectionReset, "the peer closed"),
-            Ok(Ok(_)) => pulse.beat(),
+            Ok(Ok(_)) => activity.beat(),
             Ok(Err(error)) => return error,
             Err(_) => {
                 let text = format!("no keepalive for {silence_max:?}");
@@ -255,15 +261,15 @@ async fn receive_keepalives(
 
 /// Takes one keepalive from the front of `buffer`.
 fn next_keepalive(buffer: &mut BytesMut) -> Result<Option<Keepalive>, FrameError> {
-    let Parsed::Frame(frame) = parse(buffer, KEEPALIVE_BYTES_MAX)? else { return Ok(None) };
+    let ParseResult::Frame(frame) = parse(buffer, KEEPALIVE_BYTES_MAX)? else { return Ok(None) };
     match decode_frame(frame, &mut Assembly::new(0), &mut Vec::new())? {
-        Decoded::Keepalive(keepalive) => Ok(Some(keepalive)),
-        Decoded::Messages(count) => Err(FrameError::Count(count)),
+        FrameContent::Keepalive(keepalive) => Ok(Some(keepalive)),
+        FrameContent::Messages(count) => Err(FrameError::Count(count)),
     }
 }
 
 /// A message that is sent in pieces.
-struct Large {
+struct FragmentedMessage {
     bytes: Bytes,
     request: Option<u64>,
     group: Option<GroupId>,
@@ -277,12 +283,12 @@ struct Writer<'a> {
     shared: &'a TransportCore,
     peer: &'a Peer,
     class: Class,
-    cut: Cut,
+    cut: FrameLimits,
     batch: VecDeque<PeerMessage>,
     /// To be sent in pieces after the batch.
     next_large: Option<PeerMessage>,
     /// Now being sent in pieces.
-    large: Option<Large>,
+    large: Option<FragmentedMessage>,
     buffer: BytesMut,
     /// Number of bytes of `buffer` that the socket has taken.
     written: usize,
@@ -302,7 +308,7 @@ impl<'a> Writer<'a> {
             shared,
             peer,
             class,
-            cut: Cut { target_bytes: target_bytes.min(frame_bytes_max), frame_bytes_max },
+            cut: FrameLimits { target_bytes: target_bytes.min(frame_bytes_max), frame_bytes_max },
             batch: VecDeque::new(),
             next_large: None,
             large: None,
@@ -420,7 +426,8 @@ impl<'a> Writer<'a> {
             _ => None,
         };
         let _reply = matches!(message, PeerMessage::Reply { .. }).then_some(message);
-        self.large = Some(Large { bytes: bytes.freeze(), request, group, cost_bytes, _reply });
+        self.large =
+            Some(FragmentedMessage { bytes: bytes.freeze(), request, group, cost_bytes, _reply });
         0
     }
 
@@ -435,7 +442,7 @@ impl<'a> Writer<'a> {
         if !large.bytes.is_empty() {
             return Some(0);
         }
-        let Large { request, group, cost_bytes, .. } =
+        let FragmentedMessage { request, group, cost_bytes, .. } =
             self.large.take().expect("a large message is being sent");
         self.shared.metrics.messages_per_frame.observe(1.0);
         self.requests.extend(request.map(|id| (self.buffer.len(), id)));
@@ -486,7 +493,7 @@ impl<'a> Writer<'a> {
         let unwritten = self.requests.iter().filter(|(end, _)| *end > written);
         let mut unsent: Vec<u64> = unwritten.map(|(_, id)| *id).collect();
         self.shared.metrics.refused_requests.inc_by(unsent.len() as u64);
-        if let Some(Large { request, .. }) = self.large.take() {
+        if let Some(FragmentedMessage { request, .. }) = self.large.take() {
             self.peer.outbox.count_lost(self.class, request.is_some());
             unsent.extend(request);
         }

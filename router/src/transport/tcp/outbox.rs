@@ -16,8 +16,8 @@
 //! * Requests are accepted only while a connection is open. Those that have not reached the socket when it
 //!   breaks are dropped and reported.
 
-use crate::transport::metrics::PeerMetrics;
 use crate::transport::SendReport;
+use crate::transport::metrics::PeerMetrics;
 use crate::transport::wire::message::{Class, PeerMessage};
 use flotilla_shard::{Account, FRAMES_NEWEST, Format, GroupId};
 use parking_lot::Mutex;

@@ -4,8 +4,8 @@
 //!
 //! Invariant: a [`Peer`] has one incarnation. If a node is listed with another one, a new value replaces it.
 
+use super::duplicate_node::LiveStarts;
 use super::outbox::Outbox;
-use super::duplicate_node::Rivals;
 use super::status::Status;
 use crate::transport::start_history::Start;
 use crate::transport::wire::handshake::Standing;
@@ -60,7 +60,7 @@ pub(crate) struct Peer {
     pub(super) refuses_as_removed: AtomicBool,
     /// It has answered, or its port was closed: it is known whether it accepts this node.
     pub(super) was_heard: AtomicBool,
-    pub(super) rivals: Rivals,
+    pub(super) live_starts: LiveStarts,
     pub(super) status: Mutex<Status>,
 }
 

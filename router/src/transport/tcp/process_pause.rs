@@ -22,13 +22,13 @@ use tokio::time::{Instant, sleep};
 const INTERVAL: LongWait = LongWait::from_secs(1);
 
 /// After such a pause the process has stood still. Nodes are given up after ten seconds of silence at the earliest.
-const STANDSTILL_MIN: LongWait = LongWait::from_secs(8);
+const PAUSE_MIN: LongWait = LongWait::from_secs(8);
 
 /// A peer that has not answered by then counts as away. Only the next keepalive may show that it has closed the connection.
 const PEERS_AWAITED: Duration = Duration::from_secs(3);
 
 /// When the process last ran, and whether it has heard of its peers since it stood still.
-pub(crate) struct Standstill {
+pub(crate) struct PauseDetector {
     /// Microseconds since the Unix epoch.
     ran_at_us: AtomicU64,
     /// The process began, or went on after a standstill.
@@ -38,9 +38,9 @@ pub(crate) struct Standstill {
     pub(super) is_given_up: AtomicBool,
 }
 
-impl Standstill {
-    pub(super) fn new() -> Standstill {
-        Standstill {
+impl PauseDetector {
+    pub(super) fn new() -> PauseDetector {
+        PauseDetector {
             ran_at_us: AtomicU64::new(wall_us()),
             woke_at: Mutex::new(Instant::now()),
             awaits_peers: AtomicBool::new(false),
@@ -53,9 +53,9 @@ impl Standstill {
         self.woke_at.lock().elapsed()
     }
 
-    fn has_stood(&self) -> bool {
+    fn was_paused(&self) -> bool {
         Duration::from_micros(wall_us().saturating_sub(self.ran_at_us.load(Acquire)))
-            >= STANDSTILL_MIN.get()
+            >= PAUSE_MIN.get()
     }
 
     /// Notes that the process runs, until the task is cancelled.
@@ -69,7 +69,7 @@ impl Standstill {
     /// The process runs. If it stood still before, what its peers have said until then no longer counts.
     pub(super) fn note_running(&self, peers: &ArcSwap<PeerSet>) {
         let mut woke_at = self.woke_at.lock();
-        if self.has_stood() {
+        if self.was_paused() {
             tracing::warn!("the process stood still for a while");
             *woke_at = Instant::now();
             peers.load().listed.values().for_each(|peer| peer.was_heard.store(false, Relaxed));
@@ -80,7 +80,7 @@ impl Standstill {
 
     /// See [`Transport::may_be_given_up`](crate::transport::Transport::may_be_given_up).
     pub(super) fn may_be_given_up(&self, peers: &ArcSwap<PeerSet>) -> bool {
-        if self.has_stood() {
+        if self.was_paused() {
             self.note_running(peers);
         }
         if !self.awaits_peers.load(Relaxed) {

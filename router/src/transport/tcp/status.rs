@@ -2,7 +2,9 @@
 
 use super::peers::Peer;
 use crate::transport::metrics::PeerMetrics;
-use crate::transport::wire::handshake::{HandshakeError, HandshakeRefusal, Identity, RefusalReason};
+use crate::transport::wire::handshake::{
+    HandshakeError, HandshakeRefusal, Identity, RefusalReason,
+};
 use crate::transport::wire::message::Class;
 use flotilla_shard::NodeId;
 

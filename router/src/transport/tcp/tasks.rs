@@ -6,11 +6,11 @@
 //! reported before a new one opens.
 
 use super::core::{TaskScope, TransportCore};
+use super::duplicate_node::LiveStarts;
 use super::options::PeerAddress;
 use super::outbound;
 use super::outbox::Outbox;
 use super::peers::{Peer, PeerSet};
-use super::duplicate_node::Rivals;
 use crate::transport::wire::message::Class;
 use flotilla_shard::NodeId;
 use parking_lot::Mutex;
@@ -110,7 +110,7 @@ impl PeerTasks {
             reads: AtomicU8::new(0),
             refuses_as_removed: AtomicBool::new(false),
             was_heard: AtomicBool::new(false),
-            rivals: Rivals::default(),
+            live_starts: LiveStarts::default(),
             status: Mutex::default(),
         })
     }

@@ -26,22 +26,22 @@ pub use contents::{AUTHORITIES, CERTIFICATE, CertsError, Contents, KEY, plain_pe
 pub use own_certificate::{Check, Holder, Objection};
 pub use stream::{Detached, ReadHalf, Stream, WriteHalf, explain};
 
+use crate::transport::sockets;
 use arc_swap::ArcSwap;
 use contents::Certificates;
-use crate::transport::sockets;
 use flotilla_shard::NodeId;
 use own_certificate::OwnCertificate;
-use rustls::{ClientConfig, ServerConfig};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
-use std::{fmt, io};
+use rustls::{ClientConfig, ServerConfig};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+use std::{fmt, io};
 use stream::Session;
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-use users::Guests;
+use users::ClientVerifier;
 
 /// A TLS session begins with this byte, and no other protocol of the node does.
 const HANDSHAKE: u8 = 0x16;
@@ -55,9 +55,9 @@ pub type ReadCerts = dyn Fn() -> Result<Contents, CertsError> + Send + Sync;
 
 /// How a node protects its connections. The default is plain text. Clones share their certificates.
 #[derive(Clone, Default)]
-pub struct Tls(Option<Arc<Certified>>);
+pub struct Tls(Option<Arc<TlsState>>);
 
-struct Certified {
+struct TlsState {
     read: Arc<ReadCerts>,
     cluster: String,
     permits_plain: bool,
@@ -77,7 +77,7 @@ struct Configs {
     /// For clients and operators.
     clients: Arc<ServerConfig>,
     /// Knows the users of their certificates.
-    guests: Arc<Guests>,
+    guests: Arc<ClientVerifier>,
 }
 
 /// Who connects to a port.
@@ -103,7 +103,7 @@ impl Tls {
     ) -> Result<Tls, CertsError> {
         let current = Configs::new(read()?, cluster)?;
         current.log_objections();
-        let certified = Certified {
+        let certified = TlsState {
             read,
             cluster: cluster.to_owned(),
             permits_plain,
@@ -216,7 +216,7 @@ impl fmt::Debug for Tls {
     }
 }
 
-impl Certified {
+impl TlsState {
     async fn connect(&self, stream: TcpStream) -> io::Result<Stream> {
         let config = self.current.load().calls.clone();
         // Nodes are known by their certificates, not by host names: addresses change.
@@ -252,7 +252,7 @@ impl Configs {
             .with_custom_certificate_verifier(verifier)
             .with_client_auth_cert(chain.clone(), key.clone_key())
             .map_err(unusable)?;
-        let guests = Arc::new(Guests::new(&roots, &provider, cluster).map_err(unusable)?);
+        let guests = Arc::new(ClientVerifier::new(&roots, &provider, cluster).map_err(unusable)?);
         let clients = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(unusable)?

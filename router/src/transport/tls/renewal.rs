@@ -4,7 +4,7 @@
 
 use super::contents::{CERTIFICATE, CertsError, Contents};
 use super::own_certificate::{Check, Holder};
-use super::{Certified, Configs, Tls};
+use super::{Configs, Tls, TlsState};
 use flotilla_shard::long_wait::LongWait;
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ const RELOAD_INTERVAL: LongWait = LongWait::from_secs(10);
 const NOT_USED: &str = "new certificates are not used, and the former ones still are";
 
 /// Files that were refused.
-struct Refused {
+struct RejectedFiles {
     contents: Contents,
     /// Set when they are seen for the second time. Before, they may have been replaced only in part.
     report: Option<String>,
@@ -46,9 +46,9 @@ impl Tls {
     }
 }
 
-impl Certified {
+impl TlsState {
     /// Reads the files once. Takes and returns those that were refused at the last look.
-    fn look(&self, holder: Holder, before: Option<Refused>) -> Option<Refused> {
+    fn look(&self, holder: Holder, before: Option<RejectedFiles>) -> Option<RejectedFiles> {
         let refused = match self.renewed(holder) {
             Ok(None) => None,
             Ok(Some(configs)) => {
@@ -61,7 +61,7 @@ impl Certified {
                     tracing::error!(%error, "{NOT_USED}");
                 }
                 let report = before.map(|_| format!("{NOT_USED} until the next restart: {error}"));
-                Some(Refused { contents, report })
+                Some(RejectedFiles { contents, report })
             }
         };
         let current = self.current.load();

@@ -2,13 +2,13 @@
 //!
 //! A connection may move to another runtime: see [`Detached`].
 
+use super::nodes;
+use super::users::ClientVerifier;
 use flotilla_shard::NodeId;
 use rustls::CertificateError;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
-use super::nodes;
-use super::users::Guests;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, tcp};
 use tokio_rustls::TlsStream;
@@ -59,7 +59,7 @@ impl Session {
     }
 
     /// Looks whether the client has shown the certificate of a user.
-    pub(super) fn find_user(&mut self, guests: &Guests) {
+    pub(super) fn find_user(&mut self, guests: &ClientVerifier) {
         let chain = self.tls.get_ref().1.peer_certificates();
         self.user = chain.and_then(|chain| guests.user_of(chain));
     }

@@ -15,24 +15,24 @@ use std::sync::Arc;
 
 /// Takes any certificate, and tells whose it is.
 #[derive(Debug)]
-pub(super) struct Guests {
+pub(super) struct ClientVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     known: Arc<dyn ClientCertVerifier>,
     /// What precedes the name of a user of the cluster.
     prefix: String,
 }
 
-impl Guests {
+impl ClientVerifier {
     pub(super) fn new(
         roots: &Arc<RootCertStore>,
         provider: &Arc<CryptoProvider>,
         cluster: &str,
-    ) -> Result<Guests, Error> {
+    ) -> Result<ClientVerifier, Error> {
         let known = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
             .map_err(|error| Error::General(error.to_string()))?;
         let algorithms = provider.signature_verification_algorithms;
-        Ok(Guests { algorithms, known, prefix: format!("flotilla://{cluster}/user/") })
+        Ok(ClientVerifier { algorithms, known, prefix: format!("flotilla://{cluster}/user/") })
     }
 
     /// The user that a certificate names, if an authority of the cluster has signed it and it has not expired.
@@ -45,7 +45,7 @@ impl Guests {
     }
 }
 
-impl ClientCertVerifier for Guests {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

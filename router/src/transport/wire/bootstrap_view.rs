@@ -1,9 +1,11 @@
 //! A node's view during the bootstrap: its identity, options and state. Requests and responses are both
 //! views.
 
-use bytes::{Bytes, BytesMut};
-use crate::metadata::bootstrap_record::{BootstrapRecord, BootstrapState, FORMAT_VERSION, split_keys, text};
+use crate::metadata::bootstrap_record::{
+    BootstrapRecord, BootstrapState, FORMAT_VERSION, split_keys, text,
+};
 use crate::transport::tls::{Stream, Tls};
+use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, NodeId, Reader, Writer};
 use std::collections::BTreeMap;
 
@@ -43,7 +45,6 @@ impl From<DecodeError> for ViewError {
 }
 
 impl View {
-
     pub(crate) fn encode(&self) -> Bytes {
         let mut buffer = BytesMut::new();
         let mut out = Writer::new(&mut buffer);

@@ -1,10 +1,10 @@
 //! The fields of messages. Every type that a message contains implements [`Field`].
 
 use super::message::ForwardedRequest;
-use crate::metadata::load_stats::{NodeFigures, ShardFigures};
-use crate::metadata::order::Order;
-use crate::metadata::node_list::{ListedNode, NodeList};
 use crate::metadata::format_report::Report;
+use crate::metadata::load_stats::{NodeStats as NodeFigures, ShardStats as ShardFigures};
+use crate::metadata::node_list::{ListedNode, NodeList};
+use crate::metadata::order::Order;
 use crate::metadata::user_list::UserList;
 use bytes::Bytes;
 use flotilla_shard::request::{decode_result, encode_result};

@@ -9,7 +9,7 @@
 //!
 //! * Frames longer than `frame_bytes_max` are neither written nor read. A claimed length or count alone
 //!   reserves no memory.
-//! * A frame is at most [`Cut::target_bytes`] long, as estimated before encoding, unless its only message
+//! * A frame is at most [`FrameLimits::target_bytes`] long, as estimated before encoding, unless its only message
 //!   is longer.
 
 use super::message::{FRAGMENT, MESSAGE_BYTES_MIN, PeerMessage};
@@ -50,7 +50,7 @@ pub enum FrameError {
 
 /// Length limits of frames.
 #[derive(Clone, Copy, Debug)]
-pub struct Cut {
+pub struct FrameLimits {
     /// A frame gets no further message if it would become longer than this.
     pub target_bytes: usize,
     /// Maximum length of a frame.
@@ -59,7 +59,7 @@ pub struct Cut {
 
 /// Result of [`encode_frame`].
 #[derive(Debug, Default)]
-pub struct Encoded {
+pub struct EncodeResult {
     /// Number of messages in the frame; 0: nothing was written.
     pub messages: usize,
     /// Memory cost of the messages in the outbox, including `oversized`.
@@ -72,12 +72,12 @@ pub struct Encoded {
 /// each.
 pub fn encode_frame(
     queue: &mut VecDeque<PeerMessage>,
-    cut: Cut,
+    cut: FrameLimits,
     buffer: &mut BytesMut,
     mut on_message: impl FnMut(&PeerMessage),
-) -> Encoded {
+) -> EncodeResult {
     let frame = buffer.len();
-    let mut encoded = Encoded::default();
+    let mut encoded = EncodeResult::default();
     buffer.put_bytes(0, HEADER_BYTES);
     while let Some(message) = queue.front() {
         let cost = message.cost_bytes();
@@ -152,7 +152,7 @@ fn seal(buffer: &mut BytesMut, frame: usize, count: usize) {
 
 /// Result of [`parse`].
 #[derive(Debug, PartialEq, Eq)]
-pub enum Parsed {
+pub enum ParseResult {
     /// A complete frame without its length and checksum; the checksum was correct.
     Frame(Bytes),
     /// The frame is incomplete: at least this many bytes are missing.
@@ -164,18 +164,18 @@ pub enum Parsed {
 /// # Errors
 ///
 /// [`FrameError`] if the length or the checksum is wrong. The rest of the stream is then unusable.
-pub fn parse(buffer: &mut BytesMut, frame_bytes_max: usize) -> Result<Parsed, FrameError> {
+pub fn parse(buffer: &mut BytesMut, frame_bytes_max: usize) -> Result<ParseResult, FrameError> {
     if buffer.len() < PREFIX_BYTES {
         // Checks the length as soon as its four bytes are there.
         if buffer.len() >= 4 {
             check_length(buffer, frame_bytes_max)?;
         }
-        return Ok(Parsed::Missing(PREFIX_BYTES - buffer.len()));
+        return Ok(ParseResult::Missing(PREFIX_BYTES - buffer.len()));
     }
     let length = check_length(buffer, frame_bytes_max)?;
     let frame_bytes = PREFIX_BYTES + length;
     if buffer.len() < frame_bytes {
-        return Ok(Parsed::Missing(frame_bytes - buffer.len()));
+        return Ok(ParseResult::Missing(frame_bytes - buffer.len()));
     }
     let mut frame = buffer.split_to(frame_bytes).freeze();
     frame.advance(4);
@@ -183,7 +183,7 @@ pub fn parse(buffer: &mut BytesMut, frame_bytes_max: usize) -> Result<Parsed, Fr
     if crc32c::crc32c(&frame) != checksum {
         return Err(FrameError::Checksum);
     }
-    Ok(Parsed::Frame(frame))
+    Ok(ParseResult::Frame(frame))
 }
 
 fn check_length(buffer: &[u8], frame_bytes_max: usize) -> Result<usize, FrameError> {
@@ -245,7 +245,7 @@ impl Assembly {
 
 /// Content of a decoded frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decoded {
+pub enum FrameContent {
     /// Number of messages and pieces.
     Messages(usize),
     /// The frame was a keepalive.
@@ -262,7 +262,7 @@ pub fn decode_frame(
     mut frame: Bytes,
     assembly: &mut Assembly,
     out: &mut Vec<PeerMessage>,
-) -> Result<Decoded, FrameError> {
+) -> Result<FrameContent, FrameError> {
     if frame.len() < 4 {
         return Err(FrameError::Message(DecodeError("a frame ends early")));
     }
@@ -275,7 +275,7 @@ pub fn decode_frame(
             return Err(FrameError::Message(DecodeError("a keepalive has the wrong length")));
         }
         let keepalive = Keepalive { token: frame.get_u64_le(), wall_us: frame.get_u64_le() };
-        return Ok(Decoded::Keepalive(keepalive));
+        return Ok(FrameContent::Keepalive(keepalive));
     }
     out.reserve(count);
     for _ in 0..count {
@@ -288,7 +288,7 @@ pub fn decode_frame(
     if !frame.is_empty() {
         return Err(FrameError::Message(DecodeError("bytes follow the last message of a frame")));
     }
-    Ok(Decoded::Messages(count))
+    Ok(FrameContent::Messages(count))
 }
 
 /// Takes a piece with its flag from the front of `frame`, if there is one.

@@ -7,10 +7,10 @@
 //! long, since a slice keeps the whole frame in memory.
 
 use super::field::{Field, result_bytes};
-use crate::metadata::node_list::NodeList;
-use crate::metadata::load_stats::{NodeFigures, ShardFigures};
-use crate::metadata::order::Order;
 use crate::metadata::format_report::Report;
+use crate::metadata::load_stats::{NodeStats as NodeFigures, ShardStats as ShardFigures};
+use crate::metadata::node_list::NodeList;
+use crate::metadata::order::Order;
 use crate::metadata::user_list::UserList;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_shard::raft::Index;

@@ -99,4 +99,3 @@ fn best(
         (copy.last.term, copy.last.index, is_whole(copy), copy.commit, std::cmp::Reverse(copy.node))
     })
 }
-

@@ -12,18 +12,20 @@ mod tests;
 
 pub use fate::{Fate, fate};
 
+use self::fate::is_whole;
+use super::error::ForcedRecoveryError;
+use super::key_ownership::{HeldKeys, beside, divide};
+use super::wire::NodeInventory;
 use crate::metadata::node_list::META_GROUP;
 use crate::route::map::RangeMap;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_shard::{Descriptor, Epoch, FORMAT_OLDEST, FORMAT_WITH_SPLITS, Format, GroupId, KeyRange, Members, NodeId, ReplicaDescriptor, ReplicaId, ShardReport};
 use flotilla_shard::survivors::{GoOnAlone, Survivor};
-use self::fate::is_whole;
+use flotilla_shard::{
+    Descriptor, Epoch, FORMAT_OLDEST, FORMAT_WITH_SPLITS, Format, GroupId, KeyRange, Members,
+    NodeId, ReplicaDescriptor, ReplicaId, ShardReport,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use super::error::RecoveringError;
-use super::key_ownership::{Holding, beside, divide};
-use super::wire::Look;
-
 
 /// The orders for each node.
 pub(super) type Orders = BTreeMap<NodeId, Vec<(GroupId, GoOnAlone)>>;
@@ -36,7 +38,7 @@ pub struct Plan {
     /// The nodes that are left.
     pub left: BTreeSet<NodeId>,
     /// The shards, and the meta group. A shard that has ended is among them if it has the newest rows of some keys.
-    pub shards: BTreeMap<GroupId, LeftShard>,
+    pub shards: BTreeMap<GroupId, ShardPlan>,
     /// Keys of which no copy has rows, and no shard is known.
     pub unowned: Vec<KeyRange>,
     /// Groups that were founded for a split on a lost node, and have taken no key that the others know of. They are not
@@ -44,7 +46,7 @@ pub struct Plan {
     pub stillborn: Vec<GroupId>,
     /// Shards without a usable copy, all of whose keys others have as they were earlier. They are not among the shards. They
     /// end, those with unusable copies only if shards are to begin empty.
-    pub superseded: BTreeMap<GroupId, LeftShard>,
+    pub superseded: BTreeMap<GroupId, ShardPlan>,
     /// No node that is left knows a group with this number, or a higher one.
     pub(super) next_group: u64,
     /// The highest version of a range that a node knows.
@@ -57,7 +59,7 @@ pub struct Plan {
 
 /// What is left of a shard.
 #[derive(Clone, Debug)]
-pub struct LeftShard {
+pub struct ShardPlan {
     /// Its keys from now on.
     pub range: KeyRange,
     /// Its newest known members.
@@ -73,31 +75,35 @@ pub struct LeftShard {
     pub(crate) epoch: Epoch,
 }
 
-
-
 impl Plan {
     pub(super) fn of(
         lost: &BTreeSet<NodeId>,
-        looks: BTreeMap<NodeId, Look>,
+        inventories: BTreeMap<NodeId, NodeInventory>,
         has_ended: impl Fn(GroupId) -> bool,
     ) -> Plan {
-        let formats = looks.values().flat_map(|look| &look.survivors).map(|copy| copy.format);
-        let risen = looks.values().map(|look| look.risen).chain(formats).max();
-        let silent_ms = looks.values().map(|look| look.silent_ms).min().unwrap_or(0);
+        let formats =
+            inventories.values().flat_map(|inventory| &inventory.survivors).map(|copy| copy.format);
+        let risen = inventories.values().map(|inventory| inventory.risen).chain(formats).max();
+        let silent_ms =
+            inventories.values().map(|inventory| inventory.silent_ms).min().unwrap_or(0);
         let mut plan = Plan {
             lost: lost.clone(),
-            left: looks.keys().copied().collect(),
+            left: inventories.keys().copied().collect(),
             shards: BTreeMap::new(),
             unowned: Vec::new(),
             stillborn: Vec::new(),
             superseded: BTreeMap::new(),
             risen: risen.unwrap_or(0).max(FORMAT_OLDEST),
             silence: Duration::from_millis(silent_ms),
-            next_group: looks.values().filter_map(|look| look.next_group).max().unwrap_or(0),
+            next_group: inventories
+                .values()
+                .filter_map(|inventory| inventory.next_group)
+                .max()
+                .unwrap_or(0),
             highest_version: 0,
         };
-        let unreported = unreported_meta(&looks).filter(|_| !plan.is_older_format());
-        let mut shards = left_shards(looks);
+        let unreported = unreported_meta(&inventories).filter(|_| !plan.is_older_format());
+        let mut shards = known_shards(inventories);
         let meta = shards.remove(&META_GROUP).or(unreported);
         plan.shards.extend(meta.map(|meta| (META_GROUP, meta)));
         shards.retain(|group, _| !(planted(Mutation::ForgetEndedCopies) && has_ended(*group)));
@@ -108,7 +114,7 @@ impl Plan {
     /// Adds the `shards`, whose ranges are the newest that are known, with those that follow from the copies.
     fn divide_keys(
         &mut self,
-        shards: BTreeMap<GroupId, LeftShard>,
+        shards: BTreeMap<GroupId, ShardPlan>,
         has_ended: impl Fn(GroupId) -> bool,
     ) {
         self.highest_version = shards.values().map(|it| it.epoch.version).max().unwrap_or(0);
@@ -116,7 +122,7 @@ impl Plan {
         let living = || shards.iter().filter(|(group, _)| !has_ended(**group));
         let known = RangeMap::new().learn(living().map(|(group, it)| it.descriptor(*group)));
         let without_copy = living().filter(|(_, shard)| shard.fate.has_no_copy());
-        let holdings: Vec<Holding<'_>> = shards.values().filter_map(LeftShard::holding).collect();
+        let holdings: Vec<HeldKeys<'_>> = shards.values().filter_map(ShardPlan::holding).collect();
         let mut ranges =
             divide(&holdings, without_copy.map(|(group, it)| it.descriptor(*group)).collect());
         if self.risen >= FORMAT_WITH_SPLITS {
@@ -150,11 +156,11 @@ impl Plan {
     ///
     /// # Errors
     ///
-    /// [`RecoveringError::MoreMissing`].
-    pub fn check_gaps(&self, earlier: &Plan) -> Result<(), RecoveringError> {
+    /// [`ForcedRecoveryError::MoreMissing`].
+    pub fn check_gaps(&self, earlier: &Plan) -> Result<(), ForcedRecoveryError> {
         let kept = KeyRange::gaps_between(earlier.missing().iter());
         match self.missing().iter().any(|gap| kept.iter().any(|it| it.clip(gap).is_some())) {
-            true => Err(RecoveringError::MoreMissing),
+            true => Err(ForcedRecoveryError::MoreMissing),
             false => Ok(()),
         }
     }
@@ -189,7 +195,7 @@ impl Plan {
 
     /// A shard that would lose more than by the `earlier` plan.
     pub fn worse_than(&self, earlier: &Plan) -> Option<GroupId> {
-        let is_worse = |(group, shard): &(GroupId, &LeftShard)| match earlier.shards.get(group) {
+        let is_worse = |(group, shard): &(GroupId, &ShardPlan)| match earlier.shards.get(group) {
             Some(earlier) => shard.is_worse_than(earlier),
             // That of a young cluster may have been founded meanwhile.
             None => *group != META_GROUP,
@@ -199,7 +205,7 @@ impl Plan {
 
     /// True if all shards have a majority, and each key is in one of them.
     pub fn is_whole(&self) -> bool {
-        let keeps_range = |shard: &LeftShard| {
+        let keeps_range = |shard: &ShardPlan| {
             shard.returning.is_empty()
                 && shard.holding().is_none_or(|it| shard.range.covers(it.served))
         };
@@ -211,7 +217,7 @@ impl Plan {
     }
 
     /// The shards that cannot go on by themselves.
-    pub fn dead(&self) -> impl Iterator<Item = (GroupId, &LeftShard)> {
+    pub fn dead(&self) -> impl Iterator<Item = (GroupId, &ShardPlan)> {
         let all = self.shards.iter().map(|(group, shard)| (*group, shard));
         all.filter(|(_, shard)| shard.fate != Fate::Serves)
     }
@@ -223,27 +229,23 @@ impl Plan {
     /// How long the lost nodes have been silent, and the shards that are to go on without a leader; the shortest time.
     /// `None`: all shards have a majority.
     pub(super) fn silence(&self) -> Option<Duration> {
-        let of = |shard: &LeftShard| match shard.chosen() {
+        let of = |shard: &ShardPlan| match shard.chosen() {
             Some(copy) => self.silence.min(Duration::from_millis(copy.leaderless_ms)),
             None => self.silence,
         };
         let of_nodes = (!self.is_whole()).then_some(self.silence);
         self.dead().map(|(_, shard)| of(shard)).chain(of_nodes).min()
     }
-
-
-
-
 }
 
 /// The meta group as it was founded, and without a copy. Nodes that host none of its replicas forget it when they restart,
 /// and no leader may be left to report it.
-fn unreported_meta(looks: &BTreeMap<NodeId, Look>) -> Option<LeftShard> {
-    let list = looks.values().find_map(|look| look.nodes.as_ref())?;
+fn unreported_meta(inventories: &BTreeMap<NodeId, NodeInventory>) -> Option<ShardPlan> {
+    let list = inventories.values().find_map(|inventory| inventory.nodes.as_ref())?;
     let founders = list.nodes.iter().filter(|(_, listed)| listed.is_founder);
     let replica =
         |(node, _): (&NodeId, _)| ReplicaDescriptor { node: *node, replica: ReplicaId(node.0) };
-    Some(LeftShard {
+    Some(ShardPlan {
         range: KeyRange::whole(),
         members: Members::of_voters(founders.map(replica).collect()),
         copies: Vec::new(),
@@ -255,10 +257,10 @@ fn unreported_meta(looks: &BTreeMap<NodeId, Look>) -> Option<LeftShard> {
 }
 
 /// All groups that a node knows of, with the newest range and members that any knows.
-fn left_shards(looks: BTreeMap<NodeId, Look>) -> BTreeMap<GroupId, LeftShard> {
-    let mut shards: BTreeMap<GroupId, LeftShard> = BTreeMap::new();
+fn known_shards(inventories: BTreeMap<NodeId, NodeInventory>) -> BTreeMap<GroupId, ShardPlan> {
+    let mut shards: BTreeMap<GroupId, ShardPlan> = BTreeMap::new();
     let mut learn = |descriptor: &Descriptor, conf_version, members: &Members, copy| {
-        let shard = shards.entry(descriptor.group).or_insert_with(|| LeftShard {
+        let shard = shards.entry(descriptor.group).or_insert_with(|| ShardPlan {
             range: descriptor.range.clone(),
             members: members.clone(),
             copies: Vec::new(),
@@ -278,11 +280,11 @@ fn left_shards(looks: BTreeMap<NodeId, Look>) -> BTreeMap<GroupId, LeftShard> {
         }
         shard.copies.extend::<Option<Survivor>>(copy);
     };
-    for look in looks.values() {
-        for ShardReport { descriptor, members } in &look.reports {
+    for inventory in inventories.values() {
+        for ShardReport { descriptor, members } in &inventory.reports {
             learn(descriptor, descriptor.epoch.conf_version, members, None);
         }
-        for copy in &look.survivors {
+        for copy in &inventory.survivors {
             learn(&copy.descriptor, copy.conf_version, &copy.members, Some(copy.clone()));
         }
     }
@@ -290,17 +292,17 @@ fn left_shards(looks: BTreeMap<NodeId, Look>) -> BTreeMap<GroupId, LeftShard> {
     shards
 }
 
-impl LeftShard {
+impl ShardPlan {
     /// The keys of the copy that has applied the most handovers; `None` if no copy can go on.
-    fn holding(&self) -> Option<Holding<'_>> {
+    fn holding(&self) -> Option<HeldKeys<'_>> {
         let copies = self.copies.iter().filter(|_| !self.fate.has_no_copy());
         let newest = copies.max_by_key(|it| (is_whole(it), it.descriptor.epoch.version))?;
-        Some(Holding { stored: newest.stored(), served: &newest.descriptor.range })
+        Some(HeldKeys { stored: newest.stored(), served: &newest.descriptor.range })
     }
 
     /// Gives it `range`. Of the shards that have not ended, `known` has the newest ranges that any node knows.
     fn assign(&mut self, group: GroupId, range: KeyRange, known: &RangeMap) {
-        if let Some(Holding { stored, .. }) = self.holding() {
+        if let Some(HeldKeys { stored, .. }) = self.holding() {
             self.set_aside = beside(&stored.range, &range);
             let has_left = |part: &KeyRange| {
                 known.lookup(&part.start).is_none_or(|piece| piece.descriptor.group != group)
@@ -323,9 +325,9 @@ impl LeftShard {
         self.copies.iter().find(|copy| copy.node == node)
     }
 
-    fn is_worse_than(&self, earlier: &LeftShard) -> bool {
+    fn is_worse_than(&self, earlier: &ShardPlan) -> bool {
         let is_complete =
-            |it: &LeftShard| matches!(it.fate, Fate::GoesOn { is_complete: true, .. });
+            |it: &ShardPlan| matches!(it.fate, Fate::GoesOn { is_complete: true, .. });
         match (earlier.chosen(), self.chosen()) {
             (Some(then), Some(now)) => {
                 !now.has(then.last) || (is_complete(earlier) && !is_complete(self))
@@ -334,12 +336,4 @@ impl LeftShard {
             (None, _) => earlier.fate == Fate::Serves,
         }
     }
-
-
-
 }
-
-
-
-
-

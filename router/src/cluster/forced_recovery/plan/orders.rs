@@ -6,11 +6,13 @@
 //! operators choose the same node, which obeys only one of them.
 
 use super::fate::has_log;
-use super::{LeftShard, Orders, Plan};
+use super::{Orders, Plan, ShardPlan};
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::raft::Term;
 use flotilla_shard::survivors::{GoOnAlone, SKIPPED, Survivor};
-use flotilla_shard::{Format, GroupId, NodeId, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote};
+use flotilla_shard::{
+    Format, GroupId, NodeId, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Shards that begin empty count their versions from here, and from [`VERSIONS_PER_MS`] more for each millisecond since the
@@ -20,7 +22,11 @@ const VERSIONS_PER_MS: u64 = 1 << 10;
 
 impl Plan {
     /// The orders for those of `groups` that can go on.
-    pub(in crate::cluster::forced_recovery) fn orders(&self, random: u64, groups: impl Fn(GroupId) -> bool) -> Orders {
+    pub(in crate::cluster::forced_recovery) fn orders(
+        &self,
+        random: u64,
+        groups: impl Fn(GroupId) -> bool,
+    ) -> Orders {
         let mut orders = Orders::new();
         for (group, shard) in self.dead().filter(|(group, _)| groups(*group)) {
             if let Some(copy) = shard.chosen() {
@@ -35,7 +41,7 @@ impl Plan {
     fn beginning<'a>(
         &'a self,
         groups: &'a BTreeSet<GroupId>,
-    ) -> impl Iterator<Item = (GroupId, &'a LeftShard, NodeId, Option<&'a Survivor>)> {
+    ) -> impl Iterator<Item = (GroupId, &'a ShardPlan, NodeId, Option<&'a Survivor>)> {
         let shards =
             self.dead().filter(|(group, it)| it.fate.has_no_copy() && groups.contains(group));
         shards.filter_map(|(group, shard)| {
@@ -83,7 +89,7 @@ impl Plan {
     }
 }
 
-impl LeftShard {
+impl ShardPlan {
     fn order(&self, copy: &Survivor, random: u64, format: Format) -> GoOnAlone {
         let of = |copy: &Survivor| ReplicaDescriptor { node: copy.node, replica: copy.replica };
         // What another one knows to be committed, or gets by a snapshot, cannot be taken back.

@@ -1,11 +1,11 @@
 //! Plans for replicas with various logs, members and key ranges.
 
+use super::*;
 use crate::cluster::forced_recovery::key_ownership::tests::{range, shard};
 use crate::metadata::node_list::{ListedNode, MemberState, NodeList};
 use flotilla_shard::ReplicaNews;
 use flotilla_shard::raft::{Index, Position, Term};
 use flotilla_shard::survivors::{Condition, SKIPPED};
-use super::*;
 
 /// A replica of shard 1 on the node with its number. `runs`: where each term begins; the log ends at `last`.
 fn copy(node: u64, runs: &[(u64, u64)], last: u64, commit: u64, voters: &[u64]) -> Survivor {
@@ -55,7 +55,7 @@ fn plan_knowing(
     ended: &[u64],
 ) -> Plan {
     let lost: BTreeSet<NodeId> = lost.iter().copied().map(NodeId).collect();
-    let look = |node: NodeId| Look {
+    let inventory = |node: NodeId| NodeInventory {
         token: 1,
         nodes: None,
         stored: 0,
@@ -67,7 +67,7 @@ fn plan_knowing(
         survivors: copies.iter().filter(|copy| copy.node == node).cloned().collect(),
     };
     let left = (1..=5).map(NodeId).filter(|node| !lost.contains(node));
-    Plan::of(&lost, left.map(|node| (node, look(node))).collect(), |group| {
+    Plan::of(&lost, left.map(|node| (node, inventory(node))).collect(), |group| {
         ended.contains(&group.0)
     })
 }
@@ -187,7 +187,7 @@ fn the_meta_group_is_lost_if_no_node_that_is_left_has_heard_of_it() {
     let (address, state) = (String::new(), MemberState::Member);
     let listed = ListedNode { incarnation: 1, address, state, is_founder: true };
     let nodes = (1..=4).map(|node| (NodeId(node), listed.clone())).collect();
-    let look = Look {
+    let inventory = NodeInventory {
         token: 1,
         nodes: Some(NodeList { version: 1, nodes, copies: Some(3) }),
         stored: 1,
@@ -198,7 +198,7 @@ fn the_meta_group_is_lost_if_no_node_that_is_left_has_heard_of_it() {
         next_group: Some(0),
         survivors: vec![copy(1, &[(1, 1)], 9, 9, &[1, 3, 4])],
     };
-    let plan = Plan::of(&[2, 3, 4].map(NodeId).into(), [(NodeId(1), look)].into(), |_| false);
+    let plan = Plan::of(&[2, 3, 4].map(NodeId).into(), [(NodeId(1), inventory)].into(), |_| false);
     assert_eq!(plan.shards.get(&META_GROUP).map(|meta| meta.fate), Some(Fate::Lost));
 }
 
@@ -235,7 +235,7 @@ fn keys_that_the_taker_has_got_only_in_a_report_are_shown_as_missing() {
     assert_eq!(before.missing(), [range("m", "")]);
     assert_eq!(
         (before.check_gaps(&after), after.check_gaps(&before)),
-        (Err(RecoveringError::MoreMissing), Ok(()))
+        (Err(ForcedRecoveryError::MoreMissing), Ok(()))
     );
 }
 

@@ -1,11 +1,11 @@
 //! What sizes, load, zones and dead nodes ask for.
 
 use super::cluster::Cluster;
-use crate::metadata::node_list::MemberState;
-use crate::metadata::load_stats::{Declined, Figures, NodeFigures, ShardFigures};
-use crate::metadata::order::Duty;
-use crate::cluster::planner::{Action, Hold, Outlook, Step};
 use crate::cluster::planner::policy::Policy;
+use crate::cluster::planner::{Action, Hold, PlannerInput, Step};
+use crate::metadata::load_stats::{DeclinedOrders, LoadStats, NodeStats, ShardStats};
+use crate::metadata::node_list::MemberState;
+use crate::metadata::order::OrderKind;
 use bytes::Bytes;
 use flotilla_shard::{GroupId, KeyRange, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ const MIB: u64 = 1 << 20;
 /// A cluster with its figures.
 struct Measured {
     cluster: Cluster,
-    figures: Figures,
+    figures: LoadStats,
     leaders: BTreeMap<GroupId, NodeId>,
     dead: BTreeSet<NodeId>,
     borders: Vec<Bytes>,
@@ -27,36 +27,35 @@ impl Measured {
     fn new(nodes: u64, shards: u64) -> Measured {
         let mut cluster = Cluster::new(3, nodes - 3, shards);
         (1..=nodes).for_each(|node| cluster.state(node, MemberState::Member));
-        let (mut figures, mut leaders) = (Figures::default(), BTreeMap::new());
+        let (mut figures, mut leaders) = (LoadStats::default(), BTreeMap::new());
         for shard in 1..=shards {
             let (group, voters) =
                 (GroupId(shard), [0, 1, 2].map(|at| (shard - 1 + at) % nodes + 1));
             cluster.set(shard, &voters, &[]);
             leaders.insert(group, NodeId(voters[0]));
-            figures.shards.insert(group, ShardFigures { group, version: 1, ..Default::default() });
+            figures.shards.insert(group, ShardStats { group, version: 1, ..Default::default() });
         }
         let (takes_replicas, takes_leaderships) = (true, true);
-        let node =
-            NodeFigures { lanes: 1, takes_replicas, takes_leaderships, ..Default::default() };
+        let node = NodeStats { lanes: 1, takes_replicas, takes_leaderships, ..Default::default() };
         figures.nodes = (1..=nodes).map(|id| (NodeId(id), node.clone())).collect();
         cluster.finish(16);
         let (dead, borders) = (BTreeSet::new(), Vec::new());
         Measured { cluster, figures, leaders, dead, borders, is_paused: false }
     }
 
-    fn shard(&mut self, group: u64) -> &mut ShardFigures {
+    fn shard(&mut self, group: u64) -> &mut ShardStats {
         self.figures.shards.get_mut(&GroupId(group)).unwrap()
     }
 
-    fn node(&mut self, node: u64) -> &mut NodeFigures {
+    fn node(&mut self, node: u64) -> &mut NodeStats {
         self.figures.nodes.get_mut(&NodeId(node)).unwrap()
     }
 
-    fn look<T>(&self, look: impl FnOnce(&Outlook<'_>) -> T) -> T {
+    fn look<T>(&self, look: impl FnOnce(&PlannerInput<'_>) -> T) -> T {
         let Measured { figures, leaders, dead, borders, is_paused, .. } = self;
         let (policy, is_paused) = (&Policy::default(), *is_paused);
         self.cluster.view(|view| {
-            look(&Outlook { view: *view, leaders, figures, dead, borders, policy, is_paused })
+            look(&PlannerInput { view: *view, leaders, figures, dead, borders, policy, is_paused })
         })
     }
 
@@ -80,7 +79,7 @@ impl Measured {
                 match step.action {
                     Action::Place(placement) => assert!(self.cluster.step(&placement)),
                     Action::Order(_, order) => {
-                        let Duty::Transfer(to) = order.duty else { panic!("{order:?}") };
+                        let OrderKind::Transfer(to) = order.duty else { panic!("{order:?}") };
                         self.leaders.insert(order.group, to);
                     }
                 }
@@ -143,9 +142,9 @@ fn a_node_in_the_place_of_a_lost_one_is_joining_until_that_is_replaced() {
 fn large_shards_that_do_not_split_say_why() {
     let mut measured = Measured::new(4, 4);
     (1..=4).for_each(|shard| measured.shard(shard).bytes = 300 * MIB);
-    measured.shard(1).declined = Declined::SINGLE_KEY;
+    measured.shard(1).declined = DeclinedOrders::SINGLE_KEY;
     measured.shard(2).declined.handover = true;
-    measured.shard(3).declined = Declined::ALL;
+    measured.shard(3).declined = DeclinedOrders::ALL;
     let held = |measured: &Measured| measured.look(|outlook| outlook.held());
     let (one, two) = ((GroupId(1), Hold::SingleKey(300 * MIB)), (GroupId(2), Hold::Failed));
     assert_eq!(held(&measured), [one, two]);

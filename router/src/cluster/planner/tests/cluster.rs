@@ -1,8 +1,8 @@
 //! A simulated cluster: its leaders carry out placements as they do in production, in part or whole, and
 //! each step is checked against the rules of placement.
 
+use crate::cluster::membership::ChangeContext;
 use crate::cluster::planner::{PlanView, plan, settled};
-use crate::cluster::membership::Facts;
 use crate::metadata::node_list::{ListedNode, META_GROUP, MemberState, NodeList};
 use bytes::Bytes;
 use flotilla_shard::{
@@ -59,8 +59,8 @@ impl Cluster {
         self.list.nodes.keys().copied().filter(|node| !self.down.contains(node)).collect()
     }
 
-    pub fn facts(&self) -> Facts {
-        Facts::of(&self.list, &self.shards, self.reachable())
+    pub fn facts(&self) -> ChangeContext {
+        ChangeContext::of(&self.list, &self.shards, self.reachable())
     }
 
     /// Calls `look` with the view of this moment.

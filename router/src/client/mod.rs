@@ -5,31 +5,26 @@
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `seeds`, `dial`, `error` | the first contact, one handshake, and why they fail |
-//! | `keeper` | connects to all nodes, again and again |
-//! | `links` | the open connections, as the router's transport |
-//! | `no_shards` | what the router has instead of replicas |
+//! | `seeds`, `dial` | the first contact, one handshake, and why they fail |
+//! | `connector` | keeps a connection to every node |
+//! | `links` | the open connections, which are the router's transport and stand in for its replicas |
 //!
-//! What is absent: the node's side ([`ClientService`](crate::peer::ClientService)), and the thread.
+//! What is absent: the node's side ([`ClientService`](crate::transport::ClientService)), and the thread.
 
+mod connector;
 mod dial;
-mod error;
-mod keeper;
 mod links;
-mod no_shards;
 mod seeds;
 
-pub use error::{ConnectError, ConnectFailure};
+pub use dial::{ConnectError, ConnectFailure};
 
 use crate::metrics::RouterMetrics;
-use crate::options::RouterOptions;
-use crate::peer::{SharedSettings, decode_settings};
-use crate::router::Router;
-use crate::tls::Tls;
+use crate::router::{Router, RouterOptions};
+use crate::transport::tls::Tls;
+use crate::transport::{SharedSettings, decode_settings};
+use connector::Connector;
 use flotilla_shard::{Budget, FORMAT_WITH_CLIENTS, GroupId, META_GROUP, NodeId, supervise};
-use keeper::Keeper;
-use links::Links;
-use no_shards::NoShards;
+use links::{Links, NoShards};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -104,7 +99,7 @@ impl Client {
         router.cluster().note_risen(FORMAT_WITH_CLIENTS);
         let (news, mut reported) = watch::channel(());
         tokio::spawn(tls.clone().watch());
-        let keeper = Arc::new(Keeper {
+        let connector = Arc::new(Connector {
             router: router.clone(),
             sink: router.sink(),
             links: links.clone(),
@@ -115,7 +110,7 @@ impl Client {
             news,
         });
         let sink = router.sink();
-        tokio::spawn(supervise(keeper.run(opened), move || sink.panicked("the client")));
+        tokio::spawn(supervise(connector.run(opened), move || sink.panicked("the client")));
 
         let informed = reported.wait_for(|()| router.map().covers_all_keys());
         drop(tokio::time::timeout(SHARDS_AWAITED.min(patience), informed).await);

@@ -3,9 +3,8 @@
 //! One node that answers is enough. But addresses that lead to two clusters are an error: otherwise the faster one would get
 //! the data.
 
-use super::dial::{Opened, dial};
-use super::error::{ConnectError, ConnectFailure};
-use crate::tls::Tls;
+use super::dial::{ConnectError, ConnectFailure, Opened, dial};
+use crate::transport::tls::Tls;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::collections::{BTreeMap, BTreeSet};

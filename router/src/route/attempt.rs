@@ -3,10 +3,9 @@
 //! What is absent: the choice of the node (see [`crate::route::target`]).
 
 use crate::core::RouterCore;
-use crate::error::RouteError;
-use crate::forward::table::Sent;
 use crate::metrics::Outcome;
-use crate::peer::{ForwardedRequest, PeerMessage};
+use crate::route::forwarding::ForwardInfo;
+use crate::transport::{ForwardedRequest, PeerMessage};
 use flotilla_shard::request::OperationKind;
 use flotilla_shard::{
     Admission, Answer, Consistency, Epoch, GroupId, NodeId, Operation, Origin, Permit, Refusal,
@@ -27,7 +26,7 @@ const REQUEST_OVERHEAD_BYTES: u64 = 256;
 const SERVED_WITHIN_PART: u32 = 5;
 
 /// An attempt that is ready to be sent.
-pub(crate) enum Prepared {
+pub(crate) enum Attempt {
     Local(Request),
     /// For another node of this process.
     InProcess {
@@ -41,9 +40,18 @@ pub(crate) enum Prepared {
     },
 }
 
+/// The replica that gets an attempt.
+#[derive(Clone, Copy)]
+pub(crate) struct Destination {
+    pub(crate) node: NodeId,
+    pub(crate) group: GroupId,
+    /// The epoch of the shard according to this node's map.
+    pub(crate) epoch: Epoch,
+}
+
 /// Properties of a request that all its attempts share.
 #[derive(Clone, Copy)]
-pub(crate) struct Terms {
+pub(crate) struct RequestParams {
     pub(crate) kind: OperationKind,
     pub(crate) origin: Origin,
     pub(crate) consistency: Consistency,
@@ -55,105 +63,103 @@ pub(crate) struct Terms {
     pub(crate) is_meta: bool,
 }
 
-impl Terms {
+impl RequestParams {
     /// True for a watcher or a blocked client. It waits by design, so it counts neither as work in flight nor in latencies.
     pub(crate) fn is_waiting(&self) -> bool {
         matches!(self.kind, OperationKind::Changes | OperationKind::Wait)
     }
 }
 
-impl RouterCore {
-    /// A request begins.
-    pub(crate) fn note_start(&self, terms: &Terms) {
-        if !terms.is_waiting() {
-            self.in_flight.enter();
-        }
+/// A request begins.
+pub(crate) fn note_start(core: &RouterCore, terms: &RequestParams) {
+    if !terms.is_waiting() {
+        core.in_flight.enter();
     }
+}
 
-    /// It ends. Returns the time that it took, unless it waits by design.
-    pub(crate) fn note_end(&self, terms: &Terms, outcome: Outcome) -> Option<Duration> {
-        let took = (!terms.is_waiting()).then(|| terms.entered.elapsed());
-        if took.is_some() {
-            self.in_flight.leave();
-        }
-        self.metrics.ended(terms.kind, outcome, took);
-        took
+/// It ends. Returns the time that it took, unless it waits by design.
+pub(crate) fn note_end(
+    core: &RouterCore,
+    terms: &RequestParams,
+    outcome: Outcome,
+) -> Option<Duration> {
+    let took = (!terms.is_waiting()).then(|| terms.entered.elapsed());
+    if took.is_some() {
+        core.in_flight.leave();
     }
+    core.metrics.ended(terms.kind, outcome, took);
+    took
+}
 
-    /// Reserves memory for `operation` until the permit is dropped, or lets it wait for that. One shard
-    /// cannot use up the budget of all.
-    pub(crate) fn admit(
-        &self,
-        operation: &Operation,
-        group: Option<GroupId>,
-        deadline: Instant,
-    ) -> Admission {
-        let until = || {
-            let left = deadline.saturating_duration_since(self.environment.now());
-            deadline - left / SERVED_WITHIN_PART
+/// Reserves memory for `operation` until the permit is dropped, or lets it wait for that. One shard
+/// cannot use up the budget of all.
+pub(crate) fn admit(
+    core: &RouterCore,
+    operation: &Operation,
+    group: Option<GroupId>,
+    deadline: Instant,
+) -> Admission {
+    let until = || {
+        let left = deadline.saturating_duration_since(core.environment.now());
+        deadline - left / SERVED_WITHIN_PART
+    };
+    let admission = core.budget.admit(group, cost_bytes(operation), until);
+    if matches!(admission, Admission::Waits(_)) {
+        core.alarm.ring();
+    }
+    admission
+}
+
+/// Reserves memory for an `operation` that must not wait, even beyond the budget.
+pub(crate) fn readmit(core: &RouterCore, operation: &Operation, group: Option<GroupId>) -> Permit {
+    core.budget.carry_on(group, cost_bytes(operation))
+}
+
+/// Builds the attempt for the chosen replica, and the receiver of its reply.
+pub(crate) fn prepare(
+    core: &RouterCore,
+    operation: Operation,
+    terms: &RequestParams,
+    Destination { node, group, epoch }: Destination,
+    permit: Permit,
+) -> (Attempt, ReplyReceiver) {
+    let RequestParams { origin, consistency, entered, sent, deadline, .. } = *terms;
+    let is_own = node == core.options.node;
+    // The node that plans reads the meta group every second, also while all clients are idle.
+    if !(is_own && terms.is_meta) {
+        core.alarm.ring();
+    }
+    if is_own || core.is_in_process(node) {
+        let (reply, receiver) = oneshot::channel();
+        let reply = Reply::Oneshot(reply);
+        let request = Request {
+            group,
+            epoch,
+            operation,
+            consistency,
+            origin,
+            deadline,
+            entered,
+            sent,
+            permit,
+            reply,
         };
-        let admission = self.budget.admit(group, cost_bytes(operation), until);
-        if matches!(admission, Admission::Waits(_)) {
-            self.alarm.ring();
+        if is_own {
+            return (Attempt::Local(request), receiver);
         }
-        admission
+        core.metrics.forwarded.inc();
+        return (Attempt::InProcess { node, request }, receiver);
     }
-
-    /// The error of a request for which there is no room.
-    pub(crate) fn busy(&self) -> RouteError {
-        RouteError::Busy { retry_after: self.options.busy_retry_after }
-    }
-
-    /// Reserves memory for an `operation` that must not wait, even beyond the budget.
-    pub(crate) fn readmit(&self, operation: &Operation, group: Option<GroupId>) -> Permit {
-        self.budget.carry_on(group, cost_bytes(operation))
-    }
-
-    /// Builds the attempt for the chosen replica, and the receiver of its reply.
-    pub(crate) fn prepare(
-        &self,
-        operation: Operation,
-        terms: &Terms,
-        (node, group, epoch, permit): (NodeId, GroupId, Epoch, Permit),
-    ) -> (Prepared, ReplyReceiver) {
-        let Terms { origin, consistency, entered, sent, deadline, .. } = *terms;
-        let is_own = node == self.options.node;
-        // The node that plans reads the meta group every second, also while all clients are idle.
-        if !(is_own && terms.is_meta) {
-            self.alarm.ring();
-        }
-        if is_own || self.is_in_process(node) {
-            let (reply, receiver) = oneshot::channel();
-            let reply = Reply::Oneshot(reply);
-            let request = Request {
-                group,
-                epoch,
-                operation,
-                consistency,
-                origin,
-                deadline,
-                entered,
-                sent,
-                permit,
-                reply,
-            };
-            if is_own {
-                return (Prepared::Local(request), receiver);
-            }
-            self.metrics.forwarded.inc();
-            return (Prepared::InProcess { node, request }, receiver);
-        }
-        let (is_write, leader) = (operation.is_write(), self.known_leader(group));
-        let at = self.environment.now();
-        let is_call = matches!(operation, Operation::Write(flotilla_shard::Write::Call(_)));
-        let sent = Sent { node, group, leader, is_write, is_call, at, deadline };
-        let permit = (!terms.is_waiting()).then_some(permit);
-        let (id, receiver) = self.forwards.enter(sent, permit);
-        let timeout = deadline.saturating_duration_since(at);
-        let body = ForwardedRequest { group, epoch, operation, consistency, origin, timeout };
-        self.metrics.forwarded.inc();
-        (Prepared::Remote { node, id, message: PeerMessage::Request { id, body } }, receiver)
-    }
+    let (is_write, leader) = (operation.is_write(), core.known_leader(group));
+    let at = core.environment.now();
+    let is_call = matches!(operation, Operation::Write(flotilla_shard::Write::Call(_)));
+    let sent = ForwardInfo { node, group, leader, is_write, is_call, at, deadline };
+    let permit = (!terms.is_waiting()).then_some(permit);
+    let (id, receiver) = core.forwards.enter(sent, permit);
+    let timeout = deadline.saturating_duration_since(at);
+    let body = ForwardedRequest { group, epoch, operation, consistency, origin, timeout };
+    core.metrics.forwarded.inc();
+    (Attempt::Remote { node, id, message: PeerMessage::Request { id, body } }, receiver)
 }
 
 fn cost_bytes(operation: &Operation) -> u64 {

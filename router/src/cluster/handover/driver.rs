@@ -1,0 +1,439 @@
+//! The steps of a handover, on the node that leads its taker.
+//!
+//! Each round begins with what both shards say about themselves. So a round that fails is simply begun again, here or under
+//! the next leader, and two at the same time do no harm.
+//!
+//! Invariants:
+//!
+//! * No piece is given unless the taker has just answered and has room; the first one only if it has as many voters as
+//!   the giver.
+//! * A handover that has not begun is given up only once the giver has refused it.
+//! * One that has begun ends at the taker's present border when this node's disk runs short. Waiting would keep the rows
+//!   that were taken twice on the disk, and a large collection that is being copied would use up the reserve.
+//! * A handover takes half of the time at most: clients have the other half to themselves.
+
+use super::{group_ids, requests};
+use crate::core::RouterCore;
+use crate::error::RouteError;
+use crate::metrics::HandoverEnd;
+use crate::route::pending::Pending;
+use crate::transport::PeerMessage;
+use flotilla_shard::diagnosis::EventKind;
+use flotilla_shard::pages::{self, PageId};
+use flotilla_shard::{
+    Answer, Consistency, Descriptor, FORMAT_20, HandedPiece, Handover, HandoverAnswer,
+    HandoverOutcome, HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, Operation,
+};
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The rows of the first piece, before their size is known, and the most of any.
+const ROWS: [u32; 2] = [16, 8192];
+
+/// Pause before the next round if this one could give nothing.
+const WAITING_PAUSE: Duration = Duration::from_millis(20);
+
+/// The same after an error, and while a backup keeps the rows of a giver that is to end.
+const BLOCKED_PAUSE: Duration = Duration::from_millis(250);
+
+/// A handover that could not begin in this time is withdrawn.
+const WAITING_MAX: Duration = Duration::from_secs(30);
+
+/// Keys that stay locked get no new locks while they are asked for. They are left alone for some time after that long.
+const LOCKED_MAX: Duration = Duration::from_secs(1);
+const LOCKED_PAUSE: Duration = Duration::from_secs(2);
+
+/// The longest pause after a piece, however long it took.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+struct HandoverDriver {
+    core: Arc<RouterCore>,
+    handover: Handover,
+    giver: Descriptor,
+    taker: Descriptor,
+    begun: Instant,
+    /// The rows of the next piece.
+    rows: u32,
+    /// Since when the giver has put off the next piece.
+    put_off_since: Option<Instant>,
+    /// The first page that the taker may lack of a large collection.
+    next_page: Option<PageId>,
+}
+
+/// Goes on with the handovers that leaders on this node have reported.
+pub(crate) fn sweep_handovers(core: &Arc<RouterCore>, now: Instant) {
+    let reported = core.lanes.take_handovers();
+    // Leaders report them again.
+    if core.holds_handovers() {
+        return;
+    }
+    for shard in reported {
+        if !core.handovers.running.lock().insert(shard.group) {
+            continue;
+        }
+        let owned = core.clone();
+        core.spawn(async move {
+            if let Err(error) = resume(&owned, &shard).await {
+                tracing::debug!(group = shard.group.0, %error, "a handover waits");
+            }
+            owned.handovers.running.lock().remove(&shard.group);
+        });
+    }
+    group_ids::check_for_ended_groups(&core, now);
+}
+
+async fn resume(core: &Arc<RouterCore>, shard: &Descriptor) -> Result<(), RouteError> {
+    let state = requests::state_of(&core, shard, requests::step_deadline(&core)).await?;
+    announce(&core, &state);
+    let taker = state.report.descriptor;
+    match state.role {
+        HandoverRole::Idle if taker.range.is_empty() => {
+            requests::step(&core, &taker, HandoverStep::Retire, requests::step_deadline(&core))
+                .await
+                .map(drop)
+        }
+        HandoverRole::Idle | HandoverRole::Giving(_) => Ok(()),
+        HandoverRole::Ended => group_ids::end_group(&core, taker.group).await,
+        HandoverRole::Taking(handover) => {
+            let (core, giver, begun) =
+                (core.clone(), handover.giver.clone(), core.environment.now());
+            let mut driver = HandoverDriver {
+                core,
+                handover: *handover,
+                giver,
+                taker,
+                begun,
+                rows: ROWS[0],
+                put_off_since: None,
+                next_page: None,
+            };
+            driver.run().await
+        }
+    }
+}
+
+/// Requests for the piece wait for this, and the next report would take long.
+fn announce(core: &RouterCore, state: &HandoverState) {
+    // Who reports a shard counts as its leader.
+    if core.lanes.leader(state.report.descriptor.group) == Some(core.options.node) {
+        for node in core.other_nodes() {
+            let _ =
+                core.transport.send(node, vec![PeerMessage::Shards(vec![state.report.clone()])]);
+        }
+    }
+}
+
+impl HandoverDriver {
+    /// Takes rounds for as long as this node leads the taker, also after errors: else it would never withdraw.
+    async fn run(&mut self) -> Result<(), RouteError> {
+        while self.core.lanes.leader(self.taker.group) == Some(self.core.options.node)
+            && !self.core.holds_handovers()
+        {
+            let pause = match self.round().await {
+                Ok(Continue(pause)) => pause,
+                Ok(Break(())) => break,
+                Err(error) => {
+                    tracing::debug!(group = self.taker.group.0, %error, "a handover waits");
+                    BLOCKED_PAUSE
+                }
+            };
+            requests::pause(&self.core, pause).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes a piece, if that is possible now. Returns the pause until the next round.
+    async fn round(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
+        let (core, begun) = (self.core.clone(), self.core.environment.now());
+        let taker = self.refresh_taker().await?;
+        if !taker.role.takes(&self.handover) {
+            return Ok(Break(()));
+        }
+        let Some(giver) = self.refresh_giver().await? else { return self.finish().await };
+        if giver.role.gives_more_than(&self.handover) {
+            return self.finish_at_border().await;
+        }
+        let rest = self.handover.rest(&self.taker.range);
+        let has_begun = giver.role.gives(&self.handover);
+        if rest.is_empty() && has_begun {
+            return self.finish_giver(&giver).await;
+        }
+        if !has_begun && self.giver.epoch.version != self.handover.giver.epoch.version {
+            return self.finish().await;
+        }
+        if requests::is_superseded(&core, &self.giver)
+            || requests::is_superseded(&core, &self.taker)
+        {
+            return Ok(Continue(BLOCKED_PAUSE));
+        }
+        if has_begun && self.must_stop() {
+            // The taker has another handover then, with which its leader goes on.
+            let step = HandoverStep::Withdraw(self.handover.clone());
+            requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await?;
+            return Ok(Continue(WAITING_PAUSE));
+        }
+        let mut given = rest.without(&self.giver.range).unwrap_or_else(KeyRange::empty);
+        if given.is_empty() {
+            match self.give(&rest, &taker, has_begun).await? {
+                Continue(piece) => given = piece,
+                Break(pause) => return Ok(Continue(pause)),
+            }
+        }
+        self.take(given).await?;
+        Ok(Continue((core.environment.now() - begun).min(PAUSE_MAX)))
+    }
+
+    /// True if no more rows should come to this node, and the shards know how to end a handover early.
+    fn must_stop(&self) -> bool {
+        self.core.lanes.lacks_space() && self.core.cluster.risen() >= FORMAT_20
+    }
+
+    async fn refresh_taker(&mut self) -> Result<HandoverState, RouteError> {
+        let state =
+            requests::state_of(&self.core, &self.taker, requests::step_deadline(&self.core))
+                .await?;
+        if self.taker != state.report.descriptor {
+            self.taker = state.report.descriptor.clone();
+            announce(&self.core, &state);
+        }
+        Ok(state)
+    }
+
+    /// `None`: its group has ended.
+    async fn refresh_giver(&mut self) -> Result<Option<HandoverState>, RouteError> {
+        let core = &self.core;
+        if core.cluster.has_ended(self.giver.group) {
+            return Ok(None);
+        }
+        match requests::state_of(&core, &self.giver, requests::step_deadline(&core)).await {
+            Ok(state) => {
+                self.giver = state.report.descriptor.clone();
+                Ok(Some(state))
+            }
+            Err(error) => {
+                group_ids::read_groups(&core, requests::step_deadline(&core)).await.and(Err(error))
+            }
+        }
+    }
+
+    /// Has the giver give the next piece of `rest`, and returns its keys; else the pause until the next attempt.
+    async fn give(
+        &mut self,
+        rest: &KeyRange,
+        taker: &HandoverState,
+        has_begun: bool,
+    ) -> Result<ControlFlow<Duration, KeyRange>, RouteError> {
+        let (core, now) = (self.core.clone(), self.core.environment.now());
+        if !has_begun && now >= self.begun + WAITING_MAX {
+            requests::step(
+                &core,
+                &self.giver,
+                HandoverStep::Withdraw(self.handover.clone()),
+                requests::step_deadline(&core),
+            )
+            .await?;
+            return Ok(Break(Duration::ZERO));
+        }
+        let members = &taker.report.members;
+        let lacks_copies = members.is_joint() || members.voters.len() < self.giver.replicas.len();
+        // A restore that is cancelled would delete the rows.
+        if !taker.has_room || taker.is_restoring || lacks_copies && !has_begun {
+            return Ok(Break(WAITING_PAUSE));
+        }
+        let left = self.beyond_next_piece(rest).await?;
+        let (Some(gone), Some(piece)) = (self.handover.range.without(&left), rest.without(&left))
+        else {
+            let words =
+                "the rest of the giver's page lies at no end of the keys that it is to give";
+            return Err(RouteError::Corrupt(words.to_owned()));
+        };
+        let step = HandoverStep::Give(self.handover.clone(), gone);
+        if requests::step(&core, &self.giver, step, requests::step_deadline(&core)).await?
+            == HandoverOutcome::Done
+        {
+            self.put_off_since = None;
+            return Ok(Continue(piece));
+        }
+        let since = *self.put_off_since.get_or_insert(now);
+        let is_stuck = self.put_off_since.take_if(|_| now >= since + LOCKED_MAX).is_some();
+        Ok(Break(if is_stuck { LOCKED_PAUSE } else { WAITING_PAUSE }))
+    }
+
+    /// The keys of `rest` that stay after the next piece.
+    async fn beyond_next_piece(&self, rest: &KeyRange) -> Result<KeyRange, RouteError> {
+        let (range, rows_max, reverse) = (rest.clone(), self.rows, self.handover.is_downward);
+        let bytes_max = self.core.options.piece_bytes.into();
+        let page = Operation::Page { range, rows_max, bytes_max, reverse, keys_only: true };
+        // It need not be exact, and must not wait for locks.
+        let asked = Pending::to_shard(
+            self.core.clone(),
+            &self.giver,
+            page,
+            requests::step_deadline(&self.core),
+        );
+        match asked.with_consistency(Consistency::Local).await? {
+            Answer::Page { rest: left, .. } => Ok(left.unwrap_or_else(KeyRange::empty)),
+            other => unreachable!("{other:?} is no page"),
+        }
+    }
+
+    /// Brings the rows of `given` to the taker, without a pause: no shard serves them meanwhile.
+    async fn take(&mut self, mut given: KeyRange) -> Result<(), RouteError> {
+        let core = self.core.clone();
+        while !given.is_empty() {
+            let (handover, bytes_max) = (Box::new(self.handover.clone()), core.options.piece_bytes);
+            // Twice as much, so that a piece which has grown meanwhile needs no second entry.
+            let query =
+                HandoverQuery::Piece { handover, range: given.clone(), bytes_max: bytes_max * 2 };
+            let HandoverAnswer::Piece(Some(piece)) =
+                requests::query(&core, &self.giver, query, requests::step_deadline(&core)).await?
+            else {
+                return Ok(());
+            };
+            if let Some((key, number)) = piece.lacks_pages()
+                && !self.take_pages(key, number).await?
+            {
+                return Ok(());
+            }
+            given = given.without(&piece.range).unwrap_or_else(KeyRange::empty);
+            self.rows = rows_of_next_piece(&piece, bytes_max);
+            core.metrics.handed_bytes.inc_by(piece.payload_bytes() as u64);
+            let step = HandoverStep::Take(self.handover.clone(), *piece);
+            if requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await?
+                != HandoverOutcome::Done
+            {
+                return Ok(());
+            }
+            self.refresh_taker().await?;
+        }
+        Ok(())
+    }
+
+    /// Brings the taker all pages of a large collection, from the first one unless an earlier round has begun. False if a shard
+    /// refuses, because another round has got further, or if there is no room for the rest.
+    async fn take_pages(&mut self, key: &[u8], number: u128) -> Result<bool, RouteError> {
+        let (core, begun) =
+            (self.core.clone(), self.next_page.filter(|it| it.collection == number));
+        let mut next = begun.map_or(pages::OWNER, |it| it.page);
+        while !self.must_stop() {
+            let (handover, first) =
+                (Box::new(self.handover.clone()), pages::name(key, number, next));
+            let query =
+                HandoverQuery::Pages { handover, first, bytes_max: core.options.piece_bytes * 2 };
+            let HandoverAnswer::Piece(Some(piece)) =
+                requests::query(&core, &self.giver, query, requests::step_deadline(&core)).await?
+            else {
+                return Ok(false);
+            };
+            let Some(last) = piece.rows.last().and_then(|(name, _)| PageId::of(name)) else {
+                return Ok(true);
+            };
+            core.metrics.handed_bytes.inc_by(piece.payload_bytes() as u64);
+            let step = HandoverStep::Take(self.handover.clone(), *piece);
+            if requests::step(&core, &self.taker, step, requests::step_deadline(&core)).await?
+                != HandoverOutcome::Done
+            {
+                return Ok(false);
+            }
+            next = last.page + 1;
+            self.next_page = Some(PageId { page: next, ..last });
+        }
+        Ok(false)
+    }
+
+    /// All keys are taken: the giver deletes their rows, or ends.
+    async fn finish_giver(
+        &mut self,
+        giver: &HandoverState,
+    ) -> Result<ControlFlow<(), Duration>, RouteError> {
+        let core = &self.core;
+        if !self.handover.is_merge() {
+            requests::step(
+                &core,
+                &self.giver,
+                HandoverStep::Finish(self.handover.clone()),
+                requests::step_deadline(&core),
+            )
+            .await?;
+        } else if giver.is_pinned {
+            return Ok(Continue(BLOCKED_PAUSE));
+        } else {
+            group_ids::end_group(&core, self.giver.group).await?;
+        }
+        self.finish().await
+    }
+
+    /// The taker has withdrawn: the giver deletes the rows that were taken, and serves all others.
+    async fn finish_at_border(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
+        let (core, step) = (self.core.clone(), HandoverStep::Finish(self.handover.clone()));
+        if requests::step(&core, &self.giver, step, requests::step_deadline(&core)).await?
+            != HandoverOutcome::Done
+        {
+            // Its format is about to rise, or another round was faster.
+            return Ok(Continue(BLOCKED_PAUSE));
+        }
+        let (giver, taker) = (self.giver.group.0, self.taker.group.0);
+        tracing::warn!(giver, taker, "a split or merge ends early, because the disk has no room");
+        // Requests for the keys that have returned wait for this.
+        self.refresh_giver().await?;
+        self.finish_as(false).await
+    }
+
+    async fn finish(&mut self) -> Result<ControlFlow<(), Duration>, RouteError> {
+        let Handover { range, .. } = &self.handover;
+        self.finish_as(!range.is_empty() && self.taker.range.covers(range)).await
+    }
+
+    async fn finish_as(&mut self, is_whole: bool) -> Result<ControlFlow<(), Duration>, RouteError> {
+        let core = &self.core;
+        requests::step(
+            &core,
+            &self.taker,
+            HandoverStep::Finish(self.handover.clone()),
+            requests::step_deadline(&core),
+        )
+        .await?;
+        let (end, words) = match (is_whole, self.handover.is_merge()) {
+            (true, true) => (HandoverEnd::Merged, "two shards have merged"),
+            (true, false) => (HandoverEnd::Split, "a shard has split"),
+            (false, _) => (HandoverEnd::Withdrawn, "a split or merge is withdrawn"),
+        };
+        tracing::info!(giver = self.giver.group.0, taker = self.taker.group.0, "{words}");
+        let (giver, taker) = (self.giver.group, self.taker.group);
+        let event = match end {
+            HandoverEnd::Merged => {
+                (EventKind::Merge, format!("has merged shard {} into shard {}", giver.0, taker.0))
+            }
+            HandoverEnd::Split => {
+                (EventKind::Split, format!("has split shard {} off shard {}", taker.0, giver.0))
+            }
+            HandoverEnd::Withdrawn => {
+                let kind =
+                    if self.handover.is_merge() { EventKind::Merge } else { EventKind::Split };
+                (
+                    kind,
+                    format!(
+                        "has withdrawn the move of keys from shard {} to shard {}",
+                        giver.0, taker.0
+                    ),
+                )
+            }
+        };
+        core.diagnosis.iter().for_each(|it| it.events.record(event.0, Some(taker), &event.1));
+        core.metrics.handover_ended(end);
+        self.refresh_taker().await.map(|_| Break(()))
+    }
+}
+
+/// As many as have `bytes` if they are like the rows of `piece`.
+fn rows_of_next_piece(piece: &HandedPiece, bytes: u32) -> u32 {
+    if piece.lacks_pages().is_some() {
+        return 1;
+    }
+    let keys = piece.rows.iter().filter(|(key, _)| !pages::is_name(key)).count().max(1);
+    let row_bytes = (piece.payload_bytes() - piece.sessions.len()) / keys;
+    let rows = bytes as usize / row_bytes.max(1);
+    // A few small rows say little about the next ones.
+    rows.min(keys * 16).clamp(1, ROWS[1] as usize) as u32
+}

@@ -1,0 +1,326 @@
+//! Splits and merges. Both are a *handover*: one shard, the giver, passes keys to a neighbouring shard, the taker.
+//!
+//! A split creates a Raft group without keys on this node. The group gets its replicas like any other shard, and then takes
+//! the upper part of the keys. In a merge the taker gets all keys, and the giver's group ends. The caller only tells the
+//! taker to expect the keys and then waits: the taker's leader drives the protocol, which [`HandoverStep`] documents.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `driver` | the steps of a handover, on the node that leads the taker |
+//! | `requests` | requests that are addressed to a group, and not to a key |
+//! | `group_ids` | allocating ids of groups, and recording the groups that have ended |
+//! | `replica_cleanup` | deleting the replicas of ended groups |
+//!
+//! What is absent: when shards should split or merge. The planner or an operator decides that.
+
+pub(crate) mod driver;
+pub(super) mod group_ids;
+mod replica_cleanup;
+pub(super) mod requests;
+
+use crate::error::RouteError;
+use crate::router::Router;
+use bytes::Bytes;
+use flotilla_shard::effects::Event;
+use flotilla_shard::{
+    Descriptor, Epoch, FORMAT_WITH_SPLITS, GroupId, Handover, HandoverAnswer, HandoverOutcome,
+    HandoverQuery, HandoverRole, HandoverState, HandoverStep, KeyRange, NodeId, ReplicaDescriptor,
+    ReplicaId,
+};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// How often a caller looks whether its handover has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How long a new group may take to answer before it is founded again.
+const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long a split waits for nodes that may just be connecting.
+const CONNECTING_MAX: Duration = Duration::from_secs(3);
+
+/// The background tasks of handovers on this node, tracked so that at most one of each kind runs for a group.
+#[derive(Debug, Default)]
+pub(crate) struct HandoverTasks {
+    /// The takers whose handovers this node drives. The meta group stands for a read of the group list.
+    running: Mutex<BTreeSet<GroupId>>,
+    /// The ended groups for which the node is checking whether their replicas are still needed.
+    cleaning_up: Mutex<BTreeSet<GroupId>>,
+    /// When the node last checked for groups that have ended.
+    checked_at: Mutex<Option<Instant>>,
+}
+
+/// Where a shard is split.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SplitAt {
+    /// This is the first key of the new shard.
+    Key(Bytes),
+    /// Each part gets half of the bytes.
+    Middle,
+}
+
+/// Why shards did not split or merge. Unless it is [`HandoverError::Unfinished`] or [`HandoverError::Stopped`], they are
+/// as before.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum HandoverError {
+    /// The upgrade is not complete.
+    #[error("shards split and merge once the upgrade is complete: `flotilla upgrade finish`")]
+    OlderFormat,
+    /// No shard has this number.
+    #[error("there is no shard {}: `flotilla shard list` shows them", .0.0)]
+    NoShard(GroupId),
+    /// The shard is in another handover.
+    #[error("shard {} is splitting or merging already: try again when that has ended", .0.0)]
+    Busy(GroupId),
+    /// The shard has fewer than two keys.
+    #[error("shard {} has fewer than two keys, so it has no middle: name a key", .0.0)]
+    TooSmall(GroupId),
+    /// The key is the shard's first one, or another shard has it.
+    #[error("the key does not lie inside of shard {}: name one after its first key, and before its end", .0.0)]
+    Outside(GroupId),
+    /// Other shards lie between the two, or they are the same.
+    #[error("shards {} and {} are no neighbours: `flotilla shard list` shows their order", .0.0, .1.0)]
+    Apart(GroupId, GroupId),
+    /// The new shard would have fewer copies than the old one.
+    #[error(
+        "shard {} splits only while {copies} nodes respond, one for each copy of the new shard: start those that `flotilla status` \
+         does not reach, or let another one join", .group.0
+    )]
+    TooFewNodes {
+        /// The shard.
+        group: GroupId,
+        /// The number of its voters.
+        copies: usize,
+    },
+    /// It did not begin.
+    #[error(
+        "no key has left shard {}: it has changed meanwhile or keeps keys locked, or the shard that was to take them \
+         lacks copies or room. See `flotilla status`, and try again", .0.0
+    )]
+    Withdrawn(GroupId),
+    /// It has ended before all keys had moved: for lack of room, or by a forced recovery.
+    #[error(
+        "not all keys have left shard {}: the disk had no room for their copy, or a forced recovery has ended the move. \
+         `flotilla shard list` shows where the keys are. See `flotilla status`, free some space if it is short, and try again", .0.0
+    )]
+    Stopped(GroupId),
+    /// The deadline has passed, and the handover may go on.
+    #[error("keys of shard {} may still be on their way: `flotilla shard list` shows when they have arrived", .0.0)]
+    Unfinished(GroupId),
+    /// A shard or the meta group cannot be reached, or a backup is being restored.
+    #[error(transparent)]
+    Route(#[from] RouteError),
+}
+
+impl Router {
+    /// Splits a shard, and returns the new one, which has the upper part. Its first replica is on this node.
+    ///
+    /// # Errors
+    ///
+    /// [`HandoverError`].
+    pub async fn split(
+        &self,
+        group: GroupId,
+        at: SplitAt,
+        deadline: Instant,
+    ) -> Result<GroupId, HandoverError> {
+        let core = &self.core;
+        let giver = self.idle_shard(group, deadline).await?;
+        let key = match at {
+            SplitAt::Key(key) => key,
+            SplitAt::Middle => {
+                match requests::query(&core, &giver, HandoverQuery::Middle, deadline).await? {
+                    HandoverAnswer::Middle(Some(key)) => key,
+                    _ => return Err(HandoverError::TooSmall(group)),
+                }
+            }
+        };
+        if key == giver.range.start || !giver.range.encloses(&key) {
+            return Err(HandoverError::Outside(group));
+        }
+        self.await_nodes(&giver, deadline).await?;
+        let node = core.options.node;
+        let child = Descriptor {
+            group: group_ids::reserve_groups(
+                &core,
+                1,
+                requests::step_deadline(&core).min(deadline),
+            )
+            .await?,
+            range: KeyRange::empty(),
+            epoch: Epoch::FIRST,
+            replicas: vec![ReplicaDescriptor { node, replica: ReplicaId(node.0) }],
+        };
+        let range = KeyRange::new(key, giver.range.end.clone());
+        let handover = Handover { giver, taker: child.group, range, is_downward: true };
+        loop {
+            core.lanes.found(child.clone());
+            core.lanes.tell(vec![(child.group, Event::RaiseFormat(core.cluster.risen()))]);
+            let until = deadline.min(core.environment.now() + FOUNDING_INTERVAL);
+            match requests::step(&core, &child, HandoverStep::Expect(handover.clone()), until).await
+            {
+                Ok(HandoverOutcome::Done) => break,
+                Ok(_) => return Err(HandoverError::Withdrawn(group)),
+                Err(_) => self.await_next_poll(group, deadline).await?,
+            }
+        }
+        self.await_handover(&handover, child, deadline).await.map(|()| handover.taker)
+    }
+
+    /// True if a shard has a middle at which it could split. Reads all its keys.
+    ///
+    /// # Errors
+    ///
+    /// [`HandoverError`] if the shard cannot be asked.
+    pub async fn has_middle(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<bool, HandoverError> {
+        let shard = self.idle_shard(group, deadline).await?;
+        let answer = requests::query(&self.core, &shard, HandoverQuery::Middle, deadline).await?;
+        Ok(matches!(answer, HandoverAnswer::Middle(Some(_))))
+    }
+
+    /// Moves all keys of `giver` into its neighbour `taker`. Then `giver` ends.
+    ///
+    /// # Errors
+    ///
+    /// [`HandoverError`].
+    pub async fn merge(
+        &self,
+        giver: GroupId,
+        taker: GroupId,
+        deadline: Instant,
+    ) -> Result<(), HandoverError> {
+        let from = self.idle_shard(giver, deadline).await?;
+        let to = self.idle_shard(taker, deadline).await?;
+        let is_downward = from.range.end.as_ref() == Some(&to.range.start);
+        let handover = Handover { range: from.range.clone(), giver: from, taker, is_downward };
+        if !handover.fits(&to.range) {
+            return Err(HandoverError::Apart(giver, taker));
+        }
+        // The giver's number is about to vanish from all maps.
+        group_ids::reserve_groups(&self.core, 0, requests::step_deadline(&self.core).min(deadline))
+            .await?;
+        match requests::step(&self.core, &to, HandoverStep::Expect(handover.clone()), deadline)
+            .await
+        {
+            Ok(HandoverOutcome::Done) => self.await_handover(&handover, to, deadline).await,
+            Ok(_) => Err(HandoverError::Busy(taker)),
+            Err(_) => Err(HandoverError::Unfinished(giver)),
+        }
+    }
+
+    /// The shard `group`, according to its leader.
+    ///
+    /// # Errors
+    ///
+    /// [`HandoverError`] if there is no such shard, if it cannot be reached, or before the upgrade to format 16.
+    pub async fn shard_state(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<HandoverState, HandoverError> {
+        let core = &self.core;
+        while core.cluster.risen() < FORMAT_WITH_SPLITS {
+            if !core.cluster.is_rising() || self.await_next_poll(group, deadline).await.is_err() {
+                return Err(HandoverError::OlderFormat);
+            }
+        }
+        let known = requests::descriptor_of(&core, group).ok_or(HandoverError::NoShard(group))?;
+        Ok(requests::state_of(&core, &known, deadline).await?)
+    }
+
+    /// The present descriptor of a shard that has keys and can take part in a handover.
+    async fn idle_shard(
+        &self,
+        group: GroupId,
+        deadline: Instant,
+    ) -> Result<Descriptor, HandoverError> {
+        let state =
+            self.shard_state(group, requests::step_deadline(&self.core).min(deadline)).await?;
+        match state.role {
+            HandoverRole::Giving(_) | HandoverRole::Taking(_) => Err(HandoverError::Busy(group)),
+            _ if state.report.descriptor.range.is_empty() => Err(HandoverError::NoShard(group)),
+            _ if self.core.holds_handovers()
+                || requests::is_superseded(&self.core, &state.report.descriptor) =>
+            {
+                Err(HandoverError::Busy(group))
+            }
+            _ if state.is_restoring => Err(RouteError::Restoring.into()),
+            _ => Ok(state.report.descriptor),
+        }
+    }
+
+    /// Fails unless there are nodes for as many copies as `giver` has.
+    async fn await_nodes(
+        &self,
+        giver: &Descriptor,
+        deadline: Instant,
+    ) -> Result<(), HandoverError> {
+        let (core, copies) = (&self.core, giver.replicas.len());
+        let until = deadline.min(core.environment.now() + CONNECTING_MAX);
+        let is_connected = |node: &&NodeId| core.transport.is_connected(**node);
+        while 1 + core.other_nodes().iter().filter(is_connected).count() < copies {
+            let paused = self.await_next_poll(giver.group, until).await;
+            paused.map_err(|_| HandoverError::TooFewNodes { group: giver.group, copies })?;
+        }
+        Ok(())
+    }
+
+    async fn await_handover(
+        &self,
+        handover: &Handover,
+        mut taker: Descriptor,
+        deadline: Instant,
+    ) -> Result<(), HandoverError> {
+        let (core, giver) = (&self.core, handover.giver.group);
+        let (mut has_begun, mut is_whole) = (false, false);
+        // A new shard that gets no keys ends.
+        while !core.cluster.has_ended(taker.group) {
+            if let Ok(state) =
+                requests::state_of(&core, &taker, requests::step_deadline(&core).min(deadline))
+                    .await
+            {
+                taker = state.report.descriptor;
+                has_begun |= taker.range.clip(&handover.range).is_some();
+                is_whole |= taker.range.covers(&handover.range);
+                // A taker that has withdrawn has a part of the handover, until the giver knows.
+                let is_stopping = matches!(&state.role, HandoverRole::Taking(part)
+                    if part.giver == handover.giver && part.range != handover.range);
+                has_begun |= is_stopping;
+                if !state.role.takes(handover) && !is_stopping {
+                    break;
+                }
+            }
+            self.await_next_poll(giver, deadline).await?;
+        }
+        if !has_begun {
+            return Err(HandoverError::Withdrawn(giver));
+        }
+        if !is_whole {
+            return Err(HandoverError::Stopped(giver));
+        }
+        // So that the caller finds its node knowing the result.
+        match handover.is_merge() {
+            true => drop(group_ids::read_groups(&core, requests::step_deadline(&core)).await),
+            false => drop(
+                requests::state_of(&core, &handover.giver, requests::step_deadline(&core)).await,
+            ),
+        }
+        Ok(())
+    }
+
+    async fn await_next_poll(
+        &self,
+        giver: GroupId,
+        deadline: Instant,
+    ) -> Result<(), HandoverError> {
+        let is_in_time = self.core.environment.now() < deadline
+            && requests::pause(&self.core, POLL_INTERVAL).await.is_ok();
+        if is_in_time { Ok(()) } else { Err(HandoverError::Unfinished(giver)) }
+    }
+}

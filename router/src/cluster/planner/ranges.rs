@@ -1,0 +1,128 @@
+//! Chooses the shards that split, and those that merge.
+//!
+//! A shard splits above a limit, and two merge below a quarter of it together. So neither undoes the other unless
+//! sizes or load change by a factor of four.
+//!
+//! What is absent: the key at which a shard splits (its leader chooses it), and handing keys over.
+
+use super::Planner;
+use super::balance::{PlannerInput, StableShard};
+use super::step::{Action, Hold, Reason, Step};
+use crate::metadata::order::{Order, OrderKind};
+use flotilla_shard::{GroupId, NodeId, ShardReport};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// A shard is split by load only if it has more than so many tenths of a lane's even share of all load. Smaller
+/// shards can be spread evenly as they are.
+const LANE_TENTHS: u64 = 6;
+
+/// At most one split and one merge for each node, of shards that it leads.
+pub(super) fn plan(
+    outlook: &PlannerInput<'_>,
+    planner: &Planner<'_>,
+    steady: &[StableShard<'_>],
+) -> Vec<Step> {
+    let mut due = due_splits(outlook, planner, steady);
+    due.sort_by_key(|(shard, _)| Reverse((shard.figures.load, shard.figures.bytes)));
+    let mut occupied: BTreeSet<NodeId> = BTreeSet::new();
+    due.retain(|(shard, _)| occupied.insert(shard.leader));
+    let splits = due.into_iter().map(|(shard, (duty, reason))| step(shard, duty, reason));
+    splits.chain(merges(outlook, steady)).collect()
+}
+
+/// The shards that split as soon as their leaders have time.
+pub(super) fn waiting(
+    outlook: &PlannerInput<'_>,
+    planner: &Planner<'_>,
+    steady: &[StableShard<'_>],
+) -> BTreeSet<GroupId> {
+    due_splits(outlook, planner, steady).iter().map(|(shard, _)| shard.figures.group).collect()
+}
+
+/// The shards above the limit of bytes that cannot split now.
+pub(super) fn held(outlook: &PlannerInput<'_>) -> Vec<(GroupId, Hold)> {
+    let hold = |report: &ShardReport| {
+        let figures = outlook.figures.shards.get(&report.descriptor.group)?;
+        let (bytes, declined) = (figures.bytes, figures.declined);
+        if figures.version != report.descriptor.epoch.version
+            || !(1..bytes).contains(&outlook.policy.split_bytes)
+            || declined.is_handing_over()
+        {
+            return None;
+        }
+        let is_full =
+            |node: &NodeId| outlook.figures.nodes.get(node).is_some_and(|it| !it.takes_replicas);
+        let full = report.members.voters.iter().map(|voter| voter.node).find(is_full);
+        let hold = match full {
+            _ if declined.has_single_key() => Hold::SingleKey(bytes),
+            Some(node) => Hold::NoRoom(node),
+            None => declined.handover.then_some(Hold::Failed)?,
+        };
+        Some((figures.group, hold))
+    };
+    outlook.view.shards.values().filter_map(hold).collect()
+}
+
+fn due_splits<'s, 'v>(
+    outlook: &PlannerInput<'_>,
+    planner: &Planner<'_>,
+    shards: &'s [StableShard<'v>],
+) -> Vec<(&'s StableShard<'v>, (OrderKind, Reason))> {
+    let (policy, nodes) = (outlook.policy, &outlook.figures.nodes);
+    let lanes: u64 = planner.ready.iter().map(|node| u64::from(nodes[node].lanes)).sum();
+    let known = outlook.figures.shards.values();
+    let existing = known.filter(|figures| outlook.view.shards.contains_key(&figures.group));
+    let total: u64 = existing.map(|figures| figures.load).sum();
+    let has_spare = planner.ready.iter().any(|node| !nodes[node].is_saturated);
+    let load_max = match lanes > 1 && has_spare && policy.split_load > 0 {
+        true => policy.split_load.max(total / lanes * LANE_TENTHS / 10),
+        false => u64::MAX,
+    };
+    let split = |shard: &StableShard<'_>| {
+        let figures = shard.figures;
+        if figures.load > load_max && !figures.declined.split_by_load {
+            return Some((OrderKind::SplitByLoad, Reason::Hot(figures.load)));
+        }
+        let is_large = (1..figures.bytes).contains(&policy.split_bytes);
+        is_large.then_some((OrderKind::SplitBySize, Reason::Large(figures.bytes)))
+    };
+    let due = shards.iter().filter_map(|shard| Some((shard, split(shard)?)));
+    // Rows are copied before the old ones are deleted.
+    due.filter(|(shard, _)| !shard.figures.declined.handover && has_room(outlook, shard)).collect()
+}
+
+fn merges(outlook: &PlannerInput<'_>, shards: &[StableShard<'_>]) -> Vec<Step> {
+    let small = shards.iter().filter(|it| it.figures.is_small && !it.figures.declined.handover);
+    let mut small: Vec<&StableShard<'_>> = small.collect();
+    small.sort_unstable_by_key(|shard| &shard.report.descriptor.range.start);
+    let mut occupied: BTreeSet<NodeId> = BTreeSet::new();
+    let (mut steps, mut rest) = (Vec::new(), &small[..]);
+    while let [left, right, ..] = rest {
+        let border = &right.report.descriptor.range.start;
+        let bytes = left.figures.bytes + right.figures.bytes;
+        // The one with fewer rows gives them.
+        let (giver, taker) =
+            if left.figures.bytes < right.figures.bytes { (left, right) } else { (right, left) };
+        let merges = left.report.descriptor.range.end.as_ref() == Some(border)
+            && outlook.borders.binary_search(border).is_err()
+            && outlook.policy.is_small(bytes, left.figures.load + right.figures.load)
+            && has_room(outlook, taker)
+            && occupied.insert(giver.leader);
+        if merges {
+            steps.push(step(giver, OrderKind::Merge(taker.figures.group), Reason::Small(bytes)));
+        }
+        rest = &rest[1 + usize::from(merges)..];
+    }
+    steps
+}
+
+fn has_room(outlook: &PlannerInput<'_>, shard: &StableShard<'_>) -> bool {
+    let mut voters = shard.report.members.voters.iter();
+    voters.all(|voter| outlook.figures.nodes[&voter.node].takes_replicas)
+}
+
+fn step(shard: &StableShard<'_>, duty: OrderKind, reason: Reason) -> Step {
+    let (group, version) = (shard.figures.group, shard.figures.version);
+    Step { group, action: Action::Order(shard.leader, Order { group, version, duty }), reason }
+}

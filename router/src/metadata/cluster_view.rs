@@ -1,0 +1,201 @@
+//! What this node knows about the cluster: the newest lists of nodes and users, and the members of all shards.
+//!
+//! Invariant: only newer values replace older ones, so late and repeated messages do no harm.
+
+use super::load_stats::StatsTable;
+use super::node_list::NodeList;
+use crate::metadata::group_list::GroupList;
+use crate::metadata::user_list::Users;
+use arc_swap::ArcSwapOption;
+use flotilla_shard::{Descriptor, Epoch, Format, GroupId, NodeId, ReplicaId, ShardReport};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
+
+/// The nodes and shards of the cluster, as known to this node.
+#[derive(Debug, Default)]
+pub struct ClusterView {
+    nodes: ArcSwapOption<NodeList>,
+    /// The version of the list in the data directory.
+    stored: AtomicU64,
+    risen: AtomicU8,
+    is_rising: AtomicBool,
+    shards: Mutex<BTreeMap<GroupId, ShardReport>>,
+    /// The nodes that were the last to report each shard. Only leaders do.
+    leaders: Mutex<BTreeMap<GroupId, NodeId>>,
+    /// Groups that have ended. Late reports of them are dropped.
+    groups: Mutex<GroupList>,
+    /// Addresses that nodes have reported themselves, because the list has older ones.
+    addresses: Mutex<BTreeMap<NodeId, String>>,
+    /// The newest descriptor of the meta group.
+    meta: ArcSwapOption<Descriptor>,
+    users: Arc<Users>,
+    survey: StatsTable,
+    /// Grows whenever `shards` or `leaders` change.
+    changes: AtomicU64,
+}
+
+impl ClusterView {
+    /// The newest node list; `None` before the first.
+    pub fn nodes(&self) -> Option<Arc<NodeList>> {
+        self.nodes.load_full()
+    }
+
+    /// Takes a node list, unless a newer one is known.
+    pub fn receive_nodes(&self, list: NodeList) {
+        let list = Arc::new(list);
+        self.nodes.rcu(|known| match known {
+            Some(known) if known.version >= list.version => Some(known.clone()),
+            _ => Some(list.clone()),
+        });
+    }
+
+    /// The list with this version is in the data directory now.
+    pub fn note_stored(&self, version: u64) {
+        self.stored.store(version, Relaxed);
+    }
+
+    /// The version of the list in the data directory; 0: there is none.
+    pub fn stored_version(&self) -> u64 {
+        self.stored.load(Relaxed)
+    }
+
+    /// The cluster has risen to this format.
+    pub fn note_risen(&self, format: Format) {
+        self.risen.fetch_max(format, Relaxed);
+    }
+
+    /// The format to which the cluster has risen; 0: unknown.
+    pub fn risen(&self) -> Format {
+        self.risen.load(Relaxed)
+    }
+
+    /// Whether the cluster is about to rise, or this node about to learn that it has.
+    pub fn note_rising(&self, is_rising: bool) {
+        self.is_rising.store(is_rising, Relaxed);
+    }
+
+    /// True if a request that needs a newer format should wait for it.
+    pub fn is_rising(&self) -> bool {
+        self.is_rising.load(Relaxed)
+    }
+
+    /// The users of the cluster.
+    pub fn users(&self) -> &Arc<Users> {
+        &self.users
+    }
+
+    /// Sizes, load and absences.
+    pub fn survey(&self) -> &StatsTable {
+        &self.survey
+    }
+
+    /// Grows whenever anything changes that the plan depends on, except for the node list.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Relaxed) + self.survey.changes()
+    }
+
+    /// The newest descriptor of the meta group; `None` if the cluster has none yet.
+    pub fn meta(&self) -> Option<Arc<Descriptor>> {
+        self.meta.load_full()
+    }
+
+    pub(crate) fn learn_meta(&self, descriptor: Descriptor) {
+        let descriptor = Arc::new(descriptor);
+        self.meta.rcu(|known| match known {
+            Some(known) if known.epoch >= descriptor.epoch => Some(known.clone()),
+            _ => Some(descriptor.clone()),
+        });
+    }
+
+    /// The addresses that nodes have reported themselves.
+    pub fn addresses(&self) -> BTreeMap<NodeId, String> {
+        self.addresses.lock().clone()
+    }
+
+    /// `node` can be reached at `address`, as it has reported itself, or answered there.
+    pub fn receive_address(&self, node: NodeId, address: String) {
+        self.addresses.lock().insert(node, address);
+    }
+
+    /// The newest reports of all shards, by group.
+    pub fn shards(&self) -> BTreeMap<GroupId, ShardReport> {
+        self.shards.lock().clone()
+    }
+
+    /// Those of `replicas` that their groups have removed, with the newest reports of these.
+    pub fn removing(&self, replicas: &[(GroupId, ReplicaId)]) -> Vec<(ShardReport, ReplicaId)> {
+        let shards = self.shards.lock();
+        let known = replicas.iter().filter_map(|(group, id)| Some((shards.get(group)?, *id)));
+        let removed = known.filter(|(report, id)| report.members.has_removed(*id));
+        removed.map(|(report, id)| (report.clone(), id)).collect()
+    }
+
+    /// The leaders of the shards that other nodes have reported.
+    pub fn leaders(&self) -> BTreeMap<GroupId, NodeId> {
+        self.leaders.lock().clone()
+    }
+
+    /// Notes that `node` leads the shards of these reports.
+    pub(crate) fn receive_leader(&self, node: NodeId, reports: &[ShardReport]) {
+        let mut leaders = self.leaders.lock();
+        for report in reports {
+            if leaders.insert(report.descriptor.group, node) != Some(node) {
+                self.changes.fetch_add(1, Relaxed);
+            }
+        }
+    }
+
+    /// The epoch of the newest report of `group`.
+    pub fn epoch_of(&self, group: GroupId) -> Option<Epoch> {
+        self.shards.lock().get(&group).map(|report| report.descriptor.epoch)
+    }
+
+    /// The descriptor in the newest report of `group`.
+    pub(crate) fn descriptor_of(&self, group: GroupId) -> Option<Descriptor> {
+        self.shards.lock().get(&group).map(|report| report.descriptor.clone())
+    }
+
+    /// The groups that have reported.
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.shards.lock().keys().copied().collect()
+    }
+
+    /// True if `group` is known to have given all its keys away.
+    pub fn has_ended(&self, group: GroupId) -> bool {
+        self.groups.lock().has_ended(group)
+    }
+
+    /// What is known of the numbers of groups.
+    pub(crate) fn group_list(&self) -> GroupList {
+        self.groups.lock().clone()
+    }
+
+    /// Forgets the groups that have ended according to `list`.
+    pub(crate) fn receive_groups(&self, list: &GroupList) {
+        let mut groups = self.groups.lock();
+        let before = groups.clone();
+        groups.absorb(list);
+        if *groups != before {
+            self.shards.lock().retain(|group, _| !groups.has_ended(*group));
+            self.leaders.lock().retain(|group, _| !groups.has_ended(*group));
+            self.changes.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Takes reports of shards, except for those of which newer ones are known.
+    pub fn receive_shards(&self, mut reports: Vec<ShardReport>) {
+        let groups = self.groups.lock();
+        reports.retain(|report| !groups.has_ended(report.descriptor.group));
+        let mut shards = self.shards.lock();
+        for report in reports {
+            let epoch = report.descriptor.epoch;
+            let known = shards.get(&report.descriptor.group);
+            if known.is_none_or(|known| known.descriptor.epoch < epoch) {
+                shards.insert(report.descriptor.group, report);
+                self.changes.fetch_add(1, Relaxed);
+            }
+        }
+    }
+}

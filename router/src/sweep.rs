@@ -1,0 +1,82 @@
+//! The router's periodic task. It times out forwarded requests and RPCs, and resumes transactions and handovers.
+//!
+//! Callers would hang without it, so its panic halts the node. On an idle node most of its cost is waking the thread, so it
+//! runs less often until new work rings the [`Alarm`].
+
+use crate::cluster::handover::driver;
+use crate::core::RouterCore;
+use crate::route::transaction::resolution;
+use flotilla_shard::supervise;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::MissedTickBehavior;
+
+/// The task dozes after so many sweeps without work.
+const IDLE_SWEEPS: u32 = 10;
+
+/// The longest doze. What leaders report, overdue transactions and handovers, waits for its end.
+const DOZE_MAX: Duration = Duration::from_millis(500);
+
+/// Runs until the router is dropped.
+pub(crate) async fn run(core: Weak<RouterCore>, interval: Duration) {
+    let halting = core.clone();
+    let halt = move || {
+        if let Some(core) = halting.upgrade() {
+            core.lanes.halt("the router panicked");
+        }
+    };
+    supervise(sweep_periodically(core, interval), halt).await;
+}
+
+async fn sweep_periodically(core: Weak<RouterCore>, interval: Duration) {
+    let mut ticks = tokio::time::interval(interval);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let Some(alarm) = core.upgrade().map(|core| Arc::clone(&core.alarm)) else { return };
+    let mut idle_sweeps = 0;
+    loop {
+        if idle_sweeps < IDLE_SWEEPS {
+            ticks.tick().await;
+        } else {
+            // Rung or not, a sweep follows.
+            let _ = tokio::time::timeout(DOZE_MAX, alarm.bell.notified()).await;
+            ticks.reset();
+        }
+        let Some(core) = core.upgrade().filter(|core| !core.closed.load(Ordering::Acquire)) else {
+            return;
+        };
+        let has_rung = alarm.has_rung.swap(false, Ordering::Relaxed);
+        sweep(&core);
+        let is_needed = has_rung || !core.in_flight.is_none() || !core.rpc.is_idle();
+        idle_sweeps = if is_needed { 0 } else { IDLE_SWEEPS.min(idle_sweeps + 1) };
+    }
+}
+
+/// Does the periodic work once.
+pub(crate) fn sweep(core: &Arc<RouterCore>) {
+    let now = core.environment.now();
+    core.budget.tend(now);
+    core.forwards.sweep(now);
+    core.rpc.sweep(now);
+    core.forwards.lose_overtaken(now, |group| core.known_leader(group));
+    resolution::sweep_transactions(core, now);
+    driver::sweep_handovers(core, now);
+}
+
+/// Wakes the task from its idle pace.
+#[derive(Debug, Default)]
+pub(crate) struct Alarm {
+    has_rung: AtomicBool,
+    bell: Notify,
+}
+
+impl Alarm {
+    /// Something may wait for the next sweep. Costs one load, except for the first call between two sweeps.
+    pub(crate) fn ring(&self) {
+        if !self.has_rung.load(Ordering::Relaxed) {
+            self.has_rung.store(true, Ordering::Relaxed);
+            self.bell.notify_one();
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Detects that the whole process was paused, for example with its virtual machine. The cluster may have given this node
+//! up in the meantime, so results are withheld from callers until the peers have answered again.
+//!
+//! The pause is measured by the wall clock, because monotonic clocks stop while a machine is suspended. A wall clock that
+//! is set forward looks like a pause, and delays responses once.
+//!
+//! Invariant: the first thread that asks after a pause detects it, so the order in which threads resume does not matter.
+//!
+//! What is absent: stopping a node that was given up (see [`core`](super::core)).
+
+use super::clock::wall_us;
+use super::peers::PeerSet;
+use arc_swap::ArcSwap;
+use flotilla_shard::long_wait::LongWait;
+use parking_lot::Mutex;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How often the process notes that it runs.
+const INTERVAL: LongWait = LongWait::from_secs(1);
+
+/// After such a pause the process has stood still. Nodes are given up after ten seconds of silence at the earliest.
+const PAUSE_MIN: LongWait = LongWait::from_secs(8);
+
+/// A peer that has not answered by then counts as away. Only the next keepalive may show that it has closed the connection.
+const PEERS_AWAITED: Duration = Duration::from_secs(3);
+
+/// When the process last ran, and whether it has heard of its peers since it stood still.
+pub(crate) struct PauseDetector {
+    /// Microseconds since the Unix epoch.
+    ran_at_us: AtomicU64,
+    /// The process began, or went on after a standstill.
+    woke_at: Mutex<Instant>,
+    awaits_peers: AtomicBool,
+    /// A peer has said that the cluster has gone on without this node.
+    pub(super) is_given_up: AtomicBool,
+}
+
+impl PauseDetector {
+    pub(super) fn new() -> PauseDetector {
+        PauseDetector {
+            ran_at_us: AtomicU64::new(wall_us()),
+            woke_at: Mutex::new(Instant::now()),
+            awaits_peers: AtomicBool::new(false),
+            is_given_up: AtomicBool::new(false),
+        }
+    }
+
+    /// The time since the start of the process, or since its last standstill.
+    pub(super) fn awake_for(&self) -> Duration {
+        self.woke_at.lock().elapsed()
+    }
+
+    fn was_paused(&self) -> bool {
+        Duration::from_micros(wall_us().saturating_sub(self.ran_at_us.load(Acquire)))
+            >= PAUSE_MIN.get()
+    }
+
+    /// Notes that the process runs, until the task is cancelled.
+    pub(super) async fn watch(&self, peers: &ArcSwap<PeerSet>) {
+        loop {
+            sleep(INTERVAL.get()).await;
+            self.note_running(peers);
+        }
+    }
+
+    /// The process runs. If it stood still before, what its peers have said until then no longer counts.
+    pub(super) fn note_running(&self, peers: &ArcSwap<PeerSet>) {
+        let mut woke_at = self.woke_at.lock();
+        if self.was_paused() {
+            tracing::warn!("the process stood still for a while");
+            *woke_at = Instant::now();
+            peers.load().listed.values().for_each(|peer| peer.was_heard.store(false, Relaxed));
+            self.awaits_peers.store(true, Relaxed);
+        }
+        self.ran_at_us.store(wall_us(), Release);
+    }
+
+    /// See [`Transport::may_be_given_up`](crate::transport::Transport::may_be_given_up).
+    pub(super) fn may_be_given_up(&self, peers: &ArcSwap<PeerSet>) -> bool {
+        if self.was_paused() {
+            self.note_running(peers);
+        }
+        if !self.awaits_peers.load(Relaxed) {
+            return false;
+        }
+        let woke_at = self.woke_at.lock();
+        let is_over = has_heard_all(&peers.load()) || woke_at.elapsed() >= PEERS_AWAITED;
+        let awaits = !is_over || self.is_given_up.load(Relaxed);
+        self.awaits_peers.store(awaits, Relaxed);
+        awaits
+    }
+}
+
+/// True once every peer has answered since the start or the last standstill, or could not be reached.
+pub(super) fn has_heard_all(peers: &PeerSet) -> bool {
+    peers.listed.values().all(|peer| peer.was_heard.load(Acquire) || peer.address().is_empty())
+}

@@ -4,7 +4,7 @@
 //! reordering.
 
 use crate::error::CommandError;
-use crate::scripts::loaded;
+use crate::lua::loaded;
 use bytes::Bytes;
 use flotilla_router::change_users::Edit;
 use flotilla_router::cursors::Positions;

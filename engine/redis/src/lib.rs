@@ -13,36 +13,41 @@
 
 mod acl;
 mod backend;
+mod call;
+mod call_runner;
+mod clients;
 mod codec;
 mod commands;
 mod connection;
+mod context;
 mod cursor;
 mod database;
 mod error;
+mod flow_control;
 mod glob;
 mod info;
+mod key_count;
 mod limit;
+mod lua;
 mod metrics;
 mod node_questions;
 mod notifications;
 mod options;
 mod pubsub;
-mod scripts;
 mod server;
-mod state;
 mod tracking;
 
 pub use acl::{AccessControl, Login, User};
 pub use backend::Backend;
+pub use call_runner::Scripts;
 pub use database::{DATABASES, split_stored_key, stored_key};
 pub use info::{ServerFacts, ServerInfo, UserScoping};
 pub use metrics::RespMetrics;
 pub use node_questions::ClusterMode;
 pub use options::RespOptions;
 pub use pubsub::Subscriptions;
-pub use scripts::Scripts;
 pub use server::{LoadingServer, NodeAccess, RespServer, ServedNode, StartError, Wiring, informed};
 
 #[cfg(test)]
 mod tests;
-pub use state::clients::ClientCount;
+pub use clients::ClientCount;

@@ -2,9 +2,9 @@
 
 use super::lcs::LcsAnswer;
 use super::reply::{ReplyWriter, optional};
+use crate::clients::transaction::WatchedKey;
 use crate::codec::Replies;
 use crate::error::CommandError;
-use crate::state::transaction::WatchedKey;
 use bytes::Bytes;
 use flotilla_shard::{Answer, Entry, KeyRange};
 use std::pin::Pin;

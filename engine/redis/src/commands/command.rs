@@ -6,14 +6,14 @@
 //! The lookup compares integers for names of up to sixteen bytes, which nearly all are.
 
 use super::id::CommandId;
-use super::leader::{self, Done, Run};
 use super::plan::{Plan, ScriptNeed};
 use crate::acl::{CommandShape, MovableKeys, Touched};
+use crate::call::{self, Done, Run};
+use crate::clients::state::ConnectionState;
 use crate::codec::{Arguments, Replies};
+use crate::context::ServerState;
 use crate::database::Scope;
 use crate::error::CommandError;
-use crate::state::connection::ConnectionState;
-use crate::state::server::ServerState;
 use bytes::BytesMut;
 
 pub const CONNECTION: &[&str] = &["loading", "stale", "fast"];
@@ -324,7 +324,7 @@ impl Request<'_> {
         match self.command.planner {
             Planner::Data(plan) => plan(self.scope(), self.arguments),
             Planner::Stateful(plan) => plan(self),
-            Planner::Leader(_) => leader::plan(
+            Planner::Leader(_) => call::plan(
                 (self.scope(), self.connection.protocol),
                 self.command.shape(),
                 self.arguments,

@@ -33,26 +33,27 @@
 
 pub mod answer;
 mod arguments;
-mod atomic;
 mod background;
 pub mod blocking;
+mod call;
 mod cluster;
 mod collections;
 pub mod command;
 pub mod declared_keys;
+pub mod dispatch;
 mod expiry;
+mod filtered_scan;
 pub mod id;
 mod keys;
 mod keyspace;
 mod lcs;
-pub mod leader;
-mod living;
 mod management;
-mod many;
+mod multi_key;
 mod notifying;
 mod numbers;
 mod object;
 mod once;
+mod partial;
 pub mod plan;
 pub mod pubsub;
 mod range;
@@ -63,23 +64,23 @@ mod steps;
 mod strings;
 mod times;
 mod transaction;
-mod visible;
 
+use crate::clients::state::ConnectionState;
 use crate::codec::Arguments;
+use crate::context::ServerState;
 use crate::error::CommandError;
-use crate::state::connection::ConnectionState;
-use crate::state::server::ServerState;
 use bytes::BytesMut;
 use command::{Command, CommandTable, Request, count, packed_names, sorted};
 use id::CommandId;
-pub use management::notifications::serve as serve_notifications;
-use management::{absent, acl, client, config, info, listing, login, slow};
+use management::{acl, client, command_info, config, info, login, slowlog, unsupported};
 use plan::Plan;
+
+pub use management::notifications::serve as serve_notifications;
 
 /// The commands of all families.
 const FAMILIES: &[&[Command]] = &[
-    absent::COMMANDS,
-    slow::COMMANDS,
+    unsupported::COMMANDS,
+    slowlog::COMMANDS,
     acl::COMMANDS,
     client::COMMANDS,
     cluster::COMMANDS,
@@ -97,7 +98,7 @@ const FAMILIES: &[&[Command]] = &[
     info::COMMANDS,
     keys::COMMANDS,
     keyspace::COMMANDS,
-    listing::COMMANDS,
+    command_info::COMMANDS,
     login::COMMANDS,
     object::COMMANDS,
     once::COMMANDS,

@@ -4,8 +4,8 @@
 //! keys that may cause one are sent as calls, like those on collections.
 
 use super::command::{Command, InScripts, Planner, Request};
-use super::leader;
 use super::plan::{Compound, Plan};
+use crate::call;
 use crate::error::CommandError;
 use crate::notifications::classes::Classes;
 use crate::notifications::writes::may_notify;
@@ -15,7 +15,7 @@ use flotilla_shard::Operation;
 ///
 /// # Errors
 ///
-/// As [`leader::plan`].
+/// As [`call::plan`].
 pub fn with_events(request: &Request<'_>, planned: Plan) -> Result<Plan, CommandError> {
     let (command, classes) = (request.command, request.server.notifications.setting.classes());
     if !may_cause_events(command, classes) {
@@ -27,7 +27,7 @@ pub fn with_events(request: &Request<'_>, planned: Plan) -> Result<Plan, Command
         _ => classes.wants(b'm'),
     };
     let how = (request.scope(), request.connection.protocol);
-    if is_needed { leader::plan(how, command.shape(), request.arguments) } else { Ok(planned) }
+    if is_needed { call::plan(how, command.shape(), request.arguments) } else { Ok(planned) }
 }
 
 /// True for a command on strings or keys that may cause an event of these classes.

@@ -5,15 +5,15 @@
 use super::lcs::LcsOptions;
 use super::reply::ReplyWriter;
 use crate::acl::User;
+use crate::call::{ScriptPart, ScriptRequest};
 use crate::codec::{Protocol, Replies};
 use crate::database::{Database, Parts};
 use crate::error::CommandError;
 use crate::glob::Glob;
+use crate::lua::digest::Digest;
 use crate::node_questions::{Endpoint, Question};
 use crate::notifications::classes::Classes;
 use crate::pubsub::Message;
-use crate::scripts::digest::Digest;
-use crate::scripts::request::{ScriptPart, ScriptRequest};
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{Guard, Operation, Origin, Step, Write};
 use std::net::SocketAddr;

@@ -14,15 +14,15 @@
 use super::answer::CompoundAnswer;
 use super::arguments::integer;
 use super::command::{Command, NO_KEYS, data};
-use super::living::silent_shard;
+use super::filtered_scan::{Unread, Visible, limited, narrowed, read_visible};
+use super::partial::silent_shard;
 use super::plan::{Compound, Plan, RangeRead};
-use super::visible::{Unread, Visible, limited, narrowed, read_visible};
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::Arguments;
+use crate::context::Context;
 use crate::database::Scope;
 use crate::error::CommandError;
-use crate::state::server::Context;
 use bytes::Bytes;
 use flotilla_router::PageOptions;
 use flotilla_shard::KeyRange;

@@ -3,21 +3,21 @@
 //! The parts of a request run concurrently on their shards; only a transaction is a single write.
 
 use super::answer::{CompoundAnswer, CompoundFuture};
-use super::atomic::run_atomic;
 use super::background::blocking;
+use super::call::run_atomic;
 use super::keyspace::{random_visible_key, run_keys, run_scan};
 use super::lcs::{self, LcsOptions};
 use super::management::{acl, notifications};
-use super::many::{count_existing, read_many, watch};
+use super::multi_key::{count_existing, read_many, watch};
 use super::plan::Compound;
-use super::pubsub::publish;
+use super::pubsub::{self, publish};
 use super::range::run_range;
 use super::scripts::run_known_scripts;
-use super::{cluster, living, pubsub};
+use super::{cluster, partial};
 use crate::backend::Backend;
+use crate::context::Context;
 use crate::error::CommandError;
-use crate::state::key_count::database_lines;
-use crate::state::server::Context;
+use crate::key_count::database_lines;
 use bytes::Bytes;
 use flotilla_shard::Kind;
 use futures_util::FutureExt;
@@ -46,10 +46,10 @@ pub fn run_compound<B: Backend>(
         Compound::Scan(scan) => Box::pin(run_scan(context, scan, deadline)),
         Compound::Range(read) => Box::pin(run_range(context, read, deadline)),
         Compound::Count(parts, viewer) => {
-            Box::pin(living::count(context, (parts, viewer), false, deadline))
+            Box::pin(partial::count(context, (parts, viewer), false, deadline))
         }
         Compound::CountLiving(parts) => {
-            Box::pin(living::count(context, (parts, None), true, deadline))
+            Box::pin(partial::count(context, (parts, None), true, deadline))
         }
         Compound::Keys { database, pattern, viewer } => {
             Box::pin(run_keys(context, database, (pattern, viewer), deadline))

@@ -22,12 +22,12 @@ use super::management::login::check_queued;
 use super::notifying::may_cause_events;
 use super::plan::{Atomic, AtomicWork, Compound, Plan, StepReply, Steps};
 use super::scripts::{add_to_scripts, no_scripts, reply_here};
+use crate::clients::state::ConnectionState;
+use crate::clients::transaction::{Transaction, WatchedKeys};
 use crate::codec::Arguments;
+use crate::context::ServerState;
 use crate::error::CommandError;
 use crate::limit::Limit;
-use crate::state::connection::ConnectionState;
-use crate::state::server::ServerState;
-use crate::state::transaction::{Transaction, WatchedKeys};
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{FORMAT_20, FORMAT_WITH_COLLECTIONS, Guard};
 

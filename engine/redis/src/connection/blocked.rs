@@ -7,7 +7,7 @@ use super::socket::Socket;
 use super::stop::Stop;
 use super::{Awaited, Connection};
 use crate::backend::Backend;
-use crate::state::blocked::Interrupt;
+use crate::clients::blocked::Interrupt;
 use std::task::Context;
 
 impl<B: Backend, S: Socket> Connection<B, S> {

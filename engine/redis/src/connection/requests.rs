@@ -1,17 +1,17 @@
 //! From received bytes to planned requests.
 
 use super::dropped::DroppedRequests;
+use super::pipeline::request::ReplyFormat;
 use super::socket::Socket;
-use super::work::ReplyFormat;
 use super::{Awaited, Connection, Stalled};
 use crate::backend::Backend;
+use crate::clients::slowlog::Asked;
+use crate::clients::state::ReplyMode;
 use crate::codec::{Arguments, Decoded, ProtocolError, Replies, is_http};
 use crate::commands::command::Command;
 use crate::commands::plan::Plan;
 use crate::commands::{self, COMMANDS};
 use crate::error::CommandError;
-use crate::state::connection::ReplyMode;
-use crate::state::slow_commands::Asked;
 use std::time::Instant;
 
 impl<B: Backend, S: Socket> Connection<B, S> {

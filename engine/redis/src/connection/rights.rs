@@ -13,12 +13,12 @@ use super::Connection;
 use super::socket::Socket;
 use crate::acl::{Touched, User};
 use crate::backend::Backend;
+use crate::clients::blocked::Interrupt;
 use crate::codec::Arguments;
 use crate::commands::COMMANDS;
 use crate::commands::blocking::may_block;
 use crate::commands::plan::{Compound, Plan};
 use crate::error::CommandError;
-use crate::state::blocked::Interrupt;
 use bytes::Bytes;
 
 impl<B: Backend, S: Socket> Connection<B, S> {

@@ -1,7 +1,7 @@
 //! Starting the operations of planned requests.
 
+use super::pipeline::request::Work;
 use super::socket::Socket;
-use super::work::Work;
 use super::{Awaited, Connection, Stalled};
 use crate::backend::Backend;
 use crate::codec::Replies;

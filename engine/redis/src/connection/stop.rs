@@ -1,8 +1,8 @@
 //! How a server ends its connections, and what is left of one that moves to another server.
 
+use crate::clients::Client;
+use crate::clients::state::ConnectionState;
 use crate::codec::Decoder;
-use crate::state::clients::Client;
-use crate::state::connection::ConnectionState;
 use bytes::BytesMut;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! What the task of a connection does each time it is woken.
 
+use super::buffers::Output;
 use super::messages::FellBehind;
-use super::output::Output;
 use super::socket::Socket;
 use super::{Awaited, Connection, READ_BYTES_MIN, TURN_REQUESTS, Turn, WRITE_BYTES};
 use crate::backend::Backend;

@@ -1,16 +1,16 @@
 //! Requests that wait inside the pipeline for earlier ones on their keys.
 
 use super::access::{Access, Keys};
-use super::gathered::GatheredResult;
-use super::key_uses::ByHash;
-use super::merged::{MergedResult, MergedWrite};
 use super::pipeline::Pipeline;
-use super::work::{Repeatable, Work};
+use super::pipeline::call_batch::GatheredResult;
+use super::pipeline::keys::ByHash;
+use super::pipeline::request::{Repeatable, Work};
+use super::pipeline::write_batch::{MergedResult, MergedWrite};
 use crate::backend::Backend;
 use crate::commands::blocking::may_block;
 use crate::commands::plan::{Compound, Plan};
 use crate::commands::run::run_compound;
-use crate::state::server::Context;
+use crate::context::Context;
 use flotilla_shard::Operation;
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,7 +1,7 @@
 //! The events of writes on strings and keys, as Redis names them.
 
 use super::classes::Classes;
-use crate::commands::leader::Event;
+use crate::call::Event;
 use crate::database::Database;
 use flotilla_shard::machine::{Trial, TrialError};
 use flotilla_shard::{Expiry, Step, StepOutcome, Write, WriteOutcome};

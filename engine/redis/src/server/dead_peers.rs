@@ -7,7 +7,7 @@
 //!
 //! What is absent: systems other than Linux, where the kernel's own timeout applies.
 
-use crate::state::clients::Clients;
+use crate::clients::Clients;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;

@@ -8,11 +8,11 @@
 
 use super::{Handover, RespServer, Wiring};
 use crate::backend::Backend;
+use crate::clients::Clients;
 use crate::connection::stop::Moved;
 use crate::info::{ServerFacts, ServerInfo};
 use crate::metrics::RespMetrics;
 use crate::options::RespOptions;
-use crate::state::clients::Clients;
 use bytes::Bytes;
 use flotilla_router::access::Protection;
 use flotilla_router::tls::Detached;

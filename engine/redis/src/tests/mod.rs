@@ -14,19 +14,19 @@ mod transactions;
 mod users;
 
 use crate::acl::AccessControl;
+use crate::clients::queue_memory::QueueMemory;
 use crate::commands::declared_keys::uses_only_declared_keys;
 use crate::connection::Connection;
-use crate::connection::intake::LargeRequests;
 use crate::connection::stop::Stop;
-use crate::connection::throttle::RefusedConnections;
+use crate::context::{Context, ServerState};
 use crate::cursor::Cursors;
+use crate::flow_control::large_requests::LargeRequests;
+use crate::flow_control::throttle::RefusedConnections;
 use crate::info::{ServerFacts, ServerInfo, ServerStart};
+use crate::lua::cache::KnownScripts;
 use crate::metrics::RespMetrics;
 use crate::node_questions::OwnEndpoint;
 use crate::options::RespOptions;
-use crate::state::known_scripts::KnownScripts;
-use crate::state::queue_memory::QueueMemory;
-use crate::state::server::{Context, ServerState};
 use fake::Fake;
 use flotilla_shard::NodeId;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl ServerInfo for NoFacts {
 fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<Context<Fake>> {
     let budget = flotilla_shard::Budget::new(64 << 20);
     let server = ServerState {
-        slow_commands: crate::state::slow_commands::SlowCommands::new(Arc::default()),
+        slow_commands: crate::clients::slowlog::SlowCommands::new(Arc::default()),
         queue_memory: QueueMemory::new(&budget, &options),
         cursors: Arc::new(Cursors::new(NodeId(0), 1, options.cursors_max)),
         options,

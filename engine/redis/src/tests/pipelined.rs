@@ -1,10 +1,9 @@
 //! A pipeline at the leader, which may end before its last request.
 
+use crate::call::{Pipelined, ScriptPart, ScriptRequest};
+use crate::call_runner::Scripts;
 use crate::codec::Protocol;
 use crate::options::RespOptions;
-use crate::scripts::Scripts;
-use crate::scripts::parts::Pipelined;
-use crate::scripts::request::{ScriptPart, ScriptRequest};
 use bytes::Bytes;
 use flotilla_shard::calls::{CallEnd, RunCalls};
 use flotilla_shard::machine::{LockedRows, Trial};

@@ -2,8 +2,8 @@
 
 use super::{Fake, context};
 use crate::acl::{AccessControl, Login, User};
+use crate::clients::state::ConnectionState;
 use crate::options::RespOptions;
-use crate::state::connection::ConnectionState;
 use flotilla_router::users::{UserList, Users};
 use std::sync::Arc;
 

@@ -16,26 +16,24 @@
 //!
 //! What is absent: the commands (`collections`), and what the leader does with an attempt (`scripts::attempts`).
 
-mod places;
-mod shape;
+mod queues;
+mod spec;
 
 use super::answer::{CompoundAnswer, CompoundFuture};
-use super::atomic::run_atomic;
+use super::call::run_atomic;
 use super::plan::{Atomic, AtomicWork, Scripts};
 use crate::backend::Backend;
+use crate::call::{Attempt, Attempted, ScriptPart};
+use crate::clients::Client;
+use crate::clients::blocked::Interrupt;
 use crate::codec::Replies;
+use crate::context::Context;
 use crate::error::{CommandError, ErrorKind};
-use crate::scripts::attempts::Attempted;
-use crate::scripts::parts::Attempt;
-use crate::scripts::request::ScriptPart;
-use crate::state::blocked::Interrupt;
-use crate::state::clients::Client;
-use crate::state::server::Context;
 use bytes::{Bytes, BytesMut};
 use flotilla_router::RouteError;
 use flotilla_shard::collection::Kind;
-use places::Places;
-use shape::{Form, Shape};
+use queues::Places;
+use spec::{Form, Shape};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};

@@ -6,9 +6,9 @@
 
 use super::random::{WithValues, random_elements};
 use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
+use crate::call::{Collection, Done, Run, Stop};
 use crate::codec::{Replies, parse_integer};
 use crate::commands::command::{CHANGE, Command, ONE_KEY, READ, UPDATE, at_leader};
-use crate::commands::leader::{Collection, Done, Run, Stop};
 use crate::error::CommandError;
 use bytes::Bytes;
 use flotilla_shard::CommandFailure;

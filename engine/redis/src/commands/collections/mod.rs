@@ -3,8 +3,8 @@
 //! Each type lays its elements out in the trees of a [collection](flotilla_shard::collection). These layouts are stored
 //! formats: `docs/redis/collections.md` has them.
 
+mod arguments;
 pub mod bits;
-mod counts;
 pub mod geo;
 pub mod hashes;
 pub mod hyperloglog;

@@ -3,8 +3,8 @@
 //! The trees count their items, so every element is equally likely, and each choice costs O(log N).
 
 use super::scan::{Arrange, BY_NAME, in_order, name_of};
+use crate::call::{Collection, Done, Run, Stop};
 use crate::codec::{Protocol, Replies};
-use crate::commands::leader::{Collection, Done, Run, Stop};
 use crate::error::CommandError;
 use flotilla_shard::collection::{Item, Kind};
 use rand::rngs::SmallRng;

@@ -8,8 +8,8 @@
 //! * A reply never ends between equal hashes: a name that is there during a whole scan is returned exactly once.
 //! * A collection that Redis would keep in its compact encoding is returned in one reply, in Redis's order.
 
+use crate::call::{Collection, Done, Run, Stop};
 use crate::commands::keyspace::parse_cursor;
-use crate::commands::leader::{Collection, Done, Run, Stop};
 use crate::error::CommandError;
 use crate::glob::Glob;
 use crate::limit::Limit;

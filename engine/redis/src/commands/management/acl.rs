@@ -10,15 +10,16 @@ use crate::commands::answer::CompoundAnswer;
 use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
 use crate::commands::command::{Command, CommandTable, NO_KEYS, Request, stateful};
 use crate::commands::plan::{Compound, Plan, UsersChange, UsersEdit};
+use crate::context::{Context, ServerState};
 use crate::error::CommandError;
-use crate::state::server::{Context, ServerState};
 use bytes::Bytes;
 use flotilla_router::change_users::Edit;
 use flotilla_router::users::LIST_BYTES_MAX;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 /// The longest password that `ACL GENPASS` creates.

@@ -2,14 +2,14 @@
 
 use super::connection::BAD_NAME;
 use super::tracking;
+use crate::clients::blocked::Interrupt;
+use crate::clients::state::{ConnectionState, ReplyMode};
+use crate::clients::{Client, is_label};
 use crate::codec::{Arguments, parse_integer};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};
 use crate::commands::command::{Command, NO_KEYS, Request, stateful};
 use crate::commands::plan::Plan;
 use crate::error::CommandError;
-use crate::state::blocked::Interrupt;
-use crate::state::clients::{Client, is_label};
-use crate::state::connection::{ConnectionState, ReplyMode};
 use bytes::Bytes;
 use std::net::SocketAddr;
 

@@ -6,17 +6,17 @@
 //! immutable parameter, except for the thresholds of `SLOWLOG` and `LATENCY`, and `notify-keyspace-events`.
 
 use super::notifications::plan_change;
+use crate::clients::slowlog::SLOW_COMMANDS_MAX;
 use crate::codec::{Arguments, DecoderLimits, Replies};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
 use crate::commands::command::{Command, NO_KEYS, Request, stateful};
 use crate::commands::plan::Plan;
+use crate::context::ServerState;
 use crate::database::DATABASES;
 use crate::error::CommandError;
 use crate::glob::Glob;
 use crate::notifications::classes::Classes;
 use crate::options::KEEPALIVE_IDLE;
-use crate::state::server::ServerState;
-use crate::state::slow_commands::SLOW_COMMANDS_MAX;
 use flotilla_router::sockets::BACKLOG;
 use std::borrow::Cow;
 use std::time::Duration;

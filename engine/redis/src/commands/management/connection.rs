@@ -2,6 +2,7 @@
 
 use super::info::mode_name;
 use super::login;
+use crate::clients::is_label;
 use crate::codec::{Arguments, Protocol, parse_integer};
 use crate::commands::arguments::integer;
 use crate::commands::command::{BEFORE_AUTH, CONNECTION, Command, NO_KEYS, Request, stateful};
@@ -10,7 +11,6 @@ use crate::database::{Database, Scope};
 use crate::error::CommandError;
 use crate::info::REDIS_VERSION;
 use crate::limit::Limit;
-use crate::state::clients::is_label;
 use bytes::Bytes;
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -3,9 +3,9 @@
 
 use crate::commands::command::{Command, NO_KEYS, Request, stateful};
 use crate::commands::plan::{Compound, InfoText, Plan};
+use crate::context::ServerState;
 use crate::error::CommandError;
 use crate::info::{REDIS_VERSION, human_bytes};
-use crate::state::server::ServerState;
 use flotilla_shard::usage::Usage;
 use std::fmt::{self, Write};
 

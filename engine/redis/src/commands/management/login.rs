@@ -3,13 +3,13 @@
 //! Texts and their order are those of Redis: libraries recognize them.
 
 use crate::acl::{DEFAULT, Denial, Denied, Login, NAMES, Place, Touched};
+use crate::clients::state::ConnectionState;
 use crate::codec::Arguments;
 use crate::commands::command::{BEFORE_AUTH, Command, CommandTable, NO_KEYS, Request, stateful};
 use crate::commands::once::COMMAND_INDEX;
 use crate::commands::plan::Plan;
+use crate::context::ServerState;
 use crate::error::CommandError;
-use crate::state::connection::ConnectionState;
-use crate::state::server::ServerState;
 use bytes::Bytes;
 use std::time::Instant;
 

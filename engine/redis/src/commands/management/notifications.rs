@@ -5,11 +5,11 @@
 use crate::backend::Backend;
 use crate::commands::answer::CompoundAnswer;
 use crate::commands::plan::{Compound, NotificationsRequest, Plan};
+use crate::context::{Context, ServerState};
 use crate::error::CommandError;
 use crate::node_questions::Question;
 use crate::notifications::classes::Classes;
 use crate::notifications::feed;
-use crate::state::server::{Context, ServerState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

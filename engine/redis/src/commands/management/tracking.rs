@@ -2,11 +2,11 @@
 //!
 //! What is absent: the invalidations (`tracking`).
 
+use crate::clients::Clients;
 use crate::codec::{Arguments, Replies, parse_integer};
 use crate::commands::command::Request;
 use crate::commands::plan::{Compound, NotificationsRequest, Plan};
 use crate::error::CommandError;
-use crate::state::clients::Clients;
 use crate::tracking::tracker::{Mode, Tracker};
 use bytes::Bytes;
 

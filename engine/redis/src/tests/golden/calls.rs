@@ -1,14 +1,14 @@
 //! The golden bytes of calls: the scripts and commands that a node sends to a shard's leader, and their answers.
 
 use super::{check, run, words};
+use crate::call::{
+    Attempt, Attempted, Pipelined, Script, ScriptAnswer, ScriptPart, ScriptRequest, decode_answer,
+    decode_results,
+};
 use crate::codec::Protocol;
 use crate::database::Database;
 use crate::notifications::classes::Classes;
 use crate::pubsub::Message;
-use crate::scripts::attempts::Attempted;
-use crate::scripts::parts::{Attempt, Pipelined};
-use crate::scripts::pipelined::{decode_answer, decode_results};
-use crate::scripts::request::{Script, ScriptAnswer, ScriptPart, ScriptRequest};
 use flotilla_shard::{Answer, Operation};
 use flotilla_testkit::golden::{Golden, Samples};
 use flotilla_testkit::{eventually, every_variant, such_that, unit_variants};

@@ -1,8 +1,8 @@
 //! The golden bytes of the rows of each Redis type. Commands write the rows, and other commands read the golden bytes.
 
 use super::{check, run, words};
+use crate::call::ScriptPart;
 use crate::database::Database;
-use crate::scripts::request::ScriptPart;
 use flotilla_shard::{Kind, NewRow};
 use flotilla_testkit::every_variant;
 use flotilla_testkit::golden::Samples;

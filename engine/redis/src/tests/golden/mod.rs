@@ -7,11 +7,11 @@ mod calls;
 mod collections;
 mod rows;
 
+use crate::call::{ScriptPart, ScriptRequest};
+use crate::call_runner::Scripts;
 use crate::codec::Protocol;
 use crate::notifications::classes::Classes;
 use crate::options::RespOptions;
-use crate::scripts::Scripts;
-use crate::scripts::request::{ScriptPart, ScriptRequest};
 use bytes::Bytes;
 use flotilla_shard::calls::{CallEnd, RunCalls};
 use flotilla_shard::machine::{LockedRows, Trial};

@@ -4,9 +4,9 @@
 use super::check;
 use crate::cursor::{Cursors, issuer};
 use crate::database::{Database, split_stored_key, stored_key};
+use crate::lua::loaded;
 use crate::notifications::classes::Classes;
 use crate::notifications::setting::Setting;
-use crate::scripts::loaded;
 use bytes::{Bytes, BytesMut};
 use flotilla_router::{LocalShards, Router, RouterMetrics, RouterOptions, TransportSlot};
 use flotilla_shard::{

@@ -3,8 +3,8 @@
 //! Sums are computed in 128 bits, where none of them overflows, and then fitted into the field.
 
 use super::single::{bit_at, grown, parse_offset, set_bit};
+use crate::call::{Done, Run, Stop};
 use crate::codec::parse_integer;
-use crate::commands::leader::{Done, Run, Stop};
 use crate::error::CommandError;
 use flotilla_shard::Expiry;
 use std::ops::Range;

@@ -6,9 +6,9 @@
 mod fields;
 mod single;
 
-use super::counts::at_least;
+use super::arguments::at_least;
+use crate::call::{Done, Run, Stop};
 use crate::commands::command::{Command, ONE_KEY, READ, STORE, at_leader};
-use crate::commands::leader::{Done, Run, Stop};
 use crate::error::CommandError;
 use fields::{bitfield, bitfield_ro};
 use flotilla_shard::Expiry;

@@ -1,7 +1,7 @@
 //! Single bits of a string: their offsets, reading and writing them, and making room for them.
 
+use crate::call::Run;
 use crate::codec::parse_integer;
-use crate::commands::leader::Run;
 use crate::error::CommandError;
 use crate::limit::Limit;
 use std::ops::Range;

@@ -14,9 +14,9 @@ mod texts;
 
 use super::sorted_sets::{Adding, SortedSet};
 use crate::acl::MovableKeys;
+use crate::call::{Done, Run};
 use crate::codec::Replies;
 use crate::commands::command::{Command, ONE_KEY, STORE, TWO_KEYS, at_leader};
-use crate::commands::leader::{Done, Run};
 use crate::error::CommandError;
 use grid::Place;
 use query::Form;

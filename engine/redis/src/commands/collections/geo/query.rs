@@ -3,8 +3,8 @@
 use super::area::{Area, Shape};
 use super::grid::Place;
 use super::texts;
+use crate::call::{Run, Stop};
 use crate::commands::collections::sorted_sets::SortedSet;
-use crate::commands::leader::{Run, Stop};
 use crate::error::CommandError;
 
 const NO_MEMBER: CommandError = CommandError::fixed("ERR could not decode requested zset member");

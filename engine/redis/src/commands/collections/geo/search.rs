@@ -3,8 +3,8 @@
 use super::grid::Place;
 use super::query::{Form, Order, Query};
 use super::texts::{write_distance, write_place};
+use crate::call::{Done, Run, Stop};
 use crate::commands::collections::sorted_sets::{Scored, SortedSet};
-use crate::commands::leader::{Done, Run, Stop};
 
 /// A member in the area.
 struct Hit {

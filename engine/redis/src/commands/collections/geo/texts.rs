@@ -2,8 +2,8 @@
 
 use super::area::Shape;
 use super::grid::Place;
+use crate::call::Run;
 use crate::codec::Replies;
-use crate::commands::leader::Run;
 use crate::commands::numbers::parse_double;
 use crate::error::CommandError;
 

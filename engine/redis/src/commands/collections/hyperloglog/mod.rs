@@ -9,8 +9,8 @@
 mod estimate;
 mod sketch;
 
+use crate::call::{Done, Run, Stop};
 use crate::commands::command::{ALL_KEYS, Command, ONE_KEY, STORE, UPDATE, at_leader};
-use crate::commands::leader::{Done, Run, Stop};
 use flotilla_shard::Expiry;
 use sketch::Sketch;
 

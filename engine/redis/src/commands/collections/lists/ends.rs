@@ -1,6 +1,6 @@
 //! The two ends of a list, and reading its elements from either.
 
-use crate::commands::leader::{Collection, Done, Run};
+use crate::call::{Collection, Done, Run};
 use crate::error::CommandError;
 use flotilla_shard::collection::Tree;
 use std::ops::Range;

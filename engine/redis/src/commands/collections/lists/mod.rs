@@ -7,10 +7,10 @@ mod pops;
 mod search;
 
 use crate::acl::MovableKeys;
+use crate::call::{Collection, Done, Run};
 use crate::commands::command::{
     CHANGE, Command, NO_KEYS, ONE_KEY, READ, STORE, TWO_KEYS, UPDATE, at_leader,
 };
-use crate::commands::leader::{Collection, Done, Run};
 use crate::error::CommandError;
 use ends::{End, write_elements};
 use flotilla_shard::collection::Kind;

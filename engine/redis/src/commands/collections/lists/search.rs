@@ -1,8 +1,8 @@
 //! Commands that find elements of a list by their value. As in Redis, they read the list up to the last match they need.
 
 use super::ends::{ELEMENTS, End};
-use crate::commands::collections::counts::at_least;
-use crate::commands::leader::{Collection, Done, Run, Stop};
+use crate::call::{Collection, Done, Run, Stop};
+use crate::commands::collections::arguments::at_least;
 use crate::error::CommandError;
 use flotilla_shard::collection::Kind;
 

@@ -4,10 +4,10 @@
 //! checked before any member is read, also if an absent key already decides the result.
 
 use super::members::{COMPACT_MEMBERS_MAX, add, ascending};
+use crate::call::{Collection, Done, Run, Stop};
 use crate::codec::parse_integer;
-use crate::commands::collections::counts::{at_least, number_of_keys};
+use crate::commands::collections::arguments::{at_least, number_of_keys};
 use crate::commands::collections::scan::{BY_NAME, name_of};
-use crate::commands::leader::{Collection, Done, Run, Stop};
 use crate::error::CommandError;
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind};

@@ -1,8 +1,8 @@
 //! Single members of a set, and the encoding that follows from them.
 
+use crate::call::{Collection, Stop};
 use crate::codec::parse_integer;
 use crate::commands::collections::scan::{BY_NAME, key_of_name, name_of};
-use crate::commands::leader::{Collection, Stop};
 use flotilla_shard::collection::Item;
 
 /// Redis's default of `set-max-intset-entries`.

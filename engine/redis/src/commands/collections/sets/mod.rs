@@ -6,14 +6,14 @@
 mod algebra;
 mod members;
 
-use super::counts::count_to_pop;
+use super::arguments::count_to_pop;
 use super::random::{distinct_ranks, item_at, random_elements};
 use super::scan::{BY_NAME, in_order, name_of, scan};
 use crate::acl::MovableKeys;
+use crate::call::{Collection, Done, Run, Stop};
 use crate::commands::command::{
     ALL_KEYS, CHANGE, Command, NO_KEYS, ONE_KEY, READ, STORE, TWO_KEYS, UPDATE, at_leader,
 };
-use crate::commands::leader::{Collection, Done, Run, Stop};
 use crate::error::CommandError;
 use algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
 use flotilla_shard::collection::Kind;

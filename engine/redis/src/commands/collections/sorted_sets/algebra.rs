@@ -4,9 +4,9 @@
 
 use super::layout::{Scored, SortedSet, score_of_value};
 use super::listing::Listing;
-use crate::commands::collections::counts::at_least;
+use crate::call::{Collection, Done, Found, Run, Stop};
+use crate::commands::collections::arguments::at_least;
 use crate::commands::collections::scan::BY_NAME;
-use crate::commands::leader::{Collection, Done, Found, Run, Stop};
 use crate::commands::numbers::parse_double;
 use crate::error::CommandError;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Ranges by rank, by score and by name: how they are read, and which ranks they cover.
 
 use super::layout::SortedSet;
-use crate::commands::leader::{Run, Stop};
+use crate::call::{Run, Stop};
 use crate::commands::numbers::parse_double;
 use crate::error::CommandError;
 use std::ops::Range;

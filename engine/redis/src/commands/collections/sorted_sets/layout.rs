@@ -7,8 +7,8 @@
 //!
 //! Invariant: both trees have the same members with the same scores, and no score is NaN.
 
+use crate::call::{Collection, Done, Run, Stop};
 use crate::commands::collections::scan::{BY_NAME, key_of_name, name_of};
-use crate::commands::leader::{Collection, Done, Run, Stop};
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind, Tree};
 use std::ops::Range;

@@ -1,8 +1,8 @@
 //! Replies that list members, with or without their scores.
 
 use super::layout::Scored;
+use crate::call::{Done, Run, Stop};
 use crate::codec::Protocol;
-use crate::commands::leader::{Done, Run, Stop};
 use crate::commands::numbers::double_text;
 
 /// How each member appears in an array.

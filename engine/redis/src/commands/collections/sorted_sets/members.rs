@@ -2,7 +2,7 @@
 
 use super::layout::SortedSet;
 use super::listing::write_score;
-use crate::commands::leader::{Done, Run};
+use crate::call::{Done, Run};
 use crate::commands::numbers::parse_double;
 use crate::error::CommandError;
 

@@ -2,8 +2,8 @@
 
 use super::layout::SortedSet;
 use super::listing::Listing;
-use crate::commands::collections::counts::{at_least, count_to_pop, number_of_keys};
-use crate::commands::leader::{Blocking, Done, Run, Stop, timeout_seconds};
+use crate::call::{Blocking, Done, Run, Stop, timeout_seconds};
+use crate::commands::collections::arguments::{at_least, count_to_pop, number_of_keys};
 use crate::error::CommandError;
 use bytes::Bytes;
 use std::ops::Range;

@@ -5,7 +5,7 @@
 use super::bounds::{Bounds, By};
 use super::layout::{Scored, SortedSet};
 use super::listing::Listing;
-use crate::commands::leader::{Done, Run, Stop};
+use crate::call::{Done, Run, Stop};
 use crate::error::CommandError;
 use std::ops::Range;
 

@@ -1,10 +1,10 @@
 //! `ZSCAN` and `ZRANDMEMBER`, which work on the tree of members as those of hashes and sets do.
 
 use super::layout::{Scored, SortedSet, score_of_value};
+use crate::call::{Done, Run};
 use crate::codec::Replies;
 use crate::commands::collections::random::{WithValues, random_elements};
 use crate::commands::collections::scan::scan;
-use crate::commands::leader::{Done, Run};
 use crate::commands::numbers::double_text;
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind};

@@ -4,7 +4,7 @@ use super::id::{Id, NewId};
 use super::record::encode_fields;
 use super::stream::Stream;
 use super::trim::Trim;
-use crate::commands::leader::{Done, Run};
+use crate::call::{Done, Run};
 use crate::error::CommandError;
 
 fn refuse(text: &'static str) -> Done {

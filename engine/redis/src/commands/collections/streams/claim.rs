@@ -7,8 +7,8 @@ use super::groups::{Group, Owner, Pending};
 use super::id::Id;
 use super::pending::open_group;
 use super::stream::Stream;
+use crate::call::{Done, Run, Stop};
 use crate::codec::parse_integer;
-use crate::commands::leader::{Done, Run, Stop};
 use crate::error::CommandError;
 
 /// What `XAUTOCLAIM` takes without a `COUNT`, and the greatest one that Redis accepts.

@@ -4,7 +4,7 @@ use super::errors::DAMAGED;
 use super::id::Id;
 use super::record::{Record, id_at_end};
 use super::stream::Stream;
-use crate::commands::leader::{Done, Run, Stop};
+use crate::call::{Done, Run, Stop};
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Tree};
 use std::ops::Range;

@@ -6,9 +6,9 @@ use super::id::Id;
 use super::lag::lag;
 use super::stream::{Stream, first};
 use super::trim::STEP_ENTRIES;
+use crate::call::{Done, Run, Stop};
 use crate::codec::Arguments;
 use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};
-use crate::commands::leader::{Done, Run, Stop};
 use crate::error::CommandError;
 
 const SUBCOMMANDS: [Subcommand<fn(&mut Run<'_>) -> Done>; 4] = [

@@ -4,9 +4,9 @@ use super::errors::{no_group, subcommand_syntax};
 use super::groups::{Group, UNKNOWN};
 use super::id::Id;
 use super::stream::Stream;
+use crate::call::{Done, Run, Stop};
 use crate::codec::Arguments;
 use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};
-use crate::commands::leader::{Done, Run, Stop};
 use crate::error::CommandError;
 
 const SUBCOMMANDS: [Subcommand<fn(&mut Run<'_>) -> Done>; 6] = [

@@ -4,7 +4,7 @@ use super::errors::no_key_or_group;
 use super::groups::Group;
 use super::id::Id;
 use super::stream::Stream;
-use crate::commands::leader::{Done, Run, Stop};
+use crate::call::{Done, Run, Stop};
 use crate::error::CommandError;
 use bytes::Bytes;
 

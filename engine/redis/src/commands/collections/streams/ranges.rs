@@ -2,7 +2,7 @@
 
 use super::id::Id;
 use super::stream::{Stream, first};
-use crate::commands::leader::{Done, Run};
+use crate::call::{Done, Run};
 use crate::error::CommandError;
 
 pub fn xlen(run: &mut Run<'_>) -> Done {

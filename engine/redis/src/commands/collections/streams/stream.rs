@@ -3,7 +3,7 @@
 use super::errors::DAMAGED;
 use super::id::Id;
 use super::record::{Record, id_at_end, write_entry};
-use crate::commands::leader::{Collection, Done, Run, Stop};
+use crate::call::{Collection, Done, Run, Stop};
 use crate::error::CommandError;
 use bytes::Bytes;
 use flotilla_shard::collection::{Kind, Tree};

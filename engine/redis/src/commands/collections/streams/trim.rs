@@ -2,7 +2,7 @@
 
 use super::id::Id;
 use super::stream::Stream;
-use crate::commands::leader::{Done, Run, Stop};
+use crate::call::{Done, Run, Stop};
 use crate::error::CommandError;
 
 /// With `~` Redis removes only whole blocks, which by default have this many entries or bytes.

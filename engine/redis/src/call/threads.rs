@@ -1,0 +1,83 @@
+//! The threads of scripts: as many as there are shards with scripts at the same time.
+//!
+//! What is absent: limits on scripts.
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+/// The most threads. Later work waits.
+const THREADS_MAX: usize = 64;
+
+/// Searches for patterns, and texts of nested tables, need much.
+const STACK_BYTES: usize = 32 << 20;
+
+/// A thread without work ends after this time.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+
+type Work = Box<dyn FnOnce() + Send>;
+
+/// Threads that start when they are needed.
+#[derive(Debug)]
+pub struct Threads {
+    work: Sender<Work>,
+    waiting: Receiver<Work>,
+    counts: Arc<Counts>,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    threads: AtomicUsize,
+    /// Work that waits or is being done.
+    work: AtomicUsize,
+}
+
+impl Default for Threads {
+    fn default() -> Threads {
+        let (work, waiting) = unbounded();
+        Threads { work, waiting, counts: Arc::default() }
+    }
+}
+
+impl Threads {
+    /// Does `work` on some thread.
+    pub fn spawn(&self, work: Work) {
+        let busy = self.counts.work.fetch_add(1, SeqCst);
+        // Sent before threads are counted: one that ends looks for work after it has left the count. Never fails, since
+        // `waiting` is kept here.
+        let _ = self.work.send(work);
+        let threads = self.counts.threads.load(SeqCst);
+        if busy < threads || threads >= THREADS_MAX {
+            return;
+        }
+        self.counts.threads.fetch_add(1, SeqCst);
+        let (waiting, counts) = (self.waiting.clone(), self.counts.clone());
+        let thread = std::thread::Builder::new().name("script".to_owned()).stack_size(STACK_BYTES);
+        let started = thread.spawn(move || {
+            while let Ok(work) = waiting.recv_timeout(IDLE_MAX) {
+                counts.run(work);
+            }
+            counts.threads.fetch_sub(1, SeqCst);
+            while let Ok(work) = waiting.try_recv() {
+                counts.run(work);
+            }
+        });
+        if let Err(error) = started {
+            self.counts.threads.fetch_sub(1, SeqCst);
+            tracing::warn!(%error, "no thread for a script: it waits for another one");
+        }
+    }
+}
+
+impl Counts {
+    fn run(&self, work: Work) {
+        // The replica gives up a batch that brings no result.
+        if catch_unwind(AssertUnwindSafe(work)).is_err() {
+            tracing::error!("a thread for scripts has panicked");
+        }
+        self.work.fetch_sub(1, SeqCst);
+    }
+}

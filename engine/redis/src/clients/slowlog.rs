@@ -1,0 +1,97 @@
+//! The latest commands that were slow, for `SLOWLOG`.
+//!
+//! A command is timed from its start to its reply, including its wait for earlier replies of its connection. Commands that
+//! need no shard are not timed. Of the arguments only the beginning of the first key is kept, so no value or password is.
+
+use super::Client;
+use crate::commands::id::CommandId;
+use bytes::Bytes;
+use flotilla_shard::diagnosis::{Diagnosis, Newest};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, SystemTime};
+
+/// So many are kept, as in Redis.
+pub const SLOW_COMMANDS_MAX: usize = 128;
+
+/// Every request in flight has room for so many bytes of its key.
+const KEY_BYTES: usize = 46;
+
+/// What is kept of a command while it runs. Copied, since a slice would keep all of the request in memory.
+#[derive(Clone, Copy, Debug)]
+pub struct Asked {
+    pub command: CommandId,
+    /// The length of the key; `None` without one.
+    key_length: Option<u32>,
+    key: [u8; KEY_BYTES],
+    /// The number of its other arguments.
+    pub others: u32,
+}
+
+impl Asked {
+    /// A command with so many `arguments` behind its name, of which one may be its first `key`.
+    pub fn new(command: CommandId, key: Option<&[u8]>, arguments: usize) -> Asked {
+        let (mut kept, whole) = ([0; KEY_BYTES], key.unwrap_or_default());
+        let length = whole.len().min(KEY_BYTES);
+        kept[..length].copy_from_slice(&whole[..length]);
+        let others = arguments.saturating_sub(usize::from(key.is_some())) as u32;
+        Asked { command, key_length: key.map(|key| key.len() as u32), key: kept, others }
+    }
+
+    /// The key, if all of it was kept.
+    pub fn whole_key(&self) -> Option<&[u8]> {
+        self.key.get(..self.key_length? as usize)
+    }
+
+    /// The key, shortened as by Redis.
+    pub fn key(&self) -> Option<Vec<u8>> {
+        let length = self.key_length? as usize;
+        let mut key = self.key[..length.min(KEY_BYTES)].to_vec();
+        if length > KEY_BYTES {
+            key.extend(format!("... ({} more bytes)", length - KEY_BYTES).bytes());
+        }
+        Some(key)
+    }
+}
+
+/// A command that was slow.
+#[derive(Clone, Debug)]
+pub struct SlowCommand {
+    /// Counts them from 0.
+    pub id: u64,
+    /// Its end.
+    pub at: SystemTime,
+    pub took: Duration,
+    pub asked: Asked,
+    pub address: SocketAddr,
+    /// The name that its client has given to itself.
+    pub name: Bytes,
+}
+
+/// The slow commands of a server.
+#[derive(Debug)]
+pub struct SlowCommands {
+    /// Says which times are slow.
+    pub diagnosis: Arc<Diagnosis>,
+    pub latest: Newest<SlowCommand, SLOW_COMMANDS_MAX>,
+    count: AtomicU64,
+}
+
+impl SlowCommands {
+    /// None yet.
+    pub fn new(diagnosis: Arc<Diagnosis>) -> SlowCommands {
+        SlowCommands { diagnosis, latest: Newest::default(), count: AtomicU64::new(0) }
+    }
+
+    /// A command of `client` has ended.
+    pub fn note(&self, asked: &Asked, took: Duration, client: &Client) {
+        self.diagnosis.spikes.note("command", took);
+        if self.diagnosis.slow.is_slow(took) {
+            let (id, at) = (self.count.fetch_add(1, Relaxed), SystemTime::now());
+            let (address, name) = (client.address, client.labels().name);
+            self.latest.push(SlowCommand { id, at, took, asked: *asked, address, name });
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Commands on all keys while some shards do not respond.
+//!
+//! Invariant: a part is never returned as if it were all, unless the client asks for that.
+//!
+//! What is absent: reading the rows of the other shards (`range`).
+
+use super::answer::CompoundAnswer;
+use super::filtered_scan::limited;
+use super::plan::Viewer;
+use crate::acl::User;
+use crate::backend::Backend;
+use crate::context::Context;
+use crate::database::Parts;
+use crate::error::CommandError;
+use flotilla_router::RouteError;
+use flotilla_shard::KeyRange;
+use futures_util::future::{FutureExt, join_all};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// An error names so many ranges at most.
+const NAMED_MAX: usize = 8;
+
+/// The keys of the shard that holds `key`, if `error` says that it does not respond.
+pub fn silent_shard(backend: &impl Backend, key: &[u8], error: &RouteError) -> Option<KeyRange> {
+    let is_silent = matches!(error, RouteError::NoLeader { .. } | RouteError::Timeout { .. });
+    is_silent.then(|| backend.shard_range(key)).flatten()
+}
+
+/// The `error` of a read that needs these shards, with what can be done without them. The borders of shards are
+/// names of keys, so a `limited` user is not told them.
+pub fn lacking(error: &RouteError, shards: &[KeyRange], limited: Option<&User>) -> CommandError {
+    let mut error = CommandError::of_route(error, false);
+    if limited.is_some() {
+        return error;
+    }
+    let name = |shard: &KeyRange| {
+        let end = shard.end.as_deref().unwrap_or_default();
+        format!("from \"{}\" to \"{}\"", shard.start.escape_ascii(), end.escape_ascii())
+    };
+    let mut named: Vec<String> = shards.iter().take(NAMED_MAX).map(name).collect();
+    if shards.len() > NAMED_MAX {
+        named.push(format!("of {} more shards", shards.len() - NAMED_MAX));
+    }
+    let advice = format!(
+        ". Missing are the keys {}. FLOTILLA.RANGE \"\" \"\" PARTIAL reads the others, and counts them with COUNT",
+        named.join(", ")
+    );
+    error.text.to_mut().extend(advice.bytes());
+    error
+}
+
+/// Counts the keys of all shards at once. If `is_partial`, those that do not respond are left out, and named.
+pub fn count<B: Backend>(
+    context: Arc<Context<B>>,
+    (mut parts, viewer): (Parts, Viewer),
+    is_partial: bool,
+    deadline: Instant,
+) -> impl Future<Output = Result<CompoundAnswer, CommandError>> + Send + use<B> {
+    let backend = &context.backend;
+    let (mut starts, mut counts) = (Vec::new(), Vec::new());
+    while let Some(range) = parts.take(false) {
+        let own = backend.shard_range(&range.start).and_then(|shard| shard.clip(&range));
+        let own = own.unwrap_or_else(|| range.clone());
+        parts.put_back(Some(range), false);
+        parts.skip(&own);
+        starts.push(own.start.clone());
+        counts.push(backend.count(own, deadline).boxed());
+    }
+    async move {
+        let (mut keys, mut missing, mut failure) = (0, Vec::new(), None);
+        for (start, count) in starts.into_iter().zip(join_all(counts).await) {
+            match count {
+                Ok(count) => keys += count,
+                Err(error) => {
+                    let shard = silent_shard(&context.backend, &start, &error);
+                    missing.push(shard.ok_or_else(|| CommandError::of_route(&error, false))?);
+                    failure.get_or_insert(error);
+                }
+            }
+        }
+        // A database may have several parts in one shard.
+        missing.dedup();
+        match failure {
+            _ if is_partial => Ok(CompoundAnswer::Counted { keys, missing }),
+            Some(error) => Err(lacking(&error, &missing, limited(&viewer))),
+            None => Ok(CompoundAnswer::Number(keys)),
+        }
+    }
+}

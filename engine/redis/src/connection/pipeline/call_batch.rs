@@ -1,0 +1,141 @@
+//! Requests on one key, among them commands on a collection, that are sent as one call.
+//!
+//! The leader executes as many of them as fit a short call (see [`pipelined`](crate::scripts::pipelined)), and the rest
+//! waits for the next one. If the call is refused as a whole, each request is sent alone, and gets its own refusal.
+//!
+//! What is absent: which requests leave together (see [`waiting`](super::waiting)).
+
+use crate::backend::Backend;
+use crate::call::{Pipelined, ScriptPart, decode_results};
+use crate::commands::answer::{CompoundAnswer, CompoundFuture};
+use crate::commands::plan::{Atomic, AtomicWork, Compound};
+use crate::commands::run::run_compound;
+use crate::context::Context as Server;
+use crate::error::{CommandError, ErrorKind};
+use bytes::Bytes;
+use flotilla_shard::Operation;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+/// A request that may leave with others.
+#[derive(Clone, Copy)]
+pub enum Member<'a> {
+    Operation(&'a Operation),
+    Command(&'a Atomic),
+}
+
+impl Member<'_> {
+    /// True if it may change data.
+    pub fn is_write(&self) -> bool {
+        match self {
+            Member::Operation(operation) => operation.is_write(),
+            Member::Command(command) => command.is_write(),
+        }
+    }
+}
+
+/// What has become of one request of the call.
+pub enum Share {
+    /// It was executed: the reply of a command, or the encoded result of an operation.
+    Done(Bytes),
+    /// It was not executed.
+    Again { is_alone: bool },
+    /// The call has failed in a way that concerns each of its requests.
+    Failed(CommandError),
+}
+
+/// The common result of the requests; clones share it.
+#[derive(Clone)]
+pub struct GatheredResult(Arc<Mutex<State>>);
+
+enum State {
+    Pending(CompoundFuture),
+    /// Those of the first requests; each is taken once.
+    Done(Vec<Bytes>),
+    Refused,
+    Failed(CommandError),
+}
+
+impl GatheredResult {
+    /// Starts the call.
+    ///
+    /// # Panics
+    ///
+    /// If none of the `members` is a command.
+    pub fn start<'a, B: Backend>(
+        server: &Arc<Server<B>>,
+        members: impl Iterator<Item = Member<'a>>,
+        deadline: Instant,
+    ) -> GatheredResult {
+        let (mut requests, mut keys, mut first) = (Vec::new(), Vec::new(), None);
+        for member in members {
+            match member {
+                Member::Operation(operation) => {
+                    requests.push(Pipelined::Operation(operation.clone()))
+                }
+                Member::Command(
+                    command @ Atomic { keys: own, work: AtomicWork::Scripts(scripts), .. },
+                ) => {
+                    let arguments = command.sole_command().unwrap_or_default().to_vec();
+                    requests.push(Pipelined::Command { database: scripts.database, arguments });
+                    first.get_or_insert(scripts);
+                    // Requests are compared by the hashes of their keys.
+                    if !keys.ends_with(own) {
+                        keys.extend_from_slice(own);
+                    }
+                }
+                Member::Command(_) => unreachable!("transactions are not gathered"),
+            }
+        }
+        let mut scripts = first.expect("operations alone are merged").clone();
+        scripts.are_read_only = false;
+        scripts.request.parts = vec![ScriptPart::Pipeline(requests)];
+        let atomic = Atomic { guards: Vec::new(), keys, work: AtomicWork::Scripts(scripts) };
+        let started = run_compound(server, Compound::Atomic(Box::new(atomic)), deadline);
+        GatheredResult(Arc::new(Mutex::new(State::Pending(started))))
+    }
+
+    /// The share of the request at this position.
+    pub fn poll(&self, at: usize, context: &mut Context<'_>) -> Poll<Share> {
+        let mut state = self.0.lock();
+        if let State::Pending(pending) = &mut *state {
+            *state = State::of(ready!(pending.as_mut().poll(context)));
+        }
+        Poll::Ready(match &mut *state {
+            State::Pending(_) => unreachable!("it has just been replaced"),
+            State::Done(results) => match results.get_mut(at) {
+                Some(result) => Share::Done(std::mem::take(result)),
+                None => Share::Again { is_alone: false },
+            },
+            State::Refused => Share::Again { is_alone: true },
+            State::Failed(error) => Share::Failed(error.clone()),
+        })
+    }
+}
+
+impl State {
+    fn of(result: Result<CompoundAnswer, CommandError>) -> State {
+        let unexpected = CommandError::unexpected_answer();
+        match result {
+            // One of them has met a limit, and nothing was written.
+            Ok(CompoundAnswer::Encoded(reply)) if reply.starts_with(b"-") => State::Refused,
+            Ok(CompoundAnswer::Encoded(reply)) => {
+                decode_results(reply).map_or(State::Failed(unexpected), State::Done)
+            }
+            Ok(_) => State::Failed(unexpected),
+            Err(error) => match error.kind {
+                ErrorKind::InDoubt | ErrorKind::TryAgain | ErrorKind::Busy => State::Failed(error),
+                _ if error == unexpected || error == CommandError::interrupted() => {
+                    State::Failed(error)
+                }
+                // Smaller requests, those that free space, and those that need no damaged page may be accepted.
+                ErrorKind::Request
+                | ErrorKind::Limit
+                | ErrorKind::DiskFull
+                | ErrorKind::Internal => State::Refused,
+            },
+        }
+    }
+}

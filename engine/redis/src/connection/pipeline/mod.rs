@@ -1,0 +1,315 @@
+//! The requests of one connection that are in flight, in the order of their replies.
+//!
+//! Requests run concurrently, but a client that sends two requests for the same key without waiting
+//! expects the second to see the effect of the first. The shard preserves this order for first
+//! attempts, but a request that must be retried, because leadership moved, would arrive late. So
+//! requests run concurrently only if their order does not matter: if their keys differ, or all of
+//! them only read. A read that was overtaken by an earlier one is repeated (see [`key_uses`](super::key_uses)).
+//! Other requests on one key wait until the earlier results are there, and then leave
+//! together (see [`merged`](super::merged) and [`gathered`](super::gathered)). Requests on several keys, or on any key, wait outside
+//! until the earlier replies are complete, and with them all that follow.
+//!
+//! Keys are compared by hash; a collision only causes an unnecessary wait.
+//!
+//! Invariants:
+//!
+//! * Replies are written in the order of the requests.
+//! * If two requests in flight share a key, both only read it, or they are steps of one write.
+//! * For one key, no reply to a read is older than those before it.
+//!
+//! What is absent: requests that wait outside; the connection holds the next one.
+
+mod call_batch;
+pub mod keys;
+pub mod request;
+mod write_batch;
+
+use super::access::{Access, KeyHasher, Keys};
+use crate::backend::Backend;
+use crate::clients::slowlog::Asked;
+use crate::clients::transaction::WatchedKey;
+use crate::codec::Replies;
+use crate::commands::answer::CompoundAnswer;
+use crate::commands::plan::{Compound, Plan};
+use crate::commands::run::run_compound;
+use crate::context::Context as Server;
+use crate::error::CommandError;
+use bytes::Bytes;
+use flotilla_router::RouteError;
+use flotilla_shard::{Answer, Operation, is_counted};
+use keys::KeyUses;
+use request::{Repeatable, ReplyFormat, RequestInFlight, Work};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::{Duration, Instant};
+
+/// Number of requests behind the first that are polled before their turn: polling drives their retries.
+const POLLED_AHEAD: usize = 64;
+
+/// The retry delay in the error for a read whose reply exceeds the memory budget.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// The outcome of a completed request.
+#[derive(Debug, Default)]
+pub struct Finished {
+    /// The error, if that was the reply.
+    pub error: Option<CommandError>,
+    /// The keys of a successful `WATCH`; `None` for all other requests.
+    pub watched: Option<Vec<WatchedKey>>,
+    /// It was a transaction without effect.
+    pub is_void: bool,
+    /// How many keys a read has found, and how many not.
+    pub looked_up: (u64, u64),
+    /// What it was, and when it began.
+    pub timed: Option<(Asked, Instant)>,
+}
+
+/// Requests in flight; the next reply belongs to the first.
+pub struct Pipeline<B: Backend> {
+    pub(super) requests: VecDeque<RequestInFlight<B::Pending>>,
+    request_bytes: usize,
+    reads: usize,
+    hasher: KeyHasher,
+    /// Filled only while there is more than one request.
+    uses: KeyUses,
+    tracking: bool,
+    replied: u64,
+}
+
+impl<B: Backend> Pipeline<B> {
+    /// An empty pipeline.
+    pub fn new() -> Self {
+        Pipeline {
+            requests: VecDeque::new(),
+            request_bytes: 0,
+            reads: 0,
+            hasher: KeyHasher::default(),
+            uses: KeyUses::default(),
+            tracking: false,
+            replied: 0,
+        }
+    }
+
+    /// The number of requests in flight.
+    pub fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// The number of requests that have left it.
+    pub fn replied(&self) -> u64 {
+        self.replied
+    }
+
+    /// True if no request is in flight.
+    pub fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    /// Total size of the requests in flight.
+    pub fn request_bytes(&self) -> usize {
+        self.request_bytes
+    }
+
+    /// Number of reads in flight whose values may have any size.
+    pub fn reads(&self) -> usize {
+        self.reads
+    }
+
+    /// Releases all memory if no request is in flight.
+    pub fn trim(&mut self) {
+        if self.requests.is_empty() {
+            self.requests = VecDeque::new();
+            self.uses = KeyUses::default();
+        }
+    }
+
+    /// Releases memory that is not needed while the connection handles few requests at a time.
+    pub fn shrink(&mut self, requests: usize) {
+        if self.requests.capacity() > 4 * requests && self.requests.len() <= requests {
+            self.requests.shrink_to(2 * requests);
+            self.uses.shrink_to(2 * requests);
+        }
+    }
+
+    /// The keys that `plan` touches.
+    pub fn access(&self, plan: &Plan) -> Access {
+        self.hasher.access(plan)
+    }
+
+    /// True if a request with `access` may run concurrently with those in flight.
+    pub fn admits(&mut self, access: &Access) -> bool {
+        if self.requests.is_empty() || access.keys == Keys::None {
+            return true;
+        }
+        if access.keys == Keys::All {
+            return false;
+        }
+        if access.keys == Keys::Message {
+            // Then the same was true for all before it.
+            let mut unanswered = self.requests.iter().rev().filter(|it| !it.work.is_answered());
+            return unanswered.next().is_none_or(|last| last.access.keys == Keys::Message);
+        }
+        // A request for any key is admitted only into an empty pipeline, so it can only be the
+        // first.
+        if self.requests.front().is_some_and(|request| request.access.keys == Keys::All) {
+            return false;
+        }
+        if !self.tracking {
+            self.tracking = true;
+            for request in &self.requests {
+                self.uses.enter(request.access.keys.as_slice(), request.access.alone);
+            }
+        }
+        self.uses.admit(access.keys.as_slice(), access.alone)
+    }
+
+    /// What has to be kept of a request that [`Pipeline::admits`], in case that earlier reads of its keys end
+    /// later.
+    pub fn repeatable(&self, plan: &Plan, access: &Access) -> Option<Repeatable> {
+        let is_concurrent = self.tracking && self.uses.has_any(access.keys.as_slice());
+        is_concurrent.then(|| Repeatable::of(plan)).flatten()
+    }
+
+    /// Appends a request that [`Pipeline::admits`], or that waits.
+    pub fn push(
+        &mut self,
+        work: Work<B::Pending>,
+        (access, repeatable): (Access, Option<Repeatable>),
+        format: ReplyFormat,
+        request_bytes: usize,
+        timed: Option<(Asked, Instant)>,
+    ) {
+        if self.tracking {
+            self.uses.enter(access.keys.as_slice(), access.alone);
+        }
+        self.request_bytes += request_bytes;
+        let is_read = work.is_read();
+        self.reads += usize::from(is_read);
+        let request =
+            RequestInFlight { work, access, repeatable, format, request_bytes, is_read, timed };
+        self.requests.push_back(request);
+    }
+
+    /// Appends a complete reply, which waits only for the earlier ones.
+    pub fn push_reply(&mut self, reply: Bytes, format: ReplyFormat) {
+        let access = Access { keys: Keys::None, alone: false };
+        self.push(Work::Replied(reply), (access, None), format, 0, None);
+    }
+
+    /// Assigns the futures of started operations to the queued requests, in order.
+    ///
+    /// # Panics
+    ///
+    /// If their numbers differ.
+    pub fn started(&mut self, pendings: impl IntoIterator<Item = B::Pending>) {
+        let mut pendings = pendings.into_iter();
+        for request in self.requests.iter_mut() {
+            if let Work::Queued(writer) = request.work {
+                let pending = pendings.next().expect("every started operation has a future");
+                request.work = Work::Single(writer, pending);
+            }
+        }
+        assert!(pendings.next().is_none(), "every future belongs to an operation");
+    }
+
+    /// True if the first request is ready. It is repeated if its rows may be older than earlier replies.
+    fn poll_first(&mut self, context: &mut Context<'_>, server: &Arc<Server<B>>) -> bool {
+        let Some(first) = self.requests.front_mut() else { return false };
+        if !first.poll(context) {
+            return false;
+        }
+        let Some(repeatable) = first.repeatable.take() else { return true };
+        if !self.uses.may_be_older(first.access.keys.as_slice(), first.work.rows()) {
+            return true;
+        }
+        // All earlier requests have ended, so that this time it cannot be overtaken.
+        let deadline = Instant::now() + server.server.options.request_timeout;
+        first.work = match (repeatable, &first.work) {
+            (Repeatable::One(key), Work::Answered(writer, _)) => {
+                Work::Single(*writer, server.backend.start(Operation::Get { key }, deadline))
+            }
+            (Repeatable::One(key), _) => unreachable!("a read of {key:?} has the result of one"),
+            (Repeatable::Many(keys), _) => {
+                Work::Compound(run_compound(server, Compound::GetMany(keys), deadline))
+            }
+        };
+        first.poll(context)
+    }
+
+    /// Writes the reply of the first request if it is ready, and returns its outcome. While
+    /// `is_full`, a read with a large value gets a `BUSY` error instead.
+    pub fn poll_front(
+        &mut self,
+        context: &mut Context<'_>,
+        server: &Arc<Server<B>>,
+        out: &mut bytes::BytesMut,
+        is_full: impl Fn() -> bool,
+    ) -> Option<Finished> {
+        if !self.poll_first(context, server) {
+            return None;
+        }
+        let request = self.requests.pop_front().inspect(|_| self.replied += 1)?;
+        self.request_bytes -= request.request_bytes;
+        self.reads -= usize::from(request.is_read);
+        if self.tracking {
+            let Access { keys, alone } = &request.access;
+            self.uses.leave(keys.as_slice(), *alone, request.work.rows());
+            if self.requests.is_empty() {
+                assert!(self.uses.is_empty(), "a key is in use although no request is in flight");
+                self.tracking = false;
+            }
+        }
+        let start = out.len();
+        let mut replies = Replies::new(out, request.format.protocol);
+        let looked_up = request.work.looked_up();
+        let mut finished = Finished { looked_up, timed: request.timed, ..Finished::default() };
+        let written = match request.work {
+            Work::Replied(reply) => {
+                replies.encoded(&reply);
+                Ok(())
+            }
+            Work::Answered(_, Ok(Answer::Value(Some(entry))))
+                if is_counted(&entry.value) && is_full() =>
+            {
+                Err(CommandError::of_route(&RouteError::Busy { retry_after: RETRY_AFTER }, false))
+            }
+            Work::Answered(writer, result) => writer.write(result, &mut replies),
+            Work::CompoundAnswered(Ok(CompoundAnswer::Watched(keys))) => {
+                finished.watched = Some(keys);
+                replies.ok();
+                Ok(())
+            }
+            Work::CompoundAnswered(result) => result.map(|answer| {
+                finished.is_void = answer.is_void();
+                answer.write(&mut replies);
+            }),
+            _ => unreachable!("a request that is ready has its result"),
+        };
+        if let Err(error) = written {
+            let error = error.with_disk_reserve(|| server.server.info.disk_reserve_bytes());
+            replies.error(&error.text);
+            finished.error = Some(error);
+        }
+        if request.format.muted {
+            out.truncate(start);
+        }
+        Some(finished)
+    }
+
+    /// Polls all requests.
+    pub fn poll_all(&mut self, context: &mut Context<'_>) {
+        for request in &mut self.requests {
+            request.poll(context);
+        }
+    }
+
+    /// Polls requests whose replies cannot be written yet, so that they make progress. The first one is among
+    /// them while `has_unread` replies keep [`Pipeline::poll_front`] from being called.
+    pub fn poll_ahead(&mut self, context: &mut Context<'_>, has_unread: bool) {
+        let polled = usize::from(!has_unread);
+        for request in self.requests.iter_mut().skip(polled).take(POLLED_AHEAD) {
+            request.poll(context);
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! One request in flight.
+
+use super::call_batch::{GatheredResult, Member, Share};
+use super::write_batch::MergedResult;
+use crate::call::decode_answer;
+use crate::clients::slowlog::Asked;
+use crate::codec::Protocol;
+use crate::commands::COMMANDS;
+use crate::commands::answer::{CompoundAnswer, CompoundFuture};
+use crate::commands::plan::{Atomic, Compound, Plan};
+use crate::commands::reply::ReplyWriter;
+use crate::connection::access::Access;
+use crate::error::{CommandError, ErrorKind};
+use bytes::Bytes;
+use flotilla_router::RouteError;
+use flotilla_shard::{Answer, Entry, Operation};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+/// A request whose reply is not written yet.
+pub struct RequestInFlight<P> {
+    pub work: Work<P>,
+    pub access: Access,
+    /// Set while the result may be older than earlier replies.
+    pub repeatable: Option<Repeatable>,
+    pub format: ReplyFormat,
+    pub request_bytes: usize,
+    /// What [`Work::is_read`] returned at the beginning.
+    pub is_read: bool,
+    /// What it is, and when it began; `None` for a reply that was complete at once.
+    pub timed: Option<(Asked, Instant)>,
+}
+
+/// How a reply is encoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplyFormat {
+    /// The version of the protocol.
+    pub protocol: Protocol,
+    /// No reply is sent.
+    pub muted: bool,
+}
+
+/// The state of one request.
+pub enum Work<P> {
+    /// The reply is complete.
+    Replied(Bytes),
+    /// An operation that is started with the rest of its batch.
+    Queued(ReplyWriter),
+    /// An operation that waits for earlier ones on its keys.
+    Waiting {
+        /// The form of the reply.
+        writer: ReplyWriter,
+        /// The operation.
+        operation: Operation,
+        /// It must not leave with others.
+        is_alone: bool,
+    },
+    /// A command on a collection that waits for earlier requests on its key.
+    WaitingCommand {
+        /// Its plan.
+        command: Box<Atomic>,
+        /// It must not leave with others.
+        is_alone: bool,
+    },
+    /// One of several requests on a key, in flight as one call.
+    Gathered {
+        /// What it was before.
+        waiting: Box<Work<P>>,
+        /// Their common result.
+        result: GatheredResult,
+        /// Its position among them.
+        at: usize,
+    },
+    /// One of several operations on a key, in flight.
+    Merged {
+        /// The form of the reply.
+        writer: ReplyWriter,
+        /// The operation.
+        operation: Operation,
+        /// Their common result.
+        result: MergedResult<P>,
+        /// Its position among them.
+        at: usize,
+    },
+    /// An operation on one key, in flight.
+    Single(ReplyWriter, P),
+    /// The result of `Single`.
+    Answered(ReplyWriter, Result<Answer, RouteError>),
+    /// A request to several shards, in flight.
+    Compound(CompoundFuture),
+    /// The result of `Compound`.
+    CompoundAnswered(Result<CompoundAnswer, CommandError>),
+}
+
+impl<P> Work<P> {
+    /// True if the result is there.
+    pub fn is_answered(&self) -> bool {
+        matches!(self, Work::Replied(_) | Work::Answered(..) | Work::CompoundAnswered(_))
+    }
+
+    /// The rows that a read has found, in the order of its keys.
+    pub fn rows(&self) -> &[Option<Entry>] {
+        match self {
+            Work::Answered(_, Ok(Answer::Value(row))) => std::slice::from_ref(row),
+            Work::CompoundAnswered(Ok(CompoundAnswer::Values(rows))) => rows,
+            _ => &[],
+        }
+    }
+
+    /// How many keys a read has found, and how many not.
+    pub fn looked_up(&self) -> (u64, u64) {
+        match self {
+            Work::Answered(_, Ok(Answer::Value(entry))) => {
+                (entry.is_some().into(), entry.is_none().into())
+            }
+            Work::CompoundAnswered(Ok(answer)) => answer.looked_up(),
+            _ => (0, 0),
+        }
+    }
+
+    /// True for a read whose reply may have any size, also after its result has arrived.
+    pub fn is_read(&self) -> bool {
+        match self {
+            Work::Queued(writer)
+            | Work::Waiting { writer, .. }
+            | Work::Merged { writer, .. }
+            | Work::Single(writer, _)
+            | Work::Answered(writer, _) => writer.is_unbounded(),
+            Work::Compound(_) | Work::CompoundAnswered(_) => true,
+            Work::WaitingCommand { command, .. } => !only_adds(command),
+            Work::Gathered { waiting, .. } => waiting.is_read(),
+            Work::Replied(_) => false,
+        }
+    }
+
+    /// A request that waits, and whether it must leave alone.
+    pub fn waiting(&self) -> Option<(Member<'_>, bool)> {
+        match self {
+            Work::Waiting { operation, is_alone, .. } => {
+                Some((Member::Operation(operation), *is_alone))
+            }
+            Work::WaitingCommand { command, is_alone } => {
+                Some((Member::Command(command), *is_alone))
+            }
+            _ => None,
+        }
+    }
+
+    /// Takes the work out.
+    pub fn take(&mut self) -> Work<P> {
+        std::mem::replace(self, Work::Replied(Bytes::new()))
+    }
+
+    /// What becomes of a request that has waited, and was sent with others as one call.
+    fn after(self, share: Share) -> Work<P> {
+        match (self, share) {
+            (Work::Waiting { writer, operation, .. }, Share::Again { is_alone }) => {
+                Work::Waiting { writer, operation, is_alone }
+            }
+            (Work::WaitingCommand { command, .. }, Share::Again { is_alone }) => {
+                Work::WaitingCommand { command, is_alone }
+            }
+            (Work::Waiting { writer, .. }, Share::Done(result)) => match decode_answer(result) {
+                Some(answer) => Work::Answered(writer, Ok(answer)),
+                None => Work::CompoundAnswered(Err(CommandError::unexpected_answer())),
+            },
+            (_, Share::Done(reply)) => Work::CompoundAnswered(Ok(CompoundAnswer::Encoded(reply))),
+            (work, Share::Failed(error)) => {
+                let is_write = work.waiting().is_none_or(|(member, _)| member.is_write());
+                let is_harmless = error.kind == ErrorKind::InDoubt && !is_write;
+                let timeout = || {
+                    CommandError::of_route(&RouteError::Timeout { maybe_committed: false }, false)
+                };
+                Work::CompoundAnswered(Err(if is_harmless { timeout() } else { error }))
+            }
+            (_, Share::Again { .. }) => unreachable!("only requests that wait are gathered"),
+        }
+    }
+}
+
+/// True for commands like `RPUSH` and `ZADD`, whose replies are short.
+fn only_adds(command: &Atomic) -> bool {
+    let command = command.sole_command().and_then(|arguments| COMMANDS.find(arguments.first()?));
+    command.is_some_and(|it| it.flags.contains(&"denyoom") && it.flags.contains(&"fast"))
+}
+
+/// A read that began while earlier ones of its keys were in flight, and may have to be repeated.
+#[derive(Debug)]
+pub enum Repeatable {
+    /// Of one key.
+    One(Bytes),
+    /// Of several keys.
+    Many(Vec<Bytes>),
+}
+
+impl Repeatable {
+    pub fn of(plan: &Plan) -> Option<Repeatable> {
+        match plan {
+            Plan::Single { operation, .. } => Repeatable::of_operation(operation),
+            Plan::Compound(Compound::GetMany(keys)) => Some(Repeatable::Many(keys.clone())),
+            _ => None,
+        }
+    }
+
+    pub fn of_operation(operation: &Operation) -> Option<Repeatable> {
+        match operation {
+            Operation::Get { key } => Some(Repeatable::One(key.clone())),
+            _ => None,
+        }
+    }
+}
+
+impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> {
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.work, Work::Waiting { .. } | Work::WaitingCommand { .. })
+    }
+
+    /// The operation of a request that waits.
+    pub fn operation(&self) -> Operation {
+        match &self.work {
+            Work::Waiting { operation, .. } => operation.clone(),
+            _ => unreachable!("it waits"),
+        }
+    }
+
+    /// Replaces the work of a request that waits.
+    pub fn begin(&mut self, work: impl FnOnce(ReplyWriter, Operation) -> Work<P>) {
+        match self.work.take() {
+            Work::Waiting { writer, operation, .. } => self.work = work(writer, operation),
+            _ => unreachable!("it waits"),
+        }
+    }
+
+    /// True if the reply can be written.
+    pub fn poll(&mut self, context: &mut Context<'_>) -> bool {
+        match &mut self.work {
+            Work::Replied(_) | Work::Answered(..) | Work::CompoundAnswered(_) => true,
+            Work::Queued(_) => unreachable!("queued requests are started before any is polled"),
+            Work::Waiting { .. } | Work::WaitingCommand { .. } => false,
+            Work::Gathered { waiting, result, at } => {
+                if let Poll::Ready(share) = result.poll(*at, context) {
+                    self.work = waiting.take().after(share);
+                }
+                self.work.is_answered()
+            }
+            Work::Merged { writer, operation, result, at } => match result.poll(*at, context) {
+                Poll::Ready(Some(result)) => {
+                    self.work = Work::Answered(*writer, result);
+                    true
+                }
+                Poll::Ready(None) => {
+                    let (writer, operation) = (*writer, operation.clone());
+                    self.work = Work::Waiting { writer, operation, is_alone: true };
+                    false
+                }
+                Poll::Pending => false,
+            },
+            Work::Single(writer, pending) => match Pin::new(pending).poll(context) {
+                Poll::Ready(result) => {
+                    self.work = Work::Answered(*writer, result);
+                    true
+                }
+                Poll::Pending => false,
+            },
+            Work::Compound(future) => match future.as_mut().poll(context) {
+                Poll::Ready(result) => {
+                    self.work = Work::CompoundAnswered(result);
+                    true
+                }
+                Poll::Pending => false,
+            },
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Requests on one key that are sent as one write.
+//!
+//! While a request on a key is in flight, later ones on it must wait. When it has ended, all of them are sent as
+//! one atomic write, which the shard executes in their order: a pipeline of increments of one key costs two
+//! commits, not one for each. The write has no guards, and a step that fails does not affect the others, so each
+//! request gets the reply that it would have got alone.
+//!
+//! What is absent: which requests wait (see [`pipeline`](super::pipeline)).
+
+use super::call_batch::Member;
+use crate::codec::Protocol;
+use crate::commands::plan::{Atomic, AtomicWork};
+use bytes::Bytes;
+use flotilla_router::RouteError;
+use flotilla_shard::{Answer, CommandFailure, Operation, Step, StepOutcome, Write, WriteOutcome};
+use parking_lot::Mutex;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+/// The most requests that leave together.
+const REQUESTS_MAX: usize = 1024;
+
+/// The most bytes of keys and values that leave together, unless a single request has more.
+const BYTES_MAX: u64 = 1 << 20;
+
+/// Both limits if a command on a collection is among them: what does not fit a short call is sent again.
+const GATHERED_MAX: (usize, u64) = (256, 128 << 10);
+
+/// The operations of requests on one key, in their order.
+#[derive(Debug, Default)]
+pub struct MergedWrite {
+    steps: Vec<Step>,
+    bytes: u64,
+    has_write: bool,
+    /// The number of commands on a collection between the steps: then all leave as a call.
+    commands: usize,
+    /// The protocol and the rights of these commands.
+    caller: Option<(Protocol, Option<Bytes>)>,
+}
+
+impl MergedWrite {
+    /// A single operation, also on several keys.
+    pub fn of(member: Member<'_>) -> MergedWrite {
+        let mut merged = MergedWrite::default();
+        merged.push(member);
+        merged
+    }
+
+    /// True if another operation may leave with these.
+    pub fn admits(&self, member: Member<'_>) -> bool {
+        let (requests_max, bytes_max) = match member {
+            Member::Command(command) if self.commands > 0 && self.caller != caller_of(command) => {
+                return false;
+            }
+            Member::Operation(_) if self.commands == 0 => (REQUESTS_MAX, BYTES_MAX),
+            _ => GATHERED_MAX,
+        };
+        self.len() == 0 || (self.len() < requests_max && self.bytes + bytes_of(member) <= bytes_max)
+    }
+
+    /// Adds an operation on the key.
+    pub fn push(&mut self, member: Member<'_>) {
+        self.bytes += bytes_of(member);
+        let operation = match member {
+            Member::Operation(operation) => operation,
+            Member::Command(command) => {
+                self.commands += 1;
+                self.caller = caller_of(command);
+                return;
+            }
+        };
+        self.has_write |= operation.is_write();
+        self.steps.push(match operation {
+            Operation::Get { key } => Step::Get { key: Bytes::clone(key) },
+            Operation::Write(write) => Step::Write(write.clone()),
+            _ => unreachable!("only reads of a key and writes are merged"),
+        });
+    }
+
+    /// Number of operations.
+    pub fn len(&self) -> usize {
+        self.steps.len() + self.commands
+    }
+
+    /// True if they have to leave as a call: see [`gathered`](super::gathered).
+    pub fn has_commands(&self) -> bool {
+        self.commands > 0
+    }
+
+    /// True if there is anything to gain: reads alone run side by side anyway.
+    pub fn is_worth_it(&self) -> bool {
+        self.steps.len() > 1 && self.has_write
+    }
+
+    /// The write with all of them.
+    pub fn into_operation(self) -> Operation {
+        Operation::Write(Write::Atomic { guards: Vec::new(), steps: self.steps })
+    }
+}
+
+fn bytes_of(member: Member<'_>) -> u64 {
+    match member {
+        Member::Operation(operation) => operation.payload_bytes(),
+        Member::Command(command) => {
+            command.sole_command().into_iter().flatten().map(|argument| argument.len() as u64).sum()
+        }
+    }
+}
+
+fn caller_of(command: &Atomic) -> Option<(Protocol, Option<Bytes>)> {
+    let AtomicWork::Scripts(scripts) = &command.work else { return None };
+    Some((scripts.request.protocol, scripts.request.rights.clone()))
+}
+
+/// The common result of merged requests; clones share it.
+pub struct MergedResult<P> {
+    state: Arc<Mutex<State<P>>>,
+}
+
+enum State<P> {
+    Pending(P),
+    /// By position; taken once.
+    Done(Vec<Option<Answer>>),
+    /// All have this error.
+    Failed(RouteError),
+    /// Nothing was done because the requests are too much together: each has to be sent alone.
+    TooMuch,
+}
+
+impl<P> Clone for MergedResult<P> {
+    fn clone(&self) -> Self {
+        MergedResult { state: self.state.clone() }
+    }
+}
+
+impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> MergedResult<P> {
+    /// The result of a started write.
+    pub fn new(pending: P) -> MergedResult<P> {
+        MergedResult { state: Arc::new(Mutex::new(State::Pending(pending))) }
+    }
+
+    /// The result of the request at this position; `None` if it has to be sent alone.
+    pub fn poll(
+        &self,
+        at: usize,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Answer, RouteError>>> {
+        let mut state = self.state.lock();
+        if let State::Pending(pending) = &mut *state {
+            match Pin::new(pending).poll(context) {
+                Poll::Ready(result) => *state = State::of(result),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        Poll::Ready(match &mut *state {
+            State::Pending(_) => unreachable!("it has just been replaced"),
+            State::Done(answers) => {
+                let answer = answers.get_mut(at).and_then(Option::take);
+                Some(answer.ok_or(RouteError::Timeout { maybe_committed: true }))
+            }
+            State::Failed(error) => Some(Err(error.clone())),
+            State::TooMuch => None,
+        })
+    }
+}
+
+impl<P> State<P> {
+    fn of(result: Result<Answer, RouteError>) -> State<P> {
+        match result {
+            Ok(Answer::Written(WriteOutcome::Atomic { outcomes: Some(outcomes), .. })) => {
+                let answer = |outcome| match outcome {
+                    StepOutcome::Written(outcome) => Some(Answer::Written(outcome)),
+                    StepOutcome::Value(entry) => Some(Answer::Value(entry)),
+                };
+                State::Done(outcomes.into_iter().map(answer).collect())
+            }
+            // Together they store or return too much, or need a damaged row: nothing was done.
+            Ok(Answer::Written(WriteOutcome::Failed(
+                CommandFailure::TooLarge | CommandFailure::RowDamaged,
+            ))) => State::TooMuch,
+            Ok(_) => State::Failed(RouteError::Timeout { maybe_committed: true }),
+            // Smaller requests, and those that free space, may be accepted.
+            Err(RouteError::TooLarge { .. } | RouteError::DiskFull | RouteError::Restoring) => {
+                State::TooMuch
+            }
+            Err(error) => State::Failed(error),
+        }
+    }
+}

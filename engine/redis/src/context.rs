@@ -1,0 +1,73 @@
+//! What all connections of a server share.
+
+use crate::acl::AccessControl;
+use crate::clients::Clients;
+use crate::clients::queue_memory::QueueMemory;
+use crate::clients::slowlog::SlowCommands;
+use crate::cursor::Cursors;
+use crate::flow_control::large_requests::LargeRequests;
+use crate::flow_control::throttle::RefusedConnections;
+use crate::info::{ServerInfo, ServerStart};
+use crate::key_count::KeyCounter;
+use crate::lua::cache::KnownScripts;
+use crate::metrics::RespMetrics;
+use crate::node_questions::OwnEndpoint;
+use crate::notifications::hub::Hub;
+use crate::options::RespOptions;
+use crate::pubsub::Subscriptions;
+use flotilla_router::access::Protection;
+use flotilla_router::rarely::Rarely;
+use flotilla_shard::Budget;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// A server with the data that it offers.
+pub struct Context<B> {
+    /// Executes operations on the data.
+    pub backend: B,
+    pub server: ServerState,
+}
+
+/// The state of a server besides its data: all that planning a command needs.
+pub struct ServerState {
+    pub options: RespOptions,
+    /// What clients need to be served.
+    pub protection: Protection,
+    /// The users, and what they may do.
+    pub access: AccessControl,
+    /// Logins that were refused.
+    pub refused_logins: Rarely,
+    /// Connections that were closed because they sent HTTP.
+    pub http_requests: Rarely,
+    pub metrics: RespMetrics,
+    pub clients: Arc<Clients>,
+    /// If set, the node is not ready: commands on data are refused with this text.
+    pub loading: Option<String>,
+    /// Also queried by other nodes.
+    pub cursors: Arc<Cursors>,
+    pub info: Arc<dyn ServerInfo>,
+    pub start: ServerStart,
+    pub key_counter: Arc<KeyCounter>,
+    pub local_address: SocketAddr,
+    /// The node's memory budget, which includes unread replies.
+    pub budget: Budget,
+    /// Held by a request that needs much time and memory: one at a time.
+    pub slow_requests: Arc<Semaphore>,
+    /// The latest commands that were slow.
+    pub slow_commands: SlowCommands,
+    /// What the clients of this node listen to.
+    pub subscriptions: Arc<Subscriptions>,
+    /// Which events are published, and which keys the clients of this node have cached.
+    pub notifications: Arc<Hub>,
+    /// Where clients that know the cluster's nodes reach this one.
+    pub endpoint: Arc<OwnEndpoint>,
+    /// The scripts of clients.
+    pub scripts: KnownScripts,
+    /// Shared state of connections whose requests are refused.
+    pub refused: Arc<RefusedConnections>,
+    /// Limits the memory of open transactions.
+    pub queue_memory: QueueMemory,
+    /// Limits the memory of large requests that arrive.
+    pub large_requests: Arc<LargeRequests>,
+}

@@ -1,0 +1,5 @@
+//! Flow control.
+
+pub mod accounting;
+pub mod large_requests;
+pub mod throttle;

@@ -1,0 +1,62 @@
+//! The scripts that this node has seen: those of `EVAL`, and those that it has found in the cluster.
+
+use super::digest::Digest;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+
+/// A node forgets all scripts when it knows this many bytes.
+const BYTES_MAX: usize = 32 << 20;
+
+/// Approximate memory of a script besides its source.
+const SCRIPT_OVERHEAD_BYTES: usize = 128;
+
+/// The scripts of a server's clients.
+#[derive(Debug)]
+pub struct KnownScripts {
+    /// Whether a source uses only keys that it declares.
+    uses_only_declared_keys: fn(&[u8]) -> bool,
+    /// With their size.
+    known: Mutex<(HashMap<Digest, KnownScript>, usize)>,
+}
+
+/// The source of a script, and what is known of it.
+#[derive(Clone, Debug)]
+pub struct KnownScript {
+    pub source: Bytes,
+    pub uses_only_declared_keys: bool,
+}
+
+impl KnownScripts {
+    /// None yet. The function tells whether a source uses only keys that it declares.
+    pub fn new(uses_only_declared_keys: fn(&[u8]) -> bool) -> KnownScripts {
+        KnownScripts { uses_only_declared_keys, known: Mutex::default() }
+    }
+
+    pub fn find(&self, digest: &Digest) -> Option<KnownScript> {
+        self.known.lock().0.get(digest).cloned()
+    }
+
+    pub fn add(&self, digest: Digest, source: &Bytes) -> KnownScript {
+        let (known, bytes) = &mut *self.known.lock();
+        if let Some(known) = known.get(&digest) {
+            return known.clone();
+        }
+        *bytes += source.len() + SCRIPT_OVERHEAD_BYTES;
+        if *bytes > BYTES_MAX {
+            known.clear();
+            *bytes = source.len() + SCRIPT_OVERHEAD_BYTES;
+        }
+        let script = KnownScript {
+            // A copy, because it must not keep the receive buffer alive.
+            source: Bytes::copy_from_slice(source),
+            uses_only_declared_keys: (self.uses_only_declared_keys)(source),
+        };
+        known.insert(digest, script.clone());
+        script
+    }
+
+    pub fn clear(&self) {
+        *self.known.lock() = Default::default();
+    }
+}

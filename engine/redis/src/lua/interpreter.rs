@@ -1,0 +1,253 @@
+//! One interpreter: a Lua state with the compiled scripts that it has run.
+//!
+//! `prelude.lua` makes the world of a script. Here are the limits on time and memory, and the way from
+//! `redis.call` to [`Commands`].
+
+use super::digest::hex;
+use super::limits::{self, MEMORY_MAX, Running, Stop};
+use super::shebang::{self, Shebang};
+use super::syntax::{NO_MEMORY, error_text, load};
+use super::{libraries, values};
+use crate::call::{Abort, Script};
+use crate::codec::{Arguments, Protocol, Replies};
+use crate::commands::dispatch::Commands;
+use crate::limit::Limit;
+use bytes::BytesMut;
+use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState};
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The limits are checked whenever so many instructions were executed, and before each call. Counting alone would not do:
+/// functions in C call each other, and each coroutine begins a new count.
+const INSTRUCTIONS: u32 = 100;
+
+/// More compiled scripts are forgotten, all at once.
+const SCRIPTS_MAX: usize = 1000;
+
+const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL...";
+const TOO_MUCH_MEMORY: &str =
+    "ERR the script needs more than 64 MiB of memory, and has written nothing";
+
+/// How a part of a request ended.
+pub enum End {
+    /// With a reply.
+    Replied,
+    /// With the whole call.
+    Aborted(Abort),
+    /// The time is over.
+    TooLong,
+    /// Without effect, for this reason.
+    Killed(&'static str),
+}
+
+pub struct Interpreter {
+    lua: Lua,
+    run: Function,
+    compiled: HashMap<[u8; 20], Function>,
+    running: Arc<Running>,
+}
+
+impl Interpreter {
+    /// A fresh one.
+    ///
+    /// # Panics
+    ///
+    /// If there is no memory for it.
+    pub fn new(running: Arc<Running>) -> Interpreter {
+        Interpreter::start(running).expect("the prelude runs within its limits")
+    }
+
+    fn start(running: Arc<Running>) -> mlua::Result<Interpreter> {
+        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
+        let lua = Lua::new_with(libraries, LuaOptions::default())?;
+        lua.set_memory_limit(MEMORY_MAX)?;
+        let triggers = HookTriggers::new().on_calls().every_nth_instruction(INSTRUCTIONS);
+        lua.set_global_hook(triggers, |_, _| match limits::is_over() {
+            true => Err(limits::stopped()),
+            false => Ok(VmState::Continue),
+        })?;
+        let prelude = lua.load(include_str!("prelude.lua")).set_name("@prelude");
+        let run = prelude.call(libraries::all(&lua)?)?;
+        Ok(Interpreter { lua, run, compiled: HashMap::new(), running })
+    }
+
+    /// Runs a script, and writes its reply.
+    pub fn run(
+        &mut self,
+        script: &Script,
+        commands: &mut Commands<'_>,
+        (until, kills): (Instant, u64),
+        protocol: Protocol,
+        out: &mut BytesMut,
+    ) -> End {
+        let (shebang, code) = match divided(script) {
+            Ok(divided) => divided,
+            Err(text) => {
+                Replies::new(out, protocol).error(text.as_bytes());
+                return End::Replied;
+            }
+        };
+        limits::begin(until, kills, self.running.clone());
+        libraries::begin();
+        commands.is_read_only = script.is_read_only || shebang.has_no_writes;
+        commands.database = script.database;
+        let ended = self.compile(script, code).and_then(|function| {
+            let commands = RefCell::new(&mut *commands);
+            self.call(&function, script, &commands)
+        });
+        commands.is_read_only = false;
+        // The reply is a part of the script's work.
+        let ended = ended.and_then(|(has_succeeded, value)| match has_succeeded {
+            true => values::write(&value, &mut Replies::new(out, protocol), 0).map(|()| None),
+            false => Ok(Some(value)),
+        });
+        let stop = limits::end();
+        if let Some(error) = commands.failed.take() {
+            return End::Aborted(error);
+        }
+        let text = match (stop, ended) {
+            (Stop::TooLong, _) => return End::TooLong,
+            (Stop::Killed, _) => return End::Killed(KILLED),
+            (Stop::Exceeded(Limit::ScriptMemory), _) => return End::Killed(TOO_MUCH_MEMORY),
+            (Stop::Exceeded(limit), _) => return End::Aborted(Abort::Refused(limit.into())),
+            (Stop::No, Ok(None)) => return End::Replied,
+            (Stop::No, Ok(Some(Value::String(text)))) if text == NO_MEMORY => {
+                return End::Killed(TOO_MUCH_MEMORY);
+            }
+            (Stop::No, Ok(Some(Value::Error(_)))) => return End::Killed(TOO_MUCH_MEMORY),
+            (Stop::No, Ok(Some(raised))) => raised_text(script, &raised),
+            (Stop::No, Err(error @ mlua::Error::SyntaxError { .. })) => error_text(&error),
+            // Errors of the script itself are values.
+            (Stop::No, Err(_)) => return End::Killed(TOO_MUCH_MEMORY),
+        };
+        Replies::new(out, protocol).error(text.as_bytes());
+        End::Replied
+    }
+
+    /// True if so much memory is used that a fresh one is better for the next script.
+    pub fn is_worn(&self) -> bool {
+        self.lua.used_memory() > MEMORY_MAX / 8
+    }
+
+    /// The value that `code` returns.
+    #[cfg(test)]
+    pub fn value_of(&self, code: &str) -> mlua::Result<(bool, Value)> {
+        let table = || self.lua.create_table();
+        self.run.call((load(&self.lua, code.as_bytes())?, table()?, table()?))
+    }
+
+    fn compile(&mut self, script: &Script, code: &[u8]) -> mlua::Result<Function> {
+        if let Some(function) = self.compiled.get(&script.digest) {
+            return Ok(function.clone());
+        }
+        let function = load(&self.lua, code)?;
+        if self.compiled.len() >= SCRIPTS_MAX {
+            self.compiled.clear();
+        }
+        self.compiled.insert(script.digest, function.clone());
+        Ok(function)
+    }
+
+    fn call(
+        &self,
+        function: &Function,
+        script: &Script,
+        commands: &RefCell<&mut Commands<'_>>,
+    ) -> mlua::Result<(bool, Value)> {
+        let lua = &self.lua;
+        let list = |items: &[bytes::Bytes]| {
+            let table = lua.create_table_with_capacity(items.len(), 0)?;
+            for (place, item) in items.iter().enumerate() {
+                table.raw_set(place + 1, lua.create_string(item)?)?;
+            }
+            Ok::<_, mlua::Error>(table)
+        };
+        let (keys, arguments) = (list(&script.keys)?, list(&script.arguments)?);
+        lua.scope(|scope| {
+            let command = scope.create_function(|lua, (count, words): (usize, Table)| {
+                execute(lua, &mut commands.borrow_mut(), count, &words)
+            })?;
+            self.run.call((function, keys, arguments, command))
+        })
+    }
+}
+
+/// The first line and the code of a script that may run.
+fn divided(script: &Script) -> Result<(Shebang, &[u8]), String> {
+    let (shebang, code) = shebang::divide(&script.source)?;
+    if script.is_read_only && shebang.exists && !shebang.has_no_writes {
+        let text = "ERR Can not execute a script with write flag using *_ro command.";
+        return Err(text.to_owned());
+    }
+    Ok((shebang, code))
+}
+
+/// `redis.call` and `redis.pcall`: whether it failed, and the reply.
+fn execute(
+    lua: &Lua,
+    commands: &mut Commands<'_>,
+    count: usize,
+    arguments: &Table,
+) -> mlua::Result<(bool, Value)> {
+    if limits::is_over() {
+        return Err(limits::stopped());
+    }
+    let failed = |text: &str| {
+        let table = lua.create_table()?;
+        table.raw_set("err", text)?;
+        Ok((true, Value::Table(table)))
+    };
+    if count == 0 {
+        return failed("ERR Please specify at least one argument for this redis lib call");
+    }
+    // One after the other: Lua values in Rust are limited in number.
+    let (mut words, mut bytes) = (Vec::new(), 0);
+    for place in 1..=count {
+        let word = match arguments.raw_get(place)? {
+            Value::String(text) => text.as_bytes().to_vec(),
+            Value::Integer(number) => values::number_text(number as f64, 17).into_bytes(),
+            Value::Number(number) => values::number_text(number, 17).into_bytes(),
+            _ => {
+                return failed("ERR Lua redis lib command arguments must be strings or integers");
+            }
+        };
+        bytes += word.len();
+        if bytes > commands.bytes_max() {
+            return Err(limits::exceed(Limit::ScriptArguments));
+        }
+        words.push(word);
+    }
+    let mut out = BytesMut::new();
+    let arguments = Arguments::of(&words);
+    commands.execute(&arguments, Protocol::Resp2, &mut out).map_err(|_| {
+        // The reason is kept by `commands`.
+        mlua::Error::runtime("the script cannot go on")
+    })?;
+    let reply = values::read(lua, &mut &out[..])?;
+    Ok((out[0] == b'-', reply))
+}
+
+/// The reply for an error that `script` has raised.
+fn raised_text(script: &Script, raised: &Value) -> String {
+    let (text, line) = text_of(raised);
+    let digest = hex(&script.digest);
+    let line = line.map_or_else(String::new, |line| format!(":{line}"));
+    format!("{text} script: {digest}, on @user_script{line}.")
+}
+
+/// The text of an error that a script has raised, and its line.
+fn text_of(value: &Value) -> (String, Option<i64>) {
+    let table = match value {
+        Value::Table(table) => table,
+        // Raised by Lua itself, such as for lack of memory.
+        Value::String(text) => return (format!("ERR {}", text.to_string_lossy()), None),
+        other => return (format!("ERR an error of type {}", other.type_name()), None),
+    };
+    let text = match table.raw_get("err") {
+        Ok(Value::String(text)) => text.to_string_lossy(),
+        _ => "ERR an error without text".to_owned(),
+    };
+    (text, table.raw_get("line").unwrap_or_default())
+}

@@ -1,13 +1,17 @@
 //! Counters of the server. The children of labelled metrics are created once, so that counting is a
 //! single atomic addition.
 
-use super::commands::id::CommandId;
-use super::error::ErrorKind;
+use crate::error::ErrorKind;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+
+/// The index of a command in the command table, which is sorted by name. Code below the table, such as counters and
+/// queues, refers to commands by it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommandId(pub u16);
 
 /// Counters of one server. Clones share them.
 #[derive(Clone, Debug)]

@@ -31,7 +31,7 @@ mod user;
 pub use control::{AccessControl, Anonymous, Login};
 pub use denials::{Denial, Place};
 pub use names::{CATEGORIES, NAMES};
-pub use request::{CommandShape, Denied, MovableKeys, Touched};
+pub use request::{CommandShape, Denied, KeyPositions, MovableKeys, Touched};
 pub use rules::{has_spaces, merge_parentheses};
 pub use selector::Selector;
 pub use user::{DEFAULT, User, UserSet};

@@ -53,6 +53,11 @@ impl Name {
         self.categories & 1 << category != 0
     }
 
+    /// The names of its categories, in the order of [`CATEGORIES`].
+    pub fn categories(&self) -> impl Iterator<Item = &'static str> {
+        (0..CATEGORIES.len()).filter(|at| self.is_in(*at)).map(|at| CATEGORIES[at])
+    }
+
     /// True if it is a part of another command.
     pub fn is_subcommand(&self) -> bool {
         self.text.contains('|')

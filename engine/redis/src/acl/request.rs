@@ -19,6 +19,15 @@ pub enum Denied {
     Channel(usize),
 }
 
+/// Where the keys stand among the arguments, as in `COMMAND INFO`. All fields are 0 without such keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyPositions {
+    pub first: i32,
+    /// Counts from the end if negative: -1 is the last argument.
+    pub last: i32,
+    pub step: i32,
+}
+
 /// Keys whose places depend on other arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MovableKeys {
@@ -38,8 +47,7 @@ pub enum MovableKeys {
 pub struct CommandShape {
     /// Its name in lower case.
     pub name: &'static str,
-    /// The places of the first and the last key, and the step between keys, as in `COMMAND INFO`.
-    pub keys: (i32, i32, i32),
+    pub keys: KeyPositions,
     /// Its other keys.
     pub movable_keys: MovableKeys,
     /// Everyone may send it: to log in, for instance.
@@ -104,13 +112,14 @@ impl<'a> Touched<'a> {
     /// The places of the keys that are there. If the arguments are wrong, some may be missing: the request will fail.
     pub fn key_places(&self) -> impl Iterator<Item = usize> + use<> {
         let (count, has_keys) = (self.count(), !NAMES.get(self.name).keys.is_empty());
-        let (first, end, step) = match (self.command.keys, self.command.movable_keys) {
+        let KeyPositions { first, last, step } = self.command.keys;
+        let (first, end, step) = match (first, self.command.movable_keys) {
             _ if !has_keys => (0, 0, 1),
             // The key follows a subcommand.
-            ((0, ..), MovableKeys::None | MovableKeys::OfSubcommand) => (2, 3, 1),
-            ((0, ..), _) => (0, 0, 1),
-            ((first, last, step), _) if last < 0 => (first, count as i32 + 1 + last, step),
-            ((first, last, step), _) => (first, last + 1, step),
+            (0, MovableKeys::None | MovableKeys::OfSubcommand) => (2, 3, 1),
+            (0, _) => (0, 0, 1),
+            _ if last < 0 => (first, count as i32 + 1 + last, step),
+            _ => (first, last + 1, step),
         };
         // Requests for other commands, as in `ACL DRYRUN`, may lack their keys.
         let fixed = (first as usize..(end.max(0) as usize).min(count)).step_by(step as usize);

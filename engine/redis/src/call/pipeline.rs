@@ -8,8 +8,8 @@
 use super::Abort;
 use super::parts::Pipelined;
 use crate::codec::{Arguments, Protocol};
-use crate::commands::COMMANDS;
 use crate::commands::dispatch::Commands;
+use crate::commands::table;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::machine::TrialError;
 use flotilla_shard::request::{decode_result, encode_result};
@@ -63,7 +63,7 @@ impl Pipelined {
         match self {
             Pipelined::Operation(operation) => operation.is_write(),
             Pipelined::Command { arguments, .. } => {
-                let command = arguments.first().and_then(|name| COMMANDS.find(name));
+                let command = arguments.first().and_then(|name| table::find(name));
                 command.is_some_and(|command| !command.has_flag("readonly"))
             }
         }

@@ -10,8 +10,8 @@ pub mod state;
 pub mod transaction;
 
 use crate::codec::Protocol;
-use crate::commands::id::CommandId;
 use crate::database::Database;
+use crate::metrics::CommandId;
 use crate::tracking::inbox::Inbox;
 use crate::tracking::tracker::Mode;
 use blocked::{Blocked, Interrupt};

@@ -4,7 +4,7 @@
 //! need no shard are not timed. Of the arguments only the beginning of the first key is kept, so no value or password is.
 
 use super::Client;
-use crate::commands::id::CommandId;
+use crate::metrics::CommandId;
 use bytes::Bytes;
 use flotilla_shard::diagnosis::{Diagnosis, Newest};
 use std::net::SocketAddr;

@@ -5,8 +5,8 @@
 
 use super::queue_memory::{QueueMemory, QueueRoom};
 use crate::codec::Arguments;
-use crate::commands::id::CommandId;
 use crate::error::CommandError;
+use crate::metrics::CommandId;
 use bytes::Bytes;
 use flotilla_shard::Guard;
 use std::collections::HashMap;

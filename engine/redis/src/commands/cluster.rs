@@ -8,7 +8,7 @@
 
 use super::answer::CompoundAnswer;
 use super::arguments::{Subcommand, check_subcommand, help, subcommand};
-use super::command::{CONNECTION, Command, NO_KEYS, Request, stateful};
+use super::command::{Command, NO_KEYS, Request, commands};
 use super::plan::{ClusterRequest, ClusterView, Compound, Plan};
 use crate::backend::Backend;
 use crate::codec::Replies;
@@ -61,18 +61,15 @@ const HELP: [&str; 12] = [
     "    Return the slots with their nodes.",
 ];
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("cluster", -2, &[], NO_KEYS, &["@slow"], cluster)
-        .documented("cluster", "3.0.0", "O(1), and one round to all nodes",
-            "Tells clients that know several nodes where these are.")
-        .with_subcommands(|arguments| check_subcommand("cluster", &SUBCOMMANDS, arguments)),
-    stateful("readonly", 1, CONNECTION, NO_KEYS, &["@fast", "@connection"], set_reads)
-        .documented("cluster", "3.0.0", "O(1)", "Changes nothing: every node reads."),
-    stateful("readwrite", 1, CONNECTION, NO_KEYS, &["@fast", "@connection"], set_reads)
-        .documented("cluster", "3.0.0", "O(1)", "Changes nothing: every node writes."),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "cluster" {
+        "cluster"   -2 []                   NO_KEYS Stateful(cluster).with_subcommands(|arguments| check_subcommand("cluster", &SUBCOMMANDS, arguments))
+            "3.0.0" "O(1), and one round to all nodes" "Tells clients that know several nodes where these are.";
+        "readonly"   1 [loading stale fast] NO_KEYS Stateful(set_reads) "3.0.0" "O(1)" "Changes nothing: every node reads.";
+        "readwrite"  1 [loading stale fast] NO_KEYS Stateful(set_reads) "3.0.0" "O(1)" "Changes nothing: every node writes.";
+    }
+};
 
 fn cluster(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     let subcommand = subcommand("cluster", &SUBCOMMANDS, request.arguments)?;

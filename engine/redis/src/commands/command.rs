@@ -1,33 +1,70 @@
-//! One command: what clients learn about it, how it is planned, and where else it may be used.
+//! [`Command`], one row of the command table, and the [`commands!`] macro in which the rows are written.
 //!
-//! Each family of commands has a list of these entries next to its code, and [`CommandTable`] finds them by name.
-//! Arity, flags, key positions and the like are those of Redis 7.0, because clients route and retry by them.
+//! Arity, flags and key positions are those of Redis 7.0, because clients route and retry by them.
 //!
-//! The lookup compares integers for names of up to sixteen bytes, which nearly all are.
+//! A row does not repeat the ACL categories. They are stated once, in `acl/commands.txt`, which has to list every command
+//! and subcommand of Redis anyway, so that rules can also name those that this server lacks.
 
-use super::id::CommandId;
 use super::plan::{Plan, ScriptNeed};
-use crate::acl::{CommandShape, MovableKeys, Touched};
+use crate::acl::{CommandShape, KeyPositions, MovableKeys, NAMES, Touched};
 use crate::call::{self, Done, Run};
 use crate::clients::state::ConnectionState;
 use crate::codec::{Arguments, Replies};
 use crate::context::ServerState;
 use crate::database::Scope;
 use crate::error::CommandError;
+use crate::metrics::CommandId;
 use bytes::BytesMut;
 
-pub const CONNECTION: &[&str] = &["loading", "stale", "fast"];
-pub const BEFORE_AUTH: &[&str] = &["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"];
-pub const READ: &[&str] = &["readonly", "fast"];
-pub const CHANGE: &[&str] = &["write", "fast"];
-pub const STORE: &[&str] = &["write", "denyoom"];
-pub const UPDATE: &[&str] = &["write", "denyoom", "fast"];
+/// Builds the rows of one family of commands, under their group in Redis's documentation:
+///
+/// ```text
+/// "hash" {
+///     // name arity flags                keys    handler    since   complexity summary
+///     "hlen"  2     [readonly fast]      ONE_KEY Call(hlen) "2.0.0" "O(1)"     "Returns the number of fields.";
+/// }
+/// ```
+///
+/// * The arity counts the name. A negative one is a minimum.
+/// * The keys are a [`KeyPositions`] constant, optionally followed by `+` and a variant of [`MovableKeys`].
+/// * The handler is a variant of [`Planner`]. Modifiers such as [`.at_once()`](Command::at_once) may follow it.
+macro_rules! commands {
+    ($($group:literal {$(
+        $name:literal $arity:literal [$($flag:ident)*] $keys:ident $(+ $movable:ident $(($at:literal))?)?
+        $planner:ident($handler:expr) $(.$modifier:ident($($argument:expr)?))*
+        $since:literal $complexity:tt $summary:literal;
+    )*})*) => {
+        &[$($(
+            Command::new(
+                $name,
+                $arity,
+                &[$(stringify!($flag)),*],
+                $keys,
+                $crate::commands::command::Planner::$planner($handler),
+                $crate::commands::command::Docs {
+                    group: $group,
+                    since: $since,
+                    complexity: $complexity,
+                    summary: $summary,
+                },
+            )
+            $(.with_keys($crate::acl::MovableKeys::$movable $(($at))?))?
+            $(.$modifier($($argument)?))*,
+        )*)*]
+    };
+}
+pub(super) use commands;
 
-pub const NO_KEYS: (i32, i32, i32) = (0, 0, 0);
-pub const ONE_KEY: (i32, i32, i32) = (1, 1, 1);
-pub const TWO_KEYS: (i32, i32, i32) = (1, 2, 1);
-pub const ALL_KEYS: (i32, i32, i32) = (1, -1, 1);
-pub const EVERY_OTHER: (i32, i32, i32) = (1, -1, 2);
+pub const NO_KEYS: KeyPositions = KeyPositions { first: 0, last: 0, step: 0 };
+pub const ONE_KEY: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
+pub const TWO_KEYS: KeyPositions = KeyPositions { first: 1, last: 2, step: 1 };
+pub const ALL_KEYS: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
+/// Keys alternate with values, as in `MSET`.
+pub const EVERY_OTHER: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
+/// All arguments but the last, as in `BLPOP`.
+pub const BEFORE_TIMEOUT: KeyPositions = KeyPositions { first: 1, last: -2, step: 1 };
+/// All arguments but the first, as in `BITOP`.
+pub const AFTER_OPERATION: KeyPositions = KeyPositions { first: 2, last: -1, step: 1 };
 
 pub const ONE_WRITE: &str = "O(1): one round of the key's group";
 pub const ONE_READ: &str = "O(1): one read of the key's group";
@@ -43,21 +80,10 @@ pub struct Command {
     pub arity: i32,
     /// Redis's flags.
     pub flags: &'static [&'static str],
-    /// Positions of the first and the last key, and the step between keys; all 0 without keys. The
-    /// last is -1 if all remaining arguments are keys.
-    pub keys: (i32, i32, i32),
+    pub keys: KeyPositions,
     /// The keys that these positions do not describe.
     pub movable_keys: MovableKeys,
-    /// Redis's ACL categories.
-    pub categories: &'static [&'static str],
-    /// The group in Redis's documentation.
-    pub group: &'static str,
-    /// The version of Redis that introduced it.
-    pub since: &'static str,
-    /// The time complexity.
-    pub complexity: &'static str,
-    /// A short description.
-    pub summary: &'static str,
+    pub docs: Docs,
     pub planner: Planner,
     pub in_transactions: InTransactions,
     pub in_scripts: InScripts,
@@ -68,15 +94,26 @@ pub struct Command {
     works_while_loading: bool,
 }
 
-/// Plans a command: checks its arguments, and finds out what has to be done.
+/// What `COMMAND DOCS` reports.
+#[derive(Clone, Copy)]
+pub struct Docs {
+    /// The group in Redis's documentation.
+    pub group: &'static str,
+    /// The version of Redis that introduced the command.
+    pub since: &'static str,
+    pub complexity: &'static str,
+    pub summary: &'static str,
+}
+
+/// The handler of a command, by where it runs and what it needs.
 #[derive(Clone, Copy)]
 pub enum Planner {
-    /// From the arguments alone. `FLOTILLA.ONCE` can wrap such a command.
+    /// Plans the command from its arguments alone. Scripts may use it, and `FLOTILLA.ONCE` can wrap it.
     Data(fn(Scope<'_>, &Arguments) -> Result<Plan, CommandError>),
-    /// Also from the state of the connection and of the server, which it may change.
+    /// Plans it with the state of the connection and of the server, which it may change. Refused in scripts by default.
     Stateful(fn(&mut Request<'_>) -> Result<Plan, CommandError>),
-    /// It is sent to the leader of its keys, which executes this.
-    Leader(fn(&mut Run<'_>) -> Done),
+    /// The command is sent as a [call](crate::call), and the shard's leader runs this function. Scripts may use it.
+    Call(fn(&mut Run<'_>) -> Done),
 }
 
 /// What happens to a command after `MULTI`.
@@ -102,83 +139,36 @@ pub enum InScripts {
     Own(fn(Scope<'_>, &Arguments) -> Result<ScriptNeed, CommandError>),
 }
 
-/// A command that needs only its arguments. Scripts may use it too.
-pub const fn data(
-    name: &'static str,
-    arity: i32,
-    flags: &'static [&'static str],
-    keys: (i32, i32, i32),
-    categories: &'static [&'static str],
-    plan: fn(Scope<'_>, &Arguments) -> Result<Plan, CommandError>,
-) -> Command {
-    let in_scripts = InScripts::Planned;
-    let planner = Planner::Data(plan);
-    Command { planner, in_scripts, ..stateful(name, arity, flags, keys, categories, no_plan) }
-}
-
-/// A command that the leader of its keys executes. Scripts may use it too.
-pub const fn at_leader(
-    name: &'static str,
-    arity: i32,
-    flags: &'static [&'static str],
-    keys: (i32, i32, i32),
-    categories: &'static [&'static str],
-    execute: fn(&mut Run<'_>) -> Done,
-) -> Command {
-    let (planner, in_scripts) = (Planner::Leader(execute), InScripts::Planned);
-    Command {
-        planner,
-        in_scripts,
-        is_on_data: true,
-        ..stateful(name, arity, flags, keys, categories, no_plan)
-    }
-}
-
-fn no_plan(request: &mut Request<'_>) -> Result<Plan, CommandError> {
-    unreachable!("{} has another planner", request.command.name)
-}
-
-/// A command that depends on the connection or the server.
-pub const fn stateful(
-    name: &'static str,
-    arity: i32,
-    flags: &'static [&'static str],
-    keys: (i32, i32, i32),
-    categories: &'static [&'static str],
-    plan: fn(&mut Request<'_>) -> Result<Plan, CommandError>,
-) -> Command {
-    Command {
-        id: CommandId(u16::MAX),
-        name,
-        arity,
-        flags,
-        keys,
-        movable_keys: MovableKeys::None,
-        categories,
-        group: "",
-        since: "",
-        complexity: "",
-        summary: "",
-        planner: Planner::Stateful(plan),
-        in_transactions: InTransactions::Queued,
-        in_scripts: InScripts::Refused,
-        check_subcommand: None,
-        is_limited_by_rows: |_| false,
-        is_on_data: false,
-        works_while_loading: false,
-    }
-}
-
 impl Command {
-    /// Adds what `COMMAND DOCS` tells.
-    pub const fn documented(
-        self,
-        group: &'static str,
-        since: &'static str,
-        complexity: &'static str,
-        summary: &'static str,
+    /// A row without modifiers. Use [`commands!`].
+    pub const fn new(
+        name: &'static str,
+        arity: i32,
+        flags: &'static [&'static str],
+        keys: KeyPositions,
+        planner: Planner,
+        docs: Docs,
     ) -> Command {
-        Command { group, since, complexity, summary, ..self }
+        assert!(keys.first < arity.abs(), "every request must have its first key");
+        Command {
+            id: CommandId(u16::MAX),
+            name,
+            arity,
+            flags,
+            keys,
+            movable_keys: MovableKeys::None,
+            docs,
+            planner,
+            in_transactions: InTransactions::Queued,
+            in_scripts: match planner {
+                Planner::Data(_) | Planner::Call(_) => InScripts::Planned,
+                Planner::Stateful(_) => InScripts::Refused,
+            },
+            check_subcommand: None,
+            is_limited_by_rows: |_| false,
+            is_on_data: matches!(planner, Planner::Call(_)),
+            works_while_loading: false,
+        }
     }
 
     /// It has keys whose positions depend on its other arguments.
@@ -247,15 +237,23 @@ impl Command {
         self.flags.contains(&flag)
     }
 
+    /// Its ACL categories, in Redis's order and without the `@`.
+    pub fn categories(&self) -> impl Iterator<Item = &'static str> {
+        NAMES.get(NAMES.of(self.name, None)).categories()
+    }
+
     /// True if it may read or write keys.
     pub fn is_on_data(&self) -> bool {
-        self.is_on_data || self.keys.0 != 0 || self.has_flag("readonly") || self.has_flag("write")
+        self.is_on_data
+            || self.keys.first != 0
+            || self.has_flag("readonly")
+            || self.has_flag("write")
     }
 
     /// True if it works while the node is not ready.
     pub fn works_while_loading(&self) -> bool {
         // Messages come from the other nodes, to which there may be no connection yet.
-        self.works_while_loading || (self.has_flag("loading") && self.group != "pubsub")
+        self.works_while_loading || (self.has_flag("loading") && self.docs.group != "pubsub")
     }
 
     /// True if it has an effect that read-only scripts must not have.
@@ -276,14 +274,14 @@ impl Command {
 
     /// True if the leader of its keys executes it, or its script.
     pub fn is_call(&self) -> bool {
-        matches!(self.planner, Planner::Leader(_)) || self.runs_script()
+        matches!(self.planner, Planner::Call(_)) || self.runs_script()
     }
 
     /// True if it may create a collection. Bitmaps and HyperLogLogs are strings.
     pub fn may_create_collection(&self) -> bool {
-        matches!(self.planner, Planner::Leader(_))
+        matches!(self.planner, Planner::Call(_))
             && self.has_flag("denyoom")
-            && !self.categories.iter().any(|it| ["@bitmap", "@hyperloglog"].contains(it))
+            && !self.categories().any(|it| matches!(it, "bitmap" | "hyperloglog"))
     }
 
     /// See [`Command::limited_by_rows`].
@@ -299,7 +297,6 @@ impl Command {
 
 /// A request of a connection that is being planned.
 pub struct Request<'a> {
-    pub commands: &'static CommandTable,
     pub command: &'static Command,
     pub arguments: &'a Arguments,
     pub server: &'a ServerState,
@@ -324,7 +321,7 @@ impl Request<'_> {
         match self.command.planner {
             Planner::Data(plan) => plan(self.scope(), self.arguments),
             Planner::Stateful(plan) => plan(self),
-            Planner::Leader(_) => call::plan(
+            Planner::Call(_) => call::plan(
                 (self.scope(), self.connection.protocol),
                 self.command.shape(),
                 self.arguments,
@@ -361,134 +358,4 @@ impl Request<'_> {
         self.replies().ok();
         Ok(Plan::Replied)
     }
-}
-
-/// All commands.
-pub struct CommandTable {
-    /// In the order of their names.
-    commands: &'static [Command],
-    /// All packed names, in ascending order.
-    names: &'static [(u128, CommandId)],
-}
-
-impl CommandTable {
-    /// The table of `commands`, which are [`sorted`], with their [`packed_names`].
-    pub const fn new(
-        commands: &'static [Command],
-        names: &'static [(u128, CommandId)],
-    ) -> CommandTable {
-        CommandTable { commands, names }
-    }
-
-    /// The command called `name`, in upper or lower case.
-    pub fn find(&self, name: &[u8]) -> Option<&'static Command> {
-        let Some(packed) = pack(name) else { return self.find_long(name) };
-        let index = self.names.binary_search_by_key(&packed, |(name, _)| *name).ok()?;
-        Some(&self.commands[usize::from(self.names[index].1.0)])
-    }
-
-    #[cold]
-    fn find_long(&self, name: &[u8]) -> Option<&'static Command> {
-        self.commands.iter().find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
-    }
-
-    /// The command with this id.
-    pub fn get(&self, id: CommandId) -> Option<&'static Command> {
-        self.commands.get(usize::from(id.0))
-    }
-
-    /// All commands, in the order of their names, which is that of their ids.
-    pub fn all(&self) -> &'static [Command] {
-        self.commands
-    }
-}
-
-/// Stands for names that cannot be packed. No name is packed to it, since it ends in a zero byte.
-const TOO_LONG: u128 = 1 << 8;
-
-/// Packs up to sixteen bytes into an integer, with letters in lower case.
-const fn pack(name: &[u8]) -> Option<u128> {
-    if name.len() > 16 {
-        return None;
-    }
-    let mut packed = 0;
-    let mut index = 0;
-    while index < name.len() {
-        if name[index] == 0 {
-            return None;
-        }
-        packed = packed << 8 | name[index].to_ascii_lowercase() as u128;
-        index += 1;
-    }
-    Some(packed)
-}
-
-/// The number of commands in `families`.
-pub const fn count(families: &[&[Command]]) -> usize {
-    let (mut count, mut family) = (0, 0);
-    while family < families.len() {
-        count += families[family].len();
-        family += 1;
-    }
-    count
-}
-
-/// The commands of all families in the order of their names, with their ids.
-pub const fn sorted<const COUNT: usize>(families: &[&[Command]]) -> [Command; COUNT] {
-    let mut all = [families[0][0]; COUNT];
-    let (mut count, mut family) = (0, 0);
-    while family < families.len() {
-        let mut index = 0;
-        while index < families[family].len() {
-            let command = families[family][index];
-            let mut place = count;
-            while place > 0 && is_before(command.name, all[place - 1].name) {
-                all[place] = all[place - 1];
-                place -= 1;
-            }
-            all[place] = command;
-            (count, index) = (count + 1, index + 1);
-        }
-        family += 1;
-    }
-    while count > 0 {
-        count -= 1;
-        all[count].id = CommandId(count as u16);
-    }
-    all
-}
-
-const fn is_before(name: &str, other: &str) -> bool {
-    let (name, other) = (name.as_bytes(), other.as_bytes());
-    let mut index = 0;
-    while index < name.len() && index < other.len() {
-        if name[index] != other[index] {
-            return name[index] < other[index];
-        }
-        index += 1;
-    }
-    assert!(name.len() != other.len(), "two commands have the same name");
-    name.len() < other.len()
-}
-
-/// The packed names of `commands` in ascending order.
-pub const fn packed_names<const COUNT: usize>(
-    commands: &[Command; COUNT],
-) -> [(u128, CommandId); COUNT] {
-    let mut names = [(0, CommandId(0)); COUNT];
-    let mut count = 0;
-    while count < COUNT {
-        let packed = match pack(commands[count].name.as_bytes()) {
-            Some(packed) => packed,
-            None => TOO_LONG,
-        };
-        let mut place = count;
-        while place > 0 && names[place - 1].0 > packed {
-            names[place] = names[place - 1];
-            place -= 1;
-        }
-        names[place] = (packed, commands[count].id);
-        count += 1;
-    }
-    names
 }

@@ -3,7 +3,8 @@
 //! Other requests of the connection need not wait for such a script, unless they use its keys. Most locks and rate
 //! limiters write `KEYS[1]` and the like in each command, and are recognized. For all others the answer is no.
 
-use super::COMMANDS;
+use super::table;
+use crate::acl::KeyPositions;
 
 /// Names by which a script can reach commands or keys in other ways.
 const WAYS_AROUND: [&str; 5] = ["_G", "load", "loadstring", "server", "setfenv"];
@@ -50,7 +51,7 @@ fn take_use(rest: &mut &str) -> Option<()> {
     }
     take(rest, "(")?;
     let quote = if take(rest, "'").is_some() { "'" } else { take(rest, "\"").map(|()| "\"")? };
-    let command = COMMANDS.find(take_word(rest).as_bytes())?;
+    let command = table::find(take_word(rest).as_bytes())?;
     rest.strip_prefix(quote).map(|after| *rest = after)?;
     // Other databases have other keys, and messages keep their order among all requests.
     if matches!(command.name, "move" | "publish" | "select") {
@@ -59,7 +60,7 @@ fn take_use(rest: &mut &str) -> Option<()> {
     if !command.is_on_data() {
         return Some(());
     }
-    let (first, last, step) = command.keys;
+    let KeyPositions { first, last, step } = command.keys;
     if first != 1 || step != 1 {
         return None;
     }

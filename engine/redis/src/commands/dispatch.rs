@@ -1,8 +1,8 @@
 //! The Redis commands of a script, executed on the rows of a trial.
 
-use super::COMMANDS;
 use super::command::{Command, InScripts, Planner};
 use super::plan::{KeysForm, ScriptNeed, Steps, Viewer};
+use super::table;
 use crate::acl::{Denied, Touched};
 use crate::call::{Abort, Access, Done, Effects, Notifier, Run, Stop};
 use crate::codec::{Arguments, Protocol, Replies};
@@ -132,7 +132,7 @@ impl<'a> Commands<'a> {
         let need = match (command.in_scripts, command.planner) {
             (InScripts::Own(plan), _) => plan(scope, arguments)?,
             (InScripts::Planned, Planner::Data(plan)) => ScriptNeed::Plan(plan(scope, arguments)?),
-            (in_scripts, Planner::Leader(execute))
+            (in_scripts, Planner::Call(execute))
                 if matches!(in_scripts, InScripts::Planned) || !self.is_in_script =>
             {
                 let (access, effects) = (&Access::new(self.trial, self.until), &mut self.effects);
@@ -292,7 +292,7 @@ fn find(
         CommandError::fixed("ERR Unknown Redis command called from script");
     const ARITY: CommandError =
         CommandError::fixed("ERR Wrong number of args calling Redis command from script");
-    let command = COMMANDS.find(arguments.get(0)).ok_or(UNKNOWN)?;
+    let command = table::find(arguments.get(0)).ok_or(UNKNOWN)?;
     if !command.accepts(arguments.len()) {
         return Err(ARITY);
     }

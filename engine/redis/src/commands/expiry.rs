@@ -1,7 +1,7 @@
 //! When keys expire: `EXPIRE`, `TTL` and their variants, `PERSIST`.
 
 use super::arguments::{key, read};
-use super::command::{CHANGE, Command, ONE_KEY, ONE_READ, ONE_WRITE, READ, data};
+use super::command::{Command, ONE_KEY, ONE_READ, ONE_WRITE, commands};
 use super::plan::Plan;
 use super::reply::{ReplyWriter, WriteResult, outcome};
 use super::times::{
@@ -17,36 +17,28 @@ use flotilla_shard::{Entry, ExpireCondition, Expiry, Write, WriteOutcome};
 const MILLISECOND: u64 = 1;
 const SECOND: u64 = 1000;
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    data("expire", -3, CHANGE, ONE_KEY, &["@keyspace", "@write", "@fast"],
-        |scope, arguments| expire(scope, arguments, IN_SECONDS, "expire"))
-        .documented("generic", "1.0.0", ONE_WRITE, "Lets a key expire in some seconds."),
-    data("expireat", -3, CHANGE, ONE_KEY, &["@keyspace", "@write", "@fast"],
-        |scope, arguments| expire(scope, arguments, AT_SECOND, "expireat"))
-        .documented("generic", "1.2.0", ONE_WRITE, "Lets a key expire at a time in seconds."),
-    data("expiretime", 2, READ, ONE_KEY, &["@keyspace", "@read", "@fast"],
-        |scope, arguments| read(scope, arguments, ReplyWriter::Row(expires_at::<SECOND>)))
-        .documented("generic", "7.0.0", ONE_READ, "Tells at which second a key expires."),
-    data("persist", 2, CHANGE, ONE_KEY, &["@keyspace", "@write", "@fast"], persist)
-        .documented("generic", "2.2.0", ONE_WRITE, "Lets a key stay."),
-    data("pexpire", -3, CHANGE, ONE_KEY, &["@keyspace", "@write", "@fast"],
-        |scope, arguments| expire(scope, arguments, IN_MILLISECONDS, "pexpire"))
-        .documented("generic", "2.6.0", ONE_WRITE, "Lets a key expire in some milliseconds."),
-    data("pexpireat", -3, CHANGE, ONE_KEY, &["@keyspace", "@write", "@fast"],
-        |scope, arguments| expire(scope, arguments, AT_MILLISECOND, "pexpireat"))
-        .documented("generic", "2.6.0", ONE_WRITE, "Lets a key expire at a time in milliseconds."),
-    data("pexpiretime", 2, READ, ONE_KEY, &["@keyspace", "@read", "@fast"],
-        |scope, arguments| read(scope, arguments, ReplyWriter::Row(expires_at::<MILLISECOND>)))
-        .documented("generic", "7.0.0", ONE_READ, "Tells at which millisecond a key expires."),
-    data("pttl", 2, READ, ONE_KEY, &["@keyspace", "@read", "@fast"],
-        |scope, arguments| read(scope, arguments, ReplyWriter::Row(time_left::<MILLISECOND>)))
-        .documented("generic", "2.6.0", ONE_READ, "Tells in how many milliseconds a key expires."),
-    data("ttl", 2, READ, ONE_KEY, &["@keyspace", "@read", "@fast"],
-        |scope, arguments| read(scope, arguments, ReplyWriter::Row(time_left::<SECOND>)))
-        .documented("generic", "1.0.0", ONE_READ, "Tells in how many seconds a key expires."),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "generic" {
+        "expire"      -3 [write fast]    ONE_KEY Data(|scope, arguments| expire(scope, arguments, IN_SECONDS, "expire"))
+            "1.0.0" ONE_WRITE "Lets a key expire in some seconds.";
+        "expireat"    -3 [write fast]    ONE_KEY Data(|scope, arguments| expire(scope, arguments, AT_SECOND, "expireat"))
+            "1.2.0" ONE_WRITE "Lets a key expire at a time in seconds.";
+        "expiretime"   2 [readonly fast] ONE_KEY Data(|scope, arguments| read(scope, arguments, ReplyWriter::Row(expires_at::<SECOND>)))
+            "7.0.0" ONE_READ "Tells at which second a key expires.";
+        "persist"      2 [write fast]    ONE_KEY Data(persist) "2.2.0" ONE_WRITE "Lets a key stay.";
+        "pexpire"     -3 [write fast]    ONE_KEY Data(|scope, arguments| expire(scope, arguments, IN_MILLISECONDS, "pexpire"))
+            "2.6.0" ONE_WRITE "Lets a key expire in some milliseconds.";
+        "pexpireat"   -3 [write fast]    ONE_KEY Data(|scope, arguments| expire(scope, arguments, AT_MILLISECOND, "pexpireat"))
+            "2.6.0" ONE_WRITE "Lets a key expire at a time in milliseconds.";
+        "pexpiretime"  2 [readonly fast] ONE_KEY Data(|scope, arguments| read(scope, arguments, ReplyWriter::Row(expires_at::<MILLISECOND>)))
+            "7.0.0" ONE_READ "Tells at which millisecond a key expires.";
+        "pttl"         2 [readonly fast] ONE_KEY Data(|scope, arguments| read(scope, arguments, ReplyWriter::Row(time_left::<MILLISECOND>)))
+            "2.6.0" ONE_READ "Tells in how many milliseconds a key expires.";
+        "ttl"          2 [readonly fast] ONE_KEY Data(|scope, arguments| read(scope, arguments, ReplyWriter::Row(time_left::<SECOND>)))
+            "1.0.0" ONE_READ "Tells in how many seconds a key expires.";
+    }
+};
 
 /// `EXPIRE` and its variants; `command` is the name in lower case.
 fn expire(

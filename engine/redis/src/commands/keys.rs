@@ -1,9 +1,7 @@
 //! Commands on keys that the client names, whatever their values are.
 
 use super::arguments::{key, keys_from, read};
-use super::command::{
-    ALL_KEYS, CHANGE, Command, ONE_KEY, ONE_READ, ONE_WRITE, READ, STORE, TWO_KEYS, data,
-};
+use super::command::{ALL_KEYS, Command, ONE_KEY, ONE_READ, ONE_WRITE, TWO_KEYS, commands};
 use super::plan::{Compound, Plan};
 use super::reply::{ReplyWriter, WriteResult, number, outcome};
 use crate::codec::{Arguments, Replies};
@@ -16,34 +14,21 @@ use flotilla_shard::{CommandFailure, Entry, Operation, Write, WriteOutcome};
 const SAME_KEY: CommandError =
     CommandError::fixed("ERR source and destination objects are the same");
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    data("copy", -3, STORE, TWO_KEYS, &["@keyspace", "@write", "@slow"], copy)
-        .documented("generic", "6.2.0", ONE_WRITE, "Copies a value to another key.")
-        .limited_by_rows(|server| !server.info.has_whole_steps()),
-    data("del", -2, &["write"], ALL_KEYS, &["@keyspace", "@write", "@slow"], delete)
-        .documented("generic", "1.0.0", "O(N) with N keys", "Removes keys and counts those that existed."),
-    data("exists", -2, READ, ALL_KEYS, &["@keyspace", "@read", "@fast"], exists)
-        .documented("generic", "1.0.0", "O(N) with N keys", "Counts which of the keys exist."),
-    data("move", 3, CHANGE, ONE_KEY, &["@keyspace", "@write", "@fast"], move_to)
-        .documented("generic", "1.0.0", ONE_WRITE,
-            "Gives a key to another database."),
-    data("rename", 3, &["write"], TWO_KEYS, &["@keyspace", "@write", "@slow"],
-        |scope, arguments| rename(scope, arguments, false))
-        .documented("generic", "1.0.0", ONE_WRITE, "Gives a value another key."),
-    data("renamenx", 3, CHANGE, TWO_KEYS, &["@keyspace", "@write", "@fast"],
-        |scope, arguments| rename(scope, arguments, true))
-        .documented("generic", "1.0.0", ONE_WRITE,
-            "Gives a value another key if that is free."),
-    data("touch", -2, READ, ALL_KEYS, &["@keyspace", "@read", "@fast"], exists)
-        .documented("generic", "3.2.1", "O(N) with N keys", "Counts which of the keys exist."),
-    data("type", 2, READ, ONE_KEY, &["@keyspace", "@read", "@fast"],
-        |scope, arguments| read(scope, arguments, ReplyWriter::Row(write_type)))
-        .documented("generic", "1.0.0", ONE_READ, "Tells the type of a value."),
-    data("unlink", -2, &["write", "fast"], ALL_KEYS, &["@keyspace", "@write", "@fast"], delete)
-        .documented("generic", "4.0.0", "O(N) with N keys", "Removes keys and counts those that existed."),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "generic" {
+        "copy"     -3 [write denyoom] TWO_KEYS Data(copy).limited_by_rows(|server| !server.info.has_whole_steps()) "6.2.0" ONE_WRITE "Copies a value to another key.";
+        "del"      -2 [write]         ALL_KEYS Data(delete)  "1.0.0" "O(N) with N keys" "Removes keys and counts those that existed.";
+        "exists"   -2 [readonly fast] ALL_KEYS Data(exists)  "1.0.0" "O(N) with N keys" "Counts which of the keys exist.";
+        "move"      3 [write fast]    ONE_KEY  Data(move_to) "1.0.0" ONE_WRITE "Gives a key to another database.";
+        "rename"    3 [write]         TWO_KEYS Data(|scope, arguments| rename(scope, arguments, false)) "1.0.0" ONE_WRITE "Gives a value another key.";
+        "renamenx"  3 [write fast]    TWO_KEYS Data(|scope, arguments| rename(scope, arguments, true)) "1.0.0" ONE_WRITE "Gives a value another key if that is free.";
+        "touch"    -2 [readonly fast] ALL_KEYS Data(exists)  "3.2.1" "O(N) with N keys" "Counts which of the keys exist.";
+        "type"      2 [readonly fast] ONE_KEY  Data(|scope, arguments| read(scope, arguments, ReplyWriter::Row(write_type)))
+            "1.0.0" ONE_READ "Tells the type of a value.";
+        "unlink"   -2 [write fast]    ALL_KEYS Data(delete)  "4.0.0" "O(N) with N keys" "Removes keys and counts those that existed.";
+    }
+};
 
 fn delete(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {
     let keys = keys_from(scope, arguments, 1)?;

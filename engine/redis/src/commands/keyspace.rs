@@ -2,7 +2,7 @@
 
 use super::answer::CompoundAnswer;
 use super::arguments::integer;
-use super::command::{Command, NO_KEYS, READ, data, stateful};
+use super::command::{Command, NO_KEYS, commands};
 use super::filtered_scan::{Visible, limited, narrowed, read_visible};
 use super::partial::{lacking, silent_shard};
 use super::plan::{Compound, KeysForm, Plan, Scan, ScriptNeed, Viewer};
@@ -46,40 +46,28 @@ const RANDOM_TRIES: u32 = 16;
 /// Maximum number of refinements of `RANDOMKEY`, each by one more byte of the keys.
 const RANDOM_DEPTH: u32 = 64;
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    data("dbsize", 1, READ, NO_KEYS, &["@keyspace", "@read", "@fast"],
-        |scope, _| Ok(Plan::Compound(Compound::Count(scope.database.keys(), scope.viewer.cloned()))))
-        .documented("server", "1.0.0", "O(N) with N keys: they are counted", "Counts the keys.")
-        .of_all_shards()
-        .in_scripts(|_, _| keys_in_script(None, KeysForm::Count)),
-    data("flushall", -1, &["write"], NO_KEYS, &["@keyspace", "@write", "@slow", "@dangerous"],
-        |_, arguments| flush(Parts::all(), arguments))
-        .documented("server", "1.0.0", "O(N) with N shards", "Removes all keys of all databases.")
-        .of_all_shards().not_in_scripts(),
-    data("flushdb", -1, &["write"], NO_KEYS, &["@keyspace", "@write", "@slow", "@dangerous"],
-        |scope, arguments| flush(scope.database.keys(), arguments))
-        .documented("server", "1.0.0", "O(N) with N shards", "Removes all keys of the database.")
-        .of_all_shards().not_in_scripts(),
-    data("keys", 2, &["readonly"], NO_KEYS, &["@keyspace", "@read", "@slow", "@dangerous"], keys)
-        .documented("generic", "1.0.0", "O(N) with N keys", "Lists all keys that match a pattern.")
-        .of_all_shards()
-        .in_scripts(|_, arguments| keys_in_script(Some(Glob::new(arguments.get(1))), KeysForm::List)),
-    data("randomkey", 1, &["readonly"], NO_KEYS, &["@keyspace", "@read", "@slow"],
-        |scope, _| Ok(Plan::Compound(Compound::RandomKey(scope.database, scope.viewer.cloned()))))
-        .documented("generic", "1.0.0", "O(1): a few reads of groups", "Returns some key.")
-        .of_all_shards()
-        .in_scripts(|_, _| keys_in_script(None, KeysForm::Random)),
-    stateful("scan", -2, &["readonly"], NO_KEYS, &["@keyspace", "@read", "@slow"],
-        |request| Ok(Plan::Compound(Compound::Scan(scan(request.scope(), request.arguments)?))))
-        .documented("generic", "2.8.0", "O(COUNT) for each call", "Lists keys, some at a time.")
-        .of_all_shards()
-        .in_scripts(|scope, arguments| {
-            let Scan { pattern, kind, .. } = scan(scope, arguments)?;
-            Ok(ScriptNeed::Keys { pattern, kind, form: KeysForm::Scanned })
-        }),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "server" {
+        "dbsize"    1 [readonly fast] NO_KEYS Data(|scope, _| Ok(Plan::Compound(Compound::Count(scope.database.keys(), scope.viewer.cloned()))))
+            .of_all_shards().in_scripts(|_, _| keys_in_script(None, KeysForm::Count))
+            "1.0.0" "O(N) with N keys: they are counted" "Counts the keys.";
+        "flushall" -1 [write]         NO_KEYS Data(|_, arguments| flush(Parts::all(), arguments)).of_all_shards().not_in_scripts()
+            "1.0.0" "O(N) with N shards" "Removes all keys of all databases.";
+        "flushdb"  -1 [write]         NO_KEYS Data(|scope, arguments| flush(scope.database.keys(), arguments)).of_all_shards().not_in_scripts()
+            "1.0.0" "O(N) with N shards" "Removes all keys of the database.";
+    }
+    "generic" {
+        "keys"       2 [readonly] NO_KEYS Data(keys).of_all_shards().in_scripts(|_, arguments| keys_in_script(Some(Glob::new(arguments.get(1))), KeysForm::List))
+            "1.0.0" "O(N) with N keys" "Lists all keys that match a pattern.";
+        "randomkey"  1 [readonly] NO_KEYS Data(|scope, _| Ok(Plan::Compound(Compound::RandomKey(scope.database, scope.viewer.cloned()))))
+            .of_all_shards().in_scripts(|_, _| keys_in_script(None, KeysForm::Random))
+            "1.0.0" "O(1): a few reads of groups" "Returns some key.";
+        "scan"      -2 [readonly] NO_KEYS Stateful(|request| Ok(Plan::Compound(Compound::Scan(scan(request.scope(), request.arguments)?))))
+            .of_all_shards().in_scripts(scan_in_script)
+            "2.8.0" "O(COUNT) for each call" "Lists keys, some at a time.";
+    }
+};
 
 fn flush(parts: Parts, arguments: &Arguments) -> Result<Plan, CommandError> {
     let known = match arguments.len() {
@@ -147,6 +135,11 @@ fn keys(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {
     let pattern = Glob::new(arguments.get(1));
     let (database, viewer) = (scope.database, scope.viewer.cloned());
     Ok(Plan::Compound(Compound::Keys { database, pattern, viewer }))
+}
+
+fn scan_in_script(scope: Scope<'_>, arguments: &Arguments) -> Result<ScriptNeed, CommandError> {
+    let Scan { pattern, kind, .. } = scan(scope, arguments)?;
+    Ok(ScriptNeed::Keys { pattern, kind, form: KeysForm::Scanned })
 }
 
 fn keys_in_script(pattern: Option<Glob>, form: KeysForm) -> Result<ScriptNeed, CommandError> {

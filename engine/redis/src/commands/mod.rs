@@ -43,7 +43,6 @@ pub mod declared_keys;
 pub mod dispatch;
 mod expiry;
 mod filtered_scan;
-pub mod id;
 mod keys;
 mod keyspace;
 mod lcs;
@@ -62,6 +61,7 @@ pub mod run;
 mod scripts;
 mod steps;
 mod strings;
+pub mod table;
 mod times;
 mod transaction;
 
@@ -70,51 +70,11 @@ use crate::codec::Arguments;
 use crate::context::ServerState;
 use crate::error::CommandError;
 use bytes::BytesMut;
-use command::{Command, CommandTable, Request, count, packed_names, sorted};
-use id::CommandId;
-use management::{acl, client, command_info, config, info, login, slowlog, unsupported};
+use command::{Command, Request};
+use management::login;
 use plan::Plan;
 
 pub use management::notifications::serve as serve_notifications;
-
-/// The commands of all families.
-const FAMILIES: &[&[Command]] = &[
-    unsupported::COMMANDS,
-    slowlog::COMMANDS,
-    acl::COMMANDS,
-    client::COMMANDS,
-    cluster::COMMANDS,
-    collections::bits::COMMANDS,
-    collections::geo::COMMANDS,
-    collections::hashes::COMMANDS,
-    collections::hyperloglog::COMMANDS,
-    collections::lists::COMMANDS,
-    collections::sets::COMMANDS,
-    collections::sort::COMMANDS,
-    collections::sorted_sets::COMMANDS,
-    collections::streams::COMMANDS,
-    config::COMMANDS,
-    expiry::COMMANDS,
-    info::COMMANDS,
-    keys::COMMANDS,
-    keyspace::COMMANDS,
-    command_info::COMMANDS,
-    login::COMMANDS,
-    object::COMMANDS,
-    once::COMMANDS,
-    pubsub::COMMANDS,
-    range::COMMANDS,
-    scripts::COMMANDS,
-    management::connection::COMMANDS,
-    strings::COMMANDS,
-    transaction::COMMANDS,
-];
-
-static SORTED: [Command; count(FAMILIES)] = sorted(FAMILIES);
-static NAMES: [(u128, CommandId); SORTED.len()] = packed_names(&SORTED);
-
-/// All commands.
-pub static COMMANDS: CommandTable = CommandTable::new(&SORTED, &NAMES);
 
 /// Checks the arguments of `command`; replies that need no data are written to `out`.
 ///
@@ -135,7 +95,7 @@ pub fn plan(
         connection.note_refused();
         return Err(error);
     }
-    let mut request = Request { commands: &COMMANDS, command, arguments, server, connection, out };
+    let mut request = Request { command, arguments, server, connection, out };
     if transaction::queue(&mut request)? {
         return Ok(Plan::Replied);
     }
@@ -160,7 +120,7 @@ fn check(
     if !command.accepts(arguments.len()) {
         return Err(CommandError::arity(command.name));
     }
-    login::check(&COMMANDS, server, connection, command, arguments)?;
+    login::check(server, connection, command, arguments)?;
     if connection.transaction.is_some()
         && let Some(check) = command.check_subcommand
     {
@@ -172,50 +132,4 @@ fn check(
         return Err(CommandError::loading(reason));
     }
     pubsub::check(connection, command)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::acl::{CATEGORIES, NAMES};
-
-    #[test]
-    fn every_command_is_found_in_any_case() {
-        for (place, command) in COMMANDS.all().iter().enumerate() {
-            assert_eq!(usize::from(command.id.0), place);
-            for name in [command.name.to_owned(), command.name.to_uppercase()] {
-                assert_eq!(COMMANDS.find(name.as_bytes()).map(|it| it.id), Some(command.id));
-            }
-        }
-        assert_eq!(COMMANDS.find(b"gEt").map(|it| it.name), Some("get"));
-        assert!(COMMANDS.all().is_sorted_by_key(|command| command.name));
-    }
-
-    #[test]
-    fn rules_know_the_categories_that_command_info_shows() {
-        for command in COMMANDS.all() {
-            let name = NAMES.get(NAMES.of(command.name, None));
-            let known = (0..CATEGORIES.len()).filter(|at| name.is_in(*at));
-            let known: Vec<String> = known.map(|at| format!("@{}", CATEGORIES[at])).collect();
-            let mut shown = command.categories.to_vec();
-            shown.sort_by_key(|shown| CATEGORIES.iter().position(|it| *it == &shown[1..]));
-            assert_eq!(known, shown, "{}", command.name);
-            let has_keys = command.keys.0 != 0 || command.has_flag("movablekeys");
-            assert_eq!(has_keys, !name.keys.is_empty(), "{}", command.name);
-        }
-    }
-
-    #[test]
-    fn nothing_else_is_found() {
-        for name in [b"".as_slice(), b"ge", b"gett", b"g\0t", b"\0get", b"flushallx", b"GET\0"] {
-            assert!(COMMANDS.find(name).is_none(), "{}", name.escape_ascii());
-        }
-    }
-
-    #[test]
-    fn arity() {
-        let accepts = |name: &[u8], count| COMMANDS.find(name).unwrap().accepts(count);
-        assert!(accepts(b"get", 2) && !accepts(b"get", 1) && !accepts(b"get", 3));
-        assert!(!accepts(b"del", 1) && accepts(b"del", 2) && accepts(b"del", 100));
-    }
 }

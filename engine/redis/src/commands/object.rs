@@ -1,7 +1,7 @@
 //! `OBJECT`: Redis's internal representation of a value.
 
 use super::arguments::{Subcommand, check_subcommand, help, key, subcommand};
-use super::command::{Command, NO_KEYS, ONE_READ, Request, stateful};
+use super::command::{Command, NO_KEYS, ONE_READ, Request, commands};
 use super::plan::{Plan, ScriptNeed};
 use super::reply::ReplyWriter;
 use crate::codec::{Arguments, Replies, parse_integer};
@@ -9,14 +9,13 @@ use crate::database::Scope;
 use crate::error::CommandError;
 use flotilla_shard::{Entry, Kind, Operation};
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("object", -2, &[], NO_KEYS, &["@slow"], object)
-        .documented("generic", "2.2.3", ONE_READ, "Tells how Redis would keep a value.")
-        .on_data().with_subcommands(|arguments| check_subcommand("object", &SUBCOMMANDS, arguments))
-        .in_scripts(object_in_script),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "generic" {
+        "object" -2 [] NO_KEYS Stateful(object).on_data().with_subcommands(|arguments| check_subcommand("object", &SUBCOMMANDS, arguments)).in_scripts(object_in_script)
+            "2.2.3" ONE_READ "Tells how Redis would keep a value.";
+    }
+};
 
 /// The longest string that Redis stores together with its header.
 const EMBEDDED_BYTES_MAX: usize = 44;

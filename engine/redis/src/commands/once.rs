@@ -5,22 +5,22 @@
 //! and number. The user `default` keeps its numbers, which are those of earlier releases and of embedding programs.
 
 use super::arguments::integer;
-use super::command::{Command, NO_KEYS, ONE_WRITE, Planner, Request, stateful};
+use super::command::{Command, NO_KEYS, ONE_WRITE, Planner, Request, commands};
 use super::plan::{Compound, Plan};
 use super::reply::{self, ReplyWriter};
+use super::table;
 use crate::acl::DEFAULT;
 use crate::error::{CommandError, ErrorKind};
 use crate::info::UserScoping;
 use flotilla_router::access::hash;
 use flotilla_shard::{CommandFailure, Operation, Origin, Write};
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("flotilla.once", -6, &["write"], NO_KEYS, &["@write", "@slow"], once)
-        .documented("generic", "7.0.0", ONE_WRITE, "Executes a write at most once, however often it is sent.")
-        .of_all_shards(),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "generic" {
+        "flotilla.once" -6 [write] NO_KEYS Stateful(once).of_all_shards() "7.0.0" ONE_WRITE "Executes a write at most once, however often it is sent.";
+    }
+};
 
 /// Index of the wrapped command's name.
 pub const COMMAND_INDEX: usize = 5;
@@ -78,7 +78,7 @@ fn once(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     }
     let name = arguments.get(COMMAND_INDEX);
     let wrapped = arguments.tail(COMMAND_INDEX);
-    let Some(command) = request.commands.find(name) else {
+    let Some(command) = table::find(name) else {
         return Err(CommandError::unknown_command(name, wrapped.iter_from(1)));
     };
     if !command.accepts(wrapped.len()) {
@@ -86,7 +86,7 @@ fn once(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     }
     let planned = match command.planner {
         Planner::Data(plan) => Some(plan(request.scope(), &wrapped)?),
-        Planner::Stateful(_) | Planner::Leader(_) => None,
+        Planner::Stateful(_) | Planner::Call(_) => None,
     };
     let origin = scoped(request, origin)?;
     match planned {
@@ -97,12 +97,10 @@ fn once(request: &mut Request<'_>) -> Result<Plan, CommandError> {
             let operation = Operation::Write(Write::Delete { keys });
             Ok(Plan::Once { origin, operation, reply: ReplyWriter::Write(reply::number) })
         }
-        None if matches!(command.planner, Planner::Leader(_)) => {
-            Err(CommandError::request(format!(
-                "ERR {} cannot be done once: guard it with a key of your own, in a script",
-                command.name
-            )))
-        }
+        None if matches!(command.planner, Planner::Call(_)) => Err(CommandError::request(format!(
+            "ERR {} cannot be done once: guard it with a key of your own, in a script",
+            command.name
+        ))),
         _ => Err(CommandError::request(format!(
             "ERR {} is not one write and cannot be done once",
             command.name

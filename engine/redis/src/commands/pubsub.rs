@@ -4,7 +4,7 @@
 
 use super::answer::CompoundAnswer;
 use super::arguments::{Subcommand, check_subcommand, help, subcommand, value};
-use super::command::{Command, NO_KEYS, Request, stateful};
+use super::command::{Command, NO_KEYS, Request, commands};
 use super::plan::{Compound, Plan, ScriptNeed, Subscription, Viewer};
 use crate::acl::User;
 use crate::backend::Backend;
@@ -22,8 +22,6 @@ use bytes::{Bytes, BytesMut};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
-
-const SUBSCRIPTION: &[&str] = &["pubsub", "noscript", "loading", "stale"];
 
 /// The most channels and patterns of one client.
 const INTERESTS_MAX: usize = 100_000;
@@ -56,36 +54,25 @@ const HELP: [&str; 6] = [
     "    Return how many clients listen to each channel by its name.",
 ];
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("psubscribe", -2, SUBSCRIPTION, NO_KEYS, &["@pubsub", "@slow"], 
-        |request| subscription(request, true, true))
-        .documented("pubsub", "2.0.0", "O(N) with N patterns", "Listens to the channels that match patterns.")
-        .not_in_transactions(),
-    stateful("publish", 3, &["pubsub", "loading", "stale", "fast"], NO_KEYS, &["@pubsub", "@fast"],
-        |request| Ok(Plan::Compound(Compound::Publish(message(request.scope(), request.arguments)?))))
-        .documented("pubsub", "2.0.0", "O(N) with N subscribers and patterns, and one round to all nodes",
-            "Sends a message to all who listen to a channel.")
-        .in_scripts(|scope, arguments| Ok(ScriptNeed::Publish(message(scope, arguments)?))),
-    stateful("pubsub", -2, &[], NO_KEYS, &["@slow"], pubsub)
-        .documented("pubsub", "2.8.0", "O(N) with N channels or patterns, and one round to all nodes",
-            "Tells who listens to what.")
-        .of_all_shards()
-        .with_subcommands(|arguments| check_subcommand("pubsub", &SUBCOMMANDS, arguments)),
-    stateful("punsubscribe", -1, SUBSCRIPTION, NO_KEYS, &["@pubsub", "@slow"], 
-        |request| subscription(request, false, true))
-        .documented("pubsub", "2.0.0", "O(N) with N patterns", "Stops listening to patterns.")
-        .not_in_transactions(),
-    stateful("subscribe", -2, SUBSCRIPTION, NO_KEYS, &["@pubsub", "@slow"], 
-        |request| subscription(request, true, false))
-        .documented("pubsub", "2.0.0", "O(N) with N channels", "Listens to channels.")
-        .not_in_transactions(),
-    stateful("unsubscribe", -1, SUBSCRIPTION, NO_KEYS, &["@pubsub", "@slow"], 
-        |request| subscription(request, false, false))
-        .documented("pubsub", "2.0.0", "O(N) with N channels", "Stops listening to channels.")
-        .not_in_transactions(),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "pubsub" {
+        "psubscribe"   -2 [pubsub noscript loading stale] NO_KEYS Stateful(|request| subscription(request, true, true)).not_in_transactions()
+            "2.0.0" "O(N) with N patterns" "Listens to the channels that match patterns.";
+        "publish"       3 [pubsub loading stale fast]     NO_KEYS Stateful(|request| Ok(Plan::Compound(Compound::Publish(message(request.scope(), request.arguments)?))))
+            .in_scripts(|scope, arguments| Ok(ScriptNeed::Publish(message(scope, arguments)?)))
+            "2.0.0" "O(N) with N subscribers and patterns, and one round to all nodes" "Sends a message to all who listen to a channel.";
+        "pubsub"       -2 []                              NO_KEYS Stateful(pubsub)
+            .of_all_shards().with_subcommands(|arguments| check_subcommand("pubsub", &SUBCOMMANDS, arguments))
+            "2.8.0" "O(N) with N channels or patterns, and one round to all nodes" "Tells who listens to what.";
+        "punsubscribe" -1 [pubsub noscript loading stale] NO_KEYS Stateful(|request| subscription(request, false, true)).not_in_transactions()
+            "2.0.0" "O(N) with N patterns" "Stops listening to patterns.";
+        "subscribe"    -2 [pubsub noscript loading stale] NO_KEYS Stateful(|request| subscription(request, true, false)).not_in_transactions()
+            "2.0.0" "O(N) with N channels" "Listens to channels.";
+        "unsubscribe"  -1 [pubsub noscript loading stale] NO_KEYS Stateful(|request| subscription(request, false, false)).not_in_transactions()
+            "2.0.0" "O(N) with N channels" "Stops listening to channels.";
+    }
+};
 
 /// Refuses commands that a subscribed client of protocol 2 could not tell from messages.
 pub fn check(connection: &ConnectionState, command: &Command) -> Result<(), CommandError> {

@@ -13,7 +13,7 @@
 
 use super::answer::CompoundAnswer;
 use super::arguments::integer;
-use super::command::{Command, NO_KEYS, data};
+use super::command::{Command, NO_KEYS, commands};
 use super::filtered_scan::{Unread, Visible, limited, narrowed, read_visible};
 use super::partial::silent_shard;
 use super::plan::{Compound, Plan, RangeRead};
@@ -41,13 +41,12 @@ const BYTES_MAX: usize = 1 << 20;
 /// Maximum number of pages for one reply, so that it ends soon even over many empty shards.
 const PAGES_MAX: u32 = 64;
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    data("flotilla.range", -3, &["readonly"], NO_KEYS, &["@keyspace", "@read", "@slow"], range)
-        .documented("generic", "7.0.0", "O(N) with N rows read", "Reads rows in the order of their keys.")
-        .of_all_shards().not_in_scripts(),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "generic" {
+        "flotilla.range" -3 [readonly] NO_KEYS Data(range).of_all_shards().not_in_scripts() "7.0.0" "O(N) with N rows read" "Reads rows in the order of their keys.";
+    }
+};
 
 /// `FLOTILLA.RANGE start end [LIMIT rows | COUNT] [PARTIAL]`
 fn range(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {

@@ -9,9 +9,9 @@
 
 use super::answer::CompoundAnswer;
 use super::arguments::{Subcommand, check_flush, check_subcommand, help, integer, subcommand};
-use super::command::{Command, NO_KEYS, Request, stateful};
+use super::command::{Command, NO_KEYS, Request, commands};
 use super::plan::{Atomic, AtomicWork, Compound, KnownScriptsRequest, Plan, Scripts, Steps};
-use crate::acl::{MovableKeys, User};
+use crate::acl::User;
 use crate::backend::Backend;
 use crate::call::{Script, ScriptPart, ScriptRequest};
 use crate::codec::{Arguments, Protocol, Replies};
@@ -30,8 +30,6 @@ const NO_SCRIPT: CommandError =
     CommandError::fixed("NOSCRIPT No matching script. Please use EVAL.");
 
 const SCRIPT: &[&str] = &["noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
-const READ_SCRIPT: &[&str] =
-    &["readonly", "noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
 
 const A_SCRIPT: &str = "That of the script, and one round of the keys' group";
 
@@ -73,29 +71,26 @@ const HELP: [&str; 8] = [
     "    Make a script known to all nodes, and return its SHA1.",
 ];
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("eval", -3, SCRIPT, NO_KEYS, &["@slow", "@scripting"],
-        |request| eval(request, Source::Given, false))
-        .documented("scripting", "2.6.0", A_SCRIPT, "Runs a Lua script.")
-        .with_keys(MovableKeys::Counted(2)).on_data(),
-    stateful("eval_ro", -3, READ_SCRIPT, NO_KEYS, &["@slow", "@scripting"],
-        |request| eval(request, Source::Given, true))
-        .documented("scripting", "7.0.0", A_SCRIPT, "Runs a Lua script that only reads.")
-        .with_keys(MovableKeys::Counted(2)).on_data(),
-    stateful("evalsha", -3, SCRIPT, NO_KEYS, &["@slow", "@scripting"],
-        |request| eval(request, Source::Digest, false))
-        .documented("scripting", "2.6.0", A_SCRIPT, "Runs a Lua script that is known by its SHA1.")
-        .with_keys(MovableKeys::Counted(2)).on_data(),
-    stateful("evalsha_ro", -3, READ_SCRIPT, NO_KEYS, &["@slow", "@scripting"],
-        |request| eval(request, Source::Digest, true))
-        .documented("scripting", "7.0.0", A_SCRIPT, "Runs a known Lua script that only reads.")
-        .with_keys(MovableKeys::Counted(2)).on_data(),
-    stateful("script", -2, &[], NO_KEYS, &["@slow"], script)
-        .documented("scripting", "2.6.0", "O(1)", "Loads, finds, forgets and ends Lua scripts.")
-        .with_subcommands(|arguments| check_subcommand("script", &SUBCOMMANDS, arguments)),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "scripting" {
+        "eval"       -3 [noscript stale skip_monitor no_mandatory_keys movablekeys]          NO_KEYS+Counted(2) Stateful(|request| eval(request, Source::Given, false))
+            .on_data()
+            "2.6.0" A_SCRIPT "Runs a Lua script.";
+        "eval_ro"    -3 [readonly noscript stale skip_monitor no_mandatory_keys movablekeys] NO_KEYS+Counted(2) Stateful(|request| eval(request, Source::Given, true))
+            .on_data()
+            "7.0.0" A_SCRIPT "Runs a Lua script that only reads.";
+        "evalsha"    -3 [noscript stale skip_monitor no_mandatory_keys movablekeys]          NO_KEYS+Counted(2) Stateful(|request| eval(request, Source::Digest, false))
+            .on_data()
+            "2.6.0" A_SCRIPT "Runs a Lua script that is known by its SHA1.";
+        "evalsha_ro" -3 [readonly noscript stale skip_monitor no_mandatory_keys movablekeys] NO_KEYS+Counted(2) Stateful(|request| eval(request, Source::Digest, true))
+            .on_data()
+            "7.0.0" A_SCRIPT "Runs a known Lua script that only reads.";
+        "script"     -2 []                                                                   NO_KEYS            Stateful(script)
+            .with_subcommands(|arguments| check_subcommand("script", &SUBCOMMANDS, arguments))
+            "2.6.0" "O(1)" "Loads, finds, forgets and ends Lua scripts.";
+    }
+};
 
 /// `EVAL`, `EVALSHA`, and their read-only forms.
 fn eval(request: &Request<'_>, source: Source, are_read_only: bool) -> Result<Plan, CommandError> {

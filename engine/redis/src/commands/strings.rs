@@ -2,8 +2,7 @@
 
 use super::arguments::{integer, key, keys_from, read, value};
 use super::command::{
-    ALL_KEYS, CHANGE, Command, EVERY_OTHER, ONE_KEY, ONE_READ, ONE_WRITE, READ, STORE, TWO_KEYS,
-    UPDATE, data,
+    ALL_KEYS, Command, EVERY_OTHER, ONE_KEY, ONE_READ, ONE_WRITE, TWO_KEYS, commands,
 };
 use super::lcs::LcsOptions;
 use super::plan::{Compound, Plan};
@@ -17,67 +16,44 @@ use flotilla_shard::{
     BatchChange, Condition, ExpireCondition, Expiry, Operation, Write, WriteOutcome,
 };
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    data("append", 3, UPDATE, ONE_KEY, &["@write", "@string", "@fast"], append)
-        .documented("string", "2.0.0", ONE_WRITE, "Appends to a value, which begins empty.")
-        .limited_by_rows(|server| !server.info.has_whole_steps()),
-    data("decr", 2, UPDATE, ONE_KEY, &["@write", "@string", "@fast"],
-        |scope, arguments| add(scope, arguments, -1))
-        .documented("string", "1.0.0", ONE_WRITE, "Subtracts one from an integer, which begins at 0."),
-    data("decrby", 3, UPDATE, ONE_KEY, &["@write", "@string", "@fast"], subtract_by)
-        .documented("string", "1.0.0", ONE_WRITE, "Subtracts from an integer, which begins at 0."),
-    data("get", 2, READ, ONE_KEY, &["@read", "@string", "@fast"],
-        |scope, arguments| read(scope, arguments, ReplyWriter::Value))
-        .documented("string", "1.0.0", ONE_READ, "Reads a value."),
-    data("getdel", 2, CHANGE, ONE_KEY, &["@write", "@string", "@fast"], getdel)
-        .documented("string", "6.2.0", ONE_WRITE, "Returns a value and removes its key."),
-    data("getex", -2, CHANGE, ONE_KEY, &["@write", "@string", "@fast"], getex)
-        .documented("string", "6.2.0", ONE_WRITE, "Returns a value and changes when its key expires."),
-    data("getrange", 4, &["readonly"], ONE_KEY, &["@read", "@string", "@slow"], get_range)
-        .documented("string", "2.4.0", ONE_READ, "Reads a part of a value."),
-    data("getset", 3, UPDATE, ONE_KEY, &["@write", "@string", "@fast"], getset)
-        .documented("string", "1.0.0", ONE_WRITE, "Stores a value and returns the one before."),
-    data("incr", 2, UPDATE, ONE_KEY, &["@write", "@string", "@fast"],
-        |scope, arguments| add(scope, arguments, 1))
-        .documented("string", "1.0.0", ONE_WRITE, "Adds one to an integer, which begins at 0."),
-    data("incrby", 3, UPDATE, ONE_KEY, &["@write", "@string", "@fast"], add_by)
-        .documented("string", "1.0.0", ONE_WRITE, "Adds to an integer, which begins at 0."),
-    data("incrbyfloat", 3, UPDATE, ONE_KEY, &["@write", "@string", "@fast"], add_float)
-        .documented("string", "2.6.0", ONE_WRITE, "Adds to a number with a fraction, which begins at 0.")
-        .limited_by_rows(|server| server.options.value_bytes_max < NUMBER_BYTES_MAX && !server.info.has_whole_steps()),
-    data("lcs", -3, &["readonly"], TWO_KEYS, &["@read", "@string", "@slow"], longest_subsequence)
-        .documented("string", "7.0.0", "O(N*M) with values of N and M bytes",
-            "Finds the longest common subsequence of two values.")
-        .limited_by_rows(|_| true),
-    data("mget", -2, READ, ALL_KEYS, &["@read", "@string", "@fast"], mget)
-        .documented("string", "1.0.0", "O(N) with N keys", "Reads several values."),
-    data("mset", -3, STORE, EVERY_OTHER, &["@write", "@string", "@slow"],
-        |scope, arguments| mset(scope, arguments, false))
-        .documented("string", "1.0.1", "O(N) with N keys", "Stores several values at once."),
-    data("msetnx", -3, STORE, EVERY_OTHER, &["@write", "@string", "@slow"],
-        |scope, arguments| mset(scope, arguments, true))
-        .documented("string", "1.0.1", "O(N) with N keys",
-            "Stores several values at once if none of the keys exists."),
-    data("psetex", 4, STORE, ONE_KEY, &["@write", "@string", "@slow"],
-        |scope, arguments| set_expiring(scope, arguments, IN_MILLISECONDS, "psetex"))
-        .documented("string", "2.6.0", ONE_WRITE, "Stores a value that expires in some milliseconds."),
-    data("set", -3, &["write", "denyoom"], ONE_KEY, &["@write", "@string", "@slow"], set)
-        .documented("string", "1.0.0", ONE_WRITE, "Stores a value."),
-    data("setex", 4, STORE, ONE_KEY, &["@write", "@string", "@slow"],
-        |scope, arguments| set_expiring(scope, arguments, IN_SECONDS, "setex"))
-        .documented("string", "2.0.0", ONE_WRITE, "Stores a value that expires in some seconds."),
-    data("setnx", 3, UPDATE, ONE_KEY, &["@write", "@string", "@fast"], setnx)
-        .documented("string", "1.0.0", ONE_WRITE, "Stores a value if the key holds none."),
-    data("setrange", 4, STORE, ONE_KEY, &["@write", "@string", "@slow"], set_range)
-        .documented("string", "2.2.0", ONE_WRITE, "Overwrites a part of a value."),
-    data("strlen", 2, READ, ONE_KEY, &["@read", "@string", "@fast"],
-        |scope, arguments| read(scope, arguments, LENGTH))
-        .documented("string", "2.2.0", ONE_READ, "Tells the length of a value in bytes."),
-    data("substr", 4, &["readonly"], ONE_KEY, &["@read", "@string", "@slow"], get_range)
-        .documented("string", "1.0.0", ONE_READ, "Reads a part of a value."),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "string" {
+        "append"       3 [write denyoom fast] ONE_KEY     Data(append).limited_by_rows(|server| !server.info.has_whole_steps())
+            "2.0.0" ONE_WRITE "Appends to a value, which begins empty.";
+        "decr"         2 [write denyoom fast] ONE_KEY     Data(|scope, arguments| add(scope, arguments, -1))
+            "1.0.0" ONE_WRITE "Subtracts one from an integer, which begins at 0.";
+        "decrby"       3 [write denyoom fast] ONE_KEY     Data(subtract_by)         "1.0.0" ONE_WRITE "Subtracts from an integer, which begins at 0.";
+        "get"          2 [readonly fast]      ONE_KEY     Data(|scope, arguments| read(scope, arguments, ReplyWriter::Value)) "1.0.0" ONE_READ "Reads a value.";
+        "getdel"       2 [write fast]         ONE_KEY     Data(getdel)              "6.2.0" ONE_WRITE "Returns a value and removes its key.";
+        "getex"       -2 [write fast]         ONE_KEY     Data(getex)               "6.2.0" ONE_WRITE "Returns a value and changes when its key expires.";
+        "getrange"     4 [readonly]           ONE_KEY     Data(get_range)           "2.4.0" ONE_READ "Reads a part of a value.";
+        "getset"       3 [write denyoom fast] ONE_KEY     Data(getset)              "1.0.0" ONE_WRITE "Stores a value and returns the one before.";
+        "incr"         2 [write denyoom fast] ONE_KEY     Data(|scope, arguments| add(scope, arguments, 1))
+            "1.0.0" ONE_WRITE "Adds one to an integer, which begins at 0.";
+        "incrby"       3 [write denyoom fast] ONE_KEY     Data(add_by)              "1.0.0" ONE_WRITE "Adds to an integer, which begins at 0.";
+        "incrbyfloat"  3 [write denyoom fast] ONE_KEY     Data(add_float)
+            .limited_by_rows(|server| server.options.value_bytes_max < NUMBER_BYTES_MAX && !server.info.has_whole_steps())
+            "2.6.0" ONE_WRITE "Adds to a number with a fraction, which begins at 0.";
+        "lcs"         -3 [readonly]           TWO_KEYS    Data(longest_subsequence).limited_by_rows(|_| true)
+            "7.0.0" "O(N*M) with values of N and M bytes" "Finds the longest common subsequence of two values.";
+        "mget"        -2 [readonly fast]      ALL_KEYS    Data(mget)                "1.0.0" "O(N) with N keys" "Reads several values.";
+        "mset"        -3 [write denyoom]      EVERY_OTHER Data(|scope, arguments| mset(scope, arguments, false))
+            "1.0.1" "O(N) with N keys" "Stores several values at once.";
+        "msetnx"      -3 [write denyoom]      EVERY_OTHER Data(|scope, arguments| mset(scope, arguments, true))
+            "1.0.1" "O(N) with N keys" "Stores several values at once if none of the keys exists.";
+        "psetex"       4 [write denyoom]      ONE_KEY     Data(|scope, arguments| set_expiring(scope, arguments, IN_MILLISECONDS, "psetex"))
+            "2.6.0" ONE_WRITE "Stores a value that expires in some milliseconds.";
+        "set"         -3 [write denyoom]      ONE_KEY     Data(set)                 "1.0.0" ONE_WRITE "Stores a value.";
+        "setex"        4 [write denyoom]      ONE_KEY     Data(|scope, arguments| set_expiring(scope, arguments, IN_SECONDS, "setex"))
+            "2.0.0" ONE_WRITE "Stores a value that expires in some seconds.";
+        "setnx"        3 [write denyoom fast] ONE_KEY     Data(setnx)               "1.0.0" ONE_WRITE "Stores a value if the key holds none.";
+        "setrange"     4 [write denyoom]      ONE_KEY     Data(set_range)           "2.2.0" ONE_WRITE "Overwrites a part of a value.";
+        "strlen"       2 [readonly fast]      ONE_KEY     Data(|scope, arguments| read(scope, arguments, LENGTH))
+            "2.2.0" ONE_READ "Tells the length of a value in bytes.";
+        "substr"       4 [readonly]           ONE_KEY     Data(get_range)           "1.0.0" ONE_READ "Reads a part of a value.";
+    }
+};
 
 /// Longer strings are not numbers.
 const NUMBER_BYTES_MAX: usize = 5 * 1024;

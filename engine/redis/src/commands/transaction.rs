@@ -17,11 +17,12 @@
 //! What is absent: the execution (`atomic`).
 
 use super::arguments::keys_from;
-use super::command::{ALL_KEYS, Command, InTransactions, NO_KEYS, Planner, Request, stateful};
+use super::command::{ALL_KEYS, Command, InTransactions, NO_KEYS, Planner, Request, commands};
 use super::management::login::check_queued;
 use super::notifying::may_cause_events;
 use super::plan::{Atomic, AtomicWork, Compound, Plan, StepReply, Steps};
 use super::scripts::{add_to_scripts, no_scripts, reply_here};
+use super::table;
 use crate::clients::state::ConnectionState;
 use crate::clients::transaction::{Transaction, WatchedKeys};
 use crate::codec::Arguments;
@@ -34,29 +35,18 @@ use flotilla_shard::{FORMAT_20, FORMAT_WITH_COLLECTIONS, Guard};
 /// Maximum number of watched keys per connection.
 const WATCHED_KEYS_MAX: usize = 16 * 1024;
 
-const TRANSACTION: &[&str] = &["noscript", "loading", "stale", "fast", "allow_busy"];
-
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("discard", 1, TRANSACTION, NO_KEYS, &["@fast", "@transaction"], discard)
-        .documented("transactions", "2.0.0", "O(1)", "Drops a transaction.")
-        .at_once(),
-    stateful("exec", 1, &["noscript", "loading", "stale", "skip_slowlog"], NO_KEYS, &["@slow", "@transaction"],
-        exec)
-        .documented("transactions", "1.2.0", "O(N) with N commands: one round in one shard, two in several",
-            "Executes a transaction.")
-        .at_once(),
-    stateful("multi", 1, TRANSACTION, NO_KEYS, &["@fast", "@transaction"], multi)
-        .documented("transactions", "1.2.0", "O(1)", "Begins a transaction.")
-        .at_once(),
-    stateful("unwatch", 1, TRANSACTION, NO_KEYS, &["@fast", "@transaction"], unwatch)
-        .documented("transactions", "2.2.0", "O(1)", "Forgets the watched keys."),
-    stateful("watch", -2, TRANSACTION, ALL_KEYS, &["@fast", "@transaction"], watch)
-        .documented("transactions", "2.2.0", "O(N) with N keys: one read",
-            "Lets the next transaction fail if one of the keys changes.")
-        .at_once(),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "transactions" {
+        "discard"  1 [noscript loading stale fast allow_busy] NO_KEYS  Stateful(discard).at_once() "2.0.0" "O(1)" "Drops a transaction.";
+        "exec"     1 [noscript loading stale skip_slowlog]    NO_KEYS  Stateful(exec).at_once()
+            "1.2.0" "O(N) with N commands: one round in one shard, two in several" "Executes a transaction.";
+        "multi"    1 [noscript loading stale fast allow_busy] NO_KEYS  Stateful(multi).at_once() "1.2.0" "O(1)" "Begins a transaction.";
+        "unwatch"  1 [noscript loading stale fast allow_busy] NO_KEYS  Stateful(unwatch) "2.2.0" "O(1)" "Forgets the watched keys.";
+        "watch"   -2 [noscript loading stale fast allow_busy] ALL_KEYS Stateful(watch).at_once()
+            "2.2.0" "O(N) with N keys: one read" "Lets the next transaction fail if one of the keys changes.";
+    }
+};
 
 /// Queues the command if a transaction is open; false if it must be executed now.
 ///
@@ -148,7 +138,7 @@ fn exec(request: &mut Request<'_>) -> Result<Plan, CommandError> {
             "EXECABORT Transaction discarded because a WATCH before it failed.",
         ));
     };
-    let command_of = |id| request.commands.get(id).expect("only commands of the table are queued");
+    let command_of = |id| table::get(id).expect("only commands of the table are queued");
     let queued: Vec<(&'static Command, Arguments)> =
         queued.into_iter().map(|(id, arguments)| (command_of(id), arguments)).collect();
     if queued.iter().any(|(command, _)| command.name == "select") {
@@ -169,7 +159,7 @@ fn needs_call(server: &ServerState, queued: &[(&Command, Arguments)]) -> Result<
     let has = |is_such: &dyn Fn(&Command) -> bool| queued.iter().any(|(it, _)| is_such(it));
     let info = &server.info;
     // Until the shard has collections, the first release that knows them refuses only the command that creates one.
-    if has(&|it| matches!(it.planner, Planner::Leader(_)))
+    if has(&|it| matches!(it.planner, Planner::Call(_)))
         && !info.leaders_read(FORMAT_20)
         && (!info.leaders_read(FORMAT_WITH_COLLECTIONS)
             || has(&|it| it.may_create_collection()) && !info.has_notifications())
@@ -212,9 +202,8 @@ fn plan_transaction(
         let connection = &mut *request.connection;
         let mut part =
             Request { command, arguments: &arguments, connection, out: &mut out, ..*request };
-        let planned =
-            check_queued(part.commands, part.server, part.connection, command, part.arguments)
-                .and_then(|()| plan_queued(&mut part));
+        let planned = check_queued(part.server, part.connection, command, part.arguments)
+            .and_then(|()| plan_queued(&mut part));
         let planned = match planned {
             Err(error) if !error.fails_alone() => return Err(error),
             planned => planned,

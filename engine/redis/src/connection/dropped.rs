@@ -3,7 +3,7 @@
 //! What is absent: when to drop them (`shedding`).
 
 use crate::codec::{Arguments, Decoded, Decoder, DecoderLimits, is_http};
-use crate::commands::COMMANDS;
+use crate::commands::table;
 use crate::error::CommandError;
 use crate::options::RespOptions;
 use bytes::BytesMut;
@@ -134,7 +134,7 @@ impl DroppedRequests {
 
 /// The effect that the command `name` with the first argument `first` would have had.
 fn effect(name: &[u8], first: Option<&[u8]>) -> Effect {
-    match COMMANDS.find(name).map(|command| command.name) {
+    match table::find(name).map(|command| command.name) {
         Some("exec" | "discard") => Effect::EndsTransaction,
         Some("hello" | "multi" | "quit" | "reset" | "select" | "watch") => Effect::ChangesLaterOnes,
         Some("client") if first.is_some_and(|it| it.eq_ignore_ascii_case(b"reply")) => {

@@ -10,7 +10,7 @@ use crate::clients::state::ReplyMode;
 use crate::codec::{Arguments, Decoded, ProtocolError, Replies, is_http};
 use crate::commands::command::Command;
 use crate::commands::plan::Plan;
-use crate::commands::{self, COMMANDS};
+use crate::commands::{self, table};
 use crate::error::CommandError;
 use std::time::Instant;
 
@@ -96,7 +96,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         if self.refuses() {
             return self.refuse_unplanned(CommandError::STOPPING);
         }
-        let Some(command) = COMMANDS.find(self.arguments.get(0)) else {
+        let Some(command) = table::find(self.arguments.get(0)) else {
             return self.refuse_unknown();
         };
         if self.state.subscriber.is_some() && matches!(command.name, "quit" | "reset") {
@@ -198,6 +198,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
 /// What is kept of a request in case that it is slow.
 fn asked(command: &Command, arguments: &Arguments) -> Asked {
-    let first = usize::try_from(command.keys.0).ok().filter(|at| (1..arguments.len()).contains(at));
+    let first =
+        usize::try_from(command.keys.first).ok().filter(|at| (1..arguments.len()).contains(at));
     Asked::new(command.id, first.map(|at| arguments.get(at)), arguments.len() - 1)
 }

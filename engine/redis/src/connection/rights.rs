@@ -15,9 +15,9 @@ use crate::acl::{Touched, User};
 use crate::backend::Backend;
 use crate::clients::blocked::Interrupt;
 use crate::codec::Arguments;
-use crate::commands::COMMANDS;
 use crate::commands::blocking::may_block;
 use crate::commands::plan::{Compound, Plan};
+use crate::commands::table;
 use crate::error::CommandError;
 use bytes::Bytes;
 
@@ -64,7 +64,7 @@ fn may_start(user: Option<&User>, plan: &Plan) -> bool {
 }
 
 fn permits(user: &User, request: &[Bytes]) -> bool {
-    let command = request.first().and_then(|name| COMMANDS.find(name));
+    let command = request.first().and_then(|name| table::find(name));
     let arguments = Arguments::of(request);
     command.is_some_and(|it| user.check(&Touched::new(it.shape(), 0, &arguments)).is_ok())
 }

@@ -2,7 +2,7 @@
 
 use super::loading::LoadingServer;
 use super::{Handover, RespServer, Wiring};
-use crate::commands::COMMANDS;
+use crate::commands::table;
 use crate::info::ServerInfo;
 use crate::metrics::RespMetrics;
 use crate::node_questions::ClusterMode;
@@ -139,7 +139,7 @@ impl RespMetrics {
     ///
     /// If `registry` already has counters of these names.
     pub fn register(registry: &Registry) -> Result<RespMetrics, prometheus::Error> {
-        let names = COMMANDS.all().iter().map(|command| command.name);
+        let names = table::all().iter().map(|command| command.name);
         RespMetrics::register_for(registry, names)
     }
 }

@@ -8,7 +8,7 @@ use super::random::{WithValues, random_elements};
 use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
 use crate::call::{Collection, Done, Run, Stop};
 use crate::codec::{Replies, parse_integer};
-use crate::commands::command::{CHANGE, Command, ONE_KEY, READ, UPDATE, at_leader};
+use crate::commands::command::{Command, ONE_KEY, commands};
 use crate::error::CommandError;
 use bytes::Bytes;
 use flotilla_shard::CommandFailure;
@@ -20,89 +20,27 @@ const COMPACT_FIELDS_MAX: u64 = 512;
 /// Redis's default of `hash-max-listpack-value`.
 const COMPACT_BYTES_MAX: usize = 64;
 
-pub const COMMANDS: &[Command] =
-    &[
-        at_leader("hdel", -3, CHANGE, ONE_KEY, &["@write", "@hash", "@fast"], hdel).documented(
-            "hash",
-            "2.0.0",
-            "O(log N) for each field",
-            "Removes fields from a hash.",
-        ),
-        at_leader("hexists", 3, READ, ONE_KEY, &["@read", "@hash", "@fast"], hexists).documented(
-            "hash",
-            "2.0.0",
-            "O(log N)",
-            "Returns whether a hash has a field.",
-        ),
-        at_leader("hget", 3, READ, ONE_KEY, &["@read", "@hash", "@fast"], hget).documented(
-            "hash",
-            "2.0.0",
-            "O(log N)",
-            "Returns the value of a field.",
-        ),
-        at_leader("hgetall", 2, &["readonly"], ONE_KEY, &["@read", "@hash", "@slow"], hgetall)
-            .documented("hash", "2.0.0", "O(N)", "Returns all fields of a hash with their values."),
-        at_leader("hincrby", 4, UPDATE, ONE_KEY, &["@write", "@hash", "@fast"], hincrby)
-            .documented("hash", "2.0.0", "O(log N)", "Adds an integer to the value of a field."),
-        at_leader("hincrbyfloat", 4, UPDATE, ONE_KEY, &["@write", "@hash", "@fast"], hincrbyfloat)
-            .documented("hash", "2.6.0", "O(log N)", "Adds a number to the value of a field."),
-        at_leader("hkeys", 2, &["readonly"], ONE_KEY, &["@read", "@hash", "@slow"], hkeys)
-            .documented("hash", "2.0.0", "O(N)", "Returns all fields of a hash."),
-        at_leader("hlen", 2, READ, ONE_KEY, &["@read", "@hash", "@fast"], hlen).documented(
-            "hash",
-            "2.0.0",
-            "O(1)",
-            "Returns the number of fields of a hash.",
-        ),
-        at_leader("hmget", -3, READ, ONE_KEY, &["@read", "@hash", "@fast"], hmget).documented(
-            "hash",
-            "2.0.0",
-            "O(log N) for each field",
-            "Returns the values of fields.",
-        ),
-        at_leader("hmset", -4, UPDATE, ONE_KEY, &["@write", "@hash", "@fast"], hmset).documented(
-            "hash",
-            "2.0.0",
-            "O(log N) for each field",
-            "Sets fields of a hash.",
-        ),
-        at_leader(
-            "hrandfield",
-            -2,
-            &["readonly"],
-            ONE_KEY,
-            &["@read", "@hash", "@slow"],
-            hrandfield,
-        )
-        .documented(
-            "hash",
-            "6.2.0",
-            "O(log N) for each field",
-            "Returns random fields of a hash.",
-        ),
-        at_leader("hscan", -3, &["readonly"], ONE_KEY, &["@read", "@hash", "@slow"], hscan)
-            .documented("hash", "2.8.0", "O(log N + COUNT)", "Iterates over the fields of a hash."),
-        at_leader("hset", -4, UPDATE, ONE_KEY, &["@write", "@hash", "@fast"], hset).documented(
-            "hash",
-            "2.0.0",
-            "O(log N) for each field",
-            "Sets fields of a hash.",
-        ),
-        at_leader("hsetnx", 4, UPDATE, ONE_KEY, &["@write", "@hash", "@fast"], hsetnx).documented(
-            "hash",
-            "2.0.0",
-            "O(log N)",
-            "Sets a field unless it exists.",
-        ),
-        at_leader("hstrlen", 3, READ, ONE_KEY, &["@read", "@hash", "@fast"], hstrlen).documented(
-            "hash",
-            "3.2.0",
-            "O(log N)",
-            "Returns the length of the value of a field.",
-        ),
-        at_leader("hvals", 2, &["readonly"], ONE_KEY, &["@read", "@hash", "@slow"], hvals)
-            .documented("hash", "2.0.0", "O(N)", "Returns all values of a hash."),
-    ];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "hash" {
+        "hdel"         -3 [write fast]         ONE_KEY Call(hdel)         "2.0.0" "O(log N) for each field" "Removes fields from a hash.";
+        "hexists"       3 [readonly fast]      ONE_KEY Call(hexists)      "2.0.0" "O(log N)" "Returns whether a hash has a field.";
+        "hget"          3 [readonly fast]      ONE_KEY Call(hget)         "2.0.0" "O(log N)" "Returns the value of a field.";
+        "hgetall"       2 [readonly]           ONE_KEY Call(hgetall)      "2.0.0" "O(N)" "Returns all fields of a hash with their values.";
+        "hincrby"       4 [write denyoom fast] ONE_KEY Call(hincrby)      "2.0.0" "O(log N)" "Adds an integer to the value of a field.";
+        "hincrbyfloat"  4 [write denyoom fast] ONE_KEY Call(hincrbyfloat) "2.6.0" "O(log N)" "Adds a number to the value of a field.";
+        "hkeys"         2 [readonly]           ONE_KEY Call(hkeys)        "2.0.0" "O(N)" "Returns all fields of a hash.";
+        "hlen"          2 [readonly fast]      ONE_KEY Call(hlen)         "2.0.0" "O(1)" "Returns the number of fields of a hash.";
+        "hmget"        -3 [readonly fast]      ONE_KEY Call(hmget)        "2.0.0" "O(log N) for each field" "Returns the values of fields.";
+        "hmset"        -4 [write denyoom fast] ONE_KEY Call(hmset)        "2.0.0" "O(log N) for each field" "Sets fields of a hash.";
+        "hrandfield"   -2 [readonly]           ONE_KEY Call(hrandfield)   "6.2.0" "O(log N) for each field" "Returns random fields of a hash.";
+        "hscan"        -3 [readonly]           ONE_KEY Call(hscan)        "2.8.0" "O(log N + COUNT)" "Iterates over the fields of a hash.";
+        "hset"         -4 [write denyoom fast] ONE_KEY Call(hset)         "2.0.0" "O(log N) for each field" "Sets fields of a hash.";
+        "hsetnx"        4 [write denyoom fast] ONE_KEY Call(hsetnx)       "2.0.0" "O(log N)" "Sets a field unless it exists.";
+        "hstrlen"       3 [readonly fast]      ONE_KEY Call(hstrlen)      "3.2.0" "O(log N)" "Returns the length of the value of a field.";
+        "hvals"         2 [readonly]           ONE_KEY Call(hvals)        "2.0.0" "O(N)" "Returns all values of a hash.";
+    }
+};
 
 /// The number of a stored value, and the client's value.
 fn split(stored: &[u8]) -> (&[u8], &[u8]) {

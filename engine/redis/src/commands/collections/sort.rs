@@ -9,9 +9,9 @@ use super::hashes;
 use super::lists::ELEMENTS;
 use super::scan::{in_order, name_of};
 use super::sets::ascending;
-use crate::acl::{MovableKeys, Touched};
+use crate::acl::Touched;
 use crate::call::{Collection, Done, Found, Run, Stop};
-use crate::commands::command::{Command, ONE_KEY, at_leader};
+use crate::commands::command::{Command, ONE_KEY, commands};
 use crate::commands::numbers::parse_double;
 use crate::error::CommandError;
 use crate::limit::Limit;
@@ -24,27 +24,13 @@ use std::ops::Range;
 const BY_SCORE: Tree = Tree(1);
 const SCORE_BYTES: usize = 8;
 
-pub const COMMANDS: &[Command] = &[
-    at_leader(
-        "sort",
-        -2,
-        &["write", "denyoom", "movablekeys"],
-        ONE_KEY,
-        &["@write", "@set", "@sortedset", "@list", "@slow", "@dangerous"],
-        sort,
-    )
-    .with_keys(MovableKeys::Stored)
-    .documented("generic", "1.0.0", "O(N log N)", "Sorts a list, set or sorted set."),
-    at_leader(
-        "sort_ro",
-        -2,
-        &["readonly", "movablekeys"],
-        ONE_KEY,
-        &["@read", "@set", "@sortedset", "@list", "@slow", "@dangerous"],
-        sort_ro,
-    )
-    .documented("generic", "7.0.0", "O(N log N)", "As SORT, without STORE."),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "generic" {
+        "sort"    -2 [write denyoom movablekeys] ONE_KEY+Stored Call(sort)    "1.0.0" "O(N log N)" "Sorts a list, set or sorted set.";
+        "sort_ro" -2 [readonly movablekeys]      ONE_KEY        Call(sort_ro) "7.0.0" "O(N log N)" "As SORT, without STORE.";
+    }
+};
 
 #[derive(Default)]
 struct Options<'a> {

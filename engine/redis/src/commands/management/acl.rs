@@ -8,8 +8,9 @@ use crate::backend::Backend;
 use crate::codec::{Arguments, Replies, parse_integer};
 use crate::commands::answer::CompoundAnswer;
 use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
-use crate::commands::command::{Command, CommandTable, NO_KEYS, Request, stateful};
+use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::{Compound, Plan, UsersChange, UsersEdit};
+use crate::commands::table;
 use crate::context::{Context, ServerState};
 use crate::error::CommandError;
 use bytes::Bytes;
@@ -85,17 +86,16 @@ const HELP: [&str; 22] = [
     "    Return the name of this connection's user.",
 ];
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("acl", -2, &[], NO_KEYS, &["@slow"], acl)
-        .documented("server", "6.0.0", "O(N) with N users or commands", "Manages users and their rights.")
-        .while_loading()
-        .with_subcommands(|arguments| check_subcommand("acl", &SUBCOMMANDS, arguments)),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "server" {
+        "acl" -2 [] NO_KEYS Stateful(acl).while_loading().with_subcommands(|arguments| check_subcommand("acl", &SUBCOMMANDS, arguments))
+            "6.0.0" "O(N) with N users or commands" "Manages users and their rights.";
+    }
+};
 
 fn acl(request: &mut Request<'_>) -> Result<Plan, CommandError> {
-    let (commands, server, arguments) = (request.commands, request.server, request.arguments);
+    let (server, arguments) = (request.server, request.arguments);
     let name = || arguments.get(2);
     let begins = server.access.serial() == 0;
     let users = match server.access.users() {
@@ -117,7 +117,7 @@ fn acl(request: &mut Request<'_>) -> Result<Plan, CommandError> {
             let names = arguments.iter_from(2).map(Bytes::copy_from_slice).collect();
             return change(server, UsersChange { edit: UsersEdit::Remove(names), begins, by });
         }
-        AclSubcommand::DryRun => dry_run(commands, &users, arguments, &mut replies)?,
+        AclSubcommand::DryRun => dry_run(&users, arguments, &mut replies)?,
         AclSubcommand::GenPass => replies.bulk(new_password(arguments)?.as_bytes()),
         AclSubcommand::GetUser => match users.get(name()) {
             Some(user) => describe(user, &mut replies),
@@ -355,7 +355,6 @@ fn describe_selector(selector: &Selector, replies: &mut Replies<'_>) {
 
 /// `ACL DRYRUN`.
 fn dry_run(
-    commands: &CommandTable,
     users: &UserSet,
     arguments: &Arguments,
     replies: &mut Replies<'_>,
@@ -365,7 +364,7 @@ fn dry_run(
         CommandError::request([before, what, after].concat())
     };
     let user = users.get(name).ok_or_else(|| of(b"ERR User '", name, b"' not found"))?;
-    let command = commands.find(asked);
+    let command = table::find(asked);
     let command = command.ok_or_else(|| of(b"ERR Command '", asked, b"' not found"))?;
     if !command.accepts(arguments.len() - 3) {
         return Err(CommandError::arity(command.name));

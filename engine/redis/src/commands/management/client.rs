@@ -7,8 +7,9 @@ use crate::clients::state::{ConnectionState, ReplyMode};
 use crate::clients::{Client, is_label};
 use crate::codec::{Arguments, parse_integer};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};
-use crate::commands::command::{Command, NO_KEYS, Request, stateful};
+use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::Plan;
+use crate::commands::table;
 use crate::error::CommandError;
 use bytes::Bytes;
 use std::net::SocketAddr;
@@ -90,14 +91,13 @@ const HELP: [&str; 33] = [
     "    Is accepted: clients are never paused.",
 ];
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("client", -2, &[], NO_KEYS, &["@slow"], client)
-        .documented("connection", "2.4.0", "O(N) for LIST, else O(1)", "Asks and tells about connections.")
-        .while_loading()
-        .with_subcommands(|arguments| check_subcommand("client", &SUBCOMMANDS, arguments)),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "connection" {
+        "client" -2 [] NO_KEYS Stateful(client).while_loading().with_subcommands(|arguments| check_subcommand("client", &SUBCOMMANDS, arguments))
+            "2.4.0" "O(N) for LIST, else O(1)" "Asks and tells about connections.";
+    }
+};
 
 fn client(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     let arguments = request.arguments;
@@ -337,6 +337,5 @@ fn list(request: &Request<'_>) -> Result<String, CommandError> {
 
 /// One line for each connection for which `wanted` is true.
 fn describe_clients(request: &Request<'_>, wanted: impl Fn(&Client) -> bool) -> String {
-    let name_of = |id| request.commands.get(id).map(|command| command.name);
-    request.server.clients.describe(name_of, wanted)
+    request.server.clients.describe(table::name_of, wanted)
 }

@@ -1,10 +1,11 @@
 //! `COMMAND`: the supported commands.
 
-use crate::acl::{MovableKeys, Touched};
+use crate::acl::{KeyPositions, MovableKeys, Touched};
 use crate::codec::{Arguments, Replies};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
-use crate::commands::command::{Command, CommandTable, NO_KEYS, Request, stateful};
+use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::Plan;
+use crate::commands::table;
 use crate::error::CommandError;
 use crate::glob::Glob;
 
@@ -42,17 +43,15 @@ const HELP: [&str; 12] = [
     "    Return the names of commands.",
 ];
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("command", -1, &["loading", "stale"], NO_KEYS, &["@slow", "@connection"], command)
-        .documented("server", "2.8.13", "O(N) with N commands", "Tells which commands there are.")
-        .with_subcommands(check_subcommands),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "server" {
+        "command" -1 [loading stale] NO_KEYS Stateful(command).with_subcommands(check_subcommands) "2.8.13" "O(N) with N commands" "Tells which commands there are.";
+    }
+};
 
 fn command(request: &mut Request<'_>) -> Result<Plan, CommandError> {
-    let (commands, arguments) = (request.commands, request.arguments);
-    let all = commands.all();
+    let (all, arguments) = (table::all(), request.arguments);
     let mut replies = request.replies();
     if arguments.len() == 1 {
         info(all.iter().map(Some), all.len(), &mut replies);
@@ -60,14 +59,14 @@ fn command(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     }
     match subcommand("command", &SUBCOMMANDS, arguments)? {
         CommandSubcommand::Count => replies.integer(all.len() as i64),
-        CommandSubcommand::Docs => docs(commands, arguments, &mut replies),
-        CommandSubcommand::GetKeys => get_keys(commands, arguments, &mut replies)?,
+        CommandSubcommand::Docs => docs(arguments, &mut replies),
+        CommandSubcommand::GetKeys => get_keys(arguments, &mut replies)?,
         CommandSubcommand::Help => help("COMMAND", &HELP, &mut replies),
         CommandSubcommand::Info if arguments.len() == 2 => {
             info(all.iter().map(Some), all.len(), &mut replies);
         }
         CommandSubcommand::Info => {
-            let asked = arguments.iter_from(2).map(|name| commands.find(name));
+            let asked = arguments.iter_from(2).map(table::find);
             info(asked, arguments.len() - 2, &mut replies);
         }
         CommandSubcommand::List => list(all, arguments, &mut replies)?,
@@ -95,7 +94,7 @@ fn info(
             replies.null();
             continue;
         };
-        let (first, last, step) = command.keys;
+        let KeyPositions { first, last, step } = command.keys;
         replies.array(10);
         replies.bulk(command.name.as_bytes());
         replies.integer(i64::from(command.arity));
@@ -103,7 +102,8 @@ fn info(
         replies.integer(i64::from(first));
         replies.integer(i64::from(last));
         replies.integer(i64::from(step));
-        words(command.categories, replies);
+        let categories: Vec<_> = command.categories().map(|name| format!("@{name}")).collect();
+        words(&categories, replies);
         // Tips, key specifications and subcommands are not reported.
         replies.set(0);
         replies.set(0);
@@ -111,28 +111,28 @@ fn info(
     }
 }
 
-fn words(words: &[&str], replies: &mut Replies<'_>) {
+fn words(words: &[impl AsRef<str>], replies: &mut Replies<'_>) {
     replies.set(words.len());
     for word in words {
-        replies.status(word);
+        replies.status(word.as_ref());
     }
 }
 
-fn docs(commands: &CommandTable, arguments: &Arguments, replies: &mut Replies<'_>) {
+fn docs(arguments: &Arguments, replies: &mut Replies<'_>) {
     let asked: Vec<&Command> = if arguments.len() == 2 {
-        commands.all().iter().collect()
+        table::all().iter().collect()
     } else {
-        arguments.iter_from(2).filter_map(|name| commands.find(name)).collect()
+        arguments.iter_from(2).filter_map(table::find).collect()
     };
     replies.map(asked.len());
     for command in asked {
         replies.bulk(command.name.as_bytes());
         replies.map(4);
         for (name, value) in [
-            ("summary", command.summary),
-            ("since", command.since),
-            ("group", command.group),
-            ("complexity", command.complexity),
+            ("summary", command.docs.summary),
+            ("since", command.docs.since),
+            ("group", command.docs.group),
+            ("complexity", command.docs.complexity),
         ] {
             replies.bulk(name.as_bytes());
             replies.bulk(value.as_bytes());
@@ -156,8 +156,7 @@ fn list(
             Box::new(|_| false)
         } else if filter.eq_ignore_ascii_case(b"aclcat") {
             Box::new(|command| {
-                let named = |category: &&str| category.as_bytes()[1..].eq_ignore_ascii_case(value);
-                command.categories.iter().any(named)
+                command.categories().any(|name| name.as_bytes().eq_ignore_ascii_case(value))
             })
         } else if filter.eq_ignore_ascii_case(b"pattern") {
             let glob = Glob::new(&value.to_ascii_lowercase());
@@ -174,15 +173,11 @@ fn list(
     Ok(())
 }
 
-fn get_keys(
-    commands: &CommandTable,
-    arguments: &Arguments,
-    replies: &mut Replies<'_>,
-) -> Result<(), CommandError> {
-    let Some(command) = commands.find(arguments.get(2)) else {
+fn get_keys(arguments: &Arguments, replies: &mut Replies<'_>) -> Result<(), CommandError> {
+    let Some(command) = table::find(arguments.get(2)) else {
         return Err(CommandError::fixed("ERR Invalid command specified"));
     };
-    let has_keys = command.keys.0 != 0 || command.movable_keys != MovableKeys::None;
+    let has_keys = command.keys.first != 0 || command.movable_keys != MovableKeys::None;
     if !has_keys || command.runs_script() && arguments.len() <= 4 {
         return Err(CommandError::fixed("ERR The command has no key arguments"));
     }

@@ -9,7 +9,7 @@ use super::notifications::plan_change;
 use crate::clients::slowlog::SLOW_COMMANDS_MAX;
 use crate::codec::{Arguments, DecoderLimits, Replies};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
-use crate::commands::command::{Command, NO_KEYS, Request, stateful};
+use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::Plan;
 use crate::context::ServerState;
 use crate::database::DATABASES;
@@ -67,14 +67,13 @@ const UNITS: [(&str, u64); 7] = [
     ("gb", 1 << 30),
 ];
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("config", -2, &[], NO_KEYS, &["@slow"], config)
-        .documented("server", "2.0.0", "O(N) with N parameters", "Tells settings under the names Redis has.")
-        .while_loading()
-        .with_subcommands(|arguments| check_subcommand("config", &SUBCOMMANDS, arguments)),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "server" {
+        "config" -2 [] NO_KEYS Stateful(config).while_loading().with_subcommands(|arguments| check_subcommand("config", &SUBCOMMANDS, arguments))
+            "2.0.0" "O(N) with N parameters" "Tells settings under the names Redis has.";
+    }
+};
 
 fn config(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     let (server, arguments) = (request.server, request.arguments);

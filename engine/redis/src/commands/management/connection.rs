@@ -5,7 +5,7 @@ use super::login;
 use crate::clients::is_label;
 use crate::codec::{Arguments, Protocol, parse_integer};
 use crate::commands::arguments::integer;
-use crate::commands::command::{BEFORE_AUTH, CONNECTION, Command, NO_KEYS, Request, stateful};
+use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::{Compound, Plan, ScriptNeed};
 use crate::database::{Database, Scope};
 use crate::error::CommandError;
@@ -18,33 +18,27 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub const BAD_NAME: CommandError =
     CommandError::fixed("ERR Client names cannot contain spaces, newlines or special characters.");
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("echo", 2, CONNECTION, NO_KEYS, &["@fast", "@connection"], echo)
-        .documented("connection", "1.0.0", "O(1)", "Says what it was told.")
-        .in_scripts(|_, arguments| Ok(ScriptNeed::reply(|replies| replies.bulk(arguments.get(1))))),
-    stateful("hello", -1, BEFORE_AUTH, NO_KEYS, &["@fast", "@connection"], hello)
-        .documented("connection", "6.0.0", "O(1)", "Agrees on the version of the protocol."),
-    stateful("ping", -1, &["fast"], NO_KEYS, &["@fast", "@connection"], ping)
-        .documented("connection", "1.0.0", "O(1)", "Says PONG, or what it was told.")
-        .in_scripts(ping_in_script),
-    stateful("quit", -1, BEFORE_AUTH, NO_KEYS, &["@fast", "@connection"], quit)
-        .documented("connection", "1.0.0", "O(1)", "Ends the connection.")
-        .at_once(),
-    stateful("reset", 1, BEFORE_AUTH, NO_KEYS, &["@fast", "@connection"], reset)
-        .documented("connection", "6.2.0", "O(1)", "Puts the connection into the state it began in.")
-        .at_once(),
-    stateful("select", 2, CONNECTION, NO_KEYS, &["@fast", "@connection"], select)
-        .documented("connection", "1.0.0", "O(1)", "Chooses one of the databases 0 to 15.")
-        .in_scripts(|_, arguments| Ok(ScriptNeed::Database(Database::parse(arguments, 1)?))),
-    stateful("time", 1, CONNECTION, NO_KEYS, &["@fast"], time)
-        .documented("server", "2.6.0", "O(1)", "Tells the node's wall clock.")
-        .in_scripts(|_, _| Ok(ScriptNeed::Time)),
-    stateful("wait", 3, &["noscript"], NO_KEYS, &["@slow", "@connection"], wait)
-        .documented("generic", "3.0.0", "O(1)",
-            "Tells how many more replicas than one have every acknowledged write."),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "connection" {
+        "echo"    2 [loading stale fast]                             NO_KEYS Stateful(echo)
+            .in_scripts(|_, arguments| Ok(ScriptNeed::reply(|replies| replies.bulk(arguments.get(1)))))
+            "1.0.0" "O(1)" "Says what it was told.";
+        "hello"  -1 [noscript loading stale fast no_auth allow_busy] NO_KEYS Stateful(hello)  "6.0.0" "O(1)" "Agrees on the version of the protocol.";
+        "ping"   -1 [fast]                                           NO_KEYS Stateful(ping).in_scripts(ping_in_script) "1.0.0" "O(1)" "Says PONG, or what it was told.";
+        "quit"   -1 [noscript loading stale fast no_auth allow_busy] NO_KEYS Stateful(quit).at_once() "1.0.0" "O(1)" "Ends the connection.";
+        "reset"   1 [noscript loading stale fast no_auth allow_busy] NO_KEYS Stateful(reset).at_once() "6.2.0" "O(1)" "Puts the connection into the state it began in.";
+        "select"  2 [loading stale fast]                             NO_KEYS Stateful(select)
+            .in_scripts(|_, arguments| Ok(ScriptNeed::Database(Database::parse(arguments, 1)?)))
+            "1.0.0" "O(1)" "Chooses one of the databases 0 to 15.";
+    }
+    "server" {
+        "time" 1 [loading stale fast] NO_KEYS Stateful(time).in_scripts(|_, _| Ok(ScriptNeed::Time)) "2.6.0" "O(1)" "Tells the node's wall clock.";
+    }
+    "generic" {
+        "wait" 3 [noscript] NO_KEYS Stateful(wait) "3.0.0" "O(1)" "Tells how many more replicas than one have every acknowledged write.";
+    }
+};
 
 /// `HELLO`: selects the protocol version. The options take effect only if all of them are valid.
 fn hello(request: &mut Request<'_>) -> Result<Plan, CommandError> {

@@ -1,7 +1,7 @@
 //! `INFO`: the state of the node. Redis's fields are included if they have a meaning here;
 //! Flotilla's own begin with `flotilla_`.
 
-use crate::commands::command::{Command, NO_KEYS, Request, stateful};
+use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::{Compound, InfoText, Plan};
 use crate::context::ServerState;
 use crate::error::CommandError;
@@ -12,12 +12,12 @@ use std::fmt::{self, Write};
 /// Writes the lines of one section.
 type Section = fn(&ServerState, &mut String) -> fmt::Result;
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("info", -1, &["loading", "stale"], NO_KEYS, &["@slow", "@dangerous"], info)
-        .documented("server", "1.0.0", "O(N) with N shards on this node", "Tells how this node is doing."),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "server" {
+        "info" -1 [loading stale] NO_KEYS Stateful(info) "1.0.0" "O(N) with N shards on this node" "Tells how this node is doing.";
+    }
+};
 
 fn info(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     let (server, arguments) = (request.server, request.arguments);

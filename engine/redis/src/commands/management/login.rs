@@ -5,9 +5,10 @@
 use crate::acl::{DEFAULT, Denial, Denied, Login, NAMES, Place, Touched};
 use crate::clients::state::ConnectionState;
 use crate::codec::Arguments;
-use crate::commands::command::{BEFORE_AUTH, Command, CommandTable, NO_KEYS, Request, stateful};
+use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::once::COMMAND_INDEX;
 use crate::commands::plan::Plan;
+use crate::commands::table;
 use crate::context::ServerState;
 use crate::error::CommandError;
 use bytes::Bytes;
@@ -32,16 +33,15 @@ const NO_PASSWORDS: CommandError = CommandError::fixed(
 /// Why nothing is served while the users are not known.
 const USERS_UNKNOWN: &str = "the node does not know the cluster's users yet; try again soon";
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("auth", -2, BEFORE_AUTH, NO_KEYS, &["@fast", "@connection"], auth)
-        .documented("connection", "1.0.0", "O(1)", "Logs in."),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "connection" {
+        "auth" -2 [noscript loading stale fast no_auth allow_busy] NO_KEYS Stateful(auth) "1.0.0" "O(1)" "Logs in.";
+    }
+};
 
 /// Refuses what the user of the connection may not do, and most commands of a client that has not logged in.
 pub(in crate::commands) fn check(
-    commands: &CommandTable,
     server: &ServerState,
     connection: &ConnectionState,
     command: &'static Command,
@@ -67,11 +67,11 @@ pub(in crate::commands) fn check(
     {
         check(arguments)?;
     }
-    let Err((denied, request)) = permit(commands, connection, command, arguments) else {
+    let Err((denied, request)) = permit(connection, command, arguments) else {
         return Ok(());
     };
     let place = place_of(connection);
-    note((commands, server), connection, denied, &request, place);
+    note(server, connection, denied, &request, place);
     Err(match denied {
         Denied::Command => CommandError::request(format!(
             "NOPERM this user has no permissions to run the '{}' command",
@@ -88,16 +88,15 @@ pub(in crate::commands) fn check(
 
 /// Checks a command of a transaction again when it is executed: rights may have changed.
 pub(in crate::commands) fn check_queued(
-    commands: &CommandTable,
     server: &ServerState,
     connection: &ConnectionState,
     command: &'static Command,
     arguments: &Arguments,
 ) -> Result<(), CommandError> {
-    let Err((denied, request)) = permit(commands, connection, command, arguments) else {
+    let Err((denied, request)) = permit(connection, command, arguments) else {
         return Ok(());
     };
-    note((commands, server), connection, denied, &request, Place::Transaction);
+    note(server, connection, denied, &request, Place::Transaction);
     let reason = match denied {
         Denied::Command => "no permission to execute the command or subcommand",
         Denied::Key(_) => "no permission to touch the specified keys",
@@ -111,7 +110,6 @@ pub(in crate::commands) fn check_queued(
 
 /// Whether the user may send a request. One that wraps another command needs the rights for both.
 fn permit<'a>(
-    commands: &CommandTable,
     connection: &ConnectionState,
     command: &'static Command,
     arguments: &'a Arguments,
@@ -122,7 +120,7 @@ fn permit<'a>(
     };
     refused(Touched::new(command.shape(), 0, arguments))?;
     if command.name == "flotilla.once"
-        && let Some(wrapped) = commands.find(arguments.get(COMMAND_INDEX))
+        && let Some(wrapped) = table::find(arguments.get(COMMAND_INDEX))
         && wrapped.accepts(arguments.len() - COMMAND_INDEX)
     {
         refused(Touched::new(wrapped.shape(), COMMAND_INDEX, arguments))?;
@@ -132,7 +130,7 @@ fn permit<'a>(
 
 /// Records a refusal.
 fn note(
-    (commands, server): (&CommandTable, &ServerState),
+    server: &ServerState,
     connection: &ConnectionState,
     denied: Denied,
     request: &Touched<'_>,
@@ -149,7 +147,7 @@ fn note(
         Denied::Key(at) => ("key", copy(at)),
         Denied::Channel(at) => ("channel", copy(at)),
     };
-    record((commands, server), connection, (reason, place), object, connection.user.name.clone());
+    record(server, connection, reason, place, object, connection.user.name.clone());
 }
 
 fn place_of(connection: &ConnectionState) -> Place {
@@ -160,15 +158,15 @@ fn place_of(connection: &ConnectionState) -> Place {
 }
 
 fn record(
-    (commands, server): (&CommandTable, &ServerState),
+    server: &ServerState,
     connection: &ConnectionState,
-    (reason, place): (&'static str, Place),
+    reason: &'static str,
+    place: Place,
     object: Bytes,
     user: Bytes,
 ) {
-    let name_of = |id| commands.get(id).map(|command| command.name);
     let (mut client, at) = (String::new(), Instant::now());
-    connection.client.describe(name_of, Denial::NAME_BYTES_MAX, &mut client);
+    connection.client.describe(table::name_of, Denial::NAME_BYTES_MAX, &mut client);
     server.access.denials.add(Denial { count: 1, reason, place, object, user, client, at });
 }
 
@@ -212,11 +210,12 @@ pub(super) fn log_in(
             let (user, address) =
                 (String::from_utf8_lossy(name), request.connection.client.address);
             tracing::info!(target: "audit", %user, %address, port = "redis", "login refused");
-            let reason = ("auth", place_of(request.connection));
+            let place = place_of(request.connection);
             record(
-                (request.commands, server),
+                server,
                 request.connection,
-                reason,
+                "auth",
+                place,
                 command,
                 Bytes::copy_from_slice(name),
             );

@@ -4,23 +4,22 @@ use crate::acl::User;
 use crate::clients::slowlog::SlowCommand;
 use crate::codec::{Arguments, Replies};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
-use crate::commands::command::{Command, NO_KEYS, Request, stateful};
-use crate::commands::id::CommandId;
+use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::Plan;
+use crate::commands::table;
 use crate::error::CommandError;
 use flotilla_shard::diagnosis::Spikes;
 use std::time::UNIX_EPOCH;
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("latency", -2, &[], NO_KEYS, &["@slow"], latency)
-        .documented("server", "2.8.13", "O(N) with N spikes", "Tells the longest times of commands and their steps.")
-        .while_loading().with_subcommands(|arguments| check_subcommand("latency", &LATENCY, arguments)),
-    stateful("slowlog", -2, &[], NO_KEYS, &["@slow"], slowlog)
-        .documented("server", "2.2.12", "O(N) with N entries", "Tells the latest slow commands on this node.")
-        .while_loading().with_subcommands(|arguments| check_subcommand("slowlog", &SLOWLOG, arguments)),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "server" {
+        "latency" -2 [] NO_KEYS Stateful(latency).while_loading().with_subcommands(|arguments| check_subcommand("latency", &LATENCY, arguments))
+            "2.8.13" "O(N) with N spikes" "Tells the longest times of commands and their steps.";
+        "slowlog" -2 [] NO_KEYS Stateful(slowlog).while_loading().with_subcommands(|arguments| check_subcommand("slowlog", &SLOWLOG, arguments))
+            "2.2.12" "O(N) with N entries" "Tells the latest slow commands on this node.";
+    }
+};
 
 #[derive(Clone, Copy)]
 enum Slowlog {
@@ -75,13 +74,13 @@ fn slowlog(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     let (latest, arguments) = (&request.server.slow_commands.latest, request.arguments);
     match subcommand("slowlog", &SLOWLOG, arguments)? {
         Slowlog::Get => {
-            let (count, all, table) = (wanted(arguments)?, latest.all(), request.commands);
+            let (count, all) = (wanted(arguments)?, latest.all());
             let user = request.connection.user.clone();
             let mut replies = request.replies();
             replies.array(all.len().min(count));
-            let name_of = |id| table.get(id).map_or("", |command| command.name);
+
             let newest = all.iter().rev().take(count);
-            newest.for_each(|it| write_entry(it, &user, name_of, &mut replies));
+            newest.for_each(|it| write_entry(it, &user, &mut replies));
         }
         Slowlog::Help => help("SLOWLOG", &SLOWLOG_HELP, &mut request.replies()),
         Slowlog::Length => request.replies().integer(latest.all().len() as i64),
@@ -105,17 +104,13 @@ fn wanted(arguments: &Arguments) -> Result<usize, CommandError> {
     }
 }
 
-fn write_entry(
-    slow: &SlowCommand,
-    user: &User,
-    name_of: impl Fn(CommandId) -> &'static str,
-    replies: &mut Replies<'_>,
-) {
+fn write_entry(slow: &SlowCommand, user: &User, replies: &mut Replies<'_>) {
     replies.array(6);
     replies.integer(slow.id as i64);
     replies.integer(slow.at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64));
     replies.integer(slow.took.as_micros() as i64);
-    let mut words = vec![name_of(slow.asked.command).to_ascii_uppercase().into_bytes()];
+    let name = table::name_of(slow.asked.command).unwrap_or_default();
+    let mut words = vec![name.to_ascii_uppercase().into_bytes()];
     // Patterns cannot be matched against a key that was shortened.
     let is_shown =
         user.may_know_all() || slow.asked.whole_key().is_some_and(|it| user.may_know(it));

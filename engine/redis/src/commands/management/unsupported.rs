@@ -6,7 +6,7 @@
 
 use crate::codec::Arguments;
 use crate::commands::arguments::{Subcommand, check_flush, check_subcommand, help, subcommand};
-use crate::commands::command::{Command, NO_KEYS, Request, stateful};
+use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::Plan;
 use crate::error::CommandError;
 
@@ -21,19 +21,18 @@ enum StaticReply {
     Help,
 }
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("debug", -2, &["admin", "noscript", "loading", "stale"], NO_KEYS, &["@admin", "@slow", "@dangerous"],
-        debug)
-        .documented("server", "1.0.0", "O(1)", "Is refused."),
-    stateful("function", -2, &[], NO_KEYS, &["@slow"], |request| FUNCTION.reply(request))
-        .documented("scripting", "7.0.0", "O(1)", "Tells that there are no functions.")
-        .with_subcommands(|arguments| FUNCTION.check(arguments)),
-    stateful("module", -2, &[], NO_KEYS, &["@slow"], |request| MODULE.reply(request))
-        .documented("server", "4.0.0", "O(1)", "Tells that there are no modules.")
-        .with_subcommands(|arguments| MODULE.check(arguments)),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "server" {
+        "debug"  -2 [admin noscript loading stale] NO_KEYS Stateful(debug) "1.0.0" "O(1)" "Is refused.";
+        "module" -2 []                             NO_KEYS Stateful(|request| MODULE.reply(request)).with_subcommands(|arguments| MODULE.check(arguments))
+            "4.0.0" "O(1)" "Tells that there are no modules.";
+    }
+    "scripting" {
+        "function" -2 [] NO_KEYS Stateful(|request| FUNCTION.reply(request)).with_subcommands(|arguments| FUNCTION.check(arguments))
+            "7.0.0" "O(1)" "Tells that there are no functions.";
+    }
+};
 
 /// A command that has subcommands with constant replies.
 struct Container {

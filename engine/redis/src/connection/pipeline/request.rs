@@ -5,10 +5,10 @@ use super::write_batch::MergedResult;
 use crate::call::decode_answer;
 use crate::clients::slowlog::Asked;
 use crate::codec::Protocol;
-use crate::commands::COMMANDS;
 use crate::commands::answer::{CompoundAnswer, CompoundFuture};
 use crate::commands::plan::{Atomic, Compound, Plan};
 use crate::commands::reply::ReplyWriter;
+use crate::commands::table;
 use crate::connection::access::Access;
 use crate::error::{CommandError, ErrorKind};
 use bytes::Bytes;
@@ -181,7 +181,7 @@ impl<P> Work<P> {
 
 /// True for commands like `RPUSH` and `ZADD`, whose replies are short.
 fn only_adds(command: &Atomic) -> bool {
-    let command = command.sole_command().and_then(|arguments| COMMANDS.find(arguments.first()?));
+    let command = command.sole_command().and_then(|arguments| table::find(arguments.first()?));
     command.is_some_and(|it| it.flags.contains(&"denyoom") && it.flags.contains(&"fast"))
 }
 

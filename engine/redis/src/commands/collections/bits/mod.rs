@@ -8,41 +8,25 @@ mod single;
 
 use super::arguments::at_least;
 use crate::call::{Done, Run, Stop};
-use crate::commands::command::{Command, ONE_KEY, READ, STORE, at_leader};
+use crate::commands::command::{AFTER_OPERATION, Command, ONE_KEY, commands};
 use crate::error::CommandError;
 use fields::{bitfield, bitfield_ro};
 use flotilla_shard::Expiry;
 use single::{bit_at, grown, parse_offset, set_bit};
 use std::ops::Range;
 
-pub const COMMANDS: &[Command] = &[
-    at_leader("bitcount", -2, &["readonly"], ONE_KEY, &["@read", "@bitmap", "@slow"], bitcount)
-        .documented("bitmap", "2.6.0", "O(N)", "Counts the bits of a string that are 1."),
-    at_leader("bitfield", -2, STORE, ONE_KEY, &["@write", "@bitmap", "@slow"], bitfield)
-        .documented("bitmap", "3.2.0", "O(N)", "Reads and changes integers within a string."),
-    at_leader("bitfield_ro", -2, READ, ONE_KEY, &["@read", "@bitmap", "@fast"], bitfield_ro)
-        .documented("bitmap", "6.0.0", "O(1) for each field", "Reads integers within a string."),
-    at_leader("bitop", -4, STORE, (2, -1, 1), &["@write", "@bitmap", "@slow"], bitop).documented(
-        "bitmap",
-        "2.6.0",
-        "O(N)",
-        "Combines strings bit by bit, and stores the result.",
-    ),
-    at_leader("bitpos", -3, &["readonly"], ONE_KEY, &["@read", "@bitmap", "@slow"], bitpos)
-        .documented("bitmap", "2.8.7", "O(N)", "Finds the first bit that is 1, or 0."),
-    at_leader("getbit", 3, READ, ONE_KEY, &["@read", "@bitmap", "@fast"], getbit).documented(
-        "bitmap",
-        "2.2.0",
-        "O(1)",
-        "Returns a bit of a string.",
-    ),
-    at_leader("setbit", 4, STORE, ONE_KEY, &["@write", "@bitmap", "@slow"], setbit).documented(
-        "bitmap",
-        "2.2.0",
-        "O(N)",
-        "Sets a bit of a string.",
-    ),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "bitmap" {
+        "bitcount"    -2 [readonly]      ONE_KEY         Call(bitcount)    "2.6.0" "O(N)" "Counts the bits of a string that are 1.";
+        "bitfield"    -2 [write denyoom] ONE_KEY         Call(bitfield)    "3.2.0" "O(N)" "Reads and changes integers within a string.";
+        "bitfield_ro" -2 [readonly fast] ONE_KEY         Call(bitfield_ro) "6.0.0" "O(1) for each field" "Reads integers within a string.";
+        "bitop"       -4 [write denyoom] AFTER_OPERATION Call(bitop)       "2.6.0" "O(N)" "Combines strings bit by bit, and stores the result.";
+        "bitpos"      -3 [readonly]      ONE_KEY         Call(bitpos)      "2.8.7" "O(N)" "Finds the first bit that is 1, or 0.";
+        "getbit"       3 [readonly fast] ONE_KEY         Call(getbit)      "2.2.0" "O(1)" "Returns a bit of a string.";
+        "setbit"       4 [write denyoom] ONE_KEY         Call(setbit)      "2.2.0" "O(N)" "Sets a bit of a string.";
+    }
+};
 
 fn getbit(run: &mut Run<'_>) -> Done {
     let offset = parse_offset(run.arguments.get(2), 1)?;

@@ -13,75 +13,38 @@ mod search;
 mod texts;
 
 use super::sorted_sets::{Adding, SortedSet};
-use crate::acl::MovableKeys;
 use crate::call::{Done, Run};
 use crate::codec::Replies;
-use crate::commands::command::{Command, ONE_KEY, STORE, TWO_KEYS, at_leader};
+use crate::commands::command::{Command, ONE_KEY, TWO_KEYS, commands};
 use crate::error::CommandError;
 use grid::Place;
 use query::Form;
 use search::search;
 
-const LOOK: &[&str] = &["readonly"];
-const MAY_STORE: &[&str] = &["write", "denyoom", "movablekeys"];
-const READS: &[&str] = &["@read", "@geo", "@slow"];
-const WRITES: &[&str] = &["@write", "@geo", "@slow"];
-
 const EACH: &str = "O(log N) for each member";
 const NEAR: &str = "O(log N + M log M) for M members in and around the area";
 
-pub const COMMANDS: &[Command] = &[
-    at_leader("geoadd", -5, STORE, ONE_KEY, WRITES, geoadd).documented(
-        "geo",
-        "3.2.0",
-        EACH,
-        "Adds members with their places.",
-    ),
-    at_leader("geodist", -4, LOOK, ONE_KEY, READS, geodist).documented(
-        "geo",
-        "3.2.0",
-        EACH,
-        "Returns the distance between two members.",
-    ),
-    at_leader("geohash", -2, LOOK, ONE_KEY, READS, geohash).documented(
-        "geo",
-        "3.2.0",
-        EACH,
-        "Returns the places of members as geohashes.",
-    ),
-    at_leader("geopos", -2, LOOK, ONE_KEY, READS, geopos).documented(
-        "geo",
-        "3.2.0",
-        EACH,
-        "Returns the longitudes and latitudes of members.",
-    ),
-    at_leader("geosearch", -7, LOOK, ONE_KEY, READS, |run| search(run, Form::Search)).documented(
-        "geo",
-        "6.2.0",
-        NEAR,
-        "Returns the members in a circle or a box.",
-    ),
-    at_leader("geosearchstore", -8, STORE, TWO_KEYS, WRITES, |run| search(run, Form::SearchStore))
-        .documented("geo", "6.2.0", NEAR, "Stores the members in a circle or a box."),
-    at_leader("georadius", -6, MAY_STORE, ONE_KEY, WRITES, |run| {
-        search(run, Form::Radius { may_store: true })
-    })
-    .with_keys(MovableKeys::Stored)
-    .documented("geo", "3.2.0", NEAR, "Returns or stores the members around a place."),
-    at_leader("georadius_ro", -6, LOOK, ONE_KEY, READS, |run| {
-        search(run, Form::Radius { may_store: false })
-    })
-    .documented("geo", "3.2.10", NEAR, "Returns the members around a place."),
-    at_leader("georadiusbymember", -5, MAY_STORE, ONE_KEY, WRITES, |run| {
-        search(run, Form::RadiusByMember { may_store: true })
-    })
-    .with_keys(MovableKeys::Stored)
-    .documented("geo", "3.2.0", NEAR, "Returns or stores the members around a member."),
-    at_leader("georadiusbymember_ro", -5, LOOK, ONE_KEY, READS, |run| {
-        search(run, Form::RadiusByMember { may_store: false })
-    })
-    .documented("geo", "3.2.10", NEAR, "Returns the members around a member."),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "geo" {
+        "geoadd"               -5 [write denyoom]             ONE_KEY        Call(geoadd)  "3.2.0" EACH "Adds members with their places.";
+        "geodist"              -4 [readonly]                  ONE_KEY        Call(geodist) "3.2.0" EACH "Returns the distance between two members.";
+        "geohash"              -2 [readonly]                  ONE_KEY        Call(geohash) "3.2.0" EACH "Returns the places of members as geohashes.";
+        "geopos"               -2 [readonly]                  ONE_KEY        Call(geopos)  "3.2.0" EACH "Returns the longitudes and latitudes of members.";
+        "geosearch"            -7 [readonly]                  ONE_KEY        Call(|run| search(run, Form::Search))
+            "6.2.0" NEAR "Returns the members in a circle or a box.";
+        "geosearchstore"       -8 [write denyoom]             TWO_KEYS       Call(|run| search(run, Form::SearchStore))
+            "6.2.0" NEAR "Stores the members in a circle or a box.";
+        "georadius"            -6 [write denyoom movablekeys] ONE_KEY+Stored Call(|run| search(run, Form::Radius { may_store: true }))
+            "3.2.0" NEAR "Returns or stores the members around a place.";
+        "georadius_ro"         -6 [readonly]                  ONE_KEY        Call(|run| search(run, Form::Radius { may_store: false }))
+            "3.2.10" NEAR "Returns the members around a place.";
+        "georadiusbymember"    -5 [write denyoom movablekeys] ONE_KEY+Stored Call(|run| search(run, Form::RadiusByMember { may_store: true }))
+            "3.2.0" NEAR "Returns or stores the members around a member.";
+        "georadiusbymember_ro" -5 [readonly]                  ONE_KEY        Call(|run| search(run, Form::RadiusByMember { may_store: false }))
+            "3.2.10" NEAR "Returns the members around a member.";
+    }
+};
 
 fn geoadd(run: &mut Run<'_>) -> Done {
     let arguments = run.arguments;

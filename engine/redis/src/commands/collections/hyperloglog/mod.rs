@@ -10,33 +10,18 @@ mod estimate;
 mod sketch;
 
 use crate::call::{Done, Run, Stop};
-use crate::commands::command::{ALL_KEYS, Command, ONE_KEY, STORE, UPDATE, at_leader};
+use crate::commands::command::{ALL_KEYS, Command, ONE_KEY, commands};
 use flotilla_shard::Expiry;
 use sketch::Sketch;
 
-pub const COMMANDS: &[Command] = &[
-    at_leader("pfadd", -2, UPDATE, ONE_KEY, &["@write", "@hyperloglog", "@fast"], pfadd)
-        .documented(
-            "hyperloglog",
-            "2.8.9",
-            "O(1) for each element",
-            "Adds elements to a HyperLogLog.",
-        ),
-    at_leader("pfcount", -2, &["readonly"], ALL_KEYS, &["@read", "@hyperloglog", "@slow"], pfcount)
-        .documented(
-            "hyperloglog",
-            "2.8.9",
-            "O(1) for each key",
-            "Estimates the number of different elements.",
-        ),
-    at_leader("pfmerge", -2, STORE, ALL_KEYS, &["@write", "@hyperloglog", "@slow"], pfmerge)
-        .documented(
-            "hyperloglog",
-            "2.8.9",
-            "O(1) for each key",
-            "Adds HyperLogLogs to another one.",
-        ),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "hyperloglog" {
+        "pfadd"   -2 [write denyoom fast] ONE_KEY  Call(pfadd)   "2.8.9" "O(1) for each element" "Adds elements to a HyperLogLog.";
+        "pfcount" -2 [readonly]           ALL_KEYS Call(pfcount) "2.8.9" "O(1) for each key" "Estimates the number of different elements.";
+        "pfmerge" -2 [write denyoom]      ALL_KEYS Call(pfmerge) "2.8.9" "O(1) for each key" "Adds HyperLogLogs to another one.";
+    }
+};
 
 fn pfadd(run: &mut Run<'_>) -> Done {
     let key = run.key(1)?;

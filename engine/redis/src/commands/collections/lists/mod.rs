@@ -6,11 +6,8 @@ mod ends;
 mod pops;
 mod search;
 
-use crate::acl::MovableKeys;
 use crate::call::{Collection, Done, Run};
-use crate::commands::command::{
-    CHANGE, Command, NO_KEYS, ONE_KEY, READ, STORE, TWO_KEYS, UPDATE, at_leader,
-};
+use crate::commands::command::{BEFORE_TIMEOUT, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
 use crate::error::CommandError;
 use ends::{End, write_elements};
 use flotilla_shard::collection::Kind;
@@ -20,167 +17,37 @@ use std::ops::Range;
 
 pub use ends::ELEMENTS;
 
-pub const COMMANDS: &[Command] = &[
-    at_leader(
-        "blmove",
-        6,
-        &["write", "denyoom", "noscript", "blocking"],
-        TWO_KEYS,
-        &["@write", "@list", "@slow", "@blocking"],
-        blmove,
-    )
-    .not_in_scripts()
-    .documented("list", "6.2.0", "O(log N)", "As LMOVE, but waits for an element."),
-    at_leader(
-        "blmpop",
-        -5,
-        &["write", "blocking", "movablekeys"],
-        NO_KEYS,
-        &["@write", "@list", "@slow", "@blocking"],
-        blmpop,
-    )
-    .with_keys(MovableKeys::Counted(2))
-    .documented("list", "7.0.0", "O(log N + COUNT)", "As LMPOP, but waits for an element."),
-    at_leader(
-        "blpop",
-        -3,
-        &["write", "noscript", "blocking"],
-        (1, -2, 1),
-        &["@write", "@list", "@slow", "@blocking"],
-        blpop,
-    )
-    .not_in_scripts()
-    .documented(
-        "list",
-        "2.0.0",
-        "O(log N)",
-        "Takes the first element of a list, or waits for one.",
-    ),
-    at_leader(
-        "brpop",
-        -3,
-        &["write", "noscript", "blocking"],
-        (1, -2, 1),
-        &["@write", "@list", "@slow", "@blocking"],
-        brpop,
-    )
-    .not_in_scripts()
-    .documented(
-        "list",
-        "2.0.0",
-        "O(log N)",
-        "Takes the last element of a list, or waits for one.",
-    ),
-    at_leader(
-        "brpoplpush",
-        4,
-        &["write", "denyoom", "noscript", "blocking"],
-        TWO_KEYS,
-        &["@write", "@list", "@slow", "@blocking"],
-        brpoplpush,
-    )
-    .not_in_scripts()
-    .documented("list", "2.2.0", "O(log N)", "As RPOPLPUSH, but waits for an element."),
-    at_leader("lindex", 3, &["readonly"], ONE_KEY, &["@read", "@list", "@slow"], lindex)
-        .documented("list", "1.0.0", "O(log N)", "Returns the element at an index."),
-    at_leader("linsert", 5, STORE, ONE_KEY, &["@write", "@list", "@slow"], linsert).documented(
-        "list",
-        "2.2.0",
-        "O(N)",
-        "Inserts an element next to another one.",
-    ),
-    at_leader("llen", 2, READ, ONE_KEY, &["@read", "@list", "@fast"], llen).documented(
-        "list",
-        "1.0.0",
-        "O(1)",
-        "Returns the length of a list.",
-    ),
-    at_leader("lmove", 5, STORE, TWO_KEYS, &["@write", "@list", "@slow"], lmove).documented(
-        "list",
-        "6.2.0",
-        "O(log N)",
-        "Moves an element from one list to another.",
-    ),
-    at_leader(
-        "lmpop",
-        -4,
-        &["write", "movablekeys"],
-        NO_KEYS,
-        &["@write", "@list", "@slow"],
-        lmpop,
-    )
-    .with_keys(MovableKeys::Counted(1))
-    .documented(
-        "list",
-        "7.0.0",
-        "O(log N + COUNT)",
-        "Takes elements from one of several lists.",
-    ),
-    at_leader("lpop", -2, CHANGE, ONE_KEY, &["@write", "@list", "@fast"], lpop).documented(
-        "list",
-        "1.0.0",
-        "O(log N + count)",
-        "Takes the first elements of a list.",
-    ),
-    at_leader("lpos", -3, &["readonly"], ONE_KEY, &["@read", "@list", "@slow"], lpos).documented(
-        "list",
-        "6.0.6",
-        "O(N)",
-        "Returns the indexes of matching elements.",
-    ),
-    at_leader("lpush", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], lpush).documented(
-        "list",
-        "1.0.0",
-        "O(log N) for each element",
-        "Prepends elements to a list.",
-    ),
-    at_leader("lpushx", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], lpushx).documented(
-        "list",
-        "2.2.0",
-        "O(log N) for each element",
-        "Prepends to a list that exists.",
-    ),
-    at_leader("lrange", 4, &["readonly"], ONE_KEY, &["@read", "@list", "@slow"], lrange)
-        .documented("list", "1.0.0", "O(log N + M) for M elements", "Returns a range of a list."),
-    at_leader("lrem", 4, &["write"], ONE_KEY, &["@write", "@list", "@slow"], lrem).documented(
-        "list",
-        "1.0.0",
-        "O(N)",
-        "Removes matching elements from a list.",
-    ),
-    at_leader("lset", 4, STORE, ONE_KEY, &["@write", "@list", "@slow"], lset).documented(
-        "list",
-        "1.0.0",
-        "O(log N)",
-        "Replaces the element at an index.",
-    ),
-    at_leader("ltrim", 4, &["write"], ONE_KEY, &["@write", "@list", "@slow"], ltrim).documented(
-        "list",
-        "1.0.0",
-        "O(log N + M) for M removed elements",
-        "Keeps only a range of a list.",
-    ),
-    at_leader("rpop", -2, CHANGE, ONE_KEY, &["@write", "@list", "@fast"], rpop).documented(
-        "list",
-        "1.0.0",
-        "O(log N + count)",
-        "Takes the last elements of a list.",
-    ),
-    at_leader("rpoplpush", 3, STORE, TWO_KEYS, &["@write", "@list", "@slow"], rpoplpush)
-        .documented("list", "1.2.0", "O(log N)", "Moves the last element to the start of a list."),
-    at_leader("rpush", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], rpush).documented(
-        "list",
-        "1.0.0",
-        "O(log N) for each element",
-        "Appends elements to a list.",
-    ),
-    at_leader("rpushx", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], rpushx).documented(
-        "list",
-        "2.2.0",
-        "O(log N) for each element",
-        "Appends to a list that exists.",
-    ),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "list" {
+        "blmove"      6 [write denyoom noscript blocking] TWO_KEYS           Call(blmove).not_in_scripts() "6.2.0" "O(log N)" "As LMOVE, but waits for an element.";
+        "blmpop"     -5 [write blocking movablekeys]      NO_KEYS+Counted(2) Call(blmpop)     "7.0.0" "O(log N + COUNT)" "As LMPOP, but waits for an element.";
+        "blpop"      -3 [write noscript blocking]         BEFORE_TIMEOUT     Call(blpop).not_in_scripts()
+            "2.0.0" "O(log N)" "Takes the first element of a list, or waits for one.";
+        "brpop"      -3 [write noscript blocking]         BEFORE_TIMEOUT     Call(brpop).not_in_scripts()
+            "2.0.0" "O(log N)" "Takes the last element of a list, or waits for one.";
+        "brpoplpush"  4 [write denyoom noscript blocking] TWO_KEYS           Call(brpoplpush).not_in_scripts()
+            "2.2.0" "O(log N)" "As RPOPLPUSH, but waits for an element.";
+        "lindex"      3 [readonly]                        ONE_KEY            Call(lindex)     "1.0.0" "O(log N)" "Returns the element at an index.";
+        "linsert"     5 [write denyoom]                   ONE_KEY            Call(linsert)    "2.2.0" "O(N)" "Inserts an element next to another one.";
+        "llen"        2 [readonly fast]                   ONE_KEY            Call(llen)       "1.0.0" "O(1)" "Returns the length of a list.";
+        "lmove"       5 [write denyoom]                   TWO_KEYS           Call(lmove)      "6.2.0" "O(log N)" "Moves an element from one list to another.";
+        "lmpop"      -4 [write movablekeys]               NO_KEYS+Counted(1) Call(lmpop)      "7.0.0" "O(log N + COUNT)" "Takes elements from one of several lists.";
+        "lpop"       -2 [write fast]                      ONE_KEY            Call(lpop)       "1.0.0" "O(log N + count)" "Takes the first elements of a list.";
+        "lpos"       -3 [readonly]                        ONE_KEY            Call(lpos)       "6.0.6" "O(N)" "Returns the indexes of matching elements.";
+        "lpush"      -3 [write denyoom fast]              ONE_KEY            Call(lpush)      "1.0.0" "O(log N) for each element" "Prepends elements to a list.";
+        "lpushx"     -3 [write denyoom fast]              ONE_KEY            Call(lpushx)     "2.2.0" "O(log N) for each element" "Prepends to a list that exists.";
+        "lrange"      4 [readonly]                        ONE_KEY            Call(lrange)     "1.0.0" "O(log N + M) for M elements" "Returns a range of a list.";
+        "lrem"        4 [write]                           ONE_KEY            Call(lrem)       "1.0.0" "O(N)" "Removes matching elements from a list.";
+        "lset"        4 [write denyoom]                   ONE_KEY            Call(lset)       "1.0.0" "O(log N)" "Replaces the element at an index.";
+        "ltrim"       4 [write]                           ONE_KEY            Call(ltrim)
+            "1.0.0" "O(log N + M) for M removed elements" "Keeps only a range of a list.";
+        "rpop"       -2 [write fast]                      ONE_KEY            Call(rpop)       "1.0.0" "O(log N + count)" "Takes the last elements of a list.";
+        "rpoplpush"   3 [write denyoom]                   TWO_KEYS           Call(rpoplpush)  "1.2.0" "O(log N)" "Moves the last element to the start of a list.";
+        "rpush"      -3 [write denyoom fast]              ONE_KEY            Call(rpush)      "1.0.0" "O(log N) for each element" "Appends elements to a list.";
+        "rpushx"     -3 [write denyoom fast]              ONE_KEY            Call(rpushx)     "2.2.0" "O(log N) for each element" "Appends to a list that exists.";
+    }
+};
 
 /// An index counted from the left; negative ones count from the right.
 fn from_left(list: &Collection<'_>, index: i64) -> i64 {

@@ -9,11 +9,8 @@ mod members;
 use super::arguments::count_to_pop;
 use super::random::{distinct_ranks, item_at, random_elements};
 use super::scan::{BY_NAME, in_order, name_of, scan};
-use crate::acl::MovableKeys;
 use crate::call::{Collection, Done, Run, Stop};
-use crate::commands::command::{
-    ALL_KEYS, CHANGE, Command, NO_KEYS, ONE_KEY, READ, STORE, TWO_KEYS, UPDATE, at_leader,
-};
+use crate::commands::command::{ALL_KEYS, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
 use crate::error::CommandError;
 use algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
 use flotilla_shard::collection::Kind;
@@ -21,106 +18,29 @@ use members::{add, contains, remove};
 
 pub use members::ascending;
 
-pub const COMMANDS: &[Command] = &[
-    at_leader("sadd", -3, UPDATE, ONE_KEY, &["@write", "@set", "@fast"], sadd).documented(
-        "set",
-        "1.0.0",
-        "O(log N) for each member",
-        "Adds members to a set.",
-    ),
-    at_leader("scard", 2, READ, ONE_KEY, &["@read", "@set", "@fast"], scard).documented(
-        "set",
-        "1.0.0",
-        "O(1)",
-        "Returns the number of members of a set.",
-    ),
-    at_leader("sdiff", -2, &["readonly"], ALL_KEYS, &["@read", "@set", "@slow"], sdiff).documented(
-        "set",
-        "1.0.0",
-        "O(N log N) in the members of all sets",
-        "Returns the difference of sets.",
-    ),
-    at_leader("sdiffstore", -3, STORE, ALL_KEYS, &["@write", "@set", "@slow"], sdiffstore)
-        .documented(
-            "set",
-            "1.0.0",
-            "O(N log N) in the members of all sets",
-            "Stores the difference of sets.",
-        ),
-    at_leader("sinter", -2, &["readonly"], ALL_KEYS, &["@read", "@set", "@slow"], sinter)
-        .documented(
-            "set",
-            "1.0.0",
-            "O(log N) for each set and each member of the smallest",
-            "Returns the intersection of sets.",
-        ),
-    at_leader(
-        "sintercard",
-        -3,
-        &["readonly", "movablekeys"],
-        NO_KEYS,
-        &["@read", "@set", "@slow"],
-        sintercard,
-    )
-    .with_keys(MovableKeys::Counted(1))
-    .documented("set", "7.0.0", "As SINTER", "Counts the members of the intersection of sets."),
-    at_leader("sinterstore", -3, STORE, ALL_KEYS, &["@write", "@set", "@slow"], sinterstore)
-        .documented("set", "1.0.0", "As SINTER", "Stores the intersection of sets."),
-    at_leader("sismember", 3, READ, ONE_KEY, &["@read", "@set", "@fast"], sismember).documented(
-        "set",
-        "1.0.0",
-        "O(log N)",
-        "Returns whether a set has a member.",
-    ),
-    at_leader("smembers", 2, &["readonly"], ONE_KEY, &["@read", "@set", "@slow"], smembers)
-        .documented("set", "1.0.0", "O(N)", "Returns all members of a set."),
-    at_leader("smismember", -3, READ, ONE_KEY, &["@read", "@set", "@fast"], smismember).documented(
-        "set",
-        "6.2.0",
-        "O(log N) for each member",
-        "Returns which of these members a set has.",
-    ),
-    at_leader("smove", 4, CHANGE, TWO_KEYS, &["@write", "@set", "@fast"], smove).documented(
-        "set",
-        "1.0.0",
-        "O(log N)",
-        "Moves a member to another set.",
-    ),
-    at_leader("spop", -2, CHANGE, ONE_KEY, &["@write", "@set", "@fast"], spop).documented(
-        "set",
-        "1.0.0",
-        "O(log N) for each member",
-        "Removes and returns random members.",
-    ),
-    at_leader("srandmember", -2, &["readonly"], ONE_KEY, &["@read", "@set", "@slow"], srandmember)
-        .documented("set", "1.0.0", "O(log N) for each member", "Returns random members of a set."),
-    at_leader("srem", -3, CHANGE, ONE_KEY, &["@write", "@set", "@fast"], srem).documented(
-        "set",
-        "1.0.0",
-        "O(log N) for each member",
-        "Removes members from a set.",
-    ),
-    at_leader("sscan", -3, &["readonly"], ONE_KEY, &["@read", "@set", "@slow"], sscan).documented(
-        "set",
-        "2.8.0",
-        "O(log N + COUNT)",
-        "Iterates over the members of a set.",
-    ),
-    at_leader("sunion", -2, &["readonly"], ALL_KEYS, &["@read", "@set", "@slow"], sunion)
-        .documented(
-            "set",
-            "1.0.0",
-            "O(N log N) in the members of all sets",
-            "Returns the union of sets.",
-        ),
-    at_leader("sunionstore", -3, STORE, ALL_KEYS, &["@write", "@set", "@slow"], sunionstore)
-        .documented(
-            "set",
-            "1.0.0",
-            "O(N log N) in the members of all sets",
-            "Stores the union of sets.",
-        ),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "set" {
+        "sadd"        -3 [write denyoom fast]   ONE_KEY            Call(sadd)        "1.0.0" "O(log N) for each member" "Adds members to a set.";
+        "scard"        2 [readonly fast]        ONE_KEY            Call(scard)       "1.0.0" "O(1)" "Returns the number of members of a set.";
+        "sdiff"       -2 [readonly]             ALL_KEYS           Call(sdiff)       "1.0.0" "O(N log N) in the members of all sets" "Returns the difference of sets.";
+        "sdiffstore"  -3 [write denyoom]        ALL_KEYS           Call(sdiffstore)  "1.0.0" "O(N log N) in the members of all sets" "Stores the difference of sets.";
+        "sinter"      -2 [readonly]             ALL_KEYS           Call(sinter)
+            "1.0.0" "O(log N) for each set and each member of the smallest" "Returns the intersection of sets.";
+        "sintercard"  -3 [readonly movablekeys] NO_KEYS+Counted(1) Call(sintercard)  "7.0.0" "As SINTER" "Counts the members of the intersection of sets.";
+        "sinterstore" -3 [write denyoom]        ALL_KEYS           Call(sinterstore) "1.0.0" "As SINTER" "Stores the intersection of sets.";
+        "sismember"    3 [readonly fast]        ONE_KEY            Call(sismember)   "1.0.0" "O(log N)" "Returns whether a set has a member.";
+        "smembers"     2 [readonly]             ONE_KEY            Call(smembers)    "1.0.0" "O(N)" "Returns all members of a set.";
+        "smismember"  -3 [readonly fast]        ONE_KEY            Call(smismember)  "6.2.0" "O(log N) for each member" "Returns which of these members a set has.";
+        "smove"        4 [write fast]           TWO_KEYS           Call(smove)       "1.0.0" "O(log N)" "Moves a member to another set.";
+        "spop"        -2 [write fast]           ONE_KEY            Call(spop)        "1.0.0" "O(log N) for each member" "Removes and returns random members.";
+        "srandmember" -2 [readonly]             ONE_KEY            Call(srandmember) "1.0.0" "O(log N) for each member" "Returns random members of a set.";
+        "srem"        -3 [write fast]           ONE_KEY            Call(srem)        "1.0.0" "O(log N) for each member" "Removes members from a set.";
+        "sscan"       -3 [readonly]             ONE_KEY            Call(sscan)       "2.8.0" "O(log N + COUNT)" "Iterates over the members of a set.";
+        "sunion"      -2 [readonly]             ALL_KEYS           Call(sunion)      "1.0.0" "O(N log N) in the members of all sets" "Returns the union of sets.";
+        "sunionstore" -3 [write denyoom]        ALL_KEYS           Call(sunionstore) "1.0.0" "O(N log N) in the members of all sets" "Stores the union of sets.";
+    }
+};
 
 /// Applies `change` to the members from argument 2 on, and replies how often it had an effect.
 fn change_each(

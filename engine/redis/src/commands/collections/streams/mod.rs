@@ -37,53 +37,36 @@ mod record;
 mod stream;
 mod trim;
 
-use crate::acl::MovableKeys;
-use crate::commands::command::{CHANGE, Command, NO_KEYS, ONE_KEY, READ, UPDATE, at_leader};
-
-const FAST_READ: &[&str] = &["@read", "@stream", "@fast"];
-const SLOW_READ: &[&str] = &["@read", "@stream", "@slow"];
-const FAST_WRITE: &[&str] = &["@write", "@stream", "@fast"];
-const SLOW_WRITE: &[&str] = &["@write", "@stream", "@slow"];
+use crate::commands::command::{Command, NO_KEYS, ONE_KEY, commands};
 
 const EACH_ID: &str = "O(log N) for each id";
 const RANGE: &str = "O(log N + M) for M entries";
 const EACH_ENTRY: &str = "O(log N) for each entry";
 
-/// The commands of this folder.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    at_leader("xack", -4, CHANGE, ONE_KEY, FAST_WRITE, pending::xack)
-        .documented("stream", "5.0.0", EACH_ID, "Removes entries from those pending in a group."),
-    at_leader("xadd", -5, UPDATE, ONE_KEY, FAST_WRITE, add::xadd)
-        .documented("stream", "5.0.0", "O(log N)", "Appends an entry to a stream."),
-    at_leader("xautoclaim", -6, CHANGE, ONE_KEY, FAST_WRITE, claim::xautoclaim)
-        .documented("stream", "6.2.0", EACH_ENTRY, "Finds idle pending entries, and gives them to a consumer."),
-    at_leader("xclaim", -6, CHANGE, ONE_KEY, FAST_WRITE, claim::xclaim)
-        .documented("stream", "5.0.0", EACH_ID, "Gives pending entries to a consumer."),
-    at_leader("xdel", -3, CHANGE, ONE_KEY, FAST_WRITE, add::xdel)
-        .documented("stream", "5.0.0", EACH_ID, "Removes entries from a stream."),
-    at_leader("xgroup", -2, &[], NO_KEYS, &["@slow"], manage::xgroup)
-        .documented("stream", "5.0.0", "O(log N); DELCONSUMER for each pending entry", "Creates, changes and removes groups and consumers.")
-        .on_data().with_keys(MovableKeys::OfSubcommand).with_subcommands(manage::check),
-    at_leader("xinfo", -2, &[], NO_KEYS, &["@slow"], info::xinfo)
-        .documented("stream", "5.0.0", "O(log N) for each part of the reply", "Describes a stream, its groups or their consumers.")
-        .on_data().with_keys(MovableKeys::OfSubcommand).with_subcommands(info::check),
-    at_leader("xlen", 2, READ, ONE_KEY, FAST_READ, ranges::xlen)
-        .documented("stream", "5.0.0", "O(1)", "Returns the number of entries in a stream."),
-    at_leader("xpending", -3, &["readonly"], ONE_KEY, SLOW_READ, pending::xpending)
-        .documented("stream", "5.0.0", "O(log N) for each entry or consumer", "Lists or counts the entries that are pending in a group."),
-    at_leader("xrange", -4, &["readonly"], ONE_KEY, SLOW_READ, ranges::xrange)
-        .documented("stream", "5.0.0", RANGE, "Returns the entries between two ids."),
-    at_leader("xread", -4, &["readonly", "blocking", "movablekeys"], NO_KEYS, &["@read", "@stream", "@slow", "@blocking"], read::xread)
-        .documented("stream", "5.0.0", RANGE, "Returns the entries behind an id, or waits for some.")
-        .with_keys(MovableKeys::Streams),
-    at_leader("xreadgroup", -7, &["write", "blocking", "movablekeys"], NO_KEYS, &["@write", "@stream", "@slow", "@blocking"], read::xreadgroup)
-        .documented("stream", "5.0.0", EACH_ENTRY, "Delivers entries to a consumer of a group, or waits for some.")
-        .with_keys(MovableKeys::Streams),
-    at_leader("xrevrange", -4, &["readonly"], ONE_KEY, SLOW_READ, ranges::xrevrange)
-        .documented("stream", "5.0.0", RANGE, "Returns the entries between two ids, the newest first."),
-    at_leader("xsetid", -3, UPDATE, ONE_KEY, FAST_WRITE, add::xsetid)
-        .documented("stream", "5.0.0", "O(log N)", "Sets the last id of a stream."),
-    at_leader("xtrim", -4, &["write"], ONE_KEY, SLOW_WRITE, trim::xtrim)
-        .documented("stream", "5.0.0", "O(log N), and O(1) for each page that goes", "Removes the oldest entries of a stream."),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "stream" {
+        "xack"       -4 [write fast]                    ONE_KEY              Call(pending::xack)     "5.0.0" EACH_ID "Removes entries from those pending in a group.";
+        "xadd"       -5 [write denyoom fast]            ONE_KEY              Call(add::xadd)         "5.0.0" "O(log N)" "Appends an entry to a stream.";
+        "xautoclaim" -6 [write fast]                    ONE_KEY              Call(claim::xautoclaim)
+            "6.2.0" EACH_ENTRY "Finds idle pending entries, and gives them to a consumer.";
+        "xclaim"     -6 [write fast]                    ONE_KEY              Call(claim::xclaim)     "5.0.0" EACH_ID "Gives pending entries to a consumer.";
+        "xdel"       -3 [write fast]                    ONE_KEY              Call(add::xdel)         "5.0.0" EACH_ID "Removes entries from a stream.";
+        "xgroup"     -2 []                              NO_KEYS+OfSubcommand Call(manage::xgroup).on_data().with_subcommands(manage::check)
+            "5.0.0" "O(log N); DELCONSUMER for each pending entry" "Creates, changes and removes groups and consumers.";
+        "xinfo"      -2 []                              NO_KEYS+OfSubcommand Call(info::xinfo).on_data().with_subcommands(info::check)
+            "5.0.0" "O(log N) for each part of the reply" "Describes a stream, its groups or their consumers.";
+        "xlen"        2 [readonly fast]                 ONE_KEY              Call(ranges::xlen)      "5.0.0" "O(1)" "Returns the number of entries in a stream.";
+        "xpending"   -3 [readonly]                      ONE_KEY              Call(pending::xpending)
+            "5.0.0" "O(log N) for each entry or consumer" "Lists or counts the entries that are pending in a group.";
+        "xrange"     -4 [readonly]                      ONE_KEY              Call(ranges::xrange)    "5.0.0" RANGE "Returns the entries between two ids.";
+        "xread"      -4 [readonly blocking movablekeys] NO_KEYS+Streams      Call(read::xread)       "5.0.0" RANGE "Returns the entries behind an id, or waits for some.";
+        "xreadgroup" -7 [write blocking movablekeys]    NO_KEYS+Streams      Call(read::xreadgroup)
+            "5.0.0" EACH_ENTRY "Delivers entries to a consumer of a group, or waits for some.";
+        "xrevrange"  -4 [readonly]                      ONE_KEY              Call(ranges::xrevrange)
+            "5.0.0" RANGE "Returns the entries between two ids, the newest first.";
+        "xsetid"     -3 [write denyoom fast]            ONE_KEY              Call(add::xsetid)       "5.0.0" "O(log N)" "Sets the last id of a stream.";
+        "xtrim"      -4 [write]                         ONE_KEY              Call(trim::xtrim)
+            "5.0.0" "O(log N), and O(1) for each page that goes" "Removes the oldest entries of a stream.";
+    }
+};

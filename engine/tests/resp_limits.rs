@@ -286,8 +286,8 @@ fn errors_that_fail_alone_were_recorded_from_redis() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let recorded = text_below(&root.join("tests/resp")).replace("\\'", "'");
     let of_redis: String = recorded.lines().filter(|it| !it.starts_with("<differs")).collect();
-    let places = "collections leader arguments.rs expiry.rs keys.rs lcs.rs numbers.rs object.rs reply.rs strings.rs \
-                  times.rs ../database.rs";
+    let places = "collections arguments.rs expiry.rs keys.rs lcs.rs numbers.rs object.rs reply.rs strings.rs \
+                  times.rs ../call ../database.rs";
     for place in places.split(' ') {
         let source = text_below(&root.join("redis/src/commands").join(place));
         for (at, _) in source.match_indices("\"ERR ") {

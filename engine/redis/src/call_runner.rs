@@ -1,76 +1,53 @@
-//! Scripts of Redis clients, in Lua 5.1: `EVAL` and its relatives.
+//! [`CallRunner`]: what the shards of a node use to run [calls](crate::call).
 //!
-//! The leader of the keys' shard runs a script on rows of one moment, and logs what it has written. So replicas
-//! never run Lua, and a script may do what it likes within its limits.
-//!
-//! | file | subject |
-//! | --- | --- |
-//! | `request` | a script with its arguments, from the client's node to the leader |
-//! | `parts` | those parts of a request that carry blocking commands and pipelines |
-//! | `commands` | Redis commands within scripts |
-//! | `attempts`, `pipelined` | blocking commands, and requests of a pipeline, which travel as scripts do |
-//! | `syntax` | reading Lua without running it |
-//! | `events` | their keyspace events |
-//! | `digest` | the SHA-1 of a script |
-//! | `interpreter`, `prelude.lua` | running Lua, and what it can reach |
-//! | `limits` | the time of a script, and what else ends it |
-//! | `values` | Lua values and replies |
-//! | `libraries` | `cjson`, `cmsgpack`, `bit`, `struct` |
-//! | `shebang` | the first line of a script |
-//! | `loaded` | the scripts that every node can find |
-//! | `threads` | where scripts run |
-//!
-//! Invariants:
-//!
-//! * A script reaches no file, process, network or clock but the shard's, and leaves nothing behind in its
-//!   interpreter.
-//! * It ends after [`TIME_MAX`], and uses no more than [`MEMORY_MAX`](limits::MEMORY_MAX). Then it has written nothing,
-//!   as after any other [`Limit`](crate::limit::Limit).
-//! * The time is checked before every call of a function, and each function in C returns soon. `tests` lists those that
-//!   scripts can reach, and why they are safe.
-//!
-//! What is absent: when scripts run, and their effects (`flotilla_shard::calls`).
+//! It decodes a call, hands its commands to the command table and its scripts to Lua, and encodes the answer. A call that
+//! runs out of time, meets a limit or panics ends with an error reply and writes nothing.
 
 use crate::acl::User;
-use crate::call::{Abort, ScriptAnswer, ScriptPart, ScriptRequest, Threads};
+use crate::call::{
+    Abort, CallAnswer, CallPart, CallRequest, Dispatch, Execution, PipelineEntry, Threads,
+    execute_pipeline,
+};
 use crate::codec::{Arguments, Protocol, Replies};
-use crate::commands::dispatch::Commands;
-use crate::lua::interpreter::{End, Interpreter};
-use crate::lua::limits::Running;
+use crate::commands::dispatch::dispatch;
+use crate::commands::table;
+use crate::lua::{self, Running, ScriptRunner};
 use crate::options::RespOptions;
 use crate::pubsub::Subscriptions;
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::Call;
 use flotilla_shard::calls::{CallEnd, RunCalls};
 use flotilla_shard::machine::{Trial, TrialError};
-use std::cell::RefCell;
+use flotilla_shard::{Call, Guard};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// The longest time for a script: half of that for a request.
+/// The longest time for a call: half of that for a request.
 const TIME_MAX: Duration = Duration::from_millis(2500);
 
-thread_local! {
-    static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
-}
+/// The reply after a panic in the Lua bindings, which panic when Rust code holds too many Lua values.
+const LUA_PANICKED: &[u8] =
+    b"ERR the script needs too many values at once, and has written nothing";
 
-/// Runs scripts for the shards that this node leads.
+/// The reply after any other panic.
+const PANICKED: &[u8] = b"ERR internal error: a command has panicked, and nothing was written";
+
+/// Runs collection commands and Lua scripts for the shards that this node leads.
 #[derive(Debug)]
-pub struct Scripts {
+pub struct CallRunner {
     options: RespOptions,
     /// What the clients of this node listen to.
     subscriptions: Arc<Subscriptions>,
     threads: Threads,
-    running: Arc<Running>,
+    scripts: Arc<Running>,
+    dispatch: Dispatch,
 }
 
-impl Scripts {
-    /// Runs scripts whose commands have these limits.
-    pub fn new(options: RespOptions) -> Scripts {
-        let subscriptions = Arc::default();
-        Scripts { options, subscriptions, threads: Threads::default(), running: Arc::default() }
+impl CallRunner {
+    /// A runner whose commands have these limits.
+    pub fn new(options: RespOptions) -> CallRunner {
+        let (subscriptions, threads, scripts) = Default::default();
+        CallRunner { options, subscriptions, threads, scripts, dispatch }
     }
 
     /// What the clients of this node listen to.
@@ -80,164 +57,157 @@ impl Scripts {
 
     /// Ends all scripts that run on this node now. False: there is none.
     pub fn kill(&self) -> bool {
-        self.running.kills.fetch_add(1, Relaxed);
-        self.running.count.load(Relaxed) > 0
+        self.scripts.kill()
     }
 
-    fn interpret(
+    /// Runs the parts of a call in order, if the watched keys in `guards` are unchanged.
+    fn run_parts(
         &self,
-        request: ScriptRequest,
-        call: &Call,
-        trial: &mut Trial,
-        until: Instant,
+        request: &CallRequest,
+        guards: &[Guard],
+        execution: &mut Execution<'_>,
     ) -> CallEnd {
-        match trial.holds(&call.guards) {
+        let protocol = request.protocol;
+        let scripts = request.has_script().then(|| ScriptRunner::new(&self.scripts));
+        match execution.trial.holds(guards) {
             Ok(true) => {}
-            Ok(false) => return CallEnd::Done(reply(request.protocol, |it| it.null_array())),
-            Err(error) => return ended(error, request.protocol),
+            Ok(false) => return CallEnd::Done(reply(protocol, |it| it.null_array())),
+            Err(error) => return aborted(error.into(), protocol),
         }
-        let mut commands = Commands::new(&self.options, &self.subscriptions, trial, until);
-        commands.user = request.rights.map(|rights| Arc::new(User::read(b"", &rights)));
-        commands.notifier.classes = request.events;
+        execution.user = request.rights.as_ref().map(|rights| Arc::new(User::read(b"", rights)));
+        execution.notifier.classes = request.events;
         let mut out = BytesMut::new();
         if let Some(count) = request.transaction {
-            Replies::new(&mut out, request.protocol).array(count);
+            Replies::new(&mut out, protocol).array(count);
         }
-        let kills = self.running.kills.load(Relaxed);
         for part in &request.parts {
-            let end =
-                self.execute(part, &mut commands, (until, kills), (request.protocol, &mut out));
-            if out.len() + commands.message_bytes()
-                > self.options.reply_bytes_max + self.options.value_bytes_max
-            {
-                let text = b"ERR nothing was written: the replies are too large together";
-                return CallEnd::Failed(reply(request.protocol, |it| it.error(text)));
+            execution.is_in_script = matches!(part, CallPart::Script(_));
+            let result = match part {
+                CallPart::Reply(reply) => {
+                    out.extend_from_slice(reply);
+                    Ok(())
+                }
+                CallPart::Command { database, arguments } => {
+                    execution.database = *database;
+                    execution.execute(&Arguments::of(arguments), protocol, &mut out)
+                }
+                CallPart::Attempt(attempt) => attempt.execute(execution, protocol, &mut out),
+                CallPart::Pipeline(entries) => {
+                    let may_write = entries.iter().any(may_write);
+                    execute_pipeline(entries, may_write, execution, protocol, &mut out)
+                }
+                CallPart::Script(script) => {
+                    let scripts = scripts.as_ref().expect("the request has a script");
+                    scripts.run(script, execution, protocol, &mut out)
+                }
+            };
+            let bytes_max = self.options.reply_bytes_max + self.options.value_bytes_max;
+            if out.len() + execution.message_bytes() > bytes_max {
+                return failed(
+                    protocol,
+                    b"ERR nothing was written: the replies are too large together",
+                );
             }
-            match end {
-                End::Replied => {}
-                End::Aborted(Abort::Trial(error)) => return ended(error, request.protocol),
-                End::Aborted(Abort::Refused(error)) => {
-                    let error = match (request.transaction, part) {
-                        (Some(_), _) => error.ending("transaction"),
-                        (None, ScriptPart::Script(_)) => error.ending("script"),
-                        (None, _) => error,
-                    };
-                    return CallEnd::Failed(reply(request.protocol, |it| it.error(&error.text)));
-                }
-                End::TooLong => return CallEnd::TooLong,
-                End::Killed(why) => {
-                    return CallEnd::Failed(reply(request.protocol, |it| it.error(why.as_bytes())));
-                }
+            if let Err(abort) = result {
+                return aborted(with_scope(abort, request, part), protocol);
             }
         }
-        let answer =
-            ScriptAnswer { messages: std::mem::take(&mut commands.messages), reply: out.freeze() };
-        let is_read = !commands.may_have_effect
-            && call.guards.is_empty()
-            && !request.parts.iter().any(may_vary);
-        if is_read { CallEnd::Read(answer.encode()) } else { CallEnd::Done(answer.encode()) }
-    }
-
-    /// Executes one part. A script ends at the time of `limit`, or when there are more kills than it has.
-    fn execute(
-        &self,
-        part: &ScriptPart,
-        commands: &mut Commands<'_>,
-        limit: (Instant, u64),
-        (protocol, out): (Protocol, &mut BytesMut),
-    ) -> End {
-        commands.is_in_script = matches!(part, ScriptPart::Script(_));
-        match part {
-            ScriptPart::Reply(reply) => {
-                out.extend_from_slice(reply);
-                End::Replied
-            }
-            ScriptPart::Command { database, arguments } => {
-                commands.database = *database;
-                let arguments = Arguments::of(arguments);
-                let done = commands.execute(&arguments, protocol, out);
-                done.map_or_else(End::Aborted, |()| End::Replied)
-            }
-            ScriptPart::Attempt(attempt) => attempt
-                .execute(commands, protocol, out)
-                .map_or_else(End::Aborted, |()| End::Replied),
-            ScriptPart::Pipeline(requests) => pipeline::execute(requests, commands, protocol, out)
-                .map_or_else(End::Aborted, |()| End::Replied),
-            ScriptPart::Script(script) => INTERPRETER.with_borrow_mut(|kept| {
-                let interpreter =
-                    kept.get_or_insert_with(|| Interpreter::new(self.running.clone()));
-                let end = interpreter.run(script, commands, limit, protocol, out);
-                if interpreter.is_worn() {
-                    *kept = None;
-                }
-                end
-            }),
-        }
+        debug_assert!(execution.failed.is_none(), "an aborted call has no answer");
+        let messages = std::mem::take(&mut execution.messages);
+        let answer = CallAnswer { messages, reply: out.freeze() }.encode();
+        let is_read =
+            !execution.may_have_effect && guards.is_empty() && !request.parts.iter().any(may_vary);
+        if is_read { CallEnd::Read(answer) } else { CallEnd::Done(answer) }
     }
 }
 
-impl RunCalls for Scripts {
+impl RunCalls for CallRunner {
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
         self.threads.spawn(work);
     }
 
     fn has_script(&self, call: &Call) -> bool {
-        ScriptRequest::decode(call.body.clone()).is_ok_and(|request| request.has_script())
+        CallRequest::decode(call.body.clone()).is_ok_and(|request| request.has_script())
     }
 
     fn run(&self, call: &Call, trial: &mut Trial, deadline: Option<Instant>) -> CallEnd {
-        let request = match ScriptRequest::decode(call.body.clone()) {
+        let request = match CallRequest::decode(call.body.clone()) {
             Ok(request) => request,
             Err(error) => return CallEnd::Unread(format!("a script that cannot be read: {error}")),
         };
         let until = deadline.unwrap_or_else(|| Instant::now() + TIME_MAX);
-        let protocol = request.protocol;
-        let has_script = request.has_script();
-        self.running.count.fetch_add(usize::from(has_script), Relaxed);
-        let ran = catch_unwind(AssertUnwindSafe(|| self.interpret(request, call, trial, until)));
-        self.running.count.fetch_sub(usize::from(has_script), Relaxed);
-        let end = ran.unwrap_or_else(|_| {
-            limits::end();
-            INTERPRETER.set(None);
-            let text = b"ERR the script needs too many values at once, and has written nothing";
-            CallEnd::Failed(reply(protocol, |it| it.error(text)))
-        });
-        match end {
-            CallEnd::TooLong if deadline.is_none() => {
+        let mut execution =
+            Execution::new(self.dispatch, &self.options, &self.subscriptions, trial, until);
+        let run = AssertUnwindSafe(|| self.run_parts(&request, &call.guards, &mut execution));
+        match catch_unwind(run) {
+            Ok(CallEnd::TooLong) if deadline.is_none() => {
                 let text = format!(
                     "ERR the {} was ended after {} seconds and has written nothing",
-                    if has_script { "script" } else { "command" },
+                    if request.has_script() { "script" } else { "command" },
                     TIME_MAX.as_secs_f64()
                 );
-                CallEnd::Failed(reply(protocol, |it| it.error(text.as_bytes())))
+                failed(request.protocol, text.as_bytes())
             }
-            end => end,
+            Ok(end) => end,
+            Err(_) if execution.is_in_script => {
+                lua::discard_interpreter();
+                let is_of_command = matches!(execution.failed, Some(Abort::Panicked));
+                failed(request.protocol, if is_of_command { PANICKED } else { LUA_PANICKED })
+            }
+            Err(_) => failed(request.protocol, PANICKED),
         }
     }
 }
 
-/// True if a part that has not written may do so when it is repeated, which must get the first reply then.
-fn may_vary(part: &ScriptPart) -> bool {
-    match part {
-        ScriptPart::Script(script) => !script.is_read_only,
-        // It may undo what it has done.
-        ScriptPart::Attempt(_) => true,
-        ScriptPart::Command { .. } | ScriptPart::Pipeline(_) | ScriptPart::Reply(_) => false,
+fn may_write(entry: &PipelineEntry) -> bool {
+    match entry {
+        PipelineEntry::Operation(operation) => operation.is_write(),
+        PipelineEntry::Command { arguments, .. } => {
+            let command = arguments.first().and_then(|name| table::find(name));
+            command.is_some_and(|command| !command.has_flag("readonly"))
+        }
     }
 }
 
-fn ended(error: TrialError, protocol: Protocol) -> CallEnd {
-    match error {
-        TrialError::Elsewhere(key) => CallEnd::Elsewhere(key),
-        TrialError::Locked(holder) => CallEnd::Locked(holder),
-        TrialError::Unread(error) => CallEnd::Unread(error),
-        TrialError::TooLong => CallEnd::TooLong,
-        TrialError::Restoring => CallEnd::Restoring,
-        TrialError::TooLarge => CallEnd::Failed(reply(protocol, |it| {
-            it.error(
-                b"ERR nothing was written: it would be more than one entry of the log can hold",
-            );
-        })),
+/// Adds to the error of a refused command that its whole transaction or script has failed.
+fn with_scope(abort: Abort, request: &CallRequest, part: &CallPart) -> Abort {
+    let Abort::Refused(error) = abort else { return abort };
+    Abort::Refused(match (request.transaction, part) {
+        (Some(_), _) => error.ending("transaction"),
+        (None, CallPart::Script(_)) => error.ending("script"),
+        (None, _) => error,
+    })
+}
+
+/// The end of an aborted call: an error for the client, or a reason for the shard to retry or redirect it.
+fn aborted(abort: Abort, protocol: Protocol) -> CallEnd {
+    match abort {
+        Abort::Refused(error) => failed(protocol, &error.text),
+        Abort::Killed(text) => failed(protocol, text.as_bytes()),
+        Abort::Panicked => failed(protocol, PANICKED),
+        Abort::Trial(TrialError::Elsewhere(key)) => CallEnd::Elsewhere(key),
+        Abort::Trial(TrialError::Locked(holder)) => CallEnd::Locked(holder),
+        Abort::Trial(TrialError::Unread(error)) => CallEnd::Unread(error),
+        Abort::Trial(TrialError::TooLong) => CallEnd::TooLong,
+        Abort::Trial(TrialError::Restoring) => CallEnd::Restoring,
+        Abort::Trial(TrialError::TooLarge) => failed(
+            protocol,
+            b"ERR nothing was written: it would be more than one entry of the log can hold",
+        ),
+    }
+}
+
+fn failed(protocol: Protocol, text: &[u8]) -> CallEnd {
+    CallEnd::Failed(reply(protocol, |it| it.error(text)))
+}
+
+/// True if a part that has not written may do so when it is repeated, which must get the first reply then.
+fn may_vary(part: &CallPart) -> bool {
+    match part {
+        CallPart::Script(script) => !script.is_read_only,
+        // It may undo what it has done.
+        CallPart::Attempt(_) => true,
+        CallPart::Command { .. } | CallPart::Pipeline(_) | CallPart::Reply(_) => false,
     }
 }
 
@@ -245,4 +215,57 @@ fn reply(protocol: Protocol, write: impl FnOnce(&mut Replies<'_>)) -> Bytes {
     let mut out = BytesMut::new();
     write(&mut Replies::new(&mut out, protocol));
     out.freeze()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::call::Script;
+    use crate::lua::digest::digest_of;
+    use flotilla_shard::machine::LockedRows;
+
+    fn script(source: &'static str) -> CallPart {
+        CallPart::Script(Script {
+            database: Default::default(),
+            digest: digest_of(source.as_bytes()),
+            source: source.into(),
+            keys: Vec::new(),
+            arguments: Vec::new(),
+            is_read_only: false,
+        })
+    }
+
+    fn run(runner: &CallRunner, parts: Vec<CallPart>) -> CallEnd {
+        let transaction = (parts.len() > 1).then_some(parts.len());
+        let (protocol, events) = Default::default();
+        let body = CallRequest { protocol, transaction, rights: None, events, parts }.encode();
+        let call = Call { keys: Vec::new(), guards: Vec::new(), body };
+        let rows = LockedRows { value_bytes_max: 1 << 20, version: 1, ..LockedRows::default() };
+        let deadline = Instant::now() + flotilla_testkit::DEADLINE;
+        runner.run(&call, &mut Trial::over_locked(Arc::new(rows), 1 << 20), Some(deadline))
+    }
+
+    #[test]
+    fn a_panic_in_a_command_fails_its_call_and_is_not_blamed_on_a_script() {
+        let panics_in_zadd: Dispatch = |execution, arguments, protocol, out| {
+            assert!(arguments.get(0) != b"zadd", "a bug in ZADD");
+            dispatch(execution, arguments, protocol, out)
+        };
+        let runner =
+            CallRunner { dispatch: panics_in_zadd, ..CallRunner::new(RespOptions::default()) };
+        let arguments = ["zadd", "k", "1", "m"].map(Bytes::from).into();
+        let zadd = CallPart::Command { database: Default::default(), arguments };
+        let error = "-ERR internal error: a command has panicked, and nothing was written\r\n";
+        for parts in [
+            vec![zadd.clone()],
+            vec![script("return 1"), zadd],
+            vec![script("return redis.call('zadd', 'k', 1, 'm')")],
+            vec![script("pcall(redis.call, 'zadd', 'k', 1, 'm') return redis.pcall('ping')")],
+        ] {
+            assert_eq!(run(&runner, parts.clone()), CallEnd::Failed(error.into()), "{parts:?}");
+            assert!(!runner.kill(), "no script counts as running");
+            let next = run(&runner, vec![script("return redis.call('ping')")]);
+            assert_eq!(next, CallEnd::Done("+PONG\r\n".into()));
+        }
+    }
 }

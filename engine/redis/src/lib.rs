@@ -18,6 +18,7 @@ mod call_runner;
 mod clients;
 mod codec;
 mod commands;
+mod compat;
 mod connection;
 mod context;
 mod cursor;
@@ -39,7 +40,10 @@ mod tracking;
 
 pub use acl::{AccessControl, Login, User};
 pub use backend::Backend;
-pub use call_runner::Scripts;
+pub use call_runner::CallRunner;
+pub use clients::ClientCount;
+#[doc(hidden)]
+pub use compat::*;
 pub use database::{DATABASES, split_stored_key, stored_key};
 pub use info::{ServerFacts, ServerInfo, UserScoping};
 pub use metrics::RespMetrics;
@@ -50,4 +54,3 @@ pub use server::{LoadingServer, NodeAccess, RespServer, ServedNode, StartError, 
 
 #[cfg(test)]
 mod tests;
-pub use clients::ClientCount;

@@ -1,13 +1,13 @@
-//! One attempt at a blocking command that stands alone, at the leader, and its result for the client's node.
+//! One attempt at a blocking command such as `BLPOP`: how the leader runs it, and the result for the client's node, which
+//! does the waiting (`commands::blocking`).
 //!
 //! Invariant: an attempt that gives its client no reply writes nothing. So it wakes no other client, nor its own.
-//!
-//! What is absent: waiting (`commands::blocking`).
 
-use super::parts::{Attempt, decode_list, encode_list};
+use super::execution::Execution;
+use super::request::{decode_list, encode_list};
 use super::{Abort, Blocking};
 use crate::codec::{Arguments, Protocol};
-use crate::commands::dispatch::Commands;
+use crate::database::Database;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{DecodeError, Reader, Writer};
 use std::time::Duration;
@@ -15,9 +15,20 @@ use std::time::Duration;
 /// Begins a result that is no reply. No reply begins with it.
 const NO_REPLY: u8 = b'?';
 
+/// A blocking command, to be run once without waiting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attempt {
+    /// The database of its keys.
+    pub database: Database,
+    /// The name and the arguments of the command.
+    pub arguments: Vec<Bytes>,
+    /// False while others have waited longer: it only checks its arguments, and whether there is anything.
+    pub may_take: bool,
+}
+
 /// The result of an [`Attempt`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Attempted {
+pub enum AttemptResult {
     /// The command has ended with this reply.
     Replied(Bytes),
     /// It has to wait: the fields are those of [`Blocking`].
@@ -27,20 +38,31 @@ pub enum Attempted {
 }
 
 impl Attempt {
-    /// Executes the command, and writes the bytes of an [`Attempted`].
-    pub(super) fn execute(
+    pub(super) fn encode(&self, out: &mut Writer<'_>) {
+        out.u8(self.database.number());
+        encode_list(&self.arguments, out);
+        out.bool(self.may_take);
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<Attempt, DecodeError> {
+        let (database, arguments) = (decode_database(input)?, decode_list(input)?);
+        Ok(Attempt { database, arguments, may_take: input.bool()? })
+    }
+
+    /// Executes the command, and writes the bytes of an [`AttemptResult`].
+    pub fn execute(
         &self,
-        commands: &mut Commands<'_>,
+        execution: &mut Execution<'_>,
         protocol: Protocol,
         out: &mut BytesMut,
     ) -> Result<(), Abort> {
-        commands.database = self.database;
-        commands.execute(&Arguments::of(&self.arguments), protocol, out)?;
-        let blocking = commands.effects.blocking.take();
+        execution.database = self.database;
+        execution.execute(&Arguments::of(&self.arguments), protocol, out)?;
+        let blocking = execution.effects.blocking.take();
         if out.starts_with(b"-") || blocking.is_none() && self.may_take {
             return Ok(());
         }
-        commands.forget();
+        execution.forget();
         out.clear();
         let mut out = Writer::new(out);
         out.u8(NO_REPLY);
@@ -53,22 +75,22 @@ impl Attempt {
     }
 }
 
-impl Attempted {
+impl AttemptResult {
     /// Reads what the leader has answered.
     ///
     /// # Errors
     ///
     /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(bytes: Bytes) -> Result<Attempted, DecodeError> {
+    pub fn decode(bytes: Bytes) -> Result<AttemptResult, DecodeError> {
         if bytes.first() != Some(&NO_REPLY) {
-            return Ok(Attempted::Replied(bytes));
+            return Ok(AttemptResult::Replied(bytes));
         }
         let mut input = Reader::new(bytes.slice(1..));
         if !input.bool()? {
-            return Ok(Attempted::LeftToOthers);
+            return Ok(AttemptResult::LeftToOthers);
         }
         let timeout = Some(Duration::from_millis(input.u64()?)).filter(|it| !it.is_zero());
         let arguments = Some(decode_list(&mut input)?).filter(|it| !it.is_empty());
-        Ok(Attempted::FoundNothing { timeout, arguments })
+        Ok(AttemptResult::FoundNothing { timeout, arguments })
     }
 }

@@ -1,28 +1,48 @@
-//! Commands that the leader of their keys' shard executes, as it does scripts: those of collections, and others that
-//! compute.
+//! Calls: requests that the leader of a shard executes, instead of every replica.
 //!
-//! Such a command is a plain function over a [`Run`]. It sees the rows of one moment, and works unchanged alone, in a
-//! transaction, in a script and over several shards. It may be run several times, of which one counts.
+//! A call holds a collection command, a Lua script, a transaction that contains one of these, or a batch of pipelined
+//! requests. The leader runs it on a snapshot of the shard's rows, on a thread of its own, and proposes the rows that it has
+//! written together with the reply. Followers only apply these rows. If a row that the call has read changes before the entry
+//! is applied, the leader runs the call again (`flotilla_shard::calls`).
+//!
+//! ```text
+//! client's node                        shard's leader
+//! commands::call ──CallRequest──> call_runner ──> Execution ──> commands::dispatch ──> handler(&mut Run)
+//!                                      └──> lua ──────┘ (redis.call)
+//! ```
+//!
+//! This folder knows neither Lua nor the command table. Both use it, and `call_runner` connects the three.
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `plan` | from the client's request to a call |
-//! | `run` | what a command can do |
-//! | `rows` | where collections find their pages, within the limits of a command |
-//! | `blocking` | how long a command would wait |
+//! | `request` | the bytes of a call and of its answer |
+//! | `execution` | the state of one call at the leader |
+//! | `run` | what the handler of a collection command can do |
+//! | `rows` | reading pages within the limits of a command, and the ways in which a command fails |
+//! | `events` | keyspace events |
+//! | `attempt` | a call for a blocking command |
+//! | `pipeline` | a call for several pipelined requests |
+//! | `threads` | the thread pool |
+//!
+//! Invariants:
+//!
+//! * A call may run several times, so it has no effect but its writes, its reply and the messages in its answer.
+//! * A call that is aborted writes nothing, and executes no further command.
 
 mod attempt;
-mod blocking;
 mod events;
-mod parts;
+mod execution;
 mod pipeline;
-mod plan;
 mod request;
 mod rows;
 mod run;
 mod threads;
 
-pub use blocking::{Blocking, timeout_ms, timeout_seconds};
-pub use plan::plan;
+pub use attempt::{Attempt, AttemptResult};
+pub use events::{execute_with_events, may_notify};
+pub use execution::{Dispatch, Execution};
+pub use pipeline::{PipelineEntry, decode_answer, decode_results, execute_pipeline};
+pub use request::{CallAnswer, CallPart, CallRequest, Script};
 pub use rows::{Abort, Access, Collection, Done, Stop};
-pub use run::{Effects, Event, Found, Run};
+pub use run::{Blocking, Found, Run};
+pub use threads::Threads;

@@ -1,19 +1,17 @@
-//! Requests of a pipeline on one key that came as one call, at the leader, and their results for the client's node.
+//! Pipelined requests on one key that travel as one call: how the leader runs them, and their results.
 //!
-//! The leader executes the first of them, and further ones while the call is short and its results are small: other
-//! calls of the shard wait behind it, and the results are logged. The client's node sends the rest again.
-//!
-//! What is absent: which requests come together (`connection::gathered`).
+//! The leader executes the first request, and further ones while the call is short and its results are small: other calls
+//! of the shard wait behind it, and the results are logged. The client's node, which forms the batch
+//! (`connection::pipeline`), sends the rest again.
 
 use super::Abort;
-use super::parts::Pipelined;
+use super::execution::Execution;
 use crate::codec::{Arguments, Protocol};
-use crate::commands::dispatch::Commands;
-use crate::commands::table;
+use crate::database::Database;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::machine::TrialError;
 use flotilla_shard::request::{decode_result, encode_result};
-use flotilla_shard::{Answer, Operation, Reader, Step, StepOutcome, Writer};
+use flotilla_shard::{Answer, DecodeError, Operation, Reader, Step, StepOutcome, Writer};
 use std::time::{Duration, Instant};
 
 /// No further request is begun after this time: half of that for a batch of calls.
@@ -25,23 +23,34 @@ const RESULT_BYTES_MAX: usize = 16 << 10;
 /// Begins the results. A call that has failed as a whole has an error in their place.
 const RESULTS: u8 = b'*';
 
-/// Executes the first of the `requests`, at least one, and writes their results.
-pub(super) fn execute(
-    requests: &[Pipelined],
-    commands: &mut Commands<'_>,
+/// One request of a pipeline.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PipelineEntry {
+    /// A command that the leader executes. Its result is its reply.
+    Command { database: Database, arguments: Vec<Bytes> },
+    /// A read or a write of the key. Its result is an [`Answer`].
+    Operation(Operation),
+}
+
+/// Executes the first of the `requests`, at least one, and writes their results. `may_write`: one of them may write,
+/// whether it is reached or not.
+pub fn execute_pipeline(
+    requests: &[PipelineEntry],
+    may_write: bool,
+    execution: &mut Execution<'_>,
     protocol: Protocol,
     out: &mut BytesMut,
 ) -> Result<(), Abort> {
     let (until, mut result) = (Instant::now() + TIME_MAX, BytesMut::new());
     // Each request has at least the time that it would have alone.
-    commands.until += TIME_MAX;
+    execution.until += TIME_MAX;
     out.extend_from_slice(&[RESULTS]);
     for (at, request) in requests.iter().enumerate() {
-        let had_effect = std::mem::take(&mut commands.may_have_effect);
+        let had_effect = std::mem::take(&mut execution.may_have_effect);
         result.clear();
-        request.execute(commands, protocol, &mut result)?;
-        let is_left = at > 0 && !commands.may_have_effect && result.len() > RESULT_BYTES_MAX;
-        commands.may_have_effect |= had_effect;
+        request.execute(execution, protocol, &mut result)?;
+        let is_left = at > 0 && !execution.may_have_effect && result.len() > RESULT_BYTES_MAX;
+        execution.may_have_effect |= had_effect;
         if is_left {
             break;
         }
@@ -51,44 +60,55 @@ pub(super) fn execute(
         }
     }
     // A late copy of this call may get further, while the client's node sends the rest again.
-    if requests.iter().any(Pipelined::may_write) {
-        commands.may_have_effect = true;
-        commands.insist_on_log();
+    if may_write {
+        execution.may_have_effect = true;
+        execution.insist_on_log();
     }
     Ok(())
 }
 
-impl Pipelined {
-    fn may_write(&self) -> bool {
+impl PipelineEntry {
+    pub(super) fn encode(&self, out: &mut Writer<'_>) {
+        out.bool(matches!(self, PipelineEntry::Operation(_)));
         match self {
-            Pipelined::Operation(operation) => operation.is_write(),
-            Pipelined::Command { arguments, .. } => {
-                let command = arguments.first().and_then(|name| table::find(name));
-                command.is_some_and(|command| !command.has_flag("readonly"))
+            PipelineEntry::Command { database, arguments } => {
+                out.u8(database.number());
+                encode_list(arguments, out);
             }
+            PipelineEntry::Operation(operation) => operation.encode(out),
         }
+    }
+
+    pub(super) fn decode(input: &mut Reader) -> Result<PipelineEntry, DecodeError> {
+        Ok(match input.bool()? {
+            true => PipelineEntry::Operation(Operation::decode(input)?),
+            false => PipelineEntry::Command {
+                database: decode_database(input)?,
+                arguments: decode_list(input)?,
+            },
+        })
     }
 
     fn execute(
         &self,
-        commands: &mut Commands<'_>,
+        execution: &mut Execution<'_>,
         protocol: Protocol,
         out: &mut BytesMut,
     ) -> Result<(), Abort> {
         let step = match self {
-            Pipelined::Command { database, arguments } => {
-                commands.database = *database;
-                return commands.execute(&Arguments::of(arguments), protocol, out);
+            PipelineEntry::Command { database, arguments } => {
+                execution.database = *database;
+                return execution.execute(&Arguments::of(arguments), protocol, out);
             }
-            Pipelined::Operation(Operation::Get { key }) => Step::Get { key: key.clone() },
-            Pipelined::Operation(Operation::Write(write)) => Step::Write(write.clone()),
-            Pipelined::Operation(_) => {
+            PipelineEntry::Operation(Operation::Get { key }) => Step::Get { key: key.clone() },
+            PipelineEntry::Operation(Operation::Write(write)) => Step::Write(write.clone()),
+            PipelineEntry::Operation(_) => {
                 return Err(
                     TrialError::Unread("an operation that no pipeline has".to_owned()).into()
                 );
             }
         };
-        let answer = match commands.execute_step(step)? {
+        let answer = match execution.execute_step(step)? {
             StepOutcome::Written(outcome) => Answer::Written(outcome),
             StepOutcome::Value(entry) => Answer::Value(entry),
         };
@@ -107,7 +127,7 @@ pub fn decode_results(bytes: Bytes) -> Option<Vec<Bytes>> {
     Some(results)
 }
 
-/// The answer in the result of a [`Pipelined::Operation`].
+/// The answer in the result of a [`PipelineEntry::Operation`].
 pub fn decode_answer(result: Bytes) -> Option<Answer> {
     decode_result(&mut Reader::new(result)).ok()?.ok()
 }

@@ -1,9 +1,9 @@
-//! What a client's node sends to the leader of the keys' shard: scripts, and the commands of a transaction
-//! that contains some.
+//! The wire format of calls: the [`CallRequest`] that the client's node sends to the shard's leader, and the [`CallAnswer`].
 //!
 //! Invariant: the bytes are part of the protocol between nodes, from format 10 on. Later fields need a later format.
 
-use super::parts::{Attempt, Pipelined, decode_database, decode_list, encode_list};
+use super::attempt::Attempt;
+use super::pipeline::PipelineEntry;
 use crate::codec::Protocol;
 use crate::database::Database;
 use crate::notifications::classes::Classes;
@@ -13,7 +13,7 @@ use flotilla_shard::{DecodeError, Reader, Writer};
 
 /// One or more parts, executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScriptRequest {
+pub struct CallRequest {
     /// The protocol of the reply.
     pub protocol: Protocol,
     /// The reply is an array of this length: a transaction.
@@ -25,7 +25,7 @@ pub struct ScriptRequest {
     /// The keyspace events that the answer brings. Set when the request is sent, and only from format 19 on.
     pub events: Classes,
     /// The parts.
-    pub parts: Vec<ScriptPart>,
+    pub parts: Vec<CallPart>,
 }
 
 /// Stands beside the protocol if the rights follow.
@@ -34,9 +34,9 @@ const WITH_RIGHTS: u8 = 2;
 /// The same for the classes of events.
 const WITH_EVENTS: u8 = 4;
 
-/// A part of a [`ScriptRequest`].
+/// A part of a [`CallRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ScriptPart {
+pub enum CallPart {
     /// A command.
     Command {
         /// The database of its keys.
@@ -51,7 +51,7 @@ pub enum ScriptPart {
     /// An attempt at a blocking command, as the only part. From format 19 on.
     Attempt(Attempt),
     /// Requests of a pipeline, as the only part. From format 19 on.
-    Pipeline(Vec<Pipelined>),
+    Pipeline(Vec<PipelineEntry>),
 }
 
 /// A script and its arguments.
@@ -71,10 +71,10 @@ pub struct Script {
     pub is_read_only: bool,
 }
 
-impl ScriptRequest {
+impl CallRequest {
     /// True if a part is a script.
     pub fn has_script(&self) -> bool {
-        self.parts.iter().any(|part| matches!(part, ScriptPart::Script(_)))
+        self.parts.iter().any(|part| matches!(part, CallPart::Script(_)))
     }
 
     /// The bytes of [`Call::body`](flotilla_shard::Call::body).
@@ -92,12 +92,12 @@ impl ScriptRequest {
         out.u32(self.parts.len() as u32);
         for part in &self.parts {
             match part {
-                ScriptPart::Command { database, arguments } => {
+                CallPart::Command { database, arguments } => {
                     out.u8(0);
                     out.u8(database.number());
                     encode_list(arguments, &mut out);
                 }
-                ScriptPart::Script(script) => {
+                CallPart::Script(script) => {
                     out.u8(1);
                     out.u8(script.database.number());
                     out.bytes(&script.digest);
@@ -106,29 +106,29 @@ impl ScriptRequest {
                     encode_list(&script.arguments, &mut out);
                     out.bool(script.is_read_only);
                 }
-                ScriptPart::Reply(reply) => {
+                CallPart::Reply(reply) => {
                     out.u8(2);
                     out.bytes(reply);
                 }
-                ScriptPart::Attempt(attempt) => {
+                CallPart::Attempt(attempt) => {
                     out.u8(3);
                     attempt.encode(&mut out);
                 }
-                ScriptPart::Pipeline(requests) => {
+                CallPart::Pipeline(requests) => {
                     out.u8(4);
-                    out.list(requests, Pipelined::encode);
+                    out.list(requests, PipelineEntry::encode);
                 }
             }
         }
         buffer.freeze()
     }
 
-    /// Reads the bytes that [`ScriptRequest::encode`] wrote.
+    /// Reads the bytes that [`CallRequest::encode`] wrote.
     ///
     /// # Errors
     ///
     /// [`DecodeError`] when bytes are missing or invalid.
-    pub fn decode(bytes: Bytes) -> Result<ScriptRequest, DecodeError> {
+    pub fn decode(bytes: Bytes) -> Result<CallRequest, DecodeError> {
         let mut input = Reader::new(bytes);
         let first = input.u8()?;
         let protocol = match first & !(WITH_RIGHTS | WITH_EVENTS) {
@@ -143,11 +143,11 @@ impl ScriptRequest {
         let mut parts = Vec::with_capacity(count);
         for _ in 0..count {
             parts.push(match input.u8()? {
-                0 => ScriptPart::Command {
+                0 => CallPart::Command {
                     database: decode_database(&mut input)?,
                     arguments: decode_list(&mut input)?,
                 },
-                1 => ScriptPart::Script(Script {
+                1 => CallPart::Script(Script {
                     database: decode_database(&mut input)?,
                     digest: (&input.bytes()?[..])
                         .try_into()
@@ -157,21 +157,21 @@ impl ScriptRequest {
                     arguments: decode_list(&mut input)?,
                     is_read_only: input.bool()?,
                 }),
-                2 => ScriptPart::Reply(input.bytes()?),
-                3 => ScriptPart::Attempt(Attempt::decode(&mut input)?),
-                4 => ScriptPart::Pipeline(input.list(6, Pipelined::decode)?),
+                2 => CallPart::Reply(input.bytes()?),
+                3 => CallPart::Attempt(Attempt::decode(&mut input)?),
+                4 => CallPart::Pipeline(input.list(6, PipelineEntry::decode)?),
                 _ => return Err(DecodeError("unknown part")),
             });
         }
         input.finish()?;
         let transaction = is_transaction.then_some(count);
-        Ok(ScriptRequest { protocol, transaction, rights, events, parts })
+        Ok(CallRequest { protocol, transaction, rights, events, parts })
     }
 }
 
 /// What the leader answers: the reply, after messages that the client's node sends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScriptAnswer {
+pub struct CallAnswer {
     /// Messages that were published.
     pub messages: Vec<Message>,
     /// The encoded reply.
@@ -181,7 +181,7 @@ pub struct ScriptAnswer {
 /// Begins an answer with messages. No reply begins with it.
 const WITH_MESSAGES: u8 = 0;
 
-impl ScriptAnswer {
+impl CallAnswer {
     /// Its bytes: those of the reply, mostly.
     pub fn encode(self) -> Bytes {
         if self.messages.is_empty() {
@@ -199,22 +199,40 @@ impl ScriptAnswer {
         buffer.freeze()
     }
 
-    /// Reads the bytes that [`ScriptAnswer::encode`] wrote.
+    /// Reads the bytes that [`CallAnswer::encode`] wrote.
     ///
     /// # Errors
     ///
     /// [`DecodeError`] when bytes are missing.
-    pub fn decode(bytes: Bytes) -> Result<ScriptAnswer, DecodeError> {
+    pub fn decode(bytes: Bytes) -> Result<CallAnswer, DecodeError> {
         let mut messages = Vec::new();
         if bytes.first() != Some(&WITH_MESSAGES) {
-            return Ok(ScriptAnswer { messages, reply: bytes });
+            return Ok(CallAnswer { messages, reply: bytes });
         }
         let mut input = Reader::new(bytes.slice(1..));
         for _ in 0..input.count(8)? {
             messages.push(Message { channel: input.bytes()?, payload: input.bytes()? });
         }
-        Ok(ScriptAnswer { messages, reply: input.rest() })
+        Ok(CallAnswer { messages, reply: input.rest() })
     }
+}
+
+pub(super) fn decode_database(input: &mut Reader) -> Result<Database, DecodeError> {
+    Database::new(input.u8()?.into()).map_err(|_| DecodeError("unknown database"))
+}
+
+pub(super) fn encode_list(list: &[Bytes], out: &mut Writer<'_>) {
+    out.u32(list.len() as u32);
+    list.iter().for_each(|item| out.bytes(item));
+}
+
+pub(super) fn decode_list(input: &mut Reader) -> Result<Vec<Bytes>, DecodeError> {
+    let count = input.count(4)?;
+    let mut list = Vec::with_capacity(count);
+    for _ in 0..count {
+        list.push(input.bytes()?);
+    }
+    Ok(list)
 }
 
 #[cfg(test)]
@@ -225,10 +243,10 @@ mod tests {
     fn answers_carry_messages() {
         let message = Message { channel: "c".into(), payload: Bytes::new() };
         for messages in [Vec::new(), vec![message; 2]] {
-            let answer = ScriptAnswer { messages, reply: "+OK\r\n".into() };
-            assert_eq!(ScriptAnswer::decode(answer.clone().encode()), Ok(answer));
+            let answer = CallAnswer { messages, reply: "+OK\r\n".into() };
+            assert_eq!(CallAnswer::decode(answer.clone().encode()), Ok(answer));
         }
-        assert!(ScriptAnswer::decode(Bytes::from_static(b"\0\x01\0\0\0")).is_err());
+        assert!(CallAnswer::decode(Bytes::from_static(b"\0\x01\0\0\0")).is_err());
     }
 
     #[test]
@@ -243,28 +261,28 @@ mod tests {
             is_read_only: true,
         };
         let parts = vec![
-            ScriptPart::Command { database, arguments: vec!["GET".into(), "k".into()] },
-            ScriptPart::Attempt(Attempt {
+            CallPart::Command { database, arguments: vec!["GET".into(), "k".into()] },
+            CallPart::Attempt(Attempt {
                 database,
                 arguments: vec!["BLPOP".into()],
                 may_take: true,
             }),
-            ScriptPart::Pipeline(vec![
-                Pipelined::Command { database, arguments: vec!["LLEN".into(), "k".into()] },
-                Pipelined::Operation(flotilla_shard::Operation::Get { key: "k".into() }),
+            CallPart::Pipeline(vec![
+                PipelineEntry::Command { database, arguments: vec!["LLEN".into(), "k".into()] },
+                PipelineEntry::Operation(flotilla_shard::Operation::Get { key: "k".into() }),
             ]),
-            ScriptPart::Script(script),
-            ScriptPart::Reply(Bytes::from_static(b"+PONG\r\n")),
+            CallPart::Script(script),
+            CallPart::Reply(Bytes::from_static(b"+PONG\r\n")),
         ];
         for (protocol, transaction) in [(Protocol::Resp2, None), (Protocol::Resp3, Some(5))] {
             let rights = transaction.map(|_| "on ~a +get".into());
             let events = transaction.and(Classes::parse(b"Eg")).unwrap_or_default();
             let request =
-                ScriptRequest { protocol, transaction, rights, events, parts: parts.clone() };
+                CallRequest { protocol, transaction, rights, events, parts: parts.clone() };
             let bytes = request.encode();
-            assert_eq!(ScriptRequest::decode(bytes.clone()), Ok(request));
+            assert_eq!(CallRequest::decode(bytes.clone()), Ok(request));
             for length in 0..bytes.len() {
-                assert!(ScriptRequest::decode(bytes.slice(..length)).is_err());
+                assert!(CallRequest::decode(bytes.slice(..length)).is_err());
             }
         }
     }

@@ -30,6 +30,10 @@ pub enum Abort {
     Trial(TrialError),
     /// Redis would have done what is refused with this error.
     Refused(CommandError),
+    /// A script was ended by `SCRIPT KILL` or for its memory. This is the reply.
+    Killed(&'static str),
+    /// A command has panicked, and may have done half of its work.
+    Panicked,
 }
 
 /// The end of a command.

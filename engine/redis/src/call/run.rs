@@ -1,6 +1,6 @@
 //! What a command can do while the leader executes it.
 
-use super::blocking::Blocking;
+use super::events::Event;
 use super::rows::{Access, Collection, Done, Stop};
 use crate::codec::{Arguments, Protocol, Replies, parse_integer};
 use crate::database::Scope;
@@ -8,22 +8,13 @@ use crate::error::CommandError;
 use crate::limit::Limit;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{Condition, Expiry, Kind, Step, Write};
+use std::time::Duration;
 
 /// The value of a key.
 pub enum Found<'a> {
     Absent,
     String(Bytes),
     Collection(Collection<'a>),
-}
-
-/// A change of a key, as keyspace notifications name it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    /// The letter of `notify-keyspace-events` that selects it.
-    pub class: u8,
-    pub name: &'static str,
-    /// In its stored form.
-    pub key: Bytes,
 }
 
 /// What commands leave besides rows and replies.
@@ -181,4 +172,13 @@ impl<'a> Run<'a> {
     pub fn is_in_script(&self) -> bool {
         self.is_in_script
     }
+}
+
+/// A blocking command has found nothing, and its client's node is to wait.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Blocking {
+    /// `None`: for ever.
+    pub timeout: Option<Duration>,
+    /// The request for later attempts, if it differs.
+    pub arguments: Option<Vec<Bytes>>,
 }

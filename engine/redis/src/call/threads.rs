@@ -1,6 +1,4 @@
-//! The threads of scripts: as many as there are shards with scripts at the same time.
-//!
-//! What is absent: limits on scripts.
+//! The thread pool that runs calls. It grows to one thread for each shard that has calls at the same time.
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,7 +10,7 @@ use std::time::Duration;
 /// The most threads. Later work waits.
 const THREADS_MAX: usize = 64;
 
-/// Searches for patterns, and texts of nested tables, need much.
+/// Lua's pattern matching and the encoding of nested tables recurse deeply.
 const STACK_BYTES: usize = 32 << 20;
 
 /// A thread without work ends after this time.

@@ -51,7 +51,8 @@ impl Transaction {
         &mut self,
         command: CommandId,
         arguments: &Arguments,
-        (bytes_max, memory): (usize, &QueueMemory),
+        bytes_max: usize,
+        memory: &QueueMemory,
     ) -> Result<(), CommandError> {
         self.bytes += arguments.frame_bytes() + COMMAND_OVERHEAD_BYTES;
         if self.bytes > bytes_max {

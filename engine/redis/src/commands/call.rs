@@ -1,169 +1,190 @@
-//! Executes transactions and scripts: one atomic write, in the shards of its keys.
+//! The side of a [call](crate::call) at the client's node: planning it, sending it to the leader, and publishing the messages
+//! of its answer.
+//!
+//! Collection commands and scripts are always calls. Commands on strings and keys become calls while keyspace events are
+//! wanted for them, because only the leader knows which events a write has.
 
 use super::answer::{CompoundAnswer, CompoundFuture, StepAnswer};
-use super::background::{blocking, detached};
-use super::plan::{Atomic, AtomicWork, Steps};
+use super::command::{Command, InScripts, Planner, Request};
+use super::plan::{Compound, Plan};
 use super::pubsub::publish;
+use super::reply::atomic_outcome;
+use super::run::detached;
 use super::scripts::find_missing;
+use crate::acl::{Touched, User};
 use crate::backend::Backend;
-use crate::call::ScriptAnswer;
+use crate::call::{self, CallAnswer, CallPart, CallRequest, may_notify};
 use crate::codec::elements_of;
 use crate::context::Context;
+use crate::database::Database;
 use crate::error::CommandError;
-use crate::limit::Limit;
+use crate::notifications::classes::Classes;
 use bytes::Bytes;
-use flotilla_shard::{Answer, Call, CommandFailure, Operation, StepOutcome, Write, WriteOutcome};
+use flotilla_shard::{Call, Guard, Operation, Write, WriteOutcome};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Executes a transaction or a script. Its write is started before this returns, unless the source of a script has
-/// to be found first.
-pub fn run_atomic<B: Backend>(
+/// A call that is ready to be sent, and what this node needs to know to order and to finish it.
+#[derive(Clone, Debug)]
+pub struct CallPlan {
+    /// What the leader gets.
+    pub request: CallRequest,
+    /// The keys that are watched, read or written, as far as they are known. They select the shard.
+    pub keys: Vec<Bytes>,
+    /// The watched keys with their versions: if one has changed, nothing is done.
+    pub guards: Vec<Guard>,
+    /// The database in which the call begins.
+    pub database: Database,
+    /// Indexes of the parts that are scripts whose source this node has yet to fetch.
+    pub missing_sources: Vec<usize>,
+    /// Indexes of all `PUBLISH` parts, if their replies count the subscribers of all nodes.
+    pub counted_publishes: Vec<usize>,
+    /// The call touches only `keys` and publishes nothing, so requests on other keys need not wait for it.
+    pub uses_only_declared_keys: bool,
+    pub is_read_only: bool,
+}
+
+impl CallPlan {
+    /// A call with the database and protocol of `request`. The leader checks the rights of `user`, if there is one.
+    pub fn new(
+        request: &Request<'_>,
+        user: Option<&User>,
+        parts: Vec<CallPart>,
+        keys: Vec<Bytes>,
+    ) -> CallPlan {
+        let rights = user.filter(|user| !user.is_free()).map(|user| user.describe_rights().into());
+        let (protocol, events) = (request.connection.protocol, Classes::default());
+        CallPlan {
+            request: CallRequest { protocol, transaction: None, rights, events, parts },
+            keys,
+            guards: Vec::new(),
+            database: request.connection.database.unwrap_or_default(),
+            missing_sources: Vec::new(),
+            counted_publishes: Vec::new(),
+            uses_only_declared_keys: true,
+            is_read_only: false,
+        }
+    }
+
+    /// A call for the same client as this single command, with another part and other keys.
+    pub fn with_part(&self, part: CallPart, keys: Vec<Bytes>) -> CallPlan {
+        debug_assert!(self.sole_command().is_some() && self.guards.is_empty());
+        let CallRequest { protocol, events, ref rights, .. } = self.request;
+        let (rights, parts) = (rights.clone(), vec![part]);
+        CallPlan {
+            request: CallRequest { protocol, transaction: None, rights, events, parts },
+            keys,
+            guards: Vec::new(),
+            missing_sources: Vec::new(),
+            counted_publishes: Vec::new(),
+            ..*self
+        }
+    }
+
+    /// The name and arguments, if this is one command outside a transaction.
+    pub fn sole_command(&self) -> Option<&[Bytes]> {
+        match &self.request.parts[..] {
+            [CallPart::Command { arguments, .. }] if self.request.transaction.is_none() => {
+                Some(arguments)
+            }
+            _ => None,
+        }
+    }
+
+    /// The write that runs the call in the shards of `keys`.
+    fn operation(&self, mut keys: Vec<Bytes>) -> Operation {
+        debug_assert!(
+            self.missing_sources.is_empty(),
+            "the leader needs the source of each script"
+        );
+        debug_assert!(
+            self.request.transaction.is_none_or(|count| count == self.request.parts.len()),
+            "each command of a transaction is one part"
+        );
+        if keys.is_empty() {
+            // It is sent where some key of its database would be.
+            keys.push(self.database.stored(Bytes::from_static(b"0")));
+        }
+        let (guards, body) = (self.guards.clone(), self.request.encode());
+        Operation::Write(Write::Call(Box::new(Call { keys, guards, body })))
+    }
+}
+
+/// Plans a single command as a call. Only its keys are checked here, the other arguments by the leader.
+///
+/// # Errors
+///
+/// If a key is invalid.
+pub fn plan_call(request: &Request<'_>) -> Result<Plan, CommandError> {
+    let (scope, arguments) = (request.scope(), request.arguments);
+    let touched = Touched::new(request.command.shape(), 0, arguments);
+    let keys =
+        touched.key_places().map(|at| scope.key(arguments.share(at))).collect::<Result<_, _>>()?;
+    // `SORT` derives keys from patterns, so the leader has to check them. The rights to all others are checked already.
+    let is_sort = request.command.name.starts_with("sort");
+    let user = is_sort.then_some(&*request.connection.user);
+    let mut call = CallPlan::new(request, user, vec![command_part(request)], keys);
+    call.uses_only_declared_keys = !is_sort;
+    call.is_read_only = !touched.writes();
+    Ok(Plan::Call(Box::new(call)))
+}
+
+/// The command of `request` as a part of a call.
+pub fn command_part(request: &Request<'_>) -> CallPart {
+    let arguments = request.arguments;
+    let arguments = (0..arguments.len()).map(|at| arguments.share(at)).collect();
+    CallPart::Command { database: request.connection.database.unwrap_or_default(), arguments }
+}
+
+/// Executes a call. It is sent before this returns, unless the source of a script has to be fetched first.
+pub fn run_call<B: Backend>(
     context: &Arc<Context<B>>,
-    mut atomic: Atomic,
+    mut call: Box<CallPlan>,
     deadline: Instant,
 ) -> CompoundFuture {
-    let events = context.server.notifications.setting.classes();
-    let is_complete = match &mut atomic.work {
-        AtomicWork::Steps(_) => true,
-        AtomicWork::Scripts(scripts) => {
-            scripts.request.events = events;
-            scripts.missing.is_empty()
-        }
-    };
-    let start = move |atomic: &mut Atomic, context: &Context<B>| {
-        atomic.write().map(|write| context.backend.start(Operation::Write(write), deadline))
-    };
-    let started = is_complete.then(|| start(&mut atomic, context));
-    // It may publish messages.
-    let is_detached = !atomic.has_known_effects() || events.is_on() && atomic.is_write();
+    call.request.events = context.server.notifications.setting.classes();
+    let is_write = !call.is_read_only;
+    // Messages must be published even if the client is gone.
+    let may_publish = !call.uses_only_declared_keys || call.request.events.is_on() && is_write;
+    let mut started = call
+        .missing_sources
+        .is_empty()
+        .then(|| context.backend.start(call.operation(call.keys.clone()), deadline));
     let context = context.clone();
     let done = async move {
-        let started = match started {
-            Some(started) => started,
-            None => {
-                if let AtomicWork::Scripts(scripts) = &mut atomic.work {
-                    find_missing(&context, scripts, deadline).await?;
+        if started.is_none() {
+            find_missing(&context, &mut call, deadline).await?;
+        }
+        let mut undeclared = Vec::new();
+        loop {
+            let pending = started.take().unwrap_or_else(|| {
+                // A script that needs a key of another shard has written nothing, and begins again: first in that shard,
+                // where all that it uses may lie, and then as if it had declared these keys too.
+                let moves = undeclared.len() == 1 && call.guards.is_empty();
+                let declared = if moves { &[] } else { &call.keys[..] };
+                context.backend.start(call.operation([declared, &undeclared].concat()), deadline)
+            });
+            match atomic_outcome(pending.await, is_write)? {
+                WriteOutcome::Called { reply } => {
+                    return answer(&context, reply, &call.counted_publishes, deadline).await;
                 }
-                start(&mut atomic, &context)
+                WriteOutcome::Elsewhere { key } => undeclared.push(key),
+                _ => return Err(CommandError::unexpected_answer()),
             }
-        };
-        let outcome = match started {
-            Some(started) => Some(finish(&context, &atomic, started, deadline).await?),
-            None => None,
-        };
-        match (atomic.work, outcome) {
-            (AtomicWork::Steps(steps), None) => {
-                answer_steps(&context, steps, Vec::new(), deadline).await
-            }
-            (AtomicWork::Steps(steps), Some(WriteOutcome::Atomic { outcomes, .. })) => {
-                match outcomes {
-                    Some(outcomes) => answer_steps(&context, steps, outcomes, deadline).await,
-                    None => Ok(CompoundAnswer::Transaction(None)),
-                }
-            }
-            (AtomicWork::Scripts(scripts), Some(WriteOutcome::Called { reply })) => {
-                answer_scripts(&context, reply, &scripts.counted, deadline).await
-            }
-            _ => Err(CommandError::unexpected_answer()),
         }
     };
-    if is_detached { detached(done) } else { Box::pin(done) }
+    if may_publish { detached(done) } else { Box::pin(done) }
 }
 
-impl Atomic {
-    /// The write; `None` if no data is needed. Steps are taken out.
-    fn write(&mut self) -> Option<Write> {
-        match &mut self.work {
-            AtomicWork::Steps(steps) => {
-                let guards = std::mem::take(&mut self.guards);
-                let steps = std::mem::take(&mut steps.steps);
-                let is_needed = !guards.is_empty() || !steps.is_empty();
-                is_needed.then_some(Write::Atomic { guards, steps })
-            }
-            // Without keys it is sent where some key of its database would be.
-            AtomicWork::Scripts(scripts) if self.keys.is_empty() => {
-                let some_key = scripts.database.stored(Bytes::from_static(b"0"));
-                self.call(vec![some_key])
-            }
-            AtomicWork::Scripts(_) => self.call(self.keys.clone()),
-        }
-    }
-
-    /// The write that runs the scripts in the shard of `keys`; `None` if there are none.
-    fn call(&self, keys: Vec<Bytes>) -> Option<Write> {
-        let AtomicWork::Scripts(scripts) = &self.work else { return None };
-        let (guards, body) = (self.guards.clone(), scripts.request.encode());
-        Some(Write::Call(Box::new(Call { keys, guards, body })))
-    }
-}
-
-/// The outcome of a started write. A script that needs a key of another shard has written nothing, and begins again:
-/// first in that shard, where all that it uses may lie, and then as if it had declared these keys too.
-async fn finish<B: Backend>(
-    context: &Context<B>,
-    atomic: &Atomic,
-    mut started: B::Pending,
-    deadline: Instant,
-) -> Result<WriteOutcome, CommandError> {
-    let mut found = Vec::new();
-    loop {
-        let outcome = match started.await {
-            Ok(Answer::Written(outcome)) => outcome,
-            Ok(_) => return Err(CommandError::unexpected_answer()),
-            Err(error) => return Err(CommandError::of_route(&error, atomic.is_write())),
-        };
-        match outcome {
-            WriteOutcome::Elsewhere { key } => found.push(key),
-            WriteOutcome::Failed(CommandFailure::TooLarge) => {
-                return Err(CommandError::from(Limit::Steps).ending("transaction"));
-            }
-            WriteOutcome::Failed(failure) => return Err(CommandError::of_failure(failure)),
-            outcome => return Ok(outcome),
-        }
-        let moves = found.len() == 1 && atomic.guards.is_empty();
-        let keys = if moves { found.clone() } else { [&atomic.keys[..], &found].concat() };
-        let Some(write) = atomic.call(keys) else {
-            return Err(CommandError::unexpected_answer());
-        };
-        started = context.backend.start(Operation::Write(write), deadline);
-    }
-}
-
-/// The results of a transaction that has taken effect. Then its messages are sent.
-async fn answer_steps<B: Backend>(
-    context: &Context<B>,
-    mut steps: Steps,
-    outcomes: Vec<StepOutcome>,
-    deadline: Instant,
-) -> Result<CompoundAnswer, CommandError> {
-    let bytes_max = context.server.options.reply_bytes_max;
-    let messages = std::mem::take(&mut steps.messages);
-    let mut answers = if steps.is_slow() {
-        let slow_requests = context.server.slow_requests.clone();
-        blocking(slow_requests, move || steps.answers(outcomes, bytes_max)).await??
-    } else {
-        steps.answers(outcomes, bytes_max)?
-    };
-    let sent = messages.into_iter().map(|(place, message)| {
-        let sent = publish(context, message, deadline);
-        async move { (place, sent.await) }
-    });
-    for (place, count) in join_all(sent.collect::<Vec<_>>()).await {
-        answers[place] = StepAnswer::number(count);
-    }
-    Ok(CompoundAnswer::Transaction(Some(answers)))
-}
-
-/// The reply of scripts, whose messages are sent. It waits for that only if some of its places are `counted` here.
-async fn answer_scripts<B: Backend>(
+/// Decodes the leader's answer and publishes its messages. Waits for these only to fill in the replies at `counted`.
+async fn answer<B: Backend>(
     context: &Context<B>,
     reply: Bytes,
     counted: &[usize],
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
-    let answer = ScriptAnswer::decode(reply).map_err(|_| CommandError::unexpected_answer())?;
+    let answer = CallAnswer::decode(reply).map_err(|_| CommandError::unexpected_answer())?;
     let sent: Vec<_> =
         answer.messages.into_iter().map(|message| publish(context, message, deadline)).collect();
     let is_counted = !counted.is_empty() && counted.len() == sent.len();
@@ -176,4 +197,30 @@ async fn answer_scripts<B: Backend>(
             StepAnswer::number(count);
     }
     Ok(CompoundAnswer::Transaction(Some(answers)))
+}
+
+/// The plan of a request that stands alone, as a call if it needs one.
+///
+/// # Errors
+///
+/// As [`plan_call`].
+pub fn with_events(request: &Request<'_>, planned: Plan) -> Result<Plan, CommandError> {
+    let (command, classes) = (request.command, request.server.notifications.setting.classes());
+    if !may_cause_events(command, classes) {
+        return Ok(planned);
+    }
+    let is_needed = match &planned {
+        Plan::Single { operation: Operation::Write(write), .. } => may_notify(write, classes),
+        Plan::Compound(Compound::Delete(_)) => classes.wants(b'g'),
+        _ => classes.wants(b'm'),
+    };
+
+    if is_needed { plan_call(request) } else { Ok(planned) }
+}
+
+/// True for a command on strings or keys that may cause an event of these classes.
+pub fn may_cause_events(command: &Command, classes: Classes) -> bool {
+    let possible: &[u8] = if command.has_flag("write") { b"$gn" } else { b"m" };
+    matches!((command.planner, command.in_scripts), (Planner::Data(_), InScripts::Planned))
+        && possible.iter().any(|class| classes.wants(*class))
 }

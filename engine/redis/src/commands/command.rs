@@ -5,9 +5,10 @@
 //! A row does not repeat the ACL categories. They are stated once, in `acl/commands.txt`, which has to list every command
 //! and subcommand of Redis anyway, so that rules can also name those that this server lacks.
 
-use super::plan::{Plan, ScriptNeed};
+use super::call::plan_call;
+use super::plan::{CallAction, Plan};
 use crate::acl::{CommandShape, KeyPositions, MovableKeys, NAMES, Touched};
-use crate::call::{self, Done, Run};
+use crate::call::{Done, Run};
 use crate::clients::state::ConnectionState;
 use crate::codec::{Arguments, Replies};
 use crate::context::ServerState;
@@ -136,7 +137,7 @@ pub enum InScripts {
     Planned,
     Refused,
     /// It is planned in a way of its own.
-    Own(fn(Scope<'_>, &Arguments) -> Result<ScriptNeed, CommandError>),
+    Own(fn(Scope<'_>, &Arguments) -> Result<CallAction, CommandError>),
 }
 
 impl Command {
@@ -194,7 +195,7 @@ impl Command {
     /// Scripts use it in a way of its own.
     pub const fn in_scripts(
         self,
-        plan: fn(Scope<'_>, &Arguments) -> Result<ScriptNeed, CommandError>,
+        plan: fn(Scope<'_>, &Arguments) -> Result<CallAction, CommandError>,
     ) -> Command {
         Command { in_scripts: InScripts::Own(plan), ..self }
     }
@@ -321,11 +322,7 @@ impl Request<'_> {
         match self.command.planner {
             Planner::Data(plan) => plan(self.scope(), self.arguments),
             Planner::Stateful(plan) => plan(self),
-            Planner::Call(_) => call::plan(
-                (self.scope(), self.connection.protocol),
-                self.command.shape(),
-                self.arguments,
-            ),
+            Planner::Call(_) => plan_call(self),
         }
     }
 

@@ -5,7 +5,7 @@ use super::arguments::integer;
 use super::command::{Command, NO_KEYS, commands};
 use super::filtered_scan::{Visible, limited, narrowed, read_visible};
 use super::partial::{lacking, silent_shard};
-use super::plan::{Compound, KeysForm, Plan, Scan, ScriptNeed, Viewer};
+use super::plan::{CallAction, Compound, KeysForm, Plan, Scan, Viewer};
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::Arguments;
@@ -137,13 +137,13 @@ fn keys(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {
     Ok(Plan::Compound(Compound::Keys { database, pattern, viewer }))
 }
 
-fn scan_in_script(scope: Scope<'_>, arguments: &Arguments) -> Result<ScriptNeed, CommandError> {
+fn scan_in_script(scope: Scope<'_>, arguments: &Arguments) -> Result<CallAction, CommandError> {
     let Scan { pattern, kind, .. } = scan(scope, arguments)?;
-    Ok(ScriptNeed::Keys { pattern, kind, form: KeysForm::Scanned })
+    Ok(CallAction::Keys { pattern, kind, form: KeysForm::Scanned })
 }
 
-fn keys_in_script(pattern: Option<Glob>, form: KeysForm) -> Result<ScriptNeed, CommandError> {
-    Ok(ScriptNeed::Keys { pattern, kind: None, form })
+fn keys_in_script(pattern: Option<Glob>, form: KeysForm) -> Result<CallAction, CommandError> {
+    Ok(CallAction::Keys { pattern, kind: None, form })
 }
 
 pub async fn run_scan<B: Backend>(

@@ -33,9 +33,8 @@
 
 pub mod answer;
 mod arguments;
-mod background;
 pub mod blocking;
-mod call;
+pub mod call;
 mod cluster;
 mod collections;
 pub mod command;
@@ -48,7 +47,6 @@ mod keyspace;
 mod lcs;
 mod management;
 mod multi_key;
-mod notifying;
 mod numbers;
 mod object;
 mod once;
@@ -70,6 +68,7 @@ use crate::codec::Arguments;
 use crate::context::ServerState;
 use crate::error::CommandError;
 use bytes::BytesMut;
+use call::with_events;
 use command::{Command, Request};
 use management::login;
 use plan::Plan;
@@ -105,7 +104,7 @@ pub fn plan(
         request.connection.note_watched(None);
     }
     match server.notifications.setting.classes().is_on() {
-        true => notifying::with_events(&request, planned?),
+        true => with_events(&request, planned?),
         false => planned,
     }
 }

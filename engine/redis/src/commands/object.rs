@@ -2,7 +2,7 @@
 
 use super::arguments::{Subcommand, check_subcommand, help, key, subcommand};
 use super::command::{Command, NO_KEYS, ONE_READ, Request, commands};
-use super::plan::{Plan, ScriptNeed};
+use super::plan::{CallAction, Plan};
 use super::reply::ReplyWriter;
 use crate::codec::{Arguments, Replies, parse_integer};
 use crate::database::Scope;
@@ -49,10 +49,10 @@ fn object(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     }
 }
 
-fn object_in_script(scope: Scope<'_>, arguments: &Arguments) -> Result<ScriptNeed, CommandError> {
+fn object_in_script(scope: Scope<'_>, arguments: &Arguments) -> Result<CallAction, CommandError> {
     Ok(match plan(scope, arguments)? {
-        Some(plan) => ScriptNeed::Plan(plan),
-        None => ScriptNeed::reply(|replies| help("OBJECT", &HELP, replies)),
+        Some(plan) => CallAction::Plan(plan),
+        None => CallAction::reply(|replies| help("OBJECT", &HELP, replies)),
     })
 }
 

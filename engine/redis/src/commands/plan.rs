@@ -2,20 +2,20 @@
 //!
 //! What is absent: execution (`run`), and replies (`reply`, `answer`).
 
+use super::call::CallPlan;
 use super::lcs::LcsOptions;
 use super::reply::ReplyWriter;
+use super::transaction::TransactionPlan;
 use crate::acl::User;
-use crate::call::{ScriptPart, ScriptRequest};
 use crate::codec::{Protocol, Replies};
 use crate::database::{Database, Parts};
-use crate::error::CommandError;
 use crate::glob::Glob;
 use crate::lua::digest::Digest;
 use crate::node_questions::{Endpoint, Question};
 use crate::notifications::classes::Classes;
 use crate::pubsub::Message;
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::{Guard, Operation, Origin, Step, Write};
+use flotilla_shard::{Operation, Origin, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -26,6 +26,8 @@ pub enum Plan {
     Replied,
     /// One operation.
     Single { operation: Operation, reply: ReplyWriter },
+    /// A call, which the leader of its keys executes.
+    Call(Box<CallPlan>),
     /// A request that needs more than a single operation.
     Compound(Compound),
     /// A change of what the client listens to, after all earlier requests.
@@ -65,8 +67,8 @@ pub enum Compound {
     Lcs { keys: Vec<Bytes>, options: LcsOptions },
     /// The versions of keys, for a later transaction.
     Watch(Vec<Bytes>),
-    /// A transaction, or a script.
-    Atomic(Box<Atomic>),
+    /// A transaction that needs no call.
+    Transaction(Box<TransactionPlan>),
     /// Waits for all earlier requests, then returns this number.
     Wait(u64),
     /// The number of keys.
@@ -194,77 +196,10 @@ pub enum ClusterView {
     Slots,
 }
 
-/// What takes effect as a whole or not at all.
-#[derive(Debug)]
-pub struct Atomic {
-    /// The watched keys with their versions: if one has changed, nothing is done.
-    pub guards: Vec<Guard>,
-    /// All keys that are watched, read or written, as far as they are known.
-    pub keys: Vec<Bytes>,
-    pub work: AtomicWork,
-}
-
-#[derive(Debug)]
-pub enum AtomicWork {
-    /// A transaction without scripts.
-    Steps(Steps),
-    /// A script, or a transaction with scripts. The leader of the shard executes all of it.
-    Scripts(Scripts),
-}
-
-/// Commands as steps of one write, and how their results become replies.
-#[derive(Debug, Default)]
-pub struct Steps {
-    pub steps: Vec<Step>,
-    pub replies: Vec<StepReply>,
-    /// Messages that leave when the steps have taken effect, with the places of their replies.
-    pub messages: Vec<(usize, Message)>,
-    /// The keys of the steps.
-    pub keys: Vec<Bytes>,
-}
-
-/// How the reply of one command is created.
-#[derive(Debug)]
-pub enum StepReply {
-    /// Encoded already.
-    Encoded(Bytes),
-    /// An error.
-    Failed(CommandError),
-    /// Known already, as text.
-    Text(String),
-    /// From the result of one step.
-    Single(ReplyWriter),
-    /// The values of this many reads.
-    Values(usize),
-    /// The number of existing keys among this many reads.
-    Count(usize),
-    /// The longest common subsequence of two reads.
-    Lcs(LcsOptions),
-}
-
-/// Scripts, and the other commands of their transaction.
-#[derive(Clone, Debug)]
-pub struct Scripts {
-    /// Where they begin.
-    pub database: Database,
-    pub request: ScriptRequest,
-    /// Places of scripts whose source is not known here.
-    pub missing: Vec<usize>,
-    /// Places of all `PUBLISH` commands, if their replies count the subscribers of all nodes.
-    pub counted: Vec<usize>,
-    /// No other keys can be used.
-    pub use_only_declared_keys: bool,
-    pub are_read_only: bool,
-}
-
 impl Compound {
     /// True if it may change data.
     pub fn is_write(&self) -> bool {
-        match self {
-            Compound::Delete(_) | Compound::Clear(_) => true,
-            Compound::Atomic(atomic) => atomic.is_write(),
-            _ => false,
-        }
+        matches!(self, Compound::Delete(_) | Compound::Clear(_) | Compound::Transaction(_))
     }
 
     /// The keys that it touches; `None` if it may touch any.
@@ -275,7 +210,8 @@ impl Compound {
             | Compound::Delete(keys)
             | Compound::Watch(keys)
             | Compound::Lcs { keys, .. } => Some(keys),
-            Compound::Atomic(atomic) => atomic.has_known_effects().then_some(&atomic.keys),
+            // Messages keep their order among all requests.
+            Compound::Transaction(plan) => plan.steps.messages.is_empty().then_some(&plan.keys),
             Compound::KnownScripts(_) | Compound::Pubsub(..) | Compound::Cluster(_) => Some(&[]),
             Compound::Scan(_)
             | Compound::Range(_)
@@ -293,34 +229,8 @@ impl Compound {
     }
 }
 
-impl Atomic {
-    /// True if it may change data.
-    pub fn is_write(&self) -> bool {
-        !matches!(&self.work, AtomicWork::Scripts(scripts) if scripts.are_read_only)
-    }
-
-    /// The name and arguments, if this is one command outside a transaction.
-    pub fn sole_command(&self) -> Option<&[Bytes]> {
-        let AtomicWork::Scripts(Scripts { request, .. }) = &self.work else { return None };
-        match &request.parts[..] {
-            [ScriptPart::Command { arguments, .. }] if request.transaction.is_none() => {
-                Some(arguments)
-            }
-            _ => None,
-        }
-    }
-
-    /// True if it uses only its `keys`, and publishes no messages, which keep their order among all requests.
-    pub fn has_known_effects(&self) -> bool {
-        match &self.work {
-            AtomicWork::Steps(steps) => steps.messages.is_empty(),
-            AtomicWork::Scripts(scripts) => scripts.use_only_declared_keys,
-        }
-    }
-}
-
-/// What a command of a script needs.
-pub enum ScriptNeed {
+/// What the leader has to do for a command of a call that has no [`Run`](crate::call::Run) handler.
+pub enum CallAction {
     /// Nothing: this is the reply.
     Reply(Bytes),
     /// The execution of a plan.
@@ -335,12 +245,12 @@ pub enum ScriptNeed {
     Time,
 }
 
-impl ScriptNeed {
+impl CallAction {
     /// The reply that `write` writes.
-    pub fn reply(write: impl FnOnce(&mut Replies<'_>)) -> ScriptNeed {
+    pub fn reply(write: impl FnOnce(&mut Replies<'_>)) -> CallAction {
         let mut out = BytesMut::new();
         write(&mut Replies::new(&mut out, Protocol::Resp2));
-        ScriptNeed::Reply(out.freeze())
+        CallAction::Reply(out.freeze())
     }
 }
 

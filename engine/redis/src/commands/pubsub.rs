@@ -5,7 +5,7 @@
 use super::answer::CompoundAnswer;
 use super::arguments::{Subcommand, check_subcommand, help, subcommand, value};
 use super::command::{Command, NO_KEYS, Request, commands};
-use super::plan::{Compound, Plan, ScriptNeed, Subscription, Viewer};
+use super::plan::{CallAction, Compound, Plan, Subscription, Viewer};
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::clients::state::ConnectionState;
@@ -60,7 +60,7 @@ pub const COMMANDS: &[Command] = commands! {
         "psubscribe"   -2 [pubsub noscript loading stale] NO_KEYS Stateful(|request| subscription(request, true, true)).not_in_transactions()
             "2.0.0" "O(N) with N patterns" "Listens to the channels that match patterns.";
         "publish"       3 [pubsub loading stale fast]     NO_KEYS Stateful(|request| Ok(Plan::Compound(Compound::Publish(message(request.scope(), request.arguments)?))))
-            .in_scripts(|scope, arguments| Ok(ScriptNeed::Publish(message(scope, arguments)?)))
+            .in_scripts(|scope, arguments| Ok(CallAction::Publish(message(scope, arguments)?)))
             "2.0.0" "O(N) with N subscribers and patterns, and one round to all nodes" "Sends a message to all who listen to a channel.";
         "pubsub"       -2 []                              NO_KEYS Stateful(pubsub)
             .of_all_shards().with_subcommands(|arguments| check_subcommand("pubsub", &SUBCOMMANDS, arguments))

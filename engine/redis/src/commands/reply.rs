@@ -2,8 +2,9 @@
 
 use crate::codec::Replies;
 use crate::error::CommandError;
+use crate::limit::Limit;
 use flotilla_router::RouteError;
-use flotilla_shard::{Answer, Entry, Kind, WriteOutcome};
+use flotilla_shard::{Answer, CommandFailure, Entry, Kind, WriteOutcome};
 
 /// How the result of one operation becomes a reply. The functions are those of the command's family.
 ///
@@ -75,6 +76,28 @@ pub fn outcome(result: WriteResult) -> Result<WriteOutcome, CommandError> {
     }
 }
 
+/// The outcome of a transaction or a call.
+///
+/// # Errors
+///
+/// Why it failed as a whole.
+pub fn atomic_outcome(
+    result: Result<Answer, RouteError>,
+    is_write: bool,
+) -> Result<WriteOutcome, CommandError> {
+    match result {
+        Ok(Answer::Written(WriteOutcome::Failed(CommandFailure::TooLarge))) => {
+            Err(CommandError::from(Limit::Steps).ending("transaction"))
+        }
+        Ok(Answer::Written(WriteOutcome::Failed(failure))) => {
+            Err(CommandError::of_failure(failure))
+        }
+        Ok(Answer::Written(outcome)) => Ok(outcome),
+        Ok(_) => Err(CommandError::unexpected_answer()),
+        Err(error) => Err(CommandError::of_route(&error, is_write)),
+    }
+}
+
 /// The row, for a command that needs a string.
 ///
 /// # Errors
@@ -125,7 +148,6 @@ mod tests {
     use crate::codec::Protocol;
     use crate::error::ErrorKind;
     use bytes::{Bytes, BytesMut};
-    use flotilla_shard::CommandFailure;
 
     fn row(value: &'static [u8]) -> Option<Entry> {
         let value = Bytes::from_static(value);

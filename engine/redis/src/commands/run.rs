@@ -3,8 +3,6 @@
 //! The parts of a request run concurrently on their shards; only a transaction is a single write.
 
 use super::answer::{CompoundAnswer, CompoundFuture};
-use super::background::blocking;
-use super::call::run_atomic;
 use super::keyspace::{random_visible_key, run_keys, run_scan};
 use super::lcs::{self, LcsOptions};
 use super::management::{acl, notifications};
@@ -13,6 +11,7 @@ use super::plan::Compound;
 use super::pubsub::{self, publish};
 use super::range::run_range;
 use super::scripts::run_known_scripts;
+use super::transaction::run_transaction;
 use super::{cluster, partial};
 use crate::backend::Backend;
 use crate::context::Context;
@@ -24,6 +23,8 @@ use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 
 /// Executes `compound`. Its operations are started before this returns, except those that depend on
 /// earlier results.
@@ -61,7 +62,7 @@ pub fn run_compound<B: Backend>(
         Compound::Notifications(it) => Box::pin(notifications::run_request(context, it, deadline)),
         Compound::Lcs { keys, options } => Box::pin(run_lcs(context, keys, options, deadline)),
         Compound::Watch(keys) => Box::pin(watch(context, keys, deadline)),
-        Compound::Atomic(atomic) => run_atomic(&context, *atomic, deadline),
+        Compound::Transaction(plan) => run_transaction(context, *plan, deadline),
         Compound::Info(info) => {
             let (counter, page_timeout) =
                 (server.key_counter.clone(), server.options.request_timeout);
@@ -105,4 +106,34 @@ async fn run_lcs<B: Backend>(
     let (a, b) = (a.clone(), b.clone());
     let find = move || lcs::find(&a, &b, options);
     blocking(context.server.slow_requests.clone(), find).await?.map(CompoundAnswer::Lcs)
+}
+
+/// Runs slow work on a blocking thread, one request at a time. It ends by itself: a connection whose client
+/// reads no replies may not poll this, and must not keep its turn from others.
+pub async fn blocking<T: Send + 'static>(
+    slow_requests: Arc<Semaphore>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, CommandError> {
+    // If this is dropped before its turn, nothing is done.
+    let mut done = JoinSet::new();
+    done.spawn(async move {
+        let turn = slow_requests.acquire_owned().await.expect("the semaphore is never closed");
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        tokio::task::spawn_blocking(work).await
+    });
+    match done.join_next().await {
+        Some(Ok(Ok(result))) => Ok(result),
+        _ => Err(CommandError::interrupted()),
+    }
+}
+
+/// Runs a request to its end, also if its client is gone.
+pub fn detached(
+    work: impl Future<Output = Result<CompoundAnswer, CommandError>> + Send + 'static,
+) -> CompoundFuture {
+    let done = tokio::spawn(work);
+    Box::pin(async move { done.await.unwrap_or_else(|_| Err(CommandError::interrupted())) })
 }

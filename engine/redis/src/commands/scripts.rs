@@ -1,22 +1,17 @@
-//! `EVAL` and its relatives, and `SCRIPT`: the leader of the keys' shard runs the script.
+//! `EVAL` and its relatives, which send a Lua script as a [call](crate::call), and `SCRIPT`.
 //!
-//! A transaction with scripts takes the same way: the leader executes all of its commands.
-//!
-//! Loaded scripts are kept in the cluster's meta group, so that every node knows them. Those of `EVAL` are known to
-//! the nodes that have seen them.
-//!
-//! What is absent: Lua (`scripts`), and sending a script (`atomic`).
+//! Scripts of `SCRIPT LOAD` are stored in the cluster's meta group, so that every node can find them. Those of `EVAL` are
+//! known only to the nodes that have seen them.
 
 use super::answer::CompoundAnswer;
 use super::arguments::{Subcommand, check_flush, check_subcommand, help, integer, subcommand};
+use super::call::CallPlan;
 use super::command::{Command, NO_KEYS, Request, commands};
-use super::plan::{Atomic, AtomicWork, Compound, KnownScriptsRequest, Plan, Scripts, Steps};
-use crate::acl::User;
+use super::plan::{Compound, KnownScriptsRequest, Plan};
 use crate::backend::Backend;
-use crate::call::{Script, ScriptPart, ScriptRequest};
+use crate::call::{CallPart, Script};
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::context::{Context, ServerState};
-use crate::database::Database;
 use crate::error::CommandError;
 use crate::limit::Limit;
 use crate::lua::digest::{Digest, digest_of, hex, parse_digest};
@@ -93,7 +88,7 @@ pub const COMMANDS: &[Command] = commands! {
 };
 
 /// `EVAL`, `EVALSHA`, and their read-only forms.
-fn eval(request: &Request<'_>, source: Source, are_read_only: bool) -> Result<Plan, CommandError> {
+fn eval(request: &Request<'_>, source: Source, is_read_only: bool) -> Result<Plan, CommandError> {
     let arguments = request.arguments;
     let count = integer(arguments, 2)?;
     let Ok(count) = usize::try_from(count) else {
@@ -117,130 +112,49 @@ fn eval(request: &Request<'_>, source: Source, are_read_only: bool) -> Result<Pl
     let share = |from: usize, to: usize| (from..to).map(|at| arguments.share(at)).collect();
     let keys: Vec<Bytes> = share(3, 3 + count);
     let database = request.scope().database;
-    let missing = if known.is_some() { Vec::new() } else { vec![0] };
-    let use_only_declared_keys = known.as_ref().is_some_and(|known| known.uses_only_declared_keys);
+    let missing_sources = if known.is_some() { Vec::new() } else { vec![0] };
+    let uses_only_declared_keys = known.as_ref().is_some_and(|known| known.uses_only_declared_keys);
     let script = Script {
         database,
         digest,
         source: known.map(|known| known.source).unwrap_or_default(),
         keys: keys.clone(),
         arguments: share(3 + count, arguments.len()),
-        is_read_only: are_read_only,
+        is_read_only,
     };
-    let request = ScriptRequest {
-        protocol: request.connection.protocol,
-        transaction: None,
-        rights: rights_of(&request.connection.user),
-        events: Default::default(),
-        parts: vec![ScriptPart::Script(script)],
-    };
-    let scripts = Scripts {
-        database,
+    let keys = keys.into_iter().map(|key| database.addressed(key)).collect();
+    let call = CallPlan::new(
         request,
-        missing,
-        counted: Vec::new(),
-        use_only_declared_keys,
-        are_read_only,
-    };
-    Ok(Plan::Compound(Compound::Atomic(Box::new(Atomic {
-        guards: Vec::new(),
-        keys: keys.into_iter().map(|key| database.addressed(key)).collect(),
-        work: AtomicWork::Scripts(scripts),
-    }))))
-}
-
-/// The rights with which the leader runs scripts; `None`: all.
-fn rights_of(user: &User) -> Option<Bytes> {
-    (!user.is_free()).then(|| user.describe_rights().into())
-}
-
-/// The scripts of a transaction with `count` commands, which are added later.
-pub fn no_scripts(database: Database, count: usize, user: &User) -> Scripts {
-    Scripts {
-        database,
-        request: ScriptRequest {
-            protocol: Protocol::default(),
-            transaction: Some(count),
-            rights: rights_of(user),
-            events: Default::default(),
-            parts: Vec::new(),
-        },
-        missing: Vec::new(),
-        counted: Vec::new(),
-        use_only_declared_keys: true,
-        are_read_only: false,
-    }
-}
-
-/// Adds the next command of a transaction with scripts, and its keys to those of the transaction.
-pub fn add_to_scripts(
-    scripts: &mut Scripts,
-    keys: &mut Vec<Bytes>,
-    planned: Result<Plan, CommandError>,
-    mut request: Request<'_>,
-) {
-    let part = match planned {
-        Ok(Plan::Replied) => None,
-        Ok(Plan::Compound(Compound::Atomic(atomic))) => {
-            let Atomic { keys: declared, work, .. } = *atomic;
-            let AtomicWork::Scripts(mut added) = work else {
-                unreachable!("transactions are not nested")
-            };
-            keys.extend(declared);
-            scripts.missing.extend(added.missing.iter().map(|_| scripts.request.parts.len()));
-            scripts.use_only_declared_keys &= added.use_only_declared_keys;
-            Some(added.request.parts.remove(0))
-        }
-        Ok(Plan::Compound(Compound::Publish(_))) => {
-            scripts.use_only_declared_keys = false;
-            Some(command_of(&request))
-        }
-        Ok(planned) => {
-            let mut steps = Steps::of(planned);
-            if steps.steps.is_empty() {
-                if let Err(error) = steps.reply(Vec::new(), usize::MAX, &mut request.replies()) {
-                    request.replies().error(&error.text);
-                }
-                None
-            } else {
-                keys.append(&mut steps.keys);
-                Some(command_of(&request))
-            }
-        }
-        Err(error) => {
-            request.replies().error(&error.text);
-            None
-        }
-    };
-    let replied = || ScriptPart::Reply(std::mem::take(request.out).freeze());
-    scripts.request.parts.push(part.unwrap_or_else(replied));
-}
-
-/// The leader plans it again.
-fn command_of(request: &Request<'_>) -> ScriptPart {
-    let arguments = request.arguments;
-    let arguments = (0..arguments.len()).map(|at| arguments.share(at)).collect();
-    ScriptPart::Command { database: request.scope().database, arguments }
+        Some(&request.connection.user),
+        vec![CallPart::Script(script)],
+        keys,
+    );
+    Ok(Plan::Call(Box::new(CallPlan {
+        missing_sources,
+        uses_only_declared_keys,
+        is_read_only,
+        ..call
+    })))
 }
 
 /// Asks the cluster for scripts that were loaded at other nodes.
 pub async fn find_missing<B: Backend>(
     context: &Context<B>,
-    scripts: &mut Scripts,
+    call: &mut CallPlan,
     deadline: Instant,
 ) -> Result<(), CommandError> {
-    for place in std::mem::take(&mut scripts.missing) {
-        let ScriptPart::Script(script) = &mut scripts.request.parts[place] else { continue };
+    for place in std::mem::take(&mut call.missing_sources) {
+        let CallPart::Script(script) = &mut call.request.parts[place] else { continue };
         let found = context.backend.loaded_script(script.digest, deadline).await;
         match found.map_err(|error| CommandError::of_route(&error, false))? {
             Some(source) => {
                 script.source = context.server.scripts.add(script.digest, &source).source
             }
-            None if scripts.request.transaction.is_none() => return Err(NO_SCRIPT),
+            None if call.request.transaction.is_none() => return Err(NO_SCRIPT),
             None => {
                 let mut out = BytesMut::new();
-                Replies::new(&mut out, scripts.request.protocol).error(&NO_SCRIPT.text);
-                scripts.request.parts[place] = ScriptPart::Reply(out.freeze());
+                Replies::new(&mut out, call.request.protocol).error(&NO_SCRIPT.text);
+                call.request.parts[place] = CallPart::Reply(out.freeze());
             }
         }
     }

@@ -3,15 +3,46 @@
 //! What is absent: sending the write.
 
 use super::answer::{CompoundAnswer, StepAnswer};
-use super::lcs;
-use super::plan::{Compound, NotificationsRequest, Plan, StepReply, Steps};
+use super::lcs::{self, LcsOptions};
+use super::plan::{Compound, NotificationsRequest, Plan};
 use super::reply::{ReplyWriter, number};
 use crate::codec::Replies;
 use crate::error::CommandError;
 use crate::limit::Limit;
+use crate::pubsub::Message;
 use bytes::Bytes;
 use flotilla_shard::{Answer, Entry, Kind, Operation, Step, StepOutcome, Write, WriteOutcome};
 use std::collections::VecDeque;
+
+/// Commands as steps of one write, and how their results become replies.
+#[derive(Debug, Default)]
+pub struct Steps {
+    pub steps: Vec<Step>,
+    pub replies: Vec<StepReply>,
+    /// Messages that leave when the steps have taken effect, with the places of their replies.
+    pub messages: Vec<(usize, Message)>,
+    /// The keys of the steps.
+    pub keys: Vec<Bytes>,
+}
+
+/// How the reply of one command is created.
+#[derive(Debug)]
+pub enum StepReply {
+    /// Encoded already.
+    Encoded(Bytes),
+    /// An error.
+    Failed(CommandError),
+    /// Known already, as text.
+    Text(String),
+    /// From the result of one step.
+    Single(ReplyWriter),
+    /// The values of this many reads.
+    Values(usize),
+    /// The number of existing keys among this many reads.
+    Count(usize),
+    /// The longest common subsequence of two reads.
+    Lcs(LcsOptions),
+}
 
 impl Steps {
     /// The steps of a single command.
@@ -29,7 +60,7 @@ impl Steps {
                 StepReply::Single(reply)
             }
             Plan::Compound(compound) => self.compound(compound),
-            Plan::Replied | Plan::Once { .. } | Plan::Subscription(_) => {
+            Plan::Replied | Plan::Call(_) | Plan::Once { .. } | Plan::Subscription(_) => {
                 unreachable!("the command is handled, or refused, before")
             }
         };
@@ -95,7 +126,7 @@ impl Steps {
             | Compound::CountLiving(_)
             | Compound::Clear(_)
             | Compound::Watch(_)
-            | Compound::Atomic(_)
+            | Compound::Transaction(_)
             | Compound::Pubsub(..)
             | Compound::KnownScripts(_) => {
                 unreachable!("the command is refused when it is queued")

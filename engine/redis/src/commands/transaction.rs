@@ -4,7 +4,7 @@
 //! invalid argument is reported in the command's place in the reply, while an unknown command, or a
 //! wrong number of arguments, makes the whole transaction fail. `EXEC` sends one write: guards
 //! with the versions of the watched keys, and the steps. All steps are applied or none, in whichever
-//! shards. If there are scripts or commands of collections among them, the leader executes all of them.
+//! shards. If there are scripts or commands of collections among them, it is sent as a call.
 //!
 //! Invariants:
 //!
@@ -13,24 +13,34 @@
 //! * No command of a failed transaction is executed.
 //! * A [`Limit`] of one command fails the transaction. Shards below format 20 go on after such a step, and `LCS` is computed
 //!   after the steps, so the leader executes these transactions too.
-//!
-//! What is absent: the execution (`atomic`).
 
+use super::answer::{CompoundAnswer, CompoundFuture, StepAnswer};
 use super::arguments::keys_from;
+use super::call::{CallPlan, command_part, may_cause_events};
 use super::command::{ALL_KEYS, Command, InTransactions, NO_KEYS, Planner, Request, commands};
 use super::management::login::check_queued;
-use super::notifying::may_cause_events;
-use super::plan::{Atomic, AtomicWork, Compound, Plan, StepReply, Steps};
-use super::scripts::{add_to_scripts, no_scripts, reply_here};
+use super::plan::{Compound, Plan};
+use super::pubsub::publish;
+use super::reply::atomic_outcome;
+use super::run::{blocking, detached};
+use super::scripts::reply_here;
+use super::steps::{StepReply, Steps};
 use super::table;
+use crate::backend::Backend;
+use crate::call::{self, CallPart};
 use crate::clients::state::ConnectionState;
 use crate::clients::transaction::{Transaction, WatchedKeys};
 use crate::codec::Arguments;
-use crate::context::ServerState;
+use crate::context::{Context, ServerState};
 use crate::error::CommandError;
 use crate::limit::Limit;
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::{FORMAT_20, FORMAT_WITH_COLLECTIONS, Guard};
+use flotilla_shard::{
+    FORMAT_20, FORMAT_WITH_COLLECTIONS, Guard, Operation, StepOutcome, Write, WriteOutcome,
+};
+use futures_util::future::join_all;
+use std::sync::Arc;
+use std::time::Instant;
 
 /// Maximum number of watched keys per connection.
 const WATCHED_KEYS_MAX: usize = 16 * 1024;
@@ -47,6 +57,16 @@ pub const COMMANDS: &[Command] = commands! {
             "2.2.0" "O(N) with N keys: one read" "Lets the next transaction fail if one of the keys changes.";
     }
 };
+
+/// A transaction whose commands are the steps of one atomic write.
+#[derive(Debug)]
+pub struct TransactionPlan {
+    /// The watched keys with their versions: if one has changed, nothing is done.
+    pub guards: Vec<Guard>,
+    /// All keys that are watched, read or written.
+    pub keys: Vec<Bytes>,
+    pub steps: Steps,
+}
 
 /// Queues the command if a transaction is open; false if it must be executed now.
 ///
@@ -68,8 +88,8 @@ pub fn queue(request: &mut Request<'_>) -> Result<bool, CommandError> {
         transaction.fail();
         return Err(CommandError::request(format!("ERR {} {reason}", command.name)));
     }
-    let limits = (server.options.transaction_bytes_max, &server.queue_memory);
-    transaction.queue(command.id, request.arguments, limits)?;
+    let bytes_max = server.options.transaction_bytes_max;
+    transaction.queue(command.id, request.arguments, bytes_max, &server.queue_memory)?;
     let count = transaction.len();
     request.connection.client.note_queued(Some(count));
     request.replies().status("QUEUED");
@@ -187,16 +207,15 @@ fn plan_transaction(
     queued: Vec<(&'static Command, Arguments)>,
     guards: Vec<Guard>,
 ) -> Result<Plan, CommandError> {
-    let mut keys = guards.iter().map(|guard| guard.key.clone()).collect();
+    let mut keys: Vec<Bytes> = guards.iter().map(|guard| guard.key.clone()).collect();
     let needs_call = needs_call(request.server, &queued)?;
-    let mut work = match needs_call || is_safer_as_call(request.server, &queued) {
-        true => AtomicWork::Scripts(no_scripts(
-            request.scope().database,
-            queued.len(),
-            &request.connection.user,
-        )),
-        false => AtomicWork::Steps(Steps::default()),
-    };
+    let mut steps = Steps::default();
+    let mut call = (needs_call || is_safer_as_call(request.server, &queued)).then(|| {
+        let user = Some(&*request.connection.user);
+        let mut call = CallPlan::new(request, user, Vec::new(), std::mem::take(&mut keys));
+        call.request.transaction = Some(queued.len());
+        call
+    });
     for (command, arguments) in queued {
         let mut out = BytesMut::new();
         let connection = &mut *request.connection;
@@ -208,26 +227,25 @@ fn plan_transaction(
             Err(error) if !error.fails_alone() => return Err(error),
             planned => planned,
         };
-        match &mut work {
-            AtomicWork::Scripts(scripts) => {
+        match (&mut call, planned) {
+            (Some(call), planned) => {
                 if !needs_call && matches!(planned, Ok(Plan::Compound(Compound::Publish(_)))) {
-                    scripts.counted.push(scripts.request.parts.len());
+                    call.counted_publishes.push(call.request.parts.len());
                 }
-                add_to_scripts(scripts, &mut keys, planned, part);
+                add_to_call(call, planned, part);
             }
-            AtomicWork::Steps(steps) => match planned {
-                Ok(Plan::Replied) => steps.replies.push(StepReply::Encoded(out.freeze())),
-                Ok(planned) => steps.add(planned),
-                Err(error) => steps.replies.push(StepReply::Failed(error)),
-            },
+            (None, Ok(Plan::Replied)) => steps.replies.push(StepReply::Encoded(out.freeze())),
+            (None, Ok(planned)) => steps.add(planned),
+            (None, Err(error)) => steps.replies.push(StepReply::Failed(error)),
         }
     }
-    match &mut work {
+    if let Some(mut call) = call {
         // A `HELLO` may be among the commands.
-        AtomicWork::Scripts(scripts) => scripts.request.protocol = request.connection.protocol,
-        AtomicWork::Steps(steps) => keys.append(&mut steps.keys),
+        call.request.protocol = request.connection.protocol;
+        return Ok(Plan::Call(Box::new(CallPlan { guards, ..call })));
     }
-    Ok(Plan::Compound(Compound::Atomic(Box::new(Atomic { guards, keys, work }))))
+    keys.append(&mut steps.keys);
+    Ok(Plan::Compound(Compound::Transaction(Box::new(TransactionPlan { guards, keys, steps }))))
 }
 
 fn plan_queued(request: &mut Request<'_>) -> Result<Plan, CommandError> {
@@ -238,4 +256,94 @@ fn plan_queued(request: &mut Request<'_>) -> Result<Plan, CommandError> {
         }
         planned => Ok(planned),
     }
+}
+
+/// Adds the next command of a transaction, and its keys, to the call that carries the transaction.
+fn add_to_call(call: &mut CallPlan, planned: Result<Plan, CommandError>, mut request: Request<'_>) {
+    let part = match planned {
+        Ok(Plan::Replied) => None,
+        Ok(Plan::Call(mut added)) => {
+            debug_assert_eq!(added.request.parts.len(), 1, "transactions are not nested");
+            call.keys.append(&mut added.keys);
+            call.missing_sources
+                .extend(added.missing_sources.iter().map(|_| call.request.parts.len()));
+            call.uses_only_declared_keys &= added.uses_only_declared_keys;
+            Some(added.request.parts.remove(0))
+        }
+        Ok(Plan::Compound(Compound::Publish(_))) => {
+            call.uses_only_declared_keys = false;
+            Some(command_part(&request))
+        }
+        Ok(planned) => {
+            let mut steps = Steps::of(planned);
+            if steps.steps.is_empty() {
+                if let Err(error) = steps.reply(Vec::new(), usize::MAX, &mut request.replies()) {
+                    request.replies().error(&error.text);
+                }
+                None
+            } else {
+                call.keys.append(&mut steps.keys);
+                Some(command_part(&request))
+            }
+        }
+        Err(error) => {
+            request.replies().error(&error.text);
+            None
+        }
+    };
+    let replied = || CallPart::Reply(std::mem::take(request.out).freeze());
+    call.request.parts.push(part.unwrap_or_else(replied));
+}
+
+/// Executes a transaction that needs no call. Its write is sent before this returns.
+pub fn run_transaction<B: Backend>(
+    context: Arc<Context<B>>,
+    plan: TransactionPlan,
+    deadline: Instant,
+) -> CompoundFuture {
+    let TransactionPlan { guards, mut steps, .. } = plan;
+    let is_detached =
+        !steps.messages.is_empty() || context.server.notifications.setting.classes().is_on();
+    let needs_data = !guards.is_empty() || !steps.steps.is_empty();
+    let write = Write::Atomic { guards, steps: std::mem::take(&mut steps.steps) };
+    let started = needs_data.then(|| context.backend.start(Operation::Write(write), deadline));
+    let done = async move {
+        let outcomes = match started {
+            None => Vec::new(),
+            Some(started) => match atomic_outcome(started.await, true)? {
+                WriteOutcome::Atomic { outcomes: Some(outcomes), .. } => outcomes,
+                WriteOutcome::Atomic { outcomes: None, .. } => {
+                    return Ok(CompoundAnswer::Transaction(None));
+                }
+                _ => return Err(CommandError::unexpected_answer()),
+            },
+        };
+        answer_steps(&context, steps, outcomes, deadline).await
+    };
+    if is_detached { detached(done) } else { Box::pin(done) }
+}
+
+/// The results of a transaction that has taken effect. Then its messages are sent.
+async fn answer_steps<B: Backend>(
+    context: &Context<B>,
+    mut steps: Steps,
+    outcomes: Vec<StepOutcome>,
+    deadline: Instant,
+) -> Result<CompoundAnswer, CommandError> {
+    let bytes_max = context.server.options.reply_bytes_max;
+    let messages = std::mem::take(&mut steps.messages);
+    let mut answers = if steps.is_slow() {
+        let slow_requests = context.server.slow_requests.clone();
+        blocking(slow_requests, move || steps.answers(outcomes, bytes_max)).await??
+    } else {
+        steps.answers(outcomes, bytes_max)?
+    };
+    let sent = messages.into_iter().map(|(place, message)| {
+        let sent = publish(context, message, deadline);
+        async move { (place, sent.await) }
+    });
+    for (place, count) in join_all(sent.collect::<Vec<_>>()).await {
+        answers[place] = StepAnswer::number(count);
+    }
+    Ok(CompoundAnswer::Transaction(Some(answers)))
 }

@@ -1,6 +1,7 @@
 //! The keys that requests touch.
 
 use crate::commands::plan::{Compound, Plan};
+use bytes::Bytes;
 use flotilla_shard::Operation;
 use std::hash::{BuildHasher, RandomState};
 
@@ -45,13 +46,12 @@ impl KeyHasher {
             Plan::Single { operation, .. } | Plan::Once { operation, .. } => {
                 Access { keys: self.keys_of(operation), alone: operation.is_write() }
             }
+            Plan::Call(call) => Access {
+                keys: self.hash_all(call.uses_only_declared_keys.then_some(&call.keys)),
+                alone: true,
+            },
             Plan::Compound(compound) => Access {
-                keys: match compound.keys() {
-                    Some(keys) if keys.len() <= KEYS_COMPARED_MAX => {
-                        Keys::Many(keys.iter().map(|key| self.hash(key)).collect())
-                    }
-                    _ => Keys::All,
-                },
+                keys: self.hash_all(compound.keys()),
                 alone: !matches!(compound, Compound::GetMany(_)),
             },
         }
@@ -77,6 +77,16 @@ impl KeyHasher {
         }
         others.push(first);
         if others.len() > KEYS_COMPARED_MAX { Keys::All } else { Keys::Many(others.into()) }
+    }
+
+    /// `None` stands for any key.
+    fn hash_all(&self, keys: Option<&[Bytes]>) -> Keys {
+        match keys {
+            Some(keys) if keys.len() <= KEYS_COMPARED_MAX => {
+                Keys::Many(keys.iter().map(|key| self.hash(key)).collect())
+            }
+            _ => Keys::All,
+        }
     }
 
     fn hash(&self, key: &[u8]) -> u64 {

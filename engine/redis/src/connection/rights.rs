@@ -16,7 +16,7 @@ use crate::backend::Backend;
 use crate::clients::blocked::Interrupt;
 use crate::codec::Arguments;
 use crate::commands::blocking::may_block;
-use crate::commands::plan::{Compound, Plan};
+use crate::commands::plan::Plan;
 use crate::commands::table;
 use crate::error::CommandError;
 use bytes::Bytes;
@@ -56,8 +56,8 @@ fn may_start(user: Option<&User>, plan: &Plan) -> bool {
         Plan::Subscription(change) if change.begins => user.is_some_and(|user| {
             change.names.iter().all(|name| user.may_listen(name, change.is_pattern))
         }),
-        Plan::Compound(Compound::Atomic(atomic)) if may_block(atomic) => {
-            user.is_some_and(|user| permits(user, atomic.sole_command().unwrap_or_default()))
+        Plan::Call(call) if may_block(call) => {
+            user.is_some_and(|user| permits(user, call.sole_command().unwrap_or_default()))
         }
         _ => true,
     }

@@ -6,6 +6,7 @@ use super::{Awaited, Connection, Stalled};
 use crate::backend::Backend;
 use crate::codec::Replies;
 use crate::commands::blocking::{may_block, run_blocking};
+use crate::commands::call::run_call;
 use crate::commands::plan::{Compound, Plan};
 use crate::commands::pubsub::subscribe;
 use crate::commands::run::run_compound;
@@ -26,6 +27,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     /// Appends a request to the pipeline; single operations are started later, as a batch.
     pub(super) fn enqueue(&mut self, request: Stalled, deadline: &mut Option<Instant>) {
+        debug_assert_eq!(self.awaited, Awaited::Nothing, "no request starts behind a barrier");
         let Stalled { plan, access, format, request_bytes, asked } = request;
         if let Plan::Subscription(change) = plan {
             // All earlier replies are written.
@@ -41,10 +43,16 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 self.batch.push(operation);
                 Work::Queued(reply)
             }
-            Plan::Compound(Compound::Atomic(atomic)) if may_block(&atomic) => {
+            Plan::Call(call) if may_block(&call) => {
                 self.awaited = Awaited::Blocking;
-                self.blocking_request = atomic.sole_command().unwrap_or_default().to_vec();
-                Work::Compound(run_blocking(&self.context, &self.state.client, *atomic))
+                self.blocking_request = call.sole_command().unwrap_or_default().to_vec();
+                Work::Compound(run_blocking(&self.context, &self.state.client, call))
+            }
+            Plan::Call(call) => {
+                if self.state.is_undecided() {
+                    self.awaited = Awaited::Exec;
+                }
+                Work::Compound(run_call(&self.context, call, deadline))
             }
             Plan::Compound(compound) => {
                 self.awaited = match compound {
@@ -76,9 +84,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             Plan::Single { operation, reply } => {
                 Work::Waiting { writer: reply, operation, is_alone: false }
             }
-            Plan::Compound(Compound::Atomic(command)) => {
-                Work::WaitingCommand { command, is_alone: false }
-            }
+            Plan::Call(command) => Work::WaitingCommand { command, is_alone: false },
             _ => unreachable!("the pipeline lets only single operations and commands wait"),
         };
         self.has_repeated |= !self.batch.is_empty();

@@ -8,8 +8,8 @@ use super::pipeline::request::{Repeatable, Work};
 use super::pipeline::write_batch::{MergedResult, MergedWrite};
 use crate::backend::Backend;
 use crate::commands::blocking::may_block;
-use crate::commands::plan::{Compound, Plan};
-use crate::commands::run::run_compound;
+use crate::commands::call::run_call;
+use crate::commands::plan::Plan;
 use crate::context::Context;
 use flotilla_shard::Operation;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ impl<B: Backend> Pipeline<B> {
             self.requests.front().is_some_and(|request| request.access.keys == Keys::All);
         let may_wait = match plan {
             Plan::Single { .. } => true,
-            Plan::Compound(Compound::Atomic(it)) => it.sole_command().is_some() && !may_block(it),
+            Plan::Call(it) => it.sole_command().is_some() && !may_block(it),
             _ => false,
         };
         may_wait && access.keys.as_slice().len() == 1 && !is_after_all
@@ -100,7 +100,7 @@ impl<B: Backend> Pipeline<B> {
             let Work::WaitingCommand { command, .. } = work.take() else {
                 unreachable!("it waits")
             };
-            *work = Work::Compound(run_compound(server, Compound::Atomic(command), deadline));
+            *work = Work::Compound(run_call(server, command, deadline));
             return;
         }
         let members = positions.iter().filter_map(|at| Some(self.requests[*at].work.waiting()?.0));

@@ -1,23 +1,22 @@
 //! One interpreter: a Lua state with the compiled scripts that it has run.
 //!
 //! `prelude.lua` makes the world of a script. Here are the limits on time and memory, and the way from
-//! `redis.call` to [`Commands`].
+//! `redis.call` to [`Execution`].
 
 use super::digest::hex;
 use super::limits::{self, MEMORY_MAX, Running, Stop};
 use super::shebang::{self, Shebang};
 use super::syntax::{NO_MEMORY, error_text, load};
 use super::{libraries, values};
-use crate::call::{Abort, Script};
+use crate::call::{Abort, Execution, Script};
 use crate::codec::{Arguments, Protocol, Replies};
-use crate::commands::dispatch::Commands;
 use crate::limit::Limit;
 use bytes::BytesMut;
+use flotilla_shard::machine::TrialError;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
 
 /// The limits are checked whenever so many instructions were executed, and before each call. Counting alone would not do:
 /// functions in C call each other, and each coroutine begins a new count.
@@ -29,18 +28,6 @@ const SCRIPTS_MAX: usize = 1000;
 const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL...";
 const TOO_MUCH_MEMORY: &str =
     "ERR the script needs more than 64 MiB of memory, and has written nothing";
-
-/// How a part of a request ended.
-pub enum End {
-    /// With a reply.
-    Replied,
-    /// With the whole call.
-    Aborted(Abort),
-    /// The time is over.
-    TooLong,
-    /// Without effect, for this reason.
-    Killed(&'static str),
-}
 
 pub struct Interpreter {
     lua: Lua,
@@ -73,57 +60,57 @@ impl Interpreter {
         Ok(Interpreter { lua, run, compiled: HashMap::new(), running })
     }
 
-    /// Runs a script, and writes its reply.
+    /// Runs a script, and writes its reply. The script ends when the count of `SCRIPT KILL`s differs from `kills`.
     pub fn run(
         &mut self,
         script: &Script,
-        commands: &mut Commands<'_>,
-        (until, kills): (Instant, u64),
+        execution: &mut Execution<'_>,
+        kills: u64,
         protocol: Protocol,
         out: &mut BytesMut,
-    ) -> End {
+    ) -> Result<(), Abort> {
         let (shebang, code) = match divided(script) {
             Ok(divided) => divided,
             Err(text) => {
                 Replies::new(out, protocol).error(text.as_bytes());
-                return End::Replied;
+                return Ok(());
             }
         };
-        limits::begin(until, kills, self.running.clone());
+        limits::begin(execution.until, kills, self.running.clone());
         libraries::begin();
-        commands.is_read_only = script.is_read_only || shebang.has_no_writes;
-        commands.database = script.database;
+        execution.is_read_only = script.is_read_only || shebang.has_no_writes;
+        execution.database = script.database;
         let ended = self.compile(script, code).and_then(|function| {
-            let commands = RefCell::new(&mut *commands);
-            self.call(&function, script, &commands)
+            let execution = RefCell::new(&mut *execution);
+            self.call(&function, script, &execution)
         });
-        commands.is_read_only = false;
+        execution.is_read_only = false;
         // The reply is a part of the script's work.
         let ended = ended.and_then(|(has_succeeded, value)| match has_succeeded {
             true => values::write(&value, &mut Replies::new(out, protocol), 0).map(|()| None),
             false => Ok(Some(value)),
         });
         let stop = limits::end();
-        if let Some(error) = commands.failed.take() {
-            return End::Aborted(error);
+        if let Some(error) = execution.failed.take() {
+            return Err(error);
         }
         let text = match (stop, ended) {
-            (Stop::TooLong, _) => return End::TooLong,
-            (Stop::Killed, _) => return End::Killed(KILLED),
-            (Stop::Exceeded(Limit::ScriptMemory), _) => return End::Killed(TOO_MUCH_MEMORY),
-            (Stop::Exceeded(limit), _) => return End::Aborted(Abort::Refused(limit.into())),
-            (Stop::No, Ok(None)) => return End::Replied,
+            (Stop::TooLong, _) => return Err(TrialError::TooLong.into()),
+            (Stop::Killed, _) => return Err(Abort::Killed(KILLED)),
+            (Stop::Exceeded(Limit::ScriptMemory), _) => return Err(Abort::Killed(TOO_MUCH_MEMORY)),
+            (Stop::Exceeded(limit), _) => return Err(Abort::Refused(limit.into())),
+            (Stop::No, Ok(None)) => return Ok(()),
             (Stop::No, Ok(Some(Value::String(text)))) if text == NO_MEMORY => {
-                return End::Killed(TOO_MUCH_MEMORY);
+                return Err(Abort::Killed(TOO_MUCH_MEMORY));
             }
-            (Stop::No, Ok(Some(Value::Error(_)))) => return End::Killed(TOO_MUCH_MEMORY),
+            (Stop::No, Ok(Some(Value::Error(_)))) => return Err(Abort::Killed(TOO_MUCH_MEMORY)),
             (Stop::No, Ok(Some(raised))) => raised_text(script, &raised),
             (Stop::No, Err(error @ mlua::Error::SyntaxError { .. })) => error_text(&error),
             // Errors of the script itself are values.
-            (Stop::No, Err(_)) => return End::Killed(TOO_MUCH_MEMORY),
+            (Stop::No, Err(_)) => return Err(Abort::Killed(TOO_MUCH_MEMORY)),
         };
         Replies::new(out, protocol).error(text.as_bytes());
-        End::Replied
+        Ok(())
     }
 
     /// True if so much memory is used that a fresh one is better for the next script.
@@ -154,7 +141,7 @@ impl Interpreter {
         &self,
         function: &Function,
         script: &Script,
-        commands: &RefCell<&mut Commands<'_>>,
+        execution: &RefCell<&mut Execution<'_>>,
     ) -> mlua::Result<(bool, Value)> {
         let lua = &self.lua;
         let list = |items: &[bytes::Bytes]| {
@@ -167,7 +154,7 @@ impl Interpreter {
         let (keys, arguments) = (list(&script.keys)?, list(&script.arguments)?);
         lua.scope(|scope| {
             let command = scope.create_function(|lua, (count, words): (usize, Table)| {
-                execute(lua, &mut commands.borrow_mut(), count, &words)
+                execute(lua, &mut execution.borrow_mut(), count, &words)
             })?;
             self.run.call((function, keys, arguments, command))
         })
@@ -187,7 +174,7 @@ fn divided(script: &Script) -> Result<(Shebang, &[u8]), String> {
 /// `redis.call` and `redis.pcall`: whether it failed, and the reply.
 fn execute(
     lua: &Lua,
-    commands: &mut Commands<'_>,
+    execution: &mut Execution<'_>,
     count: usize,
     arguments: &Table,
 ) -> mlua::Result<(bool, Value)> {
@@ -214,15 +201,15 @@ fn execute(
             }
         };
         bytes += word.len();
-        if bytes > commands.bytes_max() {
+        if bytes > execution.bytes_max() {
             return Err(limits::exceed(Limit::ScriptArguments));
         }
         words.push(word);
     }
     let mut out = BytesMut::new();
     let arguments = Arguments::of(&words);
-    commands.execute(&arguments, Protocol::Resp2, &mut out).map_err(|_| {
-        // The reason is kept by `commands`.
+    execution.execute(&arguments, Protocol::Resp2, &mut out).map_err(|_| {
+        // The reason is kept by `execution`.
         mlua::Error::runtime("the script cannot go on")
     })?;
     let reply = values::read(lua, &mut &out[..])?;

@@ -24,6 +24,14 @@ pub struct Running {
     pub kills: AtomicU64,
 }
 
+impl Running {
+    /// Ends all scripts that run now. False if there is none.
+    pub fn kill(&self) -> bool {
+        self.kills.fetch_add(1, Relaxed);
+        self.count.load(Relaxed) > 0
+    }
+}
+
 /// Why a script is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {

@@ -1,4 +1,26 @@
-//! Lua scripts.
+//! Lua 5.1 scripts: the sandbox in which `EVAL` and its relatives run.
+//!
+//! A script is one kind of part of a [call](crate::call), so only the shard's leader runs it, and replicas apply the rows that
+//! it has written. A script therefore need not be deterministic.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `interpreter`, `prelude.lua` | running Lua, and what it can reach |
+//! | `limits` | time, memory and `SCRIPT KILL` |
+//! | `values` | conversion between Lua values and replies |
+//! | `libraries` | `cjson`, `cmsgpack`, `bit`, `struct`, and bounded versions of patterns and sorting |
+//! | `syntax`, `shebang` | checking a script without running it |
+//! | `digest` | the SHA-1 that names a script |
+//! | `cache` | the sources that this node has seen |
+//! | `loaded` | the sources of `SCRIPT LOAD`, in the meta group |
+//!
+//! Invariants:
+//!
+//! * A script reaches no file, process, network or clock but the shard's, and leaves nothing behind in its interpreter.
+//! * It ends at the deadline of its call, and uses no more than [`MEMORY_MAX`](limits::MEMORY_MAX). A script that meets one
+//!   of these or any other [`Limit`](crate::limit::Limit) has written nothing.
+//! * The time is checked before every function call, and each function in C returns soon. `tests` lists those that scripts
+//!   can reach, and why they are safe.
 
 #[cfg(test)]
 pub mod cache;
@@ -11,3 +33,66 @@ mod shebang;
 pub mod syntax;
 mod tests;
 mod values;
+
+pub use limits::Running;
+
+use crate::call::{Abort, Execution, Script};
+use crate::codec::Protocol;
+use bytes::BytesMut;
+use interpreter::Interpreter;
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+thread_local! {
+    static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
+}
+
+/// Runs the scripts of one call. As long as it exists, `SCRIPT KILL` finds the call and can end it.
+pub struct ScriptRunner<'a> {
+    running: &'a Arc<Running>,
+    /// The number of `SCRIPT KILL`s before the call began.
+    kills: u64,
+}
+
+impl ScriptRunner<'_> {
+    /// Adds a call to those that are `running`.
+    pub fn new(running: &Arc<Running>) -> ScriptRunner<'_> {
+        running.count.fetch_add(1, Relaxed);
+        ScriptRunner { running, kills: running.kills.load(Relaxed) }
+    }
+
+    /// Runs a script in the interpreter of this thread, and writes its reply.
+    ///
+    /// # Errors
+    ///
+    /// [`Abort`] if the whole call must end without effect.
+    pub fn run(
+        &self,
+        script: &Script,
+        execution: &mut Execution<'_>,
+        protocol: Protocol,
+        out: &mut BytesMut,
+    ) -> Result<(), Abort> {
+        INTERPRETER.with_borrow_mut(|kept| {
+            let interpreter = kept.get_or_insert_with(|| Interpreter::new(self.running.clone()));
+            let result = interpreter.run(script, execution, self.kills, protocol, out);
+            if interpreter.is_worn() {
+                *kept = None;
+            }
+            result
+        })
+    }
+}
+
+impl Drop for ScriptRunner<'_> {
+    fn drop(&mut self) {
+        self.running.count.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Discards the interpreter of this thread, whose state is unknown after a panic has unwound through it.
+pub fn discard_interpreter() {
+    limits::end();
+    INTERPRETER.set(None);
+}

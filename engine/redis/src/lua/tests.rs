@@ -2,8 +2,8 @@
 
 use super::digest::digest_of;
 use super::interpreter::Interpreter;
-use crate::call::{Script, ScriptPart, ScriptRequest};
-use crate::call_runner::Scripts;
+use crate::call::{CallPart, CallRequest, Script};
+use crate::call_runner::CallRunner;
 use crate::options::RespOptions;
 use bytes::Bytes;
 use flotilla_shard::Call;
@@ -100,16 +100,16 @@ const EXTREMES: &[&str] = &[
 ];
 
 /// Runs a script as a leader does, on keys that are all absent.
-fn run(scripts: &Scripts, code: String, time: Duration) -> CallEnd {
+fn run(scripts: &CallRunner, code: String, time: Duration) -> CallEnd {
     let (source, database) = (Bytes::from(code), Default::default());
     let (digest, keys, arguments) = (digest_of(&source), Vec::new(), Vec::new());
     let script = Script { database, digest, source, keys, arguments, is_read_only: false };
-    let request = ScriptRequest {
+    let request = CallRequest {
         protocol: Default::default(),
         transaction: None,
         rights: None,
         events: Default::default(),
-        parts: vec![ScriptPart::Script(script)],
+        parts: vec![CallPart::Script(script)],
     };
     let call = Call { keys: Vec::new(), guards: Vec::new(), body: request.encode() };
     let rows = LockedRows { value_bytes_max: 1 << 20, version: 1, ..LockedRows::default() };
@@ -127,7 +127,7 @@ fn every_function_survives_extreme_arguments() {
     let (seed, calls) = (setting("RANDOM_SEED", 1), setting("RANDOM_REQUESTS", 25));
     let test = move || {
         let (scripts, mut random) =
-            (Scripts::new(RespOptions::default()), StdRng::seed_from_u64(seed));
+            (CallRunner::new(RespOptions::default()), StdRng::seed_from_u64(seed));
         let names =
             reachable().into_keys().filter(|it| !it.contains("__") && !it.starts_with("made"));
         for name in names.flat_map(|name| std::iter::repeat_n(name, calls as usize)) {
@@ -150,7 +150,7 @@ fn every_function_survives_extreme_arguments() {
     };
     let (sender, ended) = std::sync::mpsc::channel();
     // With the stack of a thread for scripts.
-    super::threads::Threads::default().spawn(Box::new(move || {
+    crate::call::Threads::default().spawn(Box::new(move || {
         test();
         sender.send(()).unwrap();
     }));
@@ -159,7 +159,7 @@ fn every_function_survives_extreme_arguments() {
 
 #[test]
 fn a_thread_ends_with_its_interpreter() {
-    let scripts = Scripts::new(RespOptions::default());
+    let scripts = CallRunner::new(RespOptions::default());
     let thread =
         std::thread::spawn(move || run(&scripts, "return 1".into(), flotilla_testkit::DEADLINE));
     assert_eq!(thread.join().unwrap(), CallEnd::Done(":1\r\n".into()));

@@ -10,7 +10,6 @@
 //! | --- | --- |
 //! | `classes` | which events are wanted, and their messages |
 //! | `setting` | `notify-keyspace-events` of the cluster |
-//! | `writes` | the events of writes on strings and keys |
 //! | `hub` | what the connections of a node share with its feed |
 //! | `feed` | following the changes of all keys |
 //! | `timers` | when keys will expire |
@@ -21,7 +20,7 @@
 //! * An event is published at most once, and only after it has taken effect.
 //! * While no event is wanted and no client tracks keys, nothing here runs but the exchange of the setting.
 //!
-//! What is absent: the way of messages (`pubsub`), and the events of collections (their commands).
+//! What is absent: the way of messages (`pubsub`), and the events of commands (`call::events`).
 
 pub mod classes;
 mod expiry;
@@ -29,4 +28,3 @@ pub mod feed;
 pub mod hub;
 pub mod setting;
 mod timers;
-pub mod writes;

@@ -1,7 +1,7 @@
 //! A pipeline at the leader, which may end before its last request.
 
-use crate::call::{Pipelined, ScriptPart, ScriptRequest};
-use crate::call_runner::Scripts;
+use crate::call::{CallPart, CallRequest, PipelineEntry};
+use crate::call_runner::CallRunner;
 use crate::codec::Protocol;
 use crate::options::RespOptions;
 use bytes::Bytes;
@@ -27,17 +27,17 @@ fn a_pipeline_that_ends_before_its_write_is_logged() {
             now_ms: 1,
             value_bytes_max: 1 << 20,
         };
-        let requests = [get.clone(), second].map(Pipelined::Operation).into();
-        let request = ScriptRequest {
+        let requests = [get.clone(), second].map(PipelineEntry::Operation).into();
+        let request = CallRequest {
             protocol: Protocol::Resp2,
             transaction: None,
             rights: None,
             events: Default::default(),
-            parts: vec![ScriptPart::Pipeline(requests)],
+            parts: vec![CallPart::Pipeline(requests)],
         };
         let call = Call { keys: vec![key.clone()], guards: Vec::new(), body: request.encode() };
         let mut trial = Trial::over_locked(Arc::new(locked), 1 << 20);
-        let end = Scripts::new(RespOptions::default()).run(&call, &mut trial, None);
+        let end = CallRunner::new(RespOptions::default()).run(&call, &mut trial, None);
         assert_eq!([matches!(end, CallEnd::Done(_)), trial.meets_unlogged()], [is_logged; 2]);
         trial.keep();
         assert_eq!(trial.into_rows().0, []);

@@ -14,16 +14,15 @@
 //! * While others wait for one of its keys, the command takes only in its turn.
 //! * It times out only after it has found nothing.
 //!
-//! What is absent: the commands (`collections`), and what the leader does with an attempt (`scripts::attempts`).
+//! What is absent: the commands (`collections`), and what the leader does with an attempt (`call::attempt`).
 
 mod queues;
 mod spec;
 
 use super::answer::{CompoundAnswer, CompoundFuture};
-use super::call::run_atomic;
-use super::plan::{Atomic, AtomicWork, Scripts};
+use super::call::{CallPlan, run_call};
 use crate::backend::Backend;
-use crate::call::{Attempt, Attempted, ScriptPart};
+use crate::call::{Attempt, AttemptResult, CallPart};
 use crate::clients::Client;
 use crate::clients::blocked::Interrupt;
 use crate::codec::Replies;
@@ -74,10 +73,8 @@ impl End {
 struct Waiter<B> {
     context: Arc<Context<B>>,
     client: Arc<Client>,
-    /// Without parts.
-    scripts: Scripts,
-    /// All keys of the command.
-    keys: Vec<Bytes>,
+    /// The plan of the command, from which the call of each attempt is derived.
+    call: Box<CallPlan>,
     arguments: Vec<Bytes>,
     shape: Shape,
     begun: Instant,
@@ -86,26 +83,21 @@ struct Waiter<B> {
 }
 
 /// True for a command that stands alone and may block.
-pub fn may_block(atomic: &Atomic) -> bool {
-    atomic.sole_command().and_then(Shape::of).is_some()
+pub fn may_block(call: &CallPlan) -> bool {
+    call.sole_command().and_then(Shape::of).is_some()
 }
 
 /// Executes a command for which [`may_block`] is true.
 pub fn run_blocking<B: Backend>(
     context: &Arc<Context<B>>,
     client: &Arc<Client>,
-    atomic: Atomic,
+    call: Box<CallPlan>,
 ) -> CompoundFuture {
-    let arguments = atomic.sole_command().unwrap_or_default().to_vec();
-    let (Some(shape), AtomicWork::Scripts(mut scripts)) = (Shape::of(&arguments), atomic.work)
-    else {
-        unreachable!("only commands that may block come here")
-    };
-    scripts.request.parts.clear();
+    let arguments = call.sole_command().unwrap_or_default().to_vec();
+    let shape = Shape::of(&arguments).expect("only commands that may block come here");
     let (context, client, begun) = (context.clone(), client.clone(), Instant::now());
     let heeds_from = Some(begun + FIRST_ATTEMPT_TIME);
-    let mut waiter =
-        Waiter { context, client, scripts, keys: atomic.keys, arguments, shape, begun, heeds_from };
+    let mut waiter = Waiter { context, client, call, arguments, shape, begun, heeds_from };
     Box::pin(async move {
         let mut out = BytesMut::new();
         match waiter.run().await {
@@ -118,7 +110,7 @@ pub fn run_blocking<B: Backend>(
                 waiter.client.blocked.note_abandoned();
             }
             Err(End::Interrupted(Interrupt::Timeout)) => {
-                Replies::new(&mut out, waiter.scripts.request.protocol).null_array();
+                Replies::new(&mut out, waiter.call.request.protocol).null_array();
             }
         }
         Ok(CompoundAnswer::Encoded(out.freeze()))
@@ -134,9 +126,11 @@ impl<B: Backend> Waiter<B> {
         let Shape { queue, takes, .. } = self.shape.clone();
         let mut places = Places::new(self.context.clone(), &keys, queue, takes);
         let (timeout, arguments) = match self.begin(&mut places).await? {
-            Attempted::Replied(reply) => return Ok(reply),
-            Attempted::FoundNothing { timeout, arguments } => (timeout, arguments),
-            Attempted::LeftToOthers => return Err(End::Failed(CommandError::unexpected_answer())),
+            AttemptResult::Replied(reply) => return Ok(reply),
+            AttemptResult::FoundNothing { timeout, arguments } => (timeout, arguments),
+            AttemptResult::LeftToOthers => {
+                return Err(End::Failed(CommandError::unexpected_answer()));
+            }
         };
         if let Some(arguments) = arguments {
             let shape = Shape::of(&arguments).ok_or_else(CommandError::unexpected_answer);
@@ -147,11 +141,11 @@ impl<B: Backend> Waiter<B> {
     }
 
     fn key(&self, at: usize) -> Bytes {
-        self.scripts.database.addressed(self.arguments[at].clone())
+        self.call.database.addressed(self.arguments[at].clone())
     }
 
     /// Tries until the command has its reply, or has found all keys empty.
-    async fn begin(&self, places: &mut Places<B>) -> Result<Attempted, End> {
+    async fn begin(&self, places: &mut Places<B>) -> Result<AttemptResult, End> {
         let is_spread = places.are_spread() && self.shape.form != Form::Streams;
         if self.shape.queue.is_none() {
             return self.attempt_all(is_spread, true).await;
@@ -164,12 +158,12 @@ impl<B: Backend> Waiter<B> {
         loop {
             if let Some(key) = places.turn() {
                 match self.attempt(Some(&key), true).await? {
-                    replied @ Attempted::Replied(_) => return Ok(replied),
+                    replied @ AttemptResult::Replied(_) => return Ok(replied),
                     _ => places.found_nothing(),
                 }
             }
             match self.attempt_all(is_spread, false).await? {
-                Attempted::LeftToOthers => {}
+                AttemptResult::LeftToOthers => {}
                 attempted => return Ok(attempted),
             }
             // Its turn comes soon, unless the others take everything.
@@ -202,7 +196,7 @@ impl<B: Backend> Waiter<B> {
                 key = turn => key,
             };
             match self.attempt(Some(&key), true).await {
-                Ok(Attempted::Replied(reply)) if self.ends_wait(&reply, &key).await => {
+                Ok(AttemptResult::Replied(reply)) if self.ends_wait(&reply, &key).await => {
                     return Ok(reply);
                 }
                 Ok(_) => places.found_nothing(),
@@ -228,13 +222,13 @@ impl<B: Backend> Waiter<B> {
 
     /// Runs the command for all its keys. A pop with keys in several shards reads which is the first that exists, and is
     /// run for that alone: a transaction would lock them all, against pushes and against every other worker.
-    async fn attempt_all(&self, is_spread: bool, may_take: bool) -> Result<Attempted, End> {
+    async fn attempt_all(&self, is_spread: bool, may_take: bool) -> Result<AttemptResult, End> {
         for _ in 0..if is_spread { SPREAD_ATTEMPTS } else { 0 } {
-            let kinds = self.kinds(self.keys.clone()).await.map_err(End::of_read)?;
+            let kinds = self.kinds(self.call.keys.clone()).await.map_err(End::of_read)?;
             let first = kinds.iter().position(Option::is_some);
-            match self.attempt(self.keys.get(first.unwrap_or(0)), may_take).await? {
+            match self.attempt(self.call.keys.get(first.unwrap_or(0)), may_take).await? {
                 // Another client was faster.
-                Attempted::FoundNothing { .. } if first.is_some() => {}
+                AttemptResult::FoundNothing { .. } if first.is_some() => {}
                 attempted => return Ok(attempted),
             }
         }
@@ -249,17 +243,14 @@ impl<B: Backend> Waiter<B> {
     }
 
     /// Runs the command once, for all its keys or for `only` one.
-    async fn attempt(&self, only: Option<&Bytes>, may_take: bool) -> Result<Attempted, End> {
+    async fn attempt(&self, only: Option<&Bytes>, may_take: bool) -> Result<AttemptResult, End> {
         let at = only.and_then(|key| self.shape.keys.clone().find(|at| self.key(*at) == key));
         let (arguments, keys) = match at.filter(|_| self.shape.form != Form::Moved) {
             Some(at) => (self.shape.narrowed(&self.arguments, at), vec![self.key(at)]),
-            None => (self.arguments.clone(), self.keys.clone()),
+            None => (self.arguments.clone(), self.call.keys.clone()),
         };
-        let mut scripts = self.scripts.clone();
-        let database = scripts.database;
-        scripts.request.parts =
-            vec![ScriptPart::Attempt(Attempt { database, arguments, may_take })];
-        let atomic = Atomic { guards: Vec::new(), keys, work: AtomicWork::Scripts(scripts) };
+        let attempt = Attempt { database: self.call.database, arguments, may_take };
+        let call = Box::new(self.call.with_part(CallPart::Attempt(attempt), keys));
         let time = self.context.server.options.request_timeout * ATTEMPT_TIMEOUTS;
         let gone = async {
             self.client.blocked.interrupted(Interrupt::Gone).await;
@@ -269,14 +260,14 @@ impl<B: Backend> Waiter<B> {
         };
         // Started only if the client is not gone. Dropped, it is not repeated.
         let done =
-            async { run_atomic(&self.context, atomic, (Instant::now() + time).into_std()).await };
+            async { run_call(&self.context, call, (Instant::now() + time).into_std()).await };
         let answer = tokio::select! {
             biased;
             () = gone => return Err(End::Interrupted(Interrupt::Gone)),
             answer = done => answer.map_err(End::Failed)?,
         };
         let attempted = match answer {
-            CompoundAnswer::Encoded(bytes) => Attempted::decode(bytes).ok(),
+            CompoundAnswer::Encoded(bytes) => AttemptResult::decode(bytes).ok(),
             _ => None,
         };
         attempted.ok_or_else(|| End::Failed(CommandError::unexpected_answer()))

@@ -6,7 +6,7 @@ use crate::clients::is_label;
 use crate::codec::{Arguments, Protocol, parse_integer};
 use crate::commands::arguments::integer;
 use crate::commands::command::{Command, NO_KEYS, Request, commands};
-use crate::commands::plan::{Compound, Plan, ScriptNeed};
+use crate::commands::plan::{CallAction, Compound, Plan};
 use crate::database::{Database, Scope};
 use crate::error::CommandError;
 use crate::info::REDIS_VERSION;
@@ -22,18 +22,18 @@ pub const BAD_NAME: CommandError =
 pub const COMMANDS: &[Command] = commands! {
     "connection" {
         "echo"    2 [loading stale fast]                             NO_KEYS Stateful(echo)
-            .in_scripts(|_, arguments| Ok(ScriptNeed::reply(|replies| replies.bulk(arguments.get(1)))))
+            .in_scripts(|_, arguments| Ok(CallAction::reply(|replies| replies.bulk(arguments.get(1)))))
             "1.0.0" "O(1)" "Says what it was told.";
         "hello"  -1 [noscript loading stale fast no_auth allow_busy] NO_KEYS Stateful(hello)  "6.0.0" "O(1)" "Agrees on the version of the protocol.";
         "ping"   -1 [fast]                                           NO_KEYS Stateful(ping).in_scripts(ping_in_script) "1.0.0" "O(1)" "Says PONG, or what it was told.";
         "quit"   -1 [noscript loading stale fast no_auth allow_busy] NO_KEYS Stateful(quit).at_once() "1.0.0" "O(1)" "Ends the connection.";
         "reset"   1 [noscript loading stale fast no_auth allow_busy] NO_KEYS Stateful(reset).at_once() "6.2.0" "O(1)" "Puts the connection into the state it began in.";
         "select"  2 [loading stale fast]                             NO_KEYS Stateful(select)
-            .in_scripts(|_, arguments| Ok(ScriptNeed::Database(Database::parse(arguments, 1)?)))
+            .in_scripts(|_, arguments| Ok(CallAction::Database(Database::parse(arguments, 1)?)))
             "1.0.0" "O(1)" "Chooses one of the databases 0 to 15.";
     }
     "server" {
-        "time" 1 [loading stale fast] NO_KEYS Stateful(time).in_scripts(|_, _| Ok(ScriptNeed::Time)) "2.6.0" "O(1)" "Tells the node's wall clock.";
+        "time" 1 [loading stale fast] NO_KEYS Stateful(time).in_scripts(|_, _| Ok(CallAction::Time)) "2.6.0" "O(1)" "Tells the node's wall clock.";
     }
     "generic" {
         "wait" 3 [noscript] NO_KEYS Stateful(wait) "3.0.0" "O(1)" "Tells how many more replicas than one have every acknowledged write.";
@@ -194,8 +194,8 @@ fn ping(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     Ok(Plan::Replied)
 }
 
-fn ping_in_script(_: Scope<'_>, arguments: &Arguments) -> Result<ScriptNeed, CommandError> {
-    Ok(ScriptNeed::reply(|replies| match arguments.len() {
+fn ping_in_script(_: Scope<'_>, arguments: &Arguments) -> Result<CallAction, CommandError> {
+    Ok(CallAction::reply(|replies| match arguments.len() {
         1 => replies.status("PONG"),
         _ => replies.bulk(arguments.get(1)),
     }))

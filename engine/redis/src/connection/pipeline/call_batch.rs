@@ -6,10 +6,9 @@
 //! What is absent: which requests leave together (see [`waiting`](super::waiting)).
 
 use crate::backend::Backend;
-use crate::call::{Pipelined, ScriptPart, decode_results};
+use crate::call::{CallPart, PipelineEntry, decode_results};
 use crate::commands::answer::{CompoundAnswer, CompoundFuture};
-use crate::commands::plan::{Atomic, AtomicWork, Compound};
-use crate::commands::run::run_compound;
+use crate::commands::call::{CallPlan, run_call};
 use crate::context::Context as Server;
 use crate::error::{CommandError, ErrorKind};
 use bytes::Bytes;
@@ -23,7 +22,7 @@ use std::time::Instant;
 #[derive(Clone, Copy)]
 pub enum Member<'a> {
     Operation(&'a Operation),
-    Command(&'a Atomic),
+    Command(&'a CallPlan),
 }
 
 impl Member<'_> {
@@ -31,7 +30,7 @@ impl Member<'_> {
     pub fn is_write(&self) -> bool {
         match self {
             Member::Operation(operation) => operation.is_write(),
-            Member::Command(command) => command.is_write(),
+            Member::Command(command) => !command.is_read_only,
         }
     }
 }
@@ -73,27 +72,23 @@ impl GatheredResult {
         for member in members {
             match member {
                 Member::Operation(operation) => {
-                    requests.push(Pipelined::Operation(operation.clone()))
+                    requests.push(PipelineEntry::Operation(operation.clone()))
                 }
-                Member::Command(
-                    command @ Atomic { keys: own, work: AtomicWork::Scripts(scripts), .. },
-                ) => {
-                    let arguments = command.sole_command().unwrap_or_default().to_vec();
-                    requests.push(Pipelined::Command { database: scripts.database, arguments });
-                    first.get_or_insert(scripts);
+                Member::Command(call) => {
+                    let arguments = call.sole_command().unwrap_or_default().to_vec();
+                    requests.push(PipelineEntry::Command { database: call.database, arguments });
+                    first.get_or_insert(call);
                     // Requests are compared by the hashes of their keys.
-                    if !keys.ends_with(own) {
-                        keys.extend_from_slice(own);
+                    if !keys.ends_with(&call.keys) {
+                        keys.extend_from_slice(&call.keys);
                     }
                 }
-                Member::Command(_) => unreachable!("transactions are not gathered"),
             }
         }
-        let mut scripts = first.expect("operations alone are merged").clone();
-        scripts.are_read_only = false;
-        scripts.request.parts = vec![ScriptPart::Pipeline(requests)];
-        let atomic = Atomic { guards: Vec::new(), keys, work: AtomicWork::Scripts(scripts) };
-        let started = run_compound(server, Compound::Atomic(Box::new(atomic)), deadline);
+        let first = first.expect("operations alone form a write batch");
+        let call =
+            CallPlan { is_read_only: false, ..first.with_part(CallPart::Pipeline(requests), keys) };
+        let started = run_call(server, Box::new(call), deadline);
         GatheredResult(Arc::new(Mutex::new(State::Pending(started))))
     }
 

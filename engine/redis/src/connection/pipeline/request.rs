@@ -6,7 +6,8 @@ use crate::call::decode_answer;
 use crate::clients::slowlog::Asked;
 use crate::codec::Protocol;
 use crate::commands::answer::{CompoundAnswer, CompoundFuture};
-use crate::commands::plan::{Atomic, Compound, Plan};
+use crate::commands::call::CallPlan;
+use crate::commands::plan::{Compound, Plan};
 use crate::commands::reply::ReplyWriter;
 use crate::commands::table;
 use crate::connection::access::Access;
@@ -59,7 +60,7 @@ pub enum Work<P> {
     /// A command on a collection that waits for earlier requests on its key.
     WaitingCommand {
         /// Its plan.
-        command: Box<Atomic>,
+        command: Box<CallPlan>,
         /// It must not leave with others.
         is_alone: bool,
     },
@@ -180,7 +181,7 @@ impl<P> Work<P> {
 }
 
 /// True for commands like `RPUSH` and `ZADD`, whose replies are short.
-fn only_adds(command: &Atomic) -> bool {
+fn only_adds(command: &CallPlan) -> bool {
     let command = command.sole_command().and_then(|arguments| table::find(arguments.first()?));
     command.is_some_and(|it| it.flags.contains(&"denyoom") && it.flags.contains(&"fast"))
 }

@@ -9,7 +9,7 @@
 
 use super::call_batch::Member;
 use crate::codec::Protocol;
-use crate::commands::plan::{Atomic, AtomicWork};
+use crate::commands::call::CallPlan;
 use bytes::Bytes;
 use flotilla_router::RouteError;
 use flotilla_shard::{Answer, CommandFailure, Operation, Step, StepOutcome, Write, WriteOutcome};
@@ -50,7 +50,9 @@ impl MergedWrite {
     /// True if another operation may leave with these.
     pub fn admits(&self, member: Member<'_>) -> bool {
         let (requests_max, bytes_max) = match member {
-            Member::Command(command) if self.commands > 0 && self.caller != caller_of(command) => {
+            Member::Command(command)
+                if self.commands > 0 && self.caller != Some(caller_of(command)) =>
+            {
                 return false;
             }
             Member::Operation(_) if self.commands == 0 => (REQUESTS_MAX, BYTES_MAX),
@@ -66,7 +68,7 @@ impl MergedWrite {
             Member::Operation(operation) => operation,
             Member::Command(command) => {
                 self.commands += 1;
-                self.caller = caller_of(command);
+                self.caller = Some(caller_of(command));
                 return;
             }
         };
@@ -108,9 +110,8 @@ fn bytes_of(member: Member<'_>) -> u64 {
     }
 }
 
-fn caller_of(command: &Atomic) -> Option<(Protocol, Option<Bytes>)> {
-    let AtomicWork::Scripts(scripts) = &command.work else { return None };
-    Some((scripts.request.protocol, scripts.request.rights.clone()))
+fn caller_of(call: &CallPlan) -> (Protocol, Option<Bytes>) {
+    (call.request.protocol, call.request.rights.clone())
 }
 
 /// The common result of merged requests; clones share it.

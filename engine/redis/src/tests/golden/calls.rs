@@ -2,8 +2,8 @@
 
 use super::{check, run, words};
 use crate::call::{
-    Attempt, Attempted, Pipelined, Script, ScriptAnswer, ScriptPart, ScriptRequest, decode_answer,
-    decode_results,
+    Attempt, AttemptResult, CallAnswer, CallPart, CallRequest, PipelineEntry, Script,
+    decode_answer, decode_results,
 };
 use crate::codec::Protocol;
 use crate::database::Database;
@@ -18,21 +18,21 @@ fn database() -> Database {
     Database::new(5).unwrap()
 }
 
-fn pipeline() -> Vec<Pipelined> {
+fn pipeline() -> Vec<PipelineEntry> {
     let samples = Samples::of([
-        ("command", Pipelined::Command { database: database(), arguments: words("LLEN list") }),
-        ("operation", Pipelined::Operation(Operation::Get { key: "key".into() })),
+        ("command", PipelineEntry::Command { database: database(), arguments: words("LLEN list") }),
+        ("operation", PipelineEntry::Operation(Operation::Get { key: "key".into() })),
     ]);
-    every_variant!(samples, Pipelined, [Command, Operation]).values().cloned().collect()
+    every_variant!(samples, PipelineEntry, [Command, Operation]).values().cloned().collect()
 }
 
-fn attempt(line: &str, may_take: bool) -> ScriptPart {
-    ScriptPart::Attempt(Attempt { database: database(), arguments: words(line), may_take })
+fn attempt(line: &str, may_take: bool) -> CallPart {
+    CallPart::Attempt(Attempt { database: database(), arguments: words(line), may_take })
 }
 
-fn parts() -> Samples<ScriptPart> {
+fn parts() -> Samples<CallPart> {
     let script = |is_read_only| {
-        ScriptPart::Script(Script {
+        CallPart::Script(Script {
             database: database(),
             digest: *b"0123456789abcdefghij",
             source: "return 1".into(),
@@ -42,32 +42,32 @@ fn parts() -> Samples<ScriptPart> {
         })
     };
     let samples = Samples::of([
-        ("command", ScriptPart::Command { database: database(), arguments: words("GET key") }),
+        ("command", CallPart::Command { database: database(), arguments: words("GET key") }),
         ("script", script(false)),
         ("script.read_only", script(true)),
-        ("reply", ScriptPart::Reply("+OK\r\n".into())),
+        ("reply", CallPart::Reply("+OK\r\n".into())),
         ("attempt", attempt("BLPOP list 0", false)),
         ("attempt.taking", attempt("BLPOP list 0", true)),
-        ("pipeline", ScriptPart::Pipeline(pipeline())),
+        ("pipeline", CallPart::Pipeline(pipeline())),
     ]);
-    every_variant!(samples, ScriptPart, [Command, Script, Reply, Attempt, Pipeline])
+    every_variant!(samples, CallPart, [Command, Script, Reply, Attempt, Pipeline])
 }
 
-fn request(part: ScriptPart) -> ScriptRequest {
+fn request(part: CallPart) -> CallRequest {
     let (protocol, events, parts) = (Protocol::Resp2, Classes::default(), vec![part]);
-    ScriptRequest { protocol, transaction: None, rights: None, events, parts }
+    CallRequest { protocol, transaction: None, rights: None, events, parts }
 }
 
 /// Every combination of the flags in the first byte.
-fn headers() -> Samples<ScriptRequest> {
+fn headers() -> Samples<CallRequest> {
     let protocols = || unit_variants!(Protocol, [resp2 = Resp2, resp3 = Resp3]);
-    let with = |rights: Option<&'static str>, events: &[u8], protocol| ScriptRequest {
+    let with = |rights: Option<&'static str>, events: &[u8], protocol| CallRequest {
         protocol,
         rights: rights.map(Into::into),
         events: Classes::parse(events).unwrap(),
-        ..request(ScriptPart::Reply("+OK\r\n".into()))
+        ..request(CallPart::Reply("+OK\r\n".into()))
     };
-    let transaction = ScriptRequest { transaction: Some(1), ..with(None, b"", Protocol::Resp2) };
+    let transaction = CallRequest { transaction: Some(1), ..with(None, b"", Protocol::Resp2) };
     Samples::of([("transaction", transaction)])
         .nest("plain", protocols(), |protocol| with(None, b"", protocol))
         .nest("rights", protocols(), |protocol| with(Some("+@read"), b"", protocol))
@@ -77,9 +77,9 @@ fn headers() -> Samples<ScriptRequest> {
 
 /// The leader writes these answers while it executes the command, so each sample is a command.
 fn pin_attempts(file: &mut Golden) {
-    let push = ScriptPart::Command { database: database(), arguments: words("RPUSH list x") };
+    let push = CallPart::Command { database: database(), arguments: words("RPUSH list x") };
     let rows = run(vec![push], &[]).1;
-    let nothing = |timeout, arguments| Attempted::FoundNothing { timeout, arguments };
+    let nothing = |timeout, arguments| AttemptResult::FoundNothing { timeout, arguments };
     let (timeout, again) =
         (Duration::from_millis(1500), words("XREAD flotilla.waited BLOCK 0 STREAMS stream 0-0"));
     let samples = [
@@ -87,25 +87,25 @@ fn pin_attempts(file: &mut Golden) {
             "replied",
             "BLPOP list 0",
             true,
-            Attempted::Replied("*2\r\n$4\r\nlist\r\n$1\r\nx\r\n".into()),
+            AttemptResult::Replied("*2\r\n$4\r\nlist\r\n$1\r\nx\r\n".into()),
         ),
-        ("left_to_others", "BLPOP list 0", false, Attempted::LeftToOthers),
+        ("left_to_others", "BLPOP list 0", false, AttemptResult::LeftToOthers),
         ("nothing.timeout", "BLPOP empty 1.5", true, nothing(Some(timeout), None)),
         ("nothing.arguments", "XREAD BLOCK 0 STREAMS stream $", true, nothing(None, Some(again))),
     ];
     let answers = Samples::of(samples.clone().map(|(name, _, _, answer)| (name, answer)));
-    every_variant!(answers, Attempted, [Replied, FoundNothing, LeftToOthers]);
+    every_variant!(answers, AttemptResult, [Replied, FoundNothing, LeftToOthers]);
     for (name, line, may_take, expected) in samples {
         let answer = run(vec![attempt(line, may_take)], &rows).0;
         let golden = file.bytes(&format!("attempted.{name}"), answer);
-        assert_eq!(Attempted::decode(golden.into()), Ok(expected));
+        assert_eq!(AttemptResult::decode(golden.into()), Ok(expected));
     }
 }
 
 fn pin_pipeline_results(file: &mut Golden) {
     // On a busy machine a pipeline may use up its time before the second request.
     let answer = eventually("a pipeline executes both requests", || {
-        let answer = run(vec![ScriptPart::Pipeline(pipeline())], &[]).0;
+        let answer = run(vec![CallPart::Pipeline(pipeline())], &[]).0;
         such_that(answer, |answer| decode_results(answer.clone()).is_none_or(|it| it.len() > 1))
     });
     let results = decode_results(file.bytes("pipeline_results", answer).into()).unwrap();
@@ -118,13 +118,13 @@ fn pin_pipeline_results(file: &mut Golden) {
 fn calls_and_their_answers_keep_their_bytes() {
     let message = Message { channel: "channel".into(), payload: "payload".into() };
     let answers = Samples::of([("plain", Vec::new()), ("messages", vec![message])])
-        .map(|messages| ScriptAnswer { messages, reply: "+OK\r\n".into() });
+        .map(|messages| CallAnswer { messages, reply: "+OK\r\n".into() });
     check("calls", |file| {
-        file.codec("header", headers(), ScriptRequest::encode, ScriptRequest::decode).tag_at(0);
+        file.codec("header", headers(), CallRequest::encode, CallRequest::decode).tag_at(0);
         // A part's tag follows the flags, the mark of a transaction, and the count.
-        file.codec("part", parts().map(request), ScriptRequest::encode, ScriptRequest::decode)
+        file.codec("part", parts().map(request), CallRequest::encode, CallRequest::decode)
             .tag_at(6);
-        file.codec("answer", answers, |answer| answer.clone().encode(), ScriptAnswer::decode);
+        file.codec("answer", answers, |answer| answer.clone().encode(), CallAnswer::decode);
         pin_attempts(file);
         pin_pipeline_results(file);
     });

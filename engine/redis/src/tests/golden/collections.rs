@@ -1,7 +1,7 @@
 //! The golden bytes of the rows of each Redis type. Commands write the rows, and other commands read the golden bytes.
 
 use super::{check, run, words};
-use crate::call::ScriptPart;
+use crate::call::CallPart;
 use crate::database::Database;
 use flotilla_shard::{Kind, NewRow};
 use flotilla_testkit::every_variant;
@@ -117,9 +117,9 @@ fn expand(text: &str) -> String {
     text.replace("LONG", &"l".repeat(130)).replace("HUGE", &"h".repeat(1030))
 }
 
-fn commands(lines: &str) -> Vec<ScriptPart> {
+fn commands(lines: &str) -> Vec<CallPart> {
     let command =
-        |line| ScriptPart::Command { database: Database::default(), arguments: words(line) };
+        |line| CallPart::Command { database: Database::default(), arguments: words(line) };
     expand(lines).split(';').map(command).collect()
 }
 

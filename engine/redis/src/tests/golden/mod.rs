@@ -7,8 +7,8 @@ mod calls;
 mod collections;
 mod rows;
 
-use crate::call::{ScriptPart, ScriptRequest};
-use crate::call_runner::Scripts;
+use crate::call::{CallPart, CallRequest};
+use crate::call_runner::CallRunner;
 use crate::codec::Protocol;
 use crate::notifications::classes::Classes;
 use crate::options::RespOptions;
@@ -30,7 +30,7 @@ fn words(line: &str) -> Vec<Bytes> {
 }
 
 /// Runs `parts` as a leader does, over `rows` and at a fixed time. Returns the answer and the rows that were written.
-fn run(parts: Vec<ScriptPart>, rows: &[NewRow]) -> (Bytes, Vec<NewRow>) {
+fn run(parts: Vec<CallPart>, rows: &[NewRow]) -> (Bytes, Vec<NewRow>) {
     let entry = |row: &NewRow| {
         let (value, kind) = (row.value.clone()?, row.kind);
         Some(Entry { value, version: 1, expires_at_ms: None, left_ms: None, kind })
@@ -43,10 +43,10 @@ fn run(parts: Vec<ScriptPart>, rows: &[NewRow]) -> (Bytes, Vec<NewRow>) {
         value_bytes_max: 1 << 20,
     };
     let (protocol, events) = (Protocol::Resp2, Classes::default());
-    let body = ScriptRequest { protocol, transaction: None, rights: None, events, parts }.encode();
+    let body = CallRequest { protocol, transaction: None, rights: None, events, parts }.encode();
     let call = Call { keys: Vec::new(), guards: Vec::new(), body };
     let mut trial = Trial::over_locked(Arc::new(locked), 1 << 20);
-    match Scripts::new(RespOptions::default()).run(
+    match CallRunner::new(RespOptions::default()).run(
         &call,
         &mut trial,
         Some(Instant::now() + DEADLINE),

@@ -4,8 +4,10 @@
 //! wait for. What is absent: the waiting. The command is executed again when one of these keys may have an element.
 
 use super::ends::{ELEMENTS, End, write_elements};
-use crate::call::{Blocking, Collection, Done, Run, Stop, timeout_seconds};
-use crate::commands::collections::arguments::{at_least, count_to_pop, number_of_keys};
+use crate::call::{Blocking, Collection, Done, Run, Stop};
+use crate::commands::collections::arguments::{
+    at_least, count_to_pop, number_of_keys, timeout_seconds,
+};
 use crate::error::CommandError;
 use bytes::Bytes;
 use flotilla_shard::collection::Kind;

@@ -2,8 +2,10 @@
 
 use super::layout::SortedSet;
 use super::listing::Listing;
-use crate::call::{Blocking, Done, Run, Stop, timeout_seconds};
-use crate::commands::collections::arguments::{at_least, count_to_pop, number_of_keys};
+use crate::call::{Blocking, Done, Run, Stop};
+use crate::commands::collections::arguments::{
+    at_least, count_to_pop, number_of_keys, timeout_seconds,
+};
 use crate::error::CommandError;
 use bytes::Bytes;
 use std::ops::Range;

@@ -2,8 +2,8 @@
 
 use crate::acl::AccessControl;
 use crate::clients::Clients;
-use crate::clients::queue_memory::QueueMemory;
 use crate::clients::slowlog::SlowCommands;
+use crate::clients::transaction::QueueMemory;
 use crate::cursor::Cursors;
 use crate::flow_control::large_requests::LargeRequests;
 use crate::flow_control::throttle::RefusedConnections;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// A server with the data that it offers.
-pub struct Context<B> {
+pub struct ServerContext<B> {
     /// Executes operations on the data.
     pub backend: B,
     pub server: ServerState,

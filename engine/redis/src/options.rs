@@ -1,6 +1,6 @@
 //! Limits of one server.
 
-use super::codec::DecoderLimits;
+use crate::codec::DecoderLimits;
 use flotilla_shard::long_wait::LongWait;
 use std::time::Duration;
 
@@ -106,6 +106,26 @@ impl RespOptions {
             request_bytes_max: self.request_bytes_max,
             arguments_max: self.arguments_max,
             ..DecoderLimits::default()
+        }
+    }
+}
+
+/// Size of a request besides its largest value: other arguments, and framing.
+const REQUEST_SLACK_BYTES: usize = 24 << 20;
+
+/// Upper bound for the limit on values: the decoder uses u32 offsets.
+const VALUE_BYTES_MAX: u64 = 1 << 30;
+
+impl RespOptions {
+    /// For keys and values up to these sizes.
+    pub fn within(key_bytes_max: u64, value_bytes_max: u64, connections_max: usize) -> RespOptions {
+        let value_bytes_max = value_bytes_max.min(VALUE_BYTES_MAX) as usize;
+        RespOptions {
+            connections_max,
+            key_bytes_max: key_bytes_max.min(VALUE_BYTES_MAX) as usize,
+            value_bytes_max,
+            request_bytes_max: value_bytes_max + REQUEST_SLACK_BYTES,
+            ..RespOptions::default()
         }
     }
 }

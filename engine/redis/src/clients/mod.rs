@@ -1,10 +1,16 @@
-//! The list of connections, as `CLIENT LIST` shows it.
+//! The state of clients, which commands read and change and `connection` acts on.
 //!
-//! A connection updates its own entry; commands read all entries. Fields that change with each
-//! batch of requests are atomics, so that updates are cheap.
+//! This file has the list of connections, as `CLIENT LIST` shows it. A connection updates its own entry, and commands read all
+//! entries. Fields that change with each batch of requests are atomics, so that updates are cheap.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `state` | what only the connection itself uses: user, database, protocol, subscriptions |
+//! | `transaction` | its commands since `MULTI`, and its keys of `WATCH` |
+//! | `blocked` | whether it waits in a blocking command, and interrupting that |
+//! | `slowlog` | the latest slow commands of all clients |
 
 pub mod blocked;
-pub mod queue_memory;
 pub mod slowlog;
 pub mod state;
 pub mod transaction;

@@ -1,15 +1,19 @@
-//! An open transaction of a connection: the commands since `MULTI`, and the keys of `WATCH`.
+//! The open transaction of a connection: the commands since `MULTI`, and the keys of `WATCH`.
 //!
-//! Invariant: the queued bytes are limited, for each transaction and for all together (see
-//! [`queue_memory`](super::queue_memory)).
+//! A client may queue many commands and send `EXEC` late or never. Until then no shard has admitted them, so they have a memory
+//! limit of their own.
+//!
+//! Invariant: the queued bytes are bounded for each transaction, and for all transactions together ([`QueueMemory`]).
 
-use super::queue_memory::{QueueMemory, QueueRoom};
 use crate::codec::Arguments;
 use crate::error::CommandError;
 use crate::metrics::CommandId;
+use crate::options::RespOptions;
 use bytes::Bytes;
-use flotilla_shard::Guard;
+use flotilla_shard::{Budget, Guard};
 use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Approximate memory of a queued command besides its bytes.
 const COMMAND_OVERHEAD_BYTES: usize = 128;
@@ -106,5 +110,47 @@ impl WatchedKeys {
     /// The keys; `None` if a `WATCH` failed.
     pub fn into_guards(self) -> Option<Vec<Guard>> {
         (!self.has_failed).then(|| self.keys.into_values().collect())
+    }
+}
+
+/// Room is taken in pieces of this size, and the first one is free.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// The room for the queued commands of a server: as much as its node has for requests, and enough for one
+/// transaction.
+#[derive(Debug)]
+pub struct QueueMemory {
+    /// One permit for each piece.
+    free: Arc<Semaphore>,
+}
+
+impl QueueMemory {
+    /// On a node with `budget`.
+    pub fn new(budget: &Budget, options: &RespOptions) -> QueueMemory {
+        let bytes_max = usize::try_from(budget.bytes_max()).unwrap_or(usize::MAX);
+        let pieces = bytes_max.max(options.transaction_bytes_max) / PIECE_BYTES;
+        QueueMemory { free: Arc::new(Semaphore::new(pieces.min(Semaphore::MAX_PERMITS))) }
+    }
+}
+
+/// The room that one transaction has taken. Dropping it returns the room.
+#[derive(Debug, Default)]
+pub struct QueueRoom {
+    taken: Vec<OwnedSemaphorePermit>,
+    pieces: usize,
+}
+
+impl QueueRoom {
+    /// Takes room for a transaction that has grown to `bytes`. False if others have it.
+    pub fn grow(&mut self, all: &QueueMemory, bytes: usize) -> bool {
+        let pieces = bytes / PIECE_BYTES;
+        if pieces <= self.pieces {
+            return true;
+        }
+        let Ok(missing) = u32::try_from(pieces - self.pieces) else { return false };
+        let Ok(permit) = all.free.clone().try_acquire_many_owned(missing) else { return false };
+        self.taken.push(permit);
+        self.pieces = pieces;
+        true
     }
 }

@@ -15,12 +15,11 @@
 mod decoder;
 #[cfg(test)]
 mod decoder_tests;
-mod elements;
 mod inline;
 mod reply;
 
 pub use decoder::{Decoded, Decoder, DecoderLimits, ProtocolError, TooLarge};
-pub(crate) use elements::elements_of;
+pub(crate) use reply::elements_of;
 pub use reply::{Protocol, Replies};
 
 use bytes::Bytes;

@@ -15,7 +15,7 @@ use crate::acl::{Touched, User};
 use crate::backend::Backend;
 use crate::call::{self, CallAnswer, CallPart, CallRequest, may_notify};
 use crate::codec::elements_of;
-use crate::context::Context;
+use crate::context::ServerContext;
 use crate::database::Database;
 use crate::error::CommandError;
 use crate::notifications::classes::Classes;
@@ -139,7 +139,7 @@ pub fn command_part(request: &Request<'_>) -> CallPart {
 
 /// Executes a call. It is sent before this returns, unless the source of a script has to be fetched first.
 pub fn run_call<B: Backend>(
-    context: &Arc<Context<B>>,
+    context: &Arc<ServerContext<B>>,
     mut call: Box<CallPlan>,
     deadline: Instant,
 ) -> CompoundFuture {
@@ -179,7 +179,7 @@ pub fn run_call<B: Backend>(
 
 /// Decodes the leader's answer and publishes its messages. Waits for these only to fill in the replies at `counted`.
 async fn answer<B: Backend>(
-    context: &Context<B>,
+    context: &ServerContext<B>,
     reply: Bytes,
     counted: &[usize],
     deadline: Instant,

@@ -12,7 +12,7 @@ use super::command::{Command, NO_KEYS, Request, commands};
 use super::plan::{ClusterRequest, ClusterView, Compound, Plan};
 use crate::backend::Backend;
 use crate::codec::Replies;
-use crate::context::Context;
+use crate::context::ServerContext;
 use crate::error::CommandError;
 use crate::node_questions::{Endpoint, Question};
 use bytes::BytesMut;
@@ -110,7 +110,7 @@ fn set_reads(request: &mut Request<'_>) -> Result<Plan, CommandError> {
 
 /// Asks the other nodes where clients reach them, and deals the slots to those that answer.
 pub async fn ask<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     request: ClusterRequest,
     deadline: Instant,
 ) -> CompoundAnswer {

@@ -94,7 +94,8 @@ fn halfway_to(deadline: Instant) -> Instant {
 /// Reads the first rows of `parts` that the user may know, up to the limits of `options`.
 pub async fn read_visible(
     backend: &impl Backend,
-    (database, user): (Database, &User),
+    database: Database,
+    user: &User,
     mut parts: Parts,
     options: PageOptions,
     deadline: Instant,

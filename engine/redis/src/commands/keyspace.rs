@@ -9,7 +9,7 @@ use super::plan::{CallAction, Compound, KeysForm, Plan, Scan, Viewer};
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::Arguments;
-use crate::context::Context;
+use crate::context::ServerContext;
 use crate::cursor;
 use crate::database::{Database, Parts, Scope};
 use crate::error::CommandError;
@@ -147,7 +147,7 @@ fn keys_in_script(pattern: Option<Glob>, form: KeysForm) -> Result<CallAction, C
 }
 
 pub async fn run_scan<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     scan: Scan,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
@@ -164,9 +164,9 @@ pub async fn run_scan<B: Backend>(
     let Visible { rows, next, failure } = match user {
         Some(user) => {
             let options = page_options(rows_max, false);
-            read_visible(&context.backend, (database, user), parts, options, deadline).await
+            read_visible(&context.backend, database, user, parts, options, deadline).await
         }
-        None => read_all(&context, (database, parts), rows_max, deadline).await?,
+        None => read_all(&context, database, parts, rows_max, deadline).await?,
     };
     if let Some(unread) = failure {
         return Err(CommandError::of_route(&unread.error, false));
@@ -189,8 +189,9 @@ pub async fn run_scan<B: Backend>(
 
 /// The next rows of a scan, for a user who may know all keys.
 async fn read_all<B: Backend>(
-    context: &Context<B>,
-    (database, mut parts): (Database, Parts),
+    context: &ServerContext<B>,
+    database: Database,
+    mut parts: Parts,
     mut rows_max: u32,
     deadline: Instant,
 ) -> Result<Visible, CommandError> {
@@ -199,7 +200,7 @@ async fn read_all<B: Backend>(
         && pages < SCAN_PAGES_MAX
         && let Some(range) = parts.take(false)
     {
-        let (found, rest) = page_of_rows(context, (range, None), rows_max, false, deadline).await?;
+        let (found, rest) = page_of_rows(context, range, None, rows_max, false, deadline).await?;
         parts.put_back(rest, false);
         pages += 1;
         rows_max = rows_max.saturating_sub(found.len() as u32);
@@ -210,7 +211,7 @@ async fn read_all<B: Backend>(
 
 /// The next key of a scan, which may have begun at another node. With an `owner`, the cursors of others are unknown.
 async fn position<B: Backend>(
-    context: &Context<B>,
+    context: &ServerContext<B>,
     cursor: u64,
     owner: Option<&User>,
     deadline: Instant,
@@ -230,9 +231,10 @@ async fn position<B: Backend>(
 
 /// All matching keys of a database, if they fit into a reply.
 pub async fn run_keys<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     database: Database,
-    (pattern, viewer): (Glob, Viewer),
+    pattern: Glob,
+    viewer: Viewer,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
     let bytes_max = context.server.options.reply_bytes_max;
@@ -241,8 +243,7 @@ pub async fn run_keys<B: Backend>(
     let user = limited(&viewer);
     let mut parts = narrowed(database.keys_with(&pattern.literal_prefix()), database, user);
     while let Some(range) = parts.take(false) {
-        let (found, rest) =
-            page_of_keys(&context, (range, user), PAGE_KEYS, false, deadline).await?;
+        let (found, rest) = page_of_keys(&context, range, user, PAGE_KEYS, false, deadline).await?;
         parts.put_back(rest, false);
         let found = found.into_iter().map(|key| database.shown(key));
         let found = found.filter(|key| user.is_none_or(|user| user.may_know(key)));
@@ -288,13 +289,14 @@ async fn matching(
 }
 
 async fn page_of_keys<B: Backend>(
-    context: &Context<B>,
-    (range, user): (KeyRange, Option<&User>),
+    context: &ServerContext<B>,
+    range: KeyRange,
+    user: Option<&User>,
     rows_max: u32,
     reverse: bool,
     deadline: Instant,
 ) -> Result<(Vec<Bytes>, Option<KeyRange>), CommandError> {
-    let (rows, rest) = page_of_rows(context, (range, user), rows_max, reverse, deadline).await?;
+    let (rows, rest) = page_of_rows(context, range, user, rows_max, reverse, deadline).await?;
     Ok((rows.into_iter().map(|(key, _)| key).collect(), rest))
 }
 
@@ -304,8 +306,9 @@ fn page_options(rows_max: u32, reverse: bool) -> PageOptions {
 
 /// Without their values. The `user` is one who may know only some keys, but all are returned.
 async fn page_of_rows<B: Backend>(
-    context: &Context<B>,
-    (range, user): (KeyRange, Option<&User>),
+    context: &ServerContext<B>,
+    range: KeyRange,
+    user: Option<&User>,
     rows_max: u32,
     reverse: bool,
     deadline: Instant,
@@ -324,8 +327,9 @@ async fn page_of_rows<B: Backend>(
 
 /// The first keys there, or the last ones if `reverse`, and whether these are all.
 async fn some_keys<B: Backend>(
-    context: &Context<B>,
-    (mut parts, user): (Parts, Option<&User>),
+    context: &ServerContext<B>,
+    mut parts: Parts,
+    user: Option<&User>,
     keys_max: u32,
     reverse: bool,
     deadline: Instant,
@@ -336,8 +340,7 @@ async fn some_keys<B: Backend>(
         if missing == 0 {
             return Ok((keys, false));
         }
-        let (found, rest) =
-            page_of_keys(context, (range, user), missing, reverse, deadline).await?;
+        let (found, rest) = page_of_keys(context, range, user, missing, reverse, deadline).await?;
         keys.extend(found);
         parts.put_back(rest, reverse);
     }
@@ -347,7 +350,7 @@ async fn some_keys<B: Backend>(
 /// A random key. While there are too many keys, their range is split at a random value of the first
 /// differing byte, and the search continues in one part.
 async fn random_key<B: Backend>(
-    context: &Context<B>,
+    context: &ServerContext<B>,
     database: Database,
     user: Option<&User>,
     deadline: Instant,
@@ -357,7 +360,7 @@ async fn random_key<B: Backend>(
     for _ in 0..RANDOM_DEPTH {
         let ask = |range, keys_max, reverse| {
             let parts = narrowed(database.parts(range), database, user);
-            some_keys(context, (parts, user), keys_max, reverse, deadline)
+            some_keys(context, parts, user, keys_max, reverse, deadline)
         };
         let (mut keys, all) = ask(range.clone(), RANDOM_KEYS, false).await?;
         if keys.is_empty() {
@@ -389,7 +392,7 @@ async fn random_key<B: Backend>(
 
 /// A random key that the user may know. If few are, it is not chosen evenly.
 pub async fn random_visible_key<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     database: Database,
     viewer: Viewer,
     deadline: Instant,
@@ -408,8 +411,7 @@ pub async fn random_visible_key<B: Backend>(
     }
     let mut parts = narrowed(database.keys(), database, user);
     while let Some(range) = parts.take(false) {
-        let (found, rest) =
-            page_of_keys(&context, (range, user), PAGE_KEYS, false, deadline).await?;
+        let (found, rest) = page_of_keys(&context, range, user, PAGE_KEYS, false, deadline).await?;
         parts.put_back(rest, false);
         let mut found = found.into_iter().map(|key| database.shown(key));
         if let Some(key) = found.find(|key| viewer.may_know(key)) {

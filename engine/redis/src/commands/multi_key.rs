@@ -11,7 +11,7 @@
 use super::answer::CompoundAnswer;
 use crate::backend::Backend;
 use crate::clients::transaction::WatchedKey;
-use crate::context::Context;
+use crate::context::ServerContext;
 use crate::error::CommandError;
 use bytes::Bytes;
 use flotilla_router::RouteError;
@@ -27,7 +27,7 @@ const PART_KEYS_MAX: usize = 4096;
 
 /// `MGET`.
 pub async fn read_many<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     keys: Vec<Bytes>,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
@@ -44,7 +44,7 @@ pub async fn read_many<B: Backend>(
 
 /// `EXISTS`.
 pub async fn count_existing<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     keys: Vec<Bytes>,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
@@ -74,7 +74,7 @@ fn without_value(entry: Option<Entry>) -> Option<Entry> {
 
 /// `WATCH`: the versions of `keys`. Each is checked by itself later, so they may be of different moments.
 pub async fn watch<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     keys: Vec<Bytes>,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
@@ -107,7 +107,7 @@ fn check_size(values: &[Option<Entry>], bytes_max: usize) -> Result<(), CommandE
 /// Reads values that are too much for one message. All are of one moment: that at which the last versions were
 /// read, since no value has changed between its own read and that.
 async fn read_in_parts<B: Backend>(
-    context: &Context<B>,
+    context: &ServerContext<B>,
     keys: &[Bytes],
     deadline: Instant,
 ) -> Result<Vec<Option<Entry>>, CommandError> {
@@ -163,7 +163,7 @@ impl PartReader {
     /// Reads a first part of `keys`: at least one key, if there are any.
     async fn fetch<B: Backend>(
         &mut self,
-        context: &Context<B>,
+        context: &ServerContext<B>,
         keys: &[Bytes],
         bytes_max: usize,
         deadline: Instant,

@@ -9,7 +9,7 @@ use super::filtered_scan::limited;
 use super::plan::Viewer;
 use crate::acl::User;
 use crate::backend::Backend;
-use crate::context::Context;
+use crate::context::ServerContext;
 use crate::database::Parts;
 use crate::error::CommandError;
 use flotilla_router::RouteError;
@@ -52,8 +52,9 @@ pub fn lacking(error: &RouteError, shards: &[KeyRange], limited: Option<&User>) 
 
 /// Counts the keys of all shards at once. If `is_partial`, those that do not respond are left out, and named.
 pub fn count<B: Backend>(
-    context: Arc<Context<B>>,
-    (mut parts, viewer): (Parts, Viewer),
+    context: Arc<ServerContext<B>>,
+    mut parts: Parts,
+    viewer: Viewer,
     is_partial: bool,
     deadline: Instant,
 ) -> impl Future<Output = Result<CompoundAnswer, CommandError>> + Send + use<B> {

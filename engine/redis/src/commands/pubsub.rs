@@ -10,7 +10,7 @@ use crate::acl::User;
 use crate::backend::Backend;
 use crate::clients::state::ConnectionState;
 use crate::codec::{Arguments, Protocol, Replies};
-use crate::context::{Context, ServerState};
+use crate::context::{ServerContext, ServerState};
 use crate::database::Scope;
 use crate::error::CommandError;
 use crate::limit::Limit;
@@ -207,7 +207,7 @@ fn message(scope: Scope<'_>, arguments: &Arguments) -> Result<Message, CommandEr
 
 /// Sends a message to the subscribers at all nodes, before this returns. The result is how many there are.
 pub fn publish<B: Backend>(
-    context: &Context<B>,
+    context: &ServerContext<B>,
     message: Message,
     deadline: Instant,
 ) -> impl Future<Output = u64> + Send + 'static {
@@ -242,7 +242,7 @@ fn pubsub(request: &mut Request<'_>) -> Result<Plan, CommandError> {
 
 /// Asks all nodes about their subscriptions.
 pub async fn ask<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     question: Question,
     viewer: Viewer,
     deadline: Instant,

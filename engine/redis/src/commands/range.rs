@@ -20,7 +20,7 @@ use super::plan::{Compound, Plan, RangeRead};
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::Arguments;
-use crate::context::Context;
+use crate::context::ServerContext;
 use crate::database::Scope;
 use crate::error::CommandError;
 use bytes::Bytes;
@@ -103,7 +103,7 @@ fn bound(scope: Scope<'_>, arguments: &Arguments, index: usize) -> Result<Bytes,
 }
 
 pub async fn run_range<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     read: RangeRead,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
@@ -167,7 +167,7 @@ async fn run_limited(
     let bytes_max = BYTES_MAX as u64;
     let options = PageOptions { rows_max, bytes_max, reverse: false, keys_only: false };
     let Visible { mut rows, mut next, failure } =
-        read_visible(backend, (database, user), parts.clone(), options, deadline).await;
+        read_visible(backend, database, user, parts.clone(), options, deadline).await;
     let mut missing = None;
     // After some rows the next reply decides, as for other users.
     if let Some(Unread { error, range, was_late }) =

@@ -14,7 +14,7 @@ use super::scripts::run_known_scripts;
 use super::transaction::run_transaction;
 use super::{cluster, partial};
 use crate::backend::Backend;
-use crate::context::Context;
+use crate::context::ServerContext;
 use crate::error::CommandError;
 use crate::key_count::database_lines;
 use bytes::Bytes;
@@ -29,7 +29,7 @@ use tokio::task::JoinSet;
 /// Executes `compound`. Its operations are started before this returns, except those that depend on
 /// earlier results.
 pub fn run_compound<B: Backend>(
-    context: &Arc<Context<B>>,
+    context: &Arc<ServerContext<B>>,
     compound: Compound,
     deadline: Instant,
 ) -> CompoundFuture {
@@ -47,13 +47,13 @@ pub fn run_compound<B: Backend>(
         Compound::Scan(scan) => Box::pin(run_scan(context, scan, deadline)),
         Compound::Range(read) => Box::pin(run_range(context, read, deadline)),
         Compound::Count(parts, viewer) => {
-            Box::pin(partial::count(context, (parts, viewer), false, deadline))
+            Box::pin(partial::count(context, parts, viewer, false, deadline))
         }
         Compound::CountLiving(parts) => {
-            Box::pin(partial::count(context, (parts, None), true, deadline))
+            Box::pin(partial::count(context, parts, None, true, deadline))
         }
         Compound::Keys { database, pattern, viewer } => {
-            Box::pin(run_keys(context, database, (pattern, viewer), deadline))
+            Box::pin(run_keys(context, database, pattern, viewer, deadline))
         }
         Compound::RandomKey(database, viewer) => {
             Box::pin(random_visible_key(context, database, viewer, deadline))
@@ -90,7 +90,7 @@ pub fn run_compound<B: Backend>(
 }
 
 async fn run_lcs<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     keys: Vec<Bytes>,
     options: LcsOptions,
     deadline: Instant,

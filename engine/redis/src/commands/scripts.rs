@@ -11,7 +11,7 @@ use super::plan::{Compound, KnownScriptsRequest, Plan};
 use crate::backend::Backend;
 use crate::call::{CallPart, Script};
 use crate::codec::{Arguments, Protocol, Replies};
-use crate::context::{Context, ServerState};
+use crate::context::{ServerContext, ServerState};
 use crate::error::CommandError;
 use crate::limit::Limit;
 use crate::lua::digest::{Digest, digest_of, hex, parse_digest};
@@ -139,7 +139,7 @@ fn eval(request: &Request<'_>, source: Source, is_read_only: bool) -> Result<Pla
 
 /// Asks the cluster for scripts that were loaded at other nodes.
 pub async fn find_missing<B: Backend>(
-    context: &Context<B>,
+    context: &ServerContext<B>,
     call: &mut CallPlan,
     deadline: Instant,
 ) -> Result<(), CommandError> {
@@ -220,7 +220,7 @@ pub fn reply_here(request: &KnownScriptsRequest, server: &ServerState) -> Compou
 
 /// Asks or changes all nodes.
 pub async fn run_known_scripts<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     request: KnownScriptsRequest,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {

@@ -31,7 +31,7 @@ use crate::call::{self, CallPart};
 use crate::clients::state::ConnectionState;
 use crate::clients::transaction::{Transaction, WatchedKeys};
 use crate::codec::Arguments;
-use crate::context::{Context, ServerState};
+use crate::context::{ServerContext, ServerState};
 use crate::error::CommandError;
 use crate::limit::Limit;
 use bytes::{Bytes, BytesMut};
@@ -297,7 +297,7 @@ fn add_to_call(call: &mut CallPlan, planned: Result<Plan, CommandError>, mut req
 
 /// Executes a transaction that needs no call. Its write is sent before this returns.
 pub fn run_transaction<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     plan: TransactionPlan,
     deadline: Instant,
 ) -> CompoundFuture {
@@ -325,7 +325,7 @@ pub fn run_transaction<B: Backend>(
 
 /// The results of a transaction that has taken effect. Then its messages are sent.
 async fn answer_steps<B: Backend>(
-    context: &Context<B>,
+    context: &ServerContext<B>,
     mut steps: Steps,
     outcomes: Vec<StepOutcome>,
     deadline: Instant,

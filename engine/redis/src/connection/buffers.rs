@@ -1,12 +1,17 @@
-//! Output buffer of a connection.
+//! The buffers of a connection: replies that are not sent yet ([`Output`]), and requests that have arrived while the client
+//! reads no replies ([`ReadAhead`]).
+//!
+//! Many clients send a whole pipeline before they read the first reply. If the server stopped reading, each side would wait
+//! for the other. Such requests are stored undecoded, since they are mostly smaller than their replies. The connection sets
+//! the limits for both buffers.
 //!
 //! Invariants:
 //!
-//! * Memory of written bytes is released soon, even if the buffer is never empty.
-//!
-//! What is absent: the limit on unread replies.
+//! * The memory of sent bytes is released soon, even if the output buffer is never empty.
+//! * Stored requests lie in separate chunks, so an admitted request keeps only its own chunk alive.
 
 use bytes::BytesMut;
+use std::collections::VecDeque;
 
 /// A larger buffer is released when it is empty.
 const KEPT_BYTES_MAX: usize = 256 * 1024;
@@ -32,6 +37,7 @@ impl Output {
     /// Marks `bytes` more as written.
     pub(super) fn advance(&mut self, bytes: usize) {
         self.written += bytes;
+        debug_assert!(self.written <= self.bytes.len(), "only unsent bytes can be written");
         if self.written == self.bytes.len() {
             self.written = 0;
             self.bytes.clear();
@@ -43,6 +49,72 @@ impl Output {
             self.bytes = BytesMut::from(self.unsent());
             self.written = 0;
         }
+    }
+}
+
+/// Received bytes that are not decoded yet, in order.
+#[derive(Debug, Default)]
+pub(super) struct ReadAhead {
+    pieces: VecDeque<BytesMut>,
+    bytes: usize,
+    /// Total capacity of the chunks.
+    held_bytes: usize,
+}
+
+impl ReadAhead {
+    /// The number of stored bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The memory that they occupy.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// The bytes after the first `skipped` ones, up to the end of their chunk; empty at the end.
+    pub(super) fn rest(&self, mut skipped: usize) -> &[u8] {
+        for piece in &self.pieces {
+            match skipped.checked_sub(piece.len()) {
+                None => return &piece[skipped..],
+                Some(more) => skipped = more,
+            }
+        }
+        &[]
+    }
+
+    /// The buffer for the next received bytes; a new chunk has a capacity of `piece_bytes`. Call
+    /// [`ReadAhead::note_added`] after the read.
+    pub(super) fn buffer(&mut self, piece_bytes: usize) -> &mut BytesMut {
+        if self.pieces.back().is_none_or(|piece| piece.len() == piece.capacity()) {
+            let piece = BytesMut::with_capacity(piece_bytes);
+            self.held_bytes += piece.capacity();
+            self.pieces.push_back(piece);
+        }
+        self.pieces.back_mut().expect("a chunk was added above")
+    }
+
+    /// Accounts for `bytes` that were added to the buffer. If there are none, an empty chunk is
+    /// removed again.
+    pub(super) fn note_added(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        if self.pieces.back().is_some_and(BytesMut::is_empty)
+            && let Some(empty) = self.pieces.pop_back()
+        {
+            self.held_bytes -= empty.capacity();
+        }
+    }
+
+    /// Removes and returns the first chunk, if any.
+    pub(super) fn take(&mut self) -> Option<BytesMut> {
+        let piece = self.pieces.pop_front()?;
+        self.bytes -= piece.len();
+        self.held_bytes -= piece.capacity();
+        if self.pieces.is_empty() {
+            debug_assert_eq!(self.bytes, 0, "every stored byte lies in a chunk");
+            self.pieces = VecDeque::new();
+        }
+        Some(piece)
     }
 }
 

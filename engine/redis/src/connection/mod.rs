@@ -1,83 +1,74 @@
-//! One client connection: reads and starts requests and writes replies, as far ahead as limits
-//! allow.
+//! [`Connection`]: the task that serves one client.
 //!
-//! A single task does all of it. Each time it is woken it reads the available bytes, starts every
-//! request that may run, collects the replies that are ready, and writes them with one call.
-//! Reading continues while requests are in flight. If the client does not read its replies, no more
-//! requests are started; further ones are stored while there is room (see [`read_ahead`]), and then
-//! dropped and answered with an error (see [`shedding`]).
+//! Each time the task is woken it reads the available bytes, starts every request that may run, collects the replies that are
+//! ready, and writes them with one system call. It keeps reading while requests are in flight. If the client does not read its
+//! replies, no more requests are started: further ones are buffered up to a limit, and then dropped and answered with an error.
+//!
+//! All methods of `Connection` are in this file, in one `impl` block for each subject. Begin with `poll`.
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `turn` | what the task does each time it is woken |
-//! | `stream`, `output`, `read_ahead` | moving bytes |
-//! | `requests` | decoding and planning requests |
-//! | `start` | starting their operations |
-//! | `pipeline`, `access`, `work`, `waiting`, `merged`, `gathered`, `key_uses` | the requests in flight |
-//! | `blocked` | a client that waits in a blocking command |
-//! | `rights` | what ends when the rights of the user change |
-//! | `messages`, `invalidations` | messages to a subscriber, and to a client that tracks keys |
-//! | `room`, `intake`, `throttle`, `upkeep` | limits on what a connection uses |
-//! | `shedding`, `dropped` | dropping requests of a client that reads no replies |
-//! | `ending`, `stop` | closing the connection, or moving it to another server |
+//! | `pipeline` | the requests in flight, and which of them may run concurrently |
+//! | `buffers` | unsent replies, and requests that were read ahead |
+//! | `shedding` | dropping the requests of a client that reads no replies |
+//! | `socket` | the interface to the stream |
 //!
 //! Invariants:
 //!
-//! * Requests that share keys take effect as if executed one after the other (see [`pipeline`]);
-//!   replies are in the order of the requests.
-//! * The memory of a connection is bounded by the options, plus one request and one reply; only a
-//!   few reads whose values may have any size are in flight.
-//! * Unread reply bytes count against the node's budget. When all connections together hold too
-//!   many of them, each gets a smaller limit.
-//! * A connection handles a few requests per turn; one whose requests are refused for lack of
-//!   memory or a login pauses before its next turn (see [`throttle`]).
-//! * After a `WATCH` no request is planned before its result: `EXEC` needs the versions of the
-//!   keys.
+//! * Requests that share keys take effect as if executed one after the other, and replies are in the order of the requests.
+//! * The memory of a connection is bounded by the options, plus one request and one reply. Only a few reads whose values may
+//!   have any size are in flight.
+//! * Unsent replies count against the node's budget. When all connections together hold too many, each gets a smaller limit.
+//! * A connection handles a few requests per turn. If they are refused for lack of memory or of a login, it pauses before its
+//!   next turn ([`throttle`](crate::flow_control::throttle)).
+//! * No request is planned behind a [`Awaited`], such as a `WATCH`, until that has its reply.
 //!
-//! What is absent: accepting connections, and the meaning of commands.
+//! Accepting connections is the job of `server`, and the meaning of commands that of `commands`.
 
-mod access;
-mod blocked;
 mod buffers;
-mod dropped;
-mod ending;
-mod invalidations;
-mod messages;
 mod pipeline;
-mod read_ahead;
-mod requests;
-mod rights;
-mod room;
 mod shedding;
 mod socket;
-mod start;
-pub mod stop;
-mod stream;
-mod turn;
-mod waiting;
 
+use crate::acl::{Touched, User};
 use crate::backend::Backend;
 use crate::clients::Client;
+use crate::clients::blocked::Interrupt;
 use crate::clients::slowlog::Asked;
-use crate::clients::state::ConnectionState;
-use crate::codec::{Arguments, Decoder};
-use crate::commands::plan::Plan;
-use crate::context::Context;
+use crate::clients::state::{ConnectionState, ReplyMode};
+use crate::codec::{Arguments, Decoded, Decoder, Protocol, ProtocolError, Replies, is_http};
+use crate::commands::blocking::{may_block, run_blocking};
+use crate::commands::call::run_call;
+use crate::commands::command::Command;
+use crate::commands::plan::{Compound, Plan};
+use crate::commands::pubsub::{subscribe, write_message};
+use crate::commands::run::run_compound;
+use crate::commands::{self, table};
+use crate::context::ServerContext;
+use crate::error::{CommandError, ErrorKind};
 use crate::flow_control::accounting::Upkeep;
 use crate::flow_control::large_requests::Intake;
 use crate::flow_control::throttle::Throttle;
-use access::Access;
-use buffers::Output;
+use crate::options::{LOGIN_BYTES_MAX, LOGIN_TIME};
+use crate::pubsub::UNREAD_BYTES_MAX;
+use crate::tracking::inbox::Invalid;
+use buffers::{Output, ReadAhead};
 use bytes::{Bytes, BytesMut};
-use dropped::DroppedRequests;
 use flotilla_router::lobby::Seat;
 use flotilla_shard::Operation;
 use pipeline::Pipeline;
-use pipeline::request::ReplyFormat;
-use read_ahead::ReadAhead;
+use pipeline::keys::Access;
+use pipeline::request::{ReplyFormat, Work};
+use shedding::DroppedRequests;
 use socket::Socket;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use stop::{Moved, Stop};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
+use tokio::time::sleep_until;
 
 /// Buffer size for the first reads of a connection; enough for most requests.
 const READ_BYTES_MIN: usize = 4 * 1024;
@@ -93,10 +84,52 @@ const FIRST_REPLY_BYTES: usize = 1024 * 1024;
 /// its thread: some tenths of a millisecond of work.
 const TURN_REQUESTS: usize = 64;
 
+/// Bytes that a connection reads before it yields.
+const TURN_BYTES: usize = 256 * 1024;
+
+/// Requests that a client without a login gets in one turn: guessing passwords must not slow others down.
+const STRANGER_TURN_REQUESTS: usize = 2;
+
+/// How long a client may read none of its replies while unread replies use up the memory that other
+/// clients need.
+const UNREAD_TIMEOUT_SCARCE: Duration = Duration::from_secs(5);
+
+/// Buffer size for reads of a busy connection.
+const READ_BYTES_MAX: usize = 64 * 1024;
+
+/// After this many received bytes of a request, the buffer is sized by the announced length.
+const BELIEVED_BYTES: usize = 1 << 20;
+
+/// After this time without progress the client may just be a slow reader: see
+/// [`Socket::write_now`].
+const POLLED_FOR: Duration = Duration::from_millis(500);
+
+/// Requests that a connection has in flight while requests wait for the node.
+const CROWDED_REQUESTS_MAX: usize = 16;
+
+/// Replies of at least this size are counted over all connections before they arrive.
+const LARGE_REPLY_BYTES: usize = 64 * 1024;
+
+/// Bytes that are searched per turn: for small requests some tenths of a millisecond of work.
+const PIECE_BYTES: usize = 64 * 1024;
+
+/// Bytes that a client may have sent before it began to read: the capacity of the socket buffers on
+/// both sides.
+const IN_TRANSIT_BYTES_MAX: usize = 16 << 20;
+
+/// Number of replies to dropped requests that count as one request of a turn.
+const REPLIES_PER_REQUEST: u64 = 64;
+
+/// Where a client of protocol 2 gets them.
+const CHANNEL: &[u8] = b"__redis__:invalidate";
+
+/// How long a client may take to read its last replies and to close its end.
+const LINGER: Duration = Duration::from_secs(1);
+
 /// One connection over the stream `S`.
 pub struct Connection<B: Backend, S> {
     _listed: Listed<B>,
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     stream: S,
     state: ConnectionState,
     input: BytesMut,
@@ -172,7 +205,7 @@ struct Stalled {
 
 impl<B: Backend, S: Socket> Connection<B, S> {
     /// A new connection; `client` is its entry in the list of connections.
-    pub fn new(context: Arc<Context<B>>, stream: S, client: Arc<Client>) -> Self {
+    pub fn new(context: Arc<ServerContext<B>>, stream: S, client: Arc<Client>) -> Self {
         let mut state = ConnectionState::new(client.clone());
         state.take_users(&context.server.access);
         Connection {
@@ -231,7 +264,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 
     /// Continues a connection of another server.
-    pub fn resume(context: Arc<Context<B>>, moved: Moved<S>) -> Self {
+    pub fn resume(context: Arc<ServerContext<B>>, moved: Moved<S>) -> Self {
         let Moved { stream, mut state, decoder, input } = moved;
         let connection = Connection::new(context, stream, state.client.clone());
         state.forget_users();
@@ -248,12 +281,12 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
 /// Keeps a connection in the server's list and metrics until it is dropped.
 struct Listed<B> {
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     id: u64,
 }
 
 impl<B> Listed<B> {
-    fn new(context: &Arc<Context<B>>, client: &Client) -> Self {
+    fn new(context: &Arc<ServerContext<B>>, client: &Client) -> Self {
         context.server.metrics.connections.inc();
         Listed { context: context.clone(), id: client.id }
     }
@@ -263,5 +296,1233 @@ impl<B> Drop for Listed<B> {
     fn drop(&mut self) {
         self.context.server.clients.leave(self.id);
         self.context.server.metrics.connections.dec();
+    }
+}
+
+/// Whether and how the server ends its connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// Serve normally.
+    Not,
+    /// Continue at another server, as [`Moved`].
+    Move,
+    /// Execute requests as before: the server ends soon.
+    Soon,
+    /// Answer requests with an error, so that clients turn to another node.
+    Late,
+    /// As `Late`, and close when no more arrive.
+    Closing,
+    /// Accept no more requests; complete those in flight, and close.
+    Last,
+    /// Close at once.
+    Now,
+}
+
+/// A connection that moves from one server to another.
+pub struct Moved<S> {
+    /// The socket.
+    pub stream: S,
+    state: ConnectionState,
+    decoder: Decoder,
+    /// Received bytes that are not decoded yet.
+    input: BytesMut,
+}
+
+impl<S> Moved<S> {
+    /// Replaces the handle of the socket.
+    pub fn try_map<T, E>(self, change: impl FnOnce(S) -> Result<T, E>) -> Result<Moved<T>, E> {
+        let Moved { stream, state, decoder, input } = self;
+        Ok(Moved { stream: change(stream)?, state, decoder, input })
+    }
+
+    /// The client of this connection.
+    pub fn client(&self) -> &Arc<Client> {
+        &self.state.client
+    }
+}
+
+/// The event loop: what the task does each time it is woken.
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Does all work that is possible now, up to the end of the turn. Ready when the connection is
+    /// to be closed.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let begun = Instant::now();
+        let may_take = !self.throttle.poll_resting(context);
+        let share = if self.is_stranger() { STRANGER_TURN_REQUESTS } else { TURN_REQUESTS };
+        let requests = if may_take { share } else { 0 };
+        self.turn = Turn { requests, bytes: TURN_BYTES };
+        loop {
+            // The call that announces a change may come after a message or an element that followed it.
+            if self.is_listening() {
+                self.take_users();
+            }
+            if self.is_blocked() && self.poll_blocked(context).is_err() {
+                return Poll::Ready(());
+            }
+            let mut progressed = self.poll_invalidations(context);
+            progressed |= self.poll_answers(context);
+            match self.poll_messages(context) {
+                Ok(wrote) => progressed |= wrote,
+                Err(FellBehind) => return Poll::Ready(()),
+            }
+            if self.pipeline.is_waiting() {
+                // Those that have ended meanwhile keep no others waiting.
+                self.pipeline.poll_all(context);
+                self.start_waiting();
+                progressed = true;
+            }
+            progressed |= self.take_requests();
+            if progressed && self.unsent() < WRITE_BYTES {
+                continue;
+            }
+            match self.poll_write(context) {
+                Ok(wrote) => progressed |= wrote,
+                Err(_) => return Poll::Ready(()),
+            }
+            if self.is_over() {
+                return Poll::Ready(());
+            }
+            match self.poll_read(context) {
+                Ok(read) => progressed |= read,
+                Err(_) => return Poll::Ready(()),
+            }
+            if !progressed {
+                self.end_turn(context, begun, requests);
+                self.poll_behind(context);
+                return self.poll_upkeep(context);
+            }
+        }
+    }
+
+    /// Yields to other tasks of the thread, and pauses if requests were refused.
+    fn end_turn(&mut self, context: &mut Context<'_>, begun: Instant, requests_before: usize) {
+        let has_taken = self.turn.requests < requests_before;
+        if has_taken && self.throttle.end_turn(begun.elapsed()) {
+            self.pipeline.shrink(TURN_REQUESTS);
+            // Polled so that the end of the pause wakes the task.
+            if self.throttle.poll_resting(context) {
+                return;
+            }
+            context.waker().wake_by_ref();
+        }
+        if has_taken && self.turn.requests == 0 || self.turn.bytes == 0 {
+            context.waker().wake_by_ref();
+        }
+    }
+
+    /// Updates memory accounting, releases unused buffers, and detects a client that does not read
+    /// its replies: then it is ready, and the connection is closed.
+    fn poll_upkeep(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let unsent = self.unsent();
+        let idle = self.pipeline.len() == usize::from(self.is_blocked()) && unsent == 0;
+        self.upkeep.hold(self.held_bytes());
+        if !self.upkeep.poll_tick(context, idle) {
+            return Poll::Pending;
+        }
+        if self.upkeep.has_rested() && idle {
+            self.trim();
+        }
+        let is_scarce = self.upkeep.are_answers_scarce() || self.upkeep.is_scarce();
+        let timeout = match is_scarce {
+            true => self.context.server.options.unread_timeout.min(UNREAD_TIMEOUT_SCARCE),
+            false => self.context.server.options.unread_timeout,
+        };
+        if unsent > 0 && !self.has_room() && self.upkeep.stuck_for() >= timeout {
+            self.context.server.metrics.connections_stalled.inc();
+            tracing::info!(
+                address = %self.state.client.address, unread_bytes = unsent,
+                "closing the connection of a Redis client that does not read its replies"
+            );
+            return Poll::Ready(());
+        }
+        // Polls the new timer, so that it wakes the task again.
+        self.poll_upkeep(context)
+    }
+
+    /// Releases buffers that grew in a burst.
+    fn trim(&mut self) {
+        if self.input.is_empty() {
+            self.input = BytesMut::new();
+        }
+        self.is_pipelining = false;
+        self.output = Output::default();
+        self.scratch = BytesMut::new();
+        self.batch = Vec::new();
+        self.pipeline.trim();
+        self.read_bytes = READ_BYTES_MIN;
+    }
+
+    /// Writes finished replies to the output buffer.
+    fn poll_answers(&mut self, context: &mut Context<'_>) -> bool {
+        let mut progressed = false;
+        let (unread_bytes_max, mut now) = (self.unread_bytes_max(), None);
+        while self.unsent() < unread_bytes_max {
+            let before = self.unsent();
+            let upkeep = &self.upkeep;
+            let is_full = || upkeep.is_full();
+            let out = self.output.buffer();
+            let finished = self.pipeline.poll_front(context, &self.context, out, is_full);
+            let Some(finished) = finished else { break };
+            if let Some((asked, began)) = &finished.timed {
+                let took = now.get_or_insert_with(Instant::now).saturating_duration_since(*began);
+                self.context.server.slow_commands.note(asked, took, &self.state.client);
+            }
+            let has_failed = finished.error.is_some();
+            let (found, missing) = finished.looked_up;
+            self.context.server.metrics.looked_up(found, missing);
+            if let Some(error) = finished.error {
+                self.context.server.metrics.failed(error.kind);
+                if error.kind == ErrorKind::Busy {
+                    self.throttle.note_refused();
+                }
+            }
+            // This reply belongs to the request that is awaited: none was accepted after it.
+            if self.pipeline.is_empty() {
+                match std::mem::take(&mut self.awaited) {
+                    Awaited::Nothing | Awaited::Users => {}
+                    Awaited::Blocking => {
+                        self.blocking_request = Vec::new();
+                        self.closing |= self.state.client.blocked.end();
+                    }
+                    Awaited::Watch => self.state.note_watched(finished.watched),
+                    Awaited::Exec => self.state.note_executed(!finished.is_void && !has_failed),
+                }
+            }
+            let bytes = self.unsent() - before;
+            self.reply_bytes = bytes.max(self.reply_bytes - self.reply_bytes / 16);
+            self.upkeep.hold(self.held_bytes());
+            progressed = true;
+        }
+        self.expect();
+        progressed
+    }
+}
+
+/// Socket IO: reading requests and writing replies.
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Shuts down the sending direction and reads what the client still sends: closing a socket
+    /// with unread bytes would make the kernel drop the last reply too.
+    async fn discard(&mut self) {
+        if self.stream.shutdown().await.is_err() {
+            return;
+        }
+        loop {
+            self.input.clear();
+            self.input.reserve(READ_BYTES_MIN);
+            match self.stream.read_buf(&mut self.input).await {
+                Ok(0) | Err(_) => return,
+                Ok(_) => {}
+            }
+        }
+    }
+
+    /// Number of reply bytes that are not written to the socket yet.
+    fn unsent(&self) -> usize {
+        self.output.unsent().len()
+    }
+
+    /// Writes replies; true if the socket accepted some bytes.
+    fn poll_write(&mut self, context: &mut Context<'_>) -> std::io::Result<bool> {
+        let mut wrote = false;
+        while self.unsent() > 0 {
+            let stream = Pin::new(&mut self.stream);
+            let result = match stream.poll_write(context, self.output.unsent()) {
+                Poll::Ready(result) => result,
+                Poll::Pending if self.upkeep.note_blocked() < POLLED_FOR => break,
+                Poll::Pending => self.stream.write_now(self.output.unsent()),
+            };
+            let bytes = match result {
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => break,
+                result => result?,
+            };
+            if bytes == 0 {
+                return Err(std::io::ErrorKind::WriteZero.into());
+            }
+            self.context.server.metrics.sent_bytes.inc_by(bytes as u64);
+            self.upkeep.note_moved();
+            self.output.advance(bytes);
+            self.upkeep.note_taken(self.unsent() == 0);
+            (wrote, self.is_unflushed) = (true, true);
+        }
+        if self.is_unflushed {
+            self.is_unflushed = Pin::new(&mut self.stream).poll_flush(context)?.is_pending();
+        }
+        Ok(wrote)
+    }
+
+    /// Reads if there is room for more requests, or stores them undecoded if the client reads no
+    /// replies. Returns true if bytes or the end of the stream arrived.
+    fn poll_read(&mut self, context: &mut Context<'_>) -> std::io::Result<bool> {
+        if self.turn.requests == 0 || self.turn.bytes == 0 || self.closing {
+            return Ok(false);
+        }
+        if self.shedding.is_some() {
+            return self.poll_shed(context);
+        }
+        if self.stalled.is_some() || self.awaited != Awaited::Nothing || !self.has_room() {
+            return self.poll_read_ahead(context);
+        }
+        if self.read_ahead.bytes() > 0 {
+            // The stored bytes come first, and there is room for them now.
+            return Ok(true);
+        }
+        if self.ended {
+            return Ok(false);
+        }
+        let missing = self.decoder.missing_bytes(&self.input);
+        let is_packed = self.context.server.budget.is_packed();
+        if !self.intake.poll_receive(context, missing, is_packed) {
+            return Ok(self.note_drained());
+        }
+        let wanted = wanted_bytes(missing, self.input.len(), self.read_bytes);
+        if self.input.capacity() - self.input.len() < wanted.min(READ_BYTES_MIN) {
+            if self.throttle.is_refused() {
+                // An admitted request keeps the buffer alive that it was read into, with all
+                // the requests that were refused with it. Growing the buffer would keep the capacity of the
+                // largest one before.
+                let mut input = BytesMut::with_capacity(self.input.len() + wanted);
+                input.extend_from_slice(&self.input);
+                self.input = input;
+            } else {
+                self.input.reserve(wanted);
+            }
+        }
+        let room = self.input.capacity() - self.input.len();
+        let Poll::Ready(result) = pin!(self.stream.read_buf(&mut self.input)).poll(context) else {
+            return Ok(self.note_drained());
+        };
+        let bytes = result?;
+        if bytes > 0 {
+            self.upkeep.note_moved();
+        }
+        self.note_read(bytes, room);
+        Ok(true)
+    }
+
+    /// Receives and stores requests of a client that reads no replies. This does not count as
+    /// progress of the connection.
+    fn poll_read_ahead(&mut self, context: &mut Context<'_>) -> std::io::Result<bool> {
+        // Replies were written just now: the remaining ones are those that the client does not
+        // read.
+        if self.ended || self.unsent() == 0 {
+            return Ok(false);
+        }
+        // The memory for this is that of clients with a login.
+        if self.is_stranger() {
+            return Ok(false);
+        }
+        if !self.upkeep.has_room_ahead() {
+            return Ok(self.start_shedding());
+        }
+        self.poll_store(context)
+    }
+
+    /// Receives bytes and stores them undecoded. Returns true if bytes or the end of the stream arrived.
+    fn poll_store(&mut self, context: &mut Context<'_>) -> std::io::Result<bool> {
+        let buffer = self.read_ahead.buffer(self.read_bytes);
+        let room = buffer.capacity() - buffer.len();
+        let Poll::Ready(result) = pin!(self.stream.read_buf(buffer)).poll(context) else {
+            self.read_ahead.note_added(0);
+            return Ok(false);
+        };
+        let bytes = result?;
+        self.read_ahead.note_added(bytes);
+        self.upkeep.hold(self.held_bytes());
+        self.note_read(bytes, room);
+        Ok(true)
+    }
+
+    /// Appends a chunk of stored bytes to the input.
+    fn follow(&mut self, piece: BytesMut) {
+        if self.input.is_empty() {
+            self.input = piece;
+            return;
+        }
+        let missing = self.decoder.missing_bytes(&self.input);
+        self.input.reserve(wanted_bytes(missing, self.input.len(), piece.len()).max(piece.len()));
+        self.input.extend_from_slice(&piece);
+    }
+
+    /// Accounts for a read of `bytes` into a buffer with `room`; 0 bytes are the end of the stream.
+    fn note_read(&mut self, bytes: usize, room: usize) {
+        if bytes == 0 {
+            self.ended = true;
+            return;
+        }
+        self.context.server.metrics.received_bytes.inc_by(bytes as u64);
+        self.turn.bytes = self.turn.bytes.saturating_sub(bytes);
+        self.state.client.note_active(Instant::now());
+        if self.throttle.is_refused() || self.context.server.budget.is_packed() {
+            self.read_bytes = READ_BYTES_MIN;
+        } else if bytes == room {
+            self.read_bytes = (self.read_bytes * 4).min(READ_BYTES_MAX);
+        }
+    }
+}
+
+/// Buffer capacity for the next read. It grows with the received bytes, not with the announced
+/// length, except after a megabyte: then copying the received bytes would cost more than the
+/// capacity.
+fn wanted_bytes(missing: usize, arrived: usize, read_bytes: usize) -> usize {
+    if arrived >= BELIEVED_BYTES {
+        return missing.max(read_bytes);
+    }
+    missing.clamp(read_bytes, arrived.max(READ_BYTES_MAX))
+}
+
+/// Decoding and planning requests.
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Decodes requests and starts those that may run.
+    fn take_requests(&mut self) -> bool {
+        let mut progressed = false;
+        let mut deadline = None;
+        while self.has_room() && self.awaited == Awaited::Nothing && self.turn.requests > 0 {
+            self.turn.requests -= 1;
+            if let Some(stalled) = self.stalled.take() {
+                if !self.pipeline.admits(&stalled.access) {
+                    self.stalled = Some(stalled);
+                    break;
+                }
+                self.enqueue(stalled, &mut deadline);
+            } else if self.closing {
+                break;
+            } else if self.shedding.as_ref().is_some_and(DroppedRequests::is_next) {
+                if !self.answer_dropped() {
+                    break;
+                }
+            } else {
+                match self.decode() {
+                    Ok(Decoded::Incomplete) => {
+                        if let Some(piece) = self.read_ahead.take() {
+                            self.follow(piece);
+                            continue;
+                        }
+                        self.closing |= self.ended;
+                        break;
+                    }
+                    Ok(Decoded::Request) => self.request(&mut deadline),
+                    Ok(Decoded::TooLarge(too_large)) => {
+                        self.state.note_refused();
+                        let format = self.format();
+                        self.refuse(CommandError::of_too_large(&too_large), format);
+                    }
+                    Err(error) => {
+                        self.context.server.metrics.protocol_errors.inc();
+                        let format = self.format();
+                        self.refuse(CommandError::request(format!("ERR {error}")), format);
+                        self.closing = true;
+                        self.linger = true;
+                    }
+                }
+            }
+            progressed = true;
+        }
+        self.start_batch(deadline);
+        progressed
+    }
+
+    /// Decodes the next request from the input.
+    fn decode(&mut self) -> Result<Decoded, ProtocolError> {
+        // The search starts over if the client stops reading replies again.
+        self.shedding.take_if(|shedding| shedding.is_searching());
+        let decoded = self.decoder.decode(&mut self.input, &mut self.arguments)?;
+        if decoded != Decoded::Incomplete
+            && let Some(shedding) = &mut self.shedding
+        {
+            shedding.note_taken();
+        }
+        Ok(decoded)
+    }
+
+    /// The reply format of the next request.
+    fn format(&mut self) -> ReplyFormat {
+        let muted = self.state.replies != ReplyMode::On;
+        if self.state.replies == ReplyMode::SkipNext {
+            self.state.replies = ReplyMode::On;
+        }
+        ReplyFormat { protocol: self.state.protocol, muted }
+    }
+
+    /// Plans the request in `arguments`.
+    fn request(&mut self, deadline: &mut Option<Instant>) {
+        self.is_pipelining |= !self.input.is_empty() || !self.pipeline.is_empty();
+        self.take_users();
+        if self.closing {
+            return self.arguments.clear();
+        }
+        if self.refuses() {
+            return self.refuse_unplanned(CommandError::STOPPING);
+        }
+        let Some(command) = table::find(self.arguments.get(0)) else {
+            return self.refuse_unknown();
+        };
+        if self.state.subscriber.is_some() && matches!(command.name, "quit" | "reset") {
+            self.write_messages();
+        }
+        self.context.server.metrics.taken(command.id);
+        self.state.client.note_command(command.id);
+        let mut format = self.format();
+        let at_once = self.pipeline.is_empty();
+        let out = if at_once { self.output.buffer() } else { &mut self.scratch };
+        let start = out.len();
+        let needed_login = self.state.needs_login;
+        let planned =
+            commands::plan(&self.context.server, &mut self.state, command, &self.arguments, out);
+        self.note_tracked(command, !matches!(planned, Ok(Plan::Replied) | Err(_)));
+        let request_bytes = self.arguments.frame_bytes();
+        let asked = asked(command, &self.arguments);
+        if needed_login != self.state.needs_login {
+            self.decoder.limit(self.context.server.options.decoder_limits(self.state.needs_login));
+        }
+        // The plan shares the bytes that it needs; the rest of the buffer can be reused.
+        self.arguments.clear();
+        self.closing |= self.state.quit;
+        // A new protocol version applies from this reply on, and so does `CLIENT REPLY ON`.
+        format.protocol = self.state.protocol;
+        format.muted &= !self.state.take_unmuted();
+        match planned {
+            Ok(Plan::Replied) if format.muted => {
+                let out = if at_once { self.output.buffer() } else { &mut self.scratch };
+                out.truncate(start);
+            }
+            Ok(Plan::Replied) if at_once => {}
+            // `CLIENT REPLY` may have no reply.
+            Ok(Plan::Replied) if self.scratch.is_empty() => {}
+            Ok(Plan::Replied) => {
+                let reply = self.scratch.split().freeze();
+                self.pipeline.push_reply(reply, format);
+            }
+            Ok(plan) => {
+                let access = self.pipeline.access(&plan);
+                let request = Stalled { plan, access, format, request_bytes, asked };
+                self.start_or_wait(request, deadline);
+            }
+            Err(error) => {
+                // Some libraries do not read this error, and would wait for messages for ever.
+                self.closing |= self.context.server.loading.is_some() && command.is_subscription();
+                self.refuse(error, format);
+            }
+        }
+    }
+
+    /// Refuses a request whose command does not exist.
+    fn refuse_unknown(&mut self) {
+        if is_http(self.arguments.get(0)) {
+            self.context.server.metrics.protocol_errors.inc();
+            if let Some(unlogged) = self.context.server.http_requests.note() {
+                tracing::warn!(
+                    address = %self.state.client.address, unlogged,
+                    "closing the connection of a Redis client that sends HTTP: the request may come from a web page"
+                );
+            }
+            self.closing = true;
+            return;
+        }
+        let rest = self.arguments.iter_from(1);
+        let error = CommandError::unknown_command(self.arguments.get(0), rest);
+        self.refuse_unplanned(error);
+    }
+
+    /// Refuses the request in `arguments`.
+    fn refuse_unplanned(&mut self, error: CommandError) {
+        self.arguments.clear();
+        self.state.note_refused();
+        // `CLIENT CACHING` was about this request.
+        let is_queued = self.state.transaction.is_some();
+        self.state.tracker.iter_mut().for_each(|tracker| tracker.has_opted &= is_queued);
+        let format = self.format();
+        self.refuse(error, format);
+    }
+
+    /// Replies with an error, in the order of the requests.
+    fn refuse(&mut self, error: CommandError, format: ReplyFormat) {
+        self.context.server.metrics.failed(error.kind);
+        if self.is_stranger() {
+            self.throttle.note_refused();
+        }
+        if format.muted {
+            return;
+        }
+        let at_once = self.pipeline.is_empty();
+        let out = if at_once { self.output.buffer() } else { &mut self.scratch };
+        Replies::new(out, format.protocol).error(&error.text);
+        if !at_once {
+            let reply = self.scratch.split().freeze();
+            self.pipeline.push_reply(reply, format);
+        }
+    }
+}
+
+/// What is kept of a request in case that it is slow.
+fn asked(command: &Command, arguments: &Arguments) -> Asked {
+    let first =
+        usize::try_from(command.keys.first).ok().filter(|at| (1..arguments.len()).contains(at));
+    Asked::new(command.id, first.map(|at| arguments.get(at)), arguments.len() - 1)
+}
+
+/// Starting planned requests.
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Starts a planned request, or lets it wait for earlier ones on its keys.
+    fn start_or_wait(&mut self, request: Stalled, deadline: &mut Option<Instant>) {
+        if self.pipeline.admits(&request.access) {
+            self.enqueue(request, deadline);
+        } else if self.pipeline.lets_wait(&request.plan, &request.access) {
+            let timeout = self.context.server.options.request_timeout;
+            self.let_wait(request, deadline.map_or_else(Instant::now, |it| it - timeout));
+        } else {
+            self.stalled = Some(request);
+        }
+    }
+
+    /// Appends a request to the pipeline; single operations are started later, as a batch.
+    fn enqueue(&mut self, request: Stalled, deadline: &mut Option<Instant>) {
+        debug_assert_eq!(self.awaited, Awaited::Nothing, "no request starts behind a barrier");
+        let Stalled { plan, access, format, request_bytes, asked } = request;
+        if let Plan::Subscription(change) = plan {
+            // All earlier replies are written.
+            self.write_messages();
+            let mut replies = Replies::new(self.output.buffer(), format.protocol);
+            return subscribe(&self.context.server, &mut self.state, change, &mut replies);
+        }
+        let timeout = self.context.server.options.request_timeout;
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + timeout);
+        let repeatable = self.pipeline.repeatable(&plan, &access);
+        let work = match plan {
+            Plan::Single { operation, reply } => {
+                self.batch.push(operation);
+                Work::Queued(reply)
+            }
+            Plan::Call(call) if may_block(&call) => {
+                self.awaited = Awaited::Blocking;
+                self.blocking_request = call.sole_command().unwrap_or_default().to_vec();
+                Work::Compound(run_blocking(&self.context, &self.state.client, call))
+            }
+            Plan::Call(call) => {
+                if self.state.is_undecided() {
+                    self.awaited = Awaited::Exec;
+                }
+                Work::Compound(run_call(&self.context, call, deadline))
+            }
+            Plan::Compound(compound) => {
+                self.awaited = match compound {
+                    Compound::Watch(_) => Awaited::Watch,
+                    Compound::Users(_) | Compound::Notifications(_) => Awaited::Users,
+                    _ if self.state.is_undecided() => Awaited::Exec,
+                    _ => Awaited::Nothing,
+                };
+                Work::Compound(run_compound(&self.context, compound, deadline))
+            }
+            Plan::Once { origin, operation, reply } => {
+                let pending = self.context.backend.start_as(origin, operation, deadline);
+                Work::Single(reply, pending)
+            }
+            Plan::Replied | Plan::Subscription(_) => {
+                unreachable!("a request with a reply is not started")
+            }
+        };
+        // A wait for elements is no slowness.
+        let timed = (!self.is_blocked()).then_some((asked, deadline - timeout));
+        self.pipeline.push(work, access, repeatable, format, request_bytes, timed);
+        self.expect();
+    }
+
+    /// Appends a request that starts when earlier ones on its key have ended.
+    fn let_wait(&mut self, request: Stalled, began: Instant) {
+        let Stalled { plan, access, format, request_bytes, asked } = request;
+        let work = match plan {
+            Plan::Single { operation, reply } => {
+                Work::Waiting { writer: reply, operation, is_alone: false }
+            }
+            Plan::Call(command) => Work::WaitingCommand { command, is_alone: false },
+            _ => unreachable!("the pipeline lets only single operations and commands wait"),
+        };
+        self.has_repeated |= !self.batch.is_empty();
+        self.pipeline.push(work, access, None, format, request_bytes, Some((asked, began)));
+        self.expect();
+    }
+
+    /// Starts requests that waited for others on their keys.
+    fn start_waiting(&mut self) {
+        let deadline = Instant::now() + self.context.server.options.request_timeout;
+        self.pipeline.start_waiting(&self.context, deadline);
+    }
+
+    /// Starts the collected operations as one batch.
+    fn start_batch(&mut self, deadline: Option<Instant>) {
+        if self.batch.is_empty() {
+            return;
+        }
+        if std::mem::take(&mut self.has_repeated) {
+            self.pipeline.requeue(std::mem::take(&mut self.batch));
+            return self.start_waiting();
+        }
+        let deadline = deadline.expect("a batch has a deadline");
+        let backend = &self.context.backend;
+        if self.batch.len() == 1
+            && let Some(operation) = self.batch.pop()
+        {
+            self.pipeline.started([backend.start(operation, deadline)]);
+        } else {
+            let capacity = self.batch.len();
+            let batch = std::mem::replace(&mut self.batch, Vec::with_capacity(capacity));
+            self.pipeline.started(backend.start_all(batch, deadline));
+        }
+    }
+}
+
+/// Backpressure: how far the connection may read ahead.
+///
+/// While the node's admission queue is long, each connection has only a few requests in flight and its socket is not read
+/// further, so the requests of a long pipeline take turns with those of other clients.
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// True if another request may be accepted. Requests in flight count with the expected size of
+    /// their replies.
+    fn has_room(&self) -> bool {
+        let options = &self.context.server.options;
+        let waiting = self.pipeline.len();
+        let unsent = self.unsent();
+        if waiting == 0 && unsent == 0 {
+            return true;
+        }
+        if waiting > 0 && self.context.server.budget.is_crowded() {
+            let is_full = self.context.server.budget.is_packed()
+                || waiting >= CROWDED_REQUESTS_MAX
+                || self.pipeline.request_bytes() >= WRITE_BYTES;
+            if is_full {
+                return false;
+            }
+        }
+        // A refused connection does not read ahead: its errors wait for earlier replies anyway.
+        let requests_max = match self.throttle.is_refused() {
+            true => options.pipeline_requests_max.min(TURN_REQUESTS),
+            false => options.pipeline_requests_max,
+        };
+        let bytes = self.pipeline.request_bytes() + waiting * self.reply_bytes + unsent;
+        waiting < requests_max
+            && self.pipeline.reads() < options.pipeline_reads_max
+            && (self.reply_bytes < LARGE_REPLY_BYTES
+                || self.upkeep.has_room_for_answer(self.reply_bytes))
+            && bytes < self.pipeline_bytes_max()
+            && unsent < self.unread_bytes_max()
+    }
+
+    /// Polls requests that are not answered yet, so that they make progress: all of them while some may wait for the node.
+    fn poll_behind(&mut self, context: &mut Context<'_>) {
+        let is_crowded = self.context.server.budget.is_crowded();
+        match is_crowded {
+            true => self.pipeline.poll_all(context),
+            false => self.pipeline.poll_ahead(context, self.unsent() > 0),
+        }
+        let missing = self.decoder.missing_bytes(&self.input);
+        self.intake.poll_end(context, missing, is_crowded && !self.pipeline.is_empty());
+    }
+
+    /// The memory of unread replies and messages, and of stored requests.
+    fn held_bytes(&self) -> usize {
+        let messages = self.state.subscriber.as_ref().and_then(|it| it.unread_bytes());
+        self.unsent() + self.read_ahead.held_bytes() + messages.unwrap_or(0)
+    }
+
+    /// Accounts for the expected size of large replies.
+    fn expect(&mut self) {
+        let are_large = self.reply_bytes >= LARGE_REPLY_BYTES;
+        // The reply to a blocked client may be hours away.
+        let reads = self.pipeline.reads().saturating_sub(self.is_blocked().into());
+        let reads = if are_large { reads } else { 0 };
+        self.upkeep.expect(reads * self.reply_bytes);
+    }
+
+    /// Limit on unread reply bytes; small while all connections together hold many.
+    fn unread_bytes_max(&self) -> usize {
+        let options = &self.context.server.options;
+        if self.is_stranger() {
+            LOGIN_BYTES_MAX
+        } else if self.upkeep.is_scarce() {
+            options.unread_bytes_max.min(WRITE_BYTES)
+        } else {
+            options.unread_bytes_max
+        }
+    }
+
+    /// Limit on the bytes of requests and expected replies in flight; also small while replies that
+    /// are not read use up the memory that other clients need.
+    fn pipeline_bytes_max(&self) -> usize {
+        let options = &self.context.server.options;
+        match self.upkeep.is_scarce() || self.upkeep.are_answers_scarce() {
+            true => options.pipeline_bytes_max.min(WRITE_BYTES),
+            false => options.pipeline_bytes_max,
+        }
+    }
+}
+
+/// Load shedding for a client that sends without reading its replies: see [`shedding`].
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Starts to drop requests if the client has read no reply for long enough; returns true if so.
+    fn start_shedding(&mut self) -> bool {
+        let options = &self.context.server.options;
+        if !self.upkeep.is_blocked(options.shed_after) {
+            return false;
+        }
+        tracing::info!(
+            address = %self.state.client.address, unread_bytes = self.unsent(),
+            "a Redis client sends requests without reading its replies; further requests get BUSY errors"
+        );
+        self.shedding = Some(DroppedRequests::new(&self.decoder, options));
+        true
+    }
+
+    /// Searches the stored bytes for the end of the last complete request, then drops the requests
+    /// that arrive while the client reads no replies. Returns true if there was progress.
+    fn poll_shed(&mut self, context: &mut Context<'_>) -> std::io::Result<bool> {
+        let Some(shedding) = &mut self.shedding else { return Ok(false) };
+        if let Some(searched) = shedding.searched {
+            let rest = match searched.checked_sub(self.input.len()) {
+                None => &self.input[searched..],
+                Some(searched) => self.read_ahead.rest(searched),
+            };
+            shedding.search(searched, &rest[..rest.len().min(PIECE_BYTES)]);
+            self.turn.bytes = 0;
+            return Ok(true);
+        }
+        let is_blocked = self.upkeep.is_blocked(self.context.server.options.shed_after);
+        if is_blocked {
+            shedding.in_transit = IN_TRANSIT_BYTES_MAX;
+        } else if shedding.in_transit > 0
+            && shedding.is_next()
+            && shedding.dropped == 0
+            && self.output.unsent().is_empty()
+        {
+            // The client may have read all replies and sent the following requests afterwards.
+            shedding.in_transit = 0;
+            return Ok(true);
+        }
+        // The rest of a partially dropped request must be dropped too.
+        let only_first = shedding.in_transit == 0;
+        if self.ended || only_first && !shedding.decoder.is_dropping() {
+            return Ok(false);
+        }
+        shedding.buffer.reserve(PIECE_BYTES);
+        let read = pin!(self.stream.read_buf(&mut shedding.buffer)).poll(context);
+        let Poll::Ready(result) = read else {
+            // The requests that were in transit have arrived while the client read the replies to
+            // earlier ones.
+            let has_ended = !is_blocked && shedding.kept == 0 && shedding.in_transit > 0;
+            if has_ended {
+                shedding.in_transit = 0;
+            }
+            return Ok(has_ended);
+        };
+        let bytes = result?;
+        shedding.in_transit = shedding.in_transit.saturating_sub(bytes);
+        shedding.drop_requests(only_first);
+        self.note_read(bytes, usize::MAX);
+        self.turn.bytes = 0;
+        Ok(true)
+    }
+
+    /// Answers some dropped requests, and then continues with the requests after them; false if it
+    /// must wait.
+    fn answer_dropped(&mut self) -> bool {
+        // Earlier requests may still change the state of the connection.
+        if !self.pipeline.is_empty() {
+            return false;
+        }
+        let is_blocked = self.upkeep.is_blocked(self.context.server.options.shed_after);
+        // First, all requests that were sent before the client began to read must have arrived.
+        let is_complete = |it: &mut DroppedRequests| it.in_transit == 0 || self.ended || is_blocked;
+        let Some(mut shedding) = self.shedding.take_if(is_complete) else { return false };
+        // The remaining bytes are the start of the first dropped request.
+        self.input.clear();
+        self.read_ahead = Default::default();
+        if shedding.dropped > 0 {
+            self.state.note_dropped(shedding.ends_transaction);
+        }
+        let answered = shedding.dropped.min(REPLIES_PER_REQUEST);
+        for _ in 0..answered {
+            let format = self.format();
+            self.refuse(CommandError::SHED, format);
+        }
+        shedding.dropped -= answered;
+        if shedding.dropped == 0 {
+            if let Some(error) = shedding.last {
+                if error.kind == ErrorKind::Request {
+                    self.context.server.metrics.protocol_errors.inc();
+                }
+                let format = self.format();
+                self.refuse(error, format);
+                self.closing = true;
+                self.linger = true;
+                return true;
+            }
+            if !shedding.decoder.is_dropping() && (shedding.in_transit == 0 || self.ended) {
+                self.decoder = Decoder::new(
+                    self.context.server.options.decoder_limits(self.state.needs_login),
+                );
+                self.input = shedding.buffer;
+                return true;
+            }
+            self.closing |= self.ended;
+        }
+        self.shedding = Some(shedding);
+        answered > 0
+    }
+}
+
+/// Blocking commands.
+///
+/// No later request is accepted before the reply to a blocking command. The socket is read all the same: the end of the
+/// stream comes behind those requests, and no element may be taken for a client that has left.
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// True while the last request is a blocking command without a reply.
+    fn is_blocked(&self) -> bool {
+        self.awaited == Awaited::Blocking
+    }
+
+    /// Interrupts the command if its client has left or the server stops. To be called before the command is polled.
+    fn poll_blocked(&mut self, context: &mut Context<'_>) -> std::io::Result<()> {
+        while !self.ended
+            && self.shedding.is_none()
+            && self.turn.bytes > 0
+            && self.has_room_behind()
+            && self.poll_store(context)?
+        {}
+        let blocked = &self.state.client.blocked;
+        if self.ended {
+            blocked.interrupt(Interrupt::Gone);
+        } else if self.closing && self.stop != Stop::Last {
+            blocked.interrupt(Interrupt::Dismissed);
+        } else if self.refuses() || self.stop == Stop::Last {
+            blocked.interrupt(Interrupt::Stopping);
+        }
+        Ok(())
+    }
+
+    /// True if more bytes may be stored behind the command. A client that has sent none is always read.
+    fn has_room_behind(&self) -> bool {
+        let bytes = self.read_ahead.bytes();
+        bytes == 0 || bytes < self.pipeline_bytes_max() && self.upkeep.has_room_ahead()
+    }
+}
+
+/// Changes of users, which end what the connection has begun and may no longer do.
+///
+/// A blocking command makes no new attempt once its rights are gone. An attempt in flight is awaited and answered, because it
+/// may have taken an element. A subscription or blocking command that waits for earlier requests is checked again. Running
+/// subscriptions are checked by [`ConnectionState::take_users`], and queued commands by `EXEC`.
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Takes up changes of the users.
+    fn take_users(&mut self) {
+        let server = &self.context.server;
+        if self.state.knows_users(&server.access) {
+            return;
+        }
+        let needed_login = self.state.needs_login;
+        let goes_on = self.state.take_users(&server.access);
+        self.closing |= !goes_on;
+        if needed_login != self.state.needs_login {
+            self.decoder.limit(server.options.decoder_limits(self.state.needs_login));
+        }
+        let user = (goes_on && !self.state.needs_login).then_some(&*self.state.user);
+        if self.is_blocked() && !user.is_some_and(|user| permits(user, &self.blocking_request)) {
+            let interrupt = if goes_on { Interrupt::Denied } else { Interrupt::Dismissed };
+            self.state.client.blocked.interrupt(interrupt);
+        }
+        if let Some(stalled) = self.stalled.take_if(|it| !may_start(user, &it.plan)) {
+            self.refuse(CommandError::RIGHTS_LOST, stalled.format);
+        }
+    }
+
+    /// True if the client may get replies or messages long after it has asked for them.
+    fn is_listening(&self) -> bool {
+        self.is_blocked() || self.state.subscriber.is_some() || self.state.tracker.is_some()
+    }
+}
+
+/// False for a subscription or a blocking command that the user may not begin. `None` has no rights.
+fn may_start(user: Option<&User>, plan: &Plan) -> bool {
+    match plan {
+        Plan::Subscription(change) if change.begins => user.is_some_and(|user| {
+            change.names.iter().all(|name| user.may_listen(name, change.is_pattern))
+        }),
+        Plan::Call(call) if may_block(call) => {
+            user.is_some_and(|user| permits(user, call.sole_command().unwrap_or_default()))
+        }
+        _ => true,
+    }
+}
+
+fn permits(user: &User, request: &[Bytes]) -> bool {
+    let command = request.first().and_then(|name| table::find(name));
+    let arguments = Arguments::of(request);
+    command.is_some_and(|it| user.check(&Touched::new(it.shape(), 0, &arguments)).is_ok())
+}
+
+/// The client reads its messages too slowly.
+struct FellBehind;
+
+/// Pub/sub messages, which are written between replies.
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Writes all messages to the output buffer: the client is about to end its subscriptions.
+    fn write_messages(&mut self) {
+        let Some(subscriber) = &self.state.subscriber else { return };
+        while let Some((pattern, message)) = subscriber.take_next() {
+            let mut replies = Replies::new(self.output.buffer(), self.state.protocol);
+            write_message(&self.state.user, pattern.as_ref(), &message, &mut replies);
+        }
+    }
+
+    /// Writes messages to the output buffer while there is room; true if there were any.
+    fn poll_messages(&mut self, context: &mut Context<'_>) -> Result<bool, FellBehind> {
+        let mut progressed = false;
+        let Some(subscriber) = &self.state.subscriber else { return Ok(progressed) };
+        while self.output.unsent().len() < WRITE_BYTES
+            && let Some((pattern, message)) = subscriber.poll_next(context)
+        {
+            let mut replies = Replies::new(self.output.buffer(), self.state.protocol);
+            write_message(&self.state.user, pattern.as_ref(), &message, &mut replies);
+            progressed = true;
+        }
+        // All connections together may hold only so much.
+        let bytes_max = if self.upkeep.is_scarce() { WRITE_BYTES } else { UNREAD_BYTES_MAX };
+        match subscriber.unread_bytes() {
+            Some(bytes) if bytes <= bytes_max => Ok(progressed),
+            _ => {
+                self.context.server.metrics.subscribers_dropped.inc();
+                tracing::info!(
+                    address = %self.state.client.address, bytes_max,
+                    "closing the connection of a Redis client that reads its messages too slowly"
+                );
+                Err(FellBehind)
+            }
+        }
+    }
+}
+
+/// Invalidations for `CLIENT TRACKING`, which are written between replies.
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Called when a request is planned. `is_in_flight`: it is about to enter the pipeline.
+    fn note_tracked(&mut self, command: &Command, is_in_flight: bool) {
+        let Some(tracker) = &mut self.state.tracker else { return };
+        let earlier = self.pipeline.replied() + self.pipeline.len() as u64;
+        tracker.note_planned(earlier + u64::from(is_in_flight));
+        tracker.has_opted &= command.name == "client" || self.state.transaction.is_some();
+    }
+
+    /// Writes invalidations to the output buffer if there is room; true if there were any.
+    fn poll_invalidations(&mut self, context: &Context<'_>) -> bool {
+        let has_any = self.state.tracker.is_some() || self.state.client.redirected.is_filled();
+        if !has_any || self.unsent() >= self.unread_bytes_max() {
+            return false;
+        }
+        let before = self.unsent();
+        if let Some(invalid) = self.state.client.redirected.take() {
+            self.write_invalid(&known_to(&self.state.user, invalid));
+        }
+        if let Some(tracker) = &mut self.state.tracker {
+            let mut invalid = tracker.take_due(self.pipeline.replied(), context.waker());
+            // Keys that the client has not named are shown as `KEYS` would.
+            if invalid.is_broadcast {
+                invalid.keys.retain(|key| self.state.user.may_know(key));
+            }
+            let invalid = known_to(&self.state.user, invalid);
+            match tracker.redirect {
+                _ if invalid.is_empty() => {}
+                Some(id) => self.redirect(id, &invalid),
+                None if self.state.protocol == Protocol::Resp3 => self.write_invalid(&invalid),
+                None => {}
+            }
+        }
+        self.unsent() > before
+    }
+
+    fn redirect(&mut self, id: u64, invalid: &Invalid) {
+        if let Some(target) = self.context.server.clients.get(id) {
+            target.redirected.put(|waiting| waiting.merge(invalid));
+            return target.call();
+        }
+        if let Some(tracker) = &mut self.state.tracker {
+            tracker.is_redirect_broken = true;
+        }
+        if self.state.protocol == Protocol::Resp3 {
+            let mut replies = Replies::new(self.output.buffer(), Protocol::Resp3);
+            replies.push(2);
+            replies.bulk(b"tracking-redir-broken");
+            replies.integer(id as i64);
+        }
+    }
+
+    fn write_invalid(&mut self, invalid: &Invalid) {
+        let protocol = self.state.protocol;
+        // Such a client would take them for replies.
+        if protocol == Protocol::Resp2 && self.state.subscriber.is_none() {
+            return;
+        }
+        let mut replies = Replies::new(self.output.buffer(), protocol);
+        if invalid.is_all {
+            write_head(protocol, &mut replies);
+            return replies.null();
+        }
+        let keys: Vec<&Bytes> = invalid.keys.iter().collect();
+        for keys in keys.chunks(if invalid.is_broadcast { usize::MAX } else { 1 }) {
+            write_head(protocol, &mut replies);
+            replies.array(keys.len());
+            keys.iter().for_each(|key| replies.bulk(key));
+        }
+    }
+}
+
+/// Invalidates everything instead of naming a key that the user may not know, or no longer: it may be cached.
+fn known_to(user: &User, mut invalid: Invalid) -> Invalid {
+    if invalid.keys.iter().any(|key| !user.may_know(key)) {
+        invalid.add_all();
+    }
+    invalid
+}
+
+fn write_head(protocol: Protocol, replies: &mut Replies<'_>) {
+    if protocol == Protocol::Resp3 {
+        replies.push(2);
+        replies.bulk(b"invalidate");
+    } else {
+        replies.push(3);
+        replies.bulk(b"message");
+        replies.bulk(CHANNEL);
+    }
+}
+
+/// Running the connection to its end: closing it, or moving it to another server.
+///
+/// While the server stops, received requests are still answered: with their results, or after a while with an error that
+/// guarantees that they had no effect. Idle clients keep their connections for as long, because they would learn of the end
+/// only by their next request, and could not tell whether that was executed.
+///
+/// Closing a socket with unread bytes makes the kernel drop replies that the client has not read. So if the client may still
+/// be sending, the connection is first shut down for writing only.
+impl<B: Backend, S: Socket> Connection<B, S> {
+    /// Serves the client until it disconnects, violates the protocol, or `stop` ends the
+    /// connection. Returns the connection if it is to move to another server.
+    pub async fn run(mut self, mut stop: watch::Receiver<Stop>) -> Option<Moved<S>> {
+        let client = self.state.client.clone();
+        // The server may have begun to stop before this task ran.
+        self.stop = *stop.borrow_and_update();
+        let login_until = tokio::time::Instant::now() + LOGIN_TIME.get();
+        let mut needs_login = self.state.needs_login;
+        while self.stop != Stop::Now {
+            tokio::select! {
+                biased;
+                () = poll_fn(|context| self.poll_unless_displaced(context)) => break,
+                is_doomed = client.called() => {
+                    if is_doomed {
+                        return None;
+                    }
+                    self.take_users();
+                }
+                () = sleep_until(login_until), if needs_login => {
+                    needs_login = false;
+                    if self.state.needs_login {
+                        self.context.server.metrics.logins_failed.inc();
+                        return None;
+                    }
+                }
+                changed = stop.changed() => {
+                    // The server was dropped.
+                    self.stop = changed.map_or(Stop::Now, |()| *stop.borrow_and_update());
+                    self.closing |= self.stop == Stop::Last;
+                }
+            }
+        }
+        match self.stop {
+            Stop::Now => return None,
+            Stop::Move if !self.closing && self.is_over() => {
+                let Connection { stream, state, decoder, input, .. } = self;
+                return Some(Moved { stream, state, decoder, input });
+            }
+            // Of an idle client nothing is under way.
+            Stop::Soon | Stop::Late | Stop::Closing => {
+                self.linger |= self.is_pipelining || !self.input.is_empty();
+            }
+            Stop::Last => self.linger = true,
+            Stop::Not | Stop::Move => {}
+        }
+        let closing = async {
+            if self.linger {
+                self.discard().await;
+            } else if self.stream.needs_farewell() {
+                // The client may be gone.
+                let _ = self.stream.shutdown().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = tokio::time::timeout(LINGER, closing) => {}
+            () = client.killed() => {}
+        }
+        None
+    }
+
+    /// A displaced client must not log in and start writes whose replies it would never get.
+    fn poll_unless_displaced(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let is_displaced = self.state.needs_login && self.state.client.is_doomed();
+        if is_displaced { Poll::Pending } else { self.poll(context) }
+    }
+
+    /// True if requests are refused because the server stops.
+    fn refuses(&self) -> bool {
+        matches!(self.stop, Stop::Late | Stop::Closing)
+    }
+
+    /// True if this server has completed all its work for the client.
+    fn is_over(&self) -> bool {
+        let can_move =
+            self.stop == Stop::Move && self.shedding.is_none() && self.read_ahead.bytes() == 0;
+        (self.closing || can_move) && self.has_answered()
+    }
+
+    /// True if every accepted request is answered and all replies are written to the socket.
+    fn has_answered(&self) -> bool {
+        self.stalled.is_none()
+            && self.pipeline.is_empty()
+            && self.unsent() == 0
+            && !self.is_unflushed
+    }
+
+    /// Called when no more bytes are available. Returns true if the connection ends therefore.
+    fn note_drained(&mut self) -> bool {
+        self.closing = self.stop == Stop::Closing && self.has_answered();
+        self.closing
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Simulates receiving a request of `bytes`; returns the total capacity allocated for it.
+    fn room_taken(bytes: usize) -> usize {
+        let (mut arrived, mut taken) = (0, 0);
+        while arrived < bytes {
+            let wanted = wanted_bytes(bytes - arrived, arrived, READ_BYTES_MAX);
+            assert!(wanted <= arrived.max(READ_BYTES_MAX) || arrived >= BELIEVED_BYTES);
+            // Each new buffer receives a copy of the earlier bytes.
+            arrived += wanted;
+            taken += arrived;
+        }
+        taken
+    }
+
+    #[test]
+    fn a_large_request_is_moved_little() {
+        for mib in [1, 2, 8, 32] {
+            let bytes = mib << 20;
+            let moved = room_taken(bytes) - bytes;
+            assert!(moved <= 2 * BELIEVED_BYTES, "{mib} MiB: {moved} bytes were moved");
+        }
+    }
+
+    #[test]
+    fn an_announcement_alone_takes_little() {
+        assert_eq!(wanted_bytes(32 << 20, 0, READ_BYTES_MIN), READ_BYTES_MAX);
+        assert_eq!(wanted_bytes(32 << 20, 200_000, READ_BYTES_MAX), 200_000);
+        assert_eq!(wanted_bytes(10, 200_000, READ_BYTES_MIN), READ_BYTES_MIN);
     }
 }

@@ -50,7 +50,7 @@ impl LargeRequests {
 }
 
 /// The turns of one connection.
-pub(super) struct Intake {
+pub struct Intake {
     all: Arc<LargeRequests>,
     queued: Option<Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>>,
     /// Asked for a turn since the last [`Intake::poll_end`].
@@ -67,13 +67,13 @@ struct Turn {
 }
 
 impl Intake {
-    pub(super) fn new(all: &Arc<LargeRequests>) -> Intake {
+    pub fn new(all: &Arc<LargeRequests>) -> Intake {
         Intake { all: all.clone(), queued: None, is_asking: false, turn: None, missing_bytes: 0 }
     }
 
     /// True if the present request may be received, of which `missing_bytes` have not arrived. Else the task is
     /// woken when it is its turn. `is_packed`: many requests wait for the node.
-    pub(super) fn poll_receive(
+    pub fn poll_receive(
         &mut self,
         context: &mut Context<'_>,
         missing_bytes: usize,
@@ -112,12 +112,7 @@ impl Intake {
 
     /// Ends the turn if it has lasted for too long, or if the request has arrived and does not wait for the node.
     /// To be called whenever the connection has done all that it can.
-    pub(super) fn poll_end(
-        &mut self,
-        context: &mut Context<'_>,
-        missing_bytes: usize,
-        is_waiting: bool,
-    ) {
+    pub fn poll_end(&mut self, context: &mut Context<'_>, missing_bytes: usize, is_waiting: bool) {
         // The room is given to those in the queue whether they are polled or not. A connection that does not
         // ask, because its client reads no replies, would keep it from all others.
         if !std::mem::take(&mut self.is_asking) {

@@ -1,6 +1,6 @@
 //! The messages that a client has not read yet.
 
-use super::message::Message;
+use super::Message;
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;

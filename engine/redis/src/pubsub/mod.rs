@@ -9,7 +9,6 @@
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `message` | a message, and what clients listen to |
 //! | `subscriptions` | who listens to which channels, on this node |
 //! | `subscriber` | one client that listens |
 //! | `inbox` | its unread messages |
@@ -22,11 +21,45 @@
 //! What is absent: the way from node to node (`node_questions`). Messages are not stored. Who is not connected, or whose node is not, misses them.
 
 mod inbox;
-mod message;
 mod subscriber;
 mod subscriptions;
 
 pub use inbox::UNREAD_BYTES_MAX;
-pub use message::{Interest, Message, name_bytes};
 pub use subscriber::Subscriber;
 pub use subscriptions::Subscriptions;
+
+use bytes::Bytes;
+
+/// A message to all who listen to its channel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// The channel.
+    pub channel: Bytes,
+    /// The content.
+    pub payload: Bytes,
+}
+
+/// What a client listens to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Interest {
+    /// A channel.
+    Channel(Bytes),
+    /// All channels whose names match.
+    Pattern(Bytes),
+}
+
+impl Interest {
+    pub fn is_pattern(&self) -> bool {
+        matches!(self, Interest::Pattern(_))
+    }
+
+    pub fn name_bytes(&self) -> usize {
+        let (Interest::Channel(name) | Interest::Pattern(name)) = self;
+        name_bytes(name, self.is_pattern())
+    }
+}
+
+/// The memory of a channel's name; parsed patterns take more.
+pub fn name_bytes(name: &[u8], is_pattern: bool) -> usize {
+    name.len() * if is_pattern { 16 } else { 1 }
+}

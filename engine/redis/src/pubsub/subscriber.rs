@@ -1,7 +1,7 @@
 //! A client that listens, with the messages that it has not read yet.
 
+use super::Interest;
 use super::inbox::{Delivery, Inbox};
-use super::message::Interest;
 use super::subscriptions::Subscriptions;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Who listens to which channels, on this node.
 
 use super::inbox::Inbox;
-use super::message::{Interest, Message};
+use super::{Interest, Message};
 use crate::glob::Glob;
 use bytes::Bytes;
 use parking_lot::RwLock;

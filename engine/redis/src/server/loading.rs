@@ -9,7 +9,7 @@
 use super::{Handover, RespServer, Wiring};
 use crate::backend::Backend;
 use crate::clients::Clients;
-use crate::connection::stop::Moved;
+use crate::connection::Moved;
 use crate::info::{ServerFacts, ServerInfo};
 use crate::metrics::RespMetrics;
 use crate::options::RespOptions;

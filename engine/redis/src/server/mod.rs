@@ -16,14 +16,13 @@ pub use start::{NodeAccess, ServedNode, StartError, informed};
 
 use crate::acl::AccessControl;
 use crate::backend::Backend;
-use crate::clients::queue_memory::QueueMemory;
 use crate::clients::slowlog::SlowCommands;
+use crate::clients::transaction::QueueMemory;
 use crate::clients::{Client, ClientCount, Clients};
 use crate::commands::declared_keys::uses_only_declared_keys;
 use crate::commands::serve_notifications;
-use crate::connection::Connection;
-use crate::connection::stop::{Moved, Stop};
-use crate::context::{Context, ServerState};
+use crate::connection::{Connection, Moved, Stop};
+use crate::context::{ServerContext, ServerState};
 use crate::cursor::Cursors;
 use crate::flow_control::large_requests::LargeRequests;
 use crate::flow_control::throttle::RefusedConnections;
@@ -199,7 +198,7 @@ impl RespServer {
             scripts: KnownScripts::new(uses_only_declared_keys),
             refused: Arc::new(RefusedConnections::new(handles.len())),
         };
-        let context = Arc::new(Context { backend, server });
+        let context = Arc::new(ServerContext { backend, server });
         let (stop, stopping) = watch::channel(Stop::Not);
         let (alive, ended) = mpsc::channel(1);
         let acceptor = Arc::new(Acceptor {
@@ -291,7 +290,7 @@ impl RespServer {
 }
 
 /// Follows the changes of keys as long as clients are served: those with caches rely on it while the server stops too.
-async fn notify<B: Backend>(context: Arc<Context<B>>, mut stopping: watch::Receiver<Stop>) {
+async fn notify<B: Backend>(context: Arc<ServerContext<B>>, mut stopping: watch::Receiver<Stop>) {
     tokio::select! {
         () = serve_notifications(&context) => {}
         _ = stopping.wait_for(|stop| matches!(stop, Stop::Now | Stop::Move)) => {}
@@ -380,7 +379,7 @@ impl Drop for Counted {
 
 /// Accepts clients and starts their tasks.
 struct Acceptor<B> {
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     handles: Vec<Handle>,
     /// Number of clients so far, to spread them over the runtimes.
     next: AtomicUsize,
@@ -571,7 +570,7 @@ impl<B: Backend> Acceptor<B> {
     fn spawn<F>(
         &self,
         address: SocketAddr,
-        serve: impl FnOnce(Arc<Context<B>>, watch::Receiver<Stop>) -> F,
+        serve: impl FnOnce(Arc<ServerContext<B>>, watch::Receiver<Stop>) -> F,
     ) where
         F: Future<Output = io::Result<Option<Moved<Stream>>>> + Send + 'static,
     {

@@ -15,12 +15,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// Size of a request besides its largest value: other arguments, and framing.
-const REQUEST_SLACK_BYTES: usize = 24 << 20;
-
-/// Upper bound for the limit on values: the decoder uses u32 offsets.
-const VALUE_BYTES_MAX: u64 = 1 << 30;
-
 /// The longest time for [`informed`]. The other nodes report about once a second.
 const INFORMED_MAX: Duration = Duration::from_secs(5);
 
@@ -163,18 +157,4 @@ fn start(
     let wiring =
         Wiring { options, handles: access.handles, info: Arc::new(engine), metrics, budget };
     Ok(RespServer::serve_all(listeners, access.router, wiring, handover)?)
-}
-
-impl RespOptions {
-    /// For keys and values up to these sizes.
-    pub fn within(key_bytes_max: u64, value_bytes_max: u64, connections_max: usize) -> RespOptions {
-        let value_bytes_max = value_bytes_max.min(VALUE_BYTES_MAX) as usize;
-        RespOptions {
-            connections_max,
-            key_bytes_max: key_bytes_max.min(VALUE_BYTES_MAX) as usize,
-            value_bytes_max,
-            request_bytes_max: value_bytes_max + REQUEST_SLACK_BYTES,
-            ..RespOptions::default()
-        }
-    }
 }

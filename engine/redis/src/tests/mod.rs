@@ -14,11 +14,10 @@ mod transactions;
 mod users;
 
 use crate::acl::AccessControl;
-use crate::clients::queue_memory::QueueMemory;
+use crate::clients::transaction::QueueMemory;
 use crate::commands::declared_keys::uses_only_declared_keys;
-use crate::connection::Connection;
-use crate::connection::stop::Stop;
-use crate::context::{Context, ServerState};
+use crate::connection::{Connection, Stop};
+use crate::context::{ServerContext, ServerState};
 use crate::cursor::Cursors;
 use crate::flow_control::large_requests::LargeRequests;
 use crate::flow_control::throttle::RefusedConnections;
@@ -48,7 +47,7 @@ impl ServerInfo for NoFacts {
     }
 }
 
-fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<Context<Fake>> {
+fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<ServerContext<Fake>> {
     let budget = flotilla_shard::Budget::new(64 << 20);
     let server = ServerState {
         slow_commands: crate::clients::slowlog::SlowCommands::new(Arc::default()),
@@ -79,7 +78,7 @@ fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<Con
         scripts: KnownScripts::new(uses_only_declared_keys),
         refused: Arc::new(RefusedConnections::new(1)),
     };
-    Arc::new(Context { backend: fake, server })
+    Arc::new(ServerContext { backend: fake, server })
 }
 
 /// The client end of a connection, on a single-threaded runtime without clocks or sockets.
@@ -87,7 +86,7 @@ struct Client {
     stream: DuplexStream,
     fake: Fake,
     stop: watch::Sender<Stop>,
-    context: Arc<Context<Fake>>,
+    context: Arc<ServerContext<Fake>>,
     served: JoinHandle<()>,
 }
 
@@ -98,7 +97,7 @@ impl Client {
     }
 
     /// A client of a server with this context.
-    fn of(context: Arc<Context<Fake>>, pipe_bytes: usize) -> Client {
+    fn of(context: Arc<ServerContext<Fake>>, pipe_bytes: usize) -> Client {
         let (stream, far) = tokio::io::duplex(pipe_bytes);
         let (stop, stopping) = watch::channel(Stop::Not);
         let entry = context

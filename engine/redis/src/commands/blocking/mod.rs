@@ -26,7 +26,7 @@ use crate::call::{Attempt, AttemptResult, CallPart};
 use crate::clients::Client;
 use crate::clients::blocked::Interrupt;
 use crate::codec::Replies;
-use crate::context::Context;
+use crate::context::ServerContext;
 use crate::error::{CommandError, ErrorKind};
 use bytes::{Bytes, BytesMut};
 use flotilla_router::RouteError;
@@ -71,7 +71,7 @@ impl End {
 
 /// A blocking command under way.
 struct Waiter<B> {
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     client: Arc<Client>,
     /// The plan of the command, from which the call of each attempt is derived.
     call: Box<CallPlan>,
@@ -89,7 +89,7 @@ pub fn may_block(call: &CallPlan) -> bool {
 
 /// Executes a command for which [`may_block`] is true.
 pub fn run_blocking<B: Backend>(
-    context: &Arc<Context<B>>,
+    context: &Arc<ServerContext<B>>,
     client: &Arc<Client>,
     call: Box<CallPlan>,
 ) -> CompoundFuture {

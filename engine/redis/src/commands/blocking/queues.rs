@@ -6,7 +6,7 @@
 //! Invariant: when this is dropped, the leaders get a request to pass its turns on.
 
 use crate::backend::Backend;
-use crate::context::Context as Server;
+use crate::context::ServerContext;
 use bytes::Bytes;
 use flotilla_router::RouteError;
 use flotilla_shard::{Answer, Operation, Standing, Turn, Wait, WaitStep};
@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// See the module's documentation.
 pub struct Places<B: Backend> {
-    server: Arc<Server<B>>,
+    server: Arc<ServerContext<B>>,
     queue: Bytes,
     takes: u32,
     /// In the order of their first keys in the command.
@@ -58,7 +58,12 @@ enum State<P> {
 
 impl<B: Backend> Places<B> {
     /// Takes no place yet. Without a `queue` the client has one of its own.
-    pub fn new(server: Arc<Server<B>>, keys: &[Bytes], queue: Option<Bytes>, takes: u32) -> Self {
+    pub fn new(
+        server: Arc<ServerContext<B>>,
+        keys: &[Bytes],
+        queue: Option<Bytes>,
+        takes: u32,
+    ) -> Self {
         let queue = queue.unwrap_or_else(|| format!("reader {:x}", rand::random::<u64>()).into());
         let parts = parts_of(&server.backend, keys, 0);
         Places { server, queue, takes, parts }

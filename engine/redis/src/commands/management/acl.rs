@@ -11,7 +11,7 @@ use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, su
 use crate::commands::command::{Command, NO_KEYS, Request, commands};
 use crate::commands::plan::{Compound, Plan, UsersChange, UsersEdit};
 use crate::commands::table;
-use crate::context::{Context, ServerState};
+use crate::context::{ServerContext, ServerState};
 use crate::error::CommandError;
 use bytes::Bytes;
 use flotilla_router::change_users::Edit;
@@ -175,7 +175,7 @@ fn change(server: &ServerState, change: UsersChange) -> Result<Plan, CommandErro
 
 /// Changes the users of the cluster.
 pub async fn run_change<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     change: UsersChange,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {

@@ -5,7 +5,7 @@
 use crate::backend::Backend;
 use crate::commands::answer::CompoundAnswer;
 use crate::commands::plan::{Compound, NotificationsRequest, Plan};
-use crate::context::{Context, ServerState};
+use crate::context::{ServerContext, ServerState};
 use crate::error::CommandError;
 use crate::node_questions::Question;
 use crate::notifications::classes::Classes;
@@ -42,7 +42,7 @@ pub fn plan_change(server: &ServerState, classes: Classes) -> Result<Option<Plan
 
 /// Stores a new setting, if there is one, and waits until changes of keys are followed.
 pub async fn run_request<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     request: NotificationsRequest,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
@@ -59,7 +59,7 @@ pub async fn run_request<B: Backend>(
 }
 
 /// Keeps the setting up to date, and runs the feed. Never returns.
-pub async fn serve<B: Backend>(context: &Context<B>) {
+pub async fn serve<B: Backend>(context: &ServerContext<B>) {
     let Some(router) = context.backend.router() else { return std::future::pending().await };
     let hub = &context.server.notifications;
     let announce = async {

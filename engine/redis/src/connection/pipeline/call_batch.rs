@@ -1,15 +1,13 @@
-//! Requests on one key, among them commands on a collection, that are sent as one call.
+//! Waiting requests on one key that are sent as one call, because a collection command is among them.
 //!
-//! The leader executes as many of them as fit a short call (see [`pipelined`](crate::scripts::pipelined)), and the rest
-//! waits for the next one. If the call is refused as a whole, each request is sent alone, and gets its own refusal.
-//!
-//! What is absent: which requests leave together (see [`waiting`](super::waiting)).
+//! The leader executes as many of them as fit a short call (`call::pipeline`), and the rest waits for the next one. If the call
+//! is refused as a whole, each request is sent alone, and gets its own reply.
 
 use crate::backend::Backend;
 use crate::call::{CallPart, PipelineEntry, decode_results};
 use crate::commands::answer::{CompoundAnswer, CompoundFuture};
 use crate::commands::call::{CallPlan, run_call};
-use crate::context::Context as Server;
+use crate::context::ServerContext;
 use crate::error::{CommandError, ErrorKind};
 use bytes::Bytes;
 use flotilla_shard::Operation;
@@ -64,7 +62,7 @@ impl GatheredResult {
     ///
     /// If none of the `members` is a command.
     pub fn start<'a, B: Backend>(
-        server: &Arc<Server<B>>,
+        server: &Arc<ServerContext<B>>,
         members: impl Iterator<Item = Member<'a>>,
         deadline: Instant,
     ) -> GatheredResult {

@@ -1,17 +1,18 @@
-//! The keys of a connection's requests in flight, and what replies have shown of them.
+//! Conflicts between the requests of a connection: which keys a request touches ([`Access`]), and which keys are in use
+//! ([`KeyUses`]). Keys are represented by their hashes.
 //!
-//! Reads of one key run side by side. One of them may be late: it is repeated because another node leads the
-//! shard now, or waits for an entry in the log. Then it returns a newer row than reads that were sent after it,
-//! and their replies would go back in time. So a read that began while earlier ones of its keys were in flight is compared
-//! with their replies, and repeated if its rows may be older ([`KeyUses::may_be_older`]).
+//! Reads of one key run concurrently. One of them may be late, because it is retried at a new leader or waits for an entry in
+//! the log. It then returns a newer row than reads that were sent after it, and the replies would go back in time. So a read
+//! that began while earlier reads of its keys were in flight is compared with their replies, and repeated if its rows may be
+//! older ([`KeyUses::may_be_older`]).
 //!
-//! Invariant: what was shown of a key is known as long as a request that began before that reply is in flight.
-//!
-//! What is absent: the requests, and repeating them (see [`pipeline`](super::pipeline)).
+//! Invariant: what a reply has shown of a key is remembered as long as a request that began before that reply is in flight.
 
-use flotilla_shard::Entry;
+use crate::commands::plan::{Compound, Plan};
+use bytes::Bytes;
+use flotilla_shard::{Entry, Operation};
 use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 
 /// A map by the hashes of keys.
 pub type ByHash<T> = HashMap<u64, T, BuildHasherDefault<IdentityHasher>>;
@@ -127,6 +128,105 @@ impl Hasher for IdentityHasher {
 
     fn finish(&self) -> u64 {
         self.0
+    }
+}
+
+/// A request with more keys is treated as if it touched all keys.
+const KEYS_COMPARED_MAX: usize = 256;
+
+/// The keys that a request touches, as hashes.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Keys {
+    /// None: the request waits for no other.
+    None,
+    /// One key.
+    One(u64),
+    /// Several keys.
+    Many(Box<[u64]>),
+    /// None, but the request starts after all earlier ones, except those of this kind.
+    Message,
+    /// Possibly any key.
+    All,
+}
+
+/// The keys that a request touches.
+#[derive(Debug)]
+pub struct Access {
+    pub keys: Keys,
+    /// It writes them, or reads them in a way that cannot be compared with other reads: no other request on
+    /// them may run at the same time.
+    pub alone: bool,
+}
+
+/// Hashes the keys of one connection.
+#[derive(Default)]
+pub struct KeyHasher(RandomState);
+
+impl KeyHasher {
+    /// The keys that `plan` touches.
+    pub fn access(&self, plan: &Plan) -> Access {
+        match plan {
+            Plan::Replied => Access { keys: Keys::None, alone: false },
+            Plan::Subscription(_) => Access { keys: Keys::All, alone: false },
+            Plan::Compound(Compound::Publish(_)) => Access { keys: Keys::Message, alone: false },
+            Plan::Single { operation, .. } | Plan::Once { operation, .. } => {
+                Access { keys: self.keys_of(operation), alone: operation.is_write() }
+            }
+            Plan::Call(call) => Access {
+                keys: self.hash_all(call.uses_only_declared_keys.then_some(&call.keys)),
+                alone: true,
+            },
+            Plan::Compound(compound) => Access {
+                keys: self.hash_all(compound.keys()),
+                alone: !matches!(compound, Compound::GetMany(_)),
+            },
+        }
+    }
+
+    /// The keys of an operation that the connection starts in a batch.
+    fn keys_of(&self, operation: &Operation) -> Keys {
+        // Most operations have one key and need no allocation.
+        let mut first = None;
+        let mut others = Vec::new();
+        match operation {
+            Operation::Get { key } => first = Some(self.hash(key)),
+            Operation::Write(write) => write.for_each_key(|key| match first {
+                None => first = Some(self.hash(key)),
+                Some(_) => others.push(self.hash(key)),
+            }),
+            // Commands with several keys or a range wait for all others.
+            _ => {}
+        }
+        let Some(first) = first else { return Keys::All };
+        if others.is_empty() {
+            return Keys::One(first);
+        }
+        others.push(first);
+        if others.len() > KEYS_COMPARED_MAX { Keys::All } else { Keys::Many(others.into()) }
+    }
+
+    /// `None` stands for any key.
+    fn hash_all(&self, keys: Option<&[Bytes]>) -> Keys {
+        match keys {
+            Some(keys) if keys.len() <= KEYS_COMPARED_MAX => {
+                Keys::Many(keys.iter().map(|key| self.hash(key)).collect())
+            }
+            _ => Keys::All,
+        }
+    }
+
+    fn hash(&self, key: &[u8]) -> u64 {
+        self.0.hash_one(key)
+    }
+}
+
+impl Keys {
+    pub fn as_slice(&self) -> &[u64] {
+        match self {
+            Keys::None | Keys::Message | Keys::All => &[],
+            Keys::One(key) => std::slice::from_ref(key),
+            Keys::Many(keys) => keys,
+        }
     }
 }
 

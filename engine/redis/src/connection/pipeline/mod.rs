@@ -4,9 +4,9 @@
 //! expects the second to see the effect of the first. The shard preserves this order for first
 //! attempts, but a request that must be retried, because leadership moved, would arrive late. So
 //! requests run concurrently only if their order does not matter: if their keys differ, or all of
-//! them only read. A read that was overtaken by an earlier one is repeated (see [`key_uses`](super::key_uses)).
+//! them only read. A read that was overtaken by an earlier one is repeated (see [`keys`]).
 //! Other requests on one key wait until the earlier results are there, and then leave
-//! together (see [`merged`](super::merged) and [`gathered`](super::gathered)). Requests on several keys, or on any key, wait outside
+//! together (see [`write_batch`] and [`call_batch`]). Requests on several keys, or on any key, wait outside
 //! until the earlier replies are complete, and with them all that follow.
 //!
 //! Keys are compared by hash; a collision only causes an unnecessary wait.
@@ -24,25 +24,28 @@ pub mod keys;
 pub mod request;
 mod write_batch;
 
-use super::access::{Access, KeyHasher, Keys};
 use crate::backend::Backend;
 use crate::clients::slowlog::Asked;
 use crate::clients::transaction::WatchedKey;
 use crate::codec::Replies;
 use crate::commands::answer::CompoundAnswer;
+use crate::commands::blocking::may_block;
+use crate::commands::call::run_call;
 use crate::commands::plan::{Compound, Plan};
 use crate::commands::run::run_compound;
-use crate::context::Context as Server;
+use crate::context::ServerContext;
 use crate::error::CommandError;
 use bytes::Bytes;
+use call_batch::GatheredResult;
 use flotilla_router::RouteError;
 use flotilla_shard::{Answer, Operation, is_counted};
-use keys::KeyUses;
+use keys::{Access, ByHash, KeyHasher, KeyUses, Keys};
 use request::{Repeatable, ReplyFormat, RequestInFlight, Work};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
+use write_batch::{MergedResult, MergedWrite};
 
 /// Number of requests behind the first that are polled before their turn: polling drives their retries.
 const POLLED_AHEAD: usize = 64;
@@ -67,7 +70,7 @@ pub struct Finished {
 
 /// Requests in flight; the next reply belongs to the first.
 pub struct Pipeline<B: Backend> {
-    pub(super) requests: VecDeque<RequestInFlight<B::Pending>>,
+    requests: VecDeque<RequestInFlight<B::Pending>>,
     request_bytes: usize,
     reads: usize,
     hasher: KeyHasher,
@@ -175,7 +178,8 @@ impl<B: Backend> Pipeline<B> {
     pub fn push(
         &mut self,
         work: Work<B::Pending>,
-        (access, repeatable): (Access, Option<Repeatable>),
+        access: Access,
+        repeatable: Option<Repeatable>,
         format: ReplyFormat,
         request_bytes: usize,
         timed: Option<(Asked, Instant)>,
@@ -194,7 +198,7 @@ impl<B: Backend> Pipeline<B> {
     /// Appends a complete reply, which waits only for the earlier ones.
     pub fn push_reply(&mut self, reply: Bytes, format: ReplyFormat) {
         let access = Access { keys: Keys::None, alone: false };
-        self.push(Work::Replied(reply), (access, None), format, 0, None);
+        self.push(Work::Replied(reply), access, None, format, 0, None);
     }
 
     /// Assigns the futures of started operations to the queued requests, in order.
@@ -214,7 +218,7 @@ impl<B: Backend> Pipeline<B> {
     }
 
     /// True if the first request is ready. It is repeated if its rows may be older than earlier replies.
-    fn poll_first(&mut self, context: &mut Context<'_>, server: &Arc<Server<B>>) -> bool {
+    fn poll_first(&mut self, context: &mut Context<'_>, server: &Arc<ServerContext<B>>) -> bool {
         let Some(first) = self.requests.front_mut() else { return false };
         if !first.poll(context) {
             return false;
@@ -242,7 +246,7 @@ impl<B: Backend> Pipeline<B> {
     pub fn poll_front(
         &mut self,
         context: &mut Context<'_>,
-        server: &Arc<Server<B>>,
+        server: &Arc<ServerContext<B>>,
         out: &mut bytes::BytesMut,
         is_full: impl Fn() -> bool,
     ) -> Option<Finished> {
@@ -252,6 +256,7 @@ impl<B: Backend> Pipeline<B> {
         let request = self.requests.pop_front().inspect(|_| self.replied += 1)?;
         self.request_bytes -= request.request_bytes;
         self.reads -= usize::from(request.is_read);
+        debug_assert!(!self.requests.is_empty() || (self.request_bytes, self.reads) == (0, 0));
         if self.tracking {
             let Access { keys, alone } = &request.access;
             self.uses.leave(keys.as_slice(), *alone, request.work.rows());
@@ -311,5 +316,152 @@ impl<B: Backend> Pipeline<B> {
         for request in self.requests.iter_mut().skip(polled).take(POLLED_AHEAD) {
             request.poll(context);
         }
+    }
+}
+
+/// Requests that wait inside the pipeline for earlier ones on their key, and then start as a batch.
+impl<B: Backend> Pipeline<B> {
+    /// True if a request that [`Pipeline::admits`] refuses may wait inside, without delaying those that follow.
+    pub fn lets_wait(&self, plan: &Plan, access: &Access) -> bool {
+        let is_after_all =
+            self.requests.front().is_some_and(|request| request.access.keys == Keys::All);
+        let may_wait = match plan {
+            Plan::Single { .. } => true,
+            Plan::Call(it) => it.sole_command().is_some() && !may_block(it),
+            _ => false,
+        };
+        may_wait && access.keys.as_slice().len() == 1 && !is_after_all
+    }
+
+    /// True if the first request waits: then others on its key have just ended.
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.requests.front(), Some(first) if first.is_waiting())
+    }
+
+    /// Lets queued requests wait as well, with their operations, so that they leave together with later ones on
+    /// their keys.
+    ///
+    /// # Panics
+    ///
+    /// If there are more queued requests than operations.
+    pub fn requeue(&mut self, operations: Vec<Operation>) {
+        let mut operations = operations.into_iter();
+        for request in self.requests.iter_mut() {
+            if let Work::Queued(writer) = request.work {
+                let operation = operations.next().expect("every queued request has an operation");
+                request.work = Work::Waiting { writer, operation, is_alone: false };
+            }
+        }
+    }
+
+    /// Starts all requests that wait and whose keys have no other requests in flight.
+    pub fn start_waiting(&mut self, server: &Arc<ServerContext<B>>, deadline: Instant) {
+        let (mut together, mut alone) = (Vec::new(), Vec::new());
+        let mut operations = Vec::new();
+        for (merged, positions) in self.merge() {
+            if merged.has_commands() {
+                self.start_commands(server, &positions, deadline);
+            } else if merged.is_worth_it() {
+                operations.push(merged.into_operation());
+                together.push(positions);
+            } else {
+                // The first one is compared as well, which does no harm.
+                let are_concurrent = positions.len() > 1;
+                alone.extend(positions.into_iter().map(|at| (at, are_concurrent)));
+            }
+        }
+        operations.extend(alone.iter().map(|(at, _)| self.requests[*at].operation()));
+        if operations.is_empty() {
+            return;
+        }
+        let mut pendings = server.backend.start_all(operations, deadline).into_iter();
+        let mut next = || pendings.next().expect("every started operation has a future");
+        for positions in together {
+            let result = MergedResult::new(next());
+            for (at, request) in positions.into_iter().enumerate() {
+                let result = result.clone();
+                // Repeated, a read would see the writes behind it.
+                self.requests[request].repeatable = None;
+                self.requests[request].begin(|writer, operation| Work::Merged {
+                    writer,
+                    operation,
+                    result,
+                    at,
+                });
+            }
+        }
+        for (at, is_concurrent) in alone {
+            let (pending, request) = (next(), &mut self.requests[at]);
+            let operation = is_concurrent.then(|| request.operation());
+            request.repeatable = operation.as_ref().and_then(Repeatable::of_operation);
+            request.begin(|writer, _| Work::Single(writer, pending));
+        }
+    }
+
+    /// Starts the requests at these positions, of which at least one is a command on a collection.
+    fn start_commands(
+        &mut self,
+        server: &Arc<ServerContext<B>>,
+        positions: &[usize],
+        deadline: Instant,
+    ) {
+        if let [at] = positions {
+            let work = &mut self.requests[*at].work;
+            let Work::WaitingCommand { command, .. } = work.take() else {
+                unreachable!("it waits")
+            };
+            *work = Work::Compound(run_call(server, command, deadline));
+            return;
+        }
+        let members = positions.iter().filter_map(|at| Some(self.requests[*at].work.waiting()?.0));
+        let result = GatheredResult::start(server, members, deadline);
+        for (at, position) in positions.iter().enumerate() {
+            let request = &mut self.requests[*position];
+            // Repeated, a read would see the writes behind it.
+            request.repeatable = None;
+            let waiting = Box::new(request.work.take());
+            request.work = Work::Gathered { waiting, result: result.clone(), at };
+        }
+    }
+
+    /// The operations that can start now: those on each key, with the positions of their requests.
+    fn merge(&mut self) -> Vec<(MergedWrite, Vec<usize>)> {
+        let mut found: Vec<(MergedWrite, Vec<usize>)> = Vec::new();
+        // By key the place in `found`; `None` if the key is busy.
+        let mut places: ByHash<Option<usize>> = ByHash::default();
+        for (at, request) in self.requests.iter().enumerate() {
+            let Some((member, is_alone)) = request.work.waiting() else {
+                if !request.work.is_answered() || request.repeatable.is_some() {
+                    places.extend(request.access.keys.as_slice().iter().map(|key| (*key, None)));
+                }
+                continue;
+            };
+            let keys = request.access.keys.as_slice();
+            let [key] = keys else {
+                // On several keys: by itself, once all of them are free.
+                let is_free = keys.iter().all(|key| !places.contains_key(key));
+                places.extend(keys.iter().map(|key| (*key, None)));
+                if is_free {
+                    found.push((MergedWrite::of(member), vec![at]));
+                }
+                continue;
+            };
+            let place = places.entry(*key).or_insert_with(|| {
+                found.push((MergedWrite::default(), Vec::new()));
+                Some(found.len() - 1)
+            });
+            let Some(index) = *place else { continue };
+            let (merged, positions) = &mut found[index];
+            if !merged.admits(member) || (is_alone && merged.len() > 0) {
+                *place = None;
+                continue;
+            }
+            merged.push(member);
+            positions.push(at);
+            if is_alone {
+                *place = None;
+            }
+        }
+        found
     }
 }

@@ -1,6 +1,7 @@
-//! One request in flight.
+//! One request in a connection's pipeline, and the states through which it passes until its reply can be written.
 
 use super::call_batch::{GatheredResult, Member, Share};
+use super::keys::Access;
 use super::write_batch::MergedResult;
 use crate::call::decode_answer;
 use crate::clients::slowlog::Asked;
@@ -10,7 +11,6 @@ use crate::commands::call::CallPlan;
 use crate::commands::plan::{Compound, Plan};
 use crate::commands::reply::ReplyWriter;
 use crate::commands::table;
-use crate::connection::access::Access;
 use crate::error::{CommandError, ErrorKind};
 use bytes::Bytes;
 use flotilla_router::RouteError;

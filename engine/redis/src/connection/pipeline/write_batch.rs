@@ -5,7 +5,7 @@
 //! commits, not one for each. The write has no guards, and a step that fails does not affect the others, so each
 //! request gets the reply that it would have got alone.
 //!
-//! What is absent: which requests wait (see [`pipeline`](super::pipeline)).
+//! What is absent: which requests wait (see [`Pipeline`](super::Pipeline)).
 
 use super::call_batch::Member;
 use crate::codec::Protocol;
@@ -85,7 +85,7 @@ impl MergedWrite {
         self.steps.len() + self.commands
     }
 
-    /// True if they have to leave as a call: see [`gathered`](super::gathered).
+    /// True if they have to leave as a call: see [`call_batch`](super::call_batch).
     pub fn has_commands(&self) -> bool {
         self.commands > 0
     }

@@ -2,7 +2,7 @@
 //!
 //! Sums are computed in 128 bits, where none of them overflows, and then fitted into the field.
 
-use super::single::{bit_at, grown, parse_offset, set_bit};
+use super::{bit_at, grown, parse_offset, set_bit};
 use crate::call::{Done, Run, Stop};
 use crate::codec::parse_integer;
 use crate::error::CommandError;

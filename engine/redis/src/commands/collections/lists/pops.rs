@@ -3,7 +3,7 @@
 //! A blocking form that finds nothing writes the reply that it has within a transaction, and says which keys it would
 //! wait for. What is absent: the waiting. The command is executed again when one of these keys may have an element.
 
-use super::ends::{ELEMENTS, End, write_elements};
+use super::{ELEMENTS, End, write_elements};
 use crate::call::{Blocking, Collection, Done, Run, Stop};
 use crate::commands::collections::arguments::{
     at_least, count_to_pop, number_of_keys, timeout_seconds,

@@ -1,6 +1,6 @@
 //! Commands that find elements of a list by their value. As in Redis, they read the list up to the last match they need.
 
-use super::ends::{ELEMENTS, End};
+use super::{ELEMENTS, End};
 use crate::call::{Collection, Done, Run, Stop};
 use crate::commands::collections::arguments::at_least;
 use crate::error::CommandError;

@@ -3,7 +3,7 @@
 //! All sets have the same keys for the same members, so items are looked up as they are. The types of all keys are
 //! checked before any member is read, also if an absent key already decides the result.
 
-use super::members::{COMPACT_MEMBERS_MAX, add, ascending};
+use super::{COMPACT_MEMBERS_MAX, add, ascending};
 use crate::call::{Collection, Done, Run, Stop};
 use crate::codec::parse_integer;
 use crate::commands::collections::arguments::{at_least, number_of_keys};

@@ -4,19 +4,18 @@
 //! sorted array of integers, and replies then have that order.
 
 mod algebra;
-mod members;
 
 use super::arguments::count_to_pop;
 use super::random::{distinct_ranks, item_at, random_elements};
-use super::scan::{BY_NAME, in_order, name_of, scan};
+use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
 use crate::call::{Collection, Done, Run, Stop};
+use crate::codec::parse_integer;
 use crate::commands::command::{ALL_KEYS, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
 use crate::error::CommandError;
 use algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
-use flotilla_shard::collection::Kind;
-use members::{add, contains, remove};
+use flotilla_shard::collection::{Item, Kind};
 
-pub use members::ascending;
+pub use ascending;
 
 /// The rows of the command table for this family. [`commands!`] explains the columns.
 pub const COMMANDS: &[Command] = commands! {
@@ -170,4 +169,34 @@ fn srandmember(run: &mut Run<'_>) -> Done {
 
 fn sscan(run: &mut Run<'_>) -> Done {
     scan(run, Kind::Set, ascending, None)
+}
+
+/// Redis's default of `set-max-intset-entries`.
+pub const COMPACT_MEMBERS_MAX: u64 = 512;
+
+/// Sorts members that are integers.
+pub fn ascending(items: &mut [Item]) {
+    items.sort_by_cached_key(|item| parse_integer(name_of(item)));
+}
+
+/// Adds a member; true if it is new.
+pub fn add(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
+    if set.put(BY_NAME, &key_of_name(member), b"")?.is_some() {
+        return Ok(false);
+    }
+    if set.encoding() == 0
+        && (set.len(BY_NAME) > COMPACT_MEMBERS_MAX || parse_integer(member).is_none())
+    {
+        set.set_encoding(1);
+    }
+    Ok(true)
+}
+
+pub fn contains(set: &Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
+    Ok(set.get(BY_NAME, &key_of_name(member))?.is_some())
+}
+
+/// Removes a member; true if it was there.
+pub fn remove(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
+    Ok(set.remove(BY_NAME, &key_of_name(member))?.is_some())
 }

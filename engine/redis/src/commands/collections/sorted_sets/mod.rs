@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `layout` | the two trees of a set |
 //! | `bounds`, `listing` | ranges in arguments, members in replies |
-//! | `members`, `ranges`, `pops`, `algebra`, `samples` | the commands |
+//! | `members`, `ranges`, `pops`, `algebra` | the commands |
 
 mod algebra;
 mod bounds;
@@ -13,14 +13,21 @@ mod listing;
 mod members;
 mod pops;
 mod ranges;
-mod samples;
 
 pub use layout::{Scored, SortedSet};
 pub use members::Adding;
 
+use super::random::{WithValues, random_elements};
+use super::scan::scan;
+use crate::call::{Done, Run};
+use crate::codec::Replies;
 use crate::commands::command::{BEFORE_TIMEOUT, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
+use crate::commands::numbers::double_text;
 use algebra::Operation::{Difference, Intersection, Union};
 use bounds::By;
+use bytes::Bytes;
+use flotilla_shard::collection::{Item, Kind};
+use layout::{Scored, SortedSet, score_of_value};
 use pops::End;
 
 const LOG: &str = "O(log N)";
@@ -82,7 +89,47 @@ pub const COMMANDS: &[Command] = commands! {
             "2.0.0" SMALLEST "Stores the intersection of sets.";
         "zdiffstore"       -4 [write denyoom movablekeys]    ONE_KEY+Counted(2) Call(|run| algebra::store(run, Difference))
             "6.2.0" FIRST "Stores the members that only the first set has.";
-        "zrandmember"      -2 [readonly]                     ONE_KEY            Call(samples::zrandmember) "6.2.0" EACH "Returns random members.";
-        "zscan"            -3 [readonly]                     ONE_KEY            Call(samples::zscan)       "2.8.0" RANGE "Iterates over members and their scores.";
+        "zrandmember"      -2 [readonly]                     ONE_KEY            Call(zrandmember) "6.2.0" EACH "Returns random members.";
+        "zscan"            -3 [readonly]                     ONE_KEY            Call(zscan)       "2.8.0" RANGE "Iterates over members and their scores.";
     }
 };
+
+/// Up to here a listpack holds whole scores as integers, and `ZSCAN` shows all their digits.
+const LISTPACK_INTEGER_MAX: f64 = (1u64 << 62) as f64;
+
+pub fn zscan(run: &mut Run<'_>) -> Done {
+    // `scan` meets the same error, after it has checked the cursor.
+    let is_listpack = SortedSet::at_argument(run, 1).is_ok_and(|set| set.is_listpack());
+    scan(run, Kind::SortedSet, ascending, Some(if is_listpack { listpack_text } else { text }))
+}
+
+pub fn zrandmember(run: &mut Run<'_>) -> Done {
+    let write = |replies: &mut Replies<'_>, item: &Item| {
+        replies.double(&double_text(score_of_value(&item.value)));
+    };
+    random_elements(
+        run,
+        Kind::SortedSet,
+        descending,
+        Some(WithValues { word: "withscores", write }),
+    )
+}
+
+fn text(item: &Item) -> Bytes {
+    double_text(score_of_value(&item.value)).into()
+}
+
+fn listpack_text(item: &Item) -> Bytes {
+    let score = score_of_value(&item.value);
+    let is_integer = score.fract() == 0.0 && score.abs() <= LISTPACK_INTEGER_MAX;
+    if is_integer { (score as i64).to_string().into() } else { text(item) }
+}
+
+fn ascending(items: &mut [Item]) {
+    items.sort_by(|one, other| Scored::of_member_item(one).order(&Scored::of_member_item(other)));
+}
+
+fn descending(items: &mut [Item]) {
+    ascending(items);
+    items.reverse();
+}

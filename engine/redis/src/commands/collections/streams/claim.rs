@@ -2,11 +2,11 @@
 //!
 //! Both drop the pending entries that they meet whose entries were deleted.
 
-use super::errors::unknown_claim_option;
 use super::groups::{Group, Owner, Pending};
 use super::id::Id;
 use super::pending::open_group;
 use super::stream::Stream;
+use super::unknown_claim_option;
 use crate::call::{Done, Run, Stop};
 use crate::codec::parse_integer;
 use crate::error::CommandError;

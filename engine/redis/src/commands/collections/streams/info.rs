@@ -1,11 +1,10 @@
 //! `XINFO`: descriptions of a stream, its groups and their consumers.
 
-use super::errors::{no_group, subcommand_syntax};
-use super::groups::{Group, Owner};
+use super::groups::{Group, Owner, lag};
 use super::id::Id;
-use super::lag::lag;
 use super::stream::{Stream, first};
 use super::trim::STEP_ENTRIES;
+use super::{no_group, subcommand_syntax};
 use crate::call::{Done, Run, Stop};
 use crate::codec::Arguments;
 use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};

@@ -1,9 +1,9 @@
 //! `XGROUP`: creating, changing and removing groups and consumers.
 
-use super::errors::{no_group, subcommand_syntax};
 use super::groups::{Group, UNKNOWN};
 use super::id::Id;
 use super::stream::Stream;
+use super::{no_group, subcommand_syntax};
 use crate::call::{Done, Run, Stop};
 use crate::codec::Arguments;
 use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};

@@ -24,20 +24,22 @@
 
 mod add;
 mod claim;
-mod errors;
 mod groups;
 mod id;
 mod info;
-mod lag;
 mod manage;
 mod pending;
-mod ranges;
 mod read;
 mod record;
 mod stream;
 mod trim;
 
+use crate::call::{Done, Run};
 use crate::commands::command::{Command, NO_KEYS, ONE_KEY, commands};
+use crate::error::CommandError;
+use crate::limit::Limit;
+use id::Id;
+use stream::{Stream, first};
 
 const EACH_ID: &str = "O(log N) for each id";
 const RANGE: &str = "O(log N + M) for M entries";
@@ -56,17 +58,89 @@ pub const COMMANDS: &[Command] = commands! {
             "5.0.0" "O(log N); DELCONSUMER for each pending entry" "Creates, changes and removes groups and consumers.";
         "xinfo"      -2 []                              NO_KEYS+OfSubcommand Call(info::xinfo).on_data().with_subcommands(info::check)
             "5.0.0" "O(log N) for each part of the reply" "Describes a stream, its groups or their consumers.";
-        "xlen"        2 [readonly fast]                 ONE_KEY              Call(ranges::xlen)      "5.0.0" "O(1)" "Returns the number of entries in a stream.";
+        "xlen"        2 [readonly fast]                 ONE_KEY              Call(xlen)      "5.0.0" "O(1)" "Returns the number of entries in a stream.";
         "xpending"   -3 [readonly]                      ONE_KEY              Call(pending::xpending)
             "5.0.0" "O(log N) for each entry or consumer" "Lists or counts the entries that are pending in a group.";
-        "xrange"     -4 [readonly]                      ONE_KEY              Call(ranges::xrange)    "5.0.0" RANGE "Returns the entries between two ids.";
+        "xrange"     -4 [readonly]                      ONE_KEY              Call(xrange)    "5.0.0" RANGE "Returns the entries between two ids.";
         "xread"      -4 [readonly blocking movablekeys] NO_KEYS+Streams      Call(read::xread)       "5.0.0" RANGE "Returns the entries behind an id, or waits for some.";
         "xreadgroup" -7 [write blocking movablekeys]    NO_KEYS+Streams      Call(read::xreadgroup)
             "5.0.0" EACH_ENTRY "Delivers entries to a consumer of a group, or waits for some.";
-        "xrevrange"  -4 [readonly]                      ONE_KEY              Call(ranges::xrevrange)
+        "xrevrange"  -4 [readonly]                      ONE_KEY              Call(xrevrange)
             "5.0.0" RANGE "Returns the entries between two ids, the newest first.";
         "xsetid"     -3 [write denyoom fast]            ONE_KEY              Call(add::xsetid)       "5.0.0" "O(log N)" "Sets the last id of a stream.";
         "xtrim"      -4 [write]                         ONE_KEY              Call(trim::xtrim)
             "5.0.0" "O(log N), and O(1) for each page that goes" "Removes the oldest entries of a stream.";
     }
 };
+
+/// The bytes of a stream do not have the stored layout.
+pub const DAMAGED: Limit = Limit::DamagedStream;
+
+/// The key is absent, or has no such group. `tail` ends the text.
+pub fn no_key_or_group(key: &[u8], group: &[u8], tail: &str) -> CommandError {
+    let (start, between) = (b"NOGROUP No such key '".as_slice(), b"' or consumer group '");
+    let parts = [start, printed(key), between, printed(group), b"'", tail.as_bytes()];
+    CommandError::request(parts.concat())
+}
+
+/// The stream has no such group.
+pub fn no_group(key: &[u8], group: &[u8]) -> CommandError {
+    let start = b"NOGROUP No such consumer group '".as_slice();
+    CommandError::request([start, printed(group), b"' for key name '", printed(key), b"'"].concat())
+}
+
+/// The options of a subcommand, whose `name` is as the client wrote it, are wrong.
+pub fn subcommand_syntax(container: &str, name: &[u8]) -> CommandError {
+    let name = String::from_utf8_lossy(name);
+    CommandError::request(format!(
+        "ERR unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP."
+    ))
+}
+
+/// `XCLAIM` has no such option.
+pub fn unknown_claim_option(option: &[u8]) -> CommandError {
+    let start = b"ERR Unrecognized XCLAIM option '".as_slice();
+    CommandError::request([start, printed(option), b"'"].concat())
+}
+
+/// A word from the client as Redis prints it: up to the first zero byte.
+fn printed(word: &[u8]) -> &[u8] {
+    word.split(|byte| *byte == 0).next().unwrap_or_default()
+}
+
+pub fn xlen(run: &mut Run<'_>) -> Done {
+    let length = Stream::open(run, 1)?.length();
+    run.replies().integer(length as i64);
+    Ok(())
+}
+
+pub fn xrange(run: &mut Run<'_>) -> Done {
+    range(run, false)
+}
+
+pub fn xrevrange(run: &mut Run<'_>) -> Done {
+    range(run, true)
+}
+
+fn range(run: &mut Run<'_>, reverse: bool) -> Done {
+    let arguments = run.arguments;
+    let start = Id::parse_start(arguments.get(if reverse { 3 } else { 2 }))?;
+    let end = Id::parse_end(arguments.get(if reverse { 2 } else { 3 }))?;
+    let mut count = u64::MAX;
+    for index in (4..arguments.len()).step_by(2) {
+        if !run.is(index, "count") || index + 1 == arguments.len() {
+            return Err(CommandError::SYNTAX.into());
+        }
+        count = run.integer(index + 1)?.max(0) as u64;
+    }
+    let stream = Stream::open(run, 1)?;
+    if count == 0 && stream.exists() {
+        run.replies().null_array();
+        return Ok(());
+    }
+    let start = stream.rank(start)?;
+    let end = stream.rank_behind(end)?.max(start);
+    let ranks =
+        if reverse { end.saturating_sub(count).max(start)..end } else { first(start..end, count) };
+    stream.write_range(run, ranks, reverse)
+}

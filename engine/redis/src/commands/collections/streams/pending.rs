@@ -1,8 +1,8 @@
 //! `XACK` and `XPENDING`: entries that were delivered and not acknowledged.
 
-use super::errors::no_key_or_group;
 use super::groups::Group;
 use super::id::Id;
+use super::no_key_or_group;
 use super::stream::Stream;
 use crate::call::{Done, Run, Stop};
 use crate::error::CommandError;

@@ -2,10 +2,9 @@
 //!
 //! A request that finds nothing changes nothing, so that it can be repeated while its client waits.
 
-use super::errors::no_key_or_group;
-use super::groups::{Group, Pending};
+use super::groups::{Group, Pending, advance};
 use super::id::Id;
-use super::lag::advance;
+use super::no_key_or_group;
 use super::stream::{Stream, first};
 use crate::call::{Blocking, Done, Found, Run, Stop};
 use crate::codec::Protocol;

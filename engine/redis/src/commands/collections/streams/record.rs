@@ -1,6 +1,6 @@
 //! The bytes of keys and values in the trees of a stream.
 
-use super::errors::DAMAGED;
+use super::DAMAGED;
 use super::id::Id;
 use crate::codec::Replies;
 use crate::error::CommandError;

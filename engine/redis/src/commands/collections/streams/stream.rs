@@ -1,6 +1,6 @@
 //! An open stream: the figures in its head, and its entries.
 
-use super::errors::DAMAGED;
+use super::DAMAGED;
 use super::id::Id;
 use super::record::{Record, id_at_end, write_entry};
 use crate::call::{Collection, Done, Run, Stop};

@@ -11,7 +11,7 @@ use crate::call::{
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::commands::dispatch::dispatch;
 use crate::commands::table;
-use crate::lua::{self, Running, ScriptRunner};
+use crate::lua::{self, RunningScripts, ScriptRunner};
 use crate::options::RespOptions;
 use crate::pubsub::Subscriptions;
 use bytes::{Bytes, BytesMut};
@@ -39,7 +39,7 @@ pub struct CallRunner {
     /// What the clients of this node listen to.
     subscriptions: Arc<Subscriptions>,
     threads: Threads,
-    scripts: Arc<Running>,
+    scripts: Arc<RunningScripts>,
     dispatch: Dispatch,
 }
 

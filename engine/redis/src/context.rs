@@ -9,7 +9,7 @@ use crate::flow_control::large_requests::LargeRequests;
 use crate::flow_control::throttle::RefusedConnections;
 use crate::info::{ServerInfo, ServerStart};
 use crate::key_count::KeyCounter;
-use crate::lua::cache::KnownScripts;
+use crate::lua::cache::ScriptCache;
 use crate::metrics::RespMetrics;
 use crate::node_questions::OwnEndpoint;
 use crate::notifications::hub::Hub;
@@ -63,7 +63,7 @@ pub struct ServerState {
     /// Where clients that know the cluster's nodes reach this one.
     pub endpoint: Arc<OwnEndpoint>,
     /// The scripts of clients.
-    pub scripts: KnownScripts,
+    pub scripts: ScriptCache,
     /// Shared state of connections whose requests are refused.
     pub refused: Arc<RefusedConnections>,
     /// Limits the memory of open transactions.

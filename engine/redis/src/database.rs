@@ -99,17 +99,17 @@ impl Database {
     }
 
     /// Where all its keys are that begin with `prefix`.
-    pub fn keys_with(self, prefix: &[u8]) -> Parts {
+    pub fn keys_with(self, prefix: &[u8]) -> KeyRanges {
         self.parts(KeyRange::prefix([&self.prefix(), prefix].concat()))
     }
 
     /// Where all its keys are.
-    pub fn keys(self) -> Parts {
+    pub fn keys(self) -> KeyRanges {
         self.keys_with(b"")
     }
 
     /// Where its keys from `start` on and before `end` are, both in the client's form.
-    pub fn keys_between(self, start: Bytes, end: Option<Bytes>) -> Parts {
+    pub fn keys_between(self, start: Bytes, end: Option<Bytes>) -> KeyRanges {
         let end = match end {
             Some(end) => Some(self.stored(end)),
             None => KeyRange::prefix(self.prefix()).end,
@@ -118,7 +118,7 @@ impl Database {
     }
 
     /// The parts of a range of stored keys without those of other databases.
-    pub fn parts(self, range: KeyRange) -> Parts {
+    pub fn parts(self, range: KeyRange) -> KeyRanges {
         let own = match self.0 {
             0 => {
                 let others =
@@ -127,7 +127,7 @@ impl Database {
             }
             _ => vec![KeyRange::prefix(self.prefix())],
         };
-        Parts(own.iter().filter_map(|own| range.clip(own)).collect())
+        KeyRanges(own.iter().filter_map(|own| range.clip(own)).collect())
     }
 }
 
@@ -144,12 +144,12 @@ pub fn split_stored_key(stored: &[u8]) -> (u8, &[u8]) {
 
 /// Ranges of stored keys that are still to be read, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Parts(VecDeque<KeyRange>);
+pub struct KeyRanges(VecDeque<KeyRange>);
 
-impl Parts {
+impl KeyRanges {
     /// All keys of all databases.
-    pub fn all() -> Parts {
-        Parts([KeyRange::whole()].into())
+    pub fn all() -> KeyRanges {
+        KeyRanges([KeyRange::whole()].into())
     }
 
     /// Takes the next range, or the last one if `reverse`.
@@ -167,9 +167,9 @@ impl Parts {
     }
 
     /// Only the keys that also lie in one of `ranges`, which are in order and do not overlap.
-    pub fn within(self, ranges: &[KeyRange]) -> Parts {
+    pub fn within(self, ranges: &[KeyRange]) -> KeyRanges {
         let clipped = self.0.iter().flat_map(|part| ranges.iter().filter_map(|it| part.clip(it)));
-        Parts(clipped.collect())
+        KeyRanges(clipped.collect())
     }
 
     /// Skips the keys before `start`.
@@ -194,7 +194,7 @@ impl Parts {
     }
 }
 
-impl IntoIterator for Parts {
+impl IntoIterator for KeyRanges {
     type Item = KeyRange;
     type IntoIter = std::collections::vec_deque::IntoIter<KeyRange>;
 
@@ -243,7 +243,7 @@ impl Scope<'_> {
 mod tests {
     use super::*;
 
-    fn found(parts: Parts) -> Vec<(Bytes, Option<Bytes>)> {
+    fn found(parts: KeyRanges) -> Vec<(Bytes, Option<Bytes>)> {
         parts.into_iter().map(|range| (range.start, range.end)).collect()
     }
 

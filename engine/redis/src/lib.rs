@@ -1,13 +1,31 @@
-//! The server for Redis clients: clients in any language can use the cluster through any node.
+//! A Redis server for a Flotilla cluster: clients in any language can use the cluster through any node.
 //!
-//! The path of a request: `codec` decodes it from the received bytes, `commands` checks and plans
-//! it, the connection's `pipeline` keeps its place among the requests of the same connection,
-//! `backend` executes it, and `commands` writes the reply. `connection` drives all of it, one task
-//! per client; `server` accepts clients and spreads them over the lanes, and `pubsub`
-//! carries messages from clients to clients. `acl` knows who may do what. `docs/redis/commands.md`
-//! lists the differences from Redis for users.
+//! It offers strings, hashes, sets, sorted sets, lists and streams, transactions (also over several shards), Lua scripts,
+//! pub/sub, keyspace notifications, client-side caching, users and TLS. `docs/redis/commands.md` lists the differences from Redis.
 //!
-//! What is absent: types other than strings, transactions over several shards, and encryption.
+//! A request takes one of two paths. Commands on strings and keys become operations that every replica applies. Collection
+//! commands and scripts become *calls*: the shard's leader executes them, and the replicas apply the rows that it has written.
+//!
+//! ```text
+//! socket ──> connection ──> commands::plan ──> backend ──> shard
+//!                                                            └──> call_runner ──> commands::dispatch, lua
+//! ```
+//!
+//! A module uses only those in lower rows:
+//!
+//! | modules | subject |
+//! | --- | --- |
+//! | `server` | accepts clients and spreads them over the lanes |
+//! | `connection`, `call_runner` | one task for each client; running calls for the shards that this node leads |
+//! | `commands` | the command table, and the handler of each command |
+//! | `context` | what all connections of a server share |
+//! | `clients`, `flow_control`, `key_count` | the state of clients, limits on them, and key statistics for `INFO` |
+//! | `backend` | the interface to the router |
+//! | `lua` | the sandbox for scripts |
+//! | `call` | the bytes of a call, and what its commands can do at the leader |
+//! | the others | `codec` (RESP), `acl` (users), `database`, `pubsub`, `notifications`, `tracking`, errors, limits and metrics |
+//!
+//! Not implemented: functions (`FCALL`), modules, and Redis's own replication and persistence commands.
 
 #![forbid(unsafe_code)]
 
@@ -42,6 +60,7 @@ pub use acl::{AccessControl, Login, User};
 pub use backend::Backend;
 pub use call_runner::CallRunner;
 pub use clients::ClientCount;
+
 #[doc(hidden)]
 pub use compat::*;
 pub use database::{DATABASES, split_stored_key, stored_key};

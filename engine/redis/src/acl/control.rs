@@ -25,9 +25,9 @@ pub struct AccessControl {
 
 /// Counts a client that has not logged in, until it is dropped.
 #[derive(Debug)]
-pub struct Anonymous(IntGauge);
+pub struct AnonymousGuard(IntGauge);
 
-impl Drop for Anonymous {
+impl Drop for AnonymousGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -62,9 +62,9 @@ impl AccessControl {
     }
 
     /// Counts a client that has not logged in.
-    pub fn count_anonymous(&self) -> Anonymous {
+    pub fn count_anonymous(&self) -> AnonymousGuard {
         self.anonymous.inc();
-        Anonymous(self.anonymous.clone())
+        AnonymousGuard(self.anonymous.clone())
     }
 
     /// Another number after each change of the users; 0 while they are not known.

@@ -20,17 +20,17 @@ const OBJECT_BYTES_MAX: usize = 256;
 
 /// Where a request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum DenialContext {
     TopLevel,
     Transaction,
 }
 
-impl Place {
+impl DenialContext {
     /// Redis's name.
     pub fn name(self) -> &'static str {
         match self {
-            Place::TopLevel => "toplevel",
-            Place::Transaction => "multi",
+            DenialContext::TopLevel => "toplevel",
+            DenialContext::Transaction => "multi",
         }
     }
 }
@@ -41,7 +41,7 @@ pub struct Denial {
     pub count: u64,
     /// `command`, `key`, `channel` or `auth`.
     pub reason: &'static str,
-    pub place: Place,
+    pub place: DenialContext,
     /// The command, key or channel.
     pub object: Bytes,
     pub user: Bytes,

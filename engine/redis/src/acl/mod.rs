@@ -28,10 +28,10 @@ mod rules;
 mod selector;
 mod user;
 
-pub use control::{AccessControl, Anonymous, Login};
-pub use denials::{Denial, Place};
+pub use control::{AccessControl, AnonymousGuard, Login};
+pub use denials::{Denial, DenialContext};
 pub use names::{CATEGORIES, NAMES};
-pub use request::{CommandShape, Denied, KeyPositions, MovableKeys, Touched};
+pub use request::{AclRequest, CommandShape, KeyPositions, MovableKeys, Violation};
 pub use rules::{has_spaces, merge_parentheses};
 pub use selector::Selector;
 pub use user::{DEFAULT, User, UserSet};

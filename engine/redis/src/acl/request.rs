@@ -10,7 +10,7 @@ pub const WRITE: u8 = 2;
 
 /// What a user may not do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Denied {
+pub enum Violation {
     /// Use the command.
     Command,
     /// Use this argument as a key.
@@ -55,7 +55,7 @@ pub struct CommandShape {
 }
 
 /// A request whose number of arguments is right.
-pub struct Touched<'a> {
+pub struct AclRequest<'a> {
     /// The command or subcommand.
     pub name: NameId,
     pub(super) command: CommandShape,
@@ -64,11 +64,11 @@ pub struct Touched<'a> {
     start: usize,
 }
 
-impl<'a> Touched<'a> {
+impl<'a> AclRequest<'a> {
     /// The request that begins at argument `start`.
-    pub fn new(command: CommandShape, start: usize, arguments: &'a Arguments) -> Touched<'a> {
+    pub fn new(command: CommandShape, start: usize, arguments: &'a Arguments) -> AclRequest<'a> {
         let subcommand = (arguments.len() > start + 1).then(|| arguments.get(start + 1));
-        Touched { name: NAMES.of(command.name, subcommand), command, arguments, start }
+        AclRequest { name: NAMES.of(command.name, subcommand), command, arguments, start }
     }
 
     /// An argument, counted from the command's name.

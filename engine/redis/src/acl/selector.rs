@@ -2,7 +2,7 @@
 
 use super::command_set::CommandSet;
 use super::names::{self, NAMES, NameId};
-use super::request::{Denied, READ, Touched, WRITE};
+use super::request::{AclRequest, READ, Violation, WRITE};
 use super::rules::{RuleError, has_spaces};
 use crate::glob::Glob;
 use bytes::Bytes;
@@ -150,20 +150,20 @@ impl Selector {
     }
 
     /// Whether it permits a request.
-    pub fn check(&self, request: &Touched<'_>) -> Result<(), Denied> {
+    pub fn check(&self, request: &AclRequest<'_>) -> Result<(), Violation> {
         let is_permitted = request.command.needs_no_right
             || self.commands.contains(request.name)
             || request
                 .first_argument()
                 .is_some_and(|it| self.commands.permits_with(request.name, it));
         if !is_permitted {
-            return Err(Denied::Command);
+            return Err(Violation::Command);
         }
         if self.keys.is_some() {
             let refused =
                 request.keys().find(|(at, use_)| !self.permits_key(request.argument(*at), *use_));
             if let Some((at, _)) = refused {
-                return Err(Denied::Key(at));
+                return Err(Violation::Key(at));
             }
         }
         if self.channels.is_some()
@@ -173,7 +173,7 @@ impl Selector {
             let refused =
                 channels.find(|at| !self.permits_channel(request.argument(*at), are_patterns));
             if let Some(at) = refused {
-                return Err(Denied::Channel(at));
+                return Err(Violation::Channel(at));
             }
         }
         Ok(())

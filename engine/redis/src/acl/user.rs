@@ -1,7 +1,7 @@
 //! A user, and all users of a cluster.
 
 use super::names::NAMES;
-use super::request::{Denied, READ, Touched};
+use super::request::{AclRequest, READ, Violation};
 use super::rules::{RuleError, merge_parentheses};
 use super::selector::Selector;
 use bytes::Bytes;
@@ -149,11 +149,11 @@ impl User {
     /// # Errors
     ///
     /// What no selector permits.
-    pub fn check(&self, request: &Touched<'_>) -> Result<(), Denied> {
+    pub fn check(&self, request: &AclRequest<'_>) -> Result<(), Violation> {
         if self.is_free {
             return Ok(());
         }
-        let mut denied = Denied::Command;
+        let mut denied = Violation::Command;
         for selector in &self.selectors {
             match selector.check(request) {
                 Ok(()) => return Ok(()),
@@ -197,7 +197,7 @@ impl User {
     }
 
     /// True if a selector that permits the request also permits reading all keys.
-    pub fn may_read_all_with(&self, request: &Touched<'_>) -> bool {
+    pub fn may_read_all_with(&self, request: &AclRequest<'_>) -> bool {
         let permits = |it: &Selector| it.permits_reading_all() && it.check(request).is_ok();
         self.is_free || self.selectors.iter().any(permits)
     }

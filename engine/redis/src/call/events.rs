@@ -4,7 +4,7 @@
 //! Collection commands report their own events. Those of writes on strings and keys are derived from the write and its
 //! outcome. `new` and `keymiss` are the same for all commands: they follow from the keys that were absent before.
 
-use crate::acl::{CommandShape, Touched};
+use crate::acl::{AclRequest, CommandShape};
 use crate::codec::Arguments;
 use crate::database::{Database, Scope};
 use crate::notifications::classes::Classes;
@@ -55,7 +55,7 @@ impl Notifier {
         self.absent.clear();
         self.is_write = is_write;
         if self.classes.wants(if is_write { b'n' } else { b'm' }) {
-            let places = Touched::new(command, 0, arguments).key_places();
+            let places = AclRequest::new(command, 0, arguments).key_places();
             // The command refuses invalid keys itself.
             for key in places.filter_map(|at| scope.key(arguments.share(at)).ok()) {
                 if trial.value(&key)?.is_none() {

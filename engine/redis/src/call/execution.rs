@@ -1,7 +1,7 @@
 //! [`Execution`]: the state of one call while the leader runs its parts.
 
 use super::events::Notifier;
-use super::rows::{Abort, Done, Stop};
+use super::rows::{Abort, RunError, RunResult};
 use super::run::Effects;
 use crate::acl::User;
 use crate::codec::{Arguments, Protocol, Replies};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// Looks a command up and executes it. The command table is built on this module, so the function is passed in.
-pub type Dispatch = fn(&mut Execution<'_>, &Arguments, Protocol, &mut BytesMut) -> Done;
+pub type Dispatch = fn(&mut Execution<'_>, &Arguments, Protocol, &mut BytesMut) -> RunResult;
 
 /// What the commands and scripts of one call share.
 pub struct Execution<'a> {
@@ -116,13 +116,13 @@ impl<'a> Execution<'a> {
                 messages.into_iter().for_each(|message| self.publish(message));
                 Ok(())
             }
-            Err(Stop::Error(error)) => {
+            Err(RunError::Error(error)) => {
                 out.truncate(start);
                 self.effects.events.truncate(events);
                 Replies::new(out, protocol).error(&error.text);
                 Ok(())
             }
-            Err(Stop::Abort(error)) => Err(self.failed.insert(error).clone()),
+            Err(RunError::Abort(error)) => Err(self.failed.insert(error).clone()),
         }
     }
 

@@ -43,6 +43,6 @@ pub use events::{execute_with_events, may_notify};
 pub use execution::{Dispatch, Execution};
 pub use pipeline::{PipelineEntry, decode_answer, decode_results, execute_pipeline};
 pub use request::{CallAnswer, CallPart, CallRequest, Script};
-pub use rows::{Abort, Access, Collection, Done, Stop};
-pub use run::{Blocking, Found, Run};
+pub use rows::{Abort, Collection, RowAccess, RunError, RunResult};
+pub use run::{Blocking, Run, StoredValue};
 pub use threads::Threads;

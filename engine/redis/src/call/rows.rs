@@ -16,7 +16,7 @@ const STEPS: u32 = 64;
 
 /// Why a command ends early.
 #[derive(Debug)]
-pub enum Stop {
+pub enum RunError {
     /// This is its reply, as in Redis. Other commands go on.
     Error(CommandError),
     /// Its whole call ends.
@@ -37,20 +37,24 @@ pub enum Abort {
 }
 
 /// The end of a command.
-pub type Done = Result<(), Stop>;
+pub type RunResult = Result<(), RunError>;
 
 /// A collection that a command has opened.
-pub type Collection<'a> = collection::Collection<&'a Access<'a>>;
+pub type Collection<'a> = collection::Collection<&'a RowAccess<'a>>;
 
-impl From<CommandError> for Stop {
-    fn from(error: CommandError) -> Stop {
-        if error.fails_alone() { Stop::Error(error) } else { Stop::Abort(Abort::Refused(error)) }
+impl From<CommandError> for RunError {
+    fn from(error: CommandError) -> RunError {
+        if error.fails_alone() {
+            RunError::Error(error)
+        } else {
+            RunError::Abort(Abort::Refused(error))
+        }
     }
 }
 
-impl From<Limit> for Stop {
-    fn from(limit: Limit) -> Stop {
-        Stop::Abort(Abort::Refused(limit.into()))
+impl From<Limit> for RunError {
+    fn from(limit: Limit) -> RunError {
+        RunError::Abort(Abort::Refused(limit.into()))
     }
 }
 
@@ -60,41 +64,46 @@ impl From<TrialError> for Abort {
     }
 }
 
-impl From<TrialError> for Stop {
-    fn from(error: TrialError) -> Stop {
-        Stop::Abort(error.into())
+impl From<TrialError> for RunError {
+    fn from(error: TrialError) -> RunError {
+        RunError::Abort(error.into())
     }
 }
 
 /// A trial that a command and its collections share.
-pub struct Access<'a> {
+pub struct RowAccess<'a> {
     pub(super) trial: RefCell<&'a mut Trial>,
     until: Instant,
     steps: Cell<u32>,
     read_bytes: Cell<usize>,
 }
 
-impl<'a> Access<'a> {
+impl<'a> RowAccess<'a> {
     /// For one command, whose time ends at `until`.
-    pub fn new(trial: &'a mut Trial, until: Instant) -> Access<'a> {
-        Access { trial: RefCell::new(trial), until, steps: Cell::new(0), read_bytes: Cell::new(0) }
+    pub fn new(trial: &'a mut Trial, until: Instant) -> RowAccess<'a> {
+        RowAccess {
+            trial: RefCell::new(trial),
+            until,
+            steps: Cell::new(0),
+            read_bytes: Cell::new(0),
+        }
     }
 
     /// Counts a little work.
-    pub(super) fn step(&self) -> Done {
+    pub(super) fn step(&self) -> RunResult {
         self.steps.set(self.steps.get().wrapping_add(1));
         if self.steps.get().is_multiple_of(STEPS) { self.check_time() } else { Ok(()) }
     }
 
-    pub(super) fn check_time(&self) -> Done {
+    pub(super) fn check_time(&self) -> RunResult {
         if Instant::now() >= self.until { Err(TrialError::TooLong.into()) } else { Ok(()) }
     }
 }
 
-impl Source for &Access<'_> {
-    type Error = Stop;
+impl Source for &RowAccess<'_> {
+    type Error = RunError;
 
-    fn page(&self, name: &Bytes) -> Result<Option<Bytes>, Stop> {
+    fn page(&self, name: &Bytes) -> Result<Option<Bytes>, RunError> {
         self.step()?;
         let page = self.trial.borrow().page(name)?;
         // Pages that are read again, as by many lookups, take no more memory.
@@ -111,7 +120,7 @@ impl Source for &Access<'_> {
         self.trial.borrow().draw(key)
     }
 
-    fn broken(&self, _: &[u8]) -> Stop {
+    fn broken(&self, _: &[u8]) -> RunError {
         let words = "a page of the collection is missing or invalid: restore the key from a backup, or delete it";
         TrialError::Unread(words.to_owned()).into()
     }

@@ -1,7 +1,7 @@
 //! What a command can do while the leader executes it.
 
 use super::events::Event;
-use super::rows::{Access, Collection, Done, Stop};
+use super::rows::{Collection, RowAccess, RunError, RunResult};
 use crate::codec::{Arguments, Protocol, Replies, parse_integer};
 use crate::database::Scope;
 use crate::error::CommandError;
@@ -11,7 +11,7 @@ use flotilla_shard::{Condition, Expiry, Kind, Step, Write};
 use std::time::Duration;
 
 /// The value of a key.
-pub enum Found<'a> {
+pub enum StoredValue<'a> {
     Absent,
     String(Bytes),
     Collection(Collection<'a>),
@@ -30,7 +30,7 @@ pub struct Run<'a> {
     pub arguments: &'a Arguments,
     pub scope: Scope<'a>,
     pub protocol: Protocol,
-    pub(crate) access: &'a Access<'a>,
+    pub(crate) access: &'a RowAccess<'a>,
     pub(crate) out: &'a mut BytesMut,
     pub(crate) effects: &'a mut Effects,
     /// It may need more room on the disk.
@@ -40,12 +40,12 @@ pub struct Run<'a> {
 
 impl<'a> Run<'a> {
     /// The stored form of the key that is the argument at `index`.
-    pub fn key(&self, index: usize) -> Result<Bytes, Stop> {
+    pub fn key(&self, index: usize) -> Result<Bytes, RunError> {
         Ok(self.scope.key(self.arguments.share(index))?)
     }
 
     /// The argument at `index` as a number.
-    pub fn integer(&self, index: usize) -> Result<i64, Stop> {
+    pub fn integer(&self, index: usize) -> Result<i64, RunError> {
         Ok(parse_integer(self.arguments.get(index)).ok_or(CommandError::NOT_AN_INTEGER)?)
     }
 
@@ -56,24 +56,26 @@ impl<'a> Run<'a> {
     }
 
     /// The value of `key`, whatever its type.
-    pub fn find(&self, key: &Bytes) -> Result<Found<'a>, Stop> {
+    pub fn find(&self, key: &Bytes) -> Result<StoredValue<'a>, RunError> {
         self.access.step()?;
         let value = self.access.trial.borrow().value(key)?;
         Ok(match value {
-            None => Found::Absent,
-            Some((Kind::String, value)) => Found::String(value),
+            None => StoredValue::Absent,
+            Some((Kind::String, value)) => StoredValue::String(value),
             Some((kind, head)) => {
-                Found::Collection(Collection::open(self.access, key.clone(), kind, &head)?)
+                StoredValue::Collection(Collection::open(self.access, key.clone(), kind, &head)?)
             }
         })
     }
 
     /// The collection at `key`; one without items if the key is absent.
-    pub fn open(&self, key: &Bytes, kind: Kind) -> Result<Collection<'a>, Stop> {
+    pub fn open(&self, key: &Bytes, kind: Kind) -> Result<Collection<'a>, RunError> {
         match self.find(key)? {
-            Found::Absent => Ok(Collection::new(self.access, key.clone(), kind)),
-            Found::Collection(found) if found.kind() == kind => Ok(found),
-            Found::Collection(_) | Found::String(_) => Err(CommandError::WRONG_TYPE.into()),
+            StoredValue::Absent => Ok(Collection::new(self.access, key.clone(), kind)),
+            StoredValue::Collection(found) if found.kind() == kind => Ok(found),
+            StoredValue::Collection(_) | StoredValue::String(_) => {
+                Err(CommandError::WRONG_TYPE.into())
+            }
         }
     }
 
@@ -85,7 +87,7 @@ impl<'a> Run<'a> {
     }
 
     /// Writes what has changed in a collection. The last item takes the key along.
-    pub fn save(&mut self, collection: Collection<'a>) -> Done {
+    pub fn save(&mut self, collection: Collection<'a>) -> RunResult {
         let Some(saved) = collection.save() else { return Ok(()) };
         let mut trial = self.access.trial.borrow_mut();
         if saved.head.is_none() {
@@ -100,16 +102,16 @@ impl<'a> Run<'a> {
     }
 
     /// The string at `key`.
-    pub fn string(&self, key: &Bytes) -> Result<Option<Bytes>, Stop> {
+    pub fn string(&self, key: &Bytes) -> Result<Option<Bytes>, RunError> {
         match self.find(key)? {
-            Found::Absent => Ok(None),
-            Found::String(value) => Ok(Some(value)),
-            Found::Collection(_) => Err(CommandError::WRONG_TYPE.into()),
+            StoredValue::Absent => Ok(None),
+            StoredValue::String(value) => Ok(Some(value)),
+            StoredValue::Collection(_) => Err(CommandError::WRONG_TYPE.into()),
         }
     }
 
     /// Replaces any value of `key` by a string.
-    pub fn put_string(&mut self, key: &Bytes, value: Bytes, expiry: Expiry) -> Done {
+    pub fn put_string(&mut self, key: &Bytes, value: Bytes, expiry: Expiry) -> RunResult {
         if value.len() > self.scope.options.value_bytes_max {
             return Err(Limit::GrownValue.into());
         }
@@ -118,13 +120,13 @@ impl<'a> Run<'a> {
     }
 
     /// Removes `key`. True if it existed.
-    pub fn delete(&mut self, key: &Bytes) -> Result<bool, Stop> {
+    pub fn delete(&mut self, key: &Bytes) -> Result<bool, RunError> {
         let existed = self.access.trial.borrow().value(key)?.is_some();
         self.write(Write::Delete { keys: vec![key.clone()] })?;
         Ok(existed)
     }
 
-    fn write(&mut self, write: Write) -> Done {
+    fn write(&mut self, write: Write) -> RunResult {
         self.access.trial.borrow_mut().execute(Step::Write(write))?;
         Ok(())
     }
@@ -135,7 +137,7 @@ impl<'a> Run<'a> {
     }
 
     /// For loops that may be long: fails when the time is over, or the reply is too large.
-    pub fn check(&self) -> Done {
+    pub fn check(&self) -> RunResult {
         let bytes_max = self.scope.options.reply_bytes_max;
         if self.out.len() > bytes_max {
             return Err(Limit::Reply { bytes_max }.into());
@@ -149,7 +151,7 @@ impl<'a> Run<'a> {
     }
 
     /// For loops whose single steps may be long: fails when the time is over. It reads the clock each time.
-    pub fn check_time(&self) -> Done {
+    pub fn check_time(&self) -> RunResult {
         self.access.check_time()
     }
 

@@ -23,26 +23,26 @@ pub enum Interrupt {
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
-pub struct Blocked(Mutex<State>);
+pub struct BlockState(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    has_place: bool,
+    is_queued: bool,
     interrupt: Option<Interrupt>,
     is_abandoned: bool,
     waker: Option<Waker>,
 }
 
-impl Blocked {
+impl BlockState {
     /// True while the client waits in its queues.
     pub fn is_waiting(&self) -> bool {
         let state = self.0.lock();
-        state.has_place && state.interrupt.is_none()
+        state.is_queued && state.interrupt.is_none()
     }
 
     /// Records that it does so from now on.
     pub fn note_waiting(&self) {
-        self.0.lock().has_place = true;
+        self.0.lock().is_queued = true;
     }
 
     /// Records that its command ends without a reply.
@@ -53,7 +53,7 @@ impl Blocked {
     /// Ends the wait on behalf of another client. False if this one does not wait.
     pub fn unblock(&self, interrupt: Interrupt) -> bool {
         let mut state = self.0.lock();
-        let is_waiting = state.has_place && state.interrupt.is_none();
+        let is_waiting = state.is_queued && state.interrupt.is_none();
         if is_waiting {
             state.interrupt(interrupt);
         }

@@ -20,7 +20,7 @@ use crate::database::Database;
 use crate::metrics::CommandId;
 use crate::tracking::inbox::Inbox;
 use crate::tracking::tracker::Mode;
-use blocked::{Blocked, Interrupt};
+use blocked::{BlockState, Interrupt};
 use bytes::Bytes;
 use flotilla_shard::NodeId;
 use parking_lot::Mutex;
@@ -55,7 +55,7 @@ pub struct Client {
     /// The address of the server.
     pub local_address: SocketAddr,
     /// Whether it waits in a blocking command.
-    pub blocked: Blocked,
+    pub blocked: BlockState,
     connected: Instant,
     /// Time of the last activity, in milliseconds after `connected`.
     active_ms: AtomicU64,
@@ -73,7 +73,7 @@ pub struct Client {
     /// Notified when the connection has to look at its state.
     called: Notify,
     /// The connection is to be closed.
-    is_doomed: AtomicBool,
+    is_killed: AtomicBool,
     labels: Mutex<Labels>,
     /// Invalidations that other connections have redirected to it.
     pub redirected: Inbox,
@@ -144,7 +144,7 @@ impl Clients {
             id,
             address,
             local_address,
-            blocked: Blocked::default(),
+            blocked: BlockState::default(),
             connected: Instant::now(),
             active_ms: AtomicU64::new(0),
             last_command: AtomicU16::new(u16::MAX),
@@ -154,7 +154,7 @@ impl Clients {
             interests: Default::default(),
             queued: AtomicI64::new(-1),
             called: Notify::new(),
-            is_doomed: AtomicBool::new(false),
+            is_killed: AtomicBool::new(false),
             labels: Mutex::default(),
             redirected: Inbox::default(),
         });
@@ -187,11 +187,11 @@ impl Clients {
         self.by_id.lock().get(&id).is_some_and(|client| client.blocked.unblock(interrupt))
     }
 
-    /// Closes the connections for which `doomed` is true, and returns their number.
-    pub fn kill(&self, doomed: impl Fn(&Client) -> bool) -> usize {
+    /// Closes the connections for which `is_selected` is true, and returns their number.
+    pub fn kill(&self, is_selected: impl Fn(&Client) -> bool) -> usize {
         let clients = self.by_id.lock();
-        let doomed = clients.values().filter(|client| doomed(client));
-        doomed.inspect(|client| client.kill()).count()
+        let is_selected = clients.values().filter(|client| is_selected(client));
+        is_selected.inspect(|client| client.kill()).count()
     }
 
     /// Has all connections look at the users: theirs may have changed.
@@ -269,7 +269,7 @@ impl Client {
 
     /// Has the connection closed.
     pub fn kill(&self) {
-        self.is_doomed.store(true, Ordering::Release);
+        self.is_killed.store(true, Ordering::Release);
         self.called.notify_one();
     }
 
@@ -277,12 +277,12 @@ impl Client {
     /// the server.
     pub async fn called(&self) -> bool {
         self.called.notified().await;
-        self.is_doomed()
+        self.is_killed()
     }
 
     /// True if the connection is to be closed.
-    pub fn is_doomed(&self) -> bool {
-        self.is_doomed.load(Ordering::Acquire)
+    pub fn is_killed(&self) -> bool {
+        self.is_killed.load(Ordering::Acquire)
     }
 
     /// Waits until the connection is to be closed.

@@ -21,7 +21,7 @@ const KEY_BYTES: usize = 46;
 
 /// What is kept of a command while it runs. Copied, since a slice would keep all of the request in memory.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked {
+pub struct CommandSummary {
     pub command: CommandId,
     /// The length of the key; `None` without one.
     key_length: Option<u32>,
@@ -30,14 +30,14 @@ pub struct Asked {
     pub others: u32,
 }
 
-impl Asked {
+impl CommandSummary {
     /// A command with so many `arguments` behind its name, of which one may be its first `key`.
-    pub fn new(command: CommandId, key: Option<&[u8]>, arguments: usize) -> Asked {
+    pub fn new(command: CommandId, key: Option<&[u8]>, arguments: usize) -> CommandSummary {
         let (mut kept, whole) = ([0; KEY_BYTES], key.unwrap_or_default());
         let length = whole.len().min(KEY_BYTES);
         kept[..length].copy_from_slice(&whole[..length]);
         let others = arguments.saturating_sub(usize::from(key.is_some())) as u32;
-        Asked { command, key_length: key.map(|key| key.len() as u32), key: kept, others }
+        CommandSummary { command, key_length: key.map(|key| key.len() as u32), key: kept, others }
     }
 
     /// The key, if all of it was kept.
@@ -64,7 +64,7 @@ pub struct SlowCommand {
     /// Its end.
     pub at: SystemTime,
     pub took: Duration,
-    pub asked: Asked,
+    pub summary: CommandSummary,
     pub address: SocketAddr,
     /// The name that its client has given to itself.
     pub name: Bytes,
@@ -86,12 +86,12 @@ impl SlowCommands {
     }
 
     /// A command of `client` has ended.
-    pub fn note(&self, asked: &Asked, took: Duration, client: &Client) {
+    pub fn note(&self, summary: &CommandSummary, took: Duration, client: &Client) {
         self.diagnosis.spikes.note("command", took);
         if self.diagnosis.slow.is_slow(took) {
             let (id, at) = (self.count.fetch_add(1, Relaxed), SystemTime::now());
             let (address, name) = (client.address, client.labels().name);
-            self.latest.push(SlowCommand { id, at, took, asked: *asked, address, name });
+            self.latest.push(SlowCommand { id, at, took, summary: *summary, address, name });
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Client;
 use super::transaction::{Transaction, WatchedKey, WatchedKeys};
-use crate::acl::{AccessControl, Anonymous, DEFAULT, User, UserSet};
+use crate::acl::{AccessControl, AnonymousGuard, DEFAULT, User, UserSet};
 use crate::codec::Protocol;
 use crate::database::Database;
 use crate::pubsub::{Interest, Subscriber};
@@ -47,7 +47,7 @@ pub struct ConnectionState {
     /// The client has shown a password.
     has_logged_in: bool,
     /// Set while it has shown neither that nor a certificate.
-    anonymous: Option<Anonymous>,
+    anonymous: Option<AnonymousGuard>,
     /// The user whose certificate the client has shown.
     certified: Option<Bytes>,
     /// The client administers the node on its machine, and needs no login.
@@ -55,7 +55,7 @@ pub struct ConnectionState {
     /// The client has not logged in yet, and may do nothing else.
     pub needs_login: bool,
     /// Its place among such clients.
-    pub place: Option<Seat>,
+    pub lobby_seat: Option<Seat>,
     /// Set while the client listens to channels.
     pub subscriber: Option<Subscriber>,
     /// Set while the client tracks keys.
@@ -95,7 +95,7 @@ impl ConnectionState {
             certified: None,
             is_local: false,
             needs_login: true,
-            place: None,
+            lobby_seat: None,
             subscriber: None,
             tracker: None,
         }
@@ -137,7 +137,7 @@ impl ConnectionState {
         self.user = user.clone();
         self.needs_login &= users.need_login();
         if !self.needs_login {
-            self.place = None;
+            self.lobby_seat = None;
         }
         true
     }
@@ -182,7 +182,7 @@ impl ConnectionState {
         self.anonymous = certified.is_none().then(|| access.count_anonymous());
         self.become_user(certified.unwrap_or_else(|| users.default().clone()));
         if !self.needs_login {
-            self.place = None;
+            self.lobby_seat = None;
         }
     }
 
@@ -203,7 +203,7 @@ impl ConnectionState {
         self.has_logged_in = true;
         self.anonymous = None;
         self.needs_login = false;
-        self.place = None;
+        self.lobby_seat = None;
     }
 
     /// True if the last request turned replies on; resets the flag.

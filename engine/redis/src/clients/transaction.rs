@@ -30,7 +30,7 @@ pub type WatchedKey = Guard;
 pub struct Transaction {
     queued: Vec<(CommandId, Arguments)>,
     bytes: usize,
-    room: QueueRoom,
+    reservation: QueueReservation,
     /// A command was refused: the queue is empty and `EXEC` will fail.
     has_failed: bool,
 }
@@ -66,7 +66,7 @@ impl Transaction {
             )));
         }
         if !self.has_failed {
-            if !self.room.grow(memory, self.bytes) {
+            if !self.reservation.grow(memory, self.bytes) {
                 self.fail();
                 return Err(CommandError::NO_ROOM_TO_QUEUE);
             }
@@ -135,12 +135,12 @@ impl QueueMemory {
 
 /// The room that one transaction has taken. Dropping it returns the room.
 #[derive(Debug, Default)]
-pub struct QueueRoom {
+pub struct QueueReservation {
     taken: Vec<OwnedSemaphorePermit>,
     pieces: usize,
 }
 
-impl QueueRoom {
+impl QueueReservation {
     /// Takes room for a transaction that has grown to `bytes`. False if others have it.
     pub fn grow(&mut self, all: &QueueMemory, bytes: usize) -> bool {
         let pieces = bytes / PIECE_BYTES;

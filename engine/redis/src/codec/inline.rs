@@ -9,10 +9,10 @@ use bytes::{BufMut, BytesMut};
 
 /// A quote that is not closed, or closed in the middle of a word.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unbalanced;
+pub(super) struct UnbalancedQuotes;
 
 /// Splits `line` (without its line end) into `out`.
-pub(super) fn split(line: &[u8], out: &mut Arguments) -> Result<(), Unbalanced> {
+pub(super) fn split(line: &[u8], out: &mut Arguments) -> Result<(), UnbalancedQuotes> {
     out.clear();
     // Unescaping never makes a word longer.
     let mut words = BytesMut::with_capacity(line.len());
@@ -31,7 +31,7 @@ pub(super) fn split(line: &[u8], out: &mut Arguments) -> Result<(), Unbalanced> 
 }
 
 /// Copies the first word of `rest` to `out`; returns the rest after it.
-fn word<'a>(mut rest: &'a [u8], out: &mut BytesMut) -> Result<&'a [u8], Unbalanced> {
+fn word<'a>(mut rest: &'a [u8], out: &mut BytesMut) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         match rest {
             [] | [b' ' | b'\n' | b'\r' | b'\t', ..] => return Ok(rest),
@@ -45,10 +45,10 @@ fn word<'a>(mut rest: &'a [u8], out: &mut BytesMut) -> Result<&'a [u8], Unbalanc
     }
 }
 
-fn double_quoted<'a>(mut rest: &'a [u8], out: &mut BytesMut) -> Result<&'a [u8], Unbalanced> {
+fn double_quoted<'a>(mut rest: &'a [u8], out: &mut BytesMut) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         match rest {
-            [] => return Err(Unbalanced),
+            [] => return Err(UnbalancedQuotes),
             [b'\\', b'x', high, low, after @ ..]
                 if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
             {
@@ -75,10 +75,10 @@ fn double_quoted<'a>(mut rest: &'a [u8], out: &mut BytesMut) -> Result<&'a [u8],
     }
 }
 
-fn single_quoted<'a>(mut rest: &'a [u8], out: &mut BytesMut) -> Result<&'a [u8], Unbalanced> {
+fn single_quoted<'a>(mut rest: &'a [u8], out: &mut BytesMut) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         match rest {
-            [] => return Err(Unbalanced),
+            [] => return Err(UnbalancedQuotes),
             [b'\\', b'\'', after @ ..] => {
                 out.put_u8(b'\'');
                 rest = after;
@@ -92,9 +92,9 @@ fn single_quoted<'a>(mut rest: &'a [u8], out: &mut BytesMut) -> Result<&'a [u8],
     }
 }
 
-fn closed(after: &[u8]) -> Result<&[u8], Unbalanced> {
+fn closed(after: &[u8]) -> Result<&[u8], UnbalancedQuotes> {
     match after.first() {
-        Some(byte) if !is_space(*byte) => Err(Unbalanced),
+        Some(byte) if !is_space(*byte) => Err(UnbalancedQuotes),
         _ => Ok(after),
     }
 }

@@ -11,7 +11,7 @@ use super::pubsub::publish;
 use super::reply::atomic_outcome;
 use super::run::detached;
 use super::scripts::find_missing;
-use crate::acl::{Touched, User};
+use crate::acl::{AclRequest, User};
 use crate::backend::Backend;
 use crate::call::{self, CallAnswer, CallPart, CallRequest, may_notify};
 use crate::codec::elements_of;
@@ -118,15 +118,17 @@ impl CallPlan {
 /// If a key is invalid.
 pub fn plan_call(request: &Request<'_>) -> Result<Plan, CommandError> {
     let (scope, arguments) = (request.scope(), request.arguments);
-    let touched = Touched::new(request.command.shape(), 0, arguments);
-    let keys =
-        touched.key_places().map(|at| scope.key(arguments.share(at))).collect::<Result<_, _>>()?;
+    let acl_request = AclRequest::new(request.command.shape(), 0, arguments);
+    let keys = acl_request
+        .key_places()
+        .map(|at| scope.key(arguments.share(at)))
+        .collect::<Result<_, _>>()?;
     // `SORT` derives keys from patterns, so the leader has to check them. The rights to all others are checked already.
     let is_sort = request.command.name.starts_with("sort");
     let user = is_sort.then_some(&*request.connection.user);
     let mut call = CallPlan::new(request, user, vec![command_part(request)], keys);
     call.uses_only_declared_keys = !is_sort;
-    call.is_read_only = !touched.writes();
+    call.is_read_only = !acl_request.writes();
     Ok(Plan::Call(Box::new(call)))
 }
 

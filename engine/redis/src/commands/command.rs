@@ -7,8 +7,8 @@
 
 use super::call::plan_call;
 use super::plan::{CallAction, Plan};
-use crate::acl::{CommandShape, KeyPositions, MovableKeys, NAMES, Touched};
-use crate::call::{Done, Run};
+use crate::acl::{AclRequest, CommandShape, KeyPositions, MovableKeys, NAMES};
+use crate::call::{Run, RunResult};
 use crate::clients::state::ConnectionState;
 use crate::codec::{Arguments, Replies};
 use crate::context::ServerState;
@@ -114,7 +114,7 @@ pub enum Planner {
     /// Plans it with the state of the connection and of the server, which it may change. Refused in scripts by default.
     Stateful(fn(&mut Request<'_>) -> Result<Plan, CommandError>),
     /// The command is sent as a [call](crate::call), and the shard's leader runs this function. Scripts may use it.
-    Call(fn(&mut Run<'_>) -> Done),
+    Call(fn(&mut Run<'_>) -> RunResult),
 }
 
 /// What happens to a command after `MULTI`.
@@ -328,10 +328,10 @@ impl Request<'_> {
 
     /// Notes its keys for a client that tracks them. Those of a script count as read.
     fn track(&mut self) {
-        let touched = Touched::new(self.command.shape(), 0, self.arguments);
-        let keys = touched.key_places().map(|at| self.arguments.get(at));
+        let acl_request = AclRequest::new(self.command.shape(), 0, self.arguments);
+        let keys = acl_request.key_places().map(|at| self.arguments.get(at));
         match &mut self.connection.tracker {
-            Some(tracker) if touched.writes() => tracker.note_writes(keys),
+            Some(tracker) if acl_request.writes() => tracker.note_writes(keys),
             Some(tracker) if self.command.name != "watch" => tracker.note_reads(keys),
             _ => {}
         }

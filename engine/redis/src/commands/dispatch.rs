@@ -7,8 +7,8 @@ use super::command::{Command, InScripts, Planner};
 use super::plan::{CallAction, KeysForm};
 use super::steps::Steps;
 use super::table;
-use crate::acl::{Denied, Touched};
-use crate::call::{Access, Done, Execution, Run, execute_with_events};
+use crate::acl::{AclRequest, Violation};
+use crate::call::{Execution, RowAccess, Run, RunResult, execute_with_events};
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::database::Scope;
 use crate::error::CommandError;
@@ -27,7 +27,7 @@ pub fn dispatch(
     arguments: &Arguments,
     protocol: Protocol,
     out: &mut BytesMut,
-) -> Done {
+) -> RunResult {
     let viewer = execution.user.as_ref();
     let scope = Scope { options: execution.options, database: execution.database, viewer };
     let (command, has_effect) =
@@ -42,7 +42,7 @@ pub fn dispatch(
             if matches!(in_scripts, InScripts::Planned) || !execution.is_in_script =>
         {
             let (access, effects) =
-                (&Access::new(execution.trial, execution.until), &mut execution.effects);
+                (&RowAccess::new(execution.trial, execution.until), &mut execution.effects);
             let (stores, is_in_script) = (command.has_flag("denyoom"), execution.is_in_script);
             return execute(&mut Run {
                 arguments,
@@ -64,7 +64,11 @@ pub fn dispatch(
     perform(execution, action, &mut Replies::new(out, protocol))
 }
 
-fn perform(execution: &mut Execution<'_>, action: CallAction, replies: &mut Replies<'_>) -> Done {
+fn perform(
+    execution: &mut Execution<'_>,
+    action: CallAction,
+    replies: &mut Replies<'_>,
+) -> RunResult {
     match action {
         CallAction::Reply(bytes) => replies.encoded(&bytes),
         CallAction::Plan(plan) => {
@@ -114,7 +118,7 @@ fn reply_keys(
     kind: Option<Bytes>,
     form: KeysForm,
     replies: &mut Replies<'_>,
-) -> Done {
+) -> RunResult {
     let (mut keys, mut count, mut bytes) = (Vec::new(), 0, 0);
     let bytes_max = execution.options.reply_bytes_max;
     let mut is_over = false;
@@ -190,16 +194,16 @@ fn find(
         return Err(if is_unknown { UNKNOWN } else { ARITY });
     }
     if let Some(user) = scope.viewer
-        && let Err(denied) = user.check(&Touched::new(command.shape(), 0, arguments))
+        && let Err(denied) = user.check(&AclRequest::new(command.shape(), 0, arguments))
     {
         return Err(CommandError::fixed(match denied {
-            Denied::Command => {
+            Violation::Command => {
                 "ERR The user executing the script can't run this command or subcommand"
             }
-            Denied::Key(_) => {
+            Violation::Key(_) => {
                 "ERR The user executing the script can't access at least one of the keys mentioned in the command arguments"
             }
-            Denied::Channel(_) => {
+            Violation::Channel(_) => {
                 "ERR The user executing the script can't publish to the channel mentioned in the command"
             }
         }));
@@ -207,7 +211,7 @@ fn find(
     // Of a command with subcommands only these are known to write.
     let has_effect = command.has_effect()
         || command.check_subcommand.is_some()
-            && Touched::new(command.shape(), 0, arguments).writes();
+            && AclRequest::new(command.shape(), 0, arguments).writes();
     if is_read_only && has_effect {
         return Err(CommandError::fixed(
             "ERR Write commands are not allowed from read-only scripts.",

@@ -13,7 +13,7 @@
 use super::plan::Viewer;
 use crate::acl::User;
 use crate::backend::Backend;
-use crate::database::{Database, Parts};
+use crate::database::{Database, KeyRanges};
 use bytes::Bytes;
 use flotilla_router::{PageOptions, RouteError};
 use flotilla_shard::{Entry, KeyRange};
@@ -29,29 +29,29 @@ const PAGES_MIN: u32 = 64;
 const EXTRA_ROWS_MAX: u32 = 4096;
 
 /// The user, if there may be keys whose names it must not learn.
-pub fn limited(viewer: &Viewer) -> Option<&User> {
+pub fn restricted_user(viewer: &Viewer) -> Option<&User> {
     viewer.as_deref().filter(|user| !user.may_know_all())
 }
 
 /// The parts in which keys of the user can lie.
-pub fn narrowed(parts: Parts, database: Database, user: Option<&User>) -> Parts {
-    let Some(user) = user else { return parts };
+pub fn restrict_ranges(ranges: KeyRanges, database: Database, user: Option<&User>) -> KeyRanges {
+    let Some(user) = user else { return ranges };
     let range = |prefix: Vec<u8>| KeyRange::prefix(database.stored(prefix.into()));
-    parts.within(&user.key_prefixes().into_iter().map(range).collect::<Vec<_>>())
+    ranges.within(&user.key_prefixes().into_iter().map(range).collect::<Vec<_>>())
 }
 
-/// The result of [`read_visible`].
-pub struct Visible {
+/// The result of [`read_filtered`].
+pub struct FilteredPage {
     /// With the keys as clients see them.
     pub rows: Vec<(Bytes, Entry)>,
     /// The stored key to continue from; `None` at the end.
     pub next: Option<Bytes>,
     /// Set if a page could not be read.
-    pub failure: Option<Unread>,
+    pub failure: Option<PageFailure>,
 }
 
 /// A page that could not be read.
-pub struct Unread {
+pub struct PageFailure {
     pub error: RouteError,
     /// What was asked for. Its start may be a foreign key.
     pub range: KeyRange,
@@ -61,13 +61,13 @@ pub struct Unread {
 
 /// Consecutive foreign keys.
 #[derive(Default)]
-struct Run {
+struct HiddenKeys {
     first: Bytes,
     last: Bytes,
     count: u32,
 }
 
-impl Run {
+impl HiddenKeys {
     fn add(&mut self, key: Bytes) {
         if self.count == 0 {
             self.first = key.clone();
@@ -91,21 +91,21 @@ fn halfway_to(deadline: Instant) -> Instant {
     Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2
 }
 
-/// Reads the first rows of `parts` that the user may know, up to the limits of `options`.
-pub async fn read_visible(
+/// Reads the first rows of `ranges` that the user may know, up to the limits of `options`.
+pub async fn read_filtered(
     backend: &impl Backend,
     database: Database,
     user: &User,
-    mut parts: Parts,
+    mut ranges: KeyRanges,
     options: PageOptions,
     deadline: Instant,
-) -> Visible {
-    let (late, start) = (halfway_to(deadline), parts.start().cloned());
-    let mut read = Visible { rows: Vec::new(), next: start.clone(), failure: None };
-    let (mut run, mut extra_rows, mut bytes, mut pages) = (Run::default(), 0, 0, 0);
+) -> FilteredPage {
+    let (late, start) = (halfway_to(deadline), ranges.start().cloned());
+    let mut read = FilteredPage { rows: Vec::new(), next: start.clone(), failure: None };
+    let (mut run, mut extra_rows, mut bytes, mut pages) = (HiddenKeys::default(), 0, 0, 0);
     // After a page of foreign rows, values are not read until the next key of the user is found.
     let mut is_seeking = false;
-    while let Some(range) = parts.take(false) {
+    while let Some(range) = ranges.take(false) {
         let was_late = Instant::now() > late;
         if was_late {
             read.next = run.position().map(|key| database.stored(key)).max(read.next);
@@ -121,7 +121,10 @@ pub async fn read_visible(
         let mut page = match backend.page(range.clone(), asked, deadline).await {
             Ok(page) => page,
             Err(error) => {
-                return Visible { failure: Some(Unread { error, range, was_late }), ..read };
+                return FilteredPage {
+                    failure: Some(PageFailure { error, range, was_late }),
+                    ..read
+                };
             }
         };
         let mut has_own = false;
@@ -132,7 +135,7 @@ pub async fn read_visible(
                 run.add(key);
                 continue;
             }
-            (has_own, run) = (true, Run::default());
+            (has_own, run) = (true, HiddenKeys::default());
             if is_seeking {
                 page.rest = Some(KeyRange { start: database.stored(key), end: range.end });
                 break;
@@ -146,8 +149,8 @@ pub async fn read_visible(
         }
         is_seeking = !options.keys_only && !has_own && run.count > 0;
         match page.rest {
-            None => read.next = parts.start().cloned(),
-            rest => parts.put_back(rest, false),
+            None => read.next = ranges.start().cloned(),
+            rest => ranges.put_back(rest, false),
         }
     }
     read
@@ -159,7 +162,7 @@ mod tests {
 
     #[test]
     fn only_a_long_run_has_a_position_and_that_is_a_shared_prefix() {
-        let mut run = Run::default();
+        let mut run = HiddenKeys::default();
         for number in 0..RUN_MIN {
             assert_eq!(run.position(), None);
             run.add(format!("session:{number:04}-token").into());

@@ -3,15 +3,15 @@
 use super::answer::CompoundAnswer;
 use super::arguments::integer;
 use super::command::{Command, NO_KEYS, commands};
-use super::filtered_scan::{Visible, limited, narrowed, read_visible};
-use super::partial::{lacking, silent_shard};
+use super::filtered_scan::{FilteredPage, read_filtered, restrict_ranges, restricted_user};
+use super::partial::{missing_shards_error, unavailable_shard};
 use super::plan::{CallAction, Compound, KeysForm, Plan, Scan, Viewer};
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::Arguments;
 use crate::context::ServerContext;
 use crate::cursor;
-use crate::database::{Database, Parts, Scope};
+use crate::database::{Database, KeyRanges, Scope};
 use crate::error::CommandError;
 use crate::glob::Glob;
 use crate::info::UserScoping;
@@ -52,7 +52,7 @@ pub const COMMANDS: &[Command] = commands! {
         "dbsize"    1 [readonly fast] NO_KEYS Data(|scope, _| Ok(Plan::Compound(Compound::Count(scope.database.keys(), scope.viewer.cloned()))))
             .of_all_shards().in_scripts(|_, _| keys_in_script(None, KeysForm::Count))
             "1.0.0" "O(N) with N keys: they are counted" "Counts the keys.";
-        "flushall" -1 [write]         NO_KEYS Data(|_, arguments| flush(Parts::all(), arguments)).of_all_shards().not_in_scripts()
+        "flushall" -1 [write]         NO_KEYS Data(|_, arguments| flush(KeyRanges::all(), arguments)).of_all_shards().not_in_scripts()
             "1.0.0" "O(N) with N shards" "Removes all keys of all databases.";
         "flushdb"  -1 [write]         NO_KEYS Data(|scope, arguments| flush(scope.database.keys(), arguments)).of_all_shards().not_in_scripts()
             "1.0.0" "O(N) with N shards" "Removes all keys of the database.";
@@ -69,7 +69,7 @@ pub const COMMANDS: &[Command] = commands! {
     }
 };
 
-fn flush(parts: Parts, arguments: &Arguments) -> Result<Plan, CommandError> {
+fn flush(ranges: KeyRanges, arguments: &Arguments) -> Result<Plan, CommandError> {
     let known = match arguments.len() {
         1 => true,
         2 => ["sync", "async"]
@@ -77,7 +77,7 @@ fn flush(parts: Parts, arguments: &Arguments) -> Result<Plan, CommandError> {
             .any(|mode| arguments.get(1).eq_ignore_ascii_case(mode.as_bytes())),
         _ => false,
     };
-    if known { Ok(Plan::Compound(Compound::Clear(parts))) } else { Err(CommandError::SYNTAX) }
+    if known { Ok(Plan::Compound(Compound::Clear(ranges))) } else { Err(CommandError::SYNTAX) }
 }
 
 fn scan(scope: Scope<'_>, arguments: &Arguments) -> Result<Scan, CommandError> {
@@ -152,21 +152,21 @@ pub async fn run_scan<B: Backend>(
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
     let Scan { database, cursor, pattern, kind, rows_max, viewer } = scan;
-    let user = limited(&viewer);
+    let user = restricted_user(&viewer);
     // Nodes of earlier releases would take the owner for a part of the position.
     let owner =
         user.filter(|_| matches!(context.server.info.user_scoping(), UserScoping::On { .. }));
     let prefix = pattern.as_ref().map(Glob::literal_prefix).unwrap_or_default();
-    let mut parts = narrowed(database.keys_with(&prefix), database, user);
+    let mut ranges = restrict_ranges(database.keys_with(&prefix), database, user);
     if cursor != 0 {
-        parts.skip_to(&position(&context, cursor, owner, deadline).await?);
+        ranges.skip_to(&position(&context, cursor, owner, deadline).await?);
     }
-    let Visible { rows, next, failure } = match user {
+    let FilteredPage { rows, next, failure } = match user {
         Some(user) => {
             let options = page_options(rows_max, false);
-            read_visible(&context.backend, database, user, parts, options, deadline).await
+            read_filtered(&context.backend, database, user, ranges, options, deadline).await
         }
-        None => read_all(&context, database, parts, rows_max, deadline).await?,
+        None => read_all(&context, database, ranges, rows_max, deadline).await?,
     };
     if let Some(unread) = failure {
         return Err(CommandError::of_route(&unread.error, false));
@@ -191,22 +191,22 @@ pub async fn run_scan<B: Backend>(
 async fn read_all<B: Backend>(
     context: &ServerContext<B>,
     database: Database,
-    mut parts: Parts,
+    mut ranges: KeyRanges,
     mut rows_max: u32,
     deadline: Instant,
-) -> Result<Visible, CommandError> {
+) -> Result<FilteredPage, CommandError> {
     let (mut rows, mut pages) = (Vec::new(), 0);
     while rows_max > 0
         && pages < SCAN_PAGES_MAX
-        && let Some(range) = parts.take(false)
+        && let Some(range) = ranges.take(false)
     {
         let (found, rest) = page_of_rows(context, range, None, rows_max, false, deadline).await?;
-        parts.put_back(rest, false);
+        ranges.put_back(rest, false);
         pages += 1;
         rows_max = rows_max.saturating_sub(found.len() as u32);
         rows.extend(found.into_iter().map(|(key, row)| (database.shown(key), row)));
     }
-    Ok(Visible { rows, next: parts.start().cloned(), failure: None })
+    Ok(FilteredPage { rows, next: ranges.start().cloned(), failure: None })
 }
 
 /// The next key of a scan, which may have begun at another node. With an `owner`, the cursors of others are unknown.
@@ -240,11 +240,11 @@ pub async fn run_keys<B: Backend>(
     let bytes_max = context.server.options.reply_bytes_max;
     let mut keys: Vec<Bytes> = Vec::new();
     let mut bytes = 0;
-    let user = limited(&viewer);
-    let mut parts = narrowed(database.keys_with(&pattern.literal_prefix()), database, user);
-    while let Some(range) = parts.take(false) {
+    let user = restricted_user(&viewer);
+    let mut ranges = restrict_ranges(database.keys_with(&pattern.literal_prefix()), database, user);
+    while let Some(range) = ranges.take(false) {
         let (found, rest) = page_of_keys(&context, range, user, PAGE_KEYS, false, deadline).await?;
-        parts.put_back(rest, false);
+        ranges.put_back(rest, false);
         let found = found.into_iter().map(|key| database.shown(key));
         let found = found.filter(|key| user.is_none_or(|user| user.may_know(key)));
         for key in matching(found, &pattern, deadline).await? {
@@ -315,34 +315,33 @@ async fn page_of_rows<B: Backend>(
 ) -> Result<(Vec<(Bytes, flotilla_shard::Entry)>, Option<KeyRange>), CommandError> {
     let options = page_options(rows_max, reverse);
     let start = range.start.clone();
-    let page =
-        context.backend.page(range, options, deadline).await.map_err(
-            |error| match silent_shard(&context.backend, &start, &error).filter(|_| !reverse) {
-                Some(shard) => lacking(&error, &[shard], user),
-                None => CommandError::of_route(&error, false),
-            },
-        )?;
+    let page = context.backend.page(range, options, deadline).await.map_err(|error| {
+        match unavailable_shard(&context.backend, &start, &error).filter(|_| !reverse) {
+            Some(shard) => missing_shards_error(&error, &[shard], user),
+            None => CommandError::of_route(&error, false),
+        }
+    })?;
     Ok((page.rows, page.rest))
 }
 
 /// The first keys there, or the last ones if `reverse`, and whether these are all.
 async fn some_keys<B: Backend>(
     context: &ServerContext<B>,
-    mut parts: Parts,
+    mut ranges: KeyRanges,
     user: Option<&User>,
     keys_max: u32,
     reverse: bool,
     deadline: Instant,
 ) -> Result<(Vec<Bytes>, bool), CommandError> {
     let mut keys = Vec::new();
-    while let Some(range) = parts.take(reverse) {
+    while let Some(range) = ranges.take(reverse) {
         let missing = keys_max - keys.len() as u32;
         if missing == 0 {
             return Ok((keys, false));
         }
         let (found, rest) = page_of_keys(context, range, user, missing, reverse, deadline).await?;
         keys.extend(found);
-        parts.put_back(rest, reverse);
+        ranges.put_back(rest, reverse);
     }
     Ok((keys, true))
 }
@@ -359,8 +358,8 @@ async fn random_key<B: Backend>(
     let mut chosen = None;
     for _ in 0..RANDOM_DEPTH {
         let ask = |range, keys_max, reverse| {
-            let parts = narrowed(database.parts(range), database, user);
-            some_keys(context, parts, user, keys_max, reverse, deadline)
+            let ranges = restrict_ranges(database.ranges(range), database, user);
+            some_keys(context, ranges, user, keys_max, reverse, deadline)
         };
         let (mut keys, all) = ask(range.clone(), RANDOM_KEYS, false).await?;
         if keys.is_empty() {
@@ -397,7 +396,7 @@ pub async fn random_visible_key<B: Backend>(
     viewer: Viewer,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
-    let user = limited(&viewer);
+    let user = restricted_user(&viewer);
     let Some(viewer) = user else { return random_key(&context, database, None, deadline).await };
     for _ in 0..RANDOM_TRIES {
         let chosen = random_key(&context, database, user, deadline).await?;
@@ -409,10 +408,10 @@ pub async fn random_visible_key<B: Backend>(
             return Ok(chosen);
         }
     }
-    let mut parts = narrowed(database.keys(), database, user);
-    while let Some(range) = parts.take(false) {
+    let mut ranges = restrict_ranges(database.keys(), database, user);
+    while let Some(range) = ranges.take(false) {
         let (found, rest) = page_of_keys(&context, range, user, PAGE_KEYS, false, deadline).await?;
-        parts.put_back(rest, false);
+        ranges.put_back(rest, false);
         let mut found = found.into_iter().map(|key| database.shown(key));
         if let Some(key) = found.find(|key| viewer.may_know(key)) {
             return Ok(CompoundAnswer::Key(Some(key)));

@@ -35,12 +35,12 @@ pub struct LcsAnswer {
     options: LcsOptions,
     sequence: Vec<u8>,
     /// In reverse order.
-    parts: Vec<Part>,
+    parts: Vec<Match>,
 }
 
 /// Contiguous bytes that both values contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Part {
+struct Match {
     start: usize,
     other_start: usize,
     length: usize,
@@ -101,7 +101,7 @@ pub fn find(a: &[u8], b: &[u8], options: LcsOptions) -> Result<LcsAnswer, Comman
         }
     }
     let mut sequence = Vec::with_capacity(table[cells - 1] as usize);
-    let mut parts: Vec<Part> = Vec::new();
+    let mut parts: Vec<Match> = Vec::new();
     let (mut i, mut j) = (a.len(), b.len());
     while i > 0 && j > 0 {
         if a[i - 1] != b[j - 1] {
@@ -114,9 +114,9 @@ pub fn find(a: &[u8], b: &[u8], options: LcsOptions) -> Result<LcsAnswer, Comman
         }
         match parts.last_mut() {
             Some(part) if part.start == i && part.other_start == j => {
-                *part = Part { start: i - 1, other_start: j - 1, length: part.length + 1 };
+                *part = Match { start: i - 1, other_start: j - 1, length: part.length + 1 };
             }
-            _ => parts.push(Part { start: i - 1, other_start: j - 1, length: 1 }),
+            _ => parts.push(Match { start: i - 1, other_start: j - 1, length: 1 }),
         }
         sequence.push(a[i - 1]);
         (i, j) = (i - 1, j - 1);
@@ -135,7 +135,7 @@ impl LcsAnswer {
         if !positions {
             return replies.bulk(&self.sequence);
         }
-        let included = |part: &&Part| part.length as i64 >= part_bytes_min;
+        let included = |part: &&Match| part.length as i64 >= part_bytes_min;
         replies.map(2);
         replies.bulk(b"matches");
         replies.array(self.parts.iter().filter(included).count());
@@ -196,7 +196,7 @@ mod tests {
             prop_assert!(is_subsequence(&found.sequence, &a));
             prop_assert!(is_subsequence(&found.sequence, &b));
             prop_assert_eq!(found.sequence.len(), longest(&a, &b));
-            let of_parts = |whole: &[u8], start: fn(&Part) -> usize| -> Vec<u8> {
+            let of_parts = |whole: &[u8], start: fn(&Match) -> usize| -> Vec<u8> {
                 let parts = found.parts.iter().rev();
                 parts.flat_map(|part| whole[start(part)..start(part) + part.length].to_vec())
                     .collect()

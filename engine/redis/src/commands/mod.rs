@@ -1,35 +1,36 @@
-//! Commands: from the arguments of a request to operations on data, and from their results to
-//! replies.
+//! Commands: from the arguments of a request to operations on data, and from their results to replies.
 //!
-//! A command is handled in two steps. [`plan`] checks its arguments, and either writes the reply at
-//! once, if no data is needed, or returns the operations to execute. When their results have
-//! arrived, the [`ReplyWriter`](reply::ReplyWriter) of the plan writes the reply. In between the connection can handle
-//! other requests.
+//! [`plan`] checks the arguments of a request. It writes the reply at once if no data is needed, and otherwise returns a
+//! [`Plan`]: one operation, a [call](crate::call), or a compound request. The connection starts the plan, handles other
+//! requests meanwhile, and writes the reply when the result arrives.
 //!
-//! A new command is an entry in the list `COMMANDS` of its family, and the functions that it names there:
+//! To add a command, add a row to `COMMANDS` in the file of its family, and write the handler that the row names. A command that
+//! Redis 7.0 does not have also needs a line in `acl/commands.txt`.
 //!
 //! | file | family |
 //! | --- | --- |
 //! | `strings` | values: `GET`, `SET` |
-//! | `collections` | hashes, sets, sorted sets, lists and streams, which the `leader` executes |
+//! | `collections` | hashes, sets, sorted sets, lists, streams and the like, which run as calls |
 //! | `keys`, `expiry`, `object` | keys that the client names: `DEL`, `TTL`, `OBJECT` |
 //! | `keyspace`, `range` | all keys of a database: `SCAN`, `FLOTILLA.RANGE` |
 //! | `transaction`, `once`, `scripts` | `MULTI`, `FLOTILLA.ONCE`, `EVAL` |
 //! | `pubsub`, `cluster`, `management` | the server and its clients |
 //!
-//! They are made of common parts: `command` describes an entry, `arguments`, `times` and `lcs` read arguments, `plan`
-//! has the plans. `run` executes those that need more than a single operation, among them transactions and scripts
-//! (`atomic`, `steps`) and commands that wait (`blocking`), and `answer` has their results.
-//!
-//! `notifying` sends commands to the leader for their keyspace events. `visible` lists keys for users with limited patterns.
+//! | file | shared by the families |
+//! | --- | --- |
+//! | `command`, `table` | a row of the command table, and the lookup by name |
+//! | `arguments`, `numbers`, `times` | parsing arguments |
+//! | `plan`, `steps` | plans, and plans as steps of one atomic write |
+//! | `call`, `dispatch` | sending a call, and executing one of its commands at the leader |
+//! | `run`, `multi_key`, `blocking`, `lcs` | executing compound requests, and waiting in blocking commands |
+//! | `partial`, `filtered_scan` | listing keys while shards are unavailable, or for a user with key patterns |
+//! | `reply`, `answer` | replies from the results of single operations and of compound requests |
+//! | `declared_keys` | recognizing scripts that use only their `KEYS` |
 //!
 //! Invariants:
 //!
-//! * All arguments are checked before any operation starts: a request that fails with a syntax
-//!   error had no effect.
+//! * All arguments are checked before anything is written: a request that fails with a syntax error had no effect.
 //! * Keys and values that exceed the limits never leave this module.
-//!
-//! What is absent: the order of requests on a connection, and sockets.
 
 pub mod answer;
 mod arguments;

@@ -35,7 +35,7 @@ pub async fn read_many<B: Backend>(
     let asked = context.backend.get_within(keys.clone(), bytes_max as u64, false, deadline);
     let values = match asked.await {
         Ok(values) => values,
-        Err(RouteError::TooLarge { .. }) => read_in_parts(&context, &keys, deadline).await?,
+        Err(RouteError::TooLarge { .. }) => read_in_chunks(&context, &keys, deadline).await?,
         Err(error) => return Err(CommandError::of_route(&error, false)),
     };
     check_size(&values, bytes_max)?;
@@ -53,7 +53,7 @@ pub async fn count_existing<B: Backend>(
         Ok(found) => found,
         // Leaders of earlier releases send the values too.
         Err(RouteError::TooLarge { .. }) => {
-            let mut parts = PartReader::new(false);
+            let mut parts = ChunkReader::new(false);
             let mut found = Vec::with_capacity(keys.len());
             while found.len() < keys.len() {
                 let bytes_max = context.server.options.reply_bytes_max;
@@ -81,7 +81,7 @@ pub async fn watch<B: Backend>(
     let bytes_max = context.server.options.reply_bytes_max;
     let mut watched = Vec::with_capacity(keys.len());
     // Nodes of earlier releases send the values too.
-    let mut parts = PartReader::new(true);
+    let mut parts = ChunkReader::new(true);
     while watched.len() < keys.len() {
         let rest = &keys[watched.len()..];
         let found = parts.fetch(&context, rest, bytes_max, deadline).await?;
@@ -106,7 +106,7 @@ fn check_size(values: &[Option<Entry>], bytes_max: usize) -> Result<(), CommandE
 
 /// Reads values that are too much for one message. All are of one moment: that at which the last versions were
 /// read, since no value has changed between its own read and that.
-async fn read_in_parts<B: Backend>(
+async fn read_in_chunks<B: Backend>(
     context: &ServerContext<B>,
     keys: &[Bytes],
     deadline: Instant,
@@ -114,7 +114,7 @@ async fn read_in_parts<B: Backend>(
     let bytes_max = context.server.options.reply_bytes_max;
     let mut values: Vec<Option<Entry>> = vec![None; keys.len()];
     let mut missing: Vec<usize> = (0..keys.len()).collect();
-    let mut parts = PartReader::new(false);
+    let mut parts = ChunkReader::new(false);
     while !missing.is_empty() {
         missing.iter().for_each(|at| values[*at] = None);
         let wanted: Vec<Bytes> = missing.iter().map(|at| keys[*at].clone()).collect();
@@ -147,7 +147,7 @@ fn version_of(entry: &Option<Entry>) -> Option<u64> {
 }
 
 /// Determines the size of the next part from the largest value so far.
-struct PartReader {
+struct ChunkReader {
     /// Only versions for guards are needed.
     watches: bool,
     value_bytes_seen: Option<usize>,
@@ -155,9 +155,9 @@ struct PartReader {
     keys_max: usize,
 }
 
-impl PartReader {
-    fn new(watches: bool) -> PartReader {
-        PartReader { watches, value_bytes_seen: None, keys_max: PART_KEYS_MAX }
+impl ChunkReader {
+    fn new(watches: bool) -> ChunkReader {
+        ChunkReader { watches, value_bytes_seen: None, keys_max: PART_KEYS_MAX }
     }
 
     /// Reads a first part of `keys`: at least one key, if there are any.
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn parts_shrink_when_values_are_large() {
-        let mut parts = PartReader::new(false);
+        let mut parts = ChunkReader::new(false);
         assert_eq!(parts.keys(1 << 20), FIRST_PART_KEYS);
         parts.learn(&[None]);
         assert_eq!(parts.keys(1 << 20), PART_KEYS_MAX);

@@ -1,16 +1,14 @@
-//! Commands on all keys while some shards do not respond.
+//! Commands on all keys while some shards are unavailable: partial counts, and errors that name the missing key ranges.
 //!
-//! Invariant: a part is never returned as if it were all, unless the client asks for that.
-//!
-//! What is absent: reading the rows of the other shards (`range`).
+//! Invariant: a partial result is never returned as if it were complete. The client has to ask for one with `PARTIAL`.
 
 use super::answer::CompoundAnswer;
-use super::filtered_scan::limited;
+use super::filtered_scan::restricted_user;
 use super::plan::Viewer;
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::context::ServerContext;
-use crate::database::Parts;
+use crate::database::KeyRanges;
 use crate::error::CommandError;
 use flotilla_router::RouteError;
 use flotilla_shard::KeyRange;
@@ -22,16 +20,24 @@ use std::time::Instant;
 const NAMED_MAX: usize = 8;
 
 /// The keys of the shard that holds `key`, if `error` says that it does not respond.
-pub fn silent_shard(backend: &impl Backend, key: &[u8], error: &RouteError) -> Option<KeyRange> {
+pub fn unavailable_shard(
+    backend: &impl Backend,
+    key: &[u8],
+    error: &RouteError,
+) -> Option<KeyRange> {
     let is_silent = matches!(error, RouteError::NoLeader { .. } | RouteError::Timeout { .. });
     is_silent.then(|| backend.shard_range(key)).flatten()
 }
 
 /// The `error` of a read that needs these shards, with what can be done without them. The borders of shards are
-/// names of keys, so a `limited` user is not told them.
-pub fn lacking(error: &RouteError, shards: &[KeyRange], limited: Option<&User>) -> CommandError {
+/// names of keys, so a `restricted_user` user is not told them.
+pub fn missing_shards_error(
+    error: &RouteError,
+    shards: &[KeyRange],
+    restricted_user: Option<&User>,
+) -> CommandError {
     let mut error = CommandError::of_route(error, false);
-    if limited.is_some() {
+    if restricted_user.is_some() {
         return error;
     }
     let name = |shard: &KeyRange| {
@@ -53,18 +59,18 @@ pub fn lacking(error: &RouteError, shards: &[KeyRange], limited: Option<&User>) 
 /// Counts the keys of all shards at once. If `is_partial`, those that do not respond are left out, and named.
 pub fn count<B: Backend>(
     context: Arc<ServerContext<B>>,
-    mut parts: Parts,
+    mut ranges: KeyRanges,
     viewer: Viewer,
     is_partial: bool,
     deadline: Instant,
 ) -> impl Future<Output = Result<CompoundAnswer, CommandError>> + Send + use<B> {
     let backend = &context.backend;
     let (mut starts, mut counts) = (Vec::new(), Vec::new());
-    while let Some(range) = parts.take(false) {
+    while let Some(range) = ranges.take(false) {
         let own = backend.shard_range(&range.start).and_then(|shard| shard.clip(&range));
         let own = own.unwrap_or_else(|| range.clone());
-        parts.put_back(Some(range), false);
-        parts.skip(&own);
+        ranges.put_back(Some(range), false);
+        ranges.skip(&own);
         starts.push(own.start.clone());
         counts.push(backend.count(own, deadline).boxed());
     }
@@ -74,7 +80,7 @@ pub fn count<B: Backend>(
             match count {
                 Ok(count) => keys += count,
                 Err(error) => {
-                    let shard = silent_shard(&context.backend, &start, &error);
+                    let shard = unavailable_shard(&context.backend, &start, &error);
                     missing.push(shard.ok_or_else(|| CommandError::of_route(&error, false))?);
                     failure.get_or_insert(error);
                 }
@@ -84,7 +90,7 @@ pub fn count<B: Backend>(
         missing.dedup();
         match failure {
             _ if is_partial => Ok(CompoundAnswer::Counted { keys, missing }),
-            Some(error) => Err(lacking(&error, &missing, limited(&viewer))),
+            Some(error) => Err(missing_shards_error(&error, &missing, restricted_user(&viewer))),
             None => Ok(CompoundAnswer::Number(keys)),
         }
     }

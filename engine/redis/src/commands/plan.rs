@@ -8,7 +8,7 @@ use super::reply::ReplyWriter;
 use super::transaction::TransactionPlan;
 use crate::acl::User;
 use crate::codec::{Protocol, Replies};
-use crate::database::{Database, Parts};
+use crate::database::{Database, KeyRanges};
 use crate::glob::Glob;
 use crate::lua::digest::Digest;
 use crate::node_questions::{Endpoint, Question};
@@ -72,11 +72,11 @@ pub enum Compound {
     /// Waits for all earlier requests, then returns this number.
     Wait(u64),
     /// The number of keys.
-    Count(Parts, Viewer),
+    Count(KeyRanges, Viewer),
     /// The same without the shards that do not respond.
-    CountLiving(Parts),
+    CountPartial(KeyRanges),
     /// Removes all keys there.
-    Clear(Parts),
+    Clear(KeyRanges),
     /// The text of `INFO`.
     Info(InfoText),
     /// A change of the scripts that the nodes know, or a question about them.
@@ -124,7 +124,7 @@ pub enum UsersEdit {
 #[derive(Debug)]
 pub struct RangeRead {
     pub database: Database,
-    pub parts: Parts,
+    pub ranges: KeyRanges,
     pub rows_max: u32,
     /// Shards that do not respond are left out.
     pub is_partial: bool,
@@ -218,7 +218,7 @@ impl Compound {
             | Compound::Keys { .. }
             | Compound::RandomKey(..)
             | Compound::Count(..)
-            | Compound::CountLiving(_)
+            | Compound::CountPartial(_)
             | Compound::Clear(_)
             | Compound::Info(_)
             | Compound::Publish(_)

@@ -14,8 +14,10 @@
 use super::answer::CompoundAnswer;
 use super::arguments::integer;
 use super::command::{Command, NO_KEYS, commands};
-use super::filtered_scan::{Unread, Visible, limited, narrowed, read_visible};
-use super::partial::silent_shard;
+use super::filtered_scan::{
+    FilteredPage, PageFailure, read_filtered, restrict_ranges, restricted_user,
+};
+use super::partial::unavailable_shard;
 use super::plan::{Compound, Plan, RangeRead};
 use crate::acl::User;
 use crate::backend::Backend;
@@ -72,7 +74,7 @@ fn range(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> 
     if rows.is_some_and(|rows| rows < 1) {
         return Err(CommandError::fixed("ERR the limit must be positive"));
     }
-    let parts = scope.database.keys_between(start, (!end.is_empty()).then_some(end));
+    let ranges = scope.database.keys_between(start, (!end.is_empty()).then_some(end));
     match (counts, rows, scope.viewer) {
         (false, ..) => {}
         (true, Some(_), _) => return Err(CommandError::SYNTAX),
@@ -82,12 +84,12 @@ fn range(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> 
                 "NOPERM COUNT is only for users who may know all keys",
             ));
         }
-        _ if is_partial => return Ok(Plan::Compound(Compound::CountLiving(parts))),
-        _ => return Ok(Plan::Compound(Compound::Count(parts, None))),
+        _ if is_partial => return Ok(Plan::Compound(Compound::CountPartial(ranges))),
+        _ => return Ok(Plan::Compound(Compound::Count(ranges, None))),
     }
     let rows_max = rows.unwrap_or(ROWS_DEFAULT).min(ROWS_MAX) as u32;
     let (database, viewer) = (scope.database, scope.viewer.cloned());
-    let read = RangeRead { database, parts, rows_max, is_partial, viewer };
+    let read = RangeRead { database, ranges, rows_max, is_partial, viewer };
     Ok(Plan::Compound(Compound::Range(read)))
 }
 
@@ -107,10 +109,10 @@ pub async fn run_range<B: Backend>(
     read: RangeRead,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
-    if let Some(user) = limited(&read.viewer) {
+    if let Some(user) = restricted_user(&read.viewer) {
         return run_limited(&context.backend, &read, user, deadline).await;
     }
-    let RangeRead { database, mut parts, mut rows_max, is_partial, viewer } = read;
+    let RangeRead { database, mut ranges, mut rows_max, is_partial, viewer } = read;
     let mut missing = None;
     let mut rows = Vec::new();
     let mut bytes_left = BYTES_MAX;
@@ -118,7 +120,7 @@ pub async fn run_range<B: Backend>(
     while rows_max > 0
         && bytes_left > 0
         && pages < PAGES_MAX
-        && let Some(range) = parts.take(false)
+        && let Some(range) = ranges.take(false)
     {
         let bytes_max = bytes_left as u64;
         let options = PageOptions { rows_max, bytes_max, reverse: false, keys_only: false };
@@ -126,15 +128,16 @@ pub async fn run_range<B: Backend>(
             Ok(page) => page,
             // The pages before may have used up the time: the next reply decides.
             Err(_) if is_partial && pages > 0 => {
-                parts.put_back(Some(range), false);
+                ranges.put_back(Some(range), false);
                 break;
             }
             Err(error)
                 if is_partial
-                    && let Some(shard) = silent_shard(&context.backend, &range.start, &error) =>
+                    && let Some(shard) =
+                        unavailable_shard(&context.backend, &range.start, &error) =>
             {
-                parts.put_back(Some(range), false);
-                parts.skip(&shard);
+                ranges.put_back(Some(range), false);
+                ranges.skip(&shard);
                 missing = Some(shard);
                 break;
             }
@@ -149,9 +152,9 @@ pub async fn run_range<B: Backend>(
                 rows.push((key, entry));
             }
         }
-        parts.put_back(page.rest, false);
+        ranges.put_back(page.rest, false);
     }
-    let next = parts.start().map(|next| database.shown(next.clone()));
+    let next = ranges.start().map(|next| database.shown(next.clone()));
     Ok(CompoundAnswer::Rows { next, rows, missing })
 }
 
@@ -163,19 +166,19 @@ async fn run_limited(
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
     let RangeRead { database, rows_max, is_partial, .. } = *read;
-    let mut parts = narrowed(read.parts.clone(), database, Some(user));
+    let mut ranges = restrict_ranges(read.ranges.clone(), database, Some(user));
     let bytes_max = BYTES_MAX as u64;
     let options = PageOptions { rows_max, bytes_max, reverse: false, keys_only: false };
-    let Visible { mut rows, mut next, failure } =
-        read_visible(backend, database, user, parts.clone(), options, deadline).await;
+    let FilteredPage { mut rows, mut next, failure } =
+        read_filtered(backend, database, user, ranges.clone(), options, deadline).await;
     let mut missing = None;
     // After some rows the next reply decides, as for other users.
-    if let Some(Unread { error, range, was_late }) =
+    if let Some(PageFailure { error, range, was_late }) =
         failure.filter(|_| !is_partial || rows.is_empty())
     {
-        let shard = silent_shard(backend, &range.start, &error).filter(|_| is_partial && !was_late);
-        let Some(end) = shard.and_then(|shard| shard.clip(&range)).map(|lacking| lacking.end)
-        else {
+        let shard =
+            unavailable_shard(backend, &range.start, &error).filter(|_| is_partial && !was_late);
+        let Some(end) = shard.and_then(|shard| shard.clip(&range)).map(|gap| gap.end) else {
             return Err(CommandError::of_route(&error, false));
         };
         let border = end.clone().filter(|_| end != range.end);
@@ -185,9 +188,9 @@ async fn run_limited(
                  later, or ask as a user who may know all keys",
             ));
         }
-        let lacking = KeyRange { start: next.unwrap_or_default(), end };
-        parts.skip(&lacking);
-        (next, missing) = (parts.start().cloned(), Some(lacking));
+        let gap = KeyRange { start: next.unwrap_or_default(), end };
+        ranges.skip(&gap);
+        (next, missing) = (ranges.start().cloned(), Some(gap));
     }
     rows.retain(|(key, _)| user.may_read(key, "flotilla.range"));
     Ok(CompoundAnswer::Rows { next: next.map(|next| database.shown(next)), rows, missing })

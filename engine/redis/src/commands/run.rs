@@ -46,11 +46,11 @@ pub fn run_compound<B: Backend>(
         }
         Compound::Scan(scan) => Box::pin(run_scan(context, scan, deadline)),
         Compound::Range(read) => Box::pin(run_range(context, read, deadline)),
-        Compound::Count(parts, viewer) => {
-            Box::pin(partial::count(context, parts, viewer, false, deadline))
+        Compound::Count(ranges, viewer) => {
+            Box::pin(partial::count(context, ranges, viewer, false, deadline))
         }
-        Compound::CountLiving(parts) => {
-            Box::pin(partial::count(context, parts, None, true, deadline))
+        Compound::CountPartial(ranges) => {
+            Box::pin(partial::count(context, ranges, None, true, deadline))
         }
         Compound::Keys { database, pattern, viewer } => {
             Box::pin(run_keys(context, database, pattern, viewer, deadline))
@@ -81,8 +81,8 @@ pub fn run_compound<B: Backend>(
         Compound::Pubsub(question, viewer) => {
             Box::pin(pubsub::ask(context, question, viewer, deadline).map(Ok))
         }
-        Compound::Clear(parts) => {
-            let asked = parts.into_iter().map(|range| backend.delete_range(range, deadline));
+        Compound::Clear(ranges) => {
+            let asked = ranges.into_iter().map(|range| backend.delete_range(range, deadline));
             let asked = try_join_all(asked);
             Box::pin(async move { asked.await.map(|_| CompoundAnswer::Done).map_err(failed) })
         }

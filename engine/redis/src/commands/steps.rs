@@ -123,7 +123,7 @@ impl Steps {
             | Compound::Keys { .. }
             | Compound::RandomKey(..)
             | Compound::Count(..)
-            | Compound::CountLiving(_)
+            | Compound::CountPartial(_)
             | Compound::Clear(_)
             | Compound::Watch(_)
             | Compound::Transaction(_)

@@ -21,7 +21,7 @@
 //! * Unsent replies count against the node's budget. When all connections together hold too many, each gets a smaller limit.
 //! * A connection handles a few requests per turn. If they are refused for lack of memory or of a login, it pauses before its
 //!   next turn ([`throttle`](crate::flow_control::throttle)).
-//! * No request is planned behind a [`Awaited`], such as a `WATCH`, until that has its reply.
+//! * No request is planned behind a [`Barrier`], such as a `WATCH`, until that has its reply.
 //!
 //! Accepting connections is the job of `server`, and the meaning of commands that of `commands`.
 
@@ -30,11 +30,11 @@ mod pipeline;
 mod shedding;
 mod socket;
 
-use crate::acl::{Touched, User};
+use crate::acl::{AclRequest, User};
 use crate::backend::Backend;
 use crate::clients::Client;
 use crate::clients::blocked::Interrupt;
-use crate::clients::slowlog::Asked;
+use crate::clients::slowlog::CommandSummary;
 use crate::clients::state::{ConnectionState, ReplyMode};
 use crate::codec::{Arguments, Decoded, Decoder, Protocol, ProtocolError, Replies, is_http};
 use crate::commands::blocking::{may_block, run_blocking};
@@ -46,18 +46,18 @@ use crate::commands::run::run_compound;
 use crate::commands::{self, table};
 use crate::context::ServerContext;
 use crate::error::{CommandError, ErrorKind};
-use crate::flow_control::accounting::Upkeep;
-use crate::flow_control::large_requests::Intake;
+use crate::flow_control::accounting::Accounting;
+use crate::flow_control::large_requests::LargeRequestGate;
 use crate::flow_control::throttle::Throttle;
 use crate::options::{LOGIN_BYTES_MAX, LOGIN_TIME};
 use crate::pubsub::UNREAD_BYTES_MAX;
-use crate::tracking::inbox::Invalid;
+use crate::tracking::inbox::Invalidations;
 use buffers::{Output, ReadAhead};
 use bytes::{Bytes, BytesMut};
 use flotilla_router::lobby::Seat;
 use flotilla_shard::Operation;
 use pipeline::Pipeline;
-use pipeline::keys::Access;
+use pipeline::keys::KeyAccess;
 use pipeline::request::{ReplyFormat, Work};
 use shedding::DroppedRequests;
 use socket::Socket;
@@ -88,7 +88,7 @@ const TURN_REQUESTS: usize = 64;
 const TURN_BYTES: usize = 256 * 1024;
 
 /// Requests that a client without a login gets in one turn: guessing passwords must not slow others down.
-const STRANGER_TURN_REQUESTS: usize = 2;
+const UNAUTHENTICATED_TURN_REQUESTS: usize = 2;
 
 /// How long a client may read none of its replies while unread replies use up the memory that other
 /// clients need.
@@ -128,7 +128,7 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// One connection over the stream `S`.
 pub struct Connection<B: Backend, S> {
-    _listed: Listed<B>,
+    _registration: Registration<B>,
     context: Arc<ServerContext<B>>,
     stream: S,
     state: ConnectionState,
@@ -142,9 +142,9 @@ pub struct Connection<B: Backend, S> {
     arguments: Arguments,
     pipeline: Pipeline<B>,
     /// The next request, while it waits for earlier ones.
-    stalled: Option<Stalled>,
+    stalled: Option<PlannedRequest>,
     /// Why no request is accepted before the last one has its reply.
-    awaited: Awaited,
+    barrier: Barrier,
     /// The blocking command that is awaited, for checking its rights again.
     blocking_request: Vec<Bytes>,
     /// Operations of the pipeline that are not started yet.
@@ -165,12 +165,12 @@ pub struct Connection<B: Backend, S> {
     /// The client gets time to read the reason before the connection is closed.
     linger: bool,
     /// The server's state.
-    stop: Stop,
+    stop: Shutdown,
     /// The client has recently sent requests without waiting for replies.
     is_pipelining: bool,
-    upkeep: Upkeep,
+    accounting: Accounting,
     throttle: Throttle,
-    intake: Intake,
+    large_request_gate: LargeRequestGate,
     turn: Turn,
 }
 
@@ -182,7 +182,7 @@ struct Turn {
 
 /// A request on whose outcome all later ones depend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Awaited {
+enum Barrier {
     #[default]
     Nothing,
     Watch,
@@ -195,12 +195,12 @@ enum Awaited {
 }
 
 /// A planned request that waits for earlier ones.
-struct Stalled {
+struct PlannedRequest {
     plan: Plan,
-    access: Access,
+    access: KeyAccess,
     format: ReplyFormat,
     request_bytes: usize,
-    asked: Asked,
+    summary: CommandSummary,
 }
 
 impl<B: Backend, S: Socket> Connection<B, S> {
@@ -209,11 +209,11 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let mut state = ConnectionState::new(client.clone());
         state.take_users(&context.server.access);
         Connection {
-            _listed: Listed::new(&context, &client),
+            _registration: Registration::new(&context, &client),
             decoder: Decoder::new(context.server.options.decoder_limits(state.needs_login)),
-            upkeep: Upkeep::new(&context.server.budget),
+            accounting: Accounting::new(&context.server.budget),
             throttle: Throttle::new(&context.server.refused),
-            intake: Intake::new(&context.server.large_requests),
+            large_request_gate: LargeRequestGate::new(&context.server.large_requests),
             turn: Turn { requests: 0, bytes: 0 },
             context,
             stream,
@@ -225,7 +225,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             arguments: Arguments::default(),
             pipeline: Pipeline::new(),
             stalled: None,
-            awaited: Awaited::Nothing,
+            barrier: Barrier::Nothing,
             blocking_request: Vec::new(),
             batch: Vec::new(),
             has_repeated: false,
@@ -236,14 +236,14 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             ended: false,
             closing: false,
             linger: false,
-            stop: Stop::Not,
+            stop: Shutdown::Not,
             is_pipelining: false,
         }
     }
 
     /// Keeps a place among the clients that have not logged in until this one has.
-    pub fn with_place(mut self, place: Option<Seat>) -> Self {
-        self.state.place = place.filter(|_| self.state.needs_login);
+    pub fn with_lobby_seat(mut self, lobby_seat: Option<Seat>) -> Self {
+        self.state.lobby_seat = lobby_seat.filter(|_| self.state.needs_login);
         self
     }
 
@@ -264,8 +264,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 
     /// Continues a connection of another server.
-    pub fn resume(context: Arc<ServerContext<B>>, moved: Moved<S>) -> Self {
-        let Moved { stream, mut state, decoder, input } = moved;
+    pub fn resume(context: Arc<ServerContext<B>>, moved: MovedConnection<S>) -> Self {
+        let MovedConnection { stream, mut state, decoder, input } = moved;
         let connection = Connection::new(context, stream, state.client.clone());
         state.forget_users();
         let mut connection = Connection { state, decoder, input, ..connection };
@@ -274,25 +274,25 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 
     /// True if the client has yet to log in. While the node starts, that may only be because it does not know its users.
-    fn is_stranger(&self) -> bool {
+    fn is_unauthenticated(&self) -> bool {
         self.state.needs_login && self.context.server.loading.is_none()
     }
 }
 
 /// Keeps a connection in the server's list and metrics until it is dropped.
-struct Listed<B> {
+struct Registration<B> {
     context: Arc<ServerContext<B>>,
     id: u64,
 }
 
-impl<B> Listed<B> {
+impl<B> Registration<B> {
     fn new(context: &Arc<ServerContext<B>>, client: &Client) -> Self {
         context.server.metrics.connections.inc();
-        Listed { context: context.clone(), id: client.id }
+        Registration { context: context.clone(), id: client.id }
     }
 }
 
-impl<B> Drop for Listed<B> {
+impl<B> Drop for Registration<B> {
     fn drop(&mut self) {
         self.context.server.clients.leave(self.id);
         self.context.server.metrics.connections.dec();
@@ -301,10 +301,10 @@ impl<B> Drop for Listed<B> {
 
 /// Whether and how the server ends its connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum Shutdown {
     /// Serve normally.
     Not,
-    /// Continue at another server, as [`Moved`].
+    /// Continue at another server, as [`MovedConnection`].
     Move,
     /// Execute requests as before: the server ends soon.
     Soon,
@@ -319,7 +319,7 @@ pub enum Stop {
 }
 
 /// A connection that moves from one server to another.
-pub struct Moved<S> {
+pub struct MovedConnection<S> {
     /// The socket.
     pub stream: S,
     state: ConnectionState,
@@ -328,11 +328,14 @@ pub struct Moved<S> {
     input: BytesMut,
 }
 
-impl<S> Moved<S> {
+impl<S> MovedConnection<S> {
     /// Replaces the handle of the socket.
-    pub fn try_map<T, E>(self, change: impl FnOnce(S) -> Result<T, E>) -> Result<Moved<T>, E> {
-        let Moved { stream, state, decoder, input } = self;
-        Ok(Moved { stream: change(stream)?, state, decoder, input })
+    pub fn try_map<T, E>(
+        self,
+        change: impl FnOnce(S) -> Result<T, E>,
+    ) -> Result<MovedConnection<T>, E> {
+        let MovedConnection { stream, state, decoder, input } = self;
+        Ok(MovedConnection { stream: change(stream)?, state, decoder, input })
     }
 
     /// The client of this connection.
@@ -348,7 +351,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let begun = Instant::now();
         let may_take = !self.throttle.poll_resting(context);
-        let share = if self.is_stranger() { STRANGER_TURN_REQUESTS } else { TURN_REQUESTS };
+        let share =
+            if self.is_unauthenticated() { UNAUTHENTICATED_TURN_REQUESTS } else { TURN_REQUESTS };
         let requests = if may_take { share } else { 0 };
         self.turn = Turn { requests, bytes: TURN_BYTES };
         loop {
@@ -363,7 +367,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             progressed |= self.poll_answers(context);
             match self.poll_messages(context) {
                 Ok(wrote) => progressed |= wrote,
-                Err(FellBehind) => return Poll::Ready(()),
+                Err(SlowSubscriber) => return Poll::Ready(()),
             }
             if self.pipeline.is_waiting() {
                 // Those that have ended meanwhile keep no others waiting.
@@ -389,7 +393,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             if !progressed {
                 self.end_turn(context, begun, requests);
                 self.poll_behind(context);
-                return self.poll_upkeep(context);
+                return self.poll_housekeeping(context);
             }
         }
     }
@@ -412,22 +416,22 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     /// Updates memory accounting, releases unused buffers, and detects a client that does not read
     /// its replies: then it is ready, and the connection is closed.
-    fn poll_upkeep(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_housekeeping(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let unsent = self.unsent();
         let idle = self.pipeline.len() == usize::from(self.is_blocked()) && unsent == 0;
-        self.upkeep.hold(self.held_bytes());
-        if !self.upkeep.poll_tick(context, idle) {
+        self.accounting.hold(self.held_bytes());
+        if !self.accounting.poll_tick(context, idle) {
             return Poll::Pending;
         }
-        if self.upkeep.has_rested() && idle {
+        if self.accounting.was_idle() && idle {
             self.trim();
         }
-        let is_scarce = self.upkeep.are_answers_scarce() || self.upkeep.is_scarce();
+        let is_scarce = self.accounting.are_answers_scarce() || self.accounting.is_scarce();
         let timeout = match is_scarce {
             true => self.context.server.options.unread_timeout.min(UNREAD_TIMEOUT_SCARCE),
             false => self.context.server.options.unread_timeout,
         };
-        if unsent > 0 && !self.has_room() && self.upkeep.stuck_for() >= timeout {
+        if unsent > 0 && !self.has_capacity() && self.accounting.stuck_for() >= timeout {
             self.context.server.metrics.connections_stalled.inc();
             tracing::info!(
                 address = %self.state.client.address, unread_bytes = unsent,
@@ -436,7 +440,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             return Poll::Ready(());
         }
         // Polls the new timer, so that it wakes the task again.
-        self.poll_upkeep(context)
+        self.poll_housekeeping(context)
     }
 
     /// Releases buffers that grew in a burst.
@@ -458,14 +462,14 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         let (unread_bytes_max, mut now) = (self.unread_bytes_max(), None);
         while self.unsent() < unread_bytes_max {
             let before = self.unsent();
-            let upkeep = &self.upkeep;
-            let is_full = || upkeep.is_full();
+            let accounting = &self.accounting;
+            let is_full = || accounting.is_full();
             let out = self.output.buffer();
             let finished = self.pipeline.poll_front(context, &self.context, out, is_full);
             let Some(finished) = finished else { break };
-            if let Some((asked, began)) = &finished.timed {
+            if let Some((summary, began)) = &finished.timed {
                 let took = now.get_or_insert_with(Instant::now).saturating_duration_since(*began);
-                self.context.server.slow_commands.note(asked, took, &self.state.client);
+                self.context.server.slow_commands.note(summary, took, &self.state.client);
             }
             let has_failed = finished.error.is_some();
             let (found, missing) = finished.looked_up;
@@ -478,22 +482,22 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
             // This reply belongs to the request that is awaited: none was accepted after it.
             if self.pipeline.is_empty() {
-                match std::mem::take(&mut self.awaited) {
-                    Awaited::Nothing | Awaited::Users => {}
-                    Awaited::Blocking => {
+                match std::mem::take(&mut self.barrier) {
+                    Barrier::Nothing | Barrier::Users => {}
+                    Barrier::Blocking => {
                         self.blocking_request = Vec::new();
                         self.closing |= self.state.client.blocked.end();
                     }
-                    Awaited::Watch => self.state.note_watched(finished.watched),
-                    Awaited::Exec => self.state.note_executed(!finished.is_void && !has_failed),
+                    Barrier::Watch => self.state.note_watched(finished.watched),
+                    Barrier::Exec => self.state.note_executed(!finished.is_void && !has_failed),
                 }
             }
             let bytes = self.unsent() - before;
             self.reply_bytes = bytes.max(self.reply_bytes - self.reply_bytes / 16);
-            self.upkeep.hold(self.held_bytes());
+            self.accounting.hold(self.held_bytes());
             progressed = true;
         }
-        self.expect();
+        self.account_expected_replies();
         progressed
     }
 }
@@ -528,7 +532,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             let stream = Pin::new(&mut self.stream);
             let result = match stream.poll_write(context, self.output.unsent()) {
                 Poll::Ready(result) => result,
-                Poll::Pending if self.upkeep.note_blocked() < POLLED_FOR => break,
+                Poll::Pending if self.accounting.note_blocked() < POLLED_FOR => break,
                 Poll::Pending => self.stream.write_now(self.output.unsent()),
             };
             let bytes = match result {
@@ -539,9 +543,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 return Err(std::io::ErrorKind::WriteZero.into());
             }
             self.context.server.metrics.sent_bytes.inc_by(bytes as u64);
-            self.upkeep.note_moved();
+            self.accounting.note_moved();
             self.output.advance(bytes);
-            self.upkeep.note_taken(self.unsent() == 0);
+            self.accounting.note_taken(self.unsent() == 0);
             (wrote, self.is_unflushed) = (true, true);
         }
         if self.is_unflushed {
@@ -559,7 +563,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         if self.shedding.is_some() {
             return self.poll_shed(context);
         }
-        if self.stalled.is_some() || self.awaited != Awaited::Nothing || !self.has_room() {
+        if self.stalled.is_some() || self.barrier != Barrier::Nothing || !self.has_capacity() {
             return self.poll_read_ahead(context);
         }
         if self.read_ahead.bytes() > 0 {
@@ -571,7 +575,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
         let missing = self.decoder.missing_bytes(&self.input);
         let is_packed = self.context.server.budget.is_packed();
-        if !self.intake.poll_receive(context, missing, is_packed) {
+        if !self.large_request_gate.poll_receive(context, missing, is_packed) {
             return Ok(self.note_drained());
         }
         let wanted = wanted_bytes(missing, self.input.len(), self.read_bytes);
@@ -587,15 +591,15 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 self.input.reserve(wanted);
             }
         }
-        let room = self.input.capacity() - self.input.len();
+        let capacity = self.input.capacity() - self.input.len();
         let Poll::Ready(result) = pin!(self.stream.read_buf(&mut self.input)).poll(context) else {
             return Ok(self.note_drained());
         };
         let bytes = result?;
         if bytes > 0 {
-            self.upkeep.note_moved();
+            self.accounting.note_moved();
         }
-        self.note_read(bytes, room);
+        self.note_read(bytes, capacity);
         Ok(true)
     }
 
@@ -608,10 +612,10 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             return Ok(false);
         }
         // The memory for this is that of clients with a login.
-        if self.is_stranger() {
+        if self.is_unauthenticated() {
             return Ok(false);
         }
-        if !self.upkeep.has_room_ahead() {
+        if !self.accounting.may_read_ahead() {
             return Ok(self.start_shedding());
         }
         self.poll_store(context)
@@ -620,15 +624,15 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// Receives bytes and stores them undecoded. Returns true if bytes or the end of the stream arrived.
     fn poll_store(&mut self, context: &mut Context<'_>) -> std::io::Result<bool> {
         let buffer = self.read_ahead.buffer(self.read_bytes);
-        let room = buffer.capacity() - buffer.len();
+        let capacity = buffer.capacity() - buffer.len();
         let Poll::Ready(result) = pin!(self.stream.read_buf(buffer)).poll(context) else {
             self.read_ahead.note_added(0);
             return Ok(false);
         };
         let bytes = result?;
         self.read_ahead.note_added(bytes);
-        self.upkeep.hold(self.held_bytes());
-        self.note_read(bytes, room);
+        self.accounting.hold(self.held_bytes());
+        self.note_read(bytes, capacity);
         Ok(true)
     }
 
@@ -643,8 +647,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         self.input.extend_from_slice(&piece);
     }
 
-    /// Accounts for a read of `bytes` into a buffer with `room`; 0 bytes are the end of the stream.
-    fn note_read(&mut self, bytes: usize, room: usize) {
+    /// Accounts for a read of `bytes` into a buffer with `capacity`; 0 bytes are the end of the stream.
+    fn note_read(&mut self, bytes: usize, capacity: usize) {
         if bytes == 0 {
             self.ended = true;
             return;
@@ -654,7 +658,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         self.state.client.note_active(Instant::now());
         if self.throttle.is_refused() || self.context.server.budget.is_packed() {
             self.read_bytes = READ_BYTES_MIN;
-        } else if bytes == room {
+        } else if bytes == capacity {
             self.read_bytes = (self.read_bytes * 4).min(READ_BYTES_MAX);
         }
     }
@@ -676,7 +680,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     fn take_requests(&mut self) -> bool {
         let mut progressed = false;
         let mut deadline = None;
-        while self.has_room() && self.awaited == Awaited::Nothing && self.turn.requests > 0 {
+        while self.has_capacity() && self.barrier == Barrier::Nothing && self.turn.requests > 0 {
             self.turn.requests -= 1;
             if let Some(stalled) = self.stalled.take() {
                 if !self.pipeline.admits(&stalled.access) {
@@ -770,7 +774,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             commands::plan(&self.context.server, &mut self.state, command, &self.arguments, out);
         self.note_tracked(command, !matches!(planned, Ok(Plan::Replied) | Err(_)));
         let request_bytes = self.arguments.frame_bytes();
-        let asked = asked(command, &self.arguments);
+        let summary = summary(command, &self.arguments);
         if needed_login != self.state.needs_login {
             self.decoder.limit(self.context.server.options.decoder_limits(self.state.needs_login));
         }
@@ -794,7 +798,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
             Ok(plan) => {
                 let access = self.pipeline.access(&plan);
-                let request = Stalled { plan, access, format, request_bytes, asked };
+                let request = PlannedRequest { plan, access, format, request_bytes, summary };
                 self.start_or_wait(request, deadline);
             }
             Err(error) => {
@@ -837,7 +841,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// Replies with an error, in the order of the requests.
     fn refuse(&mut self, error: CommandError, format: ReplyFormat) {
         self.context.server.metrics.failed(error.kind);
-        if self.is_stranger() {
+        if self.is_unauthenticated() {
             self.throttle.note_refused();
         }
         if format.muted {
@@ -854,16 +858,16 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 }
 
 /// What is kept of a request in case that it is slow.
-fn asked(command: &Command, arguments: &Arguments) -> Asked {
+fn summary(command: &Command, arguments: &Arguments) -> CommandSummary {
     let first =
         usize::try_from(command.keys.first).ok().filter(|at| (1..arguments.len()).contains(at));
-    Asked::new(command.id, first.map(|at| arguments.get(at)), arguments.len() - 1)
+    CommandSummary::new(command.id, first.map(|at| arguments.get(at)), arguments.len() - 1)
 }
 
 /// Starting planned requests.
 impl<B: Backend, S: Socket> Connection<B, S> {
     /// Starts a planned request, or lets it wait for earlier ones on its keys.
-    fn start_or_wait(&mut self, request: Stalled, deadline: &mut Option<Instant>) {
+    fn start_or_wait(&mut self, request: PlannedRequest, deadline: &mut Option<Instant>) {
         if self.pipeline.admits(&request.access) {
             self.enqueue(request, deadline);
         } else if self.pipeline.lets_wait(&request.plan, &request.access) {
@@ -875,9 +879,9 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 
     /// Appends a request to the pipeline; single operations are started later, as a batch.
-    fn enqueue(&mut self, request: Stalled, deadline: &mut Option<Instant>) {
-        debug_assert_eq!(self.awaited, Awaited::Nothing, "no request starts behind a barrier");
-        let Stalled { plan, access, format, request_bytes, asked } = request;
+    fn enqueue(&mut self, request: PlannedRequest, deadline: &mut Option<Instant>) {
+        debug_assert_eq!(self.barrier, Barrier::Nothing, "no request starts behind a barrier");
+        let PlannedRequest { plan, access, format, request_bytes, summary } = request;
         if let Plan::Subscription(change) = plan {
             // All earlier replies are written.
             self.write_messages();
@@ -886,29 +890,29 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
         let timeout = self.context.server.options.request_timeout;
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + timeout);
-        let repeatable = self.pipeline.repeatable(&plan, &access);
+        let read_retry = self.pipeline.read_retry(&plan, &access);
         let work = match plan {
             Plan::Single { operation, reply } => {
                 self.batch.push(operation);
                 Work::Queued(reply)
             }
             Plan::Call(call) if may_block(&call) => {
-                self.awaited = Awaited::Blocking;
+                self.barrier = Barrier::Blocking;
                 self.blocking_request = call.sole_command().unwrap_or_default().to_vec();
                 Work::Compound(run_blocking(&self.context, &self.state.client, call))
             }
             Plan::Call(call) => {
                 if self.state.is_undecided() {
-                    self.awaited = Awaited::Exec;
+                    self.barrier = Barrier::Exec;
                 }
                 Work::Compound(run_call(&self.context, call, deadline))
             }
             Plan::Compound(compound) => {
-                self.awaited = match compound {
-                    Compound::Watch(_) => Awaited::Watch,
-                    Compound::Users(_) | Compound::Notifications(_) => Awaited::Users,
-                    _ if self.state.is_undecided() => Awaited::Exec,
-                    _ => Awaited::Nothing,
+                self.barrier = match compound {
+                    Compound::Watch(_) => Barrier::Watch,
+                    Compound::Users(_) | Compound::Notifications(_) => Barrier::Users,
+                    _ if self.state.is_undecided() => Barrier::Exec,
+                    _ => Barrier::Nothing,
                 };
                 Work::Compound(run_compound(&self.context, compound, deadline))
             }
@@ -921,14 +925,14 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             }
         };
         // A wait for elements is no slowness.
-        let timed = (!self.is_blocked()).then_some((asked, deadline - timeout));
-        self.pipeline.push(work, access, repeatable, format, request_bytes, timed);
-        self.expect();
+        let timed = (!self.is_blocked()).then_some((summary, deadline - timeout));
+        self.pipeline.push(work, access, read_retry, format, request_bytes, timed);
+        self.account_expected_replies();
     }
 
     /// Appends a request that starts when earlier ones on its key have ended.
-    fn let_wait(&mut self, request: Stalled, began: Instant) {
-        let Stalled { plan, access, format, request_bytes, asked } = request;
+    fn let_wait(&mut self, request: PlannedRequest, began: Instant) {
+        let PlannedRequest { plan, access, format, request_bytes, summary } = request;
         let work = match plan {
             Plan::Single { operation, reply } => {
                 Work::Waiting { writer: reply, operation, is_alone: false }
@@ -937,8 +941,8 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             _ => unreachable!("the pipeline lets only single operations and commands wait"),
         };
         self.has_repeated |= !self.batch.is_empty();
-        self.pipeline.push(work, access, None, format, request_bytes, Some((asked, began)));
-        self.expect();
+        self.pipeline.push(work, access, None, format, request_bytes, Some((summary, began)));
+        self.account_expected_replies();
     }
 
     /// Starts requests that waited for others on their keys.
@@ -977,7 +981,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 impl<B: Backend, S: Socket> Connection<B, S> {
     /// True if another request may be accepted. Requests in flight count with the expected size of
     /// their replies.
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         let options = &self.context.server.options;
         let waiting = self.pipeline.len();
         let unsent = self.unsent();
@@ -1001,7 +1005,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         waiting < requests_max
             && self.pipeline.reads() < options.pipeline_reads_max
             && (self.reply_bytes < LARGE_REPLY_BYTES
-                || self.upkeep.has_room_for_answer(self.reply_bytes))
+                || self.accounting.may_start_read(self.reply_bytes))
             && bytes < self.pipeline_bytes_max()
             && unsent < self.unread_bytes_max()
     }
@@ -1014,7 +1018,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             false => self.pipeline.poll_ahead(context, self.unsent() > 0),
         }
         let missing = self.decoder.missing_bytes(&self.input);
-        self.intake.poll_end(context, missing, is_crowded && !self.pipeline.is_empty());
+        self.large_request_gate.poll_end(context, missing, is_crowded && !self.pipeline.is_empty());
     }
 
     /// The memory of unread replies and messages, and of stored requests.
@@ -1024,20 +1028,20 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 
     /// Accounts for the expected size of large replies.
-    fn expect(&mut self) {
+    fn account_expected_replies(&mut self) {
         let are_large = self.reply_bytes >= LARGE_REPLY_BYTES;
         // The reply to a blocked client may be hours away.
         let reads = self.pipeline.reads().saturating_sub(self.is_blocked().into());
         let reads = if are_large { reads } else { 0 };
-        self.upkeep.expect(reads * self.reply_bytes);
+        self.accounting.expect(reads * self.reply_bytes);
     }
 
     /// Limit on unread reply bytes; small while all connections together hold many.
     fn unread_bytes_max(&self) -> usize {
         let options = &self.context.server.options;
-        if self.is_stranger() {
+        if self.is_unauthenticated() {
             LOGIN_BYTES_MAX
-        } else if self.upkeep.is_scarce() {
+        } else if self.accounting.is_scarce() {
             options.unread_bytes_max.min(WRITE_BYTES)
         } else {
             options.unread_bytes_max
@@ -1048,7 +1052,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// are not read use up the memory that other clients need.
     fn pipeline_bytes_max(&self) -> usize {
         let options = &self.context.server.options;
-        match self.upkeep.is_scarce() || self.upkeep.are_answers_scarce() {
+        match self.accounting.is_scarce() || self.accounting.are_answers_scarce() {
             true => options.pipeline_bytes_max.min(WRITE_BYTES),
             false => options.pipeline_bytes_max,
         }
@@ -1060,7 +1064,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     /// Starts to drop requests if the client has read no reply for long enough; returns true if so.
     fn start_shedding(&mut self) -> bool {
         let options = &self.context.server.options;
-        if !self.upkeep.is_blocked(options.shed_after) {
+        if !self.accounting.is_blocked(options.shed_after) {
             return false;
         }
         tracing::info!(
@@ -1084,7 +1088,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             self.turn.bytes = 0;
             return Ok(true);
         }
-        let is_blocked = self.upkeep.is_blocked(self.context.server.options.shed_after);
+        let is_blocked = self.accounting.is_blocked(self.context.server.options.shed_after);
         if is_blocked {
             shedding.in_transit = IN_TRANSIT_BYTES_MAX;
         } else if shedding.in_transit > 0
@@ -1127,7 +1131,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         if !self.pipeline.is_empty() {
             return false;
         }
-        let is_blocked = self.upkeep.is_blocked(self.context.server.options.shed_after);
+        let is_blocked = self.accounting.is_blocked(self.context.server.options.shed_after);
         // First, all requests that were sent before the client began to read must have arrived.
         let is_complete = |it: &mut DroppedRequests| it.in_transit == 0 || self.ended || is_blocked;
         let Some(mut shedding) = self.shedding.take_if(is_complete) else { return false };
@@ -1175,7 +1179,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 impl<B: Backend, S: Socket> Connection<B, S> {
     /// True while the last request is a blocking command without a reply.
     fn is_blocked(&self) -> bool {
-        self.awaited == Awaited::Blocking
+        self.barrier == Barrier::Blocking
     }
 
     /// Interrupts the command if its client has left or the server stops. To be called before the command is polled.
@@ -1183,24 +1187,24 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         while !self.ended
             && self.shedding.is_none()
             && self.turn.bytes > 0
-            && self.has_room_behind()
+            && self.may_buffer_behind()
             && self.poll_store(context)?
         {}
         let blocked = &self.state.client.blocked;
         if self.ended {
             blocked.interrupt(Interrupt::Gone);
-        } else if self.closing && self.stop != Stop::Last {
+        } else if self.closing && self.stop != Shutdown::Last {
             blocked.interrupt(Interrupt::Dismissed);
-        } else if self.refuses() || self.stop == Stop::Last {
+        } else if self.refuses() || self.stop == Shutdown::Last {
             blocked.interrupt(Interrupt::Stopping);
         }
         Ok(())
     }
 
     /// True if more bytes may be stored behind the command. A client that has sent none is always read.
-    fn has_room_behind(&self) -> bool {
+    fn may_buffer_behind(&self) -> bool {
         let bytes = self.read_ahead.bytes();
-        bytes == 0 || bytes < self.pipeline_bytes_max() && self.upkeep.has_room_ahead()
+        bytes == 0 || bytes < self.pipeline_bytes_max() && self.accounting.may_read_ahead()
     }
 }
 
@@ -1254,11 +1258,11 @@ fn may_start(user: Option<&User>, plan: &Plan) -> bool {
 fn permits(user: &User, request: &[Bytes]) -> bool {
     let command = request.first().and_then(|name| table::find(name));
     let arguments = Arguments::of(request);
-    command.is_some_and(|it| user.check(&Touched::new(it.shape(), 0, &arguments)).is_ok())
+    command.is_some_and(|it| user.check(&AclRequest::new(it.shape(), 0, &arguments)).is_ok())
 }
 
 /// The client reads its messages too slowly.
-struct FellBehind;
+struct SlowSubscriber;
 
 /// Pub/sub messages, which are written between replies.
 impl<B: Backend, S: Socket> Connection<B, S> {
@@ -1272,7 +1276,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
     }
 
     /// Writes messages to the output buffer while there is room; true if there were any.
-    fn poll_messages(&mut self, context: &mut Context<'_>) -> Result<bool, FellBehind> {
+    fn poll_messages(&mut self, context: &mut Context<'_>) -> Result<bool, SlowSubscriber> {
         let mut progressed = false;
         let Some(subscriber) = &self.state.subscriber else { return Ok(progressed) };
         while self.output.unsent().len() < WRITE_BYTES
@@ -1283,7 +1287,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
             progressed = true;
         }
         // All connections together may hold only so much.
-        let bytes_max = if self.upkeep.is_scarce() { WRITE_BYTES } else { UNREAD_BYTES_MAX };
+        let bytes_max = if self.accounting.is_scarce() { WRITE_BYTES } else { UNREAD_BYTES_MAX };
         match subscriber.unread_bytes() {
             Some(bytes) if bytes <= bytes_max => Ok(progressed),
             _ => {
@@ -1292,7 +1296,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                     address = %self.state.client.address, bytes_max,
                     "closing the connection of a Redis client that reads its messages too slowly"
                 );
-                Err(FellBehind)
+                Err(SlowSubscriber)
             }
         }
     }
@@ -1335,7 +1339,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         self.unsent() > before
     }
 
-    fn redirect(&mut self, id: u64, invalid: &Invalid) {
+    fn redirect(&mut self, id: u64, invalid: &Invalidations) {
         if let Some(target) = self.context.server.clients.get(id) {
             target.redirected.put(|waiting| waiting.merge(invalid));
             return target.call();
@@ -1351,7 +1355,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
         }
     }
 
-    fn write_invalid(&mut self, invalid: &Invalid) {
+    fn write_invalid(&mut self, invalid: &Invalidations) {
         let protocol = self.state.protocol;
         // Such a client would take them for replies.
         if protocol == Protocol::Resp2 && self.state.subscriber.is_none() {
@@ -1372,7 +1376,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 }
 
 /// Invalidates everything instead of naming a key that the user may not know, or no longer: it may be cached.
-fn known_to(user: &User, mut invalid: Invalid) -> Invalid {
+fn known_to(user: &User, mut invalid: Invalidations) -> Invalidations {
     if invalid.keys.iter().any(|key| !user.may_know(key)) {
         invalid.add_all();
     }
@@ -1401,18 +1405,18 @@ fn write_head(protocol: Protocol, replies: &mut Replies<'_>) {
 impl<B: Backend, S: Socket> Connection<B, S> {
     /// Serves the client until it disconnects, violates the protocol, or `stop` ends the
     /// connection. Returns the connection if it is to move to another server.
-    pub async fn run(mut self, mut stop: watch::Receiver<Stop>) -> Option<Moved<S>> {
+    pub async fn run(mut self, mut stop: watch::Receiver<Shutdown>) -> Option<MovedConnection<S>> {
         let client = self.state.client.clone();
         // The server may have begun to stop before this task ran.
         self.stop = *stop.borrow_and_update();
         let login_until = tokio::time::Instant::now() + LOGIN_TIME.get();
         let mut needs_login = self.state.needs_login;
-        while self.stop != Stop::Now {
+        while self.stop != Shutdown::Now {
             tokio::select! {
                 biased;
                 () = poll_fn(|context| self.poll_unless_displaced(context)) => break,
-                is_doomed = client.called() => {
-                    if is_doomed {
+                is_killed = client.called() => {
+                    if is_killed {
                         return None;
                     }
                     self.take_users();
@@ -1426,23 +1430,23 @@ impl<B: Backend, S: Socket> Connection<B, S> {
                 }
                 changed = stop.changed() => {
                     // The server was dropped.
-                    self.stop = changed.map_or(Stop::Now, |()| *stop.borrow_and_update());
-                    self.closing |= self.stop == Stop::Last;
+                    self.stop = changed.map_or(Shutdown::Now, |()| *stop.borrow_and_update());
+                    self.closing |= self.stop == Shutdown::Last;
                 }
             }
         }
         match self.stop {
-            Stop::Now => return None,
-            Stop::Move if !self.closing && self.is_over() => {
+            Shutdown::Now => return None,
+            Shutdown::Move if !self.closing && self.is_over() => {
                 let Connection { stream, state, decoder, input, .. } = self;
-                return Some(Moved { stream, state, decoder, input });
+                return Some(MovedConnection { stream, state, decoder, input });
             }
             // Of an idle client nothing is under way.
-            Stop::Soon | Stop::Late | Stop::Closing => {
+            Shutdown::Soon | Shutdown::Late | Shutdown::Closing => {
                 self.linger |= self.is_pipelining || !self.input.is_empty();
             }
-            Stop::Last => self.linger = true,
-            Stop::Not | Stop::Move => {}
+            Shutdown::Last => self.linger = true,
+            Shutdown::Not | Shutdown::Move => {}
         }
         let closing = async {
             if self.linger {
@@ -1462,19 +1466,19 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     /// A displaced client must not log in and start writes whose replies it would never get.
     fn poll_unless_displaced(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let is_displaced = self.state.needs_login && self.state.client.is_doomed();
+        let is_displaced = self.state.needs_login && self.state.client.is_killed();
         if is_displaced { Poll::Pending } else { self.poll(context) }
     }
 
     /// True if requests are refused because the server stops.
     fn refuses(&self) -> bool {
-        matches!(self.stop, Stop::Late | Stop::Closing)
+        matches!(self.stop, Shutdown::Late | Shutdown::Closing)
     }
 
     /// True if this server has completed all its work for the client.
     fn is_over(&self) -> bool {
         let can_move =
-            self.stop == Stop::Move && self.shedding.is_none() && self.read_ahead.bytes() == 0;
+            self.stop == Shutdown::Move && self.shedding.is_none() && self.read_ahead.bytes() == 0;
         (self.closing || can_move) && self.has_answered()
     }
 
@@ -1488,7 +1492,7 @@ impl<B: Backend, S: Socket> Connection<B, S> {
 
     /// Called when no more bytes are available. Returns true if the connection ends therefore.
     fn note_drained(&mut self) -> bool {
-        self.closing = self.stop == Stop::Closing && self.has_answered();
+        self.closing = self.stop == Shutdown::Closing && self.has_answered();
         self.closing
     }
 }

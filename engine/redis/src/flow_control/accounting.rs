@@ -27,7 +27,7 @@ const PAUSES_MAX: u32 = 4;
 
 /// The accounting of one connection.
 #[derive(Debug)]
-pub struct Upkeep {
+pub struct Accounting {
     budget: Budget,
     account: Account,
     /// Bytes of this connection that are counted in `account`.
@@ -48,10 +48,10 @@ pub struct Upkeep {
     trimmed: bool,
 }
 
-impl Upkeep {
+impl Accounting {
     /// For a new connection on a node with `budget`.
-    pub fn new(budget: &Budget) -> Upkeep {
-        Upkeep {
+    pub fn new(budget: &Budget) -> Accounting {
+        Accounting {
             budget: budget.clone(),
             account: budget.account(Part::Replies),
             held_bytes: 0,
@@ -78,7 +78,7 @@ impl Upkeep {
 
     /// True if another read with a result of about `bytes` may be started: the results that all
     /// connections hold or expect leave room for it.
-    pub fn has_room_for_answer(&self, bytes: usize) -> bool {
+    pub fn may_start_read(&self, bytes: usize) -> bool {
         let held = self.budget.part_bytes(Part::Reads) + self.expected.used_bytes();
         held + bytes as u64 <= self.budget.bytes_max() / SCARCE_DIVISOR
     }
@@ -96,7 +96,7 @@ impl Upkeep {
     }
 
     /// True if requests may be stored until their client reads its replies.
-    pub fn has_room_ahead(&self) -> bool {
+    pub fn may_read_ahead(&self) -> bool {
         self.account.used_bytes() < self.budget.bytes_max() / AHEAD_DIVISOR
     }
 
@@ -155,7 +155,7 @@ impl Upkeep {
 
     /// True if no bytes were sent or received since the last tick. Call it once per tick, before
     /// buffers are released.
-    pub fn has_rested(&mut self) -> bool {
+    pub fn was_idle(&mut self) -> bool {
         let rested = !std::mem::take(&mut self.is_moving);
         self.trimmed = rested;
         rested
@@ -167,7 +167,7 @@ impl Upkeep {
     }
 }
 
-impl Drop for Upkeep {
+impl Drop for Accounting {
     fn drop(&mut self) {
         self.hold(0);
         self.expect(0);

@@ -37,7 +37,7 @@ const ADMITTED_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct LargeRequests {
     /// One permit for each KiB.
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     kib_max: u32,
 }
 
@@ -45,15 +45,15 @@ impl LargeRequests {
     /// On a node with `budget`.
     pub fn new(budget: &Budget) -> LargeRequests {
         let kib_max = (budget.bytes_max() / BUDGET_PART / 1024).clamp(1, 1 << 20) as u32;
-        LargeRequests { room: Arc::new(Semaphore::new(kib_max as usize)), kib_max }
+        LargeRequests { permits: Arc::new(Semaphore::new(kib_max as usize)), kib_max }
     }
 }
 
 /// The turns of one connection.
-pub struct Intake {
+pub struct LargeRequestGate {
     all: Arc<LargeRequests>,
     queued: Option<Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send>>>,
-    /// Asked for a turn since the last [`Intake::poll_end`].
+    /// Asked for a turn since the last [`LargeRequestGate::poll_end`].
     is_asking: bool,
     turn: Option<Turn>,
     /// Missing bytes of a large request that has had its turn and is still arriving; else 0.
@@ -61,14 +61,20 @@ pub struct Intake {
 }
 
 struct Turn {
-    _room: OwnedSemaphorePermit,
+    _permits: OwnedSemaphorePermit,
     begun: Instant,
     timer: Pin<Box<Sleep>>,
 }
 
-impl Intake {
-    pub fn new(all: &Arc<LargeRequests>) -> Intake {
-        Intake { all: all.clone(), queued: None, is_asking: false, turn: None, missing_bytes: 0 }
+impl LargeRequestGate {
+    pub fn new(all: &Arc<LargeRequests>) -> LargeRequestGate {
+        LargeRequestGate {
+            all: all.clone(),
+            queued: None,
+            is_asking: false,
+            turn: None,
+            missing_bytes: 0,
+        }
     }
 
     /// True if the present request may be received, of which `missing_bytes` have not arrived. Else the task is
@@ -88,22 +94,22 @@ impl Intake {
         self.turn = None;
         self.is_asking = true;
         let kib = (missing_bytes / 1024).min(self.all.kib_max as usize) as u32;
-        let free = self.all.room.clone();
-        let mut room = None;
+        let free = self.all.permits.clone();
+        let mut permits = None;
         if self.queued.is_none() {
-            room = free.clone().try_acquire_many_owned(kib).ok();
+            permits = free.clone().try_acquire_many_owned(kib).ok();
         }
-        if room.is_none() {
+        if permits.is_none() {
             let queued = self.queued.get_or_insert_with(|| {
                 Box::pin(async move { free.acquire_many_owned(kib).await.ok() })
             });
             let Poll::Ready(acquired) = queued.as_mut().poll(context) else { return false };
-            room = acquired;
+            permits = acquired;
         }
         self.queued = None;
         self.missing_bytes = missing_bytes;
-        self.turn = room.map(|room| Turn {
-            _room: room,
+        self.turn = permits.map(|permits| Turn {
+            _permits: permits,
             begun: Instant::now(),
             timer: Box::pin(tokio::time::sleep(ARRIVES_WITHIN)),
         });
@@ -153,35 +159,36 @@ mod tests {
         Arc::new(LargeRequests::new(&Budget::new(16 << 20)))
     }
 
-    fn receives(intake: &mut Intake, missing_bytes: usize) -> bool {
-        intake.poll_receive(&mut Context::from_waker(Waker::noop()), missing_bytes, false)
+    fn receives(gate: &mut LargeRequestGate, missing_bytes: usize) -> bool {
+        gate.poll_receive(&mut Context::from_waker(Waker::noop()), missing_bytes, false)
     }
 
-    fn end(intake: &mut Intake, missing_bytes: usize, is_waiting: bool) {
-        intake.poll_end(&mut Context::from_waker(Waker::noop()), missing_bytes, is_waiting);
+    fn end(gate: &mut LargeRequestGate, missing_bytes: usize, is_waiting: bool) {
+        gate.poll_end(&mut Context::from_waker(Waker::noop()), missing_bytes, is_waiting);
     }
 
     #[tokio::test]
     async fn large_requests_arrive_in_turn_and_small_ones_at_once() {
         let all = all();
-        let mut intakes: Vec<Intake> = (0..4).map(|_| Intake::new(&all)).collect();
-        assert!(receives(&mut intakes[0], MIB) && receives(&mut intakes[1], MIB));
-        assert!(!receives(&mut intakes[2], 8 * MIB) && !receives(&mut intakes[3], MIB));
-        assert!(receives(&mut intakes[3], 10), "a small one");
+        let mut gates: Vec<LargeRequestGate> =
+            (0..4).map(|_| LargeRequestGate::new(&all)).collect();
+        assert!(receives(&mut gates[0], MIB) && receives(&mut gates[1], MIB));
+        assert!(!receives(&mut gates[2], 8 * MIB) && !receives(&mut gates[3], MIB));
+        assert!(receives(&mut gates[3], 10), "a small one");
         // One has arrived and was admitted; one waits for the node.
-        end(&mut intakes[0], 1, false);
-        end(&mut intakes[1], 1, true);
-        assert!(!receives(&mut intakes[2], 8 * MIB), "it needs all there is");
-        end(&mut intakes[1], 1, false);
-        assert!(receives(&mut intakes[2], 8 * MIB) && !receives(&mut intakes[3], MIB));
-        drop(intakes.remove(2));
-        assert!(receives(&mut intakes[2], MIB), "a closed connection leaves its room");
+        end(&mut gates[0], 1, false);
+        end(&mut gates[1], 1, true);
+        assert!(!receives(&mut gates[2], 8 * MIB), "it needs all there is");
+        end(&mut gates[1], 1, false);
+        assert!(receives(&mut gates[2], 8 * MIB) && !receives(&mut gates[3], MIB));
+        drop(gates.remove(2));
+        assert!(receives(&mut gates[2], MIB), "a closed connection leaves its room");
     }
 
     #[tokio::test]
     async fn a_connection_that_does_not_ask_keeps_no_others_waiting() {
         let all = all();
-        let [mut has, mut queued, mut next] = [(); 3].map(|()| Intake::new(&all));
+        let [mut has, mut queued, mut next] = [(); 3].map(|()| LargeRequestGate::new(&all));
         assert!(receives(&mut has, 2 * MIB) && !receives(&mut queued, 2 * MIB));
         end(&mut queued, 2 * MIB, false);
         assert!(!receives(&mut next, 2 * MIB), "it is behind the other");
@@ -194,7 +201,7 @@ mod tests {
     #[tokio::test]
     async fn a_slow_sender_keeps_no_others_waiting() {
         let all = all();
-        let (mut slow, mut next) = (Intake::new(&all), Intake::new(&all));
+        let (mut slow, mut next) = (LargeRequestGate::new(&all), LargeRequestGate::new(&all));
         assert!(receives(&mut slow, 2 * MIB) && !receives(&mut next, 2 * MIB));
         poll_fn(|context| {
             slow.poll_end(context, MIB, false);

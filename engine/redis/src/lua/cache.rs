@@ -13,31 +13,31 @@ const SCRIPT_OVERHEAD_BYTES: usize = 128;
 
 /// The scripts of a server's clients.
 #[derive(Debug)]
-pub struct KnownScripts {
+pub struct ScriptCache {
     /// Whether a source uses only keys that it declares.
     uses_only_declared_keys: fn(&[u8]) -> bool,
     /// With their size.
-    known: Mutex<(HashMap<Digest, KnownScript>, usize)>,
+    known: Mutex<(HashMap<Digest, CachedScript>, usize)>,
 }
 
 /// The source of a script, and what is known of it.
 #[derive(Clone, Debug)]
-pub struct KnownScript {
+pub struct CachedScript {
     pub source: Bytes,
     pub uses_only_declared_keys: bool,
 }
 
-impl KnownScripts {
+impl ScriptCache {
     /// None yet. The function tells whether a source uses only keys that it declares.
-    pub fn new(uses_only_declared_keys: fn(&[u8]) -> bool) -> KnownScripts {
-        KnownScripts { uses_only_declared_keys, known: Mutex::default() }
+    pub fn new(uses_only_declared_keys: fn(&[u8]) -> bool) -> ScriptCache {
+        ScriptCache { uses_only_declared_keys, known: Mutex::default() }
     }
 
-    pub fn find(&self, digest: &Digest) -> Option<KnownScript> {
+    pub fn find(&self, digest: &Digest) -> Option<CachedScript> {
         self.known.lock().0.get(digest).cloned()
     }
 
-    pub fn add(&self, digest: Digest, source: &Bytes) -> KnownScript {
+    pub fn add(&self, digest: Digest, source: &Bytes) -> CachedScript {
         let (known, bytes) = &mut *self.known.lock();
         if let Some(known) = known.get(&digest) {
             return known.clone();
@@ -47,7 +47,7 @@ impl KnownScripts {
             known.clear();
             *bytes = source.len() + SCRIPT_OVERHEAD_BYTES;
         }
-        let script = KnownScript {
+        let script = CachedScript {
             // A copy, because it must not keep the receive buffer alive.
             source: Bytes::copy_from_slice(source),
             uses_only_declared_keys: (self.uses_only_declared_keys)(source),

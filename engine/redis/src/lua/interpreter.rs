@@ -4,7 +4,7 @@
 //! `redis.call` to [`Execution`].
 
 use super::digest::hex;
-use super::limits::{self, MEMORY_MAX, Running, Stop};
+use super::limits::{self, MEMORY_MAX, RunningScripts, StopReason};
 use super::shebang::{self, Shebang};
 use super::syntax::{NO_MEMORY, error_text, load};
 use super::{libraries, values};
@@ -33,7 +33,7 @@ pub struct Interpreter {
     lua: Lua,
     run: Function,
     compiled: HashMap<[u8; 20], Function>,
-    running: Arc<Running>,
+    running: Arc<RunningScripts>,
 }
 
 impl Interpreter {
@@ -42,11 +42,11 @@ impl Interpreter {
     /// # Panics
     ///
     /// If there is no memory for it.
-    pub fn new(running: Arc<Running>) -> Interpreter {
+    pub fn new(running: Arc<RunningScripts>) -> Interpreter {
         Interpreter::start(running).expect("the prelude runs within its limits")
     }
 
-    fn start(running: Arc<Running>) -> mlua::Result<Interpreter> {
+    fn start(running: Arc<RunningScripts>) -> mlua::Result<Interpreter> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         lua.set_memory_limit(MEMORY_MAX)?;
@@ -95,19 +95,23 @@ impl Interpreter {
             return Err(error);
         }
         let text = match (stop, ended) {
-            (Stop::TooLong, _) => return Err(TrialError::TooLong.into()),
-            (Stop::Killed, _) => return Err(Abort::Killed(KILLED)),
-            (Stop::Exceeded(Limit::ScriptMemory), _) => return Err(Abort::Killed(TOO_MUCH_MEMORY)),
-            (Stop::Exceeded(limit), _) => return Err(Abort::Refused(limit.into())),
-            (Stop::No, Ok(None)) => return Ok(()),
-            (Stop::No, Ok(Some(Value::String(text)))) if text == NO_MEMORY => {
+            (StopReason::TooLong, _) => return Err(TrialError::TooLong.into()),
+            (StopReason::Killed, _) => return Err(Abort::Killed(KILLED)),
+            (StopReason::Exceeded(Limit::ScriptMemory), _) => {
                 return Err(Abort::Killed(TOO_MUCH_MEMORY));
             }
-            (Stop::No, Ok(Some(Value::Error(_)))) => return Err(Abort::Killed(TOO_MUCH_MEMORY)),
-            (Stop::No, Ok(Some(raised))) => raised_text(script, &raised),
-            (Stop::No, Err(error @ mlua::Error::SyntaxError { .. })) => error_text(&error),
+            (StopReason::Exceeded(limit), _) => return Err(Abort::Refused(limit.into())),
+            (StopReason::No, Ok(None)) => return Ok(()),
+            (StopReason::No, Ok(Some(Value::String(text)))) if text == NO_MEMORY => {
+                return Err(Abort::Killed(TOO_MUCH_MEMORY));
+            }
+            (StopReason::No, Ok(Some(Value::Error(_)))) => {
+                return Err(Abort::Killed(TOO_MUCH_MEMORY));
+            }
+            (StopReason::No, Ok(Some(raised))) => raised_text(script, &raised),
+            (StopReason::No, Err(error @ mlua::Error::SyntaxError { .. })) => error_text(&error),
             // Errors of the script itself are values.
-            (Stop::No, Err(_)) => return Err(Abort::Killed(TOO_MUCH_MEMORY)),
+            (StopReason::No, Err(_)) => return Err(Abort::Killed(TOO_MUCH_MEMORY)),
         };
         Replies::new(out, protocol).error(text.as_bytes());
         Ok(())

@@ -18,13 +18,13 @@ const CHECKS: u32 = 256;
 
 /// The scripts that run now, for `SCRIPT KILL`.
 #[derive(Debug, Default)]
-pub struct Running {
+pub struct RunningScripts {
     pub count: AtomicUsize,
     /// Grows with each `SCRIPT KILL`.
     pub kills: AtomicU64,
 }
 
-impl Running {
+impl RunningScripts {
     /// Ends all scripts that run now. False if there is none.
     pub fn kill(&self) -> bool {
         self.kills.fetch_add(1, Relaxed);
@@ -34,7 +34,7 @@ impl Running {
 
 /// Why a script is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum StopReason {
     /// It is not.
     No,
     TooLong,
@@ -44,19 +44,19 @@ pub enum Stop {
 
 thread_local! {
     /// The end of the time, the number of kills at the beginning, and where they are counted.
-    static LIMIT: RefCell<Option<(Instant, u64, Arc<Running>)>> = const { RefCell::new(None) };
-    static STOPPED: Cell<Stop> = const { Cell::new(Stop::No) };
+    static LIMIT: RefCell<Option<(Instant, u64, Arc<RunningScripts>)>> = const { RefCell::new(None) };
+    static STOPPED: Cell<StopReason> = const { Cell::new(StopReason::No) };
     static COUNT: Cell<u32> = const { Cell::new(0) };
 }
 
 /// Begins the time of a script.
-pub fn begin(until: Instant, kills: u64, running: Arc<Running>) {
-    STOPPED.set(Stop::No);
+pub fn begin(until: Instant, kills: u64, running: Arc<RunningScripts>) {
+    STOPPED.set(StopReason::No);
     LIMIT.set(Some((until, kills, running)));
 }
 
 /// Ends it, and tells whether the script had to be stopped.
-pub fn end() -> Stop {
+pub fn end() -> StopReason {
     LIMIT.set(None);
     STOPPED.get()
 }
@@ -66,15 +66,15 @@ pub fn is_over() -> bool {
     // An interpreter that is dropped with its thread calls its hook, when the limit may be gone already.
     let is_over = LIMIT.try_with(|limit| {
         let Some((until, kills, running)) = &*limit.borrow() else { return false };
-        if STOPPED.get() != Stop::No {
+        if STOPPED.get() != StopReason::No {
             return true;
         }
         if running.kills.load(Relaxed) != *kills {
-            STOPPED.set(Stop::Killed);
+            STOPPED.set(StopReason::Killed);
         } else if Instant::now() >= *until {
-            STOPPED.set(Stop::TooLong);
+            STOPPED.set(StopReason::TooLong);
         }
-        STOPPED.get() != Stop::No
+        STOPPED.get() != StopReason::No
     });
     is_over.unwrap_or(false)
 }
@@ -94,8 +94,8 @@ pub fn check() -> mlua::Result<()> {
 
 /// Stops the script at `limit`, unless it is stopped already. Returns the error for it.
 pub fn exceed(limit: Limit) -> mlua::Error {
-    if STOPPED.get() == Stop::No {
-        STOPPED.set(Stop::Exceeded(limit));
+    if STOPPED.get() == StopReason::No {
+        STOPPED.set(StopReason::Exceeded(limit));
     }
     stopped()
 }

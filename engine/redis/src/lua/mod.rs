@@ -34,7 +34,7 @@ pub mod syntax;
 mod tests;
 mod values;
 
-pub use limits::Running;
+pub use limits::RunningScripts;
 
 use crate::call::{Abort, Execution, Script};
 use crate::codec::Protocol;
@@ -50,14 +50,14 @@ thread_local! {
 
 /// Runs the scripts of one call. As long as it exists, `SCRIPT KILL` finds the call and can end it.
 pub struct ScriptRunner<'a> {
-    running: &'a Arc<Running>,
+    running: &'a Arc<RunningScripts>,
     /// The number of `SCRIPT KILL`s before the call began.
     kills: u64,
 }
 
 impl ScriptRunner<'_> {
     /// Adds a call to those that are `running`.
-    pub fn new(running: &Arc<Running>) -> ScriptRunner<'_> {
+    pub fn new(running: &Arc<RunningScripts>) -> ScriptRunner<'_> {
         running.count.fetch_add(1, Relaxed);
         ScriptRunner { running, kills: running.kills.load(Relaxed) }
     }

@@ -1,6 +1,6 @@
 //! Lua's syntax: reading the code of a script without running it.
 
-use super::limits::{self, MEMORY_MAX, Stop};
+use super::limits::{self, MEMORY_MAX, StopReason};
 use super::shebang;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, StdLib, Value};
@@ -33,7 +33,11 @@ pub fn check(source: &[u8]) -> Result<(), String> {
         lua.set_memory_limit(MEMORY_MAX)?;
         load(&lua, code).map(drop)
     });
-    if limits::end() == Stop::No { loaded.map_err(|error| error_text(&error)) } else { Ok(()) }
+    if limits::end() == StopReason::No {
+        loaded.map_err(|error| error_text(&error))
+    } else {
+        Ok(())
+    }
 }
 
 /// The function that runs `code`.

@@ -15,7 +15,7 @@ const CHANGES_BYTES_MAX: u32 = 1 << 20;
 
 /// What has become of a key.
 #[derive(Clone, Debug)]
-pub enum Fate {
+pub enum KeyStatus {
     /// It has this row.
     Present(Entry),
     Expired,
@@ -28,37 +28,42 @@ pub enum Fate {
 }
 
 /// The fates of `keys`, for a feed that has `seen` so much.
-pub async fn fates(
+pub async fn statuses(
     router: &Router,
     mut keys: Vec<Bytes>,
     seen: &Seen,
     deadline: Instant,
-) -> Vec<(Bytes, Fate)> {
+) -> Vec<(Bytes, KeyStatus)> {
     keys.sort_unstable();
     let map = router.map();
     let shard_of = |key: &Bytes| map.lookup(key).map(|piece| &piece.range);
     let shards = keys.chunk_by(|key, next| shard_of(key) == shard_of(next));
     let asked: Vec<_> = shards.map(|keys| in_shard(router, keys, seen, deadline)).collect();
-    let fates = join_all(asked).await;
-    keys.iter().cloned().zip(fates.into_iter().flatten()).collect()
+    let statuses = join_all(asked).await;
+    keys.iter().cloned().zip(statuses.into_iter().flatten()).collect()
 }
 
 /// The same for sorted keys of one shard.
-async fn in_shard(router: &Router, keys: &[Bytes], seen: &Seen, deadline: Instant) -> Vec<Fate> {
+async fn in_shard(
+    router: &Router,
+    keys: &[Bytes],
+    seen: &Seen,
+    deadline: Instant,
+) -> Vec<KeyStatus> {
     let Ok(rows) = router.get_within(keys.to_vec(), u64::MAX, true, deadline).await else {
-        return vec![Fate::Unknown; keys.len()];
+        return vec![KeyStatus::Unknown; keys.len()];
     };
     let changed = match rows.iter().any(Option::is_none) {
         true => changed(router, keys, seen, deadline).await,
         false => None,
     };
-    let fate = |(key, row)| match (row, &changed) {
-        (Some(row), _) => Fate::Present(row),
-        (None, None) => Fate::Absent,
-        (None, Some(changed)) if changed.contains::<Bytes>(key) => Fate::Changed,
-        (None, Some(_)) => Fate::Expired,
+    let status = |(key, row)| match (row, &changed) {
+        (Some(row), _) => KeyStatus::Present(row),
+        (None, None) => KeyStatus::Absent,
+        (None, Some(changed)) if changed.contains::<Bytes>(key) => KeyStatus::Changed,
+        (None, Some(_)) => KeyStatus::Expired,
     };
-    keys.iter().zip(rows).map(fate).collect()
+    keys.iter().zip(rows).map(status).collect()
 }
 
 /// Those of `keys` that have changes beyond `seen`; `None` if that cannot be found out now.

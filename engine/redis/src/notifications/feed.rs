@@ -5,7 +5,7 @@
 //!
 //! Invariant: whenever a change or an expiry may be missed, or is late by seconds, the caches of clients are emptied.
 
-use super::expiry::{Fate, fates};
+use super::expiry::{KeyStatus, statuses};
 use super::hub::Hub;
 use super::timers::Timers;
 use crate::pubsub::Subscriptions;
@@ -176,22 +176,22 @@ impl<'a> Feed<'a> {
         let keys = self.timers.take_due(now, TURN_KEYS);
         self.check_at = if keys.len() < TURN_KEYS { now + CHECK_PAUSE } else { now };
         let seen = self.watcher.seen();
-        let fates = fates(self.router, keys, &seen, now + TIMEOUT).await;
+        let statuses = statuses(self.router, keys, &seen, now + TIMEOUT).await;
         let (now, mut gone) = (Instant::now(), Vec::new());
         let classes = self.hub.setting.classes();
-        for (key, fate) in fates {
-            match fate {
-                Fate::Present(entry) => {
+        for (key, status) in statuses {
+            match status {
+                KeyStatus::Present(entry) => {
                     self.timers.set(&key, due(&entry, now));
                     continue;
                 }
                 // Each node finds that out for its own subscribers.
-                Fate::Expired => classes.messages(b'x', "expired", &key).for_each(|message| {
+                KeyStatus::Expired => classes.messages(b'x', "expired", &key).for_each(|message| {
                     self.subscriptions.deliver(&message);
                 }),
-                Fate::Changed => {}
-                Fate::Absent => self.timers.set(&key, Some(now + RETRY_PAUSE)),
-                Fate::Unknown => self.timers.set(&key, Some(now + TICK)),
+                KeyStatus::Changed => {}
+                KeyStatus::Absent => self.timers.set(&key, Some(now + RETRY_PAUSE)),
+                KeyStatus::Unknown => self.timers.set(&key, Some(now + TICK)),
             }
             gone.push(key);
         }

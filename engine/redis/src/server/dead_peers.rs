@@ -30,7 +30,7 @@ type Addresses = (SocketAddr, SocketAddr);
 
 /// Closes the connections of vanished clients, for as long as it is polled.
 pub(super) async fn watch(clients: Arc<Clients>) {
-    let mut unacknowledged = Unacknowledged::default();
+    let mut unacknowledged = UnacknowledgedSockets::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
         if clients.len() == 0 {
@@ -51,9 +51,9 @@ pub(super) async fn watch(clients: Arc<Clients>) {
 
 /// Connections with unanswered packets, and when each was first seen so.
 #[derive(Default)]
-struct Unacknowledged(HashMap<Addresses, Instant>);
+struct UnacknowledgedSockets(HashMap<Addresses, Instant>);
 
-impl Unacknowledged {
+impl UnacknowledgedSockets {
     /// Replaces the list by the connections that are unanswered `now`; returns those that have been
     /// for too long.
     fn note(&mut self, unanswered: Vec<Addresses>, now: Instant) -> Vec<Addresses> {
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn a_client_vanishes_after_a_minute_of_silence() {
         let ends = |port| (([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], port).into());
-        let (mut unacknowledged, begun) = (Unacknowledged::default(), Instant::now());
+        let (mut unacknowledged, begun) = (UnacknowledgedSockets::default(), Instant::now());
         assert!(unacknowledged.note(vec![ends(1), ends(2)], begun).is_empty());
         // One connection is acknowledged again.
         assert!(unacknowledged.note(vec![ends(2)], begun + UNACKNOWLEDGED_MAX / 2).is_empty());

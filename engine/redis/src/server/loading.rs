@@ -9,7 +9,7 @@
 use super::{Handover, RespServer, Wiring};
 use crate::backend::Backend;
 use crate::clients::Clients;
-use crate::connection::Moved;
+use crate::connection::MovedConnection;
 use crate::info::{ServerFacts, ServerInfo};
 use crate::metrics::RespMetrics;
 use crate::options::RespOptions;
@@ -37,7 +37,7 @@ pub struct LoadingServer {
     pub(super) server: RespServer,
     pub(super) listeners: Vec<TcpListener>,
     pub(super) clients: Arc<Clients>,
-    pub(super) moving: mpsc::UnboundedReceiver<Moved<Detached>>,
+    pub(super) moving: mpsc::UnboundedReceiver<MovedConnection<Detached>>,
     pub(super) protection: Protection,
     pub(super) local: Option<UnixListener>,
 }

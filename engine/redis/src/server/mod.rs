@@ -21,13 +21,13 @@ use crate::clients::transaction::QueueMemory;
 use crate::clients::{Client, ClientCount, Clients};
 use crate::commands::declared_keys::uses_only_declared_keys;
 use crate::commands::serve_notifications;
-use crate::connection::{Connection, Moved, Stop};
+use crate::connection::{Connection, MovedConnection, Shutdown};
 use crate::context::{ServerContext, ServerState};
 use crate::cursor::Cursors;
 use crate::flow_control::large_requests::LargeRequests;
 use crate::flow_control::throttle::RefusedConnections;
 use crate::info::{ServerInfo, ServerStart};
-use crate::lua::cache::KnownScripts;
+use crate::lua::cache::ScriptCache;
 use crate::metrics::RespMetrics;
 use crate::node_questions::{ClusterMode, OwnEndpoint, QuestionResponder};
 use crate::notifications::hub::Hub;
@@ -64,8 +64,12 @@ const RECEIVE_BUFFER_BYTES: usize = 128 << 10;
 /// The states of connections while the server stops, each with the part of the shutdown grace at whose end the next
 /// one begins. With a grace of five seconds, requests are executed for 0.4 seconds and refused for one, so that
 /// clients learn of the end by a reply that promises no effect.
-const STAGES: [(Stop, f64); 4] =
-    [(Stop::Soon, 0.08), (Stop::Late, 0.28), (Stop::Closing, 0.7), (Stop::Last, 1.0)];
+const STAGES: [(Shutdown, f64); 4] = [
+    (Shutdown::Soon, 0.08),
+    (Shutdown::Late, 0.28),
+    (Shutdown::Closing, 0.7),
+    (Shutdown::Last, 1.0),
+];
 
 /// Parameters of a server besides its data.
 pub struct Wiring {
@@ -90,9 +94,9 @@ struct Handover {
     /// Why the node is not ready; `None` if it is.
     loading: Option<String>,
     /// Connections of the previous server.
-    before: Option<mpsc::UnboundedReceiver<Moved<Detached>>>,
+    before: Option<mpsc::UnboundedReceiver<MovedConnection<Detached>>>,
     /// Hands connections over to the next server.
-    after: Option<mpsc::UnboundedSender<Moved<Detached>>>,
+    after: Option<mpsc::UnboundedSender<MovedConnection<Detached>>>,
     /// Set to serve clients that ask for the nodes of the cluster.
     cluster_mode: Option<ClusterMode>,
     /// What clients need to be served.
@@ -107,7 +111,7 @@ struct Handover {
 #[derive(Debug)]
 pub struct RespServer {
     local_address: SocketAddr,
-    stop: watch::Sender<Stop>,
+    stop: watch::Sender<Shutdown>,
     /// Closed when every task of the server has ended.
     ended: Mutex<Option<mpsc::Receiver<Infallible>>>,
     handle: Handle,
@@ -195,11 +199,11 @@ impl RespServer {
             subscriptions,
             notifications,
             endpoint,
-            scripts: KnownScripts::new(uses_only_declared_keys),
+            scripts: ScriptCache::new(uses_only_declared_keys),
             refused: Arc::new(RefusedConnections::new(handles.len())),
         };
         let context = Arc::new(ServerContext { backend, server });
-        let (stop, stopping) = watch::channel(Stop::Not);
+        let (stop, stopping) = watch::channel(Shutdown::Not);
         let (alive, ended) = mpsc::channel(1);
         let acceptor = Arc::new(Acceptor {
             context,
@@ -207,7 +211,7 @@ impl RespServer {
             next: AtomicUsize::new(0),
             stopping,
             after,
-            strangers: Lobby::new(UNAUTHENTICATED_MAX, LOGIN_GRACE),
+            unauthenticated: Lobby::new(UNAUTHENTICATED_MAX, LOGIN_GRACE),
             surplus: Lobby::new(HANDSHAKES_MAX, HANDSHAKE_GRACE),
             alive,
         });
@@ -255,7 +259,7 @@ impl RespServer {
     /// Hands all connections over to `next`. This server keeps running for those that cannot move
     /// yet.
     pub(super) fn succeeded_by(self, next: &mut RespServer) {
-        self.stop.send_replace(Stop::Move);
+        self.stop.send_replace(Shutdown::Move);
         next.before = Some(Box::new(self));
     }
 
@@ -266,7 +270,7 @@ impl RespServer {
     pub async fn shutdown(&self) {
         let Some(mut ended) = self.ended.lock().take() else { return };
         if let Some(before) = &self.before {
-            before.stop.send_replace(Stop::Now);
+            before.stop.send_replace(Shutdown::Now);
         }
         let (stop, grace) = (self.stop.clone(), self.shutdown_grace);
         // On the server's own runtime: the caller's may lack timers.
@@ -275,12 +279,12 @@ impl RespServer {
             for (stage, end) in STAGES {
                 stop.send_replace(stage);
                 if timeout_at(begun + grace.mul_f64(end), ended.recv()).await.is_ok() {
-                    stop.send_replace(Stop::Now);
+                    stop.send_replace(Shutdown::Now);
                     return;
                 }
             }
             tracing::warn!(?grace, "closing Redis connections with requests in flight");
-            stop.send_replace(Stop::Now);
+            stop.send_replace(Shutdown::Now);
             ended.recv().await;
         });
         if let Err(error) = waiting.await {
@@ -290,10 +294,13 @@ impl RespServer {
 }
 
 /// Follows the changes of keys as long as clients are served: those with caches rely on it while the server stops too.
-async fn notify<B: Backend>(context: Arc<ServerContext<B>>, mut stopping: watch::Receiver<Stop>) {
+async fn notify<B: Backend>(
+    context: Arc<ServerContext<B>>,
+    mut stopping: watch::Receiver<Shutdown>,
+) {
     tokio::select! {
         () = serve_notifications(&context) => {}
-        _ = stopping.wait_for(|stop| matches!(stop, Stop::Now | Stop::Move)) => {}
+        _ = stopping.wait_for(|stop| matches!(stop, Shutdown::Now | Shutdown::Move)) => {}
     }
 }
 
@@ -306,8 +313,8 @@ fn keepalive() -> TcpKeepalive {
 }
 
 /// True once a stopping server opens no more connections.
-fn is_over(stop: &Stop) -> bool {
-    matches!(stop, Stop::Closing | Stop::Last | Stop::Now)
+fn is_over(stop: &Shutdown) -> bool {
+    matches!(stop, Shutdown::Closing | Shutdown::Last | Shutdown::Now)
 }
 
 /// Completes the TLS handshake of a new connection, if the server has certificates. Until the first byte arrives it is
@@ -316,8 +323,8 @@ async fn open(
     stream: TcpStream,
     server: &ServerState,
     client: &Client,
-    place: Option<&mut Seat>,
-    stopping: &mut watch::Receiver<Stop>,
+    lobby_seat: Option<&mut Seat>,
+    stopping: &mut watch::Receiver<Shutdown>,
 ) -> io::Result<Stream> {
     let stream = tokio::net::TcpStream::from_std(stream)?;
     let tls = &server.protection.tls;
@@ -326,8 +333,8 @@ async fn open(
     }
     let stops = || io::Error::other("the server stops");
     // Clients that have waited are served until then, in plain text where that is permitted.
-    let is_due = |stop: &Stop| {
-        is_over(stop) || !tls.is_required() && !matches!(stop, Stop::Not | Stop::Move)
+    let is_due = |stop: &Shutdown| {
+        is_over(stop) || !tls.is_required() && !matches!(stop, Shutdown::Not | Shutdown::Move)
     };
     let is_limited = server.access.needs_login() || tls.is_required();
     let begun = tokio::select! {
@@ -340,7 +347,7 @@ async fn open(
         },
     };
     if begun {
-        place.into_iter().for_each(Seat::note_spoken);
+        lobby_seat.into_iter().for_each(Seat::note_spoken);
         return tokio::select! {
             opened = tls.shake_hands(stream, Callers::Clients) => opened,
             () = client.killed() => Err(io::ErrorKind::ConnectionAborted.into()),
@@ -358,20 +365,20 @@ async fn open(
 }
 
 /// Counts a connection until it is dropped.
-struct Counted(IntGauge);
+struct GaugeGuard(IntGauge);
 
-impl Counted {
+impl GaugeGuard {
     /// Counts one without TLS.
-    fn plain(stream: &Stream, server: &ServerState) -> Option<Counted> {
+    fn plain(stream: &Stream, server: &ServerState) -> Option<GaugeGuard> {
         let gauge = &server.metrics.plain;
         (!stream.is_encrypted()).then(|| {
             gauge.inc();
-            Counted(gauge.clone())
+            GaugeGuard(gauge.clone())
         })
     }
 }
 
-impl Drop for Counted {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -383,10 +390,10 @@ struct Acceptor<B> {
     handles: Vec<Handle>,
     /// Number of clients so far, to spread them over the runtimes.
     next: AtomicUsize,
-    stopping: watch::Receiver<Stop>,
-    after: Option<mpsc::UnboundedSender<Moved<Detached>>>,
+    stopping: watch::Receiver<Shutdown>,
+    after: Option<mpsc::UnboundedSender<MovedConnection<Detached>>>,
     /// The clients that have not logged in.
-    strangers: Lobby,
+    unauthenticated: Lobby,
     /// The clients beyond the limit on connections that are being told so over TLS.
     surplus: Lobby,
     /// Held by every task: when the last is dropped, all have ended.
@@ -412,7 +419,7 @@ impl<B: Backend> Acceptor<B> {
                 Err(error) => tracing::warn!(%error, "a Redis client was closed when it connected"),
             }
         }
-        if *stopping.borrow() != Stop::Soon {
+        if *stopping.borrow() != Shutdown::Soon {
             return;
         }
         // The kernel has accepted some clients already, and closing the listener would reset them.
@@ -456,7 +463,7 @@ impl<B: Backend> Acceptor<B> {
 
     /// Makes room for a new client at the cost of one that has not logged in, if need be. False if there are too many.
     async fn make_room(&self) -> bool {
-        self.strangers.make_room(|| self.is_full()).await
+        self.unauthenticated.make_room(|| self.is_full()).await
     }
 
     fn is_full(&self) -> bool {
@@ -489,7 +496,10 @@ impl<B: Backend> Acceptor<B> {
     }
 
     /// Serves the clients of the previous server.
-    async fn take_over(self: Arc<Self>, mut before: mpsc::UnboundedReceiver<Moved<Detached>>) {
+    async fn take_over(
+        self: Arc<Self>,
+        mut before: mpsc::UnboundedReceiver<MovedConnection<Detached>>,
+    ) {
         let mut stopping = self.stopping.clone();
         loop {
             let moved = tokio::select! {
@@ -500,7 +510,7 @@ impl<B: Backend> Acceptor<B> {
             self.context.server.clients.enter_again(moved.client().clone());
             self.spawn(moved.client().address, move |context, stopping| async move {
                 let moved = moved.try_map(Detached::attach)?;
-                let _plain = Counted::plain(&moved.stream, &context.server);
+                let _plain = GaugeGuard::plain(&moved.stream, &context.server);
                 Ok(Connection::resume(context, moved).run(stopping).await)
             });
         }
@@ -545,16 +555,17 @@ impl<B: Backend> Acceptor<B> {
         SockRef::from(&stream).set_tcp_keepalive(&keepalive())?;
         // Added here, so that the limit on connections counts it for the next client.
         let client = server.clients.enter(address, stream.local_addr()?);
-        let mut place = server.access.needs_login().then(|| {
+        let mut lobby_seat = server.access.needs_login().then(|| {
             let client = client.clone();
-            self.strangers.enter(address, move || client.kill())
+            self.unauthenticated.enter(address, move || client.kill())
         });
         self.spawn(address, move |context, mut stopping| async move {
-            match open(stream, &context.server, &client, place.as_mut(), &mut stopping).await {
+            match open(stream, &context.server, &client, lobby_seat.as_mut(), &mut stopping).await {
                 Ok(stream) => {
                     let user = stream.user().map(str::to_owned);
-                    let _plain = Counted::plain(&stream, &context.server);
-                    let connection = Connection::new(context, stream, client).with_place(place);
+                    let _plain = GaugeGuard::plain(&stream, &context.server);
+                    let connection =
+                        Connection::new(context, stream, client).with_lobby_seat(lobby_seat);
                     Ok(connection.of_user(user).run(stopping).await)
                 }
                 Err(error) => {
@@ -570,9 +581,9 @@ impl<B: Backend> Acceptor<B> {
     fn spawn<F>(
         &self,
         address: SocketAddr,
-        serve: impl FnOnce(Arc<ServerContext<B>>, watch::Receiver<Stop>) -> F,
+        serve: impl FnOnce(Arc<ServerContext<B>>, watch::Receiver<Shutdown>) -> F,
     ) where
-        F: Future<Output = io::Result<Option<Moved<Stream>>>> + Send + 'static,
+        F: Future<Output = io::Result<Option<MovedConnection<Stream>>>> + Send + 'static,
     {
         let handle = &self.handles[self.next.fetch_add(1, Ordering::Relaxed) % self.handles.len()];
         let (alive, after) = (self.alive.clone(), self.after.clone());

@@ -16,13 +16,13 @@ mod users;
 use crate::acl::AccessControl;
 use crate::clients::transaction::QueueMemory;
 use crate::commands::declared_keys::uses_only_declared_keys;
-use crate::connection::{Connection, Stop};
+use crate::connection::{Connection, Shutdown};
 use crate::context::{ServerContext, ServerState};
 use crate::cursor::Cursors;
 use crate::flow_control::large_requests::LargeRequests;
 use crate::flow_control::throttle::RefusedConnections;
 use crate::info::{ServerFacts, ServerInfo, ServerStart};
-use crate::lua::cache::KnownScripts;
+use crate::lua::cache::ScriptCache;
 use crate::metrics::RespMetrics;
 use crate::node_questions::OwnEndpoint;
 use crate::options::RespOptions;
@@ -75,7 +75,7 @@ fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<Ser
         large_requests: Arc::new(LargeRequests::new(&budget)),
         budget,
         slow_requests: Arc::new(tokio::sync::Semaphore::new(1)),
-        scripts: KnownScripts::new(uses_only_declared_keys),
+        scripts: ScriptCache::new(uses_only_declared_keys),
         refused: Arc::new(RefusedConnections::new(1)),
     };
     Arc::new(ServerContext { backend: fake, server })
@@ -85,7 +85,7 @@ fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<Ser
 struct Client {
     stream: DuplexStream,
     fake: Fake,
-    stop: watch::Sender<Stop>,
+    stop: watch::Sender<Shutdown>,
     context: Arc<ServerContext<Fake>>,
     served: JoinHandle<()>,
 }
@@ -99,7 +99,7 @@ impl Client {
     /// A client of a server with this context.
     fn of(context: Arc<ServerContext<Fake>>, pipe_bytes: usize) -> Client {
         let (stream, far) = tokio::io::duplex(pipe_bytes);
-        let (stop, stopping) = watch::channel(Stop::Not);
+        let (stop, stopping) = watch::channel(Shutdown::Not);
         let entry = context
             .server
             .clients

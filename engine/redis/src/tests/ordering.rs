@@ -312,7 +312,7 @@ fn a_stopping_server_completes_requests_in_flight() {
     block_on(async {
         let mut client = Client::new(Fake::holding());
         client.send("SET a 1\r\n").await;
-        client.stop.send_replace(Stop::Soon);
+        client.stop.send_replace(Shutdown::Soon);
         settle().await;
         // This request arrives before the connection ends.
         client.send("SET b 1\r\n").await;
@@ -326,7 +326,7 @@ fn a_stopping_server_completes_requests_in_flight() {
     block_on(async {
         let mut client = Client::new(Fake::holding());
         client.send("SET a 1\r\n").await;
-        client.stop.send_replace(Stop::Now);
+        client.stop.send_replace(Shutdown::Now);
         client.expect_end().await;
     });
 }

@@ -12,7 +12,7 @@ fn received_requests_are_answered_before_the_end() {
         // All requests are for one key, so that each waits for the one before.
         client.send("INCR n\r\n".repeat(20)).await;
         assert_eq!(client.fake.started(), 1);
-        client.stop.send_replace(Stop::Soon);
+        client.stop.send_replace(Shutdown::Soon);
         settle().await;
         client.send("INCR n\r\n").await;
         while client.fake.held() > 0 {
@@ -30,7 +30,7 @@ fn a_client_that_keeps_sending_gets_all_replies_before_the_connection_is_closed(
     block_on(async {
         let mut client = Client::connect(Fake::default(), RespOptions::default(), 64);
         client.send("PING\r\nPING\r\n").await;
-        client.stop.send_replace(Stop::Last);
+        client.stop.send_replace(Shutdown::Last);
         settle().await;
         // The server has sent its last reply, but still reads.
         client.send("SET a 1\r\n".repeat(100)).await;
@@ -48,11 +48,11 @@ fn an_idle_client_is_told_before_its_connection_is_closed() {
         let mut client = Client::new(Fake::default());
         client.send("PING\r\n").await;
         client.expect("+PONG\r\n").await;
-        client.stop.send_replace(Stop::Soon);
+        client.stop.send_replace(Shutdown::Soon);
         settle().await;
         client.send("SET a 1\r\n").await;
         client.expect("+OK\r\n").await;
-        client.stop.send_replace(Stop::Late);
+        client.stop.send_replace(Shutdown::Late);
         settle().await;
         // Some clients repeat a refused request on the same connection.
         for _ in 0..2 {
@@ -60,7 +60,7 @@ fn an_idle_client_is_told_before_its_connection_is_closed() {
             client.expect(REFUSED).await;
         }
         assert_eq!(client.fake.number("a"), 1);
-        client.stop.send_replace(Stop::Closing);
+        client.stop.send_replace(Shutdown::Closing);
         client.expect_end().await;
     });
 }
@@ -70,7 +70,7 @@ fn an_idle_client_is_told_before_its_connection_is_closed() {
 fn requests_that_have_arrived_are_refused_before_the_connection_is_closed() {
     block_on(async {
         let mut client = Client::new(Fake::default());
-        client.stop.send_replace(Stop::Closing);
+        client.stop.send_replace(Shutdown::Closing);
         client.stream.write_all("SET a 1\r\n".repeat(1000).as_bytes()).await.unwrap();
         client.expect(REFUSED.repeat(1000)).await;
         client.stream.shutdown().await.unwrap();
@@ -83,9 +83,9 @@ fn late_requests_are_refused_without_effect() {
     block_on(async {
         let mut client = Client::new(Fake::holding());
         client.send("SET a 1\r\n").await;
-        client.stop.send_replace(Stop::Soon);
+        client.stop.send_replace(Shutdown::Soon);
         settle().await;
-        client.stop.send_replace(Stop::Late);
+        client.stop.send_replace(Shutdown::Late);
         settle().await;
         client.send("SET a 2\r\nMULTI\r\nEXEC\r\nSET a").await;
         client.fake.release(0);
@@ -102,9 +102,9 @@ fn a_whole_pipeline_is_refused_when_it_is_late() {
     block_on(async {
         let mut client = Client::new(Fake::holding());
         client.send("INCR n\r\n".repeat(10_000)).await;
-        client.stop.send_replace(Stop::Soon);
+        client.stop.send_replace(Shutdown::Soon);
         settle().await;
-        client.stop.send_replace(Stop::Late);
+        client.stop.send_replace(Shutdown::Late);
         settle().await;
         while client.fake.held() > 0 {
             client.fake.release(0);
@@ -126,13 +126,13 @@ fn half_a_request_is_awaited() {
         block_on(async {
             let mut client = Client::new(Fake::default());
             client.send("SET a").await;
-            client.stop.send_replace(Stop::Soon);
+            client.stop.send_replace(Shutdown::Soon);
             settle().await;
             if is_finished {
                 client.send(" 1\r\n").await;
                 client.expect("+OK\r\n").await;
             } else {
-                client.stop.send_replace(Stop::Closing);
+                client.stop.send_replace(Shutdown::Closing);
             }
             client.stream.shutdown().await.unwrap();
             client.expect_end().await;
@@ -179,16 +179,16 @@ fn a_connection_goes_on_at_the_next_server() {
             .server
             .clients
             .enter(loading.server.local_address, loading.server.local_address);
-        let (stop, stopping) = watch::channel(Stop::Not);
+        let (stop, stopping) = watch::channel(Shutdown::Not);
         let connection = Connection::new(loading.clone(), far, entry);
         let served = tokio::spawn(connection.run(stopping));
         stream.write_all(b"CLIENT SETNAME me\r\nGET a\r\nSET a").await.unwrap();
         settle().await;
-        stop.send_replace(Stop::Move);
+        stop.send_replace(Shutdown::Move);
         let moved = served.await.unwrap().expect("it moves");
         assert_eq!(loading.server.clients.len(), 0);
 
-        let (stop, stopping) = watch::channel(Stop::Not);
+        let (stop, stopping) = watch::channel(Shutdown::Not);
         ready.server.clients.enter_again(moved.client().clone());
         let served = tokio::spawn(Connection::resume(ready.clone(), moved).run(stopping));
         stream.write_all(b" 1\r\nGET a\r\nCLIENT GETNAME\r\n").await.unwrap();
@@ -196,7 +196,7 @@ fn a_connection_goes_on_at_the_next_server() {
         let mut got = vec![0; expected.len()];
         stream.read_exact(&mut got).await.unwrap();
         assert_eq!(String::from_utf8(got).unwrap(), expected);
-        stop.send_replace(Stop::Soon);
+        stop.send_replace(Shutdown::Soon);
         drop(stream);
         assert!(served.await.unwrap().is_none());
         assert_eq!(ready.server.clients.len(), 0);

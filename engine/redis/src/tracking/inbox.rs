@@ -15,7 +15,7 @@ const OVERHEAD_BYTES: usize = 64;
 
 /// The keys that a cache has to drop.
 #[derive(Debug, Default)]
-pub struct Invalid {
+pub struct Invalidations {
     /// All of them; none is listed then.
     pub is_all: bool,
     pub keys: BTreeSet<Bytes>,
@@ -24,7 +24,7 @@ pub struct Invalid {
     bytes: usize,
 }
 
-impl Invalid {
+impl Invalidations {
     pub fn is_empty(&self) -> bool {
         !self.is_all && self.keys.is_empty()
     }
@@ -43,10 +43,10 @@ impl Invalid {
     }
 
     pub fn add_all(&mut self) {
-        *self = Invalid { is_all: true, ..Invalid::default() };
+        *self = Invalidations { is_all: true, ..Invalidations::default() };
     }
 
-    pub fn merge(&mut self, other: &Invalid) {
+    pub fn merge(&mut self, other: &Invalidations) {
         if other.is_all {
             self.add_all();
         }
@@ -58,7 +58,7 @@ impl Invalid {
 /// Invalidations for a connection, from other tasks.
 #[derive(Debug, Default)]
 pub struct Inbox {
-    invalid: Mutex<Invalid>,
+    invalid: Mutex<Invalidations>,
     /// Spares connections the lock.
     is_filled: AtomicBool,
     waker: AtomicWaker,
@@ -66,7 +66,7 @@ pub struct Inbox {
 
 impl Inbox {
     /// Adds invalidations.
-    pub fn put(&self, add: impl FnOnce(&mut Invalid)) {
+    pub fn put(&self, add: impl FnOnce(&mut Invalidations)) {
         add(&mut self.invalid.lock());
         self.is_filled.store(true, Ordering::Release);
         self.waker.wake();
@@ -83,7 +83,7 @@ impl Inbox {
     }
 
     /// Takes all that are there.
-    pub fn take(&self) -> Option<Invalid> {
+    pub fn take(&self) -> Option<Invalidations> {
         let is_filled = self.is_filled() && self.is_filled.swap(false, Ordering::AcqRel);
         is_filled.then(|| std::mem::take(&mut *self.invalid.lock()))
     }

@@ -1,6 +1,6 @@
 //! Which clients of this node have cached which keys.
 
-use super::inbox::{Inbox, Invalid};
+use super::inbox::{Inbox, Invalidations};
 use crate::database::split_stored_key;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -135,6 +135,6 @@ impl State {
 
     fn invalidate_all(&mut self) {
         (self.readers, self.bytes) = (HashMap::new(), 0);
-        self.inboxes.values().for_each(|inbox| inbox.put(Invalid::add_all));
+        self.inboxes.values().for_each(|inbox| inbox.put(Invalidations::add_all));
     }
 }

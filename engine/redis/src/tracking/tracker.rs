@@ -3,7 +3,7 @@
 //! Replies and changes come from the shards by different ways, so an invalidation can overtake the reply that it is meant
 //! for. Then it is sent again behind that reply. Requests are known by their positions among the replies of the connection.
 
-use super::inbox::{Inbox, Invalid};
+use super::inbox::{Inbox, Invalidations};
 use super::table::Table;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -115,8 +115,8 @@ impl Tracker {
     }
 
     /// What to send when the replies up to `replied` are written. `waker` is woken when there is more.
-    pub fn take_due(&mut self, replied: u64, waker: &Waker) -> Invalid {
-        let mut due = Invalid::default();
+    pub fn take_due(&mut self, replied: u64, waker: &Waker) -> Invalidations {
+        let mut due = Invalidations::default();
         while self.in_flight.front().is_some_and(|(position, _)| *position <= replied)
             && let Some((_, request)) = self.in_flight.pop_front()
         {

@@ -2,8 +2,8 @@
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `shape` | its keys, and with whom it competes |
-//! | `places` | its places in the queues at the leaders |
+//! | `spec` | its keys, and with whom it competes |
+//! | `queues` | its entries in the wait queues at the leaders |
 //!
 //! Invariants:
 //!
@@ -31,8 +31,8 @@ use crate::error::{CommandError, ErrorKind};
 use bytes::{Bytes, BytesMut};
 use flotilla_router::RouteError;
 use flotilla_shard::collection::Kind;
-use queues::Places;
-use spec::{Form, Shape};
+use queues::WaitQueues;
+use spec::{BlockingSpec, KeyLayout};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -58,14 +58,14 @@ const UNBLOCKED: CommandError =
     CommandError::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK");
 
 /// Why a command ends without a reply of a leader.
-enum End {
+enum WaitError {
     Failed(CommandError),
     Interrupted(Interrupt),
 }
 
-impl End {
-    fn of_read(error: RouteError) -> End {
-        End::Failed(CommandError::of_route(&error, false))
+impl WaitError {
+    fn of_read(error: RouteError) -> WaitError {
+        WaitError::Failed(CommandError::of_route(&error, false))
     }
 }
 
@@ -76,15 +76,15 @@ struct Waiter<B> {
     /// The plan of the command, from which the call of each attempt is derived.
     call: Box<CallPlan>,
     arguments: Vec<Bytes>,
-    shape: Shape,
+    spec: BlockingSpec,
     begun: Instant,
     /// From then on no attempt is made for a client that is gone.
-    heeds_from: Option<Instant>,
+    cancellable_from: Option<Instant>,
 }
 
 /// True for a command that stands alone and may block.
 pub fn may_block(call: &CallPlan) -> bool {
-    call.sole_command().and_then(Shape::of).is_some()
+    call.sole_command().and_then(BlockingSpec::of).is_some()
 }
 
 /// Executes a command for which [`may_block`] is true.
@@ -94,22 +94,24 @@ pub fn run_blocking<B: Backend>(
     call: Box<CallPlan>,
 ) -> CompoundFuture {
     let arguments = call.sole_command().unwrap_or_default().to_vec();
-    let shape = Shape::of(&arguments).expect("only commands that may block come here");
+    let spec = BlockingSpec::of(&arguments).expect("only commands that may block come here");
     let (context, client, begun) = (context.clone(), client.clone(), Instant::now());
-    let heeds_from = Some(begun + FIRST_ATTEMPT_TIME);
-    let mut waiter = Waiter { context, client, call, arguments, shape, begun, heeds_from };
+    let cancellable_from = Some(begun + FIRST_ATTEMPT_TIME);
+    let mut waiter = Waiter { context, client, call, arguments, spec, begun, cancellable_from };
     Box::pin(async move {
         let mut out = BytesMut::new();
         match waiter.run().await {
             Ok(reply) => return Ok(CompoundAnswer::Encoded(reply)),
-            Err(End::Failed(error)) => return Err(error),
-            Err(End::Interrupted(Interrupt::Error)) => return Err(UNBLOCKED),
-            Err(End::Interrupted(Interrupt::Stopping)) => return Err(CommandError::STOPPING),
-            Err(End::Interrupted(Interrupt::Denied)) => return Err(CommandError::RIGHTS_LOST),
-            Err(End::Interrupted(Interrupt::Dismissed | Interrupt::Gone)) => {
+            Err(WaitError::Failed(error)) => return Err(error),
+            Err(WaitError::Interrupted(Interrupt::Error)) => return Err(UNBLOCKED),
+            Err(WaitError::Interrupted(Interrupt::Stopping)) => return Err(CommandError::STOPPING),
+            Err(WaitError::Interrupted(Interrupt::Denied)) => {
+                return Err(CommandError::RIGHTS_LOST);
+            }
+            Err(WaitError::Interrupted(Interrupt::Dismissed | Interrupt::Gone)) => {
                 waiter.client.blocked.note_abandoned();
             }
-            Err(End::Interrupted(Interrupt::Timeout)) => {
+            Err(WaitError::Interrupted(Interrupt::Timeout)) => {
                 Replies::new(&mut out, waiter.call.request.protocol).null_array();
             }
         }
@@ -118,26 +120,26 @@ pub fn run_blocking<B: Backend>(
 }
 
 impl<B: Backend> Waiter<B> {
-    async fn run(&mut self) -> Result<Bytes, End> {
-        if self.shape.keys.len() > KEYS_MAX {
-            return Err(End::Failed(TOO_MANY_KEYS));
+    async fn run(&mut self) -> Result<Bytes, WaitError> {
+        if self.spec.keys.len() > KEYS_MAX {
+            return Err(WaitError::Failed(TOO_MANY_KEYS));
         }
-        let keys: Vec<_> = self.shape.keys.clone().map(|at| self.key(at)).collect();
-        let Shape { queue, takes, .. } = self.shape.clone();
-        let mut places = Places::new(self.context.clone(), &keys, queue, takes);
-        let (timeout, arguments) = match self.begin(&mut places).await? {
+        let keys: Vec<_> = self.spec.keys.clone().map(|at| self.key(at)).collect();
+        let BlockingSpec { queue, takes, .. } = self.spec.clone();
+        let mut queues = WaitQueues::new(self.context.clone(), &keys, queue, takes);
+        let (timeout, arguments) = match self.begin(&mut queues).await? {
             AttemptResult::Replied(reply) => return Ok(reply),
             AttemptResult::FoundNothing { timeout, arguments } => (timeout, arguments),
             AttemptResult::LeftToOthers => {
-                return Err(End::Failed(CommandError::unexpected_answer()));
+                return Err(WaitError::Failed(CommandError::unexpected_answer()));
             }
         };
         if let Some(arguments) = arguments {
-            let shape = Shape::of(&arguments).ok_or_else(CommandError::unexpected_answer);
-            (self.shape, self.arguments) = (shape.map_err(End::Failed)?, arguments);
+            let spec = BlockingSpec::of(&arguments).ok_or_else(CommandError::unexpected_answer);
+            (self.spec, self.arguments) = (spec.map_err(WaitError::Failed)?, arguments);
         }
-        self.heeds_from = None;
-        self.wait(&mut places, timeout.and_then(|it| self.begun.checked_add(it))).await
+        self.cancellable_from = None;
+        self.wait(&mut queues, timeout.and_then(|it| self.begun.checked_add(it))).await
     }
 
     fn key(&self, at: usize) -> Bytes {
@@ -145,21 +147,21 @@ impl<B: Backend> Waiter<B> {
     }
 
     /// Tries until the command has its reply, or has found all keys empty.
-    async fn begin(&self, places: &mut Places<B>) -> Result<AttemptResult, End> {
-        let is_spread = places.are_spread() && self.shape.form != Form::Streams;
-        if self.shape.queue.is_none() {
+    async fn begin(&self, queues: &mut WaitQueues<B>) -> Result<AttemptResult, WaitError> {
+        let is_spread = queues.are_spread() && self.spec.layout != KeyLayout::Streams;
+        if self.spec.queue.is_none() {
             return self.attempt_all(is_spread, true).await;
         }
         let deadline = self.begun + self.context.server.options.request_timeout;
-        let is_behind = places.arrive(deadline.into_std()).await;
-        if !is_behind.map_err(End::of_read)? {
+        let is_behind = queues.arrive(deadline.into_std()).await;
+        if !is_behind.map_err(WaitError::of_read)? {
             return self.attempt_all(is_spread, true).await;
         }
         loop {
-            if let Some(key) = places.turn() {
+            if let Some(key) = queues.turn() {
                 match self.attempt(Some(&key), true).await? {
                     replied @ AttemptResult::Replied(_) => return Ok(replied),
-                    _ => places.found_nothing(),
+                    _ => queues.found_nothing(),
                 }
             }
             match self.attempt_all(is_spread, false).await? {
@@ -170,37 +172,41 @@ impl<B: Backend> Waiter<B> {
             tokio::select! {
                 biased;
                 interrupt = self.client.blocked.interrupted(Interrupt::Timeout) => {
-                    return Err(End::Interrupted(interrupt));
+                    return Err(WaitError::Interrupted(interrupt));
                 }
-                _ = timeout(PAUSE, places.next_turn(|| ())) => {}
+                _ = timeout(PAUSE, queues.next_turn(|| ())) => {}
             }
         }
     }
 
     /// Tries in each turn, until there is a reply or the wait ends.
-    async fn wait(&self, places: &mut Places<B>, until: Option<Instant>) -> Result<Bytes, End> {
+    async fn wait(
+        &self,
+        queues: &mut WaitQueues<B>,
+        until: Option<Instant>,
+    ) -> Result<Bytes, WaitError> {
         let (blocked, mut pause) = (&self.client.blocked, None);
         loop {
             let turn = async {
                 if let Some(pause) = pause {
                     sleep_until(pause).await;
                 }
-                places.next_turn(|| blocked.note_waiting()).await
+                queues.next_turn(|| blocked.note_waiting()).await
             };
             let key = tokio::select! {
                 biased;
                 interrupt = blocked.interrupted(Interrupt::Timeout) => {
-                    return Err(End::Interrupted(interrupt));
+                    return Err(WaitError::Interrupted(interrupt));
                 }
-                () = reached(until) => return Err(End::Interrupted(Interrupt::Timeout)),
+                () = reached(until) => return Err(WaitError::Interrupted(Interrupt::Timeout)),
                 key = turn => key,
             };
             match self.attempt(Some(&key), true).await {
                 Ok(AttemptResult::Replied(reply)) if self.ends_wait(&reply, &key).await => {
                     return Ok(reply);
                 }
-                Ok(_) => places.found_nothing(),
-                Err(End::Failed(error))
+                Ok(_) => queues.found_nothing(),
+                Err(WaitError::Failed(error))
                     if matches!(error.kind, ErrorKind::TryAgain | ErrorKind::Busy) =>
                 {
                     pause = Some(Instant::now() + PAUSE);
@@ -213,7 +219,7 @@ impl<B: Backend> Waiter<B> {
     /// False for an error which says only that `key` has got another type: as in Redis, the client waits on.
     async fn ends_wait(&self, reply: &Bytes, key: &Bytes) -> bool {
         let is_wrong_type = reply.starts_with(b"-WRONGTYPE");
-        if !is_wrong_type || self.shape.form != Form::Moved {
+        if !is_wrong_type || self.spec.layout != KeyLayout::Moved {
             return !is_wrong_type;
         }
         // If the source is a list, the error is about the destination.
@@ -222,9 +228,13 @@ impl<B: Backend> Waiter<B> {
 
     /// Runs the command for all its keys. A pop with keys in several shards reads which is the first that exists, and is
     /// run for that alone: a transaction would lock them all, against pushes and against every other worker.
-    async fn attempt_all(&self, is_spread: bool, may_take: bool) -> Result<AttemptResult, End> {
+    async fn attempt_all(
+        &self,
+        is_spread: bool,
+        may_take: bool,
+    ) -> Result<AttemptResult, WaitError> {
         for _ in 0..if is_spread { SPREAD_ATTEMPTS } else { 0 } {
-            let kinds = self.kinds(self.call.keys.clone()).await.map_err(End::of_read)?;
+            let kinds = self.kinds(self.call.keys.clone()).await.map_err(WaitError::of_read)?;
             let first = kinds.iter().position(Option::is_some);
             match self.attempt(self.call.keys.get(first.unwrap_or(0)), may_take).await? {
                 // Another client was faster.
@@ -243,10 +253,14 @@ impl<B: Backend> Waiter<B> {
     }
 
     /// Runs the command once, for all its keys or for `only` one.
-    async fn attempt(&self, only: Option<&Bytes>, may_take: bool) -> Result<AttemptResult, End> {
-        let at = only.and_then(|key| self.shape.keys.clone().find(|at| self.key(*at) == key));
-        let (arguments, keys) = match at.filter(|_| self.shape.form != Form::Moved) {
-            Some(at) => (self.shape.narrowed(&self.arguments, at), vec![self.key(at)]),
+    async fn attempt(
+        &self,
+        only: Option<&Bytes>,
+        may_take: bool,
+    ) -> Result<AttemptResult, WaitError> {
+        let at = only.and_then(|key| self.spec.keys.clone().find(|at| self.key(*at) == key));
+        let (arguments, keys) = match at.filter(|_| self.spec.layout != KeyLayout::Moved) {
+            Some(at) => (self.spec.narrowed(&self.arguments, at), vec![self.key(at)]),
             None => (self.arguments.clone(), self.call.keys.clone()),
         };
         let attempt = Attempt { database: self.call.database, arguments, may_take };
@@ -254,8 +268,8 @@ impl<B: Backend> Waiter<B> {
         let time = self.context.server.options.request_timeout * ATTEMPT_TIMEOUTS;
         let gone = async {
             self.client.blocked.interrupted(Interrupt::Gone).await;
-            if self.heeds_from.is_some() {
-                reached(self.heeds_from).await;
+            if self.cancellable_from.is_some() {
+                reached(self.cancellable_from).await;
             }
         };
         // Started only if the client is not gone. Dropped, it is not repeated.
@@ -263,14 +277,14 @@ impl<B: Backend> Waiter<B> {
             async { run_call(&self.context, call, (Instant::now() + time).into_std()).await };
         let answer = tokio::select! {
             biased;
-            () = gone => return Err(End::Interrupted(Interrupt::Gone)),
-            answer = done => answer.map_err(End::Failed)?,
+            () = gone => return Err(WaitError::Interrupted(Interrupt::Gone)),
+            answer = done => answer.map_err(WaitError::Failed)?,
         };
         let attempted = match answer {
             CompoundAnswer::Encoded(bytes) => AttemptResult::decode(bytes).ok(),
             _ => None,
         };
-        attempted.ok_or_else(|| End::Failed(CommandError::unexpected_answer()))
+        attempted.ok_or_else(|| WaitError::Failed(CommandError::unexpected_answer()))
     }
 }
 

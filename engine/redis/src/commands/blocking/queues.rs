@@ -1,9 +1,9 @@
-//! The places of one blocked client in the queues of its keys, in whichever shards they lie.
+//! The entries of one blocked client in the wait queues of its keys, in whichever shards they lie.
 //!
-//! Each shard has one request of it, which waits at the leader. The router repeats that at a new leader, and the ticket
-//! in it keeps the client's place in the order.
+//! Each of these shards gets one long-polling request, which waits at its leader. The router repeats the request at a new
+//! leader, and the ticket in it keeps the client's position in the queue.
 //!
-//! Invariant: when this is dropped, the leaders get a request to pass its turns on.
+//! Invariant: when [`WaitQueues`] is dropped, the leaders are asked to pass the client's turns on.
 
 use crate::backend::Backend;
 use crate::context::ServerContext;
@@ -27,23 +27,23 @@ const LEAVE_TIME: Duration = Duration::from_secs(1);
 /// The pause after a request has failed.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// See the module's documentation.
-pub struct Places<B: Backend> {
+/// The entries of one blocked client in the wait queues of its keys.
+pub struct WaitQueues<B: Backend> {
     server: Arc<ServerContext<B>>,
     queue: Bytes,
     takes: u32,
     /// In the order of their first keys in the command.
-    parts: Vec<Part<B::Pending>>,
+    shards: Vec<ShardWait<B::Pending>>,
 }
 
 /// The keys in one shard.
-struct Part<P> {
+struct ShardWait<P> {
     waiter: u64,
     keys: Vec<Bytes>,
     ticket: u64,
     tried: u64,
     /// The leader has confirmed its places, or cannot be reached.
-    is_placed: bool,
+    is_queued: bool,
     state: State<P>,
 }
 
@@ -56,7 +56,7 @@ enum State<P> {
     HasTurn(Turn),
 }
 
-impl<B: Backend> Places<B> {
+impl<B: Backend> WaitQueues<B> {
     /// Takes no place yet. Without a `queue` the client has one of its own.
     pub fn new(
         server: Arc<ServerContext<B>>,
@@ -65,13 +65,13 @@ impl<B: Backend> Places<B> {
         takes: u32,
     ) -> Self {
         let queue = queue.unwrap_or_else(|| format!("reader {:x}", rand::random::<u64>()).into());
-        let parts = parts_of(&server.backend, keys, 0);
-        Places { server, queue, takes, parts }
+        let shards = waits_by_shard(&server.backend, keys, 0);
+        WaitQueues { server, queue, takes, shards }
     }
 
     /// True if the keys lie in several shards.
     pub fn are_spread(&self) -> bool {
-        self.parts.len() > 1
+        self.shards.len() > 1
     }
 
     /// Takes places in the shards where others wait for the keys already. False: there is none.
@@ -81,12 +81,12 @@ impl<B: Backend> Places<B> {
     /// [`RouteError`] if a shard does not answer.
     pub async fn arrive(&mut self, deadline: Instant) -> Result<bool, RouteError> {
         let mut at = 0;
-        self.ask_arriving(0..self.parts.len(), deadline);
-        while let Some(part) = self.parts.get_mut(at) {
-            let State::Asked(asked) = &mut part.state else { unreachable!("all were asked") };
+        self.ask_arriving(0..self.shards.len(), deadline);
+        while let Some(shard) = self.shards.get_mut(at) {
+            let State::Asked(asked) = &mut shard.state else { unreachable!("all were asked") };
             match asked.await {
-                Ok(Answer::Standing(standing)) => part.note(standing),
-                Err(RouteError::CrossShard) if part.keys.len() > 1 => {
+                Ok(Answer::Standing(standing)) => shard.note(standing),
+                Err(RouteError::CrossShard) if shard.keys.len() > 1 => {
                     let count = self.divide(at);
                     self.ask_arriving(at..at + count, deadline);
                     continue;
@@ -96,17 +96,17 @@ impl<B: Backend> Places<B> {
             }
             at += 1;
         }
-        Ok(self.parts.iter().any(|part| part.ticket != 0))
+        Ok(self.shards.iter().any(|shard| shard.ticket != 0))
     }
 
-    fn ask_arriving(&mut self, parts: std::ops::Range<usize>, deadline: Instant) {
-        for at in parts {
-            self.parts[at].state = State::Asked(self.ask(at, WaitStep::Arrive, deadline));
+    fn ask_arriving(&mut self, shards: std::ops::Range<usize>, deadline: Instant) {
+        for at in shards {
+            self.shards[at].state = State::Asked(self.ask(at, WaitStep::Arrive, deadline));
         }
     }
 
     fn ask(&self, at: usize, step: WaitStep, deadline: Instant) -> B::Pending {
-        let Part { waiter, keys, .. } = &self.parts[at];
+        let ShardWait { waiter, keys, .. } = &self.shards[at];
         // One key finds the shard, also if the others have left it.
         let keys = if step == WaitStep::Leave { keys[..1].to_vec() } else { keys.clone() };
         let wait =
@@ -117,22 +117,22 @@ impl<B: Backend> Places<B> {
     /// Divides a part whose shard was split, and returns the number of its successors.
     fn divide(&mut self, at: usize) -> usize {
         self.leave(at);
-        let Part { keys, ticket, .. } = &self.parts[at];
-        let mut parts = parts_of(&self.server.backend, keys, *ticket);
-        if parts.len() == 1 {
+        let ShardWait { keys, ticket, .. } = &self.shards[at];
+        let mut shards = waits_by_shard(&self.server.backend, keys, *ticket);
+        if shards.len() == 1 {
             // The map has changed again.
-            parts = keys
+            shards = keys
                 .chunks(keys.len().div_ceil(2))
-                .map(|it| Part::new(it.to_vec(), *ticket))
+                .map(|it| ShardWait::new(it.to_vec(), *ticket))
                 .collect();
         }
-        let count = parts.len();
-        self.parts.splice(at..=at, parts);
+        let count = shards.len();
+        self.shards.splice(at..=at, shards);
         count
     }
 
     fn leave(&self, at: usize) {
-        if !matches!(self.parts[at].state, State::Outside) {
+        if !matches!(self.shards[at].state, State::Outside) {
             let asked = self.ask(at, WaitStep::Leave, Instant::now() + LEAVE_TIME);
             // The first attempt is sent already; the task makes further ones.
             if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -143,31 +143,31 @@ impl<B: Backend> Places<B> {
 
     /// The first key on which the client has a turn.
     pub fn turn(&self) -> Option<Bytes> {
-        self.parts.iter().find_map(|part| match part.state {
-            State::HasTurn(turn) => Some(part.keys[turn.key as usize].clone()),
+        self.shards.iter().find_map(|shard| match shard.state {
+            State::HasTurn(turn) => Some(shard.keys[turn.key as usize].clone()),
             _ => None,
         })
     }
 
-    /// The client has found nothing at the key that [`Places::turn`] returns.
+    /// The client has found nothing at the key that [`WaitQueues::turn`] returns.
     pub fn found_nothing(&mut self) {
-        for part in &mut self.parts {
-            if let State::HasTurn(turn) = part.state {
-                (part.tried, part.state) = (turn.number, State::Due);
+        for shard in &mut self.shards {
+            if let State::HasTurn(turn) = shard.state {
+                (shard.tried, shard.state) = (turn.number, State::Due);
                 return;
             }
         }
     }
 
-    /// Takes all places, and waits for a turn. Calls `placed` once the client has them. May be dropped at any time.
-    pub async fn next_turn(&mut self, placed: impl Fn()) -> Bytes {
+    /// Takes all places, and waits for a turn. Calls `on_queued` once the client has them. May be dropped at any time.
+    pub async fn next_turn(&mut self, on_queued: impl Fn()) -> Bytes {
         poll_fn(|context| {
             let mut at = 0;
-            while at < self.parts.len() {
-                at += usize::from(self.poll_part(at, context).is_pending());
+            while at < self.shards.len() {
+                at += usize::from(self.poll_shard(at, context).is_pending());
             }
-            if self.parts.iter().all(|part| part.is_placed) {
-                placed();
+            if self.shards.iter().all(|shard| shard.is_queued) {
+                on_queued();
             }
             self.turn().map_or(Poll::Pending, Poll::Ready)
         })
@@ -175,27 +175,27 @@ impl<B: Backend> Places<B> {
     }
 
     /// Ready if the part has got into another state.
-    fn poll_part(&mut self, at: usize, context: &mut Context<'_>) -> Poll<()> {
-        let part = &mut self.parts[at];
-        match &mut part.state {
+    fn poll_shard(&mut self, at: usize, context: &mut Context<'_>) -> Poll<()> {
+        let shard = &mut self.shards[at];
+        match &mut shard.state {
             State::HasTurn(_) => return Poll::Pending,
             State::Outside | State::Due => {
-                let Part { ticket, tried, .. } = *part;
+                let ShardWait { ticket, tried, .. } = *shard;
                 // A ticket is needed before the wait, for the next leader.
                 let step = WaitStep::Stay { ticket, tried, waits: ticket != 0 };
                 let asked = self.ask(at, step, Instant::now() + REQUEST_TIME);
-                self.parts[at].state = State::Asked(asked);
+                self.shards[at].state = State::Asked(asked);
             }
             State::Pausing(pause) => {
                 ready!(pause.as_mut().poll(context));
-                part.state = State::Due;
+                shard.state = State::Due;
             }
             State::Asked(asked) => match ready!(Pin::new(asked).poll(context)) {
-                Ok(Answer::Standing(standing)) => part.note(standing),
-                Err(RouteError::CrossShard) if part.keys.len() > 1 => _ = self.divide(at),
+                Ok(Answer::Standing(standing)) => shard.note(standing),
+                Err(RouteError::CrossShard) if shard.keys.len() > 1 => _ = self.divide(at),
                 // The client waits on, as it would for an element.
                 Ok(_) | Err(_) => {
-                    (part.is_placed, part.state) = (true, State::Pausing(Box::pin(sleep(PAUSE))));
+                    (shard.is_queued, shard.state) = (true, State::Pausing(Box::pin(sleep(PAUSE))));
                 }
             },
         }
@@ -203,26 +203,26 @@ impl<B: Backend> Places<B> {
     }
 }
 
-impl<B: Backend> Drop for Places<B> {
+impl<B: Backend> Drop for WaitQueues<B> {
     fn drop(&mut self) {
-        (0..self.parts.len()).for_each(|at| self.leave(at));
+        (0..self.shards.len()).for_each(|at| self.leave(at));
     }
 }
 
-impl<P> Part<P> {
-    fn new(keys: Vec<Bytes>, ticket: u64) -> Part<P> {
-        Part {
+impl<P> ShardWait<P> {
+    fn new(keys: Vec<Bytes>, ticket: u64) -> ShardWait<P> {
+        ShardWait {
             waiter: rand::random(),
             keys,
             ticket,
             tried: 0,
-            is_placed: false,
+            is_queued: false,
             state: State::Outside,
         }
     }
 
     fn note(&mut self, Standing { ticket, turn }: Standing) {
-        (self.ticket, self.is_placed) = (ticket, ticket != 0);
+        (self.ticket, self.is_queued) = (ticket, ticket != 0);
         self.state = match turn {
             Some(turn) => State::HasTurn(turn),
             None if ticket == 0 => State::Outside,
@@ -232,18 +232,22 @@ impl<P> Part<P> {
 }
 
 /// The keys by shard, each once.
-fn parts_of<B: Backend>(backend: &B, keys: &[Bytes], ticket: u64) -> Vec<Part<B::Pending>> {
+fn waits_by_shard<B: Backend>(
+    backend: &B,
+    keys: &[Bytes],
+    ticket: u64,
+) -> Vec<ShardWait<B::Pending>> {
     if let [key] = keys {
-        return vec![Part::new(vec![key.clone()], ticket)];
+        return vec![ShardWait::new(vec![key.clone()], ticket)];
     }
-    let (mut parts, mut by_start, mut seen) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+    let (mut shards, mut by_start, mut seen) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
     for key in keys.iter().filter(|key| seen.insert(*key)) {
         let start = backend.shard_range(key).map(|range| range.start);
         let at = *by_start.entry(start).or_insert_with(|| {
-            parts.push(Part::new(Vec::new(), ticket));
-            parts.len() - 1
+            shards.push(ShardWait::new(Vec::new(), ticket));
+            shards.len() - 1
         });
-        parts[at].keys.push(key.clone());
+        shards[at].keys.push(key.clone());
     }
-    parts
+    shards
 }

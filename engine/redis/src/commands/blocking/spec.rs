@@ -9,8 +9,8 @@ use std::ops::Range;
 
 /// See the module's documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shape {
-    pub form: Form,
+pub struct BlockingSpec {
+    pub layout: KeyLayout,
     /// The positions of the keys for which it waits.
     pub keys: Range<usize>,
     /// The queue in which it waits for each of them; `None` if it takes nothing from others.
@@ -20,7 +20,7 @@ pub struct Shape {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum KeyLayout {
     /// Keys, and a timeout.
     Listed,
     /// A timeout, the number of keys, the keys, and options.
@@ -31,37 +31,42 @@ pub enum Form {
     Streams,
 }
 
-impl Shape {
+impl BlockingSpec {
     /// `None` unless the request may block.
-    pub fn of(arguments: &[Bytes]) -> Option<Shape> {
+    pub fn of(arguments: &[Bytes]) -> Option<BlockingSpec> {
         let is = |name: &str| has_word(arguments, 0, name);
         if is("xread") || is("xreadgroup") {
-            return Shape::of_streams(arguments);
+            return BlockingSpec::of_streams(arguments);
         }
-        let (form, kind) = match () {
-            () if is("blpop") || is("brpop") => (Form::Listed, Kind::List),
-            () if is("bzpopmin") || is("bzpopmax") => (Form::Listed, Kind::SortedSet),
-            () if is("blmove") || is("brpoplpush") => (Form::Moved, Kind::List),
-            () if is("blmpop") => (Form::Counted, Kind::List),
-            () if is("bzmpop") => (Form::Counted, Kind::SortedSet),
+        let (layout, kind) = match () {
+            () if is("blpop") || is("brpop") => (KeyLayout::Listed, Kind::List),
+            () if is("bzpopmin") || is("bzpopmax") => (KeyLayout::Listed, Kind::SortedSet),
+            () if is("blmove") || is("brpoplpush") => (KeyLayout::Moved, Kind::List),
+            () if is("blmpop") => (KeyLayout::Counted, Kind::List),
+            () if is("bzmpop") => (KeyLayout::Counted, Kind::SortedSet),
             () => return None,
         };
         let number = |at: usize| usize::try_from(parse_integer(arguments.get(at)?)?).ok();
-        let keys = match form {
-            Form::Counted => 3..number(2)?.checked_add(3)?,
-            Form::Moved => 1..2,
+        let keys = match layout {
+            KeyLayout::Counted => 3..number(2)?.checked_add(3)?,
+            KeyLayout::Moved => 1..2,
             _ => 1..arguments.len() - 1,
         };
         if keys.is_empty() || keys.end >= arguments.len() {
             return None;
         }
         // Behind the keys stand the side, `COUNT` and its number.
-        let count = number(keys.end + 2).filter(|_| form == Form::Counted).unwrap_or(1);
+        let count = number(keys.end + 2).filter(|_| layout == KeyLayout::Counted).unwrap_or(1);
         let takes = u32::try_from(count.max(1)).unwrap_or(u32::MAX);
-        Some(Shape { form, keys, queue: Some(Bytes::from_static(kind.name().as_bytes())), takes })
+        Some(BlockingSpec {
+            layout,
+            keys,
+            queue: Some(Bytes::from_static(kind.name().as_bytes())),
+            takes,
+        })
     }
 
-    fn of_streams(arguments: &[Bytes]) -> Option<Shape> {
+    fn of_streams(arguments: &[Bytes]) -> Option<BlockingSpec> {
         let (mut at, mut waits, mut queue) = (1, false, None);
         while !has_word(arguments, at, "streams") {
             let is = |name: &str| has_word(arguments, at, name);
@@ -79,18 +84,18 @@ impl Shape {
         let keys = at + 1..at + 1 + (arguments.len() - at - 1) / 2;
         // With another id a consumer reads its history, and never waits.
         let reads_new = queue.is_none() || arguments[keys.end..].iter().all(|id| id == ">");
-        let shape = Shape { form: Form::Streams, keys, queue, takes: 0 };
-        (waits && reads_new && !shape.keys.is_empty()).then_some(shape)
+        let spec = BlockingSpec { layout: KeyLayout::Streams, keys, queue, takes: 0 };
+        (waits && reads_new && !spec.keys.is_empty()).then_some(spec)
     }
 
     /// The same request for the key at position `at` alone.
     pub fn narrowed(&self, arguments: &[Bytes], at: usize) -> Vec<Bytes> {
         let (before, key) = (&arguments[..self.keys.start], &arguments[at..=at]);
         let after = &arguments[self.keys.end..];
-        match self.form {
-            Form::Listed | Form::Moved => [before, key, after].concat(),
-            Form::Counted => [&before[..2], &[Bytes::from_static(b"1")], key, after].concat(),
-            Form::Streams => [before, key, &after[at - self.keys.start..][..1]].concat(),
+        match self.layout {
+            KeyLayout::Listed | KeyLayout::Moved => [before, key, after].concat(),
+            KeyLayout::Counted => [&before[..2], &[Bytes::from_static(b"1")], key, after].concat(),
+            KeyLayout::Streams => [before, key, &after[at - self.keys.start..][..1]].concat(),
         }
     }
 }
@@ -121,9 +126,9 @@ mod tests {
             ),
         ];
         for (request, narrowed, takes) in table {
-            let shape = Shape::of(&words(request)).expect(request);
-            assert_eq!(shape.narrowed(&words(request), shape.keys.end - 1), words(narrowed));
-            assert_eq!(shape.takes, takes);
+            let spec = BlockingSpec::of(&words(request)).expect(request);
+            assert_eq!(spec.narrowed(&words(request), spec.keys.end - 1), words(narrowed));
+            assert_eq!(spec.takes, takes);
         }
     }
 
@@ -141,7 +146,7 @@ mod tests {
             "XREADGROUP GROUP g c BLOCK 0 STREAMS a b > 0",
         ];
         for request in requests {
-            assert_eq!(Shape::of(&words(request)), None, "{request}");
+            assert_eq!(BlockingSpec::of(&words(request)), None, "{request}");
         }
     }
 }

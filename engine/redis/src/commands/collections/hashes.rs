@@ -6,7 +6,7 @@
 
 use super::random::{WithValues, random_elements};
 use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
-use crate::call::{Collection, Done, Run, Stop};
+use crate::call::{Collection, Run, RunError, RunResult};
 use crate::codec::{Replies, parse_integer};
 use crate::commands::command::{Command, ONE_KEY, commands};
 use crate::error::CommandError;
@@ -61,12 +61,12 @@ fn in_order_of_insertion(items: &mut [Item]) {
 }
 
 /// The value of a field.
-pub fn get(hash: &Collection<'_>, field: &[u8]) -> Result<Option<Bytes>, Stop> {
+pub fn get(hash: &Collection<'_>, field: &[u8]) -> Result<Option<Bytes>, RunError> {
     Ok(hash.get(BY_NAME, &key_of_name(field))?.as_ref().map(client_value))
 }
 
 /// Sets a field; true if it is new.
-fn put(hash: &mut Collection<'_>, field: &[u8], value: &[u8]) -> Result<bool, Stop> {
+fn put(hash: &mut Collection<'_>, field: &[u8], value: &[u8]) -> Result<bool, RunError> {
     let key = key_of_name(field);
     let mut place = Vec::new();
     if hash.encoding() == 0 {
@@ -95,7 +95,7 @@ fn next_place(hash: &mut Collection<'_>) -> Vec<u8> {
 }
 
 /// Sets the pairs from argument 2 on; returns the number of new fields.
-fn set_pairs(run: &mut Run<'_>, name: &str) -> Result<i64, Stop> {
+fn set_pairs(run: &mut Run<'_>, name: &str) -> Result<i64, RunError> {
     let arguments = run.arguments;
     if !arguments.len().is_multiple_of(2) {
         return Err(CommandError::arity(name).into());
@@ -111,19 +111,19 @@ fn set_pairs(run: &mut Run<'_>, name: &str) -> Result<i64, Stop> {
     Ok(added)
 }
 
-fn hset(run: &mut Run<'_>) -> Done {
+fn hset(run: &mut Run<'_>) -> RunResult {
     let added = set_pairs(run, "hset")?;
     run.replies().integer(added);
     Ok(())
 }
 
-fn hmset(run: &mut Run<'_>) -> Done {
+fn hmset(run: &mut Run<'_>) -> RunResult {
     set_pairs(run, "hmset")?;
     run.replies().ok();
     Ok(())
 }
 
-fn hsetnx(run: &mut Run<'_>) -> Done {
+fn hsetnx(run: &mut Run<'_>) -> RunResult {
     let key = run.key(1)?;
     let mut hash = run.open(&key, Kind::Hash)?;
     let is_new = get(&hash, run.arguments.get(2))?.is_none();
@@ -135,7 +135,7 @@ fn hsetnx(run: &mut Run<'_>) -> Done {
     run.save(hash)
 }
 
-fn hincrby(run: &mut Run<'_>) -> Done {
+fn hincrby(run: &mut Run<'_>) -> RunResult {
     const NOT_AN_INTEGER: CommandError = CommandError::fixed("ERR hash value is not an integer");
     let increment = run.integer(3)?;
     let key = run.key(1)?;
@@ -152,7 +152,7 @@ fn hincrby(run: &mut Run<'_>) -> Done {
     run.save(hash)
 }
 
-fn hincrbyfloat(run: &mut Run<'_>) -> Done {
+fn hincrbyfloat(run: &mut Run<'_>) -> RunResult {
     const NOT_A_FLOAT: CommandError = CommandError::fixed("ERR hash value is not a float");
     let increment = Float::parse(run.arguments.get(3)).ok_or(CommandError::NOT_A_FLOAT)?;
     if increment.to_text().is_none() {
@@ -172,7 +172,7 @@ fn hincrbyfloat(run: &mut Run<'_>) -> Done {
     run.save(hash)
 }
 
-fn hdel(run: &mut Run<'_>) -> Done {
+fn hdel(run: &mut Run<'_>) -> RunResult {
     let key = run.key(1)?;
     let mut hash = run.open(&key, Kind::Hash)?;
     let mut removed = 0;
@@ -187,7 +187,7 @@ fn hdel(run: &mut Run<'_>) -> Done {
 }
 
 /// Replies with the value of each field from argument 2 on.
-fn hget(run: &mut Run<'_>) -> Done {
+fn hget(run: &mut Run<'_>) -> RunResult {
     let hash = run.open(&run.key(1)?, Kind::Hash)?;
     for field in run.arguments.iter_from(2) {
         match get(&hash, field)? {
@@ -199,29 +199,29 @@ fn hget(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn hmget(run: &mut Run<'_>) -> Done {
+fn hmget(run: &mut Run<'_>) -> RunResult {
     let fields = run.arguments.len() - 2;
     run.replies().array(fields);
     hget(run)
 }
 
-fn named_value(run: &Run<'_>) -> Result<Option<Bytes>, Stop> {
+fn named_value(run: &Run<'_>) -> Result<Option<Bytes>, RunError> {
     get(&run.open(&run.key(1)?, Kind::Hash)?, run.arguments.get(2))
 }
 
-fn hexists(run: &mut Run<'_>) -> Done {
+fn hexists(run: &mut Run<'_>) -> RunResult {
     let exists = named_value(run)?.is_some();
     run.replies().integer(exists.into());
     Ok(())
 }
 
-fn hstrlen(run: &mut Run<'_>) -> Done {
+fn hstrlen(run: &mut Run<'_>) -> RunResult {
     let bytes = named_value(run)?.map_or(0, |value| value.len());
     run.replies().integer(bytes as i64);
     Ok(())
 }
 
-fn hlen(run: &mut Run<'_>) -> Done {
+fn hlen(run: &mut Run<'_>) -> RunResult {
     let fields = run.open(&run.key(1)?, Kind::Hash)?.len(BY_NAME);
     run.replies().integer(fields as i64);
     Ok(())
@@ -236,7 +236,7 @@ fn write_value(replies: &mut Replies<'_>, item: &Item) {
 }
 
 /// Replies with these parts of every field: as an array of one part, or as a map of two.
-fn write_all(run: &mut Run<'_>, parts: &[fn(&mut Replies<'_>, &Item)]) -> Done {
+fn write_all(run: &mut Run<'_>, parts: &[fn(&mut Replies<'_>, &Item)]) -> RunResult {
     let hash = run.open(&run.key(1)?, Kind::Hash)?;
     let fields = hash.len(BY_NAME) as usize;
     if parts.len() == 1 {
@@ -252,23 +252,23 @@ fn write_all(run: &mut Run<'_>, parts: &[fn(&mut Replies<'_>, &Item)]) -> Done {
     Ok(())
 }
 
-fn hkeys(run: &mut Run<'_>) -> Done {
+fn hkeys(run: &mut Run<'_>) -> RunResult {
     write_all(run, &[write_field])
 }
 
-fn hvals(run: &mut Run<'_>) -> Done {
+fn hvals(run: &mut Run<'_>) -> RunResult {
     write_all(run, &[write_value])
 }
 
-fn hgetall(run: &mut Run<'_>) -> Done {
+fn hgetall(run: &mut Run<'_>) -> RunResult {
     write_all(run, &[write_field, write_value])
 }
 
-fn hrandfield(run: &mut Run<'_>) -> Done {
+fn hrandfield(run: &mut Run<'_>) -> RunResult {
     let values = WithValues { word: "withvalues", write: write_value };
     random_elements(run, Kind::Hash, in_order_of_insertion, Some(values))
 }
 
-fn hscan(run: &mut Run<'_>) -> Done {
+fn hscan(run: &mut Run<'_>) -> RunResult {
     scan(run, Kind::Hash, in_order_of_insertion, Some(|item| client_value(&item.value)))
 }

@@ -1,4 +1,4 @@
-//! The commands of hashes, sets, sorted sets, lists and streams, which [the leader executes](super::leader).
+//! The commands of hashes, sets, sorted sets, lists and streams, which [the leader executes](crate::call).
 //!
 //! Each type lays its elements out in the trees of a [collection](flotilla_shard::collection). These layouts are stored
 //! formats: `docs/redis/collections.md` has them.

@@ -2,8 +2,8 @@
 //!
 //! The trees count their items, so every element is equally likely, and each choice costs O(log N).
 
-use super::scan::{Arrange, BY_NAME, in_order, name_of};
-use crate::call::{Collection, Done, Run, Stop};
+use super::scan::{BY_NAME, ItemOrder, in_order, name_of};
+use crate::call::{Collection, Run, RunError, RunResult};
 use crate::codec::{Protocol, Replies};
 use crate::error::CommandError;
 use flotilla_shard::collection::{Item, Kind};
@@ -23,9 +23,9 @@ pub struct WithValues {
 pub fn random_elements(
     run: &mut Run<'_>,
     kind: Kind,
-    arrange: Arrange,
+    arrange: ItemOrder,
     option: Option<WithValues>,
-) -> Done {
+) -> RunResult {
     let asked = count_and_option(run, option)?;
     let collection = run.open(&run.key(1)?, kind)?;
     let length = collection.len(BY_NAME);
@@ -66,7 +66,7 @@ pub fn distinct_ranks(run: &Run<'_>, length: u64, count: u64) -> Vec<u64> {
 }
 
 /// The item of [`BY_NAME`] at a rank below its length.
-pub fn item_at(collection: &Collection<'_>, rank: u64) -> Result<Item, Stop> {
+pub fn item_at(collection: &Collection<'_>, rank: u64) -> Result<Item, RunError> {
     collection.at(BY_NAME, rank)?.ok_or_else(|| CommandError::unexpected_answer().into())
 }
 
@@ -78,7 +78,7 @@ fn generator(run: &Run<'_>) -> SmallRng {
 fn count_and_option(
     run: &Run<'_>,
     option: Option<WithValues>,
-) -> Result<Option<(i64, Option<WithValues>)>, Stop> {
+) -> Result<Option<(i64, Option<WithValues>)>, RunError> {
     const NO_MAGNITUDE: CommandError = CommandError::fixed(
         "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
     );
@@ -103,7 +103,7 @@ fn count_and_option(
     Ok(Some((count, option)))
 }
 
-fn write(run: &mut Run<'_>, item: &Item, values: Option<WithValues>) -> Done {
+fn write(run: &mut Run<'_>, item: &Item, values: Option<WithValues>) -> RunResult {
     let is_pair = values.is_some() && run.protocol == Protocol::Resp3;
     let mut replies = run.replies();
     if is_pair {

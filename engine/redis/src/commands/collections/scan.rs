@@ -8,7 +8,7 @@
 //! * A reply never ends between equal hashes: a name that is there during a whole scan is returned exactly once.
 //! * A collection that Redis would keep in its compact encoding is returned in one reply, in Redis's order.
 
-use crate::call::{Collection, Done, Run, Stop};
+use crate::call::{Collection, Run, RunError, RunResult};
 use crate::commands::keyspace::parse_cursor;
 use crate::error::CommandError;
 use crate::glob::Glob;
@@ -30,7 +30,7 @@ const ITEMS_MAX: u64 = 100_000;
 const MATCH_STEPS_MAX: usize = 1 << 28;
 
 /// Sorts all items of [`BY_NAME`] of a collection with the encoding 0 into Redis's order.
-pub type Arrange = fn(&mut [Item]);
+pub type ItemOrder = fn(&mut [Item]);
 
 /// The key of a field or member in [`BY_NAME`].
 pub fn key_of_name(name: &[u8]) -> Vec<u8> {
@@ -49,8 +49,8 @@ fn hash_of(item: &Item) -> u32 {
 /// All items of [`BY_NAME`], in Redis's order where it has one. Those of a large collection are read as they are used.
 pub fn in_order<'c>(
     collection: &'c Collection<'_>,
-    arrange: Arrange,
-) -> Result<impl Iterator<Item = Result<Item, Stop>> + 'c, Stop> {
+    arrange: ItemOrder,
+) -> Result<impl Iterator<Item = Result<Item, RunError>> + 'c, RunError> {
     let length = collection.len(BY_NAME);
     let arranged = if collection.encoding() == 0 { length } else { 0 };
     let mut items = collection.items(BY_NAME, 0..arranged, false).collect::<Result<Vec<_>, _>>()?;
@@ -62,9 +62,9 @@ pub fn in_order<'c>(
 pub fn scan(
     run: &mut Run<'_>,
     kind: Kind,
-    arrange: Arrange,
+    arrange: ItemOrder,
     value: Option<fn(&Item) -> Bytes>,
-) -> Done {
+) -> RunResult {
     let cursor = parse_cursor(run.arguments.get(2))?;
     let collection = run.open(&run.key(1)?, kind)?;
     let (mut found, mut next) = (Vec::new(), 0);
@@ -98,7 +98,7 @@ struct Options<'a> {
     pattern: Option<&'a [u8]>,
 }
 
-fn options<'a>(run: &Run<'a>) -> Result<Options<'a>, Stop> {
+fn options<'a>(run: &Run<'a>) -> Result<Options<'a>, RunError> {
     let arguments = run.arguments;
     let mut options = Options { count: 10, pattern: None };
     for index in (3..arguments.len()).step_by(2) {
@@ -116,7 +116,11 @@ fn options<'a>(run: &Run<'a>) -> Result<Options<'a>, Stop> {
 }
 
 /// About `count` items from `cursor` on, and the next cursor.
-fn page(collection: &Collection<'_>, cursor: u64, count: u64) -> Result<(Vec<Item>, u32), Stop> {
+fn page(
+    collection: &Collection<'_>,
+    cursor: u64,
+    count: u64,
+) -> Result<(Vec<Item>, u32), RunError> {
     let mut found: Vec<Item> = Vec::new();
     let Ok(cursor) = u32::try_from(cursor) else { return Ok((found, 0)) };
     let first = collection.rank(BY_NAME, &cursor.to_be_bytes())?;
@@ -131,7 +135,7 @@ fn page(collection: &Collection<'_>, cursor: u64, count: u64) -> Result<(Vec<Ite
     Ok((found, 0))
 }
 
-fn matching(run: &Run<'_>, items: Vec<Item>, pattern: &[u8]) -> Result<Vec<Item>, Stop> {
+fn matching(run: &Run<'_>, items: Vec<Item>, pattern: &[u8]) -> Result<Vec<Item>, RunError> {
     let glob = Glob::new(pattern);
     let mut matching = Vec::new();
     for item in items {

@@ -9,8 +9,8 @@ use super::hashes;
 use super::lists::ELEMENTS;
 use super::scan::{in_order, name_of};
 use super::sets::ascending;
-use crate::acl::Touched;
-use crate::call::{Collection, Done, Found, Run, Stop};
+use crate::acl::AclRequest;
+use crate::call::{Collection, Run, RunError, RunResult, StoredValue};
 use crate::commands::command::{Command, ONE_KEY, commands};
 use crate::commands::numbers::parse_double;
 use crate::error::CommandError;
@@ -47,7 +47,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(run: &Run<'a>, may_store: bool) -> Result<Options<'a>, Stop> {
+    fn parse(run: &Run<'a>, may_store: bool) -> Result<Options<'a>, RunError> {
         let (arguments, mut options) = (run.arguments, Options::default());
         let may_read_all = may_read_all_keys(run);
         let mut index = 2;
@@ -98,11 +98,11 @@ impl<'a> Options<'a> {
 
 fn may_read_all_keys(run: &Run<'_>) -> bool {
     let command = COMMANDS.iter().find(|command| run.is(0, command.name));
-    let request = command.map(|command| Touched::new(command.shape(), 0, run.arguments));
+    let request = command.map(|command| AclRequest::new(command.shape(), 0, run.arguments));
     run.scope.viewer.is_none_or(|user| request.is_some_and(|it| user.may_read_all_with(&it)))
 }
 
-fn denied(option: &str) -> Stop {
+fn denied(option: &str) -> RunError {
     let text = format!("ERR {option} option of SORT denied due to insufficient ACL permissions.");
     CommandError::request(text).into()
 }
@@ -134,7 +134,7 @@ impl<'a> Pattern<'a> {
     }
 
     /// What it names for this element. Keys of another type count as absent.
-    fn value(self, run: &Run<'_>, element: &Bytes) -> Result<Option<Bytes>, Stop> {
+    fn value(self, run: &Run<'_>, element: &Bytes) -> Result<Option<Bytes>, RunError> {
         run.check()?;
         let (key, field) = match self {
             Pattern::Element => return Ok(Some(element.clone())),
@@ -144,8 +144,8 @@ impl<'a> Pattern<'a> {
         // A key that is refused, as an empty one is, cannot exist.
         let Ok(key) = run.scope.key(key.into()) else { return Ok(None) };
         match (run.find(&key)?, field) {
-            (Found::String(value), None) => Ok(Some(value)),
-            (Found::Collection(hash), Some(field)) if hash.kind() == Kind::Hash => {
+            (StoredValue::String(value), None) => Ok(Some(value)),
+            (StoredValue::Collection(hash), Some(field)) if hash.kind() == Kind::Hash => {
                 hashes::get(&hash, field)
             }
             _ => Ok(None),
@@ -154,13 +154,13 @@ impl<'a> Pattern<'a> {
 }
 
 /// Counts values that are kept in memory. Many elements may name the same large one.
-struct Kept {
+struct MemoryBudget {
     bytes_left: usize,
 }
 
-impl Kept {
-    fn new(run: &Run<'_>) -> Kept {
-        Kept { bytes_left: run.scope.options.reply_bytes_max }
+impl MemoryBudget {
+    fn new(run: &Run<'_>) -> MemoryBudget {
+        MemoryBudget { bytes_left: run.scope.options.reply_bytes_max }
     }
 
     fn add(&mut self, value: Option<Bytes>) -> Result<Option<Bytes>, CommandError> {
@@ -188,7 +188,7 @@ fn elements(
     source: &Collection<'_>,
     places: Range<u64>,
     reverse: bool,
-) -> Result<Vec<Bytes>, Stop> {
+) -> Result<Vec<Bytes>, RunError> {
     if source.kind() == Kind::Set {
         let members = in_order(source, ascending)?.take(places.end as usize);
         let member = |item: Item| item.key.slice_ref(name_of(&item));
@@ -209,7 +209,7 @@ fn select(
     run: &Run<'_>,
     source: &Collection<'_>,
     options: &Options<'_>,
-) -> Result<Vec<Bytes>, Stop> {
+) -> Result<Vec<Bytes>, RunError> {
     let length = source.len(Tree(0));
     let window = options.window(length);
     let (mut by, mut is_alpha) = (options.by.unwrap_or(Pattern::Element), options.is_alpha);
@@ -220,7 +220,7 @@ fn select(
         // Redis does not let the order of a set reach stored data or scripts.
         (by, is_alpha) = (Pattern::Element, true);
     }
-    let (mut weighted, mut kept) = (Vec::new(), Kept::new(run));
+    let (mut weighted, mut kept) = (Vec::new(), MemoryBudget::new(run));
     for element in elements(source, 0..length, false)? {
         // Equal numbers are ordered by their elements, equal texts are not.
         let weight = match by.value(run, &element)? {
@@ -237,11 +237,13 @@ fn select(
     Ok(selected.map(|(_, element)| element).collect())
 }
 
-fn execute(run: &mut Run<'_>, may_store: bool) -> Done {
+fn execute(run: &mut Run<'_>, may_store: bool) -> RunResult {
     let options = Options::parse(run, may_store)?;
     let key = run.key(1)?;
     let source = match run.find(&key)? {
-        Found::Collection(found) if matches!(found.kind(), Kind::Set | Kind::SortedSet) => found,
+        StoredValue::Collection(found) if matches!(found.kind(), Kind::Set | Kind::SortedSet) => {
+            found
+        }
         _ => run.open(&key, Kind::List)?,
     };
     let selected = select(run, &source, &options)?;
@@ -258,7 +260,7 @@ fn execute(run: &mut Run<'_>, may_store: bool) -> Done {
         return Ok(());
     };
     let key = run.key(destination)?;
-    let (mut list, mut kept) = (run.create(&key, Kind::List), Kept::new(run));
+    let (mut list, mut kept) = (run.create(&key, Kind::List), MemoryBudget::new(run));
     for (rank, (element, get)) in (0..).zip(wanted) {
         list.insert_at(ELEMENTS, rank, &kept.add(get.value(run, element)?)?.unwrap_or_default())?;
     }
@@ -269,10 +271,10 @@ fn execute(run: &mut Run<'_>, may_store: bool) -> Done {
     run.save(list)
 }
 
-fn sort(run: &mut Run<'_>) -> Done {
+fn sort(run: &mut Run<'_>) -> RunResult {
     execute(run, true)
 }
 
-fn sort_ro(run: &mut Run<'_>) -> Done {
+fn sort_ro(run: &mut Run<'_>) -> RunResult {
     execute(run, false)
 }

@@ -1,7 +1,7 @@
 //! `ACL`: the users of the cluster, and what they may do.
 
 use crate::acl::{
-    CATEGORIES, DEFAULT, Denied, NAMES, Selector, Touched, User, UserSet, has_spaces,
+    AclRequest, CATEGORIES, DEFAULT, NAMES, Selector, User, UserSet, Violation, has_spaces,
     merge_parentheses,
 };
 use crate::backend::Backend;
@@ -369,15 +369,15 @@ fn dry_run(
     if !command.accepts(arguments.len() - 3) {
         return Err(CommandError::arity(command.name));
     }
-    let request = Touched::new(command.shape(), 3, arguments);
+    let request = AclRequest::new(command.shape(), 3, arguments);
     let Err(denied) = user.check(&request) else {
         replies.ok();
         return Ok(());
     };
     let (what, object, kind): (&[u8], _, &[u8]) = match denied {
-        Denied::Command => (b"run", NAMES.get(request.name).text.as_bytes(), b"command"),
-        Denied::Key(at) => (b"access", request.argument(at), b"key"),
-        Denied::Channel(at) => (b"access", request.argument(at), b"channel"),
+        Violation::Command => (b"run", NAMES.get(request.name).text.as_bytes(), b"command"),
+        Violation::Key(at) => (b"access", request.argument(at), b"key"),
+        Violation::Channel(at) => (b"access", request.argument(at), b"channel"),
     };
     let text: [&[u8]; 6] =
         [b"This user has no permissions to ", what, b" the '", object, b"' ", kind];

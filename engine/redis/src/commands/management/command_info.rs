@@ -1,6 +1,6 @@
 //! `COMMAND`: the supported commands.
 
-use crate::acl::{KeyPositions, MovableKeys, Touched};
+use crate::acl::{AclRequest, KeyPositions, MovableKeys};
 use crate::codec::{Arguments, Replies};
 use crate::commands::arguments::{Subcommand, check_subcommand, help, integer, subcommand};
 use crate::commands::command::{Command, NO_KEYS, Request, commands};
@@ -184,8 +184,8 @@ fn get_keys(arguments: &Arguments, replies: &mut Replies<'_>) -> Result<(), Comm
     if !command.accepts(arguments.len() - 2) {
         return Err(CommandError::fixed("ERR Invalid number of arguments specified for command"));
     }
-    let touched = Touched::new(command.shape(), 2, arguments);
-    let keys: Vec<&[u8]> = touched.key_places().map(|at| touched.argument(at)).collect();
+    let acl_request = AclRequest::new(command.shape(), 2, arguments);
+    let keys: Vec<&[u8]> = acl_request.key_places().map(|at| acl_request.argument(at)).collect();
     // Only a script may have none.
     if keys.is_empty() && !(command.runs_script() && integer(arguments, 4)? == 0) {
         return Err(CommandError::fixed("ERR Invalid arguments specified for command"));

@@ -2,7 +2,7 @@
 //!
 //! Texts and their order are those of Redis: libraries recognize them.
 
-use crate::acl::{DEFAULT, Denial, Denied, Login, NAMES, Place, Touched};
+use crate::acl::{AclRequest, DEFAULT, Denial, DenialContext, Login, NAMES, Violation};
 use crate::clients::state::ConnectionState;
 use crate::codec::Arguments;
 use crate::commands::command::{Command, NO_KEYS, Request, commands};
@@ -73,14 +73,14 @@ pub(in crate::commands) fn check(
     let place = place_of(connection);
     note(server, connection, denied, &request, place);
     Err(match denied {
-        Denied::Command => CommandError::request(format!(
+        Violation::Command => CommandError::request(format!(
             "NOPERM this user has no permissions to run the '{}' command",
             NAMES.get(request.name).text
         )),
-        Denied::Key(_) => CommandError::fixed(
+        Violation::Key(_) => CommandError::fixed(
             "NOPERM this user has no permissions to access one of the keys used as arguments",
         ),
-        Denied::Channel(_) => CommandError::fixed(
+        Violation::Channel(_) => CommandError::fixed(
             "NOPERM this user has no permissions to access one of the channels used as arguments",
         ),
     })
@@ -96,11 +96,11 @@ pub(in crate::commands) fn check_queued(
     let Err((denied, request)) = permit(connection, command, arguments) else {
         return Ok(());
     };
-    note(server, connection, denied, &request, Place::Transaction);
+    note(server, connection, denied, &request, DenialContext::Transaction);
     let reason = match denied {
-        Denied::Command => "no permission to execute the command or subcommand",
-        Denied::Key(_) => "no permission to touch the specified keys",
-        Denied::Channel(_) => "no permission to access one of the channels used as arguments",
+        Violation::Command => "no permission to execute the command or subcommand",
+        Violation::Key(_) => "no permission to touch the specified keys",
+        Violation::Channel(_) => "no permission to access one of the channels used as arguments",
     };
     Err(CommandError::request(format!(
         "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is \
@@ -113,17 +113,17 @@ fn permit<'a>(
     connection: &ConnectionState,
     command: &'static Command,
     arguments: &'a Arguments,
-) -> Result<(), (Denied, Touched<'a>)> {
-    let refused = |request: Touched<'a>| match connection.user.check(&request) {
+) -> Result<(), (Violation, AclRequest<'a>)> {
+    let refused = |request: AclRequest<'a>| match connection.user.check(&request) {
         Ok(()) => Ok(()),
         Err(denied) => Err((denied, request)),
     };
-    refused(Touched::new(command.shape(), 0, arguments))?;
+    refused(AclRequest::new(command.shape(), 0, arguments))?;
     if command.name == "flotilla.once"
         && let Some(wrapped) = table::find(arguments.get(COMMAND_INDEX))
         && wrapped.accepts(arguments.len() - COMMAND_INDEX)
     {
-        refused(Touched::new(wrapped.shape(), COMMAND_INDEX, arguments))?;
+        refused(AclRequest::new(wrapped.shape(), COMMAND_INDEX, arguments))?;
     }
     Ok(())
 }
@@ -132,9 +132,9 @@ fn permit<'a>(
 fn note(
     server: &ServerState,
     connection: &ConnectionState,
-    denied: Denied,
-    request: &Touched<'_>,
-    place: Place,
+    denied: Violation,
+    request: &AclRequest<'_>,
+    place: DenialContext,
 ) {
     server.metrics.denied.inc();
     let (user, address) =
@@ -143,17 +143,19 @@ fn note(
     tracing::info!(target: "audit", %user, %address, command, "request refused");
     let copy = |at| Bytes::copy_from_slice(request.argument(at));
     let (reason, object) = match denied {
-        Denied::Command => ("command", Bytes::from_static(NAMES.get(request.name).text.as_bytes())),
-        Denied::Key(at) => ("key", copy(at)),
-        Denied::Channel(at) => ("channel", copy(at)),
+        Violation::Command => {
+            ("command", Bytes::from_static(NAMES.get(request.name).text.as_bytes()))
+        }
+        Violation::Key(at) => ("key", copy(at)),
+        Violation::Channel(at) => ("channel", copy(at)),
     };
     record(server, connection, reason, place, object, connection.user.name.clone());
 }
 
-fn place_of(connection: &ConnectionState) -> Place {
+fn place_of(connection: &ConnectionState) -> DenialContext {
     match connection.transaction {
-        Some(_) => Place::Transaction,
-        None => Place::TopLevel,
+        Some(_) => DenialContext::Transaction,
+        None => DenialContext::TopLevel,
     }
 }
 
@@ -161,7 +163,7 @@ fn record(
     server: &ServerState,
     connection: &ConnectionState,
     reason: &'static str,
-    place: Place,
+    place: DenialContext,
     object: Bytes,
     user: Bytes,
 ) {

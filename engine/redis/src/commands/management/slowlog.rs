@@ -109,13 +109,13 @@ fn write_entry(slow: &SlowCommand, user: &User, replies: &mut Replies<'_>) {
     replies.integer(slow.id as i64);
     replies.integer(slow.at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as i64));
     replies.integer(slow.took.as_micros() as i64);
-    let name = table::name_of(slow.asked.command).unwrap_or_default();
+    let name = table::name_of(slow.summary.command).unwrap_or_default();
     let mut words = vec![name.to_ascii_uppercase().into_bytes()];
     // Patterns cannot be matched against a key that was shortened.
     let is_shown =
-        user.may_know_all() || slow.asked.whole_key().is_some_and(|it| user.may_know(it));
-    let key = slow.asked.key();
-    let others = slow.asked.others + u32::from(key.is_some() && !is_shown);
+        user.may_know_all() || slow.summary.whole_key().is_some_and(|it| user.may_know(it));
+    let key = slow.summary.key();
+    let others = slow.summary.others + u32::from(key.is_some() && !is_shown);
     words.extend(key.filter(|_| is_shown));
     if others > 0 {
         words.push(format!("... ({others} more arguments)").into_bytes());

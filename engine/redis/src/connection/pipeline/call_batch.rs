@@ -18,23 +18,23 @@ use std::time::Instant;
 
 /// A request that may leave with others.
 #[derive(Clone, Copy)]
-pub enum Member<'a> {
+pub enum BatchMember<'a> {
     Operation(&'a Operation),
     Command(&'a CallPlan),
 }
 
-impl Member<'_> {
+impl BatchMember<'_> {
     /// True if it may change data.
     pub fn is_write(&self) -> bool {
         match self {
-            Member::Operation(operation) => operation.is_write(),
-            Member::Command(command) => !command.is_read_only,
+            BatchMember::Operation(operation) => operation.is_write(),
+            BatchMember::Command(command) => !command.is_read_only,
         }
     }
 }
 
 /// What has become of one request of the call.
-pub enum Share {
+pub enum MemberResult {
     /// It was executed: the reply of a command, or the encoded result of an operation.
     Done(Bytes),
     /// It was not executed.
@@ -45,7 +45,7 @@ pub enum Share {
 
 /// The common result of the requests; clones share it.
 #[derive(Clone)]
-pub struct GatheredResult(Arc<Mutex<State>>);
+pub struct CallBatchResult(Arc<Mutex<State>>);
 
 enum State {
     Pending(CompoundFuture),
@@ -55,7 +55,7 @@ enum State {
     Failed(CommandError),
 }
 
-impl GatheredResult {
+impl CallBatchResult {
     /// Starts the call.
     ///
     /// # Panics
@@ -63,16 +63,16 @@ impl GatheredResult {
     /// If none of the `members` is a command.
     pub fn start<'a, B: Backend>(
         server: &Arc<ServerContext<B>>,
-        members: impl Iterator<Item = Member<'a>>,
+        members: impl Iterator<Item = BatchMember<'a>>,
         deadline: Instant,
-    ) -> GatheredResult {
+    ) -> CallBatchResult {
         let (mut requests, mut keys, mut first) = (Vec::new(), Vec::new(), None);
         for member in members {
             match member {
-                Member::Operation(operation) => {
+                BatchMember::Operation(operation) => {
                     requests.push(PipelineEntry::Operation(operation.clone()))
                 }
-                Member::Command(call) => {
+                BatchMember::Command(call) => {
                     let arguments = call.sole_command().unwrap_or_default().to_vec();
                     requests.push(PipelineEntry::Command { database: call.database, arguments });
                     first.get_or_insert(call);
@@ -87,11 +87,11 @@ impl GatheredResult {
         let call =
             CallPlan { is_read_only: false, ..first.with_part(CallPart::Pipeline(requests), keys) };
         let started = run_call(server, Box::new(call), deadline);
-        GatheredResult(Arc::new(Mutex::new(State::Pending(started))))
+        CallBatchResult(Arc::new(Mutex::new(State::Pending(started))))
     }
 
     /// The share of the request at this position.
-    pub fn poll(&self, at: usize, context: &mut Context<'_>) -> Poll<Share> {
+    pub fn poll(&self, at: usize, context: &mut Context<'_>) -> Poll<MemberResult> {
         let mut state = self.0.lock();
         if let State::Pending(pending) = &mut *state {
             *state = State::of(ready!(pending.as_mut().poll(context)));
@@ -99,11 +99,11 @@ impl GatheredResult {
         Poll::Ready(match &mut *state {
             State::Pending(_) => unreachable!("it has just been replaced"),
             State::Done(results) => match results.get_mut(at) {
-                Some(result) => Share::Done(std::mem::take(result)),
-                None => Share::Again { is_alone: false },
+                Some(result) => MemberResult::Done(std::mem::take(result)),
+                None => MemberResult::Again { is_alone: false },
             },
-            State::Refused => Share::Again { is_alone: true },
-            State::Failed(error) => Share::Failed(error.clone()),
+            State::Refused => MemberResult::Again { is_alone: true },
+            State::Failed(error) => MemberResult::Failed(error.clone()),
         })
     }
 }

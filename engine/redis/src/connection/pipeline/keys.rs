@@ -1,4 +1,4 @@
-//! Conflicts between the requests of a connection: which keys a request touches ([`Access`]), and which keys are in use
+//! Conflicts between the requests of a connection: which keys a request touches ([`KeyAccess`]), and which keys are in use
 //! ([`KeyUses`]). Keys are represented by their hashes.
 //!
 //! Reads of one key run concurrently. One of them may be late, because it is retried at a new leader or waits for an entry in
@@ -26,25 +26,25 @@ struct KeyUse {
     readers: u32,
     writers: u32,
     /// By the last reply to a read.
-    shown: Option<Shown>,
+    last_read: Option<LastRead>,
 }
 
 /// What a reply has shown of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Shown {
+struct LastRead {
     /// The version of its row, which grows with each change; 0: it was absent.
     version: u64,
     left_ms: Option<u64>,
 }
 
-impl Shown {
-    fn of(row: &Option<Entry>) -> Shown {
+impl LastRead {
+    fn of(row: &Option<Entry>) -> LastRead {
         let (version, left_ms) = row.as_ref().map_or((0, None), |row| (row.version, row.left_ms));
-        Shown { version, left_ms }
+        LastRead { version, left_ms }
     }
 
     /// True if `later` can follow: it is the same row, or certainly a newer one.
-    fn precedes(self, later: Shown) -> bool {
+    fn precedes(self, later: LastRead) -> bool {
         match (self.version, later.version) {
             (earlier, later_one) if earlier == later_one => later.left_ms <= self.left_ms,
             // Nothing tells whether the row was created or deleted last.
@@ -75,7 +75,7 @@ impl KeyUses {
             if used.readers == 0 && used.writers == 0 {
                 self.0.remove(key);
             } else if let Some(row) = rows.get(at) {
-                used.shown = Some(Shown::of(row));
+                used.last_read = Some(LastRead::of(row));
             }
         }
     }
@@ -97,8 +97,8 @@ impl KeyUses {
     /// read began.
     pub fn may_be_older(&self, keys: &[u64], rows: &[Option<Entry>]) -> bool {
         keys.iter().zip(rows).any(|(key, row)| {
-            let shown = self.0.get(key).and_then(|used| used.shown);
-            shown.is_some_and(|shown| !shown.precedes(Shown::of(row)))
+            let last_read = self.0.get(key).and_then(|used| used.last_read);
+            last_read.is_some_and(|last_read| !last_read.precedes(LastRead::of(row)))
         })
     }
 
@@ -151,7 +151,7 @@ pub enum Keys {
 
 /// The keys that a request touches.
 #[derive(Debug)]
-pub struct Access {
+pub struct KeyAccess {
     pub keys: Keys,
     /// It writes them, or reads them in a way that cannot be compared with other reads: no other request on
     /// them may run at the same time.
@@ -164,19 +164,19 @@ pub struct KeyHasher(RandomState);
 
 impl KeyHasher {
     /// The keys that `plan` touches.
-    pub fn access(&self, plan: &Plan) -> Access {
+    pub fn access(&self, plan: &Plan) -> KeyAccess {
         match plan {
-            Plan::Replied => Access { keys: Keys::None, alone: false },
-            Plan::Subscription(_) => Access { keys: Keys::All, alone: false },
-            Plan::Compound(Compound::Publish(_)) => Access { keys: Keys::Message, alone: false },
+            Plan::Replied => KeyAccess { keys: Keys::None, alone: false },
+            Plan::Subscription(_) => KeyAccess { keys: Keys::All, alone: false },
+            Plan::Compound(Compound::Publish(_)) => KeyAccess { keys: Keys::Message, alone: false },
             Plan::Single { operation, .. } | Plan::Once { operation, .. } => {
-                Access { keys: self.keys_of(operation), alone: operation.is_write() }
+                KeyAccess { keys: self.keys_of(operation), alone: operation.is_write() }
             }
-            Plan::Call(call) => Access {
+            Plan::Call(call) => KeyAccess {
                 keys: self.hash_all(call.uses_only_declared_keys.then_some(&call.keys)),
                 alone: true,
             },
-            Plan::Compound(compound) => Access {
+            Plan::Compound(compound) => KeyAccess {
                 keys: self.hash_all(compound.keys()),
                 alone: !matches!(compound, Compound::GetMany(_)),
             },
@@ -236,12 +236,12 @@ mod tests {
 
     #[test]
     fn a_row_follows_itself_and_older_ones() {
-        let shown = |version, left_ms| Shown { version, left_ms };
-        let (absent, old, new) = (shown(0, None), shown(3, None), shown(4, None));
+        let last_read = |version, left_ms| LastRead { version, left_ms };
+        let (absent, old, new) = (last_read(0, None), last_read(3, None), last_read(4, None));
         assert!(old.precedes(new) && old.precedes(old) && absent.precedes(absent));
         assert!(!new.precedes(old));
         assert!(!absent.precedes(old) && !old.precedes(absent), "either may be the older one");
-        let (more, less) = (shown(5, Some(20)), shown(5, Some(10)));
+        let (more, less) = (last_read(5, Some(20)), last_read(5, Some(10)));
         assert!(more.precedes(less) && !less.precedes(more), "a time to live never grows");
     }
 }

@@ -25,7 +25,7 @@ pub mod request;
 mod write_batch;
 
 use crate::backend::Backend;
-use crate::clients::slowlog::Asked;
+use crate::clients::slowlog::CommandSummary;
 use crate::clients::transaction::WatchedKey;
 use crate::codec::Replies;
 use crate::commands::answer::CompoundAnswer;
@@ -36,16 +36,16 @@ use crate::commands::run::run_compound;
 use crate::context::ServerContext;
 use crate::error::CommandError;
 use bytes::Bytes;
-use call_batch::GatheredResult;
+use call_batch::CallBatchResult;
 use flotilla_router::RouteError;
 use flotilla_shard::{Answer, Operation, is_counted};
-use keys::{Access, ByHash, KeyHasher, KeyUses, Keys};
-use request::{Repeatable, ReplyFormat, RequestInFlight, Work};
+use keys::{ByHash, KeyAccess, KeyHasher, KeyUses, Keys};
+use request::{ReadRetry, ReplyFormat, RequestInFlight, Work};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
-use write_batch::{MergedResult, MergedWrite};
+use write_batch::{KeyBatch, WriteBatchResult};
 
 /// Number of requests behind the first that are polled before their turn: polling drives their retries.
 const POLLED_AHEAD: usize = 64;
@@ -55,7 +55,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// The outcome of a completed request.
 #[derive(Debug, Default)]
-pub struct Finished {
+pub struct Completion {
     /// The error, if that was the reply.
     pub error: Option<CommandError>,
     /// The keys of a successful `WATCH`; `None` for all other requests.
@@ -65,7 +65,7 @@ pub struct Finished {
     /// How many keys a read has found, and how many not.
     pub looked_up: (u64, u64),
     /// What it was, and when it began.
-    pub timed: Option<(Asked, Instant)>,
+    pub timed: Option<(CommandSummary, Instant)>,
 }
 
 /// Requests in flight; the next reply belongs to the first.
@@ -136,12 +136,12 @@ impl<B: Backend> Pipeline<B> {
     }
 
     /// The keys that `plan` touches.
-    pub fn access(&self, plan: &Plan) -> Access {
+    pub fn access(&self, plan: &Plan) -> KeyAccess {
         self.hasher.access(plan)
     }
 
     /// True if a request with `access` may run concurrently with those in flight.
-    pub fn admits(&mut self, access: &Access) -> bool {
+    pub fn admits(&mut self, access: &KeyAccess) -> bool {
         if self.requests.is_empty() || access.keys == Keys::None {
             return true;
         }
@@ -169,20 +169,20 @@ impl<B: Backend> Pipeline<B> {
 
     /// What has to be kept of a request that [`Pipeline::admits`], in case that earlier reads of its keys end
     /// later.
-    pub fn repeatable(&self, plan: &Plan, access: &Access) -> Option<Repeatable> {
+    pub fn read_retry(&self, plan: &Plan, access: &KeyAccess) -> Option<ReadRetry> {
         let is_concurrent = self.tracking && self.uses.has_any(access.keys.as_slice());
-        is_concurrent.then(|| Repeatable::of(plan)).flatten()
+        is_concurrent.then(|| ReadRetry::of(plan)).flatten()
     }
 
     /// Appends a request that [`Pipeline::admits`], or that waits.
     pub fn push(
         &mut self,
         work: Work<B::Pending>,
-        access: Access,
-        repeatable: Option<Repeatable>,
+        access: KeyAccess,
+        read_retry: Option<ReadRetry>,
         format: ReplyFormat,
         request_bytes: usize,
-        timed: Option<(Asked, Instant)>,
+        timed: Option<(CommandSummary, Instant)>,
     ) {
         if self.tracking {
             self.uses.enter(access.keys.as_slice(), access.alone);
@@ -191,13 +191,13 @@ impl<B: Backend> Pipeline<B> {
         let is_read = work.is_read();
         self.reads += usize::from(is_read);
         let request =
-            RequestInFlight { work, access, repeatable, format, request_bytes, is_read, timed };
+            RequestInFlight { work, access, read_retry, format, request_bytes, is_read, timed };
         self.requests.push_back(request);
     }
 
     /// Appends a complete reply, which waits only for the earlier ones.
     pub fn push_reply(&mut self, reply: Bytes, format: ReplyFormat) {
-        let access = Access { keys: Keys::None, alone: false };
+        let access = KeyAccess { keys: Keys::None, alone: false };
         self.push(Work::Replied(reply), access, None, format, 0, None);
     }
 
@@ -223,18 +223,18 @@ impl<B: Backend> Pipeline<B> {
         if !first.poll(context) {
             return false;
         }
-        let Some(repeatable) = first.repeatable.take() else { return true };
+        let Some(read_retry) = first.read_retry.take() else { return true };
         if !self.uses.may_be_older(first.access.keys.as_slice(), first.work.rows()) {
             return true;
         }
         // All earlier requests have ended, so that this time it cannot be overtaken.
         let deadline = Instant::now() + server.server.options.request_timeout;
-        first.work = match (repeatable, &first.work) {
-            (Repeatable::One(key), Work::Answered(writer, _)) => {
+        first.work = match (read_retry, &first.work) {
+            (ReadRetry::One(key), Work::Answered(writer, _)) => {
                 Work::Single(*writer, server.backend.start(Operation::Get { key }, deadline))
             }
-            (Repeatable::One(key), _) => unreachable!("a read of {key:?} has the result of one"),
-            (Repeatable::Many(keys), _) => {
+            (ReadRetry::One(key), _) => unreachable!("a read of {key:?} has the result of one"),
+            (ReadRetry::Many(keys), _) => {
                 Work::Compound(run_compound(server, Compound::GetMany(keys), deadline))
             }
         };
@@ -249,7 +249,7 @@ impl<B: Backend> Pipeline<B> {
         server: &Arc<ServerContext<B>>,
         out: &mut bytes::BytesMut,
         is_full: impl Fn() -> bool,
-    ) -> Option<Finished> {
+    ) -> Option<Completion> {
         if !self.poll_first(context, server) {
             return None;
         }
@@ -258,7 +258,7 @@ impl<B: Backend> Pipeline<B> {
         self.reads -= usize::from(request.is_read);
         debug_assert!(!self.requests.is_empty() || (self.request_bytes, self.reads) == (0, 0));
         if self.tracking {
-            let Access { keys, alone } = &request.access;
+            let KeyAccess { keys, alone } = &request.access;
             self.uses.leave(keys.as_slice(), *alone, request.work.rows());
             if self.requests.is_empty() {
                 assert!(self.uses.is_empty(), "a key is in use although no request is in flight");
@@ -268,7 +268,7 @@ impl<B: Backend> Pipeline<B> {
         let start = out.len();
         let mut replies = Replies::new(out, request.format.protocol);
         let looked_up = request.work.looked_up();
-        let mut finished = Finished { looked_up, timed: request.timed, ..Finished::default() };
+        let mut finished = Completion { looked_up, timed: request.timed, ..Completion::default() };
         let written = match request.work {
             Work::Replied(reply) => {
                 replies.encoded(&reply);
@@ -322,7 +322,7 @@ impl<B: Backend> Pipeline<B> {
 /// Requests that wait inside the pipeline for earlier ones on their key, and then start as a batch.
 impl<B: Backend> Pipeline<B> {
     /// True if a request that [`Pipeline::admits`] refuses may wait inside, without delaying those that follow.
-    pub fn lets_wait(&self, plan: &Plan, access: &Access) -> bool {
+    pub fn lets_wait(&self, plan: &Plan, access: &KeyAccess) -> bool {
         let is_after_all =
             self.requests.front().is_some_and(|request| request.access.keys == Keys::All);
         let may_wait = match plan {
@@ -377,12 +377,12 @@ impl<B: Backend> Pipeline<B> {
         let mut pendings = server.backend.start_all(operations, deadline).into_iter();
         let mut next = || pendings.next().expect("every started operation has a future");
         for positions in together {
-            let result = MergedResult::new(next());
+            let result = WriteBatchResult::new(next());
             for (at, request) in positions.into_iter().enumerate() {
                 let result = result.clone();
                 // Repeated, a read would see the writes behind it.
-                self.requests[request].repeatable = None;
-                self.requests[request].begin(|writer, operation| Work::Merged {
+                self.requests[request].read_retry = None;
+                self.requests[request].begin(|writer, operation| Work::InWriteBatch {
                     writer,
                     operation,
                     result,
@@ -393,7 +393,7 @@ impl<B: Backend> Pipeline<B> {
         for (at, is_concurrent) in alone {
             let (pending, request) = (next(), &mut self.requests[at]);
             let operation = is_concurrent.then(|| request.operation());
-            request.repeatable = operation.as_ref().and_then(Repeatable::of_operation);
+            request.read_retry = operation.as_ref().and_then(ReadRetry::of_operation);
             request.begin(|writer, _| Work::Single(writer, pending));
         }
     }
@@ -414,24 +414,24 @@ impl<B: Backend> Pipeline<B> {
             return;
         }
         let members = positions.iter().filter_map(|at| Some(self.requests[*at].work.waiting()?.0));
-        let result = GatheredResult::start(server, members, deadline);
+        let result = CallBatchResult::start(server, members, deadline);
         for (at, position) in positions.iter().enumerate() {
             let request = &mut self.requests[*position];
             // Repeated, a read would see the writes behind it.
-            request.repeatable = None;
+            request.read_retry = None;
             let waiting = Box::new(request.work.take());
-            request.work = Work::Gathered { waiting, result: result.clone(), at };
+            request.work = Work::InCallBatch { waiting, result: result.clone(), at };
         }
     }
 
     /// The operations that can start now: those on each key, with the positions of their requests.
-    fn merge(&mut self) -> Vec<(MergedWrite, Vec<usize>)> {
-        let mut found: Vec<(MergedWrite, Vec<usize>)> = Vec::new();
+    fn merge(&mut self) -> Vec<(KeyBatch, Vec<usize>)> {
+        let mut found: Vec<(KeyBatch, Vec<usize>)> = Vec::new();
         // By key the place in `found`; `None` if the key is busy.
         let mut places: ByHash<Option<usize>> = ByHash::default();
         for (at, request) in self.requests.iter().enumerate() {
             let Some((member, is_alone)) = request.work.waiting() else {
-                if !request.work.is_answered() || request.repeatable.is_some() {
+                if !request.work.is_answered() || request.read_retry.is_some() {
                     places.extend(request.access.keys.as_slice().iter().map(|key| (*key, None)));
                 }
                 continue;
@@ -442,12 +442,12 @@ impl<B: Backend> Pipeline<B> {
                 let is_free = keys.iter().all(|key| !places.contains_key(key));
                 places.extend(keys.iter().map(|key| (*key, None)));
                 if is_free {
-                    found.push((MergedWrite::of(member), vec![at]));
+                    found.push((KeyBatch::of(member), vec![at]));
                 }
                 continue;
             };
             let place = places.entry(*key).or_insert_with(|| {
-                found.push((MergedWrite::default(), Vec::new()));
+                found.push((KeyBatch::default(), Vec::new()));
                 Some(found.len() - 1)
             });
             let Some(index) = *place else { continue };

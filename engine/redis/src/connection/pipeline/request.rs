@@ -1,10 +1,10 @@
 //! One request in a connection's pipeline, and the states through which it passes until its reply can be written.
 
-use super::call_batch::{GatheredResult, Member, Share};
-use super::keys::Access;
-use super::write_batch::MergedResult;
+use super::call_batch::{BatchMember, CallBatchResult, MemberResult};
+use super::keys::KeyAccess;
+use super::write_batch::WriteBatchResult;
 use crate::call::decode_answer;
-use crate::clients::slowlog::Asked;
+use crate::clients::slowlog::CommandSummary;
 use crate::codec::Protocol;
 use crate::commands::answer::{CompoundAnswer, CompoundFuture};
 use crate::commands::call::CallPlan;
@@ -22,15 +22,15 @@ use std::time::Instant;
 /// A request whose reply is not written yet.
 pub struct RequestInFlight<P> {
     pub work: Work<P>,
-    pub access: Access,
+    pub access: KeyAccess,
     /// Set while the result may be older than earlier replies.
-    pub repeatable: Option<Repeatable>,
+    pub read_retry: Option<ReadRetry>,
     pub format: ReplyFormat,
     pub request_bytes: usize,
     /// What [`Work::is_read`] returned at the beginning.
     pub is_read: bool,
     /// What it is, and when it began; `None` for a reply that was complete at once.
-    pub timed: Option<(Asked, Instant)>,
+    pub timed: Option<(CommandSummary, Instant)>,
 }
 
 /// How a reply is encoded.
@@ -65,22 +65,22 @@ pub enum Work<P> {
         is_alone: bool,
     },
     /// One of several requests on a key, in flight as one call.
-    Gathered {
+    InCallBatch {
         /// What it was before.
         waiting: Box<Work<P>>,
         /// Their common result.
-        result: GatheredResult,
+        result: CallBatchResult,
         /// Its position among them.
         at: usize,
     },
     /// One of several operations on a key, in flight.
-    Merged {
+    InWriteBatch {
         /// The form of the reply.
         writer: ReplyWriter,
         /// The operation.
         operation: Operation,
         /// Their common result.
-        result: MergedResult<P>,
+        result: WriteBatchResult<P>,
         /// Its position among them.
         at: usize,
     },
@@ -125,24 +125,24 @@ impl<P> Work<P> {
         match self {
             Work::Queued(writer)
             | Work::Waiting { writer, .. }
-            | Work::Merged { writer, .. }
+            | Work::InWriteBatch { writer, .. }
             | Work::Single(writer, _)
             | Work::Answered(writer, _) => writer.is_unbounded(),
             Work::Compound(_) | Work::CompoundAnswered(_) => true,
             Work::WaitingCommand { command, .. } => !only_adds(command),
-            Work::Gathered { waiting, .. } => waiting.is_read(),
+            Work::InCallBatch { waiting, .. } => waiting.is_read(),
             Work::Replied(_) => false,
         }
     }
 
     /// A request that waits, and whether it must leave alone.
-    pub fn waiting(&self) -> Option<(Member<'_>, bool)> {
+    pub fn waiting(&self) -> Option<(BatchMember<'_>, bool)> {
         match self {
             Work::Waiting { operation, is_alone, .. } => {
-                Some((Member::Operation(operation), *is_alone))
+                Some((BatchMember::Operation(operation), *is_alone))
             }
             Work::WaitingCommand { command, is_alone } => {
-                Some((Member::Command(command), *is_alone))
+                Some((BatchMember::Command(command), *is_alone))
             }
             _ => None,
         }
@@ -154,20 +154,24 @@ impl<P> Work<P> {
     }
 
     /// What becomes of a request that has waited, and was sent with others as one call.
-    fn after(self, share: Share) -> Work<P> {
+    fn after(self, share: MemberResult) -> Work<P> {
         match (self, share) {
-            (Work::Waiting { writer, operation, .. }, Share::Again { is_alone }) => {
+            (Work::Waiting { writer, operation, .. }, MemberResult::Again { is_alone }) => {
                 Work::Waiting { writer, operation, is_alone }
             }
-            (Work::WaitingCommand { command, .. }, Share::Again { is_alone }) => {
+            (Work::WaitingCommand { command, .. }, MemberResult::Again { is_alone }) => {
                 Work::WaitingCommand { command, is_alone }
             }
-            (Work::Waiting { writer, .. }, Share::Done(result)) => match decode_answer(result) {
-                Some(answer) => Work::Answered(writer, Ok(answer)),
-                None => Work::CompoundAnswered(Err(CommandError::unexpected_answer())),
-            },
-            (_, Share::Done(reply)) => Work::CompoundAnswered(Ok(CompoundAnswer::Encoded(reply))),
-            (work, Share::Failed(error)) => {
+            (Work::Waiting { writer, .. }, MemberResult::Done(result)) => {
+                match decode_answer(result) {
+                    Some(answer) => Work::Answered(writer, Ok(answer)),
+                    None => Work::CompoundAnswered(Err(CommandError::unexpected_answer())),
+                }
+            }
+            (_, MemberResult::Done(reply)) => {
+                Work::CompoundAnswered(Ok(CompoundAnswer::Encoded(reply)))
+            }
+            (work, MemberResult::Failed(error)) => {
                 let is_write = work.waiting().is_none_or(|(member, _)| member.is_write());
                 let is_harmless = error.kind == ErrorKind::InDoubt && !is_write;
                 let timeout = || {
@@ -175,7 +179,7 @@ impl<P> Work<P> {
                 };
                 Work::CompoundAnswered(Err(if is_harmless { timeout() } else { error }))
             }
-            (_, Share::Again { .. }) => unreachable!("only requests that wait are gathered"),
+            (_, MemberResult::Again { .. }) => unreachable!("only requests that wait join a batch"),
         }
     }
 }
@@ -188,25 +192,25 @@ fn only_adds(command: &CallPlan) -> bool {
 
 /// A read that began while earlier ones of its keys were in flight, and may have to be repeated.
 #[derive(Debug)]
-pub enum Repeatable {
+pub enum ReadRetry {
     /// Of one key.
     One(Bytes),
     /// Of several keys.
     Many(Vec<Bytes>),
 }
 
-impl Repeatable {
-    pub fn of(plan: &Plan) -> Option<Repeatable> {
+impl ReadRetry {
+    pub fn of(plan: &Plan) -> Option<ReadRetry> {
         match plan {
-            Plan::Single { operation, .. } => Repeatable::of_operation(operation),
-            Plan::Compound(Compound::GetMany(keys)) => Some(Repeatable::Many(keys.clone())),
+            Plan::Single { operation, .. } => ReadRetry::of_operation(operation),
+            Plan::Compound(Compound::GetMany(keys)) => Some(ReadRetry::Many(keys.clone())),
             _ => None,
         }
     }
 
-    pub fn of_operation(operation: &Operation) -> Option<Repeatable> {
+    pub fn of_operation(operation: &Operation) -> Option<ReadRetry> {
         match operation {
-            Operation::Get { key } => Some(Repeatable::One(key.clone())),
+            Operation::Get { key } => Some(ReadRetry::One(key.clone())),
             _ => None,
         }
     }
@@ -239,13 +243,14 @@ impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> RequestInFlight<P> 
             Work::Replied(_) | Work::Answered(..) | Work::CompoundAnswered(_) => true,
             Work::Queued(_) => unreachable!("queued requests are started before any is polled"),
             Work::Waiting { .. } | Work::WaitingCommand { .. } => false,
-            Work::Gathered { waiting, result, at } => {
+            Work::InCallBatch { waiting, result, at } => {
                 if let Poll::Ready(share) = result.poll(*at, context) {
                     self.work = waiting.take().after(share);
                 }
                 self.work.is_answered()
             }
-            Work::Merged { writer, operation, result, at } => match result.poll(*at, context) {
+            Work::InWriteBatch { writer, operation, result, at } => match result.poll(*at, context)
+            {
                 Poll::Ready(Some(result)) => {
                     self.work = Work::Answered(*writer, result);
                     true

@@ -7,7 +7,7 @@
 //!
 //! What is absent: which requests wait (see [`Pipeline`](super::Pipeline)).
 
-use super::call_batch::Member;
+use super::call_batch::BatchMember;
 use crate::codec::Protocol;
 use crate::commands::call::CallPlan;
 use bytes::Bytes;
@@ -25,11 +25,11 @@ const REQUESTS_MAX: usize = 1024;
 const BYTES_MAX: u64 = 1 << 20;
 
 /// Both limits if a command on a collection is among them: what does not fit a short call is sent again.
-const GATHERED_MAX: (usize, u64) = (256, 128 << 10);
+const CALL_BATCH_MAX: (usize, u64) = (256, 128 << 10);
 
 /// The operations of requests on one key, in their order.
 #[derive(Debug, Default)]
-pub struct MergedWrite {
+pub struct KeyBatch {
     steps: Vec<Step>,
     bytes: u64,
     has_write: bool,
@@ -39,34 +39,34 @@ pub struct MergedWrite {
     caller: Option<(Protocol, Option<Bytes>)>,
 }
 
-impl MergedWrite {
+impl KeyBatch {
     /// A single operation, also on several keys.
-    pub fn of(member: Member<'_>) -> MergedWrite {
-        let mut merged = MergedWrite::default();
+    pub fn of(member: BatchMember<'_>) -> KeyBatch {
+        let mut merged = KeyBatch::default();
         merged.push(member);
         merged
     }
 
     /// True if another operation may leave with these.
-    pub fn admits(&self, member: Member<'_>) -> bool {
+    pub fn admits(&self, member: BatchMember<'_>) -> bool {
         let (requests_max, bytes_max) = match member {
-            Member::Command(command)
+            BatchMember::Command(command)
                 if self.commands > 0 && self.caller != Some(caller_of(command)) =>
             {
                 return false;
             }
-            Member::Operation(_) if self.commands == 0 => (REQUESTS_MAX, BYTES_MAX),
-            _ => GATHERED_MAX,
+            BatchMember::Operation(_) if self.commands == 0 => (REQUESTS_MAX, BYTES_MAX),
+            _ => CALL_BATCH_MAX,
         };
         self.len() == 0 || (self.len() < requests_max && self.bytes + bytes_of(member) <= bytes_max)
     }
 
     /// Adds an operation on the key.
-    pub fn push(&mut self, member: Member<'_>) {
+    pub fn push(&mut self, member: BatchMember<'_>) {
         self.bytes += bytes_of(member);
         let operation = match member {
-            Member::Operation(operation) => operation,
-            Member::Command(command) => {
+            BatchMember::Operation(operation) => operation,
+            BatchMember::Command(command) => {
                 self.commands += 1;
                 self.caller = Some(caller_of(command));
                 return;
@@ -101,10 +101,10 @@ impl MergedWrite {
     }
 }
 
-fn bytes_of(member: Member<'_>) -> u64 {
+fn bytes_of(member: BatchMember<'_>) -> u64 {
     match member {
-        Member::Operation(operation) => operation.payload_bytes(),
-        Member::Command(command) => {
+        BatchMember::Operation(operation) => operation.payload_bytes(),
+        BatchMember::Command(command) => {
             command.sole_command().into_iter().flatten().map(|argument| argument.len() as u64).sum()
         }
     }
@@ -115,7 +115,7 @@ fn caller_of(call: &CallPlan) -> (Protocol, Option<Bytes>) {
 }
 
 /// The common result of merged requests; clones share it.
-pub struct MergedResult<P> {
+pub struct WriteBatchResult<P> {
     state: Arc<Mutex<State<P>>>,
 }
 
@@ -129,16 +129,16 @@ enum State<P> {
     TooMuch,
 }
 
-impl<P> Clone for MergedResult<P> {
+impl<P> Clone for WriteBatchResult<P> {
     fn clone(&self) -> Self {
-        MergedResult { state: self.state.clone() }
+        WriteBatchResult { state: self.state.clone() }
     }
 }
 
-impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> MergedResult<P> {
+impl<P: Future<Output = Result<Answer, RouteError>> + Unpin> WriteBatchResult<P> {
     /// The result of a started write.
-    pub fn new(pending: P) -> MergedResult<P> {
-        MergedResult { state: Arc::new(Mutex::new(State::Pending(pending))) }
+    pub fn new(pending: P) -> WriteBatchResult<P> {
+        WriteBatchResult { state: Arc::new(Mutex::new(State::Pending(pending))) }
     }
 
     /// The result of the request at this position; `None` if it has to be sent alone.

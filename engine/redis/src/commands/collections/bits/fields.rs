@@ -3,7 +3,7 @@
 //! Sums are computed in 128 bits, where none of them overflows, and then fitted into the field.
 
 use super::{bit_at, grown, parse_offset, set_bit};
-use crate::call::{Done, Run, Stop};
+use crate::call::{Run, RunError, RunResult};
 use crate::codec::parse_integer;
 use crate::error::CommandError;
 use flotilla_shard::Expiry;
@@ -88,7 +88,7 @@ fn parse_overflow(run: &Run<'_>, index: usize) -> Result<Overflow, CommandError>
     found.ok_or(CommandError::fixed("ERR Invalid OVERFLOW type specified"))
 }
 
-fn parse_steps(run: &Run<'_>) -> Result<Vec<(Field, Action)>, Stop> {
+fn parse_steps(run: &Run<'_>) -> Result<Vec<(Field, Action)>, RunError> {
     let arguments = run.arguments;
     let (mut steps, mut overflow, mut index) = (Vec::new(), Overflow::Wrap, 2);
     while index < arguments.len() {
@@ -117,7 +117,7 @@ fn bits_written(steps: &[(Field, Action)]) -> Option<u64> {
     writes.map(|(field, _)| field.offsets().end).max()
 }
 
-fn read_fields(run: &mut Run<'_>, steps: &[(Field, Action)]) -> Done {
+fn read_fields(run: &mut Run<'_>, steps: &[(Field, Action)]) -> RunResult {
     let bytes = run.string(&run.key(1)?)?.unwrap_or_default();
     let mut replies = run.replies();
     replies.array(steps.len());
@@ -125,7 +125,7 @@ fn read_fields(run: &mut Run<'_>, steps: &[(Field, Action)]) -> Done {
     Ok(())
 }
 
-pub fn bitfield_ro(run: &mut Run<'_>) -> Done {
+pub fn bitfield_ro(run: &mut Run<'_>) -> RunResult {
     let steps = parse_steps(run)?;
     if bits_written(&steps).is_some() {
         return Err(CommandError::fixed("ERR BITFIELD_RO only supports the GET subcommand").into());
@@ -133,7 +133,7 @@ pub fn bitfield_ro(run: &mut Run<'_>) -> Done {
     read_fields(run, &steps)
 }
 
-pub fn bitfield(run: &mut Run<'_>) -> Done {
+pub fn bitfield(run: &mut Run<'_>) -> RunResult {
     let steps = parse_steps(run)?;
     let Some(bits) = bits_written(&steps) else { return read_fields(run, &steps) };
     let key = run.key(1)?;

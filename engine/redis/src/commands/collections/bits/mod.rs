@@ -6,7 +6,7 @@
 mod fields;
 
 use super::arguments::at_least;
-use crate::call::{Done, Run, Stop};
+use crate::call::{Run, RunError, RunResult};
 use crate::codec::parse_integer;
 use crate::commands::command::{AFTER_OPERATION, Command, ONE_KEY, commands};
 use crate::error::CommandError;
@@ -28,14 +28,14 @@ pub const COMMANDS: &[Command] = commands! {
     }
 };
 
-fn getbit(run: &mut Run<'_>) -> Done {
+fn getbit(run: &mut Run<'_>) -> RunResult {
     let offset = parse_offset(run.arguments.get(2), 1)?;
     let bytes = run.string(&run.key(1)?)?.unwrap_or_default();
     run.replies().integer(bit_at(&bytes, offset).into());
     Ok(())
 }
 
-fn setbit(run: &mut Run<'_>) -> Done {
+fn setbit(run: &mut Run<'_>) -> RunResult {
     const NOT_A_BIT: &str = "ERR bit is not an integer or out of range";
     let offset = parse_offset(run.arguments.get(2), 1)?;
     let bit = match at_least(run, 3, 0, NOT_A_BIT)? {
@@ -92,7 +92,7 @@ fn find_bit(bytes: &[u8], offsets: Range<u64>, bit: bool) -> Option<u64> {
     before.chain(rest).find(|offset| bit_at(bytes, *offset) == bit)
 }
 
-fn bitcount(run: &mut Run<'_>) -> Done {
+fn bitcount(run: &mut Run<'_>) -> RunResult {
     // Redis does not read the range if the key is absent.
     let count = match run.string(&run.key(1)?)? {
         Some(bytes) => count_ones(&bytes, counted_offsets(run, &bytes)?),
@@ -102,7 +102,7 @@ fn bitcount(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn counted_offsets(run: &Run<'_>, bytes: &[u8]) -> Result<Range<u64>, Stop> {
+fn counted_offsets(run: &Run<'_>, bytes: &[u8]) -> Result<Range<u64>, RunError> {
     let (first, last) = match run.arguments.len() {
         2 => (0, -1),
         4 | 5 => (run.integer(2)?, run.integer(3)?),
@@ -114,7 +114,7 @@ fn counted_offsets(run: &Run<'_>, bytes: &[u8]) -> Result<Range<u64>, Stop> {
     Ok(offsets(bytes, first, last, unit(run, 4)?))
 }
 
-fn bitpos(run: &mut Run<'_>) -> Done {
+fn bitpos(run: &mut Run<'_>) -> RunResult {
     let bit = match run.integer(2)? {
         bit @ (0 | 1) => bit == 1,
         _ => return Err(CommandError::fixed("ERR The bit argument must be 1 or 0.").into()),
@@ -138,7 +138,7 @@ fn bitpos(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn bitop(run: &mut Run<'_>) -> Done {
+fn bitop(run: &mut Run<'_>) -> RunResult {
     const ONE_SOURCE: CommandError =
         CommandError::fixed("ERR BITOP NOT must be called with a single source key.");
     let (is_not, arguments) = (run.is(1, "not"), run.arguments.len());

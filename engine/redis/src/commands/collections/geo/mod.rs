@@ -12,8 +12,8 @@ mod query;
 mod search;
 mod texts;
 
-use super::sorted_sets::{Adding, SortedSet};
-use crate::call::{Done, Run};
+use super::sorted_sets::{AddOptions, SortedSet};
+use crate::call::{Run, RunResult};
 use crate::codec::Replies;
 use crate::commands::command::{Command, ONE_KEY, TWO_KEYS, commands};
 use crate::error::CommandError;
@@ -46,9 +46,9 @@ pub const COMMANDS: &[Command] = commands! {
     }
 };
 
-fn geoadd(run: &mut Run<'_>) -> Done {
+fn geoadd(run: &mut Run<'_>) -> RunResult {
     let arguments = run.arguments;
-    let (mut adding, mut first) = (Adding::default(), 2);
+    let (mut adding, mut first) = (AddOptions::default(), 2);
     loop {
         match first {
             at if run.is(at, "nx") => adding.only_new = true,
@@ -69,7 +69,7 @@ fn geoadd(run: &mut Run<'_>) -> Done {
     adding.add(run, &members)
 }
 
-fn geodist(run: &mut Run<'_>) -> Done {
+fn geodist(run: &mut Run<'_>) -> RunResult {
     let unit = match run.arguments.len() {
         4 => 1.0,
         5 => texts::unit(run, 4)?,
@@ -86,14 +86,14 @@ fn geodist(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn geohash(run: &mut Run<'_>) -> Done {
+fn geohash(run: &mut Run<'_>) -> RunResult {
     write_places(run, |replies, place| match place {
         Some(place) => replies.bulk(&place.geohash()),
         None => replies.null(),
     })
 }
 
-fn geopos(run: &mut Run<'_>) -> Done {
+fn geopos(run: &mut Run<'_>) -> RunResult {
     write_places(run, |replies, place| match place {
         Some(place) => texts::write_place(replies, place),
         None => replies.null_array(),
@@ -101,7 +101,7 @@ fn geopos(run: &mut Run<'_>) -> Done {
 }
 
 /// Replies with an element for each member that the arguments name.
-fn write_places(run: &mut Run<'_>, write: fn(&mut Replies<'_>, Option<Place>)) -> Done {
+fn write_places(run: &mut Run<'_>, write: fn(&mut Replies<'_>, Option<Place>)) -> RunResult {
     let (set, arguments) = (SortedSet::at_argument(run, 1)?, run.arguments);
     run.replies().array(arguments.len() - 2);
     for member in arguments.iter_from(2) {

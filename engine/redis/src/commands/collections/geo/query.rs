@@ -3,7 +3,7 @@
 use super::area::{Area, Shape};
 use super::grid::Place;
 use super::texts;
-use crate::call::{Run, Stop};
+use crate::call::{Run, RunError};
 use crate::commands::collections::sorted_sets::SortedSet;
 use crate::error::CommandError;
 
@@ -63,7 +63,7 @@ pub struct Query {
 }
 
 impl Query {
-    pub fn read(run: &Run<'_>, form: Form, set: &SortedSet<'_>) -> Result<Query, Stop> {
+    pub fn read(run: &Run<'_>, form: Form, set: &SortedSet<'_>) -> Result<Query, RunError> {
         let mut query = Query::default();
         let mut at = match form {
             Form::Radius { .. } => {
@@ -111,7 +111,12 @@ impl Query {
     }
 
     /// Reads an option about the results, if one is at `at`; returns the number of its values.
-    fn read_option(&mut self, run: &Run<'_>, at: usize, form: Form) -> Result<Option<usize>, Stop> {
+    fn read_option(
+        &mut self,
+        run: &Run<'_>,
+        at: usize,
+        form: Form,
+    ) -> Result<Option<usize>, RunError> {
         let has_value = at + 1 < run.arguments.len();
         let is = |word| run.is(at, word);
         if is("count") && has_value {
@@ -138,7 +143,12 @@ impl Query {
 
     /// Reads the center or the shape at `at`; returns the number of its values. Each may be repeated, but
     /// only in the same way.
-    fn read_area(&mut self, run: &Run<'_>, at: usize, set: &SortedSet<'_>) -> Result<usize, Stop> {
+    fn read_area(
+        &mut self,
+        run: &Run<'_>,
+        at: usize,
+        set: &SortedSet<'_>,
+    ) -> Result<usize, RunError> {
         let is = |word, values: usize| run.is(at, word) && at + values < run.arguments.len();
         if is("frommember", 1) && (self.center.is_none() || self.is_around_member) {
             let center =
@@ -185,6 +195,6 @@ impl Query {
     }
 }
 
-fn place_of_member(run: &Run<'_>, at: usize, set: &SortedSet<'_>) -> Result<Place, Stop> {
+fn place_of_member(run: &Run<'_>, at: usize, set: &SortedSet<'_>) -> Result<Place, RunError> {
     Ok(Place::of_score(set.score(run.arguments.get(at))?.ok_or(NO_MEMBER)?))
 }

@@ -3,17 +3,17 @@
 use super::grid::Place;
 use super::query::{Form, Order, Query};
 use super::texts::{write_distance, write_place};
-use crate::call::{Done, Run, Stop};
-use crate::commands::collections::sorted_sets::{Scored, SortedSet};
+use crate::call::{Run, RunError, RunResult};
+use crate::commands::collections::sorted_sets::{ScoredMember, SortedSet};
 
 /// A member in the area.
 struct Hit {
-    scored: Scored,
+    scored: ScoredMember,
     /// From the center, in the client's unit.
     distance: f64,
 }
 
-pub fn search(run: &mut Run<'_>, form: Form) -> Done {
+pub fn search(run: &mut Run<'_>, form: Form) -> RunResult {
     let set = SortedSet::at_argument(run, form.source())?;
     let query = Query::read(run, form, &set)?;
     let mut hits = find(run, &set, &query)?;
@@ -25,7 +25,7 @@ pub fn search(run: &mut Run<'_>, form: Form) -> Done {
     hits.truncate(query.count.unwrap_or(usize::MAX));
     let Some(destination) = query.destination else { return write(run, &query, &hits) };
     let stored = |Hit { scored, distance }| match query.stores_distances {
-        true => Scored { score: distance, ..scored },
+        true => ScoredMember { score: distance, ..scored },
         false => scored,
     };
     let (key, members) = (run.key(destination)?, hits.into_iter().map(stored).collect::<Vec<_>>());
@@ -33,7 +33,7 @@ pub fn search(run: &mut Run<'_>, form: Form) -> Done {
     SortedSet::store(run, &key, &members, event)
 }
 
-fn find(run: &Run<'_>, set: &SortedSet<'_>, query: &Query) -> Result<Vec<Hit>, Stop> {
+fn find(run: &Run<'_>, set: &SortedSet<'_>, query: &Query) -> Result<Vec<Hit>, RunError> {
     let mut hits = Vec::new();
     let Some(area) = query.area() else { return Ok(hits) };
     for cell in area.cells() {
@@ -51,7 +51,7 @@ fn find(run: &Run<'_>, set: &SortedSet<'_>, query: &Query) -> Result<Vec<Hit>, S
     Ok(hits)
 }
 
-fn write(run: &mut Run<'_>, query: &Query, hits: &[Hit]) -> Done {
+fn write(run: &mut Run<'_>, query: &Query, hits: &[Hit]) -> RunResult {
     run.replies().array(hits.len());
     for Hit { scored, distance } in hits {
         run.check()?;

@@ -9,7 +9,7 @@
 mod estimate;
 mod sketch;
 
-use crate::call::{Done, Run, Stop};
+use crate::call::{Run, RunError, RunResult};
 use crate::commands::command::{ALL_KEYS, Command, ONE_KEY, commands};
 use flotilla_shard::Expiry;
 use sketch::Sketch;
@@ -23,7 +23,7 @@ pub const COMMANDS: &[Command] = commands! {
     }
 };
 
-fn pfadd(run: &mut Run<'_>) -> Done {
+fn pfadd(run: &mut Run<'_>) -> RunResult {
     let key = run.key(1)?;
     let value = run.string(&key)?;
     let mut sketch = value.as_deref().map(Sketch::read).transpose()?.unwrap_or_default();
@@ -40,7 +40,7 @@ fn pfadd(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn pfcount(run: &mut Run<'_>) -> Done {
+fn pfcount(run: &mut Run<'_>) -> RunResult {
     let cached = match run.arguments.len() {
         2 => run.string(&run.key(1)?)?.and_then(|value| sketch::cached_count(&value)),
         _ => None,
@@ -53,7 +53,7 @@ fn pfcount(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn pfmerge(run: &mut Run<'_>) -> Done {
+fn pfmerge(run: &mut Run<'_>) -> RunResult {
     let (key, sketch) = (run.key(1)?, union(run)?);
     run.put_string(&key, sketch.into_value(), Expiry::Keep)?;
     run.notify(b'$', "pfadd", &key);
@@ -62,7 +62,7 @@ fn pfmerge(run: &mut Run<'_>) -> Done {
 }
 
 /// The union of the values of all arguments.
-fn union(run: &Run<'_>) -> Result<Sketch, Stop> {
+fn union(run: &Run<'_>) -> Result<Sketch, RunError> {
     let mut union: Option<Sketch> = None;
     for index in 1..run.arguments.len() {
         run.check()?;

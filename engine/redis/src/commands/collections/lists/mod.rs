@@ -5,7 +5,7 @@
 mod pops;
 mod search;
 
-use crate::call::{Collection, Done, Run};
+use crate::call::{Collection, Run, RunResult};
 use crate::commands::command::{BEFORE_TIMEOUT, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
 use crate::error::CommandError;
 use flotilla_shard::collection::{Kind, Tree};
@@ -63,7 +63,7 @@ fn ranks_between(list: &Collection<'_>, first: i64, last: i64) -> Range<u64> {
     from_left(list, first).clamp(0, end) as u64..end as u64
 }
 
-fn push(run: &mut Run<'_>, end: End, creates: bool) -> Done {
+fn push(run: &mut Run<'_>, end: End, creates: bool) -> RunResult {
     let key = run.key(1)?;
     let mut list = run.open(&key, Kind::List)?;
     if creates || list.exists() {
@@ -76,29 +76,29 @@ fn push(run: &mut Run<'_>, end: End, creates: bool) -> Done {
     run.save(list)
 }
 
-fn lpush(run: &mut Run<'_>) -> Done {
+fn lpush(run: &mut Run<'_>) -> RunResult {
     push(run, End::Left, true)
 }
 
-fn rpush(run: &mut Run<'_>) -> Done {
+fn rpush(run: &mut Run<'_>) -> RunResult {
     push(run, End::Right, true)
 }
 
-fn lpushx(run: &mut Run<'_>) -> Done {
+fn lpushx(run: &mut Run<'_>) -> RunResult {
     push(run, End::Left, false)
 }
 
-fn rpushx(run: &mut Run<'_>) -> Done {
+fn rpushx(run: &mut Run<'_>) -> RunResult {
     push(run, End::Right, false)
 }
 
-fn llen(run: &mut Run<'_>) -> Done {
+fn llen(run: &mut Run<'_>) -> RunResult {
     let length = run.open(&run.key(1)?, Kind::List)?.len(ELEMENTS);
     run.replies().integer(length as i64);
     Ok(())
 }
 
-fn lindex(run: &mut Run<'_>) -> Done {
+fn lindex(run: &mut Run<'_>) -> RunResult {
     let list = run.open(&run.key(1)?, Kind::List)?;
     // Redis does not read the index if the key is absent.
     let rank = if list.exists() { rank_of(&list, run.integer(2)?) } else { None };
@@ -109,7 +109,7 @@ fn lindex(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn lset(run: &mut Run<'_>) -> Done {
+fn lset(run: &mut Run<'_>) -> RunResult {
     let key = run.key(1)?;
     let mut list = run.open(&key, Kind::List)?;
     if !list.exists() {
@@ -125,7 +125,7 @@ fn lset(run: &mut Run<'_>) -> Done {
     run.save(list)
 }
 
-fn lrange(run: &mut Run<'_>) -> Done {
+fn lrange(run: &mut Run<'_>) -> RunResult {
     let (first, last) = (run.integer(2)?, run.integer(3)?);
     let list = run.open(&run.key(1)?, Kind::List)?;
     let ranks = ranks_between(&list, first, last);
@@ -133,7 +133,7 @@ fn lrange(run: &mut Run<'_>) -> Done {
     write_elements(run, &list, ranks, End::Left)
 }
 
-fn ltrim(run: &mut Run<'_>) -> Done {
+fn ltrim(run: &mut Run<'_>) -> RunResult {
     let (first, last) = (run.integer(2)?, run.integer(3)?);
     let key = run.key(1)?;
     let mut list = run.open(&key, Kind::List)?;
@@ -177,7 +177,7 @@ impl End {
         }
     }
 
-    pub fn push(self, list: &mut Collection<'_>, element: &[u8]) -> Done {
+    pub fn push(self, list: &mut Collection<'_>, element: &[u8]) -> RunResult {
         let rank = self.ranks(list, 0).start;
         list.insert_at(ELEMENTS, rank, element)
     }
@@ -197,7 +197,7 @@ pub fn write_elements(
     list: &Collection<'_>,
     ranks: Range<u64>,
     from: End,
-) -> Done {
+) -> RunResult {
     for item in list.items(ELEMENTS, ranks, from == End::Right) {
         run.replies().bulk(&item?.value);
         run.check()?;

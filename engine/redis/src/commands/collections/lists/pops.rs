@@ -4,7 +4,7 @@
 //! wait for. What is absent: the waiting. The command is executed again when one of these keys may have an element.
 
 use super::{ELEMENTS, End, write_elements};
-use crate::call::{Blocking, Collection, Done, Run, Stop};
+use crate::call::{Blocking, Collection, Run, RunError, RunResult};
 use crate::commands::collections::arguments::{
     at_least, count_to_pop, number_of_keys, timeout_seconds,
 };
@@ -16,14 +16,19 @@ use std::time::Duration;
 
 /// What to take from a list.
 #[derive(Clone, Copy)]
-struct Take {
+struct PopOptions {
     end: End,
     /// `None`: one element, which is not returned within an array.
     count: Option<u64>,
 }
 
 /// Removes elements from a list that exists, and replies with them.
-fn take<'a>(run: &mut Run<'a>, key: &Bytes, mut list: Collection<'a>, what: Take) -> Done {
+fn take<'a>(
+    run: &mut Run<'a>,
+    key: &Bytes,
+    mut list: Collection<'a>,
+    what: PopOptions,
+) -> RunResult {
     let ranks = what.end.ranks(&list, what.count.unwrap_or(1));
     if what.count.is_some() {
         run.replies().array((ranks.end - ranks.start) as usize);
@@ -38,7 +43,11 @@ fn take<'a>(run: &mut Run<'a>, key: &Bytes, mut list: Collection<'a>, what: Take
 }
 
 /// Takes from the first list that these arguments name, and replies with its key too. False if none exists.
-fn take_from_first(run: &mut Run<'_>, keys: Range<usize>, what: Take) -> Result<bool, Stop> {
+fn take_from_first(
+    run: &mut Run<'_>,
+    keys: Range<usize>,
+    what: PopOptions,
+) -> Result<bool, RunError> {
     let arguments = run.arguments;
     for index in keys {
         let key = run.key(index)?;
@@ -54,12 +63,12 @@ fn take_from_first(run: &mut Run<'_>, keys: Range<usize>, what: Take) -> Result<
     Ok(false)
 }
 
-fn wait_for(run: &mut Run<'_>, timeout: Option<Duration>) -> Done {
+fn wait_for(run: &mut Run<'_>, timeout: Option<Duration>) -> RunResult {
     run.block(Blocking { timeout, arguments: None });
     Ok(())
 }
 
-fn pop(run: &mut Run<'_>, name: &str, end: End) -> Done {
+fn pop(run: &mut Run<'_>, name: &str, end: End) -> RunResult {
     if run.arguments.len() > 3 {
         return Err(CommandError::arity(name).into());
     }
@@ -67,39 +76,44 @@ fn pop(run: &mut Run<'_>, name: &str, end: End) -> Done {
     let key = run.key(1)?;
     let list = run.open(&key, Kind::List)?;
     match count {
-        _ if list.exists() => take(run, &key, list, Take { end, count })?,
+        _ if list.exists() => take(run, &key, list, PopOptions { end, count })?,
         Some(_) => run.replies().null_array(),
         None => run.replies().null(),
     }
     Ok(())
 }
 
-pub fn lpop(run: &mut Run<'_>) -> Done {
+pub fn lpop(run: &mut Run<'_>) -> RunResult {
     pop(run, "lpop", End::Left)
 }
 
-pub fn rpop(run: &mut Run<'_>) -> Done {
+pub fn rpop(run: &mut Run<'_>) -> RunResult {
     pop(run, "rpop", End::Right)
 }
 
 /// Takes from the first list, or waits. The argument at `timeout` has the seconds.
-fn take_or_wait(run: &mut Run<'_>, keys: Range<usize>, what: Take, timeout: usize) -> Done {
+fn take_or_wait(
+    run: &mut Run<'_>,
+    keys: Range<usize>,
+    what: PopOptions,
+    timeout: usize,
+) -> RunResult {
     let timeout = timeout_seconds(run.arguments.get(timeout))?;
     if take_from_first(run, keys.clone(), what)? { Ok(()) } else { wait_for(run, timeout) }
 }
 
-pub fn blpop(run: &mut Run<'_>) -> Done {
+pub fn blpop(run: &mut Run<'_>) -> RunResult {
     let last = run.arguments.len() - 1;
-    take_or_wait(run, 1..last, Take { end: End::Left, count: None }, last)
+    take_or_wait(run, 1..last, PopOptions { end: End::Left, count: None }, last)
 }
 
-pub fn brpop(run: &mut Run<'_>) -> Done {
+pub fn brpop(run: &mut Run<'_>) -> RunResult {
     let last = run.arguments.len() - 1;
-    take_or_wait(run, 1..last, Take { end: End::Right, count: None }, last)
+    take_or_wait(run, 1..last, PopOptions { end: End::Right, count: None }, last)
 }
 
 /// Reads `numkeys key… LEFT|RIGHT [COUNT count]` from the argument at `start` on.
-fn keys_and_take(run: &Run<'_>, start: usize) -> Result<(Range<usize>, Take), CommandError> {
+fn keys_and_take(run: &Run<'_>, start: usize) -> Result<(Range<usize>, PopOptions), CommandError> {
     let keys = start + 1..start + 1 + number_of_keys(run, start)?;
     let end = End::parse(run, keys.end)?;
     let (mut count, mut next) = (1, keys.end + 1);
@@ -110,21 +124,21 @@ fn keys_and_take(run: &Run<'_>, start: usize) -> Result<(Range<usize>, Take), Co
     if next < run.arguments.len() {
         return Err(CommandError::SYNTAX);
     }
-    Ok((keys, Take { end, count: Some(count) }))
+    Ok((keys, PopOptions { end, count: Some(count) }))
 }
 
-pub fn lmpop(run: &mut Run<'_>) -> Done {
+pub fn lmpop(run: &mut Run<'_>) -> RunResult {
     let (keys, what) = keys_and_take(run, 1)?;
     take_from_first(run, keys, what).map(drop)
 }
 
-pub fn blmpop(run: &mut Run<'_>) -> Done {
+pub fn blmpop(run: &mut Run<'_>) -> RunResult {
     let (keys, what) = keys_and_take(run, 2)?;
     take_or_wait(run, keys, what, 1)
 }
 
 /// Moves an element from the list of argument 1 to that of argument 2, and replies with it. False if there is none.
-fn move_element(run: &mut Run<'_>, from: End, to: End) -> Result<bool, Stop> {
+fn move_element(run: &mut Run<'_>, from: End, to: End) -> Result<bool, RunError> {
     let (source_key, destination_key) = (run.key(1)?, run.key(2)?);
     let mut source = run.open(&source_key, Kind::List)?;
     let ranks = from.ranks(&source, 1);
@@ -148,26 +162,26 @@ fn move_element(run: &mut Run<'_>, from: End, to: End) -> Result<bool, Stop> {
     Ok(true)
 }
 
-pub fn lmove(run: &mut Run<'_>) -> Done {
+pub fn lmove(run: &mut Run<'_>) -> RunResult {
     let (from, to) = (End::parse(run, 3)?, End::parse(run, 4)?);
     move_element(run, from, to).map(drop)
 }
 
-pub fn rpoplpush(run: &mut Run<'_>) -> Done {
+pub fn rpoplpush(run: &mut Run<'_>) -> RunResult {
     move_element(run, End::Right, End::Left).map(drop)
 }
 
 /// Moves an element, or waits. The last argument has the seconds.
-fn move_or_wait(run: &mut Run<'_>, from: End, to: End) -> Done {
+fn move_or_wait(run: &mut Run<'_>, from: End, to: End) -> RunResult {
     let timeout = timeout_seconds(run.arguments.get(run.arguments.len() - 1))?;
     if move_element(run, from, to)? { Ok(()) } else { wait_for(run, timeout) }
 }
 
-pub fn blmove(run: &mut Run<'_>) -> Done {
+pub fn blmove(run: &mut Run<'_>) -> RunResult {
     let (from, to) = (End::parse(run, 3)?, End::parse(run, 4)?);
     move_or_wait(run, from, to)
 }
 
-pub fn brpoplpush(run: &mut Run<'_>) -> Done {
+pub fn brpoplpush(run: &mut Run<'_>) -> RunResult {
     move_or_wait(run, End::Right, End::Left)
 }

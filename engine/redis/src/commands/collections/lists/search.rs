@@ -1,7 +1,7 @@
 //! Commands that find elements of a list by their value. As in Redis, they read the list up to the last match they need.
 
 use super::{ELEMENTS, End};
-use crate::call::{Collection, Done, Run, Stop};
+use crate::call::{Collection, Run, RunError, RunResult};
 use crate::commands::collections::arguments::at_least;
 use crate::error::CommandError;
 use flotilla_shard::collection::Kind;
@@ -22,7 +22,7 @@ impl Search {
         Search { from: End::Left, skipped: 0, matches_max: 1, compared_max: u64::MAX };
 
     /// The ranks of the matches, in the order in which they were found.
-    fn ranks(mut self, list: &Collection<'_>, element: &[u8]) -> Result<Vec<u64>, Stop> {
+    fn ranks(mut self, list: &Collection<'_>, element: &[u8]) -> Result<Vec<u64>, RunError> {
         let (compared, reverse) =
             (self.from.ranks(list, self.compared_max), self.from == End::Right);
         let mut ranks = Vec::new();
@@ -53,7 +53,7 @@ fn start_of(number: i64) -> End {
     if number < 0 { End::Right } else { End::Left }
 }
 
-pub fn linsert(run: &mut Run<'_>) -> Done {
+pub fn linsert(run: &mut Run<'_>) -> RunResult {
     let is_after = run.is(2, "after");
     if !is_after && !run.is(2, "before") {
         return Err(CommandError::SYNTAX.into());
@@ -70,7 +70,7 @@ pub fn linsert(run: &mut Run<'_>) -> Done {
     run.save(list)
 }
 
-pub fn lrem(run: &mut Run<'_>) -> Done {
+pub fn lrem(run: &mut Run<'_>) -> RunResult {
     let count = run.integer(2)?;
     let key = run.key(1)?;
     let mut list = run.open(&key, Kind::List)?;
@@ -90,7 +90,7 @@ pub fn lrem(run: &mut Run<'_>) -> Done {
     run.save(list)
 }
 
-pub fn lpos(run: &mut Run<'_>) -> Done {
+pub fn lpos(run: &mut Run<'_>) -> RunResult {
     let (search, has_count) = lpos_options(run)?;
     let list = run.open(&run.key(1)?, Kind::List)?;
     let ranks = search.ranks(&list, run.arguments.get(2))?;
@@ -105,7 +105,7 @@ pub fn lpos(run: &mut Run<'_>) -> Done {
 }
 
 /// The search, and whether it has a `COUNT`.
-fn lpos_options(run: &Run<'_>) -> Result<(Search, bool), Stop> {
+fn lpos_options(run: &Run<'_>) -> Result<(Search, bool), RunError> {
     const ZERO_RANK: CommandError = CommandError::fixed(
         "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
          negative to start from the end of the list",

@@ -4,7 +4,7 @@
 //! checked before any member is read, also if an absent key already decides the result.
 
 use super::{COMPACT_MEMBERS_MAX, add, ascending};
-use crate::call::{Collection, Done, Run, Stop};
+use crate::call::{Collection, Run, RunError, RunResult};
 use crate::codec::parse_integer;
 use crate::commands::collections::arguments::{at_least, number_of_keys};
 use crate::commands::collections::scan::{BY_NAME, name_of};
@@ -15,10 +15,10 @@ use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 
 /// Computes the members of a result from the sets that these arguments name.
-type Operation = fn(&Run<'_>, Range<usize>) -> Result<Vec<Item>, Stop>;
+type Operation = fn(&Run<'_>, Range<usize>) -> Result<Vec<Item>, RunError>;
 
 /// The sets that these arguments name, each once.
-fn open_all<'a>(run: &Run<'a>, keys: Range<usize>) -> Result<Vec<Collection<'a>>, Stop> {
+fn open_all<'a>(run: &Run<'a>, keys: Range<usize>) -> Result<Vec<Collection<'a>>, RunError> {
     let mut seen = HashSet::new();
     let distinct = keys.filter(|index| seen.insert(run.arguments.get(*index)));
     distinct.map(|index| run.open(&run.key(index)?, Kind::Set)).collect()
@@ -30,7 +30,7 @@ fn is_in_each(
     sets: &[Collection<'_>],
     item: &Item,
     wanted: bool,
-) -> Result<bool, Stop> {
+) -> Result<bool, RunError> {
     for set in sets {
         run.check()?;
         if set.get(BY_NAME, &item.key)?.is_some() != wanted {
@@ -46,7 +46,7 @@ fn intersect(
     keys: Range<usize>,
     limit: u64,
     mut found: impl FnMut(Item),
-) -> Result<u64, Stop> {
+) -> Result<u64, RunError> {
     let mut sets = open_all(run, keys)?;
     sets.sort_by_key(|set| set.len(BY_NAME));
     let Some((smallest, others)) = sets.split_first() else { return Ok(0) };
@@ -64,13 +64,13 @@ fn intersect(
     Ok(count)
 }
 
-fn intersection(run: &Run<'_>, keys: Range<usize>) -> Result<Vec<Item>, Stop> {
+fn intersection(run: &Run<'_>, keys: Range<usize>) -> Result<Vec<Item>, RunError> {
     let mut items = Vec::new();
     intersect(run, keys, u64::MAX, |item| items.push(item))?;
     Ok(items)
 }
 
-fn union(run: &Run<'_>, keys: Range<usize>) -> Result<Vec<Item>, Stop> {
+fn union(run: &Run<'_>, keys: Range<usize>) -> Result<Vec<Item>, RunError> {
     let mut all = BTreeSet::new();
     for set in open_all(run, keys)? {
         for item in set.items(BY_NAME, 0..set.len(BY_NAME), false) {
@@ -81,7 +81,7 @@ fn union(run: &Run<'_>, keys: Range<usize>) -> Result<Vec<Item>, Stop> {
     Ok(all.into_iter().map(|key| Item { key, value: Bytes::new() }).collect())
 }
 
-fn difference(run: &Run<'_>, keys: Range<usize>) -> Result<Vec<Item>, Stop> {
+fn difference(run: &Run<'_>, keys: Range<usize>) -> Result<Vec<Item>, RunError> {
     let first = run.open(&run.key(keys.start)?, Kind::Set)?;
     let length = first.len(BY_NAME);
     // Reading the smaller sets once costs less than a search in each of them for each member.
@@ -105,7 +105,7 @@ fn difference(run: &Run<'_>, keys: Range<usize>) -> Result<Vec<Item>, Stop> {
     Ok(items)
 }
 
-fn reply(run: &mut Run<'_>, operation: Operation) -> Done {
+fn reply(run: &mut Run<'_>, operation: Operation) -> RunResult {
     let mut items = operation(run, 1..run.arguments.len())?;
     if items.len() as u64 <= COMPACT_MEMBERS_MAX
         && items.iter().all(|item| parse_integer(name_of(item)).is_some())
@@ -120,7 +120,7 @@ fn reply(run: &mut Run<'_>, operation: Operation) -> Done {
     Ok(())
 }
 
-fn store(run: &mut Run<'_>, operation: Operation, event: &'static str) -> Done {
+fn store(run: &mut Run<'_>, operation: Operation, event: &'static str) -> RunResult {
     let key = run.key(1)?;
     let items = operation(run, 2..run.arguments.len())?;
     let mut result = run.create(&key, Kind::Set);
@@ -135,31 +135,31 @@ fn store(run: &mut Run<'_>, operation: Operation, event: &'static str) -> Done {
     run.save(result)
 }
 
-pub fn sinter(run: &mut Run<'_>) -> Done {
+pub fn sinter(run: &mut Run<'_>) -> RunResult {
     reply(run, intersection)
 }
 
-pub fn sunion(run: &mut Run<'_>) -> Done {
+pub fn sunion(run: &mut Run<'_>) -> RunResult {
     reply(run, union)
 }
 
-pub fn sdiff(run: &mut Run<'_>) -> Done {
+pub fn sdiff(run: &mut Run<'_>) -> RunResult {
     reply(run, difference)
 }
 
-pub fn sinterstore(run: &mut Run<'_>) -> Done {
+pub fn sinterstore(run: &mut Run<'_>) -> RunResult {
     store(run, intersection, "sinterstore")
 }
 
-pub fn sunionstore(run: &mut Run<'_>) -> Done {
+pub fn sunionstore(run: &mut Run<'_>) -> RunResult {
     store(run, union, "sunionstore")
 }
 
-pub fn sdiffstore(run: &mut Run<'_>) -> Done {
+pub fn sdiffstore(run: &mut Run<'_>) -> RunResult {
     store(run, difference, "sdiffstore")
 }
 
-pub fn sintercard(run: &mut Run<'_>) -> Done {
+pub fn sintercard(run: &mut Run<'_>) -> RunResult {
     const TOO_FEW: CommandError =
         CommandError::fixed("ERR Number of keys can't be greater than number of args");
     let (keys, arguments) = (2..2 + number_of_keys(run, 1)?, run.arguments.len());

@@ -8,7 +8,7 @@ mod algebra;
 use super::arguments::count_to_pop;
 use super::random::{distinct_ranks, item_at, random_elements};
 use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
-use crate::call::{Collection, Done, Run, Stop};
+use crate::call::{Collection, Run, RunError, RunResult};
 use crate::codec::parse_integer;
 use crate::commands::command::{ALL_KEYS, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
 use crate::error::CommandError;
@@ -45,8 +45,8 @@ pub const COMMANDS: &[Command] = commands! {
 fn change_each(
     run: &mut Run<'_>,
     event: &'static str,
-    change: fn(&mut Collection<'_>, &[u8]) -> Result<bool, Stop>,
-) -> Done {
+    change: fn(&mut Collection<'_>, &[u8]) -> Result<bool, RunError>,
+) -> RunResult {
     let key = run.key(1)?;
     let mut set = run.open(&key, Kind::Set)?;
     let mut changed = 0;
@@ -60,15 +60,15 @@ fn change_each(
     run.save(set)
 }
 
-fn sadd(run: &mut Run<'_>) -> Done {
+fn sadd(run: &mut Run<'_>) -> RunResult {
     change_each(run, "sadd", add)
 }
 
-fn srem(run: &mut Run<'_>) -> Done {
+fn srem(run: &mut Run<'_>) -> RunResult {
     change_each(run, "srem", remove)
 }
 
-fn smove(run: &mut Run<'_>) -> Done {
+fn smove(run: &mut Run<'_>) -> RunResult {
     let (from, to, member) = (run.key(1)?, run.key(2)?, run.arguments.get(3));
     let mut source = run.open(&from, Kind::Set)?;
     if !source.exists() || from == to {
@@ -92,7 +92,7 @@ fn smove(run: &mut Run<'_>) -> Done {
 }
 
 /// Replies for each member from argument 2 on whether the set has it.
-fn sismember(run: &mut Run<'_>) -> Done {
+fn sismember(run: &mut Run<'_>) -> RunResult {
     let set = run.open(&run.key(1)?, Kind::Set)?;
     for member in run.arguments.iter_from(2) {
         let is_member = contains(&set, member)?;
@@ -101,19 +101,19 @@ fn sismember(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn smismember(run: &mut Run<'_>) -> Done {
+fn smismember(run: &mut Run<'_>) -> RunResult {
     let members = run.arguments.len() - 2;
     run.replies().array(members);
     sismember(run)
 }
 
-fn scard(run: &mut Run<'_>) -> Done {
+fn scard(run: &mut Run<'_>) -> RunResult {
     let members = run.open(&run.key(1)?, Kind::Set)?.len(BY_NAME);
     run.replies().integer(members as i64);
     Ok(())
 }
 
-fn write_members(run: &mut Run<'_>, set: &Collection<'_>) -> Done {
+fn write_members(run: &mut Run<'_>, set: &Collection<'_>) -> RunResult {
     for item in in_order(set, ascending)? {
         run.replies().bulk(name_of(&item?));
         run.check()?;
@@ -121,13 +121,13 @@ fn write_members(run: &mut Run<'_>, set: &Collection<'_>) -> Done {
     Ok(())
 }
 
-fn smembers(run: &mut Run<'_>) -> Done {
+fn smembers(run: &mut Run<'_>) -> RunResult {
     let set = run.open(&run.key(1)?, Kind::Set)?;
     run.replies().set(set.len(BY_NAME) as usize);
     write_members(run, &set)
 }
 
-fn spop(run: &mut Run<'_>) -> Done {
+fn spop(run: &mut Run<'_>) -> RunResult {
     if run.arguments.len() > 3 {
         return Err(CommandError::SYNTAX.into());
     }
@@ -163,11 +163,11 @@ fn spop(run: &mut Run<'_>) -> Done {
     run.save(set)
 }
 
-fn srandmember(run: &mut Run<'_>) -> Done {
+fn srandmember(run: &mut Run<'_>) -> RunResult {
     random_elements(run, Kind::Set, ascending, None)
 }
 
-fn sscan(run: &mut Run<'_>) -> Done {
+fn sscan(run: &mut Run<'_>) -> RunResult {
     scan(run, Kind::Set, ascending, None)
 }
 
@@ -180,7 +180,7 @@ pub fn ascending(items: &mut [Item]) {
 }
 
 /// Adds a member; true if it is new.
-pub fn add(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
+pub fn add(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, RunError> {
     if set.put(BY_NAME, &key_of_name(member), b"")?.is_some() {
         return Ok(false);
     }
@@ -192,11 +192,11 @@ pub fn add(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
     Ok(true)
 }
 
-pub fn contains(set: &Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
+pub fn contains(set: &Collection<'_>, member: &[u8]) -> Result<bool, RunError> {
     Ok(set.get(BY_NAME, &key_of_name(member))?.is_some())
 }
 
 /// Removes a member; true if it was there.
-pub fn remove(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, Stop> {
+pub fn remove(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, RunError> {
     Ok(set.remove(BY_NAME, &key_of_name(member))?.is_some())
 }

@@ -2,9 +2,9 @@
 //!
 //! Sums of scores depend on their order. It is that of Redis: from the smallest set to the largest.
 
-use super::layout::{Scored, SortedSet, score_of_value};
+use super::layout::{ScoredMember, SortedSet, score_of_value};
 use super::listing::Listing;
-use crate::call::{Collection, Done, Found, Run, Stop};
+use crate::call::{Collection, Run, RunError, RunResult, StoredValue};
 use crate::commands::collections::arguments::at_least;
 use crate::commands::collections::scan::BY_NAME;
 use crate::commands::numbers::parse_double;
@@ -49,10 +49,10 @@ struct Input<'a> {
 }
 
 impl<'a> Input<'a> {
-    fn open(run: &Run<'a>, index: usize) -> Result<Input<'a>, Stop> {
+    fn open(run: &Run<'a>, index: usize) -> Result<Input<'a>, RunError> {
         let set = match run.find(&run.key(index)?)? {
-            Found::Absent => None,
-            Found::Collection(set) if matches!(set.kind(), Kind::Set | Kind::SortedSet) => {
+            StoredValue::Absent => None,
+            StoredValue::Collection(set) if matches!(set.kind(), Kind::Set | Kind::SortedSet) => {
                 Some(set)
             }
             _ => return Err(CommandError::WRONG_TYPE.into()),
@@ -64,18 +64,18 @@ impl<'a> Input<'a> {
         self.set.as_ref().map_or(0, |set| set.len(BY_NAME))
     }
 
-    fn items(&self) -> impl Iterator<Item = Result<Item, Stop>> {
+    fn items(&self) -> impl Iterator<Item = Result<Item, RunError>> {
         self.set.iter().flat_map(|set| set.items(BY_NAME, 0..set.len(BY_NAME), false))
     }
 
     /// The member of one of its items, with the weighted score.
-    fn weighted(&self, item: &Item) -> Scored {
-        let Scored { member, score } = Scored::of_member_item(item);
-        Scored { member, score: number_or_zero(score * self.weight) }
+    fn weighted(&self, item: &Item) -> ScoredMember {
+        let ScoredMember { member, score } = ScoredMember::of_member_item(item);
+        ScoredMember { member, score: number_or_zero(score * self.weight) }
     }
 
     /// The weighted score, which may be NaN, that it has for an item of another input.
-    fn score(&self, item: &Item) -> Result<Option<f64>, Stop> {
+    fn score(&self, item: &Item) -> Result<Option<f64>, RunError> {
         let Some(set) = &self.set else { return Ok(None) };
         Ok(set.get(BY_NAME, &item.key)?.map(|value| score_of_value(&value) * self.weight))
     }
@@ -93,7 +93,7 @@ struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    fn read(run: &Run<'a>, operation: Operation, output: Output) -> Result<Query<'a>, Stop> {
+    fn read(run: &Run<'a>, operation: Operation, output: Output) -> Result<Query<'a>, RunError> {
         let first = if output == Output::Stored { 3 } else { 2 };
         let number = run.integer(first - 1)?;
         if number < 1 {
@@ -118,7 +118,7 @@ impl<'a> Query<'a> {
     }
 
     /// Reads the option at `at`; returns the number of its values.
-    fn read_option(&mut self, run: &Run<'_>, at: usize, output: Output) -> Result<usize, Stop> {
+    fn read_option(&mut self, run: &Run<'_>, at: usize, output: Output) -> Result<usize, RunError> {
         let values = run.arguments.len() - at - 1;
         let combines = self.operation != Operation::Difference && output != Output::Counted;
         if combines && run.is(at, "weights") && values >= self.inputs.len() {
@@ -143,32 +143,36 @@ impl<'a> Query<'a> {
     }
 
     /// The members of the result, in their order.
-    fn result(&self, run: &Run<'_>) -> Result<Vec<Scored>, Stop> {
+    fn result(&self, run: &Run<'_>) -> Result<Vec<ScoredMember>, RunError> {
         let mut members = Vec::new();
         match self.operation {
             Operation::Union => members = self.union(run)?,
             _ => self.filter_first(run, |scored| members.push(scored)).map(drop)?,
         }
-        members.sort_unstable_by(Scored::order);
+        members.sort_unstable_by(ScoredMember::order);
         Ok(members)
     }
 
-    fn union(&self, run: &Run<'_>) -> Result<Vec<Scored>, Stop> {
+    fn union(&self, run: &Run<'_>) -> Result<Vec<ScoredMember>, RunError> {
         let mut totals: HashMap<Bytes, f64> = HashMap::new();
         for input in &self.inputs {
             for item in input.items() {
                 run.check()?;
-                let Scored { member, score } = input.weighted(&item?);
+                let ScoredMember { member, score } = input.weighted(&item?);
                 let combine = |total: &mut f64| *total = (self.aggregate)(*total, score);
                 totals.entry(member).and_modify(combine).or_insert(score);
             }
         }
-        Ok(totals.into_iter().map(|(member, score)| Scored { member, score }).collect())
+        Ok(totals.into_iter().map(|(member, score)| ScoredMember { member, score }).collect())
     }
 
     /// Passes on the members of the first input that are in all others, or for a difference in none.
     /// Returns their number.
-    fn filter_first(&self, run: &Run<'_>, mut keep: impl FnMut(Scored)) -> Result<u64, Stop> {
+    fn filter_first(
+        &self,
+        run: &Run<'_>,
+        mut keep: impl FnMut(ScoredMember),
+    ) -> Result<u64, RunError> {
         let (first, others) = (&self.inputs[0], &self.inputs[1..]);
         let mut kept = 0;
         'members: for item in first.items() {
@@ -193,7 +197,7 @@ impl<'a> Query<'a> {
 }
 
 /// `ZUNION`, `ZINTER` and `ZDIFF`.
-pub fn list(run: &mut Run<'_>, operation: Operation) -> Done {
+pub fn list(run: &mut Run<'_>, operation: Operation) -> RunResult {
     let query = Query::read(run, operation, Output::Listed)?;
     let members = query.result(run)?;
     Listing::of(run, query.with_scores).write(
@@ -204,7 +208,7 @@ pub fn list(run: &mut Run<'_>, operation: Operation) -> Done {
 }
 
 /// `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`.
-pub fn store(run: &mut Run<'_>, operation: Operation) -> Done {
+pub fn store(run: &mut Run<'_>, operation: Operation) -> RunResult {
     let destination = run.key(1)?;
     let members = Query::read(run, operation, Output::Stored)?.result(run)?;
     let event = match operation {
@@ -215,7 +219,7 @@ pub fn store(run: &mut Run<'_>, operation: Operation) -> Done {
     SortedSet::store(run, &destination, &members, event)
 }
 
-pub fn zintercard(run: &mut Run<'_>) -> Done {
+pub fn zintercard(run: &mut Run<'_>) -> RunResult {
     let query = Query::read(run, Operation::Intersection, Output::Counted)?;
     let count = query.filter_first(run, drop)?;
     run.replies().integer(count as i64);

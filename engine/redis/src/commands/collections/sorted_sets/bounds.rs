@@ -1,7 +1,7 @@
 //! Ranges by rank, by score and by name: how they are read, and which ranks they cover.
 
 use super::layout::SortedSet;
-use crate::call::{Run, Stop};
+use crate::call::{Run, RunError};
 use crate::commands::numbers::parse_double;
 use crate::error::CommandError;
 use std::ops::Range;
@@ -21,11 +21,11 @@ pub enum By {
 pub enum Bounds {
     /// Both are included; negative ones count from the end.
     Ranks(i64, i64),
-    Cuts(Cut, Cut),
+    Boundaries(Boundary, Boundary),
 }
 
 /// A place between two members.
-pub enum Cut {
+pub enum Boundary {
     Start,
     End,
     BeforeScore(f64),
@@ -35,21 +35,21 @@ pub enum Cut {
 
 impl Bounds {
     /// Reads the arguments at `low` and `high`.
-    pub fn read(run: &Run<'_>, by: By, low: usize, high: usize) -> Result<Bounds, Stop> {
-        let (cut, error): (fn(&[u8], bool) -> Option<Cut>, _) = match by {
+    pub fn read(run: &Run<'_>, by: By, low: usize, high: usize) -> Result<Bounds, RunError> {
+        let (cut, error): (fn(&[u8], bool) -> Option<Boundary>, _) = match by {
             By::Rank => return Ok(Bounds::Ranks(run.integer(low)?, run.integer(high)?)),
-            By::Score => (Cut::of_score, NOT_A_SCORE),
-            By::Name => (Cut::of_name, NOT_A_NAME),
+            By::Score => (Boundary::of_score, NOT_A_SCORE),
+            By::Name => (Boundary::of_name, NOT_A_NAME),
         };
         let cuts = cut(run.arguments.get(low), false).zip(cut(run.arguments.get(high), true));
         let (low, high) = cuts.ok_or(error)?;
-        Ok(Bounds::Cuts(low, high))
+        Ok(Bounds::Boundaries(low, high))
     }
 
     /// The ranks of the members within it; the end is never below the start.
-    pub fn ranks(&self, set: &SortedSet<'_>) -> Result<Range<u64>, Stop> {
+    pub fn ranks(&self, set: &SortedSet<'_>) -> Result<Range<u64>, RunError> {
         let (start, end) = match self {
-            Bounds::Cuts(low, high) => (low.rank(set)?, high.rank(set)?),
+            Bounds::Boundaries(low, high) => (low.rank(set)?, high.rank(set)?),
             Bounds::Ranks(first, last) => {
                 let length = i128::from(set.len());
                 let absolute = |rank: i64| i128::from(rank) + if rank < 0 { length } else { 0 };
@@ -61,35 +61,35 @@ impl Bounds {
     }
 }
 
-impl Cut {
-    fn of_score(text: &[u8], is_upper: bool) -> Option<Cut> {
+impl Boundary {
+    fn of_score(text: &[u8], is_upper: bool) -> Option<Boundary> {
         let excluded = text.strip_prefix(b"(");
         let score = lenient_score(excluded.unwrap_or(text))?;
         let is_behind = is_upper != excluded.is_some();
-        Some(if is_behind { Cut::BehindScore(score) } else { Cut::BeforeScore(score) })
+        Some(if is_behind { Boundary::BehindScore(score) } else { Boundary::BeforeScore(score) })
     }
 
-    fn of_name(text: &[u8], is_upper: bool) -> Option<Cut> {
+    fn of_name(text: &[u8], is_upper: bool) -> Option<Boundary> {
         match (text, is_upper) {
-            ([b'-'] | [b'-', 0, ..], _) => Some(Cut::Start),
-            ([b'+'] | [b'+', 0, ..], _) => Some(Cut::End),
+            ([b'-'] | [b'-', 0, ..], _) => Some(Boundary::Start),
+            ([b'+'] | [b'+', 0, ..], _) => Some(Boundary::End),
             ([b'[', name @ ..], false) | ([b'(', name @ ..], true) => {
-                Some(Cut::BeforeName(name.to_vec()))
+                Some(Boundary::BeforeName(name.to_vec()))
             }
             // No name lies between a name and the same with a zero byte.
-            ([b'[' | b'(', name @ ..], _) => Some(Cut::BeforeName([name, b"\0"].concat())),
+            ([b'[' | b'(', name @ ..], _) => Some(Boundary::BeforeName([name, b"\0"].concat())),
             _ => None,
         }
     }
 
     /// The number of members before it.
-    fn rank(&self, set: &SortedSet<'_>) -> Result<u64, Stop> {
+    fn rank(&self, set: &SortedSet<'_>) -> Result<u64, RunError> {
         match self {
-            Cut::Start => Ok(0),
-            Cut::End => Ok(set.len()),
-            Cut::BeforeScore(score) => set.rank(*score, b""),
-            Cut::BehindScore(score) => set.rank_behind(*score),
-            Cut::BeforeName(name) => rank_of_name(set, name),
+            Boundary::Start => Ok(0),
+            Boundary::End => Ok(set.len()),
+            Boundary::BeforeScore(score) => set.rank(*score, b""),
+            Boundary::BehindScore(score) => set.rank_behind(*score),
+            Boundary::BeforeName(name) => rank_of_name(set, name),
         }
     }
 }
@@ -107,7 +107,7 @@ fn lenient_score(text: &[u8]) -> Option<f64> {
 }
 
 /// The number of members below `name`, provided that their names ascend with their ranks.
-fn rank_of_name(set: &SortedSet<'_>, name: &[u8]) -> Result<u64, Stop> {
+fn rank_of_name(set: &SortedSet<'_>, name: &[u8]) -> Result<u64, RunError> {
     let Some(first) = set.at(0)? else { return Ok(0) };
     if set.rank_behind(first.score)? == set.len() {
         return set.rank(first.score, name);

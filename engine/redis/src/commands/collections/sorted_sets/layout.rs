@@ -7,7 +7,7 @@
 //!
 //! Invariant: both trees have the same members with the same scores, and no score is NaN.
 
-use crate::call::{Collection, Done, Run, Stop};
+use crate::call::{Collection, Run, RunError, RunResult};
 use crate::commands::collections::scan::{BY_NAME, key_of_name, name_of};
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind, Tree};
@@ -28,30 +28,30 @@ const LISTPACK_MEMBER_BYTES_MAX: usize = 64;
 
 /// A member with its score.
 #[derive(Clone)]
-pub struct Scored {
+pub struct ScoredMember {
     pub member: Bytes,
     pub score: f64,
 }
 
-impl Scored {
+impl ScoredMember {
     /// Reads an item of `BY_NAME`. Members of plain sets have the score 1.
-    pub fn of_member_item(item: &Item) -> Scored {
+    pub fn of_member_item(item: &Item) -> ScoredMember {
         let member = item.key.slice_ref(name_of(item));
-        Scored { member, score: score_of_value(&item.value) }
+        ScoredMember { member, score: score_of_value(&item.value) }
     }
 
-    fn of_order_item(item: &Item) -> Scored {
+    fn of_order_item(item: &Item) -> ScoredMember {
         let place = item.key.first_chunk().map_or(SIGN, |bytes| u64::from_be_bytes(*bytes));
         let score = match place & SIGN {
             0 => f64::from_bits(!place),
             _ if item.value == NEGATIVE_ZERO => -0.0,
             _ => f64::from_bits(place ^ SIGN),
         };
-        Scored { member: item.key.slice(SCORE_BYTES.min(item.key.len())..), score }
+        ScoredMember { member: item.key.slice(SCORE_BYTES.min(item.key.len())..), score }
     }
 
     /// Sorts as the members of a sorted set do.
-    pub fn order(&self, other: &Scored) -> std::cmp::Ordering {
+    pub fn order(&self, other: &ScoredMember) -> std::cmp::Ordering {
         (place(self.score), &self.member).cmp(&(place(other.score), &other.member))
     }
 }
@@ -75,26 +75,31 @@ pub struct SortedSet<'a>(Collection<'a>);
 
 impl<'a> SortedSet<'a> {
     /// The sorted set at `key`, which is empty if there is none.
-    pub fn open(run: &Run<'a>, key: &Bytes) -> Result<SortedSet<'a>, Stop> {
+    pub fn open(run: &Run<'a>, key: &Bytes) -> Result<SortedSet<'a>, RunError> {
         Ok(SortedSet(run.open(key, Kind::SortedSet)?))
     }
 
     /// The sorted set that the argument at `index` names.
-    pub fn at_argument(run: &Run<'a>, index: usize) -> Result<SortedSet<'a>, Stop> {
+    pub fn at_argument(run: &Run<'a>, index: usize) -> Result<SortedSet<'a>, RunError> {
         SortedSet::open(run, &run.key(index)?)
     }
 
     /// Writes the changes. An empty set deletes its key.
-    pub fn save(self, run: &mut Run<'a>) -> Done {
+    pub fn save(self, run: &mut Run<'a>) -> RunResult {
         run.save(self.0)
     }
 
     /// Replaces whatever is at `key` by a set of `members`, which differ, and replies with their number.
-    pub fn store(run: &mut Run<'a>, key: &Bytes, members: &[Scored], event: &'static str) -> Done {
+    pub fn store(
+        run: &mut Run<'a>,
+        key: &Bytes,
+        members: &[ScoredMember],
+        event: &'static str,
+    ) -> RunResult {
         let mut set = SortedSet(run.create(key, Kind::SortedSet));
         let longest = members.iter().map(|it| it.member.len()).max().unwrap_or(0);
         set.note_size(members.len() as u64, longest);
-        for Scored { member, score } in members {
+        for ScoredMember { member, score } in members {
             run.check()?;
             set.put(member, *score, None)?;
         }
@@ -118,22 +123,22 @@ impl<'a> SortedSet<'a> {
         self.0.encoding() == LISTPACK
     }
 
-    pub fn score(&self, member: &[u8]) -> Result<Option<f64>, Stop> {
+    pub fn score(&self, member: &[u8]) -> Result<Option<f64>, RunError> {
         Ok(self.0.get(BY_NAME, &key_of_name(member))?.map(|value| score_of_value(&value)))
     }
 
     /// The number of members that sort before this one, which need not exist.
-    pub fn rank(&self, score: f64, member: &[u8]) -> Result<u64, Stop> {
+    pub fn rank(&self, score: f64, member: &[u8]) -> Result<u64, RunError> {
         self.0.rank(BY_SCORE, &order_key(place(score), member))
     }
 
     /// The number of members with this score or a lower one.
-    pub fn rank_behind(&self, score: f64) -> Result<u64, Stop> {
+    pub fn rank_behind(&self, score: f64) -> Result<u64, RunError> {
         self.0.rank(BY_SCORE, &order_key(place(score) + 1, b""))
     }
 
-    pub fn at(&self, rank: u64) -> Result<Option<Scored>, Stop> {
-        Ok(self.0.at(BY_SCORE, rank)?.as_ref().map(Scored::of_order_item))
+    pub fn at(&self, rank: u64) -> Result<Option<ScoredMember>, RunError> {
+        Ok(self.0.at(BY_SCORE, rank)?.as_ref().map(ScoredMember::of_order_item))
     }
 
     /// The members with these ranks, read as they are needed.
@@ -141,12 +146,12 @@ impl<'a> SortedSet<'a> {
         &self,
         ranks: Range<u64>,
         reverse: bool,
-    ) -> impl Iterator<Item = Result<Scored, Stop>> {
-        self.0.items(BY_SCORE, ranks, reverse).map(|item| Ok(Scored::of_order_item(&item?)))
+    ) -> impl Iterator<Item = Result<ScoredMember, RunError>> {
+        self.0.items(BY_SCORE, ranks, reverse).map(|item| Ok(ScoredMember::of_order_item(&item?)))
     }
 
     /// Gives `member` a score. `before` is the one that it has.
-    pub fn put(&mut self, member: &[u8], score: f64, before: Option<f64>) -> Done {
+    pub fn put(&mut self, member: &[u8], score: f64, before: Option<f64>) -> RunResult {
         match before {
             Some(before) => drop(self.0.remove(BY_SCORE, &order_key(place(before), member))?),
             None => self.note_size(self.len() + 1, member.len()),
@@ -160,19 +165,20 @@ impl<'a> SortedSet<'a> {
     }
 
     /// Returns whether `member` was there.
-    pub fn remove(&mut self, member: &[u8]) -> Result<bool, Stop> {
+    pub fn remove(&mut self, member: &[u8]) -> Result<bool, RunError> {
         let Some(value) = self.0.remove(BY_NAME, &key_of_name(member))? else { return Ok(false) };
         self.0.remove(BY_SCORE, &order_key(place(score_of_value(&value)), member))?;
         Ok(true)
     }
 
     /// Removes the members with these ranks, which exist.
-    pub fn remove_range(&mut self, run: &Run<'_>, ranks: Range<u64>) -> Done {
+    pub fn remove_range(&mut self, run: &Run<'_>, ranks: Range<u64>) -> RunResult {
         if ranks == (0..self.len()) {
             self.0.remove_range(BY_NAME, ranks.clone())?;
         } else {
-            let doomed: Vec<Scored> = self.range(ranks.clone(), false).collect::<Result<_, _>>()?;
-            for Scored { member, .. } in doomed {
+            let is_selected: Vec<ScoredMember> =
+                self.range(ranks.clone(), false).collect::<Result<_, _>>()?;
+            for ScoredMember { member, .. } in is_selected {
                 run.check()?;
                 self.0.remove(BY_NAME, &key_of_name(&member))?;
             }
@@ -200,7 +206,7 @@ mod tests {
         let keys = scores.map(|score| order_key(place(score), b"m"));
         assert!(keys.is_sorted_by(|one, other| one < other));
         for (score, key) in scores.into_iter().zip(keys) {
-            let read = Scored::of_order_item(&Item { key: key.into(), value: Bytes::new() });
+            let read = ScoredMember::of_order_item(&Item { key: key.into(), value: Bytes::new() });
             assert_eq!((read.score.to_bits(), &read.member[..]), (score.to_bits(), &b"m"[..]));
         }
         assert_eq!(place(-0.0), place(0.0));

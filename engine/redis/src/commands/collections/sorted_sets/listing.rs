@@ -1,7 +1,7 @@
 //! Replies that list members, with or without their scores.
 
-use super::layout::Scored;
-use crate::call::{Done, Run, Stop};
+use super::layout::ScoredMember;
+use crate::call::{Run, RunError, RunResult};
 use crate::codec::Protocol;
 use crate::commands::numbers::double_text;
 
@@ -30,8 +30,8 @@ impl Listing {
         self,
         run: &mut Run<'_>,
         count: u64,
-        members: impl Iterator<Item = Result<Scored, Stop>>,
-    ) -> Done {
+        members: impl Iterator<Item = Result<ScoredMember, RunError>>,
+    ) -> RunResult {
         let each = if matches!(self, Listing::Flat) { 2 } else { 1 };
         run.replies().array((count as usize).saturating_mul(each));
         for scored in members {
@@ -42,7 +42,7 @@ impl Listing {
     }
 
     /// Writes one member of such an array.
-    pub fn write_one(self, run: &mut Run<'_>, scored: &Scored) {
+    pub fn write_one(self, run: &mut Run<'_>, scored: &ScoredMember) {
         let mut replies = run.replies();
         if matches!(self, Listing::Pairs) {
             replies.array(2);

@@ -2,7 +2,7 @@
 
 use super::layout::SortedSet;
 use super::listing::write_score;
-use crate::call::{Done, Run};
+use crate::call::{Run, RunResult};
 use crate::commands::numbers::parse_double;
 use crate::error::CommandError;
 
@@ -16,7 +16,7 @@ const NOT_A_NUMBER: CommandError = CommandError::fixed("ERR resulting score is n
 
 /// The options of `ZADD`.
 #[derive(Clone, Copy, Default)]
-pub struct Adding {
+pub struct AddOptions {
     pub only_new: bool,
     pub only_existing: bool,
     pub only_greater: bool,
@@ -25,7 +25,7 @@ pub struct Adding {
     pub increments: bool,
 }
 
-impl Adding {
+impl AddOptions {
     /// The score that a member gets for the `given` one, unless an option excludes it.
     fn score(self, before: Option<f64>, given: f64) -> Result<Option<f64>, CommandError> {
         let Some(before) = before else { return Ok((!self.only_existing).then_some(given)) };
@@ -42,7 +42,7 @@ impl Adding {
     }
 
     /// Adds `members` to the set that the first argument names, and replies.
-    pub fn add(self, run: &mut Run<'_>, members: &[(f64, &[u8])]) -> Done {
+    pub fn add(self, run: &mut Run<'_>, members: &[(f64, &[u8])]) -> RunResult {
         let key = run.key(1)?;
         let mut set = SortedSet::open(run, &key)?;
         let (mut added, mut changed, mut last) = (0, 0, None);
@@ -70,15 +70,15 @@ impl Adding {
     }
 }
 
-pub fn zadd(run: &mut Run<'_>) -> Done {
-    read_and_add(run, Adding::default())
+pub fn zadd(run: &mut Run<'_>) -> RunResult {
+    read_and_add(run, AddOptions::default())
 }
 
-pub fn zincrby(run: &mut Run<'_>) -> Done {
-    read_and_add(run, Adding { increments: true, ..Adding::default() })
+pub fn zincrby(run: &mut Run<'_>) -> RunResult {
+    read_and_add(run, AddOptions { increments: true, ..AddOptions::default() })
 }
 
-fn read_and_add(run: &mut Run<'_>, mut adding: Adding) -> Done {
+fn read_and_add(run: &mut Run<'_>, mut adding: AddOptions) -> RunResult {
     let arguments = run.arguments;
     let mut first = 2;
     loop {
@@ -111,7 +111,7 @@ fn read_and_add(run: &mut Run<'_>, mut adding: Adding) -> Done {
     adding.add(run, &members.ok_or(CommandError::NOT_A_FLOAT)?)
 }
 
-pub fn zrem(run: &mut Run<'_>) -> Done {
+pub fn zrem(run: &mut Run<'_>) -> RunResult {
     let key = run.key(1)?;
     let mut set = SortedSet::open(run, &key)?;
     let mut removed = 0;
@@ -127,19 +127,19 @@ pub fn zrem(run: &mut Run<'_>) -> Done {
     set.save(run)
 }
 
-pub fn zcard(run: &mut Run<'_>) -> Done {
+pub fn zcard(run: &mut Run<'_>) -> RunResult {
     let length = SortedSet::at_argument(run, 1)?.len();
     run.replies().integer(length as i64);
     Ok(())
 }
 
-pub fn zscore(run: &mut Run<'_>) -> Done {
+pub fn zscore(run: &mut Run<'_>) -> RunResult {
     let score = SortedSet::at_argument(run, 1)?.score(run.arguments.get(2))?;
     write_score(run, score);
     Ok(())
 }
 
-pub fn zmscore(run: &mut Run<'_>) -> Done {
+pub fn zmscore(run: &mut Run<'_>) -> RunResult {
     let (set, arguments) = (SortedSet::at_argument(run, 1)?, run.arguments);
     run.replies().array(arguments.len() - 2);
     for member in arguments.iter_from(2) {
@@ -149,15 +149,15 @@ pub fn zmscore(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-pub fn zrank(run: &mut Run<'_>) -> Done {
+pub fn zrank(run: &mut Run<'_>) -> RunResult {
     write_rank(run, false)
 }
 
-pub fn zrevrank(run: &mut Run<'_>) -> Done {
+pub fn zrevrank(run: &mut Run<'_>) -> RunResult {
     write_rank(run, true)
 }
 
-fn write_rank(run: &mut Run<'_>, reverse: bool) -> Done {
+fn write_rank(run: &mut Run<'_>, reverse: bool) -> RunResult {
     let (set, member) = (SortedSet::at_argument(run, 1)?, run.arguments.get(2));
     match set.score(member)? {
         Some(score) => {

@@ -14,12 +14,12 @@ mod members;
 mod pops;
 mod ranges;
 
-pub use layout::{Scored, SortedSet};
-pub use members::Adding;
+pub use layout::{ScoredMember, SortedSet};
+pub use members::AddOptions;
 
 use super::random::{WithValues, random_elements};
 use super::scan::scan;
-use crate::call::{Done, Run};
+use crate::call::{Run, RunResult};
 use crate::codec::Replies;
 use crate::commands::command::{BEFORE_TIMEOUT, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
 use crate::commands::numbers::double_text;
@@ -27,7 +27,7 @@ use algebra::Operation::{Difference, Intersection, Union};
 use bounds::By;
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind};
-use layout::{Scored, SortedSet, score_of_value};
+use layout::{ScoredMember, SortedSet, score_of_value};
 use pops::End;
 
 const LOG: &str = "O(log N)";
@@ -97,13 +97,13 @@ pub const COMMANDS: &[Command] = commands! {
 /// Up to here a listpack holds whole scores as integers, and `ZSCAN` shows all their digits.
 const LISTPACK_INTEGER_MAX: f64 = (1u64 << 62) as f64;
 
-pub fn zscan(run: &mut Run<'_>) -> Done {
+pub fn zscan(run: &mut Run<'_>) -> RunResult {
     // `scan` meets the same error, after it has checked the cursor.
     let is_listpack = SortedSet::at_argument(run, 1).is_ok_and(|set| set.is_listpack());
     scan(run, Kind::SortedSet, ascending, Some(if is_listpack { listpack_text } else { text }))
 }
 
-pub fn zrandmember(run: &mut Run<'_>) -> Done {
+pub fn zrandmember(run: &mut Run<'_>) -> RunResult {
     let write = |replies: &mut Replies<'_>, item: &Item| {
         replies.double(&double_text(score_of_value(&item.value)));
     };
@@ -126,7 +126,9 @@ fn listpack_text(item: &Item) -> Bytes {
 }
 
 fn ascending(items: &mut [Item]) {
-    items.sort_by(|one, other| Scored::of_member_item(one).order(&Scored::of_member_item(other)));
+    items.sort_by(|one, other| {
+        ScoredMember::of_member_item(one).order(&ScoredMember::of_member_item(other))
+    });
 }
 
 fn descending(items: &mut [Item]) {

@@ -2,7 +2,7 @@
 
 use super::layout::SortedSet;
 use super::listing::Listing;
-use crate::call::{Blocking, Done, Run, Stop};
+use crate::call::{Blocking, Run, RunError, RunResult};
 use crate::commands::collections::arguments::{
     at_least, count_to_pop, number_of_keys, timeout_seconds,
 };
@@ -28,7 +28,7 @@ struct Source<'a> {
 
 impl<'a> Source<'a> {
     /// The first set that exists, of those that the arguments at `keys` name.
-    fn first(run: &Run<'a>, keys: Range<usize>) -> Result<Option<Source<'a>>, Stop> {
+    fn first(run: &Run<'a>, keys: Range<usize>) -> Result<Option<Source<'a>>, RunError> {
         for index in keys {
             let key = run.key(index)?;
             let set = SortedSet::open(run, &key)?;
@@ -49,14 +49,14 @@ impl<'a> Source<'a> {
     }
 
     /// Removes up to `count` members, and writes an array of them.
-    fn pop(self, run: &mut Run<'a>, end: End, count: u64, listing: Listing) -> Done {
+    fn pop(self, run: &mut Run<'a>, end: End, count: u64, listing: Listing) -> RunResult {
         let ranks = self.ranks(end, count);
         let members = self.set.range(ranks.clone(), end == End::Highest);
         listing.write(run, ranks.end - ranks.start, members)?;
         self.remove(run, end, ranks)
     }
 
-    fn remove(mut self, run: &mut Run<'a>, end: End, ranks: Range<u64>) -> Done {
+    fn remove(mut self, run: &mut Run<'a>, end: End, ranks: Range<u64>) -> RunResult {
         self.set.remove_range(run, ranks)?;
         run.notify(b'z', if end == End::Lowest { "zpopmin" } else { "zpopmax" }, &self.key);
         self.set.save(run)
@@ -64,7 +64,7 @@ impl<'a> Source<'a> {
 }
 
 /// `ZPOPMIN` and `ZPOPMAX`.
-pub fn pop(run: &mut Run<'_>, end: End) -> Done {
+pub fn pop(run: &mut Run<'_>, end: End) -> RunResult {
     if run.arguments.len() > 3 {
         return Err(CommandError::SYNTAX.into());
     }
@@ -82,7 +82,7 @@ pub fn pop(run: &mut Run<'_>, end: End) -> Done {
 }
 
 /// `BZPOPMIN` and `BZPOPMAX`.
-pub fn pop_or_wait(run: &mut Run<'_>, end: End) -> Done {
+pub fn pop_or_wait(run: &mut Run<'_>, end: End) -> RunResult {
     let arguments = run.arguments;
     let keys = 1..arguments.len() - 1;
     let timeout = timeout_seconds(arguments.get(keys.end))?;
@@ -96,22 +96,22 @@ pub fn pop_or_wait(run: &mut Run<'_>, end: End) -> Done {
     source.remove(run, end, ranks)
 }
 
-fn wait(run: &mut Run<'_>, timeout: Option<Duration>) -> Done {
+fn wait(run: &mut Run<'_>, timeout: Option<Duration>) -> RunResult {
     run.block(Blocking { timeout, arguments: None });
     run.replies().null_array();
     Ok(())
 }
 
 /// The arguments of `ZMPOP` and `BZMPOP`.
-struct Several {
+struct MultiPop {
     keys: Range<usize>,
     end: End,
     count: u64,
 }
 
-impl Several {
+impl MultiPop {
     /// Reads them from the number of keys on, which is at `index`.
-    fn read(run: &Run<'_>, index: usize) -> Result<Several, Stop> {
+    fn read(run: &Run<'_>, index: usize) -> Result<MultiPop, RunError> {
         let length = run.arguments.len();
         let keys = index + 1..index + 1 + number_of_keys(run, index)?;
         let end = match keys.end {
@@ -128,11 +128,11 @@ impl Several {
         if read < length {
             return Err(CommandError::SYNTAX.into());
         }
-        Ok(Several { keys, end, count })
+        Ok(MultiPop { keys, end, count })
     }
 
     /// Returns false, without a reply, if none of the sets exists.
-    fn pop(&self, run: &mut Run<'_>) -> Result<bool, Stop> {
+    fn pop(&self, run: &mut Run<'_>) -> Result<bool, RunError> {
         let Some(source) = Source::first(run, self.keys.clone())? else { return Ok(false) };
         let name = run.arguments.get(source.index);
         run.replies().array(2);
@@ -142,15 +142,15 @@ impl Several {
     }
 }
 
-pub fn zmpop(run: &mut Run<'_>) -> Done {
-    if !Several::read(run, 1)?.pop(run)? {
+pub fn zmpop(run: &mut Run<'_>) -> RunResult {
+    if !MultiPop::read(run, 1)?.pop(run)? {
         run.replies().null_array();
     }
     Ok(())
 }
 
-pub fn bzmpop(run: &mut Run<'_>) -> Done {
-    let several = Several::read(run, 2)?;
+pub fn bzmpop(run: &mut Run<'_>) -> RunResult {
+    let several = MultiPop::read(run, 2)?;
     let timeout = timeout_seconds(run.arguments.get(1))?;
     if several.pop(run)? { Ok(()) } else { wait(run, timeout) }
 }

@@ -3,9 +3,9 @@
 //! Every range becomes two ranks first, so that counts and the offset of `LIMIT` read no members.
 
 use super::bounds::{Bounds, By};
-use super::layout::{Scored, SortedSet};
+use super::layout::{ScoredMember, SortedSet};
 use super::listing::Listing;
-use crate::call::{Done, Run, Stop};
+use crate::call::{Run, RunError, RunResult};
 use crate::error::CommandError;
 use std::ops::Range;
 
@@ -27,7 +27,7 @@ struct Query {
 
 impl Query {
     /// Reads what follows the source at `source`. `form` has what the name of an older command implies.
-    fn read(run: &Run<'_>, source: usize, form: Option<(By, bool)>) -> Result<Query, Stop> {
+    fn read(run: &Run<'_>, source: usize, form: Option<(By, bool)>) -> Result<Query, RunError> {
         let (mut by, mut reverse) = form.unzip();
         let (mut with_scores, mut offset, mut count) = (false, 0, -1);
         let stores = source > 1;
@@ -60,7 +60,7 @@ impl Query {
     }
 
     /// The ranks of the members that it selects.
-    fn ranks(&self, set: &SortedSet<'_>) -> Result<Range<u64>, Stop> {
+    fn ranks(&self, set: &SortedSet<'_>) -> Result<Range<u64>, RunError> {
         let Range { start, end } = self.bounds.ranks(set)?;
         if matches!(self.bounds, Bounds::Ranks(..)) {
             return Ok(if self.reverse { set.len() - end..set.len() - start } else { start..end });
@@ -75,7 +75,7 @@ impl Query {
 }
 
 /// `ZRANGE`, or an older command with its kind of range and its direction.
-pub fn list(run: &mut Run<'_>, form: Option<(By, bool)>) -> Done {
+pub fn list(run: &mut Run<'_>, form: Option<(By, bool)>) -> RunResult {
     let query = Query::read(run, 1, form)?;
     let set = SortedSet::at_argument(run, 1)?;
     let ranks = query.ranks(&set)?;
@@ -83,21 +83,22 @@ pub fn list(run: &mut Run<'_>, form: Option<(By, bool)>) -> Done {
     listing.write(run, ranks.end - ranks.start, set.range(ranks, query.reverse))
 }
 
-pub fn zrangestore(run: &mut Run<'_>) -> Done {
+pub fn zrangestore(run: &mut Run<'_>) -> RunResult {
     let query = Query::read(run, 2, None)?;
     let (destination, set) = (run.key(1)?, SortedSet::at_argument(run, 2)?);
-    let members: Vec<Scored> = set.range(query.ranks(&set)?, false).collect::<Result<_, _>>()?;
+    let members: Vec<ScoredMember> =
+        set.range(query.ranks(&set)?, false).collect::<Result<_, _>>()?;
     SortedSet::store(run, &destination, &members, "zrangestore")
 }
 
-pub fn count(run: &mut Run<'_>, by: By) -> Done {
+pub fn count(run: &mut Run<'_>, by: By) -> RunResult {
     let bounds = Bounds::read(run, by, 2, 3)?;
     let ranks = bounds.ranks(&SortedSet::at_argument(run, 1)?)?;
     run.replies().integer((ranks.end - ranks.start) as i64);
     Ok(())
 }
 
-pub fn remove(run: &mut Run<'_>, by: By) -> Done {
+pub fn remove(run: &mut Run<'_>, by: By) -> RunResult {
     let bounds = Bounds::read(run, by, 2, 3)?;
     let key = run.key(1)?;
     let mut set = SortedSet::open(run, &key)?;

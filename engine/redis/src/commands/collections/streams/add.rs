@@ -4,14 +4,14 @@ use super::id::{Id, NewId};
 use super::record::encode_fields;
 use super::stream::Stream;
 use super::trim::Trim;
-use crate::call::{Done, Run};
+use crate::call::{Run, RunResult};
 use crate::error::CommandError;
 
-fn refuse(text: &'static str) -> Done {
+fn refuse(text: &'static str) -> RunResult {
     Err(CommandError::fixed(text).into())
 }
 
-pub fn xadd(run: &mut Run<'_>) -> Done {
+pub fn xadd(run: &mut Run<'_>) -> RunResult {
     let arguments = run.arguments;
     let (mut trim, mut creates, mut wanted, mut index) = (Trim::default(), true, None, 2);
     while wanted.is_none() && index < arguments.len() {
@@ -38,12 +38,12 @@ pub fn xadd(run: &mut Run<'_>) -> Done {
         run.replies().null();
         return Ok(());
     }
-    if stream.figures.last_id == Id::MAX {
+    if stream.metadata.last_id == Id::MAX {
         return refuse(
             "ERR The stream has exhausted the last possible ID, unable to add more items",
         );
     }
-    let Some(id) = wanted.after(stream.figures.last_id, run.now_ms()) else {
+    let Some(id) = wanted.after(stream.metadata.last_id, run.now_ms()) else {
         return refuse(
             "ERR The ID specified in XADD is equal or smaller than the target stream top item",
         );
@@ -56,7 +56,7 @@ pub fn xadd(run: &mut Run<'_>) -> Done {
     stream.save(run)
 }
 
-pub fn xdel(run: &mut Run<'_>) -> Done {
+pub fn xdel(run: &mut Run<'_>) -> RunResult {
     let mut stream = Stream::open(run, 1)?;
     let mut deleted = 0;
     if stream.exists() {
@@ -72,7 +72,7 @@ pub fn xdel(run: &mut Run<'_>) -> Done {
     stream.save(run)
 }
 
-pub fn xsetid(run: &mut Run<'_>) -> Done {
+pub fn xsetid(run: &mut Run<'_>) -> RunResult {
     let arguments = run.arguments;
     let id = Id::parse(arguments.get(2))?;
     let (mut entries_added, mut max_deleted_id) = (None, Id::ZERO);
@@ -108,11 +108,11 @@ pub fn xsetid(run: &mut Run<'_>) -> Done {
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         );
     }
-    let figures = &mut stream.figures;
-    figures.last_id = id;
-    figures.entries_added = entries_added.unwrap_or(figures.entries_added);
+    let metadata = &mut stream.metadata;
+    metadata.last_id = id;
+    metadata.entries_added = entries_added.unwrap_or(metadata.entries_added);
     if max_deleted_id != Id::ZERO {
-        figures.max_deleted_id = max_deleted_id;
+        metadata.max_deleted_id = max_deleted_id;
     }
     run.replies().ok();
     stream.notify(run, "xsetid");

@@ -2,12 +2,12 @@
 //!
 //! Both drop the pending entries that they meet whose entries were deleted.
 
-use super::groups::{Group, Owner, Pending};
+use super::groups::{ConsumerId, Group, PendingEntry};
 use super::id::Id;
 use super::pending::open_group;
 use super::stream::Stream;
 use super::unknown_claim_option;
-use crate::call::{Done, Run, Stop};
+use crate::call::{Run, RunError, RunResult};
 use crate::codec::parse_integer;
 use crate::error::CommandError;
 
@@ -28,7 +28,7 @@ struct Claim {
     /// `JUSTID`: no delivery is counted, since the client gets no fields.
     is_just_ids: bool,
     /// The consumer, which is created with the first entry that it gets.
-    owner: Option<Owner>,
+    owner: Option<ConsumerId>,
     claimed: Vec<Id>,
 }
 
@@ -42,7 +42,7 @@ impl Claim {
         })
     }
 
-    fn is_due(&self, run: &Run<'_>, pending: &Pending) -> bool {
+    fn is_due(&self, run: &Run<'_>, pending: &PendingEntry) -> bool {
         pending.idle_ms(run.now_ms()) >= self.idle_ms_min
     }
 
@@ -54,7 +54,7 @@ impl Claim {
         group: &Group,
         id: Id,
         deliveries: i64,
-    ) -> Done {
+    ) -> RunResult {
         let owner = match self.owner {
             Some(owner) => owner,
             None => {
@@ -65,10 +65,10 @@ impl Claim {
         let counted = deliveries.wrapping_add(i64::from(!self.is_just_ids));
         let (delivered_ms, deliveries) = (self.delivered_ms, self.deliveries.unwrap_or(counted));
         self.claimed.push(id);
-        stream.put_pending(group, Pending { id, owner, delivered_ms, deliveries })
+        stream.put_pending(group, PendingEntry { id, owner, delivered_ms, deliveries })
     }
 
-    fn write(&self, run: &mut Run<'_>, stream: &Stream<'_>) -> Done {
+    fn write(&self, run: &mut Run<'_>, stream: &Stream<'_>) -> RunResult {
         if !self.is_just_ids {
             return stream.write_listed(run, &self.claimed);
         }
@@ -89,7 +89,11 @@ fn write_ids(run: &mut Run<'_>, ids: &[Id]) {
 }
 
 /// Reads the options of `XCLAIM` from `index` on. Returns `FORCE` and `LASTID`, which are no terms.
-fn read_options(run: &Run<'_>, mut index: usize, claim: &mut Claim) -> Result<(bool, Id), Stop> {
+fn read_options(
+    run: &Run<'_>,
+    mut index: usize,
+    claim: &mut Claim,
+) -> Result<(bool, Id), RunError> {
     let (mut is_forced, mut last_id, now_ms) = (false, Id::ZERO, run.now_ms());
     // Clients compute times by their own clocks, so an impossible one is no error.
     let possible = |ms: i64| u64::try_from(ms).map_or(now_ms, |ms| ms.min(now_ms));
@@ -117,7 +121,7 @@ fn read_options(run: &Run<'_>, mut index: usize, claim: &mut Claim) -> Result<(b
     Ok((is_forced, last_id))
 }
 
-pub fn xclaim(run: &mut Run<'_>) -> Done {
+pub fn xclaim(run: &mut Run<'_>) -> RunResult {
     let (mut stream, mut group) = open_group(run)?;
     let mut claim = Claim::new(run, "XCLAIM")?;
     let ids: Vec<Id> = run.arguments.iter_from(5).map_while(|id| Id::parse(id).ok()).collect();
@@ -162,7 +166,7 @@ fn read_search_options(run: &Run<'_>, claim: &mut Claim) -> Result<i64, CommandE
     Ok(count)
 }
 
-pub fn xautoclaim(run: &mut Run<'_>) -> Done {
+pub fn xautoclaim(run: &mut Run<'_>) -> RunResult {
     let mut claim = Claim::new(run, "XAUTOCLAIM")?;
     let start = Id::parse_start(run.arguments.get(5))?;
     let count = read_search_options(run, &mut claim)?;

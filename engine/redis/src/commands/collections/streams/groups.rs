@@ -4,7 +4,7 @@ use super::DAMAGED;
 use super::id::Id;
 use super::record::{Record, id_at_end};
 use super::stream::Stream;
-use crate::call::{Done, Run, Stop};
+use crate::call::{Run, RunError, RunResult};
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Tree};
 use std::ops::Range;
@@ -29,7 +29,7 @@ pub struct Group {
 }
 
 impl Group {
-    fn decode(name: Bytes, value: &[u8]) -> Result<Group, Stop> {
+    fn decode(name: Bytes, value: &[u8]) -> Result<Group, RunError> {
         let mut record = Record(value);
         let (number, last_id, read) = (record.number()?, record.id()?, record.signed()?);
         Ok(Group { name, number, last_id, entries_read: (read != UNKNOWN).then_some(read) })
@@ -41,45 +41,45 @@ impl Group {
     }
 
     /// The key of a pending entry among those of its consumer.
-    fn owned_key(&self, owner: Owner, id: Id) -> Vec<u8> {
+    fn owned_key(&self, owner: ConsumerId, id: Id) -> Vec<u8> {
         [&self.number.to_be_bytes()[..], &owner.0.to_be_bytes(), &id.bytes()].concat()
     }
 }
 
 /// The number of a consumer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Owner(u64);
+pub struct ConsumerId(u64);
 
 /// A consumer of a group.
 pub struct Consumer {
     pub name: Bytes,
-    pub number: Owner,
+    pub number: ConsumerId,
     /// When it last read or claimed entries.
     pub seen_ms: u64,
 }
 
 impl Consumer {
-    fn decode(name: Bytes, value: &[u8]) -> Result<Consumer, Stop> {
+    fn decode(name: Bytes, value: &[u8]) -> Result<Consumer, RunError> {
         let mut record = Record(value);
-        Ok(Consumer { name, number: Owner(record.number()?), seen_ms: record.number()? })
+        Ok(Consumer { name, number: ConsumerId(record.number()?), seen_ms: record.number()? })
     }
 }
 
 /// An entry that was delivered, and has not been acknowledged.
 #[derive(Clone, Copy)]
-pub struct Pending {
+pub struct PendingEntry {
     pub id: Id,
-    pub owner: Owner,
+    pub owner: ConsumerId,
     pub delivered_ms: u64,
     /// `XCLAIM` can set it to anything, so it wraps, as in Redis.
     pub deliveries: i64,
 }
 
-impl Pending {
-    fn decode(id: Id, value: &[u8]) -> Result<Pending, Stop> {
+impl PendingEntry {
+    fn decode(id: Id, value: &[u8]) -> Result<PendingEntry, RunError> {
         let mut record = Record(value);
-        let owner = Owner(record.number()?);
-        Ok(Pending { id, owner, delivered_ms: record.number()?, deliveries: record.signed()? })
+        let owner = ConsumerId(record.number()?);
+        Ok(PendingEntry { id, owner, delivered_ms: record.number()?, deliveries: record.signed()? })
     }
 
     pub fn idle_ms(&self, now_ms: u64) -> u64 {
@@ -89,7 +89,7 @@ impl Pending {
 
 /// Pending entries that lie next to each other, of a group or of one consumer.
 pub struct PendingRange {
-    owner: Option<Owner>,
+    owner: Option<ConsumerId>,
     pub ranks: Range<u64>,
 }
 
@@ -101,7 +101,7 @@ impl PendingRange {
 
 /// Groups.
 impl Stream<'_> {
-    pub fn group(&self, name: Bytes) -> Result<Option<Group>, Stop> {
+    pub fn group(&self, name: Bytes) -> Result<Option<Group>, RunError> {
         self.trees.get(GROUPS, &name)?.map(|value| Group::decode(name, &value)).transpose()
     }
 
@@ -110,25 +110,30 @@ impl Stream<'_> {
     }
 
     /// All groups, in the order of their names.
-    pub fn groups(&self) -> impl Iterator<Item = Result<Group, Stop>> {
+    pub fn groups(&self) -> impl Iterator<Item = Result<Group, RunError>> {
         let items = self.trees.items(GROUPS, 0..self.group_count(), false);
         items.map(|item| item.and_then(|Item { key, value }| Group::decode(key, &value)))
     }
 
     /// Adds a group, whose name is not in use.
-    pub fn create_group(&mut self, name: Bytes, last_id: Id, entries_read: Option<i64>) -> Done {
+    pub fn create_group(
+        &mut self,
+        name: Bytes,
+        last_id: Id,
+        entries_read: Option<i64>,
+    ) -> RunResult {
         let number = self.draw_number();
         self.put_group(&Group { name, number, last_id, entries_read })
     }
 
-    pub fn put_group(&mut self, group: &Group) -> Done {
+    pub fn put_group(&mut self, group: &Group) -> RunResult {
         let read = group.entries_read.unwrap_or(UNKNOWN).to_be_bytes();
         let value = [&group.number.to_be_bytes()[..], &group.last_id.bytes(), &read].concat();
         self.trees.put(GROUPS, &group.name, &value).map(drop)
     }
 
     /// Removes a group with its consumers and pending entries.
-    pub fn destroy_group(&mut self, group: &Group) -> Done {
+    pub fn destroy_group(&mut self, group: &Group) -> RunResult {
         for tree in [CONSUMERS, NAMES, PENDING, OWNED] {
             let ranks = self.ranks_of(group, tree)?;
             self.trees.remove_range(tree, ranks)?;
@@ -137,7 +142,7 @@ impl Stream<'_> {
     }
 
     /// Where the items of `group` lie in `tree`.
-    fn ranks_of(&self, group: &Group, tree: Tree) -> Result<Range<u64>, Stop> {
+    fn ranks_of(&self, group: &Group, tree: Tree) -> Result<Range<u64>, RunError> {
         let rank = |number: u64| self.trees.rank(tree, &number.to_be_bytes());
         Ok(rank(group.number)?..rank(group.number.saturating_add(1))?)
     }
@@ -145,16 +150,16 @@ impl Stream<'_> {
 
 /// Consumers.
 impl Stream<'_> {
-    pub fn consumer(&self, group: &Group, name: Bytes) -> Result<Option<Consumer>, Stop> {
+    pub fn consumer(&self, group: &Group, name: Bytes) -> Result<Option<Consumer>, RunError> {
         let value = self.trees.get(CONSUMERS, &group.key(&name))?;
         value.map(|value| Consumer::decode(name, &value)).transpose()
     }
 
-    pub fn consumer_name(&self, group: &Group, owner: Owner) -> Result<Bytes, Stop> {
+    pub fn consumer_name(&self, group: &Group, owner: ConsumerId) -> Result<Bytes, RunError> {
         Ok(self.trees.get(NAMES, &group.key(&owner.0.to_be_bytes()))?.ok_or(DAMAGED)?)
     }
 
-    pub fn consumer_count(&self, group: &Group) -> Result<u64, Stop> {
+    pub fn consumer_count(&self, group: &Group) -> Result<u64, RunError> {
         self.ranks_of(group, CONSUMERS).map(|ranks| ranks.end - ranks.start)
     }
 
@@ -162,7 +167,7 @@ impl Stream<'_> {
     pub fn consumers(
         &self,
         group: &Group,
-    ) -> Result<impl Iterator<Item = Result<Consumer, Stop>>, Stop> {
+    ) -> Result<impl Iterator<Item = Result<Consumer, RunError>>, RunError> {
         let items = self.trees.items(CONSUMERS, self.ranks_of(group, CONSUMERS)?, false);
         Ok(items.map(|item| {
             let Item { key, value } = item?;
@@ -177,14 +182,14 @@ impl Stream<'_> {
         run: &mut Run<'_>,
         group: &Group,
         name: &Bytes,
-    ) -> Result<Owner, Stop> {
+    ) -> Result<ConsumerId, RunError> {
         let owner = match self.consumer(group, name.clone())? {
             Some(consumer) => consumer.number,
             None => {
                 let number = self.draw_number();
                 self.trees.put(NAMES, &group.key(&number.to_be_bytes()), name)?;
                 self.notify(run, "xgroup-createconsumer");
-                Owner(number)
+                ConsumerId(number)
             }
         };
         let value = [owner.0, run.now_ms()].map(u64::to_be_bytes);
@@ -193,7 +198,7 @@ impl Stream<'_> {
     }
 
     /// Removes a consumer with its pending entries, and returns how many these were.
-    pub fn delete_consumer(&mut self, group: &Group, consumer: &Consumer) -> Result<u64, Stop> {
+    pub fn delete_consumer(&mut self, group: &Group, consumer: &Consumer) -> Result<u64, RunError> {
         let owned = self.all_pending(group, Some(consumer.number))?;
         for id in self.pending_ids(&owned)? {
             self.trees.remove(PENDING, &group.key(&id.bytes()))?;
@@ -207,17 +212,17 @@ impl Stream<'_> {
 
 /// Pending entries.
 impl Stream<'_> {
-    pub fn pending(&self, group: &Group, id: Id) -> Result<Option<Pending>, Stop> {
+    pub fn pending(&self, group: &Group, id: Id) -> Result<Option<PendingEntry>, RunError> {
         let value = self.trees.get(PENDING, &group.key(&id.bytes()))?;
-        value.map(|value| Pending::decode(id, &value)).transpose()
+        value.map(|value| PendingEntry::decode(id, &value)).transpose()
     }
 
     /// Adds a pending entry or changes it, also to another consumer.
-    pub fn put_pending(&mut self, group: &Group, pending: Pending) -> Done {
-        let Pending { id, owner, delivered_ms, deliveries } = pending;
+    pub fn put_pending(&mut self, group: &Group, pending: PendingEntry) -> RunResult {
+        let PendingEntry { id, owner, delivered_ms, deliveries } = pending;
         let value = [owner.0.to_be_bytes(), delivered_ms.to_be_bytes(), deliveries.to_be_bytes()];
         if let Some(old) = self.trees.put(PENDING, &group.key(&id.bytes()), value.as_flattened())? {
-            let old_owner = Pending::decode(id, &old)?.owner;
+            let old_owner = PendingEntry::decode(id, &old)?.owner;
             if old_owner == owner {
                 return Ok(());
             }
@@ -227,16 +232,20 @@ impl Stream<'_> {
     }
 
     /// False if the entry was not pending.
-    pub fn remove_pending(&mut self, group: &Group, id: Id) -> Result<bool, Stop> {
+    pub fn remove_pending(&mut self, group: &Group, id: Id) -> Result<bool, RunError> {
         let Some(old) = self.trees.remove(PENDING, &group.key(&id.bytes()))? else {
             return Ok(false);
         };
-        self.trees.remove(OWNED, &group.owned_key(Pending::decode(id, &old)?.owner, id))?;
+        self.trees.remove(OWNED, &group.owned_key(PendingEntry::decode(id, &old)?.owner, id))?;
         Ok(true)
     }
 
     /// The pending entries of `group`, or those of one of its consumers.
-    pub fn all_pending(&self, group: &Group, owner: Option<Owner>) -> Result<PendingRange, Stop> {
+    pub fn all_pending(
+        &self,
+        group: &Group,
+        owner: Option<ConsumerId>,
+    ) -> Result<PendingRange, RunError> {
         self.pending_between(group, owner, Id::ZERO, Id::MAX)
     }
 
@@ -244,10 +253,10 @@ impl Stream<'_> {
     pub fn pending_between(
         &self,
         group: &Group,
-        owner: Option<Owner>,
+        owner: Option<ConsumerId>,
         start: Id,
         end: Id,
-    ) -> Result<PendingRange, Stop> {
+    ) -> Result<PendingRange, RunError> {
         let (tree, first, mut behind) = match owner {
             Some(owner) => (OWNED, group.owned_key(owner, start), group.owned_key(owner, end)),
             None => (PENDING, group.key(&start.bytes()), group.key(&end.bytes())),
@@ -263,28 +272,28 @@ impl Stream<'_> {
         &self,
         group: &Group,
         range: &PendingRange,
-    ) -> impl Iterator<Item = Result<Pending, Stop>> {
+    ) -> impl Iterator<Item = Result<PendingEntry, RunError>> {
         self.pending_items(range).map(move |item| {
             let item = item?;
             let id = id_at_end(&item.key)?;
             match range.owner {
                 Some(_) => Ok(self.pending(group, id)?.ok_or(DAMAGED)?),
-                None => Pending::decode(id, &item.value),
+                None => PendingEntry::decode(id, &item.value),
             }
         })
     }
 
     /// The pending entry at a rank that lies in a range of a whole group.
-    pub fn pending_at(&self, rank: u64) -> Result<Pending, Stop> {
+    pub fn pending_at(&self, rank: u64) -> Result<PendingEntry, RunError> {
         let item = self.trees.at(PENDING, rank)?.ok_or(DAMAGED)?;
-        Pending::decode(id_at_end(&item.key)?, &item.value)
+        PendingEntry::decode(id_at_end(&item.key)?, &item.value)
     }
 
-    pub fn pending_ids(&self, range: &PendingRange) -> Result<Vec<Id>, Stop> {
+    pub fn pending_ids(&self, range: &PendingRange) -> Result<Vec<Id>, RunError> {
         self.pending_items(range).map(|item| Ok(id_at_end(&item?.key)?)).collect()
     }
 
-    fn pending_items(&self, range: &PendingRange) -> impl Iterator<Item = Result<Item, Stop>> {
+    fn pending_items(&self, range: &PendingRange) -> impl Iterator<Item = Result<Item, RunError>> {
         let tree = if range.owner.is_some() { OWNED } else { PENDING };
         self.trees.items(tree, range.ranks.clone(), false)
     }
@@ -294,7 +303,7 @@ impl Stream<'_> {
 pub fn advance(stream: &Stream<'_>, group: &mut Group, id: Id) {
     match group.entries_read {
         Some(read) if !has_gap_from(stream, id) => group.entries_read = Some(read.wrapping_add(1)),
-        _ if stream.figures.entries_added != 0 => group.entries_read = added_through(stream, id),
+        _ if stream.metadata.entries_added != 0 => group.entries_read = added_through(stream, id),
         _ => {}
     }
     group.last_id = id;
@@ -305,7 +314,7 @@ pub fn advance(stream: &Stream<'_>, group: &mut Group, id: Id) {
 /// The trees could count this exactly. These are the rules of Redis 7.0 instead, which knows the number only while no
 /// deleted entry lies in the way, so that clients get the same numbers and nulls.
 pub fn lag(stream: &Stream<'_>, group: &Group) -> Option<i64> {
-    let added = stream.figures.entries_added;
+    let added = stream.metadata.entries_added;
     let counted = group.entries_read.filter(|_| added != 0 && !has_gap_from(stream, group.last_id));
     let read = counted.or_else(|| added_through(stream, group.last_id))?;
     Some(added.wrapping_sub(read))
@@ -313,22 +322,22 @@ pub fn lag(stream: &Stream<'_>, group: &Group) -> Option<i64> {
 
 /// True if an entry at or behind `id` was deleted from among those that remain.
 fn has_gap_from(stream: &Stream<'_>, id: Id) -> bool {
-    has_gap(stream) && id <= stream.figures.max_deleted_id
+    has_gap(stream) && id <= stream.metadata.max_deleted_id
 }
 
 fn has_gap(stream: &Stream<'_>) -> bool {
-    stream.length() > 0 && stream.figures.first_id <= stream.figures.max_deleted_id
+    stream.length() > 0 && stream.metadata.first_id <= stream.metadata.max_deleted_id
 }
 
 /// How many entries were ever added with `id` or a smaller one. Only known at the stream's ends.
 fn added_through(stream: &Stream<'_>, id: Id) -> Option<i64> {
-    let (figures, length) = (&stream.figures, stream.length() as i64);
-    let added = figures.entries_added;
-    if added == 0 || id == figures.last_id || (length == 0 && id < figures.last_id) {
+    let (metadata, length) = (&stream.metadata, stream.length() as i64);
+    let added = metadata.entries_added;
+    if added == 0 || id == metadata.last_id || (length == 0 && id < metadata.last_id) {
         return Some(added);
     }
-    if id > figures.last_id || id > figures.first_id || has_gap(stream) {
+    if id > metadata.last_id || id > metadata.first_id || has_gap(stream) {
         return None;
     }
-    Some(added.wrapping_sub(length).wrapping_add(i64::from(id == figures.first_id)))
+    Some(added.wrapping_sub(length).wrapping_add(i64::from(id == metadata.first_id)))
 }

@@ -1,16 +1,16 @@
 //! `XINFO`: descriptions of a stream, its groups and their consumers.
 
-use super::groups::{Group, Owner, lag};
+use super::groups::{ConsumerId, Group, lag};
 use super::id::Id;
 use super::stream::{Stream, first};
 use super::trim::STEP_ENTRIES;
 use super::{no_group, subcommand_syntax};
-use crate::call::{Done, Run, Stop};
+use crate::call::{Run, RunError, RunResult};
 use crate::codec::Arguments;
 use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};
 use crate::error::CommandError;
 
-const SUBCOMMANDS: [Subcommand<fn(&mut Run<'_>) -> Done>; 4] = [
+const SUBCOMMANDS: [Subcommand<fn(&mut Run<'_>) -> RunResult>; 4] = [
     ("consumers", 4, describe_consumers),
     ("groups", 3, describe_groups),
     ("help", 2, write_help),
@@ -33,16 +33,16 @@ pub fn check(arguments: &Arguments) -> Result<(), CommandError> {
     check_subcommand("xinfo", &SUBCOMMANDS, arguments)
 }
 
-pub fn xinfo(run: &mut Run<'_>) -> Done {
+pub fn xinfo(run: &mut Run<'_>) -> RunResult {
     subcommand("xinfo", &SUBCOMMANDS, run.arguments)?(run)
 }
 
-fn write_help(run: &mut Run<'_>) -> Done {
+fn write_help(run: &mut Run<'_>) -> RunResult {
     help("XINFO", &HELP, &mut run.replies());
     Ok(())
 }
 
-fn open<'a>(run: &Run<'a>) -> Result<Stream<'a>, Stop> {
+fn open<'a>(run: &Run<'a>) -> Result<Stream<'a>, RunError> {
     Ok(Some(Stream::open(run, 2)?).filter(Stream::exists).ok_or(CommandError::NO_SUCH_KEY)?)
 }
 
@@ -51,7 +51,7 @@ fn label(run: &mut Run<'_>, label: &str) {
 }
 
 /// Begins a map of `pairs`, the first of which is a name.
-fn named_map(run: &mut Run<'_>, pairs: usize, name: &[u8]) -> Done {
+fn named_map(run: &mut Run<'_>, pairs: usize, name: &[u8]) -> RunResult {
     run.replies().map(pairs);
     label(run, "name");
     run.replies().bulk(name);
@@ -75,7 +75,7 @@ fn id(run: &mut Run<'_>, name: &str, id: Id) {
     id.write(&mut run.replies());
 }
 
-fn describe_consumers(run: &mut Run<'_>) -> Done {
+fn describe_consumers(run: &mut Run<'_>) -> RunResult {
     let (stream, arguments) = (open(run)?, run.arguments);
     let group = stream.group(arguments.share(3))?;
     let group = group.ok_or_else(|| no_group(arguments.get(2), arguments.get(3)))?;
@@ -90,7 +90,7 @@ fn describe_consumers(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn describe_groups(run: &mut Run<'_>) -> Done {
+fn describe_groups(run: &mut Run<'_>) -> RunResult {
     let stream = open(run)?;
     run.replies().array(stream.group_count() as usize);
     for group in stream.groups() {
@@ -110,7 +110,7 @@ fn write_progress(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group) {
 }
 
 /// The most entries in each list if the request says `FULL`.
-fn full_count(run: &Run<'_>) -> Result<Option<u64>, Stop> {
+fn full_count(run: &Run<'_>) -> Result<Option<u64>, RunError> {
     match run.arguments.len() {
         3 => Ok(None),
         4 if run.is(3, "full") => Ok(Some(DEFAULT_COUNT)),
@@ -122,7 +122,7 @@ fn full_count(run: &Run<'_>) -> Result<Option<u64>, Stop> {
     }
 }
 
-fn describe_stream(run: &mut Run<'_>) -> Done {
+fn describe_stream(run: &mut Run<'_>) -> RunResult {
     let stream = open(run)?;
     let (full_count, length) = (full_count(run)?, stream.length());
     run.replies().map(if full_count.is_some() { 9 } else { 10 });
@@ -130,10 +130,10 @@ fn describe_stream(run: &mut Run<'_>) -> Done {
     // There is no radix tree, but clients expect its figures.
     number(run, "radix-tree-keys", length.div_ceil(STEP_ENTRIES));
     number(run, "radix-tree-nodes", length.div_ceil(STEP_ENTRIES) + 1);
-    id(run, "last-generated-id", stream.figures.last_id);
-    id(run, "max-deleted-entry-id", stream.figures.max_deleted_id);
-    number_or_null(run, "entries-added", Some(stream.figures.entries_added));
-    id(run, "recorded-first-entry-id", stream.figures.first_id);
+    id(run, "last-generated-id", stream.metadata.last_id);
+    id(run, "max-deleted-entry-id", stream.metadata.max_deleted_id);
+    number_or_null(run, "entries-added", Some(stream.metadata.entries_added));
+    id(run, "recorded-first-entry-id", stream.metadata.first_id);
     if let Some(count) = full_count {
         label(run, "entries");
         stream.write_range(run, first(0..length, count), false)?;
@@ -152,7 +152,7 @@ fn describe_stream(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn write_group(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group, count: u64) -> Done {
+fn write_group(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group, count: u64) -> RunResult {
     named_map(run, 7, &group.name)?;
     write_progress(run, stream, group);
     write_pending(run, stream, group, None, count)?;
@@ -172,9 +172,9 @@ fn write_pending(
     run: &mut Run<'_>,
     stream: &Stream<'_>,
     group: &Group,
-    owner: Option<Owner>,
+    owner: Option<ConsumerId>,
     count: u64,
-) -> Done {
+) -> RunResult {
     let mut range = stream.all_pending(group, owner)?;
     number(run, "pel-count", range.count());
     range.ranks = first(range.ranks, count);

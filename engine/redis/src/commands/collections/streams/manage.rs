@@ -4,12 +4,12 @@ use super::groups::{Group, UNKNOWN};
 use super::id::Id;
 use super::stream::Stream;
 use super::{no_group, subcommand_syntax};
-use crate::call::{Done, Run, Stop};
+use crate::call::{Run, RunError, RunResult};
 use crate::codec::Arguments;
 use crate::commands::arguments::{Subcommand, check_subcommand, help, subcommand};
 use crate::error::CommandError;
 
-const SUBCOMMANDS: [Subcommand<fn(&mut Run<'_>) -> Done>; 6] = [
+const SUBCOMMANDS: [Subcommand<fn(&mut Run<'_>) -> RunResult>; 6] = [
     ("create", -5, create),
     ("createconsumer", 5, create_consumer),
     ("delconsumer", 5, delete_consumer),
@@ -40,16 +40,16 @@ pub fn check(arguments: &Arguments) -> Result<(), CommandError> {
     check_subcommand("xgroup", &SUBCOMMANDS, arguments)
 }
 
-pub fn xgroup(run: &mut Run<'_>) -> Done {
+pub fn xgroup(run: &mut Run<'_>) -> RunResult {
     subcommand("xgroup", &SUBCOMMANDS, run.arguments)?(run)
 }
 
-fn write_help(run: &mut Run<'_>) -> Done {
+fn write_help(run: &mut Run<'_>) -> RunResult {
     help("XGROUP", &HELP, &mut run.replies());
     Ok(())
 }
 
-fn syntax(run: &Run<'_>) -> Stop {
+fn syntax(run: &Run<'_>) -> RunError {
     subcommand_syntax("XGROUP", run.arguments.get(1)).into()
 }
 
@@ -60,7 +60,7 @@ struct Options {
     entries_read: Option<i64>,
 }
 
-fn options(run: &Run<'_>, may_create: bool) -> Result<Options, Stop> {
+fn options(run: &Run<'_>, may_create: bool) -> Result<Options, RunError> {
     let (mut options, mut index) = (Options::default(), 5);
     while index < run.arguments.len() {
         if may_create && run.is(index, "mkstream") {
@@ -81,24 +81,24 @@ fn options(run: &Run<'_>, may_create: bool) -> Result<Options, Stop> {
     Ok(options)
 }
 
-fn existing_stream<'a>(run: &Run<'a>) -> Result<Stream<'a>, Stop> {
+fn existing_stream<'a>(run: &Run<'a>) -> Result<Stream<'a>, RunError> {
     Ok(Some(Stream::open(run, 2)?).filter(Stream::exists).ok_or(NO_STREAM)?)
 }
 
-fn existing_group<'a>(run: &Run<'a>) -> Result<(Stream<'a>, Group), Stop> {
+fn existing_group<'a>(run: &Run<'a>) -> Result<(Stream<'a>, Group), RunError> {
     let (stream, arguments) = (existing_stream(run)?, run.arguments);
     let group = stream.group(arguments.share(3))?;
     Ok((stream, group.ok_or_else(|| no_group(arguments.get(2), arguments.get(3)))?))
 }
 
-fn create(run: &mut Run<'_>) -> Done {
+fn create(run: &mut Run<'_>) -> RunResult {
     let Options { creates_stream, entries_read } = options(run, true)?;
     let mut stream = if creates_stream { Stream::open(run, 2)? } else { existing_stream(run)? };
     if run.arguments.len() > 8 {
         return Err(syntax(run));
     }
     let last_id = match run.arguments.get(4) {
-        b"$" => stream.figures.last_id,
+        b"$" => stream.metadata.last_id,
         id => Id::parse(id)?,
     };
     let name = run.arguments.share(3);
@@ -111,14 +111,14 @@ fn create(run: &mut Run<'_>) -> Done {
     stream.save(run)
 }
 
-fn set_id(run: &mut Run<'_>) -> Done {
+fn set_id(run: &mut Run<'_>) -> RunResult {
     let Options { entries_read, .. } = options(run, false)?;
     let (mut stream, mut group) = existing_group(run)?;
     if run.arguments.len() > 7 {
         return Err(syntax(run));
     }
     group.last_id = match run.arguments.get(4) {
-        b"$" => stream.figures.last_id,
+        b"$" => stream.metadata.last_id,
         id => Id::parse_or_extreme(id)?,
     };
     group.entries_read = entries_read;
@@ -128,7 +128,7 @@ fn set_id(run: &mut Run<'_>) -> Done {
     stream.save(run)
 }
 
-fn destroy(run: &mut Run<'_>) -> Done {
+fn destroy(run: &mut Run<'_>) -> RunResult {
     let mut stream = existing_stream(run)?;
     let group = stream.group(run.arguments.share(3))?;
     run.replies().integer(i64::from(group.is_some()));
@@ -138,7 +138,7 @@ fn destroy(run: &mut Run<'_>) -> Done {
     stream.save(run)
 }
 
-fn create_consumer(run: &mut Run<'_>) -> Done {
+fn create_consumer(run: &mut Run<'_>) -> RunResult {
     let (mut stream, group) = existing_group(run)?;
     let name = run.arguments.share(4);
     let is_new = stream.consumer(&group, name.clone())?.is_none();
@@ -149,7 +149,7 @@ fn create_consumer(run: &mut Run<'_>) -> Done {
     stream.save(run)
 }
 
-fn delete_consumer(run: &mut Run<'_>) -> Done {
+fn delete_consumer(run: &mut Run<'_>) -> RunResult {
     let (mut stream, group) = existing_group(run)?;
     let mut pending = 0;
     if let Some(consumer) = stream.consumer(&group, run.arguments.share(4))? {

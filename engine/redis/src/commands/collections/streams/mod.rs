@@ -34,7 +34,7 @@ mod record;
 mod stream;
 mod trim;
 
-use crate::call::{Done, Run};
+use crate::call::{Run, RunResult};
 use crate::commands::command::{Command, NO_KEYS, ONE_KEY, commands};
 use crate::error::CommandError;
 use crate::limit::Limit;
@@ -108,21 +108,21 @@ fn printed(word: &[u8]) -> &[u8] {
     word.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
-pub fn xlen(run: &mut Run<'_>) -> Done {
+pub fn xlen(run: &mut Run<'_>) -> RunResult {
     let length = Stream::open(run, 1)?.length();
     run.replies().integer(length as i64);
     Ok(())
 }
 
-pub fn xrange(run: &mut Run<'_>) -> Done {
+pub fn xrange(run: &mut Run<'_>) -> RunResult {
     range(run, false)
 }
 
-pub fn xrevrange(run: &mut Run<'_>) -> Done {
+pub fn xrevrange(run: &mut Run<'_>) -> RunResult {
     range(run, true)
 }
 
-fn range(run: &mut Run<'_>, reverse: bool) -> Done {
+fn range(run: &mut Run<'_>, reverse: bool) -> RunResult {
     let arguments = run.arguments;
     let start = Id::parse_start(arguments.get(if reverse { 3 } else { 2 }))?;
     let end = Id::parse_end(arguments.get(if reverse { 2 } else { 3 }))?;

@@ -4,18 +4,18 @@ use super::groups::Group;
 use super::id::Id;
 use super::no_key_or_group;
 use super::stream::Stream;
-use crate::call::{Done, Run, Stop};
+use crate::call::{Run, RunError, RunResult};
 use crate::error::CommandError;
 use bytes::Bytes;
 
 /// The stream and the group that the first two arguments name.
-pub fn open_group<'a>(run: &Run<'a>) -> Result<(Stream<'a>, Group), Stop> {
+pub fn open_group<'a>(run: &Run<'a>) -> Result<(Stream<'a>, Group), RunError> {
     let (stream, arguments) = (Stream::open(run, 1)?, run.arguments);
     let group = stream.group(arguments.share(2))?;
     Ok((stream, group.ok_or_else(|| no_key_or_group(arguments.get(1), arguments.get(2), ""))?))
 }
 
-pub fn xack(run: &mut Run<'_>) -> Done {
+pub fn xack(run: &mut Run<'_>) -> RunResult {
     let mut stream = Stream::open(run, 1)?;
     let mut acknowledged = 0;
     if let Some(group) = stream.group(run.arguments.share(2))? {
@@ -37,7 +37,7 @@ struct Selection {
 }
 
 impl Selection {
-    fn parse(run: &Run<'_>) -> Result<Selection, Stop> {
+    fn parse(run: &Run<'_>) -> Result<Selection, RunError> {
         let arguments = run.arguments;
         if !(6..=9).contains(&arguments.len()) {
             return Err(CommandError::SYNTAX.into());
@@ -56,7 +56,7 @@ impl Selection {
     }
 }
 
-pub fn xpending(run: &mut Run<'_>) -> Done {
+pub fn xpending(run: &mut Run<'_>) -> RunResult {
     let selection = (run.arguments.len() > 3).then(|| Selection::parse(run)).transpose()?;
     let (stream, group) = open_group(run)?;
     match selection {
@@ -65,7 +65,7 @@ pub fn xpending(run: &mut Run<'_>) -> Done {
     }
 }
 
-fn summarize(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group) -> Done {
+fn summarize(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group) -> RunResult {
     let all = stream.all_pending(group, None)?;
     let mut replies = run.replies();
     replies.array(4);
@@ -98,7 +98,7 @@ fn summarize(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group) -> Done {
     Ok(())
 }
 
-fn list(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group, selection: Selection) -> Done {
+fn list(run: &mut Run<'_>, stream: &Stream<'_>, group: &Group, selection: Selection) -> RunResult {
     let consumer = selection.consumer.map(|name| stream.consumer(group, name)).transpose()?;
     if let Some(None) = consumer {
         run.replies().array(0);

@@ -2,11 +2,11 @@
 //!
 //! A request that finds nothing changes nothing, so that it can be repeated while its client waits.
 
-use super::groups::{Group, Pending, advance};
+use super::groups::{Group, PendingEntry, advance};
 use super::id::Id;
 use super::no_key_or_group;
 use super::stream::{Stream, first};
-use crate::call::{Blocking, Done, Found, Run, Stop};
+use crate::call::{Blocking, Run, RunError, RunResult, StoredValue};
 use crate::codec::Protocol;
 use crate::commands::collections::arguments::timeout_ms;
 use crate::error::CommandError;
@@ -39,14 +39,14 @@ const NEW_WITHOUT_GROUP: CommandError = CommandError::fixed(
 );
 
 /// The arguments of `GROUP`.
-struct Member {
+struct GroupMember {
     group: Bytes,
     consumer: Bytes,
 }
 
 #[derive(Default)]
 struct Options {
-    member: Option<Member>,
+    member: Option<GroupMember>,
     count: Option<u64>,
     blocks: bool,
     timeout: Option<Duration>,
@@ -57,7 +57,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(run: &Run<'_>, is_of_group: bool) -> Result<Options, Stop> {
+    fn parse(run: &Run<'_>, is_of_group: bool) -> Result<Options, RunError> {
         let arguments = run.arguments;
         let (mut options, mut index) = (Options::default(), 1);
         while options.keys.is_empty() {
@@ -78,7 +78,7 @@ impl Options {
             } else if run.is(index, "group") && following >= 2 {
                 needs_group(is_of_group, "GROUP")?;
                 let (group, consumer) = (arguments.share(index + 1), arguments.share(index + 2));
-                options.member = Some(Member { group, consumer });
+                options.member = Some(GroupMember { group, consumer });
                 index += 3;
             } else if run.is(index, "noack") {
                 needs_group(is_of_group, "NOACK")?;
@@ -125,52 +125,52 @@ fn needs_group(is_of_group: bool, option: &str) -> Result<(), CommandError> {
 type Streams<'a> = BTreeMap<Bytes, Stream<'a>>;
 
 /// What a request asks of one stream.
-struct Wish {
+struct StreamRead {
     name: Bytes,
     /// It wants entries with greater ids. In a group, [`Id::MAX`] stands for `>`.
     after: Id,
 }
 
 /// What a stream contributes to the reply.
-enum Part {
+enum Selection {
     Ranks(Range<u64>),
     Listed(Vec<Id>),
 }
 
-pub fn xread(run: &mut Run<'_>) -> Done {
+pub fn xread(run: &mut Run<'_>) -> RunResult {
     read(run, false)
 }
 
-pub fn xreadgroup(run: &mut Run<'_>) -> Done {
+pub fn xreadgroup(run: &mut Run<'_>) -> RunResult {
     read(run, true)
 }
 
-fn read(run: &mut Run<'_>, is_of_group: bool) -> Done {
+fn read(run: &mut Run<'_>, is_of_group: bool) -> RunResult {
     let options = Options::parse(run, is_of_group)?;
-    let (mut streams, mut wishes) = (Streams::new(), Vec::new());
+    let (mut streams, mut stream_reads) = (Streams::new(), Vec::new());
     for index in options.keys.clone() {
         let name = run.arguments.share(index);
         if !streams.contains_key(&name) {
             streams.insert(name.clone(), open(run, &options, index)?);
         }
         let id = run.arguments.get(index + options.keys.len());
-        wishes.push(Wish { after: parse_id(id, &streams[&name], is_of_group)?, name });
+        stream_reads.push(StreamRead { after: parse_id(id, &streams[&name], is_of_group)?, name });
     }
     let mut parts = Vec::new();
-    for Wish { name, after } in &wishes {
+    for StreamRead { name, after } in &stream_reads {
         let stream = streams.get_mut(name).expect("each key was opened");
         let part = match &options.member {
             Some(member) => deliver(run, &options, member, stream, *after)?,
             None => Some(behind(stream, *after, &options)?)
                 .filter(|ranks| !ranks.is_empty())
-                .map(Part::Ranks),
+                .map(Selection::Ranks),
         };
         parts.extend(part.map(|part| (name, part)));
         run.check()?;
     }
     if parts.is_empty() {
         if options.blocks {
-            block(run, &options, &wishes);
+            block(run, &options, &stream_reads);
         }
         run.replies().null_array();
         return Ok(());
@@ -181,12 +181,12 @@ fn read(run: &mut Run<'_>, is_of_group: bool) -> Done {
 }
 
 /// Opens the stream at `index`, and checks that it has the group of the request.
-fn open<'a>(run: &Run<'a>, options: &Options, index: usize) -> Result<Stream<'a>, Stop> {
+fn open<'a>(run: &Run<'a>, options: &Options, index: usize) -> Result<Stream<'a>, RunError> {
     let stream = if options.has_waited {
         // A key of another type has replaced the stream: that counts as its absence.
         let key = run.key(index)?;
         let trees = match run.find(&key)? {
-            Found::Collection(trees) if trees.kind() == Kind::Stream => trees,
+            StoredValue::Collection(trees) if trees.kind() == Kind::Stream => trees,
             _ if options.member.is_some() => return Err(KEY_GONE.into()),
             _ => run.create(&key, Kind::Stream),
         };
@@ -194,7 +194,7 @@ fn open<'a>(run: &Run<'a>, options: &Options, index: usize) -> Result<Stream<'a>
     } else {
         Stream::open(run, index)?
     };
-    let Some(Member { group, .. }) = &options.member else { return Ok(stream) };
+    let Some(GroupMember { group, .. }) = &options.member else { return Ok(stream) };
     if stream.group(group.clone())?.is_some() {
         return Ok(stream);
     }
@@ -208,7 +208,7 @@ fn open<'a>(run: &Run<'a>, options: &Options, index: usize) -> Result<Stream<'a>
 fn parse_id(text: &[u8], stream: &Stream<'_>, is_of_group: bool) -> Result<Id, CommandError> {
     match (text, is_of_group) {
         (b"$", true) => Err(LAST_ID_IN_GROUP),
-        (b"$", false) => Ok(stream.figures.last_id),
+        (b"$", false) => Ok(stream.metadata.last_id),
         (b">", true) => Ok(Id::MAX),
         (b">", false) => Err(NEW_WITHOUT_GROUP),
         _ => Id::parse(text),
@@ -216,7 +216,7 @@ fn parse_id(text: &[u8], stream: &Stream<'_>, is_of_group: bool) -> Result<Id, C
 }
 
 /// The ranks of the entries behind `id`, as many as the request takes.
-fn behind(stream: &Stream<'_>, id: Id, options: &Options) -> Result<Range<u64>, Stop> {
+fn behind(stream: &Stream<'_>, id: Id, options: &Options) -> Result<Range<u64>, RunError> {
     Ok(first(stream.rank_behind(id)?..stream.length(), options.count()))
 }
 
@@ -224,10 +224,10 @@ fn behind(stream: &Stream<'_>, id: Id, options: &Options) -> Result<Range<u64>, 
 fn deliver(
     run: &mut Run<'_>,
     options: &Options,
-    member: &Member,
+    member: &GroupMember,
     stream: &mut Stream<'_>,
     after: Id,
-) -> Result<Option<Part>, Stop> {
+) -> Result<Option<Selection>, RunError> {
     let mut group = stream.group(member.group.clone())?.ok_or(GROUP_GONE)?;
     if let Some(start) = after.next() {
         return deliver_again(run, options, member, stream, &group, start).map(Some);
@@ -241,37 +241,41 @@ fn deliver(
     for id in stream.ids(ranks.clone())? {
         advance(stream, &mut group, id);
         if !options.skips_pending {
-            stream.put_pending(&group, Pending { id, owner, delivered_ms, deliveries: 1 })?;
+            stream.put_pending(&group, PendingEntry { id, owner, delivered_ms, deliveries: 1 })?;
         }
         run.check()?;
     }
     stream.put_group(&group)?;
-    Ok(Some(Part::Ranks(ranks)))
+    Ok(Some(Selection::Ranks(ranks)))
 }
 
 fn deliver_again(
     run: &mut Run<'_>,
     options: &Options,
-    member: &Member,
+    member: &GroupMember,
     stream: &mut Stream<'_>,
     group: &Group,
     start: Id,
-) -> Result<Part, Stop> {
+) -> Result<Selection, RunError> {
     let owner = stream.see_consumer(run, group, &member.consumer)?;
     let mut range = stream.pending_between(group, Some(owner), start, Id::MAX)?;
     range.ranks = first(range.ranks, options.count());
-    let owned: Vec<Pending> = stream.pending_in(group, &range).collect::<Result<_, _>>()?;
+    let owned: Vec<PendingEntry> = stream.pending_in(group, &range).collect::<Result<_, _>>()?;
     for pending in &owned {
         if stream.fields(pending.id)?.is_some() {
             let (delivered_ms, deliveries) = (run.now_ms(), pending.deliveries.wrapping_add(1));
-            stream.put_pending(group, Pending { delivered_ms, deliveries, ..*pending })?;
+            stream.put_pending(group, PendingEntry { delivered_ms, deliveries, ..*pending })?;
         }
         run.check()?;
     }
-    Ok(Part::Listed(owned.iter().map(|pending| pending.id).collect()))
+    Ok(Selection::Listed(owned.iter().map(|pending| pending.id).collect()))
 }
 
-fn write_parts(run: &mut Run<'_>, streams: &Streams<'_>, parts: Vec<(&Bytes, Part)>) -> Done {
+fn write_parts(
+    run: &mut Run<'_>,
+    streams: &Streams<'_>,
+    parts: Vec<(&Bytes, Selection)>,
+) -> RunResult {
     let is_map = run.protocol == Protocol::Resp3;
     if is_map {
         run.replies().map(parts.len());
@@ -284,21 +288,21 @@ fn write_parts(run: &mut Run<'_>, streams: &Streams<'_>, parts: Vec<(&Bytes, Par
         }
         run.replies().bulk(name);
         match part {
-            Part::Ranks(ranks) => streams[name].write_range(run, ranks, false)?,
-            Part::Listed(ids) => streams[name].write_listed(run, &ids)?,
+            Selection::Ranks(ranks) => streams[name].write_range(run, ranks, false)?,
+            Selection::Listed(ids) => streams[name].write_listed(run, &ids)?,
         }
     }
     Ok(())
 }
 
 /// Lets the client wait. Its later attempts ask for what follows the ids that `$` means now.
-fn block(run: &mut Run<'_>, options: &Options, wishes: &[Wish]) {
+fn block(run: &mut Run<'_>, options: &Options, stream_reads: &[StreamRead]) {
     let arguments = (!options.has_waited).then(|| {
         let mut all: Vec<Bytes> =
             (0..run.arguments.len()).map(|at| run.arguments.share(at)).collect();
-        for (id, wish) in all[options.keys.end..].iter_mut().zip(wishes) {
+        for (id, stream_read) in all[options.keys.end..].iter_mut().zip(stream_reads) {
             if *id == "$" {
-                *id = wish.after.to_string().into();
+                *id = stream_read.after.to_string().into();
             }
         }
         all.insert(1, Bytes::from_static(WAITED.as_bytes()));

@@ -3,7 +3,7 @@
 use super::DAMAGED;
 use super::id::Id;
 use super::record::{Record, id_at_end, write_entry};
-use crate::call::{Collection, Done, Run, Stop};
+use crate::call::{Collection, Run, RunError, RunResult};
 use crate::error::CommandError;
 use bytes::Bytes;
 use flotilla_shard::collection::{Kind, Tree};
@@ -13,7 +13,7 @@ const ENTRIES: Tree = Tree(0);
 
 /// What a stream keeps beside its trees.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct Metadata {
     /// New entries get greater ids. Its entry may be gone.
     pub last_id: Id,
     /// That of the oldest entry, or 0-0.
@@ -25,13 +25,13 @@ pub struct Figures {
     next_number: u64,
 }
 
-impl Figures {
-    fn decode(meta: &[u8]) -> Result<Figures, CommandError> {
+impl Metadata {
+    fn decode(meta: &[u8]) -> Result<Metadata, CommandError> {
         if meta.is_empty() {
-            return Ok(Figures::default());
+            return Ok(Metadata::default());
         }
         let mut record = Record(meta);
-        Ok(Figures {
+        Ok(Metadata {
             last_id: record.id()?,
             first_id: record.id()?,
             max_deleted_id: record.id()?,
@@ -52,27 +52,27 @@ pub struct Stream<'a> {
     /// In its stored form.
     pub key: Bytes,
     pub trees: Collection<'a>,
-    pub figures: Figures,
+    pub metadata: Metadata,
     /// The figures when it was opened.
-    stored: Figures,
+    stored: Metadata,
 }
 
 impl<'a> Stream<'a> {
     /// Opens the stream that the argument at `index` names; an absent key gives an empty one.
-    pub fn open(run: &Run<'a>, index: usize) -> Result<Stream<'a>, Stop> {
+    pub fn open(run: &Run<'a>, index: usize) -> Result<Stream<'a>, RunError> {
         let key = run.key(index)?;
         let trees = run.open(&key, Kind::Stream)?;
         Stream::of(key, trees)
     }
 
-    pub fn of(key: Bytes, trees: Collection<'a>) -> Result<Stream<'a>, Stop> {
-        let figures = Figures::decode(trees.meta())?;
-        Ok(Stream { key, trees, figures, stored: figures })
+    pub fn of(key: Bytes, trees: Collection<'a>) -> Result<Stream<'a>, RunError> {
+        let metadata = Metadata::decode(trees.meta())?;
+        Ok(Stream { key, trees, metadata, stored: metadata })
     }
 
-    pub fn save(mut self, run: &mut Run<'a>) -> Done {
-        if self.figures != self.stored {
-            self.trees.set_meta(self.figures.encode());
+    pub fn save(mut self, run: &mut Run<'a>) -> RunResult {
+        if self.metadata != self.stored {
+            self.trees.set_meta(self.metadata.encode());
         }
         run.save(self.trees)
     }
@@ -93,29 +93,29 @@ impl<'a> Stream<'a> {
 
     /// A number for a new group or consumer.
     pub fn draw_number(&mut self) -> u64 {
-        let number = self.figures.next_number;
-        self.figures.next_number = number.wrapping_add(1);
+        let number = self.metadata.next_number;
+        self.metadata.next_number = number.wrapping_add(1);
         number
     }
 
     /// The stored fields of an entry.
-    pub fn fields(&self, id: Id) -> Result<Option<Bytes>, Stop> {
+    pub fn fields(&self, id: Id) -> Result<Option<Bytes>, RunError> {
         self.trees.get(ENTRIES, &id.bytes())
     }
 
     /// The id and the stored fields of the newest entry.
-    pub fn newest(&self) -> Result<Option<(Id, Bytes)>, Stop> {
+    pub fn newest(&self) -> Result<Option<(Id, Bytes)>, RunError> {
         let Some(rank) = self.length().checked_sub(1) else { return Ok(None) };
         let item = self.trees.at(ENTRIES, rank)?.ok_or(DAMAGED)?;
         Ok(Some((id_at_end(&item.key)?, item.value)))
     }
 
     /// The number of entries with smaller ids.
-    pub fn rank(&self, id: Id) -> Result<u64, Stop> {
+    pub fn rank(&self, id: Id) -> Result<u64, RunError> {
         // Readers that wait for new entries, and open ends of ranges, need no page.
-        if id > self.figures.last_id {
+        if id > self.metadata.last_id {
             Ok(self.length())
-        } else if id <= self.figures.first_id {
+        } else if id <= self.metadata.first_id {
             Ok(0)
         } else {
             self.trees.rank(ENTRIES, &id.bytes())
@@ -123,56 +123,56 @@ impl<'a> Stream<'a> {
     }
 
     /// The number of entries with this id or a smaller one.
-    pub fn rank_behind(&self, id: Id) -> Result<u64, Stop> {
+    pub fn rank_behind(&self, id: Id) -> Result<u64, RunError> {
         id.next().map_or(Ok(self.length()), |next| self.rank(next))
     }
 
     /// The ids of the entries at `ranks`.
-    pub fn ids(&self, ranks: Range<u64>) -> Result<Vec<Id>, Stop> {
+    pub fn ids(&self, ranks: Range<u64>) -> Result<Vec<Id>, RunError> {
         self.trees.items(ENTRIES, ranks, false).map(|item| Ok(id_at_end(&item?.key)?)).collect()
     }
 
     /// Adds an entry, whose id is greater than the last one.
-    pub fn append(&mut self, id: Id, fields: &[u8]) -> Done {
+    pub fn append(&mut self, id: Id, fields: &[u8]) -> RunResult {
         self.trees.put(ENTRIES, &id.bytes(), fields)?;
-        self.figures.last_id = id;
-        self.figures.entries_added = self.figures.entries_added.wrapping_add(1);
+        self.metadata.last_id = id;
+        self.metadata.entries_added = self.metadata.entries_added.wrapping_add(1);
         if self.length() == 1 {
-            self.figures.first_id = id;
+            self.metadata.first_id = id;
         }
         Ok(())
     }
 
     /// Removes an entry; false if there is none.
-    pub fn delete(&mut self, id: Id) -> Result<bool, Stop> {
+    pub fn delete(&mut self, id: Id) -> Result<bool, RunError> {
         if self.trees.remove(ENTRIES, &id.bytes())?.is_none() {
             return Ok(false);
         }
-        self.figures.max_deleted_id = self.figures.max_deleted_id.max(id);
-        if id == self.figures.first_id {
+        self.metadata.max_deleted_id = self.metadata.max_deleted_id.max(id);
+        if id == self.metadata.first_id {
             self.find_first_id()?;
         }
         Ok(true)
     }
 
-    pub fn remove_oldest(&mut self, count: u64) -> Done {
+    pub fn remove_oldest(&mut self, count: u64) -> RunResult {
         self.trees.remove_range(ENTRIES, 0..count)?;
         self.find_first_id()
     }
 
-    fn find_first_id(&mut self) -> Done {
-        self.figures.first_id = self.ids(0..1)?.pop().unwrap_or(Id::ZERO);
+    fn find_first_id(&mut self) -> RunResult {
+        self.metadata.first_id = self.ids(0..1)?.pop().unwrap_or(Id::ZERO);
         Ok(())
     }
 
     /// Replies with an array of the entries at `ranks`, all of which exist.
-    pub fn write_range(&self, run: &mut Run<'_>, ranks: Range<u64>, reverse: bool) -> Done {
+    pub fn write_range(&self, run: &mut Run<'_>, ranks: Range<u64>, reverse: bool) -> RunResult {
         run.replies().array((ranks.end - ranks.start) as usize);
         self.write_each(run, ranks, reverse)
     }
 
     /// Writes the entries at `ranks`, without an array around them.
-    pub fn write_each(&self, run: &mut Run<'_>, ranks: Range<u64>, reverse: bool) -> Done {
+    pub fn write_each(&self, run: &mut Run<'_>, ranks: Range<u64>, reverse: bool) -> RunResult {
         for item in self.trees.items(ENTRIES, ranks, reverse) {
             let item = item?;
             write_entry(id_at_end(&item.key)?, Some(&item.value), &mut run.replies())?;
@@ -182,7 +182,7 @@ impl<'a> Stream<'a> {
     }
 
     /// Replies with an array of the entries with these ids. Deleted ones have null for their fields.
-    pub fn write_listed(&self, run: &mut Run<'_>, ids: &[Id]) -> Done {
+    pub fn write_listed(&self, run: &mut Run<'_>, ids: &[Id]) -> RunResult {
         run.replies().array(ids.len());
         for id in ids {
             write_entry(*id, self.fields(*id)?.as_deref(), &mut run.replies())?;

@@ -2,7 +2,7 @@
 
 use super::id::Id;
 use super::stream::Stream;
-use crate::call::{Done, Run, Stop};
+use crate::call::{Run, RunError, RunResult};
 use crate::error::CommandError;
 
 /// With `~` Redis removes only whole blocks, which by default have this many entries or bytes.
@@ -32,7 +32,7 @@ pub struct Trim {
 impl Trim {
     /// Reads the option at `index` and returns the index behind it, or `None` if it is not one of
     /// these.
-    pub fn read_option(&mut self, run: &Run<'_>, index: usize) -> Result<Option<usize>, Stop> {
+    pub fn read_option(&mut self, run: &Run<'_>, index: usize) -> Result<Option<usize>, RunError> {
         let following = run.arguments.len() - index - 1;
         if following == 0 {
             return Ok(None);
@@ -60,7 +60,7 @@ impl Trim {
     }
 
     /// Checks that the options fit together.
-    pub fn check(&self, needs_threshold: bool) -> Done {
+    pub fn check(&self, needs_threshold: bool) -> RunResult {
         if self.threshold.is_none() && self.limit.is_some_and(|limit| limit > 0) {
             return Err(syntax("LIMIT cannot be used without specifying a trimming strategy"));
         }
@@ -79,7 +79,7 @@ impl Trim {
         run: &mut Run<'_>,
         stream: &mut Stream<'_>,
         entry_bytes: usize,
-    ) -> Result<u64, Stop> {
+    ) -> Result<u64, RunError> {
         let mut excess = match self.threshold {
             None => 0,
             Some(Threshold::MaxLength(length)) => stream.length().saturating_sub(length),
@@ -103,15 +103,15 @@ impl Trim {
     }
 }
 
-fn count(run: &Run<'_>, index: usize, if_negative: &'static str) -> Result<u64, Stop> {
+fn count(run: &Run<'_>, index: usize, if_negative: &'static str) -> Result<u64, RunError> {
     Ok(u64::try_from(run.integer(index)?).map_err(|_| CommandError::fixed(if_negative))?)
 }
 
-fn syntax(text: &str) -> Stop {
+fn syntax(text: &str) -> RunError {
     CommandError::request(format!("ERR syntax error, {text}")).into()
 }
 
-pub fn xtrim(run: &mut Run<'_>) -> Done {
+pub fn xtrim(run: &mut Run<'_>) -> RunResult {
     let (mut trim, mut index) = (Trim::default(), 2);
     while index < run.arguments.len() {
         index = trim.read_option(run, index)?.ok_or(CommandError::SYNTAX)?;

@@ -100,7 +100,7 @@ impl Database {
 
     /// Where all its keys are that begin with `prefix`.
     pub fn keys_with(self, prefix: &[u8]) -> KeyRanges {
-        self.parts(KeyRange::prefix([&self.prefix(), prefix].concat()))
+        self.clip(KeyRange::prefix([&self.prefix(), prefix].concat()))
     }
 
     /// Where all its keys are.
@@ -114,11 +114,11 @@ impl Database {
             Some(end) => Some(self.stored(end)),
             None => KeyRange::prefix(self.prefix()).end,
         };
-        self.parts(KeyRange { start: self.stored(start), end })
+        self.clip(KeyRange { start: self.stored(start), end })
     }
 
     /// The parts of a range of stored keys without those of other databases.
-    pub fn parts(self, range: KeyRange) -> KeyRanges {
+    pub fn clip(self, range: KeyRange) -> KeyRanges {
         let own = match self.0 {
             0 => {
                 let others =

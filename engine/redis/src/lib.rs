@@ -60,7 +60,6 @@ pub use acl::{AccessControl, Login, User};
 pub use backend::Backend;
 pub use call_runner::CallRunner;
 pub use clients::ClientCount;
-
 #[doc(hidden)]
 pub use compat::*;
 pub use database::{DATABASES, split_stored_key, stored_key};

@@ -4,7 +4,7 @@
 //! Invariant: an attempt that gives its client no reply writes nothing. So it wakes no other client, nor its own.
 
 use super::execution::Execution;
-use super::request::{decode_list, encode_list};
+use super::request::{decode_database, decode_list, encode_list};
 use super::{Abort, Blocking};
 use crate::codec::{Arguments, Protocol};
 use crate::database::Database;

@@ -6,6 +6,7 @@
 
 use super::Abort;
 use super::execution::Execution;
+use super::request::{decode_database, decode_list, encode_list};
 use crate::codec::{Arguments, Protocol};
 use crate::database::Database;
 use bytes::{Bytes, BytesMut};

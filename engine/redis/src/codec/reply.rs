@@ -5,7 +5,7 @@
 //! announced: the tests of the commands do.
 
 use super::parse_integer;
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 /// The protocol version of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

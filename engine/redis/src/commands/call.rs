@@ -13,7 +13,7 @@ use super::run::detached;
 use super::scripts::find_missing;
 use crate::acl::{AclRequest, User};
 use crate::backend::Backend;
-use crate::call::{self, CallAnswer, CallPart, CallRequest, may_notify};
+use crate::call::{CallAnswer, CallPart, CallRequest, may_notify};
 use crate::codec::elements_of;
 use crate::context::ServerContext;
 use crate::database::Database;

@@ -358,7 +358,7 @@ async fn random_key<B: Backend>(
     let mut chosen = None;
     for _ in 0..RANDOM_DEPTH {
         let ask = |range, keys_max, reverse| {
-            let ranges = restrict_ranges(database.ranges(range), database, user);
+            let ranges = restrict_ranges(database.clip(range), database, user);
             some_keys(context, ranges, user, keys_max, reverse, deadline)
         };
         let (mut keys, all) = ask(range.clone(), RANDOM_KEYS, false).await?;

@@ -27,7 +27,7 @@ use super::scripts::reply_here;
 use super::steps::{StepReply, Steps};
 use super::table;
 use crate::backend::Backend;
-use crate::call::{self, CallPart};
+use crate::call::CallPart;
 use crate::clients::state::ConnectionState;
 use crate::clients::transaction::{Transaction, WatchedKeys};
 use crate::codec::Arguments;

@@ -22,7 +22,6 @@
 //! * The time is checked before every function call, and each function in C returns soon. `tests` lists those that scripts
 //!   can reach, and why they are safe.
 
-#[cfg(test)]
 pub mod cache;
 pub mod digest;
 mod interpreter;
@@ -31,6 +30,7 @@ pub mod limits;
 pub mod loaded;
 mod shebang;
 pub mod syntax;
+#[cfg(test)]
 mod tests;
 mod values;
 

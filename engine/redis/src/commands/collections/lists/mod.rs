@@ -13,8 +13,6 @@ use pops::{blmove, blmpop, blpop, brpop, brpoplpush, lmove, lmpop, lpop, rpop, r
 use search::{linsert, lpos, lrem};
 use std::ops::Range;
 
-pub use ELEMENTS;
-
 /// The rows of the command table for this family. [`commands!`] explains the columns.
 pub const COMMANDS: &[Command] = commands! {
     "list" {

@@ -15,8 +15,6 @@ use crate::error::CommandError;
 use algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
 use flotilla_shard::collection::{Item, Kind};
 
-pub use ascending;
-
 /// The rows of the command table for this family. [`commands!`] explains the columns.
 pub const COMMANDS: &[Command] = commands! {
     "set" {

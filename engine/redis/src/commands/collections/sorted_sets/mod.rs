@@ -27,7 +27,7 @@ use algebra::Operation::{Difference, Intersection, Union};
 use bounds::By;
 use bytes::Bytes;
 use flotilla_shard::collection::{Item, Kind};
-use layout::{ScoredMember, SortedSet, score_of_value};
+use layout::score_of_value;
 use pops::End;
 
 const LOG: &str = "O(log N)";

@@ -2,19 +2,19 @@
 
 use super::answer::CompoundAnswer;
 use super::arguments::integer;
-use super::command::{Command, NO_KEYS, READ, data, stateful};
-use super::living::{lacking, silent_shard};
-use super::plan::{Compound, KeysForm, Plan, Scan, ScriptNeed, Viewer};
-use super::visible::{Visible, limited, narrowed, read_visible};
+use super::command::{Command, NO_KEYS, commands};
+use super::filtered_scan::{FilteredPage, read_filtered, restrict_ranges, restricted_user};
+use super::partial::{missing_shards_error, unavailable_shard};
+use super::plan::{CallAction, Compound, KeysForm, Plan, Scan, Viewer};
 use crate::acl::User;
 use crate::backend::Backend;
 use crate::codec::Arguments;
+use crate::context::ServerContext;
 use crate::cursor;
-use crate::database::{Database, Parts, Scope};
+use crate::database::{Database, KeyRanges, Scope};
 use crate::error::CommandError;
 use crate::glob::Glob;
 use crate::info::UserScoping;
-use crate::state::server::Context;
 use bytes::Bytes;
 use flotilla_router::{PageOptions, RouteError};
 use flotilla_shard::KeyRange;
@@ -46,42 +46,30 @@ const RANDOM_TRIES: u32 = 16;
 /// Maximum number of refinements of `RANDOMKEY`, each by one more byte of the keys.
 const RANDOM_DEPTH: u32 = 64;
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    data("dbsize", 1, READ, NO_KEYS, &["@keyspace", "@read", "@fast"],
-        |scope, _| Ok(Plan::Compound(Compound::Count(scope.database.keys(), scope.viewer.cloned()))))
-        .documented("server", "1.0.0", "O(N) with N keys: they are counted", "Counts the keys.")
-        .of_all_shards()
-        .in_scripts(|_, _| keys_in_script(None, KeysForm::Count)),
-    data("flushall", -1, &["write"], NO_KEYS, &["@keyspace", "@write", "@slow", "@dangerous"],
-        |_, arguments| flush(Parts::all(), arguments))
-        .documented("server", "1.0.0", "O(N) with N shards", "Removes all keys of all databases.")
-        .of_all_shards().not_in_scripts(),
-    data("flushdb", -1, &["write"], NO_KEYS, &["@keyspace", "@write", "@slow", "@dangerous"],
-        |scope, arguments| flush(scope.database.keys(), arguments))
-        .documented("server", "1.0.0", "O(N) with N shards", "Removes all keys of the database.")
-        .of_all_shards().not_in_scripts(),
-    data("keys", 2, &["readonly"], NO_KEYS, &["@keyspace", "@read", "@slow", "@dangerous"], keys)
-        .documented("generic", "1.0.0", "O(N) with N keys", "Lists all keys that match a pattern.")
-        .of_all_shards()
-        .in_scripts(|_, arguments| keys_in_script(Some(Glob::new(arguments.get(1))), KeysForm::List)),
-    data("randomkey", 1, &["readonly"], NO_KEYS, &["@keyspace", "@read", "@slow"],
-        |scope, _| Ok(Plan::Compound(Compound::RandomKey(scope.database, scope.viewer.cloned()))))
-        .documented("generic", "1.0.0", "O(1): a few reads of groups", "Returns some key.")
-        .of_all_shards()
-        .in_scripts(|_, _| keys_in_script(None, KeysForm::Random)),
-    stateful("scan", -2, &["readonly"], NO_KEYS, &["@keyspace", "@read", "@slow"],
-        |request| Ok(Plan::Compound(Compound::Scan(scan(request.scope(), request.arguments)?))))
-        .documented("generic", "2.8.0", "O(COUNT) for each call", "Lists keys, some at a time.")
-        .of_all_shards()
-        .in_scripts(|scope, arguments| {
-            let Scan { pattern, kind, .. } = scan(scope, arguments)?;
-            Ok(ScriptNeed::Keys { pattern, kind, form: KeysForm::Scanned })
-        }),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "server" {
+        "dbsize"    1 [readonly fast] NO_KEYS Data(|scope, _| Ok(Plan::Compound(Compound::Count(scope.database.keys(), scope.viewer.cloned()))))
+            .of_all_shards().in_scripts(|_, _| keys_in_script(None, KeysForm::Count))
+            "1.0.0" "O(N) with N keys: they are counted" "Counts the keys.";
+        "flushall" -1 [write]         NO_KEYS Data(|_, arguments| flush(KeyRanges::all(), arguments)).of_all_shards().not_in_scripts()
+            "1.0.0" "O(N) with N shards" "Removes all keys of all databases.";
+        "flushdb"  -1 [write]         NO_KEYS Data(|scope, arguments| flush(scope.database.keys(), arguments)).of_all_shards().not_in_scripts()
+            "1.0.0" "O(N) with N shards" "Removes all keys of the database.";
+    }
+    "generic" {
+        "keys"       2 [readonly] NO_KEYS Data(keys).of_all_shards().in_scripts(|_, arguments| keys_in_script(Some(Glob::new(arguments.get(1))), KeysForm::List))
+            "1.0.0" "O(N) with N keys" "Lists all keys that match a pattern.";
+        "randomkey"  1 [readonly] NO_KEYS Data(|scope, _| Ok(Plan::Compound(Compound::RandomKey(scope.database, scope.viewer.cloned()))))
+            .of_all_shards().in_scripts(|_, _| keys_in_script(None, KeysForm::Random))
+            "1.0.0" "O(1): a few reads of groups" "Returns some key.";
+        "scan"      -2 [readonly] NO_KEYS Stateful(|request| Ok(Plan::Compound(Compound::Scan(scan(request.scope(), request.arguments)?))))
+            .of_all_shards().in_scripts(scan_in_script)
+            "2.8.0" "O(COUNT) for each call" "Lists keys, some at a time.";
+    }
+};
 
-fn flush(parts: Parts, arguments: &Arguments) -> Result<Plan, CommandError> {
+fn flush(ranges: KeyRanges, arguments: &Arguments) -> Result<Plan, CommandError> {
     let known = match arguments.len() {
         1 => true,
         2 => ["sync", "async"]
@@ -89,7 +77,7 @@ fn flush(parts: Parts, arguments: &Arguments) -> Result<Plan, CommandError> {
             .any(|mode| arguments.get(1).eq_ignore_ascii_case(mode.as_bytes())),
         _ => false,
     };
-    if known { Ok(Plan::Compound(Compound::Clear(parts))) } else { Err(CommandError::SYNTAX) }
+    if known { Ok(Plan::Compound(Compound::Clear(ranges))) } else { Err(CommandError::SYNTAX) }
 }
 
 fn scan(scope: Scope<'_>, arguments: &Arguments) -> Result<Scan, CommandError> {
@@ -149,31 +137,36 @@ fn keys(scope: Scope<'_>, arguments: &Arguments) -> Result<Plan, CommandError> {
     Ok(Plan::Compound(Compound::Keys { database, pattern, viewer }))
 }
 
-fn keys_in_script(pattern: Option<Glob>, form: KeysForm) -> Result<ScriptNeed, CommandError> {
-    Ok(ScriptNeed::Keys { pattern, kind: None, form })
+fn scan_in_script(scope: Scope<'_>, arguments: &Arguments) -> Result<CallAction, CommandError> {
+    let Scan { pattern, kind, .. } = scan(scope, arguments)?;
+    Ok(CallAction::Keys { pattern, kind, form: KeysForm::Scanned })
+}
+
+fn keys_in_script(pattern: Option<Glob>, form: KeysForm) -> Result<CallAction, CommandError> {
+    Ok(CallAction::Keys { pattern, kind: None, form })
 }
 
 pub async fn run_scan<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     scan: Scan,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
     let Scan { database, cursor, pattern, kind, rows_max, viewer } = scan;
-    let user = limited(&viewer);
+    let user = restricted_user(&viewer);
     // Nodes of earlier releases would take the owner for a part of the position.
     let owner =
         user.filter(|_| matches!(context.server.info.user_scoping(), UserScoping::On { .. }));
     let prefix = pattern.as_ref().map(Glob::literal_prefix).unwrap_or_default();
-    let mut parts = narrowed(database.keys_with(&prefix), database, user);
+    let mut ranges = restrict_ranges(database.keys_with(&prefix), database, user);
     if cursor != 0 {
-        parts.skip_to(&position(&context, cursor, owner, deadline).await?);
+        ranges.skip_to(&position(&context, cursor, owner, deadline).await?);
     }
-    let Visible { rows, next, failure } = match user {
+    let FilteredPage { rows, next, failure } = match user {
         Some(user) => {
             let options = page_options(rows_max, false);
-            read_visible(&context.backend, (database, user), parts, options, deadline).await
+            read_filtered(&context.backend, database, user, ranges, options, deadline).await
         }
-        None => read_all(&context, (database, parts), rows_max, deadline).await?,
+        None => read_all(&context, database, ranges, rows_max, deadline).await?,
     };
     if let Some(unread) = failure {
         return Err(CommandError::of_route(&unread.error, false));
@@ -196,28 +189,29 @@ pub async fn run_scan<B: Backend>(
 
 /// The next rows of a scan, for a user who may know all keys.
 async fn read_all<B: Backend>(
-    context: &Context<B>,
-    (database, mut parts): (Database, Parts),
+    context: &ServerContext<B>,
+    database: Database,
+    mut ranges: KeyRanges,
     mut rows_max: u32,
     deadline: Instant,
-) -> Result<Visible, CommandError> {
+) -> Result<FilteredPage, CommandError> {
     let (mut rows, mut pages) = (Vec::new(), 0);
     while rows_max > 0
         && pages < SCAN_PAGES_MAX
-        && let Some(range) = parts.take(false)
+        && let Some(range) = ranges.take(false)
     {
-        let (found, rest) = page_of_rows(context, (range, None), rows_max, false, deadline).await?;
-        parts.put_back(rest, false);
+        let (found, rest) = page_of_rows(context, range, None, rows_max, false, deadline).await?;
+        ranges.put_back(rest, false);
         pages += 1;
         rows_max = rows_max.saturating_sub(found.len() as u32);
         rows.extend(found.into_iter().map(|(key, row)| (database.shown(key), row)));
     }
-    Ok(Visible { rows, next: parts.start().cloned(), failure: None })
+    Ok(FilteredPage { rows, next: ranges.start().cloned(), failure: None })
 }
 
 /// The next key of a scan, which may have begun at another node. With an `owner`, the cursors of others are unknown.
 async fn position<B: Backend>(
-    context: &Context<B>,
+    context: &ServerContext<B>,
     cursor: u64,
     owner: Option<&User>,
     deadline: Instant,
@@ -237,20 +231,20 @@ async fn position<B: Backend>(
 
 /// All matching keys of a database, if they fit into a reply.
 pub async fn run_keys<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     database: Database,
-    (pattern, viewer): (Glob, Viewer),
+    pattern: Glob,
+    viewer: Viewer,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
     let bytes_max = context.server.options.reply_bytes_max;
     let mut keys: Vec<Bytes> = Vec::new();
     let mut bytes = 0;
-    let user = limited(&viewer);
-    let mut parts = narrowed(database.keys_with(&pattern.literal_prefix()), database, user);
-    while let Some(range) = parts.take(false) {
-        let (found, rest) =
-            page_of_keys(&context, (range, user), PAGE_KEYS, false, deadline).await?;
-        parts.put_back(rest, false);
+    let user = restricted_user(&viewer);
+    let mut ranges = restrict_ranges(database.keys_with(&pattern.literal_prefix()), database, user);
+    while let Some(range) = ranges.take(false) {
+        let (found, rest) = page_of_keys(&context, range, user, PAGE_KEYS, false, deadline).await?;
+        ranges.put_back(rest, false);
         let found = found.into_iter().map(|key| database.shown(key));
         let found = found.filter(|key| user.is_none_or(|user| user.may_know(key)));
         for key in matching(found, &pattern, deadline).await? {
@@ -295,13 +289,14 @@ async fn matching(
 }
 
 async fn page_of_keys<B: Backend>(
-    context: &Context<B>,
-    (range, user): (KeyRange, Option<&User>),
+    context: &ServerContext<B>,
+    range: KeyRange,
+    user: Option<&User>,
     rows_max: u32,
     reverse: bool,
     deadline: Instant,
 ) -> Result<(Vec<Bytes>, Option<KeyRange>), CommandError> {
-    let (rows, rest) = page_of_rows(context, (range, user), rows_max, reverse, deadline).await?;
+    let (rows, rest) = page_of_rows(context, range, user, rows_max, reverse, deadline).await?;
     Ok((rows.into_iter().map(|(key, _)| key).collect(), rest))
 }
 
@@ -311,42 +306,42 @@ fn page_options(rows_max: u32, reverse: bool) -> PageOptions {
 
 /// Without their values. The `user` is one who may know only some keys, but all are returned.
 async fn page_of_rows<B: Backend>(
-    context: &Context<B>,
-    (range, user): (KeyRange, Option<&User>),
+    context: &ServerContext<B>,
+    range: KeyRange,
+    user: Option<&User>,
     rows_max: u32,
     reverse: bool,
     deadline: Instant,
 ) -> Result<(Vec<(Bytes, flotilla_shard::Entry)>, Option<KeyRange>), CommandError> {
     let options = page_options(rows_max, reverse);
     let start = range.start.clone();
-    let page =
-        context.backend.page(range, options, deadline).await.map_err(
-            |error| match silent_shard(&context.backend, &start, &error).filter(|_| !reverse) {
-                Some(shard) => lacking(&error, &[shard], user),
-                None => CommandError::of_route(&error, false),
-            },
-        )?;
+    let page = context.backend.page(range, options, deadline).await.map_err(|error| {
+        match unavailable_shard(&context.backend, &start, &error).filter(|_| !reverse) {
+            Some(shard) => missing_shards_error(&error, &[shard], user),
+            None => CommandError::of_route(&error, false),
+        }
+    })?;
     Ok((page.rows, page.rest))
 }
 
 /// The first keys there, or the last ones if `reverse`, and whether these are all.
 async fn some_keys<B: Backend>(
-    context: &Context<B>,
-    (mut parts, user): (Parts, Option<&User>),
+    context: &ServerContext<B>,
+    mut ranges: KeyRanges,
+    user: Option<&User>,
     keys_max: u32,
     reverse: bool,
     deadline: Instant,
 ) -> Result<(Vec<Bytes>, bool), CommandError> {
     let mut keys = Vec::new();
-    while let Some(range) = parts.take(reverse) {
+    while let Some(range) = ranges.take(reverse) {
         let missing = keys_max - keys.len() as u32;
         if missing == 0 {
             return Ok((keys, false));
         }
-        let (found, rest) =
-            page_of_keys(context, (range, user), missing, reverse, deadline).await?;
+        let (found, rest) = page_of_keys(context, range, user, missing, reverse, deadline).await?;
         keys.extend(found);
-        parts.put_back(rest, reverse);
+        ranges.put_back(rest, reverse);
     }
     Ok((keys, true))
 }
@@ -354,7 +349,7 @@ async fn some_keys<B: Backend>(
 /// A random key. While there are too many keys, their range is split at a random value of the first
 /// differing byte, and the search continues in one part.
 async fn random_key<B: Backend>(
-    context: &Context<B>,
+    context: &ServerContext<B>,
     database: Database,
     user: Option<&User>,
     deadline: Instant,
@@ -363,8 +358,8 @@ async fn random_key<B: Backend>(
     let mut chosen = None;
     for _ in 0..RANDOM_DEPTH {
         let ask = |range, keys_max, reverse| {
-            let parts = narrowed(database.parts(range), database, user);
-            some_keys(context, (parts, user), keys_max, reverse, deadline)
+            let ranges = restrict_ranges(database.clip(range), database, user);
+            some_keys(context, ranges, user, keys_max, reverse, deadline)
         };
         let (mut keys, all) = ask(range.clone(), RANDOM_KEYS, false).await?;
         if keys.is_empty() {
@@ -396,12 +391,12 @@ async fn random_key<B: Backend>(
 
 /// A random key that the user may know. If few are, it is not chosen evenly.
 pub async fn random_visible_key<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     database: Database,
     viewer: Viewer,
     deadline: Instant,
 ) -> Result<CompoundAnswer, CommandError> {
-    let user = limited(&viewer);
+    let user = restricted_user(&viewer);
     let Some(viewer) = user else { return random_key(&context, database, None, deadline).await };
     for _ in 0..RANDOM_TRIES {
         let chosen = random_key(&context, database, user, deadline).await?;
@@ -413,11 +408,10 @@ pub async fn random_visible_key<B: Backend>(
             return Ok(chosen);
         }
     }
-    let mut parts = narrowed(database.keys(), database, user);
-    while let Some(range) = parts.take(false) {
-        let (found, rest) =
-            page_of_keys(&context, (range, user), PAGE_KEYS, false, deadline).await?;
-        parts.put_back(rest, false);
+    let mut ranges = restrict_ranges(database.keys(), database, user);
+    while let Some(range) = ranges.take(false) {
+        let (found, rest) = page_of_keys(&context, range, user, PAGE_KEYS, false, deadline).await?;
+        ranges.put_back(rest, false);
         let mut found = found.into_iter().map(|key| database.shown(key));
         if let Some(key) = found.find(|key| viewer.may_know(key)) {
             return Ok(CompoundAnswer::Key(Some(key)));

@@ -1,58 +1,57 @@
-//! Commands: from the arguments of a request to operations on data, and from their results to
-//! replies.
+//! Commands: from the arguments of a request to operations on data, and from their results to replies.
 //!
-//! A command is handled in two steps. [`plan`] checks its arguments, and either writes the reply at
-//! once, if no data is needed, or returns the operations to execute. When their results have
-//! arrived, the [`ReplyWriter`](reply::ReplyWriter) of the plan writes the reply. In between the connection can handle
-//! other requests.
+//! [`plan`] checks the arguments of a request. It writes the reply at once if no data is needed, and otherwise returns a
+//! [`Plan`]: one operation, a [call](crate::call), or a compound request. The connection starts the plan, handles other
+//! requests meanwhile, and writes the reply when the result arrives.
 //!
-//! A new command is an entry in the list `COMMANDS` of its family, and the functions that it names there:
+//! To add a command, add a row to `COMMANDS` in the file of its family, and write the handler that the row names. A command that
+//! Redis 7.0 does not have also needs a line in `acl/commands.txt`.
 //!
 //! | file | family |
 //! | --- | --- |
 //! | `strings` | values: `GET`, `SET` |
-//! | `collections` | hashes, sets, sorted sets, lists and streams, which the `leader` executes |
+//! | `collections` | hashes, sets, sorted sets, lists, streams and the like, which run as calls |
 //! | `keys`, `expiry`, `object` | keys that the client names: `DEL`, `TTL`, `OBJECT` |
 //! | `keyspace`, `range` | all keys of a database: `SCAN`, `FLOTILLA.RANGE` |
 //! | `transaction`, `once`, `scripts` | `MULTI`, `FLOTILLA.ONCE`, `EVAL` |
 //! | `pubsub`, `cluster`, `management` | the server and its clients |
 //!
-//! They are made of common parts: `command` describes an entry, `arguments`, `times` and `lcs` read arguments, `plan`
-//! has the plans. `run` executes those that need more than a single operation, among them transactions and scripts
-//! (`atomic`, `steps`) and commands that wait (`blocking`), and `answer` has their results.
-//!
-//! `notifying` sends commands to the leader for their keyspace events. `visible` lists keys for users with limited patterns.
+//! | file | shared by the families |
+//! | --- | --- |
+//! | `command`, `table` | a row of the command table, and the lookup by name |
+//! | `arguments`, `numbers`, `times` | parsing arguments |
+//! | `plan`, `steps` | plans, and plans as steps of one atomic write |
+//! | `call`, `dispatch` | sending a call, and executing one of its commands at the leader |
+//! | `run`, `multi_key`, `blocking`, `lcs` | executing compound requests, and waiting in blocking commands |
+//! | `partial`, `filtered_scan` | listing keys while shards are unavailable, or for a user with key patterns |
+//! | `reply`, `answer` | replies from the results of single operations and of compound requests |
+//! | `declared_keys` | recognizing scripts that use only their `KEYS` |
 //!
 //! Invariants:
 //!
-//! * All arguments are checked before any operation starts: a request that fails with a syntax
-//!   error had no effect.
+//! * All arguments are checked before anything is written: a request that fails with a syntax error had no effect.
 //! * Keys and values that exceed the limits never leave this module.
-//!
-//! What is absent: the order of requests on a connection, and sockets.
 
 pub mod answer;
 mod arguments;
-mod atomic;
-mod background;
 pub mod blocking;
+pub mod call;
 mod cluster;
 mod collections;
 pub mod command;
 pub mod declared_keys;
+pub mod dispatch;
 mod expiry;
-pub mod id;
+mod filtered_scan;
 mod keys;
 mod keyspace;
 mod lcs;
-pub mod leader;
-mod living;
 mod management;
-mod many;
-mod notifying;
+mod multi_key;
 mod numbers;
 mod object;
 mod once;
+mod partial;
 pub mod plan;
 pub mod pubsub;
 mod range;
@@ -61,59 +60,21 @@ pub mod run;
 mod scripts;
 mod steps;
 mod strings;
+pub mod table;
 mod times;
 mod transaction;
-mod visible;
 
+use crate::clients::state::ConnectionState;
 use crate::codec::Arguments;
+use crate::context::ServerState;
 use crate::error::CommandError;
-use crate::state::connection::ConnectionState;
-use crate::state::server::ServerState;
 use bytes::BytesMut;
-use command::{Command, CommandTable, Request, count, packed_names, sorted};
-use id::CommandId;
-pub use management::notifications::serve as serve_notifications;
-use management::{absent, acl, client, config, info, listing, login, slow};
+use call::with_events;
+use command::{Command, Request};
+use management::login;
 use plan::Plan;
 
-/// The commands of all families.
-const FAMILIES: &[&[Command]] = &[
-    absent::COMMANDS,
-    slow::COMMANDS,
-    acl::COMMANDS,
-    client::COMMANDS,
-    cluster::COMMANDS,
-    collections::bits::COMMANDS,
-    collections::geo::COMMANDS,
-    collections::hashes::COMMANDS,
-    collections::hyperloglog::COMMANDS,
-    collections::lists::COMMANDS,
-    collections::sets::COMMANDS,
-    collections::sort::COMMANDS,
-    collections::sorted_sets::COMMANDS,
-    collections::streams::COMMANDS,
-    config::COMMANDS,
-    expiry::COMMANDS,
-    info::COMMANDS,
-    keys::COMMANDS,
-    keyspace::COMMANDS,
-    listing::COMMANDS,
-    login::COMMANDS,
-    object::COMMANDS,
-    once::COMMANDS,
-    pubsub::COMMANDS,
-    range::COMMANDS,
-    scripts::COMMANDS,
-    management::connection::COMMANDS,
-    strings::COMMANDS,
-    transaction::COMMANDS,
-];
-
-static SORTED: [Command; count(FAMILIES)] = sorted(FAMILIES);
-static NAMES: [(u128, CommandId); SORTED.len()] = packed_names(&SORTED);
-
-/// All commands.
-pub static COMMANDS: CommandTable = CommandTable::new(&SORTED, &NAMES);
+pub use management::notifications::serve as serve_notifications;
 
 /// Checks the arguments of `command`; replies that need no data are written to `out`.
 ///
@@ -134,7 +95,7 @@ pub fn plan(
         connection.note_refused();
         return Err(error);
     }
-    let mut request = Request { commands: &COMMANDS, command, arguments, server, connection, out };
+    let mut request = Request { command, arguments, server, connection, out };
     if transaction::queue(&mut request)? {
         return Ok(Plan::Replied);
     }
@@ -144,7 +105,7 @@ pub fn plan(
         request.connection.note_watched(None);
     }
     match server.notifications.setting.classes().is_on() {
-        true => notifying::with_events(&request, planned?),
+        true => with_events(&request, planned?),
         false => planned,
     }
 }
@@ -159,7 +120,7 @@ fn check(
     if !command.accepts(arguments.len()) {
         return Err(CommandError::arity(command.name));
     }
-    login::check(&COMMANDS, server, connection, command, arguments)?;
+    login::check(server, connection, command, arguments)?;
     if connection.transaction.is_some()
         && let Some(check) = command.check_subcommand
     {
@@ -171,50 +132,4 @@ fn check(
         return Err(CommandError::loading(reason));
     }
     pubsub::check(connection, command)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::acl::{CATEGORIES, NAMES};
-
-    #[test]
-    fn every_command_is_found_in_any_case() {
-        for (place, command) in COMMANDS.all().iter().enumerate() {
-            assert_eq!(usize::from(command.id.0), place);
-            for name in [command.name.to_owned(), command.name.to_uppercase()] {
-                assert_eq!(COMMANDS.find(name.as_bytes()).map(|it| it.id), Some(command.id));
-            }
-        }
-        assert_eq!(COMMANDS.find(b"gEt").map(|it| it.name), Some("get"));
-        assert!(COMMANDS.all().is_sorted_by_key(|command| command.name));
-    }
-
-    #[test]
-    fn rules_know_the_categories_that_command_info_shows() {
-        for command in COMMANDS.all() {
-            let name = NAMES.get(NAMES.of(command.name, None));
-            let known = (0..CATEGORIES.len()).filter(|at| name.is_in(*at));
-            let known: Vec<String> = known.map(|at| format!("@{}", CATEGORIES[at])).collect();
-            let mut shown = command.categories.to_vec();
-            shown.sort_by_key(|shown| CATEGORIES.iter().position(|it| *it == &shown[1..]));
-            assert_eq!(known, shown, "{}", command.name);
-            let has_keys = command.keys.0 != 0 || command.has_flag("movablekeys");
-            assert_eq!(has_keys, !name.keys.is_empty(), "{}", command.name);
-        }
-    }
-
-    #[test]
-    fn nothing_else_is_found() {
-        for name in [b"".as_slice(), b"ge", b"gett", b"g\0t", b"\0get", b"flushallx", b"GET\0"] {
-            assert!(COMMANDS.find(name).is_none(), "{}", name.escape_ascii());
-        }
-    }
-
-    #[test]
-    fn arity() {
-        let accepts = |name: &[u8], count| COMMANDS.find(name).unwrap().accepts(count);
-        assert!(accepts(b"get", 2) && !accepts(b"get", 1) && !accepts(b"get", 3));
-        assert!(!accepts(b"del", 1) && accepts(b"del", 2) && accepts(b"del", 100));
-    }
 }

@@ -1,22 +1,21 @@
 //! `OBJECT`: Redis's internal representation of a value.
 
 use super::arguments::{Subcommand, check_subcommand, help, key, subcommand};
-use super::command::{Command, NO_KEYS, ONE_READ, Request, stateful};
-use super::plan::{Plan, ScriptNeed};
+use super::command::{Command, NO_KEYS, ONE_READ, Request, commands};
+use super::plan::{CallAction, Plan};
 use super::reply::ReplyWriter;
 use crate::codec::{Arguments, Replies, parse_integer};
 use crate::database::Scope;
 use crate::error::CommandError;
 use flotilla_shard::{Entry, Kind, Operation};
 
-/// The commands of this file.
-#[rustfmt::skip]
-pub const COMMANDS: &[Command] = &[
-    stateful("object", -2, &[], NO_KEYS, &["@slow"], object)
-        .documented("generic", "2.2.3", ONE_READ, "Tells how Redis would keep a value.")
-        .on_data().with_subcommands(|arguments| check_subcommand("object", &SUBCOMMANDS, arguments))
-        .in_scripts(object_in_script),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "generic" {
+        "object" -2 [] NO_KEYS Stateful(object).on_data().with_subcommands(|arguments| check_subcommand("object", &SUBCOMMANDS, arguments)).in_scripts(object_in_script)
+            "2.2.3" ONE_READ "Tells how Redis would keep a value.";
+    }
+};
 
 /// The longest string that Redis stores together with its header.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -50,10 +49,10 @@ fn object(request: &mut Request<'_>) -> Result<Plan, CommandError> {
     }
 }
 
-fn object_in_script(scope: Scope<'_>, arguments: &Arguments) -> Result<ScriptNeed, CommandError> {
+fn object_in_script(scope: Scope<'_>, arguments: &Arguments) -> Result<CallAction, CommandError> {
     Ok(match plan(scope, arguments)? {
-        Some(plan) => ScriptNeed::Plan(plan),
-        None => ScriptNeed::reply(|replies| help("OBJECT", &HELP, replies)),
+        Some(plan) => CallAction::Plan(plan),
+        None => CallAction::reply(|replies| help("OBJECT", &HELP, replies)),
     })
 }
 

@@ -3,32 +3,33 @@
 //! The parts of a request run concurrently on their shards; only a transaction is a single write.
 
 use super::answer::{CompoundAnswer, CompoundFuture};
-use super::atomic::run_atomic;
-use super::background::blocking;
 use super::keyspace::{random_visible_key, run_keys, run_scan};
 use super::lcs::{self, LcsOptions};
 use super::management::{acl, notifications};
-use super::many::{count_existing, read_many, watch};
+use super::multi_key::{count_existing, read_many, watch};
 use super::plan::Compound;
-use super::pubsub::publish;
+use super::pubsub::{self, publish};
 use super::range::run_range;
 use super::scripts::run_known_scripts;
-use super::{cluster, living, pubsub};
+use super::transaction::run_transaction;
+use super::{cluster, partial};
 use crate::backend::Backend;
+use crate::context::ServerContext;
 use crate::error::CommandError;
-use crate::state::key_count::database_lines;
-use crate::state::server::Context;
+use crate::key_count::database_lines;
 use bytes::Bytes;
 use flotilla_shard::Kind;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 
 /// Executes `compound`. Its operations are started before this returns, except those that depend on
 /// earlier results.
 pub fn run_compound<B: Backend>(
-    context: &Arc<Context<B>>,
+    context: &Arc<ServerContext<B>>,
     compound: Compound,
     deadline: Instant,
 ) -> CompoundFuture {
@@ -45,14 +46,14 @@ pub fn run_compound<B: Backend>(
         }
         Compound::Scan(scan) => Box::pin(run_scan(context, scan, deadline)),
         Compound::Range(read) => Box::pin(run_range(context, read, deadline)),
-        Compound::Count(parts, viewer) => {
-            Box::pin(living::count(context, (parts, viewer), false, deadline))
+        Compound::Count(ranges, viewer) => {
+            Box::pin(partial::count(context, ranges, viewer, false, deadline))
         }
-        Compound::CountLiving(parts) => {
-            Box::pin(living::count(context, (parts, None), true, deadline))
+        Compound::CountPartial(ranges) => {
+            Box::pin(partial::count(context, ranges, None, true, deadline))
         }
         Compound::Keys { database, pattern, viewer } => {
-            Box::pin(run_keys(context, database, (pattern, viewer), deadline))
+            Box::pin(run_keys(context, database, pattern, viewer, deadline))
         }
         Compound::RandomKey(database, viewer) => {
             Box::pin(random_visible_key(context, database, viewer, deadline))
@@ -61,7 +62,7 @@ pub fn run_compound<B: Backend>(
         Compound::Notifications(it) => Box::pin(notifications::run_request(context, it, deadline)),
         Compound::Lcs { keys, options } => Box::pin(run_lcs(context, keys, options, deadline)),
         Compound::Watch(keys) => Box::pin(watch(context, keys, deadline)),
-        Compound::Atomic(atomic) => run_atomic(&context, *atomic, deadline),
+        Compound::Transaction(plan) => run_transaction(context, *plan, deadline),
         Compound::Info(info) => {
             let (counter, page_timeout) =
                 (server.key_counter.clone(), server.options.request_timeout);
@@ -80,8 +81,8 @@ pub fn run_compound<B: Backend>(
         Compound::Pubsub(question, viewer) => {
             Box::pin(pubsub::ask(context, question, viewer, deadline).map(Ok))
         }
-        Compound::Clear(parts) => {
-            let asked = parts.into_iter().map(|range| backend.delete_range(range, deadline));
+        Compound::Clear(ranges) => {
+            let asked = ranges.into_iter().map(|range| backend.delete_range(range, deadline));
             let asked = try_join_all(asked);
             Box::pin(async move { asked.await.map(|_| CompoundAnswer::Done).map_err(failed) })
         }
@@ -89,7 +90,7 @@ pub fn run_compound<B: Backend>(
 }
 
 async fn run_lcs<B: Backend>(
-    context: Arc<Context<B>>,
+    context: Arc<ServerContext<B>>,
     keys: Vec<Bytes>,
     options: LcsOptions,
     deadline: Instant,
@@ -105,4 +106,34 @@ async fn run_lcs<B: Backend>(
     let (a, b) = (a.clone(), b.clone());
     let find = move || lcs::find(&a, &b, options);
     blocking(context.server.slow_requests.clone(), find).await?.map(CompoundAnswer::Lcs)
+}
+
+/// Runs slow work on a blocking thread, one request at a time. It ends by itself: a connection whose client
+/// reads no replies may not poll this, and must not keep its turn from others.
+pub async fn blocking<T: Send + 'static>(
+    slow_requests: Arc<Semaphore>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, CommandError> {
+    // If this is dropped before its turn, nothing is done.
+    let mut done = JoinSet::new();
+    done.spawn(async move {
+        let turn = slow_requests.acquire_owned().await.expect("the semaphore is never closed");
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        tokio::task::spawn_blocking(work).await
+    });
+    match done.join_next().await {
+        Some(Ok(Ok(result))) => Ok(result),
+        _ => Err(CommandError::interrupted()),
+    }
+}
+
+/// Runs a request to its end, also if its client is gone.
+pub fn detached(
+    work: impl Future<Output = Result<CompoundAnswer, CommandError>> + Send + 'static,
+) -> CompoundFuture {
+    let done = tokio::spawn(work);
+    Box::pin(async move { done.await.unwrap_or_else(|_| Err(CommandError::interrupted())) })
 }

@@ -14,19 +14,18 @@ mod transactions;
 mod users;
 
 use crate::acl::AccessControl;
+use crate::clients::transaction::QueueMemory;
 use crate::commands::declared_keys::uses_only_declared_keys;
-use crate::connection::Connection;
-use crate::connection::intake::LargeRequests;
-use crate::connection::stop::Stop;
-use crate::connection::throttle::RefusedConnections;
+use crate::connection::{Connection, Shutdown};
+use crate::context::{ServerContext, ServerState};
 use crate::cursor::Cursors;
+use crate::flow_control::large_requests::LargeRequests;
+use crate::flow_control::throttle::RefusedConnections;
 use crate::info::{ServerFacts, ServerInfo, ServerStart};
+use crate::lua::cache::ScriptCache;
 use crate::metrics::RespMetrics;
 use crate::node_questions::OwnEndpoint;
 use crate::options::RespOptions;
-use crate::state::known_scripts::KnownScripts;
-use crate::state::queue_memory::QueueMemory;
-use crate::state::server::{Context, ServerState};
 use fake::Fake;
 use flotilla_shard::NodeId;
 use std::sync::Arc;
@@ -48,10 +47,10 @@ impl ServerInfo for NoFacts {
     }
 }
 
-fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<Context<Fake>> {
+fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<ServerContext<Fake>> {
     let budget = flotilla_shard::Budget::new(64 << 20);
     let server = ServerState {
-        slow_commands: crate::state::slow_commands::SlowCommands::new(Arc::default()),
+        slow_commands: crate::clients::slowlog::SlowCommands::new(Arc::default()),
         queue_memory: QueueMemory::new(&budget, &options),
         cursors: Arc::new(Cursors::new(NodeId(0), 1, options.cursors_max)),
         options,
@@ -76,18 +75,18 @@ fn context(fake: Fake, options: RespOptions, loading: Option<String>) -> Arc<Con
         large_requests: Arc::new(LargeRequests::new(&budget)),
         budget,
         slow_requests: Arc::new(tokio::sync::Semaphore::new(1)),
-        scripts: KnownScripts::new(uses_only_declared_keys),
+        scripts: ScriptCache::new(uses_only_declared_keys),
         refused: Arc::new(RefusedConnections::new(1)),
     };
-    Arc::new(Context { backend: fake, server })
+    Arc::new(ServerContext { backend: fake, server })
 }
 
 /// The client end of a connection, on a single-threaded runtime without clocks or sockets.
 struct Client {
     stream: DuplexStream,
     fake: Fake,
-    stop: watch::Sender<Stop>,
-    context: Arc<Context<Fake>>,
+    stop: watch::Sender<Shutdown>,
+    context: Arc<ServerContext<Fake>>,
     served: JoinHandle<()>,
 }
 
@@ -98,9 +97,9 @@ impl Client {
     }
 
     /// A client of a server with this context.
-    fn of(context: Arc<Context<Fake>>, pipe_bytes: usize) -> Client {
+    fn of(context: Arc<ServerContext<Fake>>, pipe_bytes: usize) -> Client {
         let (stream, far) = tokio::io::duplex(pipe_bytes);
-        let (stop, stopping) = watch::channel(Stop::Not);
+        let (stop, stopping) = watch::channel(Shutdown::Not);
         let entry = context
             .server
             .clients

@@ -6,9 +6,9 @@
 
 use super::random::{WithValues, random_elements};
 use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
+use crate::call::{Collection, Run, RunError, RunResult};
 use crate::codec::{Replies, parse_integer};
-use crate::commands::command::{CHANGE, Command, ONE_KEY, READ, UPDATE, at_leader};
-use crate::commands::leader::{Collection, Done, Run, Stop};
+use crate::commands::command::{Command, ONE_KEY, commands};
 use crate::error::CommandError;
 use bytes::Bytes;
 use flotilla_shard::CommandFailure;
@@ -20,89 +20,27 @@ const COMPACT_FIELDS_MAX: u64 = 512;
 /// Redis's default of `hash-max-listpack-value`.
 const COMPACT_BYTES_MAX: usize = 64;
 
-pub const COMMANDS: &[Command] =
-    &[
-        at_leader("hdel", -3, CHANGE, ONE_KEY, &["@write", "@hash", "@fast"], hdel).documented(
-            "hash",
-            "2.0.0",
-            "O(log N) for each field",
-            "Removes fields from a hash.",
-        ),
-        at_leader("hexists", 3, READ, ONE_KEY, &["@read", "@hash", "@fast"], hexists).documented(
-            "hash",
-            "2.0.0",
-            "O(log N)",
-            "Returns whether a hash has a field.",
-        ),
-        at_leader("hget", 3, READ, ONE_KEY, &["@read", "@hash", "@fast"], hget).documented(
-            "hash",
-            "2.0.0",
-            "O(log N)",
-            "Returns the value of a field.",
-        ),
-        at_leader("hgetall", 2, &["readonly"], ONE_KEY, &["@read", "@hash", "@slow"], hgetall)
-            .documented("hash", "2.0.0", "O(N)", "Returns all fields of a hash with their values."),
-        at_leader("hincrby", 4, UPDATE, ONE_KEY, &["@write", "@hash", "@fast"], hincrby)
-            .documented("hash", "2.0.0", "O(log N)", "Adds an integer to the value of a field."),
-        at_leader("hincrbyfloat", 4, UPDATE, ONE_KEY, &["@write", "@hash", "@fast"], hincrbyfloat)
-            .documented("hash", "2.6.0", "O(log N)", "Adds a number to the value of a field."),
-        at_leader("hkeys", 2, &["readonly"], ONE_KEY, &["@read", "@hash", "@slow"], hkeys)
-            .documented("hash", "2.0.0", "O(N)", "Returns all fields of a hash."),
-        at_leader("hlen", 2, READ, ONE_KEY, &["@read", "@hash", "@fast"], hlen).documented(
-            "hash",
-            "2.0.0",
-            "O(1)",
-            "Returns the number of fields of a hash.",
-        ),
-        at_leader("hmget", -3, READ, ONE_KEY, &["@read", "@hash", "@fast"], hmget).documented(
-            "hash",
-            "2.0.0",
-            "O(log N) for each field",
-            "Returns the values of fields.",
-        ),
-        at_leader("hmset", -4, UPDATE, ONE_KEY, &["@write", "@hash", "@fast"], hmset).documented(
-            "hash",
-            "2.0.0",
-            "O(log N) for each field",
-            "Sets fields of a hash.",
-        ),
-        at_leader(
-            "hrandfield",
-            -2,
-            &["readonly"],
-            ONE_KEY,
-            &["@read", "@hash", "@slow"],
-            hrandfield,
-        )
-        .documented(
-            "hash",
-            "6.2.0",
-            "O(log N) for each field",
-            "Returns random fields of a hash.",
-        ),
-        at_leader("hscan", -3, &["readonly"], ONE_KEY, &["@read", "@hash", "@slow"], hscan)
-            .documented("hash", "2.8.0", "O(log N + COUNT)", "Iterates over the fields of a hash."),
-        at_leader("hset", -4, UPDATE, ONE_KEY, &["@write", "@hash", "@fast"], hset).documented(
-            "hash",
-            "2.0.0",
-            "O(log N) for each field",
-            "Sets fields of a hash.",
-        ),
-        at_leader("hsetnx", 4, UPDATE, ONE_KEY, &["@write", "@hash", "@fast"], hsetnx).documented(
-            "hash",
-            "2.0.0",
-            "O(log N)",
-            "Sets a field unless it exists.",
-        ),
-        at_leader("hstrlen", 3, READ, ONE_KEY, &["@read", "@hash", "@fast"], hstrlen).documented(
-            "hash",
-            "3.2.0",
-            "O(log N)",
-            "Returns the length of the value of a field.",
-        ),
-        at_leader("hvals", 2, &["readonly"], ONE_KEY, &["@read", "@hash", "@slow"], hvals)
-            .documented("hash", "2.0.0", "O(N)", "Returns all values of a hash."),
-    ];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "hash" {
+        "hdel"         -3 [write fast]         ONE_KEY Call(hdel)         "2.0.0" "O(log N) for each field" "Removes fields from a hash.";
+        "hexists"       3 [readonly fast]      ONE_KEY Call(hexists)      "2.0.0" "O(log N)" "Returns whether a hash has a field.";
+        "hget"          3 [readonly fast]      ONE_KEY Call(hget)         "2.0.0" "O(log N)" "Returns the value of a field.";
+        "hgetall"       2 [readonly]           ONE_KEY Call(hgetall)      "2.0.0" "O(N)" "Returns all fields of a hash with their values.";
+        "hincrby"       4 [write denyoom fast] ONE_KEY Call(hincrby)      "2.0.0" "O(log N)" "Adds an integer to the value of a field.";
+        "hincrbyfloat"  4 [write denyoom fast] ONE_KEY Call(hincrbyfloat) "2.6.0" "O(log N)" "Adds a number to the value of a field.";
+        "hkeys"         2 [readonly]           ONE_KEY Call(hkeys)        "2.0.0" "O(N)" "Returns all fields of a hash.";
+        "hlen"          2 [readonly fast]      ONE_KEY Call(hlen)         "2.0.0" "O(1)" "Returns the number of fields of a hash.";
+        "hmget"        -3 [readonly fast]      ONE_KEY Call(hmget)        "2.0.0" "O(log N) for each field" "Returns the values of fields.";
+        "hmset"        -4 [write denyoom fast] ONE_KEY Call(hmset)        "2.0.0" "O(log N) for each field" "Sets fields of a hash.";
+        "hrandfield"   -2 [readonly]           ONE_KEY Call(hrandfield)   "6.2.0" "O(log N) for each field" "Returns random fields of a hash.";
+        "hscan"        -3 [readonly]           ONE_KEY Call(hscan)        "2.8.0" "O(log N + COUNT)" "Iterates over the fields of a hash.";
+        "hset"         -4 [write denyoom fast] ONE_KEY Call(hset)         "2.0.0" "O(log N) for each field" "Sets fields of a hash.";
+        "hsetnx"        4 [write denyoom fast] ONE_KEY Call(hsetnx)       "2.0.0" "O(log N)" "Sets a field unless it exists.";
+        "hstrlen"       3 [readonly fast]      ONE_KEY Call(hstrlen)      "3.2.0" "O(log N)" "Returns the length of the value of a field.";
+        "hvals"         2 [readonly]           ONE_KEY Call(hvals)        "2.0.0" "O(N)" "Returns all values of a hash.";
+    }
+};
 
 /// The number of a stored value, and the client's value.
 fn split(stored: &[u8]) -> (&[u8], &[u8]) {
@@ -123,12 +61,12 @@ fn in_order_of_insertion(items: &mut [Item]) {
 }
 
 /// The value of a field.
-pub fn get(hash: &Collection<'_>, field: &[u8]) -> Result<Option<Bytes>, Stop> {
+pub fn get(hash: &Collection<'_>, field: &[u8]) -> Result<Option<Bytes>, RunError> {
     Ok(hash.get(BY_NAME, &key_of_name(field))?.as_ref().map(client_value))
 }
 
 /// Sets a field; true if it is new.
-fn put(hash: &mut Collection<'_>, field: &[u8], value: &[u8]) -> Result<bool, Stop> {
+fn put(hash: &mut Collection<'_>, field: &[u8], value: &[u8]) -> Result<bool, RunError> {
     let key = key_of_name(field);
     let mut place = Vec::new();
     if hash.encoding() == 0 {
@@ -157,7 +95,7 @@ fn next_place(hash: &mut Collection<'_>) -> Vec<u8> {
 }
 
 /// Sets the pairs from argument 2 on; returns the number of new fields.
-fn set_pairs(run: &mut Run<'_>, name: &str) -> Result<i64, Stop> {
+fn set_pairs(run: &mut Run<'_>, name: &str) -> Result<i64, RunError> {
     let arguments = run.arguments;
     if !arguments.len().is_multiple_of(2) {
         return Err(CommandError::arity(name).into());
@@ -173,19 +111,19 @@ fn set_pairs(run: &mut Run<'_>, name: &str) -> Result<i64, Stop> {
     Ok(added)
 }
 
-fn hset(run: &mut Run<'_>) -> Done {
+fn hset(run: &mut Run<'_>) -> RunResult {
     let added = set_pairs(run, "hset")?;
     run.replies().integer(added);
     Ok(())
 }
 
-fn hmset(run: &mut Run<'_>) -> Done {
+fn hmset(run: &mut Run<'_>) -> RunResult {
     set_pairs(run, "hmset")?;
     run.replies().ok();
     Ok(())
 }
 
-fn hsetnx(run: &mut Run<'_>) -> Done {
+fn hsetnx(run: &mut Run<'_>) -> RunResult {
     let key = run.key(1)?;
     let mut hash = run.open(&key, Kind::Hash)?;
     let is_new = get(&hash, run.arguments.get(2))?.is_none();
@@ -197,7 +135,7 @@ fn hsetnx(run: &mut Run<'_>) -> Done {
     run.save(hash)
 }
 
-fn hincrby(run: &mut Run<'_>) -> Done {
+fn hincrby(run: &mut Run<'_>) -> RunResult {
     const NOT_AN_INTEGER: CommandError = CommandError::fixed("ERR hash value is not an integer");
     let increment = run.integer(3)?;
     let key = run.key(1)?;
@@ -214,7 +152,7 @@ fn hincrby(run: &mut Run<'_>) -> Done {
     run.save(hash)
 }
 
-fn hincrbyfloat(run: &mut Run<'_>) -> Done {
+fn hincrbyfloat(run: &mut Run<'_>) -> RunResult {
     const NOT_A_FLOAT: CommandError = CommandError::fixed("ERR hash value is not a float");
     let increment = Float::parse(run.arguments.get(3)).ok_or(CommandError::NOT_A_FLOAT)?;
     if increment.to_text().is_none() {
@@ -234,7 +172,7 @@ fn hincrbyfloat(run: &mut Run<'_>) -> Done {
     run.save(hash)
 }
 
-fn hdel(run: &mut Run<'_>) -> Done {
+fn hdel(run: &mut Run<'_>) -> RunResult {
     let key = run.key(1)?;
     let mut hash = run.open(&key, Kind::Hash)?;
     let mut removed = 0;
@@ -249,7 +187,7 @@ fn hdel(run: &mut Run<'_>) -> Done {
 }
 
 /// Replies with the value of each field from argument 2 on.
-fn hget(run: &mut Run<'_>) -> Done {
+fn hget(run: &mut Run<'_>) -> RunResult {
     let hash = run.open(&run.key(1)?, Kind::Hash)?;
     for field in run.arguments.iter_from(2) {
         match get(&hash, field)? {
@@ -261,29 +199,29 @@ fn hget(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn hmget(run: &mut Run<'_>) -> Done {
+fn hmget(run: &mut Run<'_>) -> RunResult {
     let fields = run.arguments.len() - 2;
     run.replies().array(fields);
     hget(run)
 }
 
-fn named_value(run: &Run<'_>) -> Result<Option<Bytes>, Stop> {
+fn named_value(run: &Run<'_>) -> Result<Option<Bytes>, RunError> {
     get(&run.open(&run.key(1)?, Kind::Hash)?, run.arguments.get(2))
 }
 
-fn hexists(run: &mut Run<'_>) -> Done {
+fn hexists(run: &mut Run<'_>) -> RunResult {
     let exists = named_value(run)?.is_some();
     run.replies().integer(exists.into());
     Ok(())
 }
 
-fn hstrlen(run: &mut Run<'_>) -> Done {
+fn hstrlen(run: &mut Run<'_>) -> RunResult {
     let bytes = named_value(run)?.map_or(0, |value| value.len());
     run.replies().integer(bytes as i64);
     Ok(())
 }
 
-fn hlen(run: &mut Run<'_>) -> Done {
+fn hlen(run: &mut Run<'_>) -> RunResult {
     let fields = run.open(&run.key(1)?, Kind::Hash)?.len(BY_NAME);
     run.replies().integer(fields as i64);
     Ok(())
@@ -298,7 +236,7 @@ fn write_value(replies: &mut Replies<'_>, item: &Item) {
 }
 
 /// Replies with these parts of every field: as an array of one part, or as a map of two.
-fn write_all(run: &mut Run<'_>, parts: &[fn(&mut Replies<'_>, &Item)]) -> Done {
+fn write_all(run: &mut Run<'_>, parts: &[fn(&mut Replies<'_>, &Item)]) -> RunResult {
     let hash = run.open(&run.key(1)?, Kind::Hash)?;
     let fields = hash.len(BY_NAME) as usize;
     if parts.len() == 1 {
@@ -314,23 +252,23 @@ fn write_all(run: &mut Run<'_>, parts: &[fn(&mut Replies<'_>, &Item)]) -> Done {
     Ok(())
 }
 
-fn hkeys(run: &mut Run<'_>) -> Done {
+fn hkeys(run: &mut Run<'_>) -> RunResult {
     write_all(run, &[write_field])
 }
 
-fn hvals(run: &mut Run<'_>) -> Done {
+fn hvals(run: &mut Run<'_>) -> RunResult {
     write_all(run, &[write_value])
 }
 
-fn hgetall(run: &mut Run<'_>) -> Done {
+fn hgetall(run: &mut Run<'_>) -> RunResult {
     write_all(run, &[write_field, write_value])
 }
 
-fn hrandfield(run: &mut Run<'_>) -> Done {
+fn hrandfield(run: &mut Run<'_>) -> RunResult {
     let values = WithValues { word: "withvalues", write: write_value };
     random_elements(run, Kind::Hash, in_order_of_insertion, Some(values))
 }
 
-fn hscan(run: &mut Run<'_>) -> Done {
+fn hscan(run: &mut Run<'_>) -> RunResult {
     scan(run, Kind::Hash, in_order_of_insertion, Some(|item| client_value(&item.value)))
 }

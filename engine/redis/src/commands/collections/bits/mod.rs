@@ -4,54 +4,38 @@
 //! than a value may be.
 
 mod fields;
-mod single;
 
-use super::counts::at_least;
-use crate::commands::command::{Command, ONE_KEY, READ, STORE, at_leader};
-use crate::commands::leader::{Done, Run, Stop};
+use super::arguments::at_least;
+use crate::call::{Run, RunError, RunResult};
+use crate::codec::parse_integer;
+use crate::commands::command::{AFTER_OPERATION, Command, ONE_KEY, commands};
 use crate::error::CommandError;
+use crate::limit::Limit;
 use fields::{bitfield, bitfield_ro};
 use flotilla_shard::Expiry;
-use single::{bit_at, grown, parse_offset, set_bit};
 use std::ops::Range;
 
-pub const COMMANDS: &[Command] = &[
-    at_leader("bitcount", -2, &["readonly"], ONE_KEY, &["@read", "@bitmap", "@slow"], bitcount)
-        .documented("bitmap", "2.6.0", "O(N)", "Counts the bits of a string that are 1."),
-    at_leader("bitfield", -2, STORE, ONE_KEY, &["@write", "@bitmap", "@slow"], bitfield)
-        .documented("bitmap", "3.2.0", "O(N)", "Reads and changes integers within a string."),
-    at_leader("bitfield_ro", -2, READ, ONE_KEY, &["@read", "@bitmap", "@fast"], bitfield_ro)
-        .documented("bitmap", "6.0.0", "O(1) for each field", "Reads integers within a string."),
-    at_leader("bitop", -4, STORE, (2, -1, 1), &["@write", "@bitmap", "@slow"], bitop).documented(
-        "bitmap",
-        "2.6.0",
-        "O(N)",
-        "Combines strings bit by bit, and stores the result.",
-    ),
-    at_leader("bitpos", -3, &["readonly"], ONE_KEY, &["@read", "@bitmap", "@slow"], bitpos)
-        .documented("bitmap", "2.8.7", "O(N)", "Finds the first bit that is 1, or 0."),
-    at_leader("getbit", 3, READ, ONE_KEY, &["@read", "@bitmap", "@fast"], getbit).documented(
-        "bitmap",
-        "2.2.0",
-        "O(1)",
-        "Returns a bit of a string.",
-    ),
-    at_leader("setbit", 4, STORE, ONE_KEY, &["@write", "@bitmap", "@slow"], setbit).documented(
-        "bitmap",
-        "2.2.0",
-        "O(N)",
-        "Sets a bit of a string.",
-    ),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "bitmap" {
+        "bitcount"    -2 [readonly]      ONE_KEY         Call(bitcount)    "2.6.0" "O(N)" "Counts the bits of a string that are 1.";
+        "bitfield"    -2 [write denyoom] ONE_KEY         Call(bitfield)    "3.2.0" "O(N)" "Reads and changes integers within a string.";
+        "bitfield_ro" -2 [readonly fast] ONE_KEY         Call(bitfield_ro) "6.0.0" "O(1) for each field" "Reads integers within a string.";
+        "bitop"       -4 [write denyoom] AFTER_OPERATION Call(bitop)       "2.6.0" "O(N)" "Combines strings bit by bit, and stores the result.";
+        "bitpos"      -3 [readonly]      ONE_KEY         Call(bitpos)      "2.8.7" "O(N)" "Finds the first bit that is 1, or 0.";
+        "getbit"       3 [readonly fast] ONE_KEY         Call(getbit)      "2.2.0" "O(1)" "Returns a bit of a string.";
+        "setbit"       4 [write denyoom] ONE_KEY         Call(setbit)      "2.2.0" "O(N)" "Sets a bit of a string.";
+    }
+};
 
-fn getbit(run: &mut Run<'_>) -> Done {
+fn getbit(run: &mut Run<'_>) -> RunResult {
     let offset = parse_offset(run.arguments.get(2), 1)?;
     let bytes = run.string(&run.key(1)?)?.unwrap_or_default();
     run.replies().integer(bit_at(&bytes, offset).into());
     Ok(())
 }
 
-fn setbit(run: &mut Run<'_>) -> Done {
+fn setbit(run: &mut Run<'_>) -> RunResult {
     const NOT_A_BIT: &str = "ERR bit is not an integer or out of range";
     let offset = parse_offset(run.arguments.get(2), 1)?;
     let bit = match at_least(run, 3, 0, NOT_A_BIT)? {
@@ -108,7 +92,7 @@ fn find_bit(bytes: &[u8], offsets: Range<u64>, bit: bool) -> Option<u64> {
     before.chain(rest).find(|offset| bit_at(bytes, *offset) == bit)
 }
 
-fn bitcount(run: &mut Run<'_>) -> Done {
+fn bitcount(run: &mut Run<'_>) -> RunResult {
     // Redis does not read the range if the key is absent.
     let count = match run.string(&run.key(1)?)? {
         Some(bytes) => count_ones(&bytes, counted_offsets(run, &bytes)?),
@@ -118,7 +102,7 @@ fn bitcount(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn counted_offsets(run: &Run<'_>, bytes: &[u8]) -> Result<Range<u64>, Stop> {
+fn counted_offsets(run: &Run<'_>, bytes: &[u8]) -> Result<Range<u64>, RunError> {
     let (first, last) = match run.arguments.len() {
         2 => (0, -1),
         4 | 5 => (run.integer(2)?, run.integer(3)?),
@@ -130,7 +114,7 @@ fn counted_offsets(run: &Run<'_>, bytes: &[u8]) -> Result<Range<u64>, Stop> {
     Ok(offsets(bytes, first, last, unit(run, 4)?))
 }
 
-fn bitpos(run: &mut Run<'_>) -> Done {
+fn bitpos(run: &mut Run<'_>) -> RunResult {
     let bit = match run.integer(2)? {
         bit @ (0 | 1) => bit == 1,
         _ => return Err(CommandError::fixed("ERR The bit argument must be 1 or 0.").into()),
@@ -154,7 +138,7 @@ fn bitpos(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn bitop(run: &mut Run<'_>) -> Done {
+fn bitop(run: &mut Run<'_>) -> RunResult {
     const ONE_SOURCE: CommandError =
         CommandError::fixed("ERR BITOP NOT must be called with a single source key.");
     let (is_not, arguments) = (run.is(1, "not"), run.arguments.len());
@@ -192,4 +176,35 @@ fn bitop(run: &mut Run<'_>) -> Done {
         run.notify(b'g', "del", &key);
     }
     Ok(())
+}
+
+/// The bits of Redis's largest string. Reads beyond the end of a string are valid up to here.
+const OFFSETS: Range<i64> = 0..1 << 32;
+
+/// The offset of a bit, given in units of `bits`.
+pub fn parse_offset(text: &[u8], bits: u32) -> Result<u64, CommandError> {
+    let offset = parse_integer(text).and_then(|offset| offset.checked_mul(bits.into()));
+    let offset = offset.filter(|offset| OFFSETS.contains(offset)).map(i64::unsigned_abs);
+    offset.ok_or(CommandError::fixed("ERR bit offset is not an integer or out of range"))
+}
+
+/// Bits beyond the end are 0.
+pub fn bit_at(bytes: &[u8], offset: u64) -> bool {
+    bytes.get((offset / 8) as usize).is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0)
+}
+
+pub fn set_bit(bytes: &mut [u8], offset: u64, bit: bool) {
+    let (byte, mask) = (&mut bytes[(offset / 8) as usize], 0x80 >> (offset % 8));
+    *byte = if bit { *byte | mask } else { *byte & !mask };
+}
+
+/// A copy of `bytes`, with zeros appended until it has at least `bits`.
+pub fn grown(run: &Run<'_>, bytes: &[u8], bits: u64) -> Result<Vec<u8>, CommandError> {
+    let length = bytes.len().max(bits.div_ceil(8) as usize);
+    if length > run.scope.options.value_bytes_max {
+        return Err(Limit::GrownValue.into());
+    }
+    let mut copy = vec![0; length];
+    copy[..bytes.len()].copy_from_slice(bytes);
+    Ok(copy)
 }

@@ -9,36 +9,21 @@
 mod estimate;
 mod sketch;
 
-use crate::commands::command::{ALL_KEYS, Command, ONE_KEY, STORE, UPDATE, at_leader};
-use crate::commands::leader::{Done, Run, Stop};
+use crate::call::{Run, RunError, RunResult};
+use crate::commands::command::{ALL_KEYS, Command, ONE_KEY, commands};
 use flotilla_shard::Expiry;
 use sketch::Sketch;
 
-pub const COMMANDS: &[Command] = &[
-    at_leader("pfadd", -2, UPDATE, ONE_KEY, &["@write", "@hyperloglog", "@fast"], pfadd)
-        .documented(
-            "hyperloglog",
-            "2.8.9",
-            "O(1) for each element",
-            "Adds elements to a HyperLogLog.",
-        ),
-    at_leader("pfcount", -2, &["readonly"], ALL_KEYS, &["@read", "@hyperloglog", "@slow"], pfcount)
-        .documented(
-            "hyperloglog",
-            "2.8.9",
-            "O(1) for each key",
-            "Estimates the number of different elements.",
-        ),
-    at_leader("pfmerge", -2, STORE, ALL_KEYS, &["@write", "@hyperloglog", "@slow"], pfmerge)
-        .documented(
-            "hyperloglog",
-            "2.8.9",
-            "O(1) for each key",
-            "Adds HyperLogLogs to another one.",
-        ),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "hyperloglog" {
+        "pfadd"   -2 [write denyoom fast] ONE_KEY  Call(pfadd)   "2.8.9" "O(1) for each element" "Adds elements to a HyperLogLog.";
+        "pfcount" -2 [readonly]           ALL_KEYS Call(pfcount) "2.8.9" "O(1) for each key" "Estimates the number of different elements.";
+        "pfmerge" -2 [write denyoom]      ALL_KEYS Call(pfmerge) "2.8.9" "O(1) for each key" "Adds HyperLogLogs to another one.";
+    }
+};
 
-fn pfadd(run: &mut Run<'_>) -> Done {
+fn pfadd(run: &mut Run<'_>) -> RunResult {
     let key = run.key(1)?;
     let value = run.string(&key)?;
     let mut sketch = value.as_deref().map(Sketch::read).transpose()?.unwrap_or_default();
@@ -55,7 +40,7 @@ fn pfadd(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn pfcount(run: &mut Run<'_>) -> Done {
+fn pfcount(run: &mut Run<'_>) -> RunResult {
     let cached = match run.arguments.len() {
         2 => run.string(&run.key(1)?)?.and_then(|value| sketch::cached_count(&value)),
         _ => None,
@@ -68,7 +53,7 @@ fn pfcount(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn pfmerge(run: &mut Run<'_>) -> Done {
+fn pfmerge(run: &mut Run<'_>) -> RunResult {
     let (key, sketch) = (run.key(1)?, union(run)?);
     run.put_string(&key, sketch.into_value(), Expiry::Keep)?;
     run.notify(b'$', "pfadd", &key);
@@ -77,7 +62,7 @@ fn pfmerge(run: &mut Run<'_>) -> Done {
 }
 
 /// The union of the values of all arguments.
-fn union(run: &Run<'_>) -> Result<Sketch, Stop> {
+fn union(run: &Run<'_>) -> Result<Sketch, RunError> {
     let mut union: Option<Sketch> = None;
     for index in 1..run.arguments.len() {
         run.check()?;

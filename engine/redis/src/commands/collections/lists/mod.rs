@@ -2,185 +2,48 @@
 //!
 //! A list is the sequence [`ELEMENTS`]. Its tree counts its items, so any index costs O(log N), in the middle too.
 
-mod ends;
 mod pops;
 mod search;
 
-use crate::acl::MovableKeys;
-use crate::commands::command::{
-    CHANGE, Command, NO_KEYS, ONE_KEY, READ, STORE, TWO_KEYS, UPDATE, at_leader,
-};
-use crate::commands::leader::{Collection, Done, Run};
+use crate::call::{Collection, Run, RunResult};
+use crate::commands::command::{BEFORE_TIMEOUT, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
 use crate::error::CommandError;
-use ends::{End, write_elements};
-use flotilla_shard::collection::Kind;
+use flotilla_shard::collection::{Kind, Tree};
 use pops::{blmove, blmpop, blpop, brpop, brpoplpush, lmove, lmpop, lpop, rpop, rpoplpush};
 use search::{linsert, lpos, lrem};
 use std::ops::Range;
 
-pub use ends::ELEMENTS;
-
-pub const COMMANDS: &[Command] = &[
-    at_leader(
-        "blmove",
-        6,
-        &["write", "denyoom", "noscript", "blocking"],
-        TWO_KEYS,
-        &["@write", "@list", "@slow", "@blocking"],
-        blmove,
-    )
-    .not_in_scripts()
-    .documented("list", "6.2.0", "O(log N)", "As LMOVE, but waits for an element."),
-    at_leader(
-        "blmpop",
-        -5,
-        &["write", "blocking", "movablekeys"],
-        NO_KEYS,
-        &["@write", "@list", "@slow", "@blocking"],
-        blmpop,
-    )
-    .with_keys(MovableKeys::Counted(2))
-    .documented("list", "7.0.0", "O(log N + COUNT)", "As LMPOP, but waits for an element."),
-    at_leader(
-        "blpop",
-        -3,
-        &["write", "noscript", "blocking"],
-        (1, -2, 1),
-        &["@write", "@list", "@slow", "@blocking"],
-        blpop,
-    )
-    .not_in_scripts()
-    .documented(
-        "list",
-        "2.0.0",
-        "O(log N)",
-        "Takes the first element of a list, or waits for one.",
-    ),
-    at_leader(
-        "brpop",
-        -3,
-        &["write", "noscript", "blocking"],
-        (1, -2, 1),
-        &["@write", "@list", "@slow", "@blocking"],
-        brpop,
-    )
-    .not_in_scripts()
-    .documented(
-        "list",
-        "2.0.0",
-        "O(log N)",
-        "Takes the last element of a list, or waits for one.",
-    ),
-    at_leader(
-        "brpoplpush",
-        4,
-        &["write", "denyoom", "noscript", "blocking"],
-        TWO_KEYS,
-        &["@write", "@list", "@slow", "@blocking"],
-        brpoplpush,
-    )
-    .not_in_scripts()
-    .documented("list", "2.2.0", "O(log N)", "As RPOPLPUSH, but waits for an element."),
-    at_leader("lindex", 3, &["readonly"], ONE_KEY, &["@read", "@list", "@slow"], lindex)
-        .documented("list", "1.0.0", "O(log N)", "Returns the element at an index."),
-    at_leader("linsert", 5, STORE, ONE_KEY, &["@write", "@list", "@slow"], linsert).documented(
-        "list",
-        "2.2.0",
-        "O(N)",
-        "Inserts an element next to another one.",
-    ),
-    at_leader("llen", 2, READ, ONE_KEY, &["@read", "@list", "@fast"], llen).documented(
-        "list",
-        "1.0.0",
-        "O(1)",
-        "Returns the length of a list.",
-    ),
-    at_leader("lmove", 5, STORE, TWO_KEYS, &["@write", "@list", "@slow"], lmove).documented(
-        "list",
-        "6.2.0",
-        "O(log N)",
-        "Moves an element from one list to another.",
-    ),
-    at_leader(
-        "lmpop",
-        -4,
-        &["write", "movablekeys"],
-        NO_KEYS,
-        &["@write", "@list", "@slow"],
-        lmpop,
-    )
-    .with_keys(MovableKeys::Counted(1))
-    .documented(
-        "list",
-        "7.0.0",
-        "O(log N + COUNT)",
-        "Takes elements from one of several lists.",
-    ),
-    at_leader("lpop", -2, CHANGE, ONE_KEY, &["@write", "@list", "@fast"], lpop).documented(
-        "list",
-        "1.0.0",
-        "O(log N + count)",
-        "Takes the first elements of a list.",
-    ),
-    at_leader("lpos", -3, &["readonly"], ONE_KEY, &["@read", "@list", "@slow"], lpos).documented(
-        "list",
-        "6.0.6",
-        "O(N)",
-        "Returns the indexes of matching elements.",
-    ),
-    at_leader("lpush", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], lpush).documented(
-        "list",
-        "1.0.0",
-        "O(log N) for each element",
-        "Prepends elements to a list.",
-    ),
-    at_leader("lpushx", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], lpushx).documented(
-        "list",
-        "2.2.0",
-        "O(log N) for each element",
-        "Prepends to a list that exists.",
-    ),
-    at_leader("lrange", 4, &["readonly"], ONE_KEY, &["@read", "@list", "@slow"], lrange)
-        .documented("list", "1.0.0", "O(log N + M) for M elements", "Returns a range of a list."),
-    at_leader("lrem", 4, &["write"], ONE_KEY, &["@write", "@list", "@slow"], lrem).documented(
-        "list",
-        "1.0.0",
-        "O(N)",
-        "Removes matching elements from a list.",
-    ),
-    at_leader("lset", 4, STORE, ONE_KEY, &["@write", "@list", "@slow"], lset).documented(
-        "list",
-        "1.0.0",
-        "O(log N)",
-        "Replaces the element at an index.",
-    ),
-    at_leader("ltrim", 4, &["write"], ONE_KEY, &["@write", "@list", "@slow"], ltrim).documented(
-        "list",
-        "1.0.0",
-        "O(log N + M) for M removed elements",
-        "Keeps only a range of a list.",
-    ),
-    at_leader("rpop", -2, CHANGE, ONE_KEY, &["@write", "@list", "@fast"], rpop).documented(
-        "list",
-        "1.0.0",
-        "O(log N + count)",
-        "Takes the last elements of a list.",
-    ),
-    at_leader("rpoplpush", 3, STORE, TWO_KEYS, &["@write", "@list", "@slow"], rpoplpush)
-        .documented("list", "1.2.0", "O(log N)", "Moves the last element to the start of a list."),
-    at_leader("rpush", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], rpush).documented(
-        "list",
-        "1.0.0",
-        "O(log N) for each element",
-        "Appends elements to a list.",
-    ),
-    at_leader("rpushx", -3, UPDATE, ONE_KEY, &["@write", "@list", "@fast"], rpushx).documented(
-        "list",
-        "2.2.0",
-        "O(log N) for each element",
-        "Appends to a list that exists.",
-    ),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "list" {
+        "blmove"      6 [write denyoom noscript blocking] TWO_KEYS           Call(blmove).not_in_scripts() "6.2.0" "O(log N)" "As LMOVE, but waits for an element.";
+        "blmpop"     -5 [write blocking movablekeys]      NO_KEYS+Counted(2) Call(blmpop)     "7.0.0" "O(log N + COUNT)" "As LMPOP, but waits for an element.";
+        "blpop"      -3 [write noscript blocking]         BEFORE_TIMEOUT     Call(blpop).not_in_scripts()
+            "2.0.0" "O(log N)" "Takes the first element of a list, or waits for one.";
+        "brpop"      -3 [write noscript blocking]         BEFORE_TIMEOUT     Call(brpop).not_in_scripts()
+            "2.0.0" "O(log N)" "Takes the last element of a list, or waits for one.";
+        "brpoplpush"  4 [write denyoom noscript blocking] TWO_KEYS           Call(brpoplpush).not_in_scripts()
+            "2.2.0" "O(log N)" "As RPOPLPUSH, but waits for an element.";
+        "lindex"      3 [readonly]                        ONE_KEY            Call(lindex)     "1.0.0" "O(log N)" "Returns the element at an index.";
+        "linsert"     5 [write denyoom]                   ONE_KEY            Call(linsert)    "2.2.0" "O(N)" "Inserts an element next to another one.";
+        "llen"        2 [readonly fast]                   ONE_KEY            Call(llen)       "1.0.0" "O(1)" "Returns the length of a list.";
+        "lmove"       5 [write denyoom]                   TWO_KEYS           Call(lmove)      "6.2.0" "O(log N)" "Moves an element from one list to another.";
+        "lmpop"      -4 [write movablekeys]               NO_KEYS+Counted(1) Call(lmpop)      "7.0.0" "O(log N + COUNT)" "Takes elements from one of several lists.";
+        "lpop"       -2 [write fast]                      ONE_KEY            Call(lpop)       "1.0.0" "O(log N + count)" "Takes the first elements of a list.";
+        "lpos"       -3 [readonly]                        ONE_KEY            Call(lpos)       "6.0.6" "O(N)" "Returns the indexes of matching elements.";
+        "lpush"      -3 [write denyoom fast]              ONE_KEY            Call(lpush)      "1.0.0" "O(log N) for each element" "Prepends elements to a list.";
+        "lpushx"     -3 [write denyoom fast]              ONE_KEY            Call(lpushx)     "2.2.0" "O(log N) for each element" "Prepends to a list that exists.";
+        "lrange"      4 [readonly]                        ONE_KEY            Call(lrange)     "1.0.0" "O(log N + M) for M elements" "Returns a range of a list.";
+        "lrem"        4 [write]                           ONE_KEY            Call(lrem)       "1.0.0" "O(N)" "Removes matching elements from a list.";
+        "lset"        4 [write denyoom]                   ONE_KEY            Call(lset)       "1.0.0" "O(log N)" "Replaces the element at an index.";
+        "ltrim"       4 [write]                           ONE_KEY            Call(ltrim)
+            "1.0.0" "O(log N + M) for M removed elements" "Keeps only a range of a list.";
+        "rpop"       -2 [write fast]                      ONE_KEY            Call(rpop)       "1.0.0" "O(log N + count)" "Takes the last elements of a list.";
+        "rpoplpush"   3 [write denyoom]                   TWO_KEYS           Call(rpoplpush)  "1.2.0" "O(log N)" "Moves the last element to the start of a list.";
+        "rpush"      -3 [write denyoom fast]              ONE_KEY            Call(rpush)      "1.0.0" "O(log N) for each element" "Appends elements to a list.";
+        "rpushx"     -3 [write denyoom fast]              ONE_KEY            Call(rpushx)     "2.2.0" "O(log N) for each element" "Appends to a list that exists.";
+    }
+};
 
 /// An index counted from the left; negative ones count from the right.
 fn from_left(list: &Collection<'_>, index: i64) -> i64 {
@@ -198,7 +61,7 @@ fn ranks_between(list: &Collection<'_>, first: i64, last: i64) -> Range<u64> {
     from_left(list, first).clamp(0, end) as u64..end as u64
 }
 
-fn push(run: &mut Run<'_>, end: End, creates: bool) -> Done {
+fn push(run: &mut Run<'_>, end: End, creates: bool) -> RunResult {
     let key = run.key(1)?;
     let mut list = run.open(&key, Kind::List)?;
     if creates || list.exists() {
@@ -211,29 +74,29 @@ fn push(run: &mut Run<'_>, end: End, creates: bool) -> Done {
     run.save(list)
 }
 
-fn lpush(run: &mut Run<'_>) -> Done {
+fn lpush(run: &mut Run<'_>) -> RunResult {
     push(run, End::Left, true)
 }
 
-fn rpush(run: &mut Run<'_>) -> Done {
+fn rpush(run: &mut Run<'_>) -> RunResult {
     push(run, End::Right, true)
 }
 
-fn lpushx(run: &mut Run<'_>) -> Done {
+fn lpushx(run: &mut Run<'_>) -> RunResult {
     push(run, End::Left, false)
 }
 
-fn rpushx(run: &mut Run<'_>) -> Done {
+fn rpushx(run: &mut Run<'_>) -> RunResult {
     push(run, End::Right, false)
 }
 
-fn llen(run: &mut Run<'_>) -> Done {
+fn llen(run: &mut Run<'_>) -> RunResult {
     let length = run.open(&run.key(1)?, Kind::List)?.len(ELEMENTS);
     run.replies().integer(length as i64);
     Ok(())
 }
 
-fn lindex(run: &mut Run<'_>) -> Done {
+fn lindex(run: &mut Run<'_>) -> RunResult {
     let list = run.open(&run.key(1)?, Kind::List)?;
     // Redis does not read the index if the key is absent.
     let rank = if list.exists() { rank_of(&list, run.integer(2)?) } else { None };
@@ -244,7 +107,7 @@ fn lindex(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn lset(run: &mut Run<'_>) -> Done {
+fn lset(run: &mut Run<'_>) -> RunResult {
     let key = run.key(1)?;
     let mut list = run.open(&key, Kind::List)?;
     if !list.exists() {
@@ -260,7 +123,7 @@ fn lset(run: &mut Run<'_>) -> Done {
     run.save(list)
 }
 
-fn lrange(run: &mut Run<'_>) -> Done {
+fn lrange(run: &mut Run<'_>) -> RunResult {
     let (first, last) = (run.integer(2)?, run.integer(3)?);
     let list = run.open(&run.key(1)?, Kind::List)?;
     let ranks = ranks_between(&list, first, last);
@@ -268,7 +131,7 @@ fn lrange(run: &mut Run<'_>) -> Done {
     write_elements(run, &list, ranks, End::Left)
 }
 
-fn ltrim(run: &mut Run<'_>) -> Done {
+fn ltrim(run: &mut Run<'_>) -> RunResult {
     let (first, last) = (run.integer(2)?, run.integer(3)?);
     let key = run.key(1)?;
     let mut list = run.open(&key, Kind::List)?;
@@ -282,4 +145,60 @@ fn ltrim(run: &mut Run<'_>) -> Done {
     }
     run.replies().ok();
     run.save(list)
+}
+
+/// The tree of a list.
+pub const ELEMENTS: Tree = Tree(0);
+
+/// An end of a list. The left one has index 0.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum End {
+    Left,
+    Right,
+}
+
+impl End {
+    pub fn parse(run: &Run<'_>, index: usize) -> Result<End, CommandError> {
+        match (run.is(index, "left"), run.is(index, "right")) {
+            (true, _) => Ok(End::Left),
+            (_, true) => Ok(End::Right),
+            _ => Err(CommandError::SYNTAX),
+        }
+    }
+
+    /// The ranks of up to `count` elements at this end of `list`.
+    pub fn ranks(self, list: &Collection<'_>, count: u64) -> Range<u64> {
+        let length = list.len(ELEMENTS);
+        match self {
+            End::Left => 0..count.min(length),
+            End::Right => length.saturating_sub(count)..length,
+        }
+    }
+
+    pub fn push(self, list: &mut Collection<'_>, element: &[u8]) -> RunResult {
+        let rank = self.ranks(list, 0).start;
+        list.insert_at(ELEMENTS, rank, element)
+    }
+
+    pub fn push_event(self) -> &'static str {
+        if self == End::Left { "lpush" } else { "rpush" }
+    }
+
+    pub fn pop_event(self) -> &'static str {
+        if self == End::Left { "lpop" } else { "rpop" }
+    }
+}
+
+/// Writes the elements with these ranks, beginning at the end `from`.
+pub fn write_elements(
+    run: &mut Run<'_>,
+    list: &Collection<'_>,
+    ranks: Range<u64>,
+    from: End,
+) -> RunResult {
+    for item in list.items(ELEMENTS, ranks, from == End::Right) {
+        run.replies().bulk(&item?.value);
+        run.check()?;
+    }
+    Ok(())
 }

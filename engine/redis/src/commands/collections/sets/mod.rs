@@ -4,130 +4,47 @@
 //! sorted array of integers, and replies then have that order.
 
 mod algebra;
-mod members;
 
-use super::counts::count_to_pop;
+use super::arguments::count_to_pop;
 use super::random::{distinct_ranks, item_at, random_elements};
-use super::scan::{BY_NAME, in_order, name_of, scan};
-use crate::acl::MovableKeys;
-use crate::commands::command::{
-    ALL_KEYS, CHANGE, Command, NO_KEYS, ONE_KEY, READ, STORE, TWO_KEYS, UPDATE, at_leader,
-};
-use crate::commands::leader::{Collection, Done, Run, Stop};
+use super::scan::{BY_NAME, in_order, key_of_name, name_of, scan};
+use crate::call::{Collection, Run, RunError, RunResult};
+use crate::codec::parse_integer;
+use crate::commands::command::{ALL_KEYS, Command, NO_KEYS, ONE_KEY, TWO_KEYS, commands};
 use crate::error::CommandError;
 use algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
-use flotilla_shard::collection::Kind;
-use members::{add, contains, remove};
+use flotilla_shard::collection::{Item, Kind};
 
-pub use members::ascending;
-
-pub const COMMANDS: &[Command] = &[
-    at_leader("sadd", -3, UPDATE, ONE_KEY, &["@write", "@set", "@fast"], sadd).documented(
-        "set",
-        "1.0.0",
-        "O(log N) for each member",
-        "Adds members to a set.",
-    ),
-    at_leader("scard", 2, READ, ONE_KEY, &["@read", "@set", "@fast"], scard).documented(
-        "set",
-        "1.0.0",
-        "O(1)",
-        "Returns the number of members of a set.",
-    ),
-    at_leader("sdiff", -2, &["readonly"], ALL_KEYS, &["@read", "@set", "@slow"], sdiff).documented(
-        "set",
-        "1.0.0",
-        "O(N log N) in the members of all sets",
-        "Returns the difference of sets.",
-    ),
-    at_leader("sdiffstore", -3, STORE, ALL_KEYS, &["@write", "@set", "@slow"], sdiffstore)
-        .documented(
-            "set",
-            "1.0.0",
-            "O(N log N) in the members of all sets",
-            "Stores the difference of sets.",
-        ),
-    at_leader("sinter", -2, &["readonly"], ALL_KEYS, &["@read", "@set", "@slow"], sinter)
-        .documented(
-            "set",
-            "1.0.0",
-            "O(log N) for each set and each member of the smallest",
-            "Returns the intersection of sets.",
-        ),
-    at_leader(
-        "sintercard",
-        -3,
-        &["readonly", "movablekeys"],
-        NO_KEYS,
-        &["@read", "@set", "@slow"],
-        sintercard,
-    )
-    .with_keys(MovableKeys::Counted(1))
-    .documented("set", "7.0.0", "As SINTER", "Counts the members of the intersection of sets."),
-    at_leader("sinterstore", -3, STORE, ALL_KEYS, &["@write", "@set", "@slow"], sinterstore)
-        .documented("set", "1.0.0", "As SINTER", "Stores the intersection of sets."),
-    at_leader("sismember", 3, READ, ONE_KEY, &["@read", "@set", "@fast"], sismember).documented(
-        "set",
-        "1.0.0",
-        "O(log N)",
-        "Returns whether a set has a member.",
-    ),
-    at_leader("smembers", 2, &["readonly"], ONE_KEY, &["@read", "@set", "@slow"], smembers)
-        .documented("set", "1.0.0", "O(N)", "Returns all members of a set."),
-    at_leader("smismember", -3, READ, ONE_KEY, &["@read", "@set", "@fast"], smismember).documented(
-        "set",
-        "6.2.0",
-        "O(log N) for each member",
-        "Returns which of these members a set has.",
-    ),
-    at_leader("smove", 4, CHANGE, TWO_KEYS, &["@write", "@set", "@fast"], smove).documented(
-        "set",
-        "1.0.0",
-        "O(log N)",
-        "Moves a member to another set.",
-    ),
-    at_leader("spop", -2, CHANGE, ONE_KEY, &["@write", "@set", "@fast"], spop).documented(
-        "set",
-        "1.0.0",
-        "O(log N) for each member",
-        "Removes and returns random members.",
-    ),
-    at_leader("srandmember", -2, &["readonly"], ONE_KEY, &["@read", "@set", "@slow"], srandmember)
-        .documented("set", "1.0.0", "O(log N) for each member", "Returns random members of a set."),
-    at_leader("srem", -3, CHANGE, ONE_KEY, &["@write", "@set", "@fast"], srem).documented(
-        "set",
-        "1.0.0",
-        "O(log N) for each member",
-        "Removes members from a set.",
-    ),
-    at_leader("sscan", -3, &["readonly"], ONE_KEY, &["@read", "@set", "@slow"], sscan).documented(
-        "set",
-        "2.8.0",
-        "O(log N + COUNT)",
-        "Iterates over the members of a set.",
-    ),
-    at_leader("sunion", -2, &["readonly"], ALL_KEYS, &["@read", "@set", "@slow"], sunion)
-        .documented(
-            "set",
-            "1.0.0",
-            "O(N log N) in the members of all sets",
-            "Returns the union of sets.",
-        ),
-    at_leader("sunionstore", -3, STORE, ALL_KEYS, &["@write", "@set", "@slow"], sunionstore)
-        .documented(
-            "set",
-            "1.0.0",
-            "O(N log N) in the members of all sets",
-            "Stores the union of sets.",
-        ),
-];
+/// The rows of the command table for this family. [`commands!`] explains the columns.
+pub const COMMANDS: &[Command] = commands! {
+    "set" {
+        "sadd"        -3 [write denyoom fast]   ONE_KEY            Call(sadd)        "1.0.0" "O(log N) for each member" "Adds members to a set.";
+        "scard"        2 [readonly fast]        ONE_KEY            Call(scard)       "1.0.0" "O(1)" "Returns the number of members of a set.";
+        "sdiff"       -2 [readonly]             ALL_KEYS           Call(sdiff)       "1.0.0" "O(N log N) in the members of all sets" "Returns the difference of sets.";
+        "sdiffstore"  -3 [write denyoom]        ALL_KEYS           Call(sdiffstore)  "1.0.0" "O(N log N) in the members of all sets" "Stores the difference of sets.";
+        "sinter"      -2 [readonly]             ALL_KEYS           Call(sinter)
+            "1.0.0" "O(log N) for each set and each member of the smallest" "Returns the intersection of sets.";
+        "sintercard"  -3 [readonly movablekeys] NO_KEYS+Counted(1) Call(sintercard)  "7.0.0" "As SINTER" "Counts the members of the intersection of sets.";
+        "sinterstore" -3 [write denyoom]        ALL_KEYS           Call(sinterstore) "1.0.0" "As SINTER" "Stores the intersection of sets.";
+        "sismember"    3 [readonly fast]        ONE_KEY            Call(sismember)   "1.0.0" "O(log N)" "Returns whether a set has a member.";
+        "smembers"     2 [readonly]             ONE_KEY            Call(smembers)    "1.0.0" "O(N)" "Returns all members of a set.";
+        "smismember"  -3 [readonly fast]        ONE_KEY            Call(smismember)  "6.2.0" "O(log N) for each member" "Returns which of these members a set has.";
+        "smove"        4 [write fast]           TWO_KEYS           Call(smove)       "1.0.0" "O(log N)" "Moves a member to another set.";
+        "spop"        -2 [write fast]           ONE_KEY            Call(spop)        "1.0.0" "O(log N) for each member" "Removes and returns random members.";
+        "srandmember" -2 [readonly]             ONE_KEY            Call(srandmember) "1.0.0" "O(log N) for each member" "Returns random members of a set.";
+        "srem"        -3 [write fast]           ONE_KEY            Call(srem)        "1.0.0" "O(log N) for each member" "Removes members from a set.";
+        "sscan"       -3 [readonly]             ONE_KEY            Call(sscan)       "2.8.0" "O(log N + COUNT)" "Iterates over the members of a set.";
+        "sunion"      -2 [readonly]             ALL_KEYS           Call(sunion)      "1.0.0" "O(N log N) in the members of all sets" "Returns the union of sets.";
+        "sunionstore" -3 [write denyoom]        ALL_KEYS           Call(sunionstore) "1.0.0" "O(N log N) in the members of all sets" "Stores the union of sets.";
+    }
+};
 
 /// Applies `change` to the members from argument 2 on, and replies how often it had an effect.
 fn change_each(
     run: &mut Run<'_>,
     event: &'static str,
-    change: fn(&mut Collection<'_>, &[u8]) -> Result<bool, Stop>,
-) -> Done {
+    change: fn(&mut Collection<'_>, &[u8]) -> Result<bool, RunError>,
+) -> RunResult {
     let key = run.key(1)?;
     let mut set = run.open(&key, Kind::Set)?;
     let mut changed = 0;
@@ -141,15 +58,15 @@ fn change_each(
     run.save(set)
 }
 
-fn sadd(run: &mut Run<'_>) -> Done {
+fn sadd(run: &mut Run<'_>) -> RunResult {
     change_each(run, "sadd", add)
 }
 
-fn srem(run: &mut Run<'_>) -> Done {
+fn srem(run: &mut Run<'_>) -> RunResult {
     change_each(run, "srem", remove)
 }
 
-fn smove(run: &mut Run<'_>) -> Done {
+fn smove(run: &mut Run<'_>) -> RunResult {
     let (from, to, member) = (run.key(1)?, run.key(2)?, run.arguments.get(3));
     let mut source = run.open(&from, Kind::Set)?;
     if !source.exists() || from == to {
@@ -173,7 +90,7 @@ fn smove(run: &mut Run<'_>) -> Done {
 }
 
 /// Replies for each member from argument 2 on whether the set has it.
-fn sismember(run: &mut Run<'_>) -> Done {
+fn sismember(run: &mut Run<'_>) -> RunResult {
     let set = run.open(&run.key(1)?, Kind::Set)?;
     for member in run.arguments.iter_from(2) {
         let is_member = contains(&set, member)?;
@@ -182,19 +99,19 @@ fn sismember(run: &mut Run<'_>) -> Done {
     Ok(())
 }
 
-fn smismember(run: &mut Run<'_>) -> Done {
+fn smismember(run: &mut Run<'_>) -> RunResult {
     let members = run.arguments.len() - 2;
     run.replies().array(members);
     sismember(run)
 }
 
-fn scard(run: &mut Run<'_>) -> Done {
+fn scard(run: &mut Run<'_>) -> RunResult {
     let members = run.open(&run.key(1)?, Kind::Set)?.len(BY_NAME);
     run.replies().integer(members as i64);
     Ok(())
 }
 
-fn write_members(run: &mut Run<'_>, set: &Collection<'_>) -> Done {
+fn write_members(run: &mut Run<'_>, set: &Collection<'_>) -> RunResult {
     for item in in_order(set, ascending)? {
         run.replies().bulk(name_of(&item?));
         run.check()?;
@@ -202,13 +119,13 @@ fn write_members(run: &mut Run<'_>, set: &Collection<'_>) -> Done {
     Ok(())
 }
 
-fn smembers(run: &mut Run<'_>) -> Done {
+fn smembers(run: &mut Run<'_>) -> RunResult {
     let set = run.open(&run.key(1)?, Kind::Set)?;
     run.replies().set(set.len(BY_NAME) as usize);
     write_members(run, &set)
 }
 
-fn spop(run: &mut Run<'_>) -> Done {
+fn spop(run: &mut Run<'_>) -> RunResult {
     if run.arguments.len() > 3 {
         return Err(CommandError::SYNTAX.into());
     }
@@ -244,10 +161,40 @@ fn spop(run: &mut Run<'_>) -> Done {
     run.save(set)
 }
 
-fn srandmember(run: &mut Run<'_>) -> Done {
+fn srandmember(run: &mut Run<'_>) -> RunResult {
     random_elements(run, Kind::Set, ascending, None)
 }
 
-fn sscan(run: &mut Run<'_>) -> Done {
+fn sscan(run: &mut Run<'_>) -> RunResult {
     scan(run, Kind::Set, ascending, None)
+}
+
+/// Redis's default of `set-max-intset-entries`.
+pub const COMPACT_MEMBERS_MAX: u64 = 512;
+
+/// Sorts members that are integers.
+pub fn ascending(items: &mut [Item]) {
+    items.sort_by_cached_key(|item| parse_integer(name_of(item)));
+}
+
+/// Adds a member; true if it is new.
+pub fn add(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, RunError> {
+    if set.put(BY_NAME, &key_of_name(member), b"")?.is_some() {
+        return Ok(false);
+    }
+    if set.encoding() == 0
+        && (set.len(BY_NAME) > COMPACT_MEMBERS_MAX || parse_integer(member).is_none())
+    {
+        set.set_encoding(1);
+    }
+    Ok(true)
+}
+
+pub fn contains(set: &Collection<'_>, member: &[u8]) -> Result<bool, RunError> {
+    Ok(set.get(BY_NAME, &key_of_name(member))?.is_some())
+}
+
+/// Removes a member; true if it was there.
+pub fn remove(set: &mut Collection<'_>, member: &[u8]) -> Result<bool, RunError> {
+    Ok(set.remove(BY_NAME, &key_of_name(member))?.is_some())
 }

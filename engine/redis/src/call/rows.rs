@@ -1,0 +1,127 @@
+//! The rows that a command works on, and the limits of its time and of what it reads.
+
+use crate::error::CommandError;
+use crate::limit::Limit;
+use bytes::Bytes;
+use flotilla_shard::collection::{self, Source};
+use flotilla_shard::machine::{Trial, TrialError};
+use std::cell::{Cell, RefCell};
+use std::time::Instant;
+
+/// The most bytes of pages that one command reads: it may keep all of them in memory.
+const READ_BYTES_MAX: usize = 256 << 20;
+
+/// The clock is read once in so many steps.
+const STEPS: u32 = 64;
+
+/// Why a command ends early.
+#[derive(Debug)]
+pub enum RunError {
+    /// This is its reply, as in Redis. Other commands go on.
+    Error(CommandError),
+    /// Its whole call ends.
+    Abort(Abort),
+}
+
+/// Why a call ends without effect, whatever its commands and scripts do next.
+#[derive(Clone, Debug)]
+pub enum Abort {
+    /// It cannot go on here.
+    Trial(TrialError),
+    /// Redis would have done what is refused with this error.
+    Refused(CommandError),
+    /// A script was ended by `SCRIPT KILL` or for its memory. This is the reply.
+    Killed(&'static str),
+    /// A command has panicked, and may have done half of its work.
+    Panicked,
+}
+
+/// The end of a command.
+pub type RunResult = Result<(), RunError>;
+
+/// A collection that a command has opened.
+pub type Collection<'a> = collection::Collection<&'a RowAccess<'a>>;
+
+impl From<CommandError> for RunError {
+    fn from(error: CommandError) -> RunError {
+        if error.fails_alone() {
+            RunError::Error(error)
+        } else {
+            RunError::Abort(Abort::Refused(error))
+        }
+    }
+}
+
+impl From<Limit> for RunError {
+    fn from(limit: Limit) -> RunError {
+        RunError::Abort(Abort::Refused(limit.into()))
+    }
+}
+
+impl From<TrialError> for Abort {
+    fn from(error: TrialError) -> Abort {
+        Abort::Trial(error)
+    }
+}
+
+impl From<TrialError> for RunError {
+    fn from(error: TrialError) -> RunError {
+        RunError::Abort(error.into())
+    }
+}
+
+/// A trial that a command and its collections share.
+pub struct RowAccess<'a> {
+    pub(super) trial: RefCell<&'a mut Trial>,
+    until: Instant,
+    steps: Cell<u32>,
+    read_bytes: Cell<usize>,
+}
+
+impl<'a> RowAccess<'a> {
+    /// For one command, whose time ends at `until`.
+    pub fn new(trial: &'a mut Trial, until: Instant) -> RowAccess<'a> {
+        RowAccess {
+            trial: RefCell::new(trial),
+            until,
+            steps: Cell::new(0),
+            read_bytes: Cell::new(0),
+        }
+    }
+
+    /// Counts a little work.
+    pub(super) fn step(&self) -> RunResult {
+        self.steps.set(self.steps.get().wrapping_add(1));
+        if self.steps.get().is_multiple_of(STEPS) { self.check_time() } else { Ok(()) }
+    }
+
+    pub(super) fn check_time(&self) -> RunResult {
+        if Instant::now() >= self.until { Err(TrialError::TooLong.into()) } else { Ok(()) }
+    }
+}
+
+impl Source for &RowAccess<'_> {
+    type Error = RunError;
+
+    fn page(&self, name: &Bytes) -> Result<Option<Bytes>, RunError> {
+        self.step()?;
+        let page = self.trial.borrow().page(name)?;
+        // Pages that are read again, as by many lookups, take no more memory.
+        if page.as_ref().is_some_and(Bytes::is_unique) {
+            self.read_bytes.set(self.read_bytes.get() + page.as_ref().map_or(0, Bytes::len));
+        }
+        if self.read_bytes.get() > READ_BYTES_MAX {
+            return Err(Limit::Read.into());
+        }
+        Ok(page)
+    }
+
+    fn draw(&self, key: &[u8]) -> u128 {
+        self.trial.borrow().draw(key)
+    }
+
+    fn broken(&self, _: &[u8]) -> RunError {
+        let words = "a page of the collection is missing or invalid: restore the key from a backup, or delete it";
+        TrialError::Unread(words.to_owned()).into()
+    }
+}

@@ -1,0 +1,186 @@
+//! What a command can do while the leader executes it.
+
+use super::events::Event;
+use super::rows::{Collection, RowAccess, RunError, RunResult};
+use crate::codec::{Arguments, Protocol, Replies, parse_integer};
+use crate::database::Scope;
+use crate::error::CommandError;
+use crate::limit::Limit;
+use bytes::{Bytes, BytesMut};
+use flotilla_shard::{Condition, Expiry, Kind, Step, Write};
+use std::time::Duration;
+
+/// The value of a key.
+pub enum StoredValue<'a> {
+    Absent,
+    String(Bytes),
+    Collection(Collection<'a>),
+}
+
+/// What commands leave besides rows and replies.
+#[derive(Debug, Default)]
+pub struct Effects {
+    pub events: Vec<Event>,
+    /// Of the last command.
+    pub blocking: Option<Blocking>,
+}
+
+/// One execution of a command.
+pub struct Run<'a> {
+    pub arguments: &'a Arguments,
+    pub scope: Scope<'a>,
+    pub protocol: Protocol,
+    pub(crate) access: &'a RowAccess<'a>,
+    pub(crate) out: &'a mut BytesMut,
+    pub(crate) effects: &'a mut Effects,
+    /// It may need more room on the disk.
+    pub(crate) stores: bool,
+    pub(crate) is_in_script: bool,
+}
+
+impl<'a> Run<'a> {
+    /// The stored form of the key that is the argument at `index`.
+    pub fn key(&self, index: usize) -> Result<Bytes, RunError> {
+        Ok(self.scope.key(self.arguments.share(index))?)
+    }
+
+    /// The argument at `index` as a number.
+    pub fn integer(&self, index: usize) -> Result<i64, RunError> {
+        Ok(parse_integer(self.arguments.get(index)).ok_or(CommandError::NOT_AN_INTEGER)?)
+    }
+
+    /// True if there is an argument at `index`, and it is `word` in any case.
+    pub fn is(&self, index: usize, word: &str) -> bool {
+        index < self.arguments.len()
+            && self.arguments.get(index).eq_ignore_ascii_case(word.as_bytes())
+    }
+
+    /// The value of `key`, whatever its type.
+    pub fn find(&self, key: &Bytes) -> Result<StoredValue<'a>, RunError> {
+        self.access.step()?;
+        let value = self.access.trial.borrow().value(key)?;
+        Ok(match value {
+            None => StoredValue::Absent,
+            Some((Kind::String, value)) => StoredValue::String(value),
+            Some((kind, head)) => {
+                StoredValue::Collection(Collection::open(self.access, key.clone(), kind, &head)?)
+            }
+        })
+    }
+
+    /// The collection at `key`; one without items if the key is absent.
+    pub fn open(&self, key: &Bytes, kind: Kind) -> Result<Collection<'a>, RunError> {
+        match self.find(key)? {
+            StoredValue::Absent => Ok(Collection::new(self.access, key.clone(), kind)),
+            StoredValue::Collection(found) if found.kind() == kind => Ok(found),
+            StoredValue::Collection(_) | StoredValue::String(_) => {
+                Err(CommandError::WRONG_TYPE.into())
+            }
+        }
+    }
+
+    /// A collection without items. Saving it replaces any value of `key`, and its expiry.
+    pub fn create(&self, key: &Bytes, kind: Kind) -> Collection<'a> {
+        let mut created = Collection::new(self.access, key.clone(), kind);
+        created.touch();
+        created
+    }
+
+    /// Writes what has changed in a collection. The last item takes the key along.
+    pub fn save(&mut self, collection: Collection<'a>) -> RunResult {
+        let Some(saved) = collection.save() else { return Ok(()) };
+        let mut trial = self.access.trial.borrow_mut();
+        if saved.head.is_none() {
+            if trial.value(&saved.key)?.is_none() {
+                return Ok(());
+            }
+            self.effects.events.push(Event { class: b'g', name: "del", key: saved.key.clone() });
+        } else if !trial.has_collections() {
+            return Err(Limit::FormatWithoutCollections.into());
+        }
+        Ok(trial.save(saved, self.stores)?)
+    }
+
+    /// The string at `key`.
+    pub fn string(&self, key: &Bytes) -> Result<Option<Bytes>, RunError> {
+        match self.find(key)? {
+            StoredValue::Absent => Ok(None),
+            StoredValue::String(value) => Ok(Some(value)),
+            StoredValue::Collection(_) => Err(CommandError::WRONG_TYPE.into()),
+        }
+    }
+
+    /// Replaces any value of `key` by a string.
+    pub fn put_string(&mut self, key: &Bytes, value: Bytes, expiry: Expiry) -> RunResult {
+        if value.len() > self.scope.options.value_bytes_max {
+            return Err(Limit::GrownValue.into());
+        }
+        let (key, condition) = (key.clone(), Condition::Always);
+        self.write(Write::Put { key, value, condition, return_previous: false, expiry })
+    }
+
+    /// Removes `key`. True if it existed.
+    pub fn delete(&mut self, key: &Bytes) -> Result<bool, RunError> {
+        let existed = self.access.trial.borrow().value(key)?.is_some();
+        self.write(Write::Delete { keys: vec![key.clone()] })?;
+        Ok(existed)
+    }
+
+    fn write(&mut self, write: Write) -> RunResult {
+        self.access.trial.borrow_mut().execute(Step::Write(write))?;
+        Ok(())
+    }
+
+    /// Writes the reply.
+    pub fn replies(&mut self) -> Replies<'_> {
+        Replies::new(self.out, self.protocol)
+    }
+
+    /// For loops that may be long: fails when the time is over, or the reply is too large.
+    pub fn check(&self) -> RunResult {
+        let bytes_max = self.scope.options.reply_bytes_max;
+        if self.out.len() > bytes_max {
+            return Err(Limit::Reply { bytes_max }.into());
+        }
+        self.access.step()
+    }
+
+    /// The shard's clock, in milliseconds since the Unix epoch.
+    pub fn now_ms(&self) -> u64 {
+        self.access.trial.borrow().now_ms()
+    }
+
+    /// For loops whose single steps may be long: fails when the time is over. It reads the clock each time.
+    pub fn check_time(&self) -> RunResult {
+        self.access.check_time()
+    }
+
+    /// A new number for random choices within the first key. It is the same if the command runs again for a missing row.
+    pub fn seed(&self) -> u64 {
+        self.access.trial.borrow().seed(self.arguments.get(1))
+    }
+
+    /// Reports a change of `key`, which counts once the command has taken effect.
+    pub fn notify(&mut self, class: u8, event: &'static str, key: &Bytes) {
+        self.effects.events.push(Event { class, name: event, key: key.clone() });
+    }
+
+    /// The command has found nothing. If it stands alone, its client waits instead of getting the reply.
+    pub fn block(&mut self, blocking: Blocking) {
+        self.effects.blocking = Some(blocking);
+    }
+
+    /// True if a script has sent the command.
+    pub fn is_in_script(&self) -> bool {
+        self.is_in_script
+    }
+}
+
+/// A blocking command has found nothing, and its client's node is to wait.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Blocking {
+    /// `None`: for ever.
+    pub timeout: Option<Duration>,
+    /// The request for later attempts, if it differs.
+    pub arguments: Option<Vec<Bytes>>,
+}

@@ -1,0 +1,228 @@
+//! The side of a [call](crate::call) at the client's node: planning it, sending it to the leader, and publishing the messages
+//! of its answer.
+//!
+//! Collection commands and scripts are always calls. Commands on strings and keys become calls while keyspace events are
+//! wanted for them, because only the leader knows which events a write has.
+
+use super::answer::{CompoundAnswer, CompoundFuture, StepAnswer};
+use super::command::{Command, InScripts, Planner, Request};
+use super::plan::{Compound, Plan};
+use super::pubsub::publish;
+use super::reply::atomic_outcome;
+use super::run::detached;
+use super::scripts::find_missing;
+use crate::acl::{AclRequest, User};
+use crate::backend::Backend;
+use crate::call::{CallAnswer, CallPart, CallRequest, may_notify};
+use crate::codec::elements_of;
+use crate::context::ServerContext;
+use crate::database::Database;
+use crate::error::CommandError;
+use crate::notifications::classes::Classes;
+use bytes::Bytes;
+use flotilla_shard::{Call, Guard, Operation, Write, WriteOutcome};
+use futures_util::future::join_all;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// A call that is ready to be sent, and what this node needs to know to order and to finish it.
+#[derive(Clone, Debug)]
+pub struct CallPlan {
+    /// What the leader gets.
+    pub request: CallRequest,
+    /// The keys that are watched, read or written, as far as they are known. They select the shard.
+    pub keys: Vec<Bytes>,
+    /// The watched keys with their versions: if one has changed, nothing is done.
+    pub guards: Vec<Guard>,
+    /// The database in which the call begins.
+    pub database: Database,
+    /// Indexes of the parts that are scripts whose source this node has yet to fetch.
+    pub missing_sources: Vec<usize>,
+    /// Indexes of all `PUBLISH` parts, if their replies count the subscribers of all nodes.
+    pub counted_publishes: Vec<usize>,
+    /// The call touches only `keys` and publishes nothing, so requests on other keys need not wait for it.
+    pub uses_only_declared_keys: bool,
+    pub is_read_only: bool,
+}
+
+impl CallPlan {
+    /// A call with the database and protocol of `request`. The leader checks the rights of `user`, if there is one.
+    pub fn new(
+        request: &Request<'_>,
+        user: Option<&User>,
+        parts: Vec<CallPart>,
+        keys: Vec<Bytes>,
+    ) -> CallPlan {
+        let rights = user.filter(|user| !user.is_free()).map(|user| user.describe_rights().into());
+        let (protocol, events) = (request.connection.protocol, Classes::default());
+        CallPlan {
+            request: CallRequest { protocol, transaction: None, rights, events, parts },
+            keys,
+            guards: Vec::new(),
+            database: request.connection.database.unwrap_or_default(),
+            missing_sources: Vec::new(),
+            counted_publishes: Vec::new(),
+            uses_only_declared_keys: true,
+            is_read_only: false,
+        }
+    }
+
+    /// A call for the same client as this single command, with another part and other keys.
+    pub fn with_part(&self, part: CallPart, keys: Vec<Bytes>) -> CallPlan {
+        debug_assert!(self.sole_command().is_some() && self.guards.is_empty());
+        let CallRequest { protocol, events, ref rights, .. } = self.request;
+        let (rights, parts) = (rights.clone(), vec![part]);
+        CallPlan {
+            request: CallRequest { protocol, transaction: None, rights, events, parts },
+            keys,
+            guards: Vec::new(),
+            missing_sources: Vec::new(),
+            counted_publishes: Vec::new(),
+            ..*self
+        }
+    }
+
+    /// The name and arguments, if this is one command outside a transaction.
+    pub fn sole_command(&self) -> Option<&[Bytes]> {
+        match &self.request.parts[..] {
+            [CallPart::Command { arguments, .. }] if self.request.transaction.is_none() => {
+                Some(arguments)
+            }
+            _ => None,
+        }
+    }
+
+    /// The write that runs the call in the shards of `keys`.
+    fn operation(&self, mut keys: Vec<Bytes>) -> Operation {
+        debug_assert!(
+            self.missing_sources.is_empty(),
+            "the leader needs the source of each script"
+        );
+        debug_assert!(
+            self.request.transaction.is_none_or(|count| count == self.request.parts.len()),
+            "each command of a transaction is one part"
+        );
+        if keys.is_empty() {
+            // It is sent where some key of its database would be.
+            keys.push(self.database.stored(Bytes::from_static(b"0")));
+        }
+        let (guards, body) = (self.guards.clone(), self.request.encode());
+        Operation::Write(Write::Call(Box::new(Call { keys, guards, body })))
+    }
+}
+
+/// Plans a single command as a call. Only its keys are checked here, the other arguments by the leader.
+///
+/// # Errors
+///
+/// If a key is invalid.
+pub fn plan_call(request: &Request<'_>) -> Result<Plan, CommandError> {
+    let (scope, arguments) = (request.scope(), request.arguments);
+    let acl_request = AclRequest::new(request.command.shape(), 0, arguments);
+    let keys = acl_request
+        .key_places()
+        .map(|at| scope.key(arguments.share(at)))
+        .collect::<Result<_, _>>()?;
+    // `SORT` derives keys from patterns, so the leader has to check them. The rights to all others are checked already.
+    let is_sort = request.command.name.starts_with("sort");
+    let user = is_sort.then_some(&*request.connection.user);
+    let mut call = CallPlan::new(request, user, vec![command_part(request)], keys);
+    call.uses_only_declared_keys = !is_sort;
+    call.is_read_only = !acl_request.writes();
+    Ok(Plan::Call(Box::new(call)))
+}
+
+/// The command of `request` as a part of a call.
+pub fn command_part(request: &Request<'_>) -> CallPart {
+    let arguments = request.arguments;
+    let arguments = (0..arguments.len()).map(|at| arguments.share(at)).collect();
+    CallPart::Command { database: request.connection.database.unwrap_or_default(), arguments }
+}
+
+/// Executes a call. It is sent before this returns, unless the source of a script has to be fetched first.
+pub fn run_call<B: Backend>(
+    context: &Arc<ServerContext<B>>,
+    mut call: Box<CallPlan>,
+    deadline: Instant,
+) -> CompoundFuture {
+    call.request.events = context.server.notifications.setting.classes();
+    let is_write = !call.is_read_only;
+    // Messages must be published even if the client is gone.
+    let may_publish = !call.uses_only_declared_keys || call.request.events.is_on() && is_write;
+    let mut started = call
+        .missing_sources
+        .is_empty()
+        .then(|| context.backend.start(call.operation(call.keys.clone()), deadline));
+    let context = context.clone();
+    let done = async move {
+        if started.is_none() {
+            find_missing(&context, &mut call, deadline).await?;
+        }
+        let mut undeclared = Vec::new();
+        loop {
+            let pending = started.take().unwrap_or_else(|| {
+                // A script that needs a key of another shard has written nothing, and begins again: first in that shard,
+                // where all that it uses may lie, and then as if it had declared these keys too.
+                let moves = undeclared.len() == 1 && call.guards.is_empty();
+                let declared = if moves { &[] } else { &call.keys[..] };
+                context.backend.start(call.operation([declared, &undeclared].concat()), deadline)
+            });
+            match atomic_outcome(pending.await, is_write)? {
+                WriteOutcome::Called { reply } => {
+                    return answer(&context, reply, &call.counted_publishes, deadline).await;
+                }
+                WriteOutcome::Elsewhere { key } => undeclared.push(key),
+                _ => return Err(CommandError::unexpected_answer()),
+            }
+        }
+    };
+    if may_publish { detached(done) } else { Box::pin(done) }
+}
+
+/// Decodes the leader's answer and publishes its messages. Waits for these only to fill in the replies at `counted`.
+async fn answer<B: Backend>(
+    context: &ServerContext<B>,
+    reply: Bytes,
+    counted: &[usize],
+    deadline: Instant,
+) -> Result<CompoundAnswer, CommandError> {
+    let answer = CallAnswer::decode(reply).map_err(|_| CommandError::unexpected_answer())?;
+    let sent: Vec<_> =
+        answer.messages.into_iter().map(|message| publish(context, message, deadline)).collect();
+    let is_counted = !counted.is_empty() && counted.len() == sent.len();
+    let Some(elements) = is_counted.then(|| elements_of(&answer.reply)).flatten() else {
+        return Ok(CompoundAnswer::Encoded(answer.reply));
+    };
+    let mut answers: Vec<_> = elements.into_iter().map(StepAnswer::Encoded).collect();
+    for (place, count) in counted.iter().zip(join_all(sent).await) {
+        *answers.get_mut(*place).ok_or_else(CommandError::unexpected_answer)? =
+            StepAnswer::number(count);
+    }
+    Ok(CompoundAnswer::Transaction(Some(answers)))
+}
+
+/// The plan of a request that stands alone, as a call if it needs one.
+///
+/// # Errors
+///
+/// As [`plan_call`].
+pub fn with_events(request: &Request<'_>, planned: Plan) -> Result<Plan, CommandError> {
+    let (command, classes) = (request.command, request.server.notifications.setting.classes());
+    if !may_cause_events(command, classes) {
+        return Ok(planned);
+    }
+    let is_needed = match &planned {
+        Plan::Single { operation: Operation::Write(write), .. } => may_notify(write, classes),
+        Plan::Compound(Compound::Delete(_)) => classes.wants(b'g'),
+        _ => classes.wants(b'm'),
+    };
+
+    if is_needed { plan_call(request) } else { Ok(planned) }
+}
+
+/// True for a command on strings or keys that may cause an event of these classes.
+pub fn may_cause_events(command: &Command, classes: Classes) -> bool {
+    let possible: &[u8] = if command.has_flag("write") { b"$gn" } else { b"m" };
+    matches!((command.planner, command.in_scripts), (Planner::Data(_), InScripts::Planned))
+        && possible.iter().any(|class| classes.wants(*class))
+}

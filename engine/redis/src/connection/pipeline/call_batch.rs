@@ -1,0 +1,134 @@
+//! Waiting requests on one key that are sent as one call, because a collection command is among them.
+//!
+//! The leader executes as many of them as fit a short call (`call::pipeline`), and the rest waits for the next one. If the call
+//! is refused as a whole, each request is sent alone, and gets its own reply.
+
+use crate::backend::Backend;
+use crate::call::{CallPart, PipelineEntry, decode_results};
+use crate::commands::answer::{CompoundAnswer, CompoundFuture};
+use crate::commands::call::{CallPlan, run_call};
+use crate::context::ServerContext;
+use crate::error::{CommandError, ErrorKind};
+use bytes::Bytes;
+use flotilla_shard::Operation;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+/// A request that may leave with others.
+#[derive(Clone, Copy)]
+pub enum BatchMember<'a> {
+    Operation(&'a Operation),
+    Command(&'a CallPlan),
+}
+
+impl BatchMember<'_> {
+    /// True if it may change data.
+    pub fn is_write(&self) -> bool {
+        match self {
+            BatchMember::Operation(operation) => operation.is_write(),
+            BatchMember::Command(command) => !command.is_read_only,
+        }
+    }
+}
+
+/// What has become of one request of the call.
+pub enum MemberResult {
+    /// It was executed: the reply of a command, or the encoded result of an operation.
+    Done(Bytes),
+    /// It was not executed.
+    Again { is_alone: bool },
+    /// The call has failed in a way that concerns each of its requests.
+    Failed(CommandError),
+}
+
+/// The common result of the requests; clones share it.
+#[derive(Clone)]
+pub struct CallBatchResult(Arc<Mutex<State>>);
+
+enum State {
+    Pending(CompoundFuture),
+    /// Those of the first requests; each is taken once.
+    Done(Vec<Bytes>),
+    Refused,
+    Failed(CommandError),
+}
+
+impl CallBatchResult {
+    /// Starts the call.
+    ///
+    /// # Panics
+    ///
+    /// If none of the `members` is a command.
+    pub fn start<'a, B: Backend>(
+        server: &Arc<ServerContext<B>>,
+        members: impl Iterator<Item = BatchMember<'a>>,
+        deadline: Instant,
+    ) -> CallBatchResult {
+        let (mut requests, mut keys, mut first) = (Vec::new(), Vec::new(), None);
+        for member in members {
+            match member {
+                BatchMember::Operation(operation) => {
+                    requests.push(PipelineEntry::Operation(operation.clone()))
+                }
+                BatchMember::Command(call) => {
+                    let arguments = call.sole_command().unwrap_or_default().to_vec();
+                    requests.push(PipelineEntry::Command { database: call.database, arguments });
+                    first.get_or_insert(call);
+                    // Requests are compared by the hashes of their keys.
+                    if !keys.ends_with(&call.keys) {
+                        keys.extend_from_slice(&call.keys);
+                    }
+                }
+            }
+        }
+        let first = first.expect("operations alone form a write batch");
+        let call =
+            CallPlan { is_read_only: false, ..first.with_part(CallPart::Pipeline(requests), keys) };
+        let started = run_call(server, Box::new(call), deadline);
+        CallBatchResult(Arc::new(Mutex::new(State::Pending(started))))
+    }
+
+    /// The share of the request at this position.
+    pub fn poll(&self, at: usize, context: &mut Context<'_>) -> Poll<MemberResult> {
+        let mut state = self.0.lock();
+        if let State::Pending(pending) = &mut *state {
+            *state = State::of(ready!(pending.as_mut().poll(context)));
+        }
+        Poll::Ready(match &mut *state {
+            State::Pending(_) => unreachable!("it has just been replaced"),
+            State::Done(results) => match results.get_mut(at) {
+                Some(result) => MemberResult::Done(std::mem::take(result)),
+                None => MemberResult::Again { is_alone: false },
+            },
+            State::Refused => MemberResult::Again { is_alone: true },
+            State::Failed(error) => MemberResult::Failed(error.clone()),
+        })
+    }
+}
+
+impl State {
+    fn of(result: Result<CompoundAnswer, CommandError>) -> State {
+        let unexpected = CommandError::unexpected_answer();
+        match result {
+            // One of them has met a limit, and nothing was written.
+            Ok(CompoundAnswer::Encoded(reply)) if reply.starts_with(b"-") => State::Refused,
+            Ok(CompoundAnswer::Encoded(reply)) => {
+                decode_results(reply).map_or(State::Failed(unexpected), State::Done)
+            }
+            Ok(_) => State::Failed(unexpected),
+            Err(error) => match error.kind {
+                ErrorKind::InDoubt | ErrorKind::TryAgain | ErrorKind::Busy => State::Failed(error),
+                _ if error == unexpected || error == CommandError::interrupted() => {
+                    State::Failed(error)
+                }
+                // Smaller requests, those that free space, and those that need no damaged page may be accepted.
+                ErrorKind::Request
+                | ErrorKind::Limit
+                | ErrorKind::DiskFull
+                | ErrorKind::Internal => State::Refused,
+            },
+        }
+    }
+}

@@ -2,12 +2,12 @@
 
 use crate::background::wait;
 use crate::blocking::BlockingEngine;
-use crate::client::RunningClient;
+use crate::config::credentials;
+use crate::config::memory_sizes::Sizes;
 use crate::engine::Engine;
+use crate::engine::client_thread::RunningClient;
 use crate::error::Error;
-use crate::memory::Sizes;
 use crate::options::REQUEST_TIMEOUT;
-use crate::protection;
 use flotilla_router::client::ClientOptions;
 use flotilla_router::tls::Tls;
 use flotilla_shard::{Budget, Pace};
@@ -141,7 +141,7 @@ impl ClientBuilder {
         let name = self.cluster_name.as_deref().unwrap_or(CLUSTER_NAME);
         let tls = match &self.certs {
             Some(folder) => {
-                protection::certificates(folder, name, false).map_err(Error::Options)?
+                credentials::certificates(folder, name, false).map_err(Error::Options)?
             }
             None => Tls::default(),
         };

@@ -8,7 +8,7 @@
 //!
 //! What is absent: the evaluation over several nodes (`flotilla status`).
 
-use crate::data::speed::DiskSpeed;
+use crate::data::disk_speed::DiskSpeed;
 use crate::error::Error;
 use flotilla_router::peer::{PeerStatus, TcpTransport};
 use flotilla_shard::{GroupId, Lanes, NodeId, ShardLag};

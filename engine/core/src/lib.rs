@@ -9,10 +9,12 @@
 
 mod background;
 pub mod backup;
+mod backup_file;
 mod batch;
 mod blocking;
-mod builder;
-mod client;
+pub(crate) mod checksummed_file;
+mod cluster_nodes;
+mod config;
 mod connect;
 mod data;
 mod engine;
@@ -20,32 +22,21 @@ mod entry;
 mod error;
 mod health;
 pub mod host;
+mod identity;
 mod keys;
 mod keyspace;
-mod leases;
-mod memory;
 pub mod metrics;
 mod names;
 mod node;
-mod node_options;
-mod nodes;
 mod options;
 mod placement;
-mod protection;
-mod recovering;
 mod restore_steps;
 mod scan;
-#[cfg_attr(feature = "redis", path = "scripts.rs")]
-#[cfg_attr(not(feature = "redis"), path = "no_scripts.rs")]
-mod scripts;
-#[cfg(feature = "redis")]
-mod served;
 mod session;
 mod snapshot;
 pub mod splits;
 mod start;
 mod status;
-mod temporary;
 pub mod typed;
 mod upgrade;
 mod watch;
@@ -55,8 +46,10 @@ pub use blocking::{
     BlockingEngine, BlockingKeyspace, BlockingScan, BlockingSession, BlockingSnapshot,
     BlockingSnapshotScan, BlockingTransaction, BlockingTyped, BlockingTypedScan, BlockingWatch,
 };
-pub use builder::Builder;
 pub use bytes::Bytes;
+pub use cluster_nodes::{ClusterNode, ClusterNodes, NodeOrder};
+pub use config::builder::Builder;
+pub use config::read_mode::{ClockDrift, ReadMode};
 pub use connect::ClientBuilder;
 pub use engine::{ClusterShard, Engine, EngineCollector, Transaction};
 pub use entry::{Cas, Entry, Expect, KeyValue, Version};
@@ -67,9 +60,7 @@ pub use flotilla_shard::{Consistency, Epoch, GroupId, KeyRange, NodeId, Role, Sh
 pub use health::{FollowersBehind, Health, Lag, Link};
 pub use keys::Keys;
 pub use keyspace::Keyspace;
-pub use leases::{ClockDrift, ReadMode};
 pub use names::{SessionName, WriteName};
-pub use nodes::{ClusterNode, ClusterNodes, NodeOrder};
 pub use options::{
     KEY_BYTES_MAX, Limits, PutCondition, PutExpiry, PutOptions, REQUEST_TIMEOUT, ReadOptions,
     VALUE_BYTES_MAX,

@@ -1,6 +1,6 @@
 //! Stands in for the interpreter in programs without Redis clients.
 
-use crate::node_options::NodeOptions;
+use crate::config::node_options::NodeOptions;
 use flotilla_router::Router;
 use flotilla_shard::calls::RunCalls;
 use std::sync::Arc;

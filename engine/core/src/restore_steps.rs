@@ -2,7 +2,7 @@
 //!
 //! What is absent: their order, and reading the backup (`backup`).
 
-use crate::backup::BackupError;
+use crate::backup_file::BackupError;
 use crate::engine::Engine;
 use crate::splits::escape_key;
 use bytes::Bytes;

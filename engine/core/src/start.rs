@@ -3,21 +3,19 @@
 //! Options that contradict each other are refused here, before anything is written. Contradictions to the
 //! directory or to other nodes are refused when the node starts.
 
-mod check;
-
 use crate::background::on_own_thread;
-use crate::builder::Builder;
+use crate::config::builder::Builder;
+use crate::config::credentials;
+use crate::config::memory_sizes::Sizes;
+use crate::config::node_options::{Network, NodeOptions, default_lanes};
 use crate::data::directory::JOURNAL;
 use crate::data::owner::{Owner, has_cluster};
-use crate::data::takeover;
 use crate::data::temporary::TemporaryDirectory;
 use crate::engine::{Engine, Member};
 use crate::error::Error;
-use crate::memory::Sizes;
+use crate::identity::takeover;
 use crate::node::Node;
-use crate::node_options::{Network, NodeOptions, default_lanes};
 use crate::options::Limits;
-use crate::protection;
 use crate::splits::{check_splits, even_splits};
 use flotilla_router::peer::LocalNetwork;
 use flotilla_router::tls::Tls;
@@ -91,7 +89,7 @@ impl Builder {
         }
         if let Some(folder) = &self.certs {
             let cluster = &self.options.cluster_name;
-            let loaded = protection::certificates(folder, cluster, self.permits_plain);
+            let loaded = credentials::certificates(folder, cluster, self.permits_plain);
             self.options.tls = loaded.map_err(Error::Options)?;
         }
         let replicas = usize::try_from(self.replicas.unwrap_or(1)).unwrap_or(usize::MAX);

@@ -35,46 +35,23 @@
 //! [`Engine::backup_to`]: crate::Engine::backup_to
 //! [`Engine::restore_backup`]: crate::Engine::restore_backup
 
-pub(crate) mod aside;
-mod create;
-mod earlier_keys;
-mod encryption;
-mod error;
-mod folder;
-mod format;
-mod info;
-mod kind;
-mod layers;
-mod placed_pages;
+mod new_directory;
 mod restore;
-mod running;
-mod scratch;
-pub(crate) mod source;
 mod stopped;
-mod stream;
+mod store_order;
 mod survivor;
-mod target;
 #[cfg(test)]
 mod tests;
-mod write;
+mod working_copy;
 
-pub use create::{BackupOptions, create};
-pub use encryption::{Encrypted, decrypted, refuse_plain, use_secret};
-pub use error::BackupError;
-pub use flotilla_storage::store::PinnedChunk;
-pub use folder::{
-    BackupFile, list, read_keys, read_rows, read_stream_keys, read_stream_rows, verify,
-    verify_stream,
+pub use crate::backup_file::{
+    BackupError, BackupFile, BackupInfo, BackupOptions, BackupStream, Encrypted, FORMAT_VERSION,
+    FileKind, PinnedChunk, Progress, RestoreTarget, Source, SourceShard, create, decrypted, list,
+    read_keys, read_rows, read_stream_keys, read_stream_rows, refuse_plain, restore_into,
+    restore_stream_into, use_secret, verify, verify_stream, write_to,
 };
-pub use format::FORMAT_VERSION;
-pub use info::BackupInfo;
-pub use kind::FileKind;
 pub use restore::{RestoreOptions, restore, restore_from};
-pub use running::{RestoreTarget, restore_into, restore_stream_into};
-pub use source::{Source, SourceShard};
 pub use stopped::open_stopped;
-pub use stream::BackupStream;
 pub use survivor::{Recovered, Survivor, has_others, recover};
-pub use write::{Progress, write_to};
 
 pub use flotilla_router::restore::{Begun, Cancelled, RestoreError};

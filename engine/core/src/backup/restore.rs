@@ -3,14 +3,14 @@
 //! Until the backup was read to its end, a file marks the directory as incomplete: no node starts on it. So it can
 //! be a mount point.
 
-use super::create::sync_folder;
-use super::earlier_keys::Renaming;
-use super::folder::open_whole;
-use super::layers::Layers;
-use super::placed_pages::SPOOLS;
-use super::target::Target;
-use super::write::Progress;
+use super::new_directory::Target;
+use super::store_order::SPOOLS;
 use super::{BackupError, BackupInfo};
+use crate::backup_file::create::sync_folder;
+use crate::backup_file::folder::open_whole;
+use crate::backup_file::layers::Layers;
+use crate::backup_file::legacy_keys::Renaming;
+use crate::backup_file::write::Progress;
 use crate::data::directory::RESTORING_FILE;
 use crate::data::directory::{JOURNAL, STORE};
 use crate::data::lists;

@@ -7,16 +7,16 @@
 //! What is absent: going on in a cluster that has living nodes.
 
 use super::restore::{check_new, restore};
-use super::scratch::Scratch;
-use super::source::{Source, SourceShard};
-use super::write::{Progress, write_to};
+use super::working_copy::Scratch;
 use super::{BackupError, BackupInfo, RestoreOptions};
 use crate::background::wait;
+use crate::backup_file::source::{Source, SourceShard};
+use crate::backup_file::write::{Progress, write_to};
+use crate::config::node_options::Remaining;
 use crate::data::directory::Directory;
 use crate::data::lists;
 use crate::data::owner::Owner;
 use crate::host::Host;
-use crate::node_options::Remaining;
 use crate::splits::escape_range;
 use crate::{BlockingEngine, Engine, Error};
 use bytes::Bytes;
@@ -165,7 +165,7 @@ impl Survivor {
         self.remaining.lock().damage.clone()
     }
 
-    /// Its rows, for [`write_to`] and [`create`](super::create).
+    /// Its rows, for [`write_to`] and [`create`](crate::backup_file::create).
     ///
     /// # Errors
     ///

@@ -1,11 +1,11 @@
 //! Random histories: whatever was written, deleted, interrupted and altered before, a backup has exactly the
 //! rows of its moment.
 
-use super::folder::Chain;
 use super::{
-    BackupError, BackupOptions, PinnedChunk, RestoreOptions, Source, SourceShard, create,
-    restore_from,
+    BackupError, BackupOptions, PinnedChunk, RestoreOptions, Source, SourceShard, restore_from,
 };
+use crate::backup_file::create;
+use crate::backup_file::folder::Chain;
 use crate::data::directory::{Directory, RESTORING_FILE};
 use bytes::Bytes;
 use flotilla_shard::machine::ShardMeta;

@@ -18,9 +18,10 @@
 //!
 //! What is absent: the content of journal and store.
 
-use crate::data::lineage::{self, Lineage};
-use crate::data::{sealed, takeover};
+use crate::checksummed_file;
 use crate::error::Error;
+use crate::identity::start_history::{self, Lineage};
+use crate::identity::takeover;
 use bytes::{Bytes, BytesMut};
 use flotilla_router::bootstrap::{BootstrapRecord, BootstrapState, BootstrapStore, StoreError};
 use flotilla_router::upgrade::Marks;
@@ -371,19 +372,19 @@ fn replace(fs: &dyn FileSystem, path: &Path, name: &str, bytes: &[u8]) -> io::Re
 /// Enters a start into the file of all starts. A node also starts without it: then its next start looks like one
 /// after a run of an earlier release.
 fn next_start(fs: &dyn FileSystem, path: &Path, boot: u64) -> Lineage {
-    let known = match read(fs, &path.join(lineage::FILE)) {
-        Ok(bytes) => sealed::open(Bytes::from(bytes), Lineage::decode),
+    let known = match read(fs, &path.join(start_history::FILE)) {
+        Ok(bytes) => checksummed_file::open(Bytes::from(bytes), Lineage::decode),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Lineage::default()),
         Err(error) => Err(error),
     };
     let mut known = known.unwrap_or_else(|error| {
-        tracing::warn!(%error, "the file `{}` is damaged: the starts of this directory are unknown", lineage::FILE);
+        tracing::warn!(%error, "the file `{}` is damaged: the starts of this directory are unknown", start_history::FILE);
         Lineage::default()
     });
     known.begin(boot);
-    let bytes = sealed::seal(|out| known.encode(out));
-    if let Err(error) = replace(fs, path, lineage::FILE, &bytes) {
-        tracing::warn!(%error, "the file `{}` cannot be written", lineage::FILE);
+    let bytes = checksummed_file::seal(|out| known.encode(out));
+    if let Err(error) = replace(fs, path, start_history::FILE, &bytes) {
+        tracing::warn!(%error, "the file `{}` cannot be written", start_history::FILE);
     }
     known
 }

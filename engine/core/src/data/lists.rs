@@ -3,8 +3,8 @@
 //! The first two files are absent until the members of a shard or the nodes change for the first time. That of the users
 //! is there from the moment on in which the cluster may have some, so that a missing file never lets everyone in.
 
+use crate::checksummed_file;
 use crate::data::directory::Directory;
-use crate::data::sealed;
 use crate::error::Error;
 use flotilla_router::nodes::NodeList;
 use flotilla_router::users::{UserList, Users};
@@ -23,7 +23,7 @@ static WRITING_USERS: Mutex<()> = Mutex::new(());
 
 /// The replicas that have lived in the directory, as far as they are listed; `None` if the list is damaged.
 pub(crate) fn replicas(directory: &Path) -> Result<Option<Inventory>, Error> {
-    match sealed::read(directory, REPLICAS, Inventory::decode) {
+    match checksummed_file::read(directory, REPLICAS, Inventory::decode) {
         Ok(inventory) => Ok(Some(inventory.unwrap_or_default())),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             // The journal knows the living ones.
@@ -37,12 +37,14 @@ pub(crate) fn replicas(directory: &Path) -> Result<Option<Inventory>, Error> {
 /// Stores the replicas that have lived in the directory.
 pub(crate) fn save_replicas(directory: &Path) -> SaveInventory {
     let directory = directory.to_owned();
-    Box::new(move |inventory| sealed::replace(&directory, REPLICAS, |out| inventory.encode(out)))
+    Box::new(move |inventory| {
+        checksummed_file::replace(&directory, REPLICAS, |out| inventory.encode(out))
+    })
 }
 
 /// The newest list of nodes that this node has seen, if it was ever changed.
 pub(crate) fn nodes(directory: &Path) -> Result<Option<NodeList>, Error> {
-    match sealed::read(directory, NODES, NodeList::decode) {
+    match checksummed_file::read(directory, NODES, NodeList::decode) {
         Ok(list) => Ok(list),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             tracing::error!(%error, "the file `{NODES}` is damaged; other nodes have the list");
@@ -54,7 +56,7 @@ pub(crate) fn nodes(directory: &Path) -> Result<Option<NodeList>, Error> {
 
 /// Stores the newest list of nodes.
 pub(crate) fn save_nodes(directory: &Path, list: &NodeList) -> io::Result<()> {
-    sealed::replace(directory, NODES, |out| list.encode(out))
+    checksummed_file::replace(directory, NODES, |out| list.encode(out))
 }
 
 /// The newest list of users that this node has seen; `None`: there is none.
@@ -63,7 +65,7 @@ pub(crate) fn save_nodes(directory: &Path, list: &NodeList) -> io::Result<()> {
 ///
 /// If it cannot be read.
 pub(crate) fn users(directory: &Path) -> io::Result<Option<UserList>> {
-    sealed::read(directory, USERS, UserList::decode)
+    checksummed_file::read(directory, USERS, UserList::decode)
 }
 
 /// The users that the node of the directory knew when it was last open, for clients that come before it is open again.
@@ -82,7 +84,7 @@ pub fn former_users(directory: &Path) -> Arc<Users> {
 /// Stores the newest list of users.
 pub(crate) fn save_users(directory: &Path, list: &UserList) -> io::Result<()> {
     let _writing = WRITING_USERS.lock();
-    sealed::replace(directory, USERS, |out| list.encode(out))
+    checksummed_file::replace(directory, USERS, |out| list.encode(out))
 }
 
 /// Creates an empty list of users unless there is one: from now on a missing one is a loss.
@@ -91,7 +93,7 @@ pub(crate) fn found_users(directory: &Path) -> io::Result<()> {
     if directory.join(USERS).try_exists()? {
         return Ok(());
     }
-    sealed::replace(directory, USERS, |out| UserList::default().encode(out))
+    checksummed_file::replace(directory, USERS, |out| UserList::default().encode(out))
 }
 
 fn failed(directory: &Path, name: &str, error: &io::Error) -> Error {

@@ -10,17 +10,12 @@
 //! * [`disk`] measures free space and write latency while the node runs, and [`speed`] judges its syncs.
 //! * [`forecast`] says when it will be full.
 
+pub(crate) mod crash_recovery;
 pub(crate) mod directory;
-pub(crate) mod disk;
-pub(crate) mod forecast;
-pub(crate) mod lineage;
+pub(crate) mod disk_forecast;
+pub(crate) mod disk_monitor;
+pub(crate) mod disk_speed;
 pub(crate) mod lists;
 mod losses;
-pub(crate) mod marks;
 pub(crate) mod owner;
-pub(crate) mod recovery;
-pub(crate) mod sealed;
-pub(crate) mod speed;
-pub(crate) mod starts;
-pub(crate) mod takeover;
 pub(crate) mod temporary;

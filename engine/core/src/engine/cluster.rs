@@ -1,11 +1,12 @@
 //! The cluster's nodes: listed, changed, and given a peer port.
 
 use super::Engine;
-use crate::backup::source::CutSource;
-use crate::backup::{BackupError, BackupFile, BackupOptions, BackupStream, create};
+use crate::backup_file::create;
+use crate::backup_file::source::CutSource;
+use crate::backup_file::{BackupError, BackupFile, BackupOptions, BackupStream};
+use crate::cluster_nodes::{ClusterNodes, NodeOrder};
 use crate::error::Error;
 use crate::node::Node;
-use crate::nodes::{ClusterNodes, NodeOrder};
 use flotilla_shard::{GroupId, NodeId};
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};

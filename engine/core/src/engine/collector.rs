@@ -6,7 +6,7 @@
 //! What is absent: metrics of the process (`process_*`), which belong to the program.
 
 use super::Engine;
-use super::nodes::Nodes;
+use super::local_nodes::Nodes;
 use flotilla_shard::NodeId;
 use prometheus::Registry;
 use prometheus::core::{Collector, Desc};

@@ -3,7 +3,7 @@
 //! Other engines end in the background. A test's process often ends right after the drop, and would leave the
 //! directory behind.
 
-use super::nodes::Nodes;
+use super::local_nodes::Nodes;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

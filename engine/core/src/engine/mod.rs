@@ -19,26 +19,27 @@
 //!
 //! What is absent: routing, and the parts of a node.
 
-mod chains;
+mod backups;
+pub(crate) mod client_thread;
 mod cluster;
 mod collector;
 mod dropped;
 mod lifecycle;
-mod nodes;
+mod local_nodes;
 mod placement;
 mod reads;
-mod restore;
 mod shards;
 mod subscribers;
 mod transaction;
 mod update;
+mod update_chains;
 mod writes;
 
+use self::client_thread::RunningClient;
 use crate::batch::{Step, WriteBatch};
-use crate::client::RunningClient;
-use crate::data::takeover::Ending;
 pub(crate) use crate::entry::outcome_of;
 use crate::error::Error;
+use crate::identity::takeover::Ending;
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};
 use bytes::Bytes;
@@ -47,8 +48,8 @@ use flotilla_router::Router;
 use flotilla_shard::{
     Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome, pages,
 };
-pub(crate) use nodes::Member;
-use nodes::Nodes;
+pub(crate) use local_nodes::Member;
+use local_nodes::Nodes;
 pub use shards::ClusterShard;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -110,7 +111,7 @@ pub(crate) struct EngineShared {
     nodes: Arc<Nodes>,
     router: Router,
     limits: Limits,
-    chains: chains::Chains,
+    chains: update_chains::Chains,
 }
 
 impl Engine {
@@ -122,7 +123,7 @@ impl Engine {
                 nodes: Nodes::new(nodes, None),
                 router,
                 limits,
-                chains: chains::Chains::default(),
+                chains: update_chains::Chains::default(),
             }),
             request_timeout,
             may_block: false,
@@ -133,7 +134,8 @@ impl Engine {
     pub(crate) fn of_client(client: RunningClient, request_timeout: Duration) -> Engine {
         let (router, limits) = (client.client.router.clone(), client.limits());
         let nodes = Nodes::new(Vec::new(), Some(client));
-        let shared = EngineShared { nodes, router, limits, chains: chains::Chains::default() };
+        let shared =
+            EngineShared { nodes, router, limits, chains: update_chains::Chains::default() };
         Engine { shared: Arc::new(shared), request_timeout, may_block: false }
     }
 

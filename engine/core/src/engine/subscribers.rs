@@ -6,7 +6,7 @@
 //! Invariant: the last status that a subscriber gets shows that the node has stopped or failed. Then the
 //! channel closes.
 
-use super::nodes::Nodes;
+use super::local_nodes::Nodes;
 use crate::status::Status;
 use parking_lot::Mutex;
 use std::sync::Arc;

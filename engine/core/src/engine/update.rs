@@ -3,10 +3,10 @@
 //! A closure runs at its caller, and its result is stored if the key is still as it was. Where other writes keep coming
 //! between, the update locks the key instead, and waits for its turn at the shard's leader.
 //!
-//! Updates of one key through one engine do not wait for each other's commits: see [`super::chains`].
+//! Updates of one key through one engine do not wait for each other's commits: see [`super::update_chains`].
 
 use super::Engine;
-use super::chains::{Basis, Link};
+use super::update_chains::{Basis, Link};
 use crate::batch::of_sum;
 use crate::entry::{Cas, Entry, Version, check_string};
 use crate::error::{Error, unexpected};

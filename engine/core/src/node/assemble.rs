@@ -6,29 +6,29 @@
 //! What is absent: stopping (see [`stop`](super::stop)), and the bootstrap (see
 //! [`bootstrap`](super::bootstrap)).
 
-use super::agreed;
-use super::ancestry::Ancestry;
-use super::balance::{Balancer, LeaderBalance};
-use super::clock::ClockWatch;
-use super::nodes::change::NodeChanges;
-use super::nodes::{NodesParts, NodesService, PeerPort, Traits};
-use super::others::OtherNodes;
-use super::port::PortOpener;
+use super::clock_skew::ClockWatch;
+use super::control_plane::node_list::NodeChanges;
+use super::control_plane::{NodesParts, NodesService, PeerPort, Traits};
+use super::leader_balance::{Balancer, LeaderBalance};
+use super::other_nodes::OtherNodes;
+use super::peer_port::PortOpener;
+use super::scripts::Scripts;
+use super::shared_settings;
 use super::stop::{Running, stop_lanes};
 use super::upgrade::{Parts, Upgrades};
 use super::{Node, NodeHandles};
-use crate::backup::aside::AsideFolder;
+use crate::backup_file::discarded_rows::AsideFolder;
+use crate::config::node_options::{Network, NodeOptions};
+use crate::data::crash_recovery::{self, Opened};
 use crate::data::directory::Directory;
 use crate::data::directory::JOURNAL;
-use crate::data::disk::{self, DiskMetrics, DiskMonitor, DiskOptions, StoreRoom};
-use crate::data::forecast::with_forecast;
+use crate::data::disk_forecast::with_forecast;
+use crate::data::disk_monitor::{self, DiskMetrics, DiskMonitor, DiskOptions, StoreRoom};
+use crate::data::disk_speed::DiskSpeed;
 use crate::data::lists;
-use crate::data::recovery::{self, Opened};
-use crate::data::speed::DiskSpeed;
 use crate::error::Error;
 use crate::health::HealthSource;
-use crate::node_options::{Network, NodeOptions};
-use crate::scripts::Scripts;
+use crate::identity::stale_directory::Ancestry;
 use flotilla_router::bootstrap::BootstrapRecord;
 use flotilla_router::nodes::policy::Policy;
 use flotilla_router::peer::{LocalNetwork, Transport};
@@ -247,7 +247,7 @@ fn start_lifecycle(
     lanes: &Lanes,
 ) -> Result<LifecycleService, Error> {
     let lifecycle = LifecycleOptions {
-        start: recovery::start_options(options),
+        start: crash_recovery::start_options(options),
         inventory,
         save: lists::save_replicas(directory.path()),
         store: store.clone(),
@@ -288,7 +288,7 @@ fn port_opener(
             lanes.clone(),
             options.accept_old_copies,
         )),
-        settings: agreed::own(options),
+        settings: shared_settings::own(options),
         tls: options.tls.clone(),
         has_password: options.has_password,
         lanes: lanes.clone(),
@@ -453,12 +453,13 @@ fn watch_disk(
     };
     let leading = lanes.clone();
     let slow = move |is_slow| leading.set_reluctant(is_slow, DISK_SLOW);
-    let probe = disk::probe(directory.path(), (journal.clone(), syncs), store.clone(), room);
+    let probe =
+        disk_monitor::probe(directory.path(), (journal.clone(), syncs), store.clone(), room);
     let diagnosis = lanes.diagnosis().clone();
     DiskMonitor::start(
         disk_options,
         with_forecast(probe, options.disk_reserve_bytes, diagnosis, registry).map_err(failed)?,
-        disk::event_sink(lanes.clone(), journal, store, slow),
+        disk_monitor::event_sink(lanes.clone(), journal, store, slow),
         DiskMetrics::register(registry).map_err(failed)?,
         {
             let lanes = lanes.clone();
@@ -510,7 +511,7 @@ fn open_disk(
         piece_bytes: usual.piece_bytes.min(options.cache_bytes as u64 / 4).max(1 << 20),
         ..usual
     };
-    let (store, states) = recovery::open_store(
+    let (store, states) = crash_recovery::open_store(
         options,
         directory,
         bootstrap,
@@ -519,7 +520,7 @@ fn open_disk(
         &metrics.store,
     )?;
     let opened =
-        recovery::recover(options, directory, bootstrap, journal, recovery, store, states)?;
+        crash_recovery::recover(options, directory, bootstrap, journal, recovery, store, states)?;
     Ok((opened, metrics))
 }
 

@@ -4,9 +4,9 @@
 //!
 //! What is absent: the protocol of the agreement (see [`flotilla_router::bootstrap`]).
 
+use crate::config::node_options::NodeOptions;
 use crate::data::directory::Directory;
 use crate::error::Error;
-use crate::node_options::NodeOptions;
 use flotilla_router::bootstrap::{
     self, BootstrapError, BootstrapNode, BootstrapOptions, BootstrapRecord, BootstrapState,
     BootstrapStore, FORMAT_VERSION,

@@ -13,9 +13,9 @@
 
 use super::bootstrap::{agree, run_on};
 use super::join;
+use crate::config::node_options::{Network, NodeOptions};
 use crate::data::directory::Directory;
 use crate::error::Error;
-use crate::node_options::{Network, NodeOptions};
 use flotilla_router::bootstrap::{BootstrapError, BootstrapRecord, BootstrapState};
 use flotilla_router::peer::settings_of;
 use flotilla_router::tls::Tls;

@@ -6,10 +6,11 @@
 //!
 //! What is absent: the request itself ([`flotilla_router::peer::join`]).
 
+use crate::checksummed_file;
+use crate::config::node_options::NodeOptions;
 use crate::data::directory::Directory;
-use crate::data::{lists, sealed};
+use crate::data::lists;
 use crate::error::Error;
-use crate::node_options::NodeOptions;
 use flotilla_router::peer::{JoinError, JoinRequest, join, join_in_place, removal_notice};
 use flotilla_shard::{FRAMES_NEWEST, Lanes, NodeId, Reader};
 use std::net::{TcpListener, UdpSocket};
@@ -17,8 +18,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::net::lookup_host;
 
-use super::agreed;
 use super::bootstrap::run_on;
+use super::shared_settings;
 
 /// The file with the identity of a directory that is joining.
 const JOINING: &str = "joining";
@@ -65,7 +66,7 @@ pub(super) async fn join_cluster(
     let mut answered_at = Instant::now();
     let (mut pause, mut said) = (PAUSE_MIN, String::new());
     let answer = loop {
-        run_on(lanes, agreed::check_joining(options, members)).await?;
+        run_on(lanes, shared_settings::check_joining(options, members)).await?;
         // A node with the copied settings of another one must not have that given up while it restarts.
         let has_founders = !options.founders.is_empty();
         let takes_place = has_founders && run_on(lanes, leads_to(&request.address, listener)).await;
@@ -180,11 +181,11 @@ fn identity(directory: &Path) -> Result<u64, Error> {
     let failed = |error: std::io::Error| {
         Error::Storage(format!("{}: {error}", directory.join(JOINING).display()))
     };
-    if let Some(known) = sealed::read(directory, JOINING, Reader::u64).map_err(failed)? {
+    if let Some(known) = checksummed_file::read(directory, JOINING, Reader::u64).map_err(failed)? {
         return Ok(known);
     }
     let incarnation = rand::random::<u64>().max(1);
-    sealed::replace(directory, JOINING, |out| out.u64(incarnation)).map_err(failed)?;
+    checksummed_file::replace(directory, JOINING, |out| out.u64(incarnation)).map_err(failed)?;
     Ok(incarnation)
 }
 

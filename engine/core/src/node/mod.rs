@@ -20,43 +20,42 @@
 //!
 //! What is absent: the public API, configuration files, and the servers.
 
-mod agreed;
-mod ancestry;
 mod assemble;
-mod balance;
-mod bootstrap;
-mod clients;
-mod clock;
+pub(crate) mod bootstrap;
+mod client_admission;
+mod clock_skew;
+mod control_plane;
 mod founders;
 mod join;
-mod nodes;
-mod original;
-mod others;
-mod port;
+mod leader_balance;
+mod other_nodes;
+mod peer_port;
+pub(crate) mod scripts;
+mod shared_settings;
 mod stop;
 mod upgrade;
 
+use self::scripts::Scripts;
+use crate::config::node_options::{Network, NodeOptions};
 use crate::data::directory::Directory;
 use crate::data::lists;
 use crate::error::Error;
 use crate::health::{Health, HealthSource};
-use crate::node_options::{Network, NodeOptions};
-use crate::scripts::Scripts;
 use crate::status::Status;
 use crate::upgrade::{UpgradeOrder, UpgradeStatus};
 use assemble::{assemble, start_lanes};
 pub(crate) use bootstrap::bootstrap_together;
+use control_plane::PeerPort;
+pub(crate) use control_plane::node_list::NodeChanges;
+pub(crate) use control_plane::placement_state::Placing;
 use flotilla_router::Router;
 use flotilla_router::bootstrap::BootstrapRecord;
 use flotilla_router::nodes::MemberState;
 use flotilla_router::peer::PeerStatus;
 use flotilla_shard::{GroupId, KeyRange, Lanes, META_GROUP, NodeId, ShardStatus};
 pub use join::{check_not_removed, has_asked as has_asked_to_join};
-use nodes::PeerPort;
-pub(crate) use nodes::change::NodeChanges;
-pub(crate) use nodes::placing::Placing;
 use parking_lot::Mutex;
-use port::PortOpener;
+use peer_port::PortOpener;
 use prometheus::Registry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
@@ -197,7 +196,7 @@ impl Node {
         if options.alone.is_none() {
             check_not_removed(&options.directory)?;
         }
-        original::check(options, lanes).await?;
+        crate::identity::duplicate_node::check(options, lanes).await?;
         let mut directory = Directory::open(&options.directory, options.node_id)?;
         if let Some(list) = lists::nodes(&options.directory)? {
             let record = bootstrap::record_of_member(options, &directory, &list)?;

@@ -22,15 +22,15 @@
 //! * The directory is released last, after the store's last write.
 
 use super::Node;
-use super::balance::LeaderBalance;
-use super::clock::ClockWatch;
-use super::nodes::{NodesService, PeerPort};
+use super::clock_skew::ClockWatch;
+use super::control_plane::{NodesService, PeerPort};
+use super::leader_balance::LeaderBalance;
 use super::upgrade::Upgrades;
 use crate::data::directory::Directory;
-use crate::data::disk::DiskMonitor;
-use crate::data::takeover::Ending;
+use crate::data::disk_monitor::DiskMonitor;
 use crate::data::temporary::TemporaryDirectory;
 use crate::error::Error;
+use crate::identity::takeover::Ending;
 use flotilla_router::Router;
 use flotilla_router::peer::LocalNetwork;
 use flotilla_shard::{Lanes, LifecycleService, NodeId, Snapshots};

@@ -11,11 +11,11 @@
 //!
 //! What is absent: the decisions (see [`flotilla_router::upgrade`]).
 
-use super::others::OtherNodes;
+use super::other_nodes::OtherNodes;
+use crate::config::node_options::NodeOptions;
 use crate::data::directory::Directory;
 use crate::data::lists;
 use crate::error::Error;
-use crate::node_options::NodeOptions;
 use crate::upgrade::{UpgradeOrder, UpgradeStatus, words};
 use flotilla_router::peer::{PeerMessage, Transport};
 use flotilla_router::upgrade::{Marks, Upgrade};

@@ -1,0 +1,244 @@
+//! The data directory that a restore fills: shard after shard, with all rows in key order.
+
+use super::BackupError;
+use super::restore::RestoreOptions;
+use super::store_order::{CHUNK_BYTES, PlacedPages};
+use crate::backup_file::create::sync_folder;
+use crate::backup_file::format::Begin;
+use crate::backup_file::layers::LayerShard;
+use crate::config::node_options::NodeOptions;
+use crate::data::directory::{Directory, RESTORING_FILE};
+use crate::data::directory::{JOURNAL, STORE};
+use crate::node::bootstrap_together;
+use bytes::Bytes;
+use flotilla_router::upgrade::Marks;
+use flotilla_shard::machine::ShardMeta;
+use flotilla_shard::machine::sessions::SessionTable;
+use flotilla_shard::raft::{HardState, Index, Term};
+use flotilla_shard::{
+    DecodeError, Descriptor, FORMAT_OLDEST, FORMAT_WITH_USERS, Format, KeyRange, NodeId,
+};
+use flotilla_storage::fs::RealFs;
+use flotilla_storage::journal::{Change, Journal, JournalOptions, Write};
+use flotilla_storage::store::{
+    Checkpointer, Import, ImportDone, ImportEnd, RowsCheck, Store, StoreError, StoreMetrics,
+    StoreOptions, push_row,
+};
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::channel;
+
+/// The rows count as the effect of this entry, which is in no log: replicas that join later cannot take
+/// them from the log, and get a snapshot.
+const APPLIED: (u64, u64) = (1, 1);
+
+/// A directory that is being filled.
+pub(super) struct Target {
+    directory: Directory,
+    journal: Journal,
+    checkpointer: Checkpointer,
+    /// The present shard, and those that follow.
+    shards: VecDeque<Descriptor>,
+    import: Option<Import>,
+    check: RowsCheck,
+    chunk: Vec<u8>,
+    /// Bytes of rows since the last report of progress.
+    added_bytes: usize,
+    pages: PlacedPages,
+    /// The shards of the backup with keys of the present one.
+    sources: Vec<(KeyRange, u64, ShardMeta)>,
+    /// Sessions that may have written before the backup began before this.
+    sessions_ms: u64,
+    /// The first records of all shards for the journal.
+    births: Vec<Write>,
+    format: Format,
+}
+
+impl Target {
+    pub(super) fn create(
+        path: &Path,
+        begin: &Begin,
+        options: &RestoreOptions,
+    ) -> Result<Target, BackupError> {
+        let node = NodeId(1);
+        let mut node_options = NodeOptions::new(node, path.to_owned());
+        let name = options.cluster_name.as_ref().unwrap_or(&begin.cluster_name);
+        node_options.cluster_name.clone_from(name);
+        let split_keys = options.split_keys.clone().unwrap_or_else(|| {
+            begin.shards.iter().skip(1).map(|range| range.start.clone()).collect()
+        });
+        node_options.split_keys = Some(split_keys);
+        let mut directory = Directory::open_incomplete(path, node).map_err(unstored)?;
+        let record =
+            bootstrap_together(&[&node_options], &mut [&mut directory]).map_err(unstored)?;
+        let (journal, _) =
+            Journal::open(Arc::new(RealFs), path.join(JOURNAL), JournalOptions::default())
+                .map_err(unstored)?;
+        let (store, _) =
+            Store::open(&path.join(STORE), StoreOptions::default(), StoreMetrics::new())
+                .map_err(unstored)?;
+        let mut format = FORMAT_OLDEST;
+        if begin.users.is_some() {
+            // From now on a missing list is a loss, and older releases would let everyone in.
+            format = FORMAT_WITH_USERS;
+            directory.set_marks(Marks { marked: format, ..Marks::default() }).map_err(unstored)?;
+        }
+        let checkpointer = Checkpointer::start(store, Vec::new()).map_err(unstored)?;
+        Ok(Target {
+            directory,
+            journal,
+            checkpointer,
+            shards: record.descriptors().into(),
+            import: None,
+            check: RowsCheck::default(),
+            chunk: Vec::new(),
+            added_bytes: 0,
+            pages: PlacedPages::new(path),
+            sources: Vec::new(),
+            sessions_ms: begin.created_ms,
+            births: Vec::new(),
+            format,
+        })
+    }
+
+    /// Rows of this shard of the backup follow.
+    pub(super) fn begin_source(&mut self, shard: &LayerShard) -> Result<(), BackupError> {
+        let damaged = |error: DecodeError| BackupError::Damaged(error.to_string());
+        let meta = ShardMeta::decode(shard.record.clone()).map_err(damaged)?;
+        self.sources.push((shard.range.clone(), shard.version, meta));
+        Ok(())
+    }
+
+    /// Adds the next row. True if a chunk is complete.
+    pub(super) fn add(&mut self, key: &Bytes, stored: &Bytes) -> Result<bool, BackupError> {
+        while !self.shards[0].range.contains(key) {
+            self.end_shard()?;
+        }
+        if let Some((key, stored)) = self.pages.place(key, stored)? {
+            self.load(&key, &stored)?;
+        }
+        self.added_bytes += key.len() + stored.len();
+        let is_full = self.added_bytes >= CHUNK_BYTES;
+        self.added_bytes %= CHUNK_BYTES;
+        Ok(is_full)
+    }
+
+    /// Adds the row that is the next one in the store.
+    fn load(&mut self, key: &Bytes, stored: &Bytes) -> Result<(), BackupError> {
+        self.check.add_row(key, stored);
+        push_row(&mut self.chunk, key, stored);
+        if self.chunk.len() >= CHUNK_BYTES { self.write_chunk() } else { Ok(()) }
+    }
+
+    /// All rows of a shard of the backup are there.
+    pub(super) fn end_source(&mut self, range: &KeyRange) -> Result<(), BackupError> {
+        let is_through = |shard: &Descriptor| match (&shard.range.end, &range.end) {
+            (_, None) => true,
+            (Some(end), Some(through)) => end <= through,
+            (None, Some(_)) => false,
+        };
+        while self.shards.front().is_some_and(is_through) {
+            self.end_shard()?;
+        }
+        Ok(())
+    }
+
+    /// Journals the beginnings of all shards, and declares the directory complete.
+    pub(super) fn finish(mut self) -> Result<(), BackupError> {
+        self.checkpointer.shutdown().map_err(unstored)?;
+        self.journal.write(&self.births).map_err(unstored)?;
+        self.journal.sync().map_err(unstored)?;
+        self.directory.set_bootstrapped().map_err(unstored)?;
+        let mark = self.directory.path().join(RESTORING_FILE);
+        std::fs::remove_file(&mark)?;
+        Ok(sync_folder(&mark)?)
+    }
+
+    fn write_chunk(&mut self) -> Result<(), BackupError> {
+        let descriptor = &self.shards[0];
+        let import = self.import.get_or_insert_with(|| {
+            // Stored pages lie outside of the range of their keys.
+            self.checkpointer.handle().import(descriptor.group, KeyRange::whole())
+        });
+        let chunk = Bytes::from(std::mem::take(&mut self.chunk));
+        if chunk.is_empty() {
+            return Ok(());
+        }
+        wait(|done| import.write(chunk, done))
+    }
+
+    fn end_shard(&mut self) -> Result<(), BackupError> {
+        while let Some(rows) = self.pages.next_held()? {
+            rows.iter().try_for_each(|(key, stored)| self.load(key, stored))?;
+        }
+        self.write_chunk()?;
+        let import = self.import.take().expect("writing begins it");
+        let descriptor = self.shards.pop_front().expect("the present one");
+        let birth = ShardMeta::new(descriptor.clone()).encode();
+        let group = descriptor.group;
+        let end = descriptor.range.end.clone();
+        let (version, meta) = self.meta(descriptor);
+        if meta.format > self.format {
+            // Before the first byte of this format.
+            self.format = meta.format;
+            let marks = Marks { marked: self.format, ..Marks::default() };
+            self.directory.set_marks(marks).map_err(unstored)?;
+        }
+        let check = std::mem::take(&mut self.check);
+        let (rows, digest) = (check.rows(), check.digest());
+        let whole = ImportEnd { applied: APPLIED, version, meta: meta.encode(), rows, digest };
+        wait(|done| import.verify(whole, done))?;
+        wait(|done| import.swap(done)).map(drop)?;
+
+        let (index, term) = APPLIED;
+        let state = HardState { term: Term(term), commit: Index(index), ..HardState::default() };
+        let append = Change::Append { state: Some(state.encode()), entries: Vec::new() };
+        for change in [Change::Birth { meta: birth }, append, Change::Compact { index, term }] {
+            self.births.push(Write { group, ticket: 0, change });
+        }
+        // Those that reach further are needed for the next shard.
+        self.sources.retain(|(range, ..)| match (&range.end, &end) {
+            (None, Some(_)) => true,
+            (Some(source), Some(end)) => source > end,
+            (_, None) => false,
+        });
+        Ok(())
+    }
+
+    /// Version counter and record of a shard, from those of the backup with the same keys.
+    fn meta(&self, descriptor: Descriptor) -> (u64, ShardMeta) {
+        if let [(range, version, meta)] = &self.sources[..]
+            && *range == descriptor.range
+        {
+            let meta = ShardMeta { descriptor, members: None, ..meta.clone() };
+            return (*version, meta);
+        }
+        let (mut version, mut merged) = (0, ShardMeta::new(descriptor));
+        let mut sessions_ms = self.sessions_ms;
+        for (_, source, meta) in &self.sources {
+            version = version.max(*source);
+            merged.format = merged.format.max(meta.format);
+            merged.stamp_ms = merged.stamp_ms.max(meta.stamp_ms);
+            merged.ceiling_ms = merged.ceiling_ms.max(meta.ceiling_ms);
+            merged.ahead_ms = merged.ahead_ms.max(meta.ahead_ms);
+            merged.expiring_until_ms = merged.expiring_until_ms.max(meta.expiring_until_ms);
+            sessions_ms = sessions_ms.max(meta.sessions.latest_ms());
+        }
+        merged.sessions = SessionTable::refusing(sessions_ms);
+        (version, merged)
+    }
+}
+
+/// Waits for a step of the checkpoint thread.
+fn wait<T: Send + 'static>(step: impl FnOnce(ImportDone<T>)) -> Result<T, BackupError> {
+    let (sender, receiver) = channel();
+    step(Box::new(move |result| drop(sender.send(result))));
+    let result = receiver.recv();
+    let closed = |_| StoreError::Closed { why: "its thread has ended".to_owned() };
+    result.map_err(closed).and_then(|result| result).map_err(unstored)
+}
+
+fn unstored(error: impl std::fmt::Display) -> BackupError {
+    BackupError::Unstored(error.to_string())
+}

@@ -1,0 +1,353 @@
+//! Encrypted files: backups, and exports.
+//!
+//! The content is cut into pieces, each encrypted and authenticated (AES-256-GCM) with its number and whether it is the
+//! last one: none can be changed, moved or left out. Each file has a key of its own, which is derived from the secret: with
+//! PBKDF2, so that words are guessed slowly, and then with HKDF. The files of a folder share the slow step.
+//! `docs/internals/formats/backup.md` specifies the bytes.
+//!
+//! What is absent: encryption of data directories.
+
+use parking_lot::Mutex;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use ring::{hkdf, pbkdf2};
+use std::fs::File;
+use std::io::{self, Cursor, ErrorKind, Read, Write};
+use std::num::NonZeroU32;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The first bytes of an encrypted file.
+const MAGIC: &[u8; 16] = b"FLOTILLA SECRET\n";
+
+/// The version of the format.
+const VERSION: u32 = 1;
+
+/// Steps of PBKDF2 for new files.
+const ITERATIONS: u32 = 600_000;
+
+/// The most steps that are taken for a file: a made-up number must not keep a process busy.
+const ITERATIONS_MAX: u32 = 10_000_000;
+
+const PIECE_BYTES: usize = 64 << 10;
+const SALT_BYTES: usize = 16;
+const HEADER_BYTES: usize = 4 + 4 + 2 * SALT_BYTES;
+
+type Salt = [u8; SALT_BYTES];
+
+/// The secrets of this process.
+static SECRETS: Mutex<Vec<Secret>> = Mutex::new(Vec::new());
+
+/// See [`refuse_plain`].
+static REFUSES_PLAIN: AtomicBool = AtomicBool::new(false);
+
+struct Secret {
+    text: Vec<u8>,
+    /// What PBKDF2 has made of it.
+    derived: Vec<(Salt, u32, [u8; 32])>,
+}
+
+impl Secret {
+    fn derive(&mut self, salt: Salt, iterations: u32) -> [u8; 32] {
+        let known =
+            self.derived.iter().find(|(known, count, _)| (*known, *count) == (salt, iterations));
+        if let Some((.., key)) = known {
+            return *key;
+        }
+        let (mut key, count) = ([0; 32], NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN));
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, count, &salt, &self.text, &mut key);
+        self.derived.push((salt, iterations, key));
+        key
+    }
+}
+
+/// Lets this process read files that are encrypted with this secret: a password, or the content of a key file. New ones are
+/// encrypted with the last secret that was given.
+pub fn use_secret(secret: &[u8]) {
+    let mut secrets = SECRETS.lock();
+    let known = secrets.iter().position(|known| known.text == secret);
+    let secret = match known {
+        Some(at) => secrets.remove(at),
+        None => Secret { text: secret.to_vec(), derived: Vec::new() },
+    };
+    secrets.push(secret);
+}
+
+/// From now on this process reads only backups and exports that are encrypted with one of its [secrets](use_secret).
+/// Only these are authenticated: any process that can write to their place can put a plain file there.
+pub fn refuse_plain() {
+    REFUSES_PLAIN.store(true, Ordering::Relaxed);
+}
+
+/// The key of a file.
+fn file_key(derived: &[u8; 32], salt: &Salt) -> LessSafeKey {
+    let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(derived);
+    let key = secret.expand(&[b"flotilla file"], &AES_256_GCM).expect("one key is short enough");
+    LessSafeKey::new(UnboundKey::from(key))
+}
+
+/// Numbers the pieces.
+struct Pieces {
+    key: LessSafeKey,
+    next: u64,
+}
+
+impl Pieces {
+    fn nonce(&self, is_last: bool) -> Nonce {
+        let mut nonce = [0; 12];
+        nonce[..8].copy_from_slice(&self.next.to_be_bytes());
+        nonce[11] = u8::from(is_last);
+        Nonce::assume_unique_for_key(nonce)
+    }
+}
+
+/// Encrypts what is written. [`Encrypted::finish`] must be called at the end: else the file counts as cut off.
+pub struct Encrypted<W> {
+    out: W,
+    pieces: Pieces,
+    piece: Vec<u8>,
+}
+
+impl<W: Write> Encrypted<W> {
+    /// Begins a file.
+    ///
+    /// # Errors
+    ///
+    /// Those of `out`, and [`ErrorKind::InvalidInput`] without a [secret](use_secret).
+    pub fn new(mut out: W) -> io::Result<Encrypted<W>> {
+        let salt: Salt = rand::random();
+        let (slow_salt, derived) = {
+            let mut secrets = SECRETS.lock();
+            let Some(secret) = secrets.last_mut() else {
+                return Err(io::Error::new(
+                    ErrorKind::InvalidInput,
+                    "no secret was given to encrypt with",
+                ));
+            };
+            // Readers of a folder take the slow step only once.
+            let known = secret.derived.iter().find(|(_, count, _)| *count == ITERATIONS);
+            let slow_salt = known.map_or_else(rand::random, |(salt, ..)| *salt);
+            (slow_salt, secret.derive(slow_salt, ITERATIONS))
+        };
+        out.write_all(MAGIC)?;
+        out.write_all(&VERSION.to_le_bytes())?;
+        out.write_all(&ITERATIONS.to_le_bytes())?;
+        out.write_all(&slow_salt)?;
+        out.write_all(&salt)?;
+        let pieces = Pieces { key: file_key(&derived, &salt), next: 0 };
+        Ok(Encrypted { out, pieces, piece: Vec::with_capacity(PIECE_BYTES) })
+    }
+
+    fn write_piece(&mut self, is_last: bool) -> io::Result<()> {
+        let nonce = self.pieces.nonce(is_last);
+        let sealed = self.pieces.key.seal_in_place_append_tag(nonce, Aad::empty(), &mut self.piece);
+        sealed.map_err(|_| io::Error::other("a piece cannot be encrypted"))?;
+        self.pieces.next += 1;
+        self.out.write_all(&self.piece)?;
+        self.piece.clear();
+        Ok(())
+    }
+
+    /// Ends the file.
+    ///
+    /// # Errors
+    ///
+    /// Those of the writer.
+    pub fn finish(mut self) -> io::Result<W> {
+        self.write_piece(true)?;
+        self.out.flush()?;
+        Ok(self.out)
+    }
+}
+
+impl<W: Write> Write for Encrypted<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        // A full piece is kept until more follows: the last one is marked.
+        if self.piece.len() == PIECE_BYTES && !bytes.is_empty() {
+            self.write_piece(false)?;
+        }
+        let taken = bytes.len().min(PIECE_BYTES - self.piece.len());
+        self.piece.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    /// Pieces are only written when they are full.
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+/// True if the file is encrypted.
+pub(crate) fn is_encrypted(path: &Path) -> io::Result<bool> {
+    let mut first = Vec::new();
+    File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut first)?;
+    Ok(first == MAGIC)
+}
+
+/// The content of `input`, decrypted if it is encrypted.
+///
+/// # Errors
+///
+/// Those of `input`, and [`ErrorKind::PermissionDenied`] if no [secret](use_secret) fits, or it is plain after
+/// [`refuse_plain`].
+pub fn decrypted(input: impl Read + 'static) -> io::Result<Box<dyn Read>> {
+    decrypt(input, !REFUSES_PLAIN.load(Ordering::Relaxed))
+}
+
+/// The same, also for a plain file that is refused: for deciding which file to read.
+pub(crate) fn unauthenticated(input: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
+    decrypt(input, true)
+}
+
+fn decrypt(mut input: impl Read + 'static, accepts_plain: bool) -> io::Result<Box<dyn Read>> {
+    let mut first = Vec::new();
+    (&mut input).take(MAGIC.len() as u64).read_to_end(&mut first)?;
+    if first != MAGIC {
+        if !accepts_plain {
+            let text = "it is not encrypted, so the secret does not prove where it comes from: if you trust it, add \
+                        --allow-plain";
+            return Err(io::Error::new(ErrorKind::PermissionDenied, text));
+        }
+        return Ok(Box::new(Cursor::new(first).chain(input)));
+    }
+    let mut header = [0; HEADER_BYTES];
+    input.read_exact(&mut header)?;
+    let number = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));
+    let salt = |at: usize| -> Salt { header[at..at + SALT_BYTES].try_into().expect("a salt") };
+    if number(0) != VERSION || number(4) > ITERATIONS_MAX {
+        let text = "it is encrypted in a way that this release does not know: use a newer one";
+        return Err(io::Error::new(ErrorKind::InvalidData, text));
+    }
+    let mut reader = Decrypted { input, pieces: None, piece: Vec::new(), at: 0, is_over: false };
+    reader.read_raw()?;
+    let mut secrets = SECRETS.lock();
+    for secret in secrets.iter_mut().rev() {
+        let key = file_key(&secret.derive(salt(8), number(4)), &salt(8 + SALT_BYTES));
+        let (raw, mut pieces) = (reader.piece.clone(), Pieces { key, next: 0 });
+        if reader.open_piece(&mut pieces).is_ok() {
+            reader.pieces = Some(pieces);
+            return Ok(Box::new(reader));
+        }
+        reader.piece = raw;
+    }
+    let text = match secrets.is_empty() {
+        true => "it is encrypted: give the secret (--secret-file)",
+        false => "it is encrypted with another secret, or damaged at its beginning",
+    };
+    Err(io::Error::new(ErrorKind::PermissionDenied, text))
+}
+
+struct Decrypted<R> {
+    input: R,
+    pieces: Option<Pieces>,
+    /// The present piece, decrypted.
+    piece: Vec<u8>,
+    /// How much of it was read.
+    at: usize,
+    /// It is the last one.
+    is_over: bool,
+}
+
+impl<R: Read> Decrypted<R> {
+    /// Reads the next piece as it is.
+    fn read_raw(&mut self) -> io::Result<()> {
+        self.piece.clear();
+        self.at = 0;
+        let bytes = (PIECE_BYTES + AES_256_GCM.tag_len()) as u64;
+        (&mut self.input).take(bytes).read_to_end(&mut self.piece).map(drop)
+    }
+
+    /// Decrypts the piece that was read.
+    fn open_piece(&mut self, pieces: &mut Pieces) -> io::Result<()> {
+        let is_short = self.piece.len() < PIECE_BYTES + AES_256_GCM.tag_len();
+        // A short piece is the last one, and a full one mostly not.
+        for is_last in [is_short, !is_short] {
+            let (mut piece, nonce) = (self.piece.clone(), pieces.nonce(is_last));
+            if let Ok(opened) = pieces.key.open_in_place(nonce, Aad::empty(), &mut piece) {
+                let bytes = opened.len();
+                piece.truncate(bytes);
+                (self.piece, self.is_over) = (piece, is_last);
+                pieces.next += 1;
+                return Ok(());
+            }
+        }
+        Err(match is_short {
+            true => ErrorKind::UnexpectedEof.into(),
+            false => io::Error::new(ErrorKind::InvalidData, "a piece is damaged"),
+        })
+    }
+}
+
+impl<R: Read> Read for Decrypted<R> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        while self.at == self.piece.len() {
+            if self.is_over || out.is_empty() {
+                return Ok(0);
+            }
+            self.read_raw()?;
+            let mut pieces = self.pieces.take().expect("it is set before the first read");
+            let opened = self.open_piece(&mut pieces);
+            self.pieces = Some(pieces);
+            opened.inspect_err(|_| self.piece.clear())?;
+        }
+        let count = out.len().min(self.piece.len() - self.at);
+        out[..count].copy_from_slice(&self.piece[self.at..self.at + count]);
+        self.at += count;
+        Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
+        let mut content = Vec::new();
+        decrypted(Cursor::new(bytes))?.read_to_end(&mut content)?;
+        Ok(content)
+    }
+
+    #[test]
+    fn content_is_whole_or_refused() {
+        use_secret(b"a secret");
+        for bytes in [0, 1, PIECE_BYTES - 1, PIECE_BYTES, PIECE_BYTES + 1, 3 * PIECE_BYTES] {
+            let content: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
+            let mut out = Encrypted::new(Vec::new()).unwrap();
+            out.write_all(&content).unwrap();
+            let file = out.finish().unwrap();
+            assert!(read(file.clone()).unwrap() == content, "{bytes}");
+            // Cut at the end of a piece, within one, and within the header.
+            let header = MAGIC.len() + HEADER_BYTES;
+            let piece = PIECE_BYTES + AES_256_GCM.tag_len();
+            let cuts = [file.len() - 1, header + piece, header + 2 * piece, header, header - 1];
+            for cut in cuts.into_iter().filter(|cut| *cut < file.len()) {
+                let kind = read(file[..cut].to_vec()).unwrap_err().kind();
+                let expected = [ErrorKind::UnexpectedEof, ErrorKind::PermissionDenied];
+                assert!(expected.contains(&kind), "{bytes} cut at {cut}: {kind}");
+            }
+            for at in [header - 1, header, file.len() / 2, file.len() - 1] {
+                let mut bad = file.clone();
+                bad[at.min(file.len() - 1)] ^= 1;
+                assert!(read(bad).is_err(), "{bytes} changed at {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn pieces_cannot_change_places() {
+        use_secret(b"a secret");
+        let mut out = Encrypted::new(Vec::new()).unwrap();
+        out.write_all(&vec![7; 3 * PIECE_BYTES]).unwrap();
+        let mut file = out.finish().unwrap();
+        let (start, piece) = (MAGIC.len() + HEADER_BYTES, PIECE_BYTES + AES_256_GCM.tag_len());
+        let (first, second) = file[start..start + 2 * piece].split_at_mut(piece);
+        first.swap_with_slice(second);
+        assert!(read(file).is_err());
+    }
+
+    #[test]
+    fn other_files_are_read_as_they_are() {
+        for content in [&b""[..], b"FLOTILLA", b"FLOTILLA BACKUP\n and more"] {
+            assert_eq!(read(content.to_vec()).unwrap(), content);
+        }
+    }
+}

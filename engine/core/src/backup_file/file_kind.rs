@@ -1,0 +1,144 @@
+//! What a file is that is taken for a backup or an export, as its first bytes tell, and what to do with it.
+
+use std::fmt;
+use std::path::Path;
+
+/// As many bytes decide what a file is: a dump of a Redis tells late whether it is the beginning of a log.
+pub(crate) const FIRST_BYTES: usize = 512;
+
+/// The first bytes of what compresses files, its name, and the command that undoes it.
+const COMPRESSED: [(&[u8], &str, &str); 5] = [
+    (b"\x1f\x8b", "gzip", "zcat"),
+    (b"\x28\xb5\x2f\xfd", "zstd", "zstdcat"),
+    (b"\xfd7zXZ\0", "xz", "xzcat"),
+    (b"BZh", "bzip2", "bzcat"),
+    (b"\x04\x22\x4d\x18", "lz4", "lz4cat"),
+];
+
+/// In a dump with which an append-only file begins. The number 1 follows.
+const LOG_MARKS: [&[u8]; 2] = [b"aof-base\xc0\x01", b"aof-preamble\xc0\x01"];
+
+/// A file that is known, but needs another command. It displays as advice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FileKind {
+    /// Nothing is in it.
+    Empty,
+    /// It is compressed.
+    Compressed {
+        /// The name of the compression.
+        by: &'static str,
+        /// The command that undoes it.
+        reader: &'static str,
+    },
+    /// A backup.
+    Backup,
+    /// Lines of `flotilla export`.
+    Export,
+    /// A dump of a Redis, such as `dump.rdb`.
+    RedisDump,
+    /// An append-only file of a Redis, its beginning, or its manifest.
+    RedisLog,
+    /// Commands for `redis-cli --pipe`.
+    RedisCommands,
+}
+
+impl FileKind {
+    /// Recognizes a file by its first bytes.
+    pub fn of(first: &[u8]) -> Option<FileKind> {
+        let has = |mark: &[u8]| first.windows(mark.len()).any(|part| part == mark);
+        if let Some((_, by, reader)) = COMPRESSED.iter().find(|(mark, ..)| first.starts_with(mark))
+        {
+            return Some(FileKind::Compressed { by, reader });
+        }
+        Some(match first {
+            [] => FileKind::Empty,
+            [b'{', ..] => FileKind::Export,
+            _ if first.starts_with(b"FLOTILLA BACKUP\n") => FileKind::Backup,
+            _ if first.starts_with(b"REDIS0") || first.starts_with(b"VALKEY") => {
+                if LOG_MARKS.iter().any(|mark| has(mark)) {
+                    FileKind::RedisLog
+                } else {
+                    FileKind::RedisDump
+                }
+            }
+            _ if first.starts_with(b"file ") && has(b" seq ") => FileKind::RedisLog,
+            // A log begins with the choice of a database, perhaps behind the time.
+            [b'*', b'1'..=b'9', ..] | [b'#', b'T', b'S', b':', ..] => {
+                let start = &first[..first.len().min(64)].to_ascii_uppercase();
+                match start.windows(12).any(|part| part == b"$6\r\nSELECT\r\n") {
+                    true => FileKind::RedisLog,
+                    false => FileKind::RedisCommands,
+                }
+            }
+            _ => return None,
+        })
+    }
+
+    /// Recognizes a folder by what is in it.
+    pub fn of_folder(folder: &Path) -> Option<FileKind> {
+        let has = |name: &str| folder.join(name).exists();
+        if has("appendonlydir") || has("appendonly.aof") || has("appendonly.aof.manifest") {
+            return Some(FileKind::RedisLog);
+        }
+        has("dump.rdb").then_some(FileKind::RedisDump)
+    }
+}
+
+impl fmt::Display for FileKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FileKind::Empty => f.write_str("it is empty: has the command failed that should write it?"),
+            FileKind::Compressed { by, reader } => write!(
+                f,
+                "it is compressed by {by}: pipe it through `{reader}` into this command, with - instead of the file"
+            ),
+            FileKind::Backup => f.write_str(
+                "it is a backup: use `flotilla backup restore`, or for single keys `flotilla backup export FILE | \
+                 flotilla import`",
+            ),
+            FileKind::Export => f.write_str("it is an export: use `flotilla import`"),
+            FileKind::RedisDump => f.write_str(
+                "it is a dump of a Redis. Let a Redis read it, `redis-server --port 6380 --save '' --dir FOLDER \
+                 --dbfilename FILE`, and copy the keys from there: `flotilla import --redis 127.0.0.1:6380`",
+            ),
+            FileKind::RedisLog => f.write_str(
+                "it is an append-only file of a Redis. Let a Redis read a copy of its data directory, `redis-server \
+                 --port 6380 --dir COPY --appendonly yes`, and copy the keys from there: `flotilla import --redis \
+                 127.0.0.1:6380`",
+            ),
+            FileKind::RedisCommands => f.write_str(
+                "it has commands of the Redis protocol: send them to a node, with `redis-cli -p 7001 --pipe < FILE`",
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_recognized_by_their_first_bytes() {
+        let aux = |mark: &str, is_log: u8| {
+            [b"REDIS0011\xfa\tredis-ver\x057.2.4\xfa", mark.as_bytes(), &[0xc0, is_log]].concat()
+        };
+        for (first, kind) in [
+            (b"".to_vec(), Some(FileKind::Empty)),
+            (b"\x1f\x8b\x08\0".to_vec(), Some(FileKind::Compressed { by: "gzip", reader: "zcat" })),
+            (b"{\"key\"".to_vec(), Some(FileKind::Export)),
+            (aux("\x08aof-base", 0), Some(FileKind::RedisDump)),
+            (aux("\x08aof-base", 1), Some(FileKind::RedisLog)),
+            (aux("\x0caof-preamble", 1), Some(FileKind::RedisLog)),
+            (b"file appendonly.aof.1.base.rdb seq 1 type b\n".to_vec(), Some(FileKind::RedisLog)),
+            (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n".to_vec(), Some(FileKind::RedisLog)),
+            (b"#TS:1700000000\r\n*2\r\n$6\r\nselect\r\n".to_vec(), Some(FileKind::RedisLog)),
+            (b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n".to_vec(), Some(FileKind::RedisCommands)),
+            (b"PK\x03\x04".to_vec(), None),
+            (b"some text".to_vec(), None),
+            (b"* a list".to_vec(), None),
+        ] {
+            assert_eq!(FileKind::of(&first), kind, "{}", first.escape_ascii());
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! Reading a backup: alone if it is full, else together with all that it is based on.
+//!
+//! Each has its rows in key order, so that they are merged while they are read, in little memory. Of equal keys
+//! the newest layer wins. At the end of each shard the digest over the merged rows is compared with the one in
+//! the newest layer: a wrong or altered base is found.
+
+use super::encryption::decrypted;
+use super::format::{Begin, Decoder, Part, unread};
+use super::legacy_keys::{allows_pages, in_memory};
+use super::{BackupError, BackupInfo};
+use bytes::Bytes;
+use flotilla_shard::KeyRange;
+use flotilla_storage::pages;
+use flotilla_storage::store::{RowsCheck, changes_of, rows_of};
+use std::collections::VecDeque;
+use std::io::Read;
+use std::path::PathBuf;
+
+/// The bytes of a backup, with the file that has them.
+pub(crate) type Input = (Option<PathBuf>, Box<dyn Read>);
+
+/// A shard in a backup.
+#[derive(Clone, Debug)]
+pub(crate) struct LayerShard {
+    pub(crate) range: KeyRange,
+    pub(crate) version: u64,
+    /// Its record, as a checkpoint stores it.
+    pub(crate) record: Bytes,
+}
+
+/// A backup with all that it is based on.
+pub(crate) struct Layers {
+    /// From the newest one to the full one.
+    layers: Vec<Layer>,
+    /// How the present shard adds up.
+    check: RowsCheck,
+    /// Shards that have begun, and whether the last one has ended.
+    shards: usize,
+    has_ended: bool,
+    rows: u64,
+    /// The rows that are no pages.
+    keys: u64,
+    bytes: u64,
+    /// The backup may be cut off: then it just ends.
+    is_unfinished: bool,
+    is_cut: bool,
+}
+
+impl Layers {
+    /// Opens a backup that must be whole: itself and all that it is based on, one after the other.
+    pub(crate) fn open(inputs: Vec<Input>) -> Result<Layers, BackupError> {
+        let layers = inputs.into_iter().map(Layer::open).collect::<Result<Vec<_>, _>>()?;
+        for pair in layers.windows(2) {
+            let [layer, base] = pair else { unreachable!("windows of two") };
+            if layer.begin.base != Some(base.begin.id) || layer.begin.shards != base.begin.shards {
+                let text = format!("it is not based on {:016x}", base.begin.id);
+                return Err(layer.fail(BackupError::Damaged(text)));
+            }
+        }
+        let Some(last) = layers.last() else { return Err(BackupError::Empty) };
+        match last.begin.base {
+            None => Ok(Layers::of(layers)),
+            Some(base) => Err(last.fail(BackupError::NoBase(base))),
+        }
+    }
+
+    /// Opens a full backup that may be cut off.
+    pub(crate) fn open_unfinished(input: Input) -> Result<Layers, BackupError> {
+        let layers = Layers::open(vec![input])?;
+        Ok(Layers { is_unfinished: true, ..layers })
+    }
+
+    fn of(layers: Vec<Layer>) -> Layers {
+        Layers {
+            layers,
+            check: RowsCheck::default(),
+            shards: 0,
+            has_ended: true,
+            rows: 0,
+            keys: 0,
+            bytes: 0,
+            is_unfinished: false,
+            is_cut: false,
+        }
+    }
+
+    /// What the newest one says about itself.
+    pub(crate) fn begin(&self) -> &Begin {
+        &self.layers[0].begin
+    }
+
+    /// The same, with what was read so far.
+    pub(crate) fn info(&self) -> BackupInfo {
+        BackupInfo { keys: self.keys, bytes: self.bytes, ..BackupInfo::of(self.begin()) }
+    }
+
+    /// True if the unfinished backup has no more rows.
+    pub(crate) fn is_cut(&self) -> bool {
+        self.is_cut
+    }
+
+    /// Begins with the next shard, after all rows of the last one were read. `None` after the last shard, if all
+    /// was as written, or at the end of an unfinished backup.
+    pub(crate) fn next_shard(&mut self) -> Result<Option<LayerShard>, BackupError> {
+        while !self.has_ended && self.next_row()?.is_some() {}
+        if self.is_cut {
+            return Ok(None);
+        }
+        let result = self.begin_shard();
+        self.or_cut(result)
+    }
+
+    /// The next row of the shard: its key and stored form. `None` after the last one, if all of them are as
+    /// written.
+    pub(crate) fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, BackupError> {
+        if self.is_cut || self.has_ended {
+            return Ok(None);
+        }
+        let result = self.merge_row();
+        self.or_cut(result)
+    }
+
+    /// An unfinished backup ends where it cannot be read.
+    fn or_cut<T>(
+        &mut self,
+        result: Result<Option<T>, BackupError>,
+    ) -> Result<Option<T>, BackupError> {
+        if self.is_unfinished && result.is_err() {
+            self.is_cut = true;
+            return Ok(None);
+        }
+        result
+    }
+
+    fn begin_shard(&mut self) -> Result<Option<LayerShard>, BackupError> {
+        let Some(range) = self.begin().shards.get(self.shards).cloned() else {
+            for (at, layer) in self.layers.iter_mut().enumerate() {
+                layer.finish((at == 0).then_some(self.rows)).map_err(|error| layer.fail(error))?;
+            }
+            return Ok(None);
+        };
+        (self.shards, self.has_ended, self.check) = (self.shards + 1, false, RowsCheck::default());
+        let mut newest = None;
+        for layer in &mut self.layers {
+            let shard = layer.next_shard(&range).map_err(|error| layer.fail(error))?;
+            newest = newest.or(Some(shard));
+        }
+        Ok(newest)
+    }
+
+    fn merge_row(&mut self) -> Result<Option<(Bytes, Bytes)>, BackupError> {
+        loop {
+            let mut next: Option<Bytes> = None;
+            for layer in &mut self.layers {
+                layer.read_ahead().map_err(|error| layer.fail(error))?;
+                if let Some((key, _)) = layer.next.front()
+                    && next.as_ref().is_none_or(|next| pages::order(key, next).is_lt())
+                {
+                    next = Some(key.clone());
+                }
+            }
+            let Some(key) = next else {
+                self.end_shard()?;
+                return Ok(None);
+            };
+            let mut newest = None;
+            for layer in &mut self.layers {
+                if layer.next.front().is_some_and(|(found, _)| *found == key) {
+                    newest = newest.or(layer.next.pop_front());
+                }
+            }
+            // Deleted keys have an empty stored form.
+            if let Some((key, stored)) = newest.filter(|(_, stored)| !stored.is_empty()) {
+                let layer = &self.layers[0];
+                let added = self.check.add_row_in(&layer.range, &key, &stored);
+                added.map_err(|what| layer.fail(layer.decoder.damaged(what)))?;
+                return Ok(Some((key, stored)));
+            }
+        }
+    }
+
+    fn end_shard(&mut self) -> Result<(), BackupError> {
+        let (newest, check) = (&self.layers[0], &self.check);
+        if newest.end != Some((check.rows(), check.digest())) {
+            let text = match self.layers.len() {
+                1 => "its rows do not add up",
+                _ => "its rows and those of the backups that it is based on do not add up",
+            };
+            return Err(newest.fail(newest.decoder.damaged(text)));
+        }
+        self.has_ended = true;
+        self.rows += check.rows();
+        self.keys += check.keys();
+        self.bytes += check.bytes();
+        Ok(())
+    }
+}
+
+/// One backup, which may have changes only.
+struct Layer {
+    path: Option<PathBuf>,
+    decoder: Decoder<Box<dyn Read>>,
+    begin: Begin,
+    range: KeyRange,
+    /// Of the present shard.
+    allows_pages: bool,
+    last_key: Option<Bytes>,
+    /// Rows that were read ahead; with an empty stored form if they were deleted.
+    next: VecDeque<(Bytes, Bytes)>,
+    /// Number and digest of the shard's rows, when all were read.
+    end: Option<(u64, u64)>,
+}
+
+impl Layer {
+    fn open((path, input): Input) -> Result<Layer, BackupError> {
+        let begin = |input| {
+            let mut decoder = Decoder::new(input);
+            decoder.begin().map(|begin| (decoder, begin))
+        };
+        let begun = decrypted(input).map_err(unread).and_then(begin);
+        let (decoder, begin) = begun.map_err(|error| match &path {
+            Some(path) => error.at(path),
+            None => error,
+        })?;
+        let (range, next) = (KeyRange::whole(), VecDeque::new());
+        Ok(Layer {
+            path,
+            decoder,
+            begin,
+            range,
+            allows_pages: true,
+            last_key: None,
+            next,
+            end: None,
+        })
+    }
+
+    /// Adds the file to an error.
+    fn fail(&self, error: BackupError) -> BackupError {
+        match &self.path {
+            Some(path) => error.at(path),
+            None => error,
+        }
+    }
+
+    fn next_shard(&mut self, range: &KeyRange) -> Result<LayerShard, BackupError> {
+        let Part::Shard { version, record } = self.decoder.next()? else {
+            return Err(self.decoder.damaged("a shard is missing"));
+        };
+        (self.range, self.last_key, self.end) = (range.clone(), None, None);
+        self.allows_pages = allows_pages(&record);
+        Ok(LayerShard { range: range.clone(), version, record })
+    }
+
+    /// Reads the end of the backup, which has the number of all its rows.
+    fn finish(&mut self, rows: Option<u64>) -> Result<(), BackupError> {
+        match self.decoder.next()? {
+            Part::End { rows: written } if rows.is_none_or(|rows| rows == written) => Ok(()),
+            _ => Err(self.decoder.damaged("the backup does not end here")),
+        }
+    }
+
+    /// Has the next row, unless the shard has no more.
+    fn read_ahead(&mut self) -> Result<(), BackupError> {
+        while self.next.is_empty() && self.end.is_none() {
+            let rows = match self.decoder.next()? {
+                Part::Rows(rows) if self.begin.base.is_some() => changes_of(&rows),
+                Part::Rows(rows) => rows_of(&rows),
+                Part::ShardEnd { rows, digest } => {
+                    self.end = Some((rows, digest));
+                    return Ok(());
+                }
+                _ => return Err(self.decoder.damaged("rows are missing")),
+            };
+            for (key, stored) in rows.map_err(|what| self.decoder.damaged(what))? {
+                let key = in_memory(key, self.allows_pages);
+                if !self.range.contains(&key) {
+                    return Err(self.decoder.damaged("a key is outside of its shard"));
+                }
+                if self.last_key.as_ref().is_some_and(|last| pages::order(last, &key).is_ge()) {
+                    return Err(self.decoder.damaged("keys are out of order"));
+                }
+                self.last_key = Some(key.clone());
+                self.next.push_back((key, stored));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,594 @@
+//! The engine for programs without async: the same calls, which block until they have a result.
+//!
+//! A call parks its thread while the engine's threads work. In an async runtime this would block other
+//! tasks of the thread: use [`Engine`] there.
+
+mod keyspace;
+mod watch;
+
+pub use keyspace::{BlockingKeyspace, BlockingTyped, BlockingTypedScan};
+pub use watch::BlockingWatch;
+
+use crate::background::wait;
+use crate::backup_file::{BackupError, BackupFile, BackupInfo, BackupOptions, Source};
+use crate::batch::{Applied, StepResult, WriteBatch};
+use crate::cluster_nodes::{ClusterNodes, NodeOrder};
+use crate::entry::{Cas, Entry, Expect, KeyValue, Version};
+use crate::error::Error;
+use crate::keys::Keys;
+use crate::names::{SessionName, WriteName};
+use crate::options::{PutOptions, ReadOptions};
+use crate::placement::PlacementPlan;
+use crate::scan::Scan;
+use crate::session::Session;
+use crate::snapshot::{Snapshot, SnapshotScan};
+use crate::status::Status;
+use crate::{Builder, ClusterShard, Consistency, Engine, GroupId, Transaction};
+use bytes::Bytes;
+use flotilla_router::restore::Cancelled;
+use std::future::ready;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+use tokio::sync::watch;
+
+/// An [`Engine`] with blocking calls. Each method has the effect, result and errors of the method of the
+/// same name there.
+///
+/// Do not call it on the threads of an async runtime. Its gets and scans read the store on the caller's thread, unless they
+/// have a timeout of their own: see [`Engine::with_blocking_reads`].
+///
+/// ```
+/// # use flotilla_engine as flotilla;
+/// # let directory = tempfile::tempdir().unwrap();
+/// let db = flotilla::BlockingEngine::open(directory.path())?;
+/// db.put("key", "value")?;
+/// assert!(db.delete("key")?);
+/// assert_eq!(db.get("key")?, None);
+/// db.shutdown()?;
+/// # Ok::<(), flotilla::Error>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct BlockingEngine {
+    engine: Engine,
+    /// The same, with blocking reads.
+    reader: Engine,
+}
+
+impl Engine {
+    /// The same engine for programs without async.
+    pub fn blocking(&self) -> BlockingEngine {
+        BlockingEngine::new(self.clone())
+    }
+}
+
+impl BlockingEngine {
+    pub(crate) fn new(engine: Engine) -> BlockingEngine {
+        BlockingEngine { reader: engine.with_blocking_reads(), engine }
+    }
+
+    /// As [`Engine::open`].
+    pub fn open(directory: impl AsRef<Path>) -> Result<BlockingEngine, Error> {
+        Engine::builder(directory).start_blocking()
+    }
+
+    /// The engine for async code.
+    pub fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    /// As [`Engine::with_timeout`].
+    pub fn with_timeout(&self, timeout: Duration) -> BlockingEngine {
+        BlockingEngine::new(self.engine.with_timeout(timeout))
+    }
+
+    /// As [`Engine::backup_to`].
+    pub fn backup_to(
+        &self,
+        target: impl AsRef<Path>,
+        options: BackupOptions,
+    ) -> Result<BackupFile, BackupError> {
+        wait(self.engine.backup_to(target, options))
+    }
+
+    /// As [`Engine::restore_backup`].
+    pub fn restore_backup(
+        &self,
+        backup: impl AsRef<Path>,
+        prefix: impl AsRef<[u8]>,
+    ) -> Result<BackupInfo, BackupError> {
+        wait(self.engine.restore_backup(backup, prefix))
+    }
+
+    /// As [`Engine::cancel_restore`].
+    pub fn cancel_restore(&self) -> Result<Cancelled, BackupError> {
+        wait(self.engine.cancel_restore())
+    }
+
+    /// Has the cluster keep the rows of all shards as of one moment, for [`write_to`](crate::backup::write_to)
+    /// and [`create`](crate::backup_file::create). They are let go when the source is dropped.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::backup`].
+    pub fn take_cut(&self) -> Result<impl Source + use<>, BackupError> {
+        wait(self.engine.take_cut())
+    }
+
+    /// As [`Engine::get`].
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
+        wait(self.reader.get(key))
+    }
+
+    /// As [`Engine::get_with`].
+    pub fn get_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: &ReadOptions,
+    ) -> Result<Option<Entry>, Error> {
+        wait(self.reader.get_with(key, options))
+    }
+
+    /// As [`Engine::contains_key`].
+    pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        wait(self.reader.contains_key(key))
+    }
+
+    /// As [`Engine::first`].
+    pub fn first<K>(&self, range: impl Keys<K>) -> Result<Option<KeyValue>, Error> {
+        wait(self.reader.first(range))
+    }
+
+    /// As [`Engine::last`].
+    pub fn last<K>(&self, range: impl Keys<K>) -> Result<Option<KeyValue>, Error> {
+        wait(self.reader.last(range))
+    }
+
+    /// As [`Engine::count`].
+    pub fn count<K>(&self, range: impl Keys<K>) -> Result<u64, Error> {
+        wait(self.engine.count(range))
+    }
+
+    /// As [`Engine::get_many`].
+    pub fn get_many<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<Bytes>>, Error> {
+        wait(self.engine.get_many(keys))
+    }
+
+    /// As [`Engine::get_many_with`].
+    pub fn get_many_with<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+        options: &ReadOptions,
+    ) -> Result<Vec<Option<Entry>>, Error> {
+        wait(self.engine.get_many_with(keys, options))
+    }
+
+    /// As [`Engine::put`].
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Version, Error> {
+        wait(self.engine.put(key, value))
+    }
+
+    /// As [`Engine::put_bytes`].
+    pub fn put_bytes(&self, key: Bytes, value: Bytes) -> Result<Version, Error> {
+        wait(self.engine.put_bytes(key, value))
+    }
+
+    /// As [`Engine::put_with`].
+    pub fn put_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        options: &PutOptions,
+    ) -> Result<Option<Version>, Error> {
+        wait(self.engine.put_with(key, value, options))
+    }
+
+    /// As [`Engine::delete`].
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        wait(self.engine.delete(key))
+    }
+
+    /// As [`Engine::delete_range`].
+    pub fn delete_range<K>(&self, range: impl Keys<K>) -> Result<(), Error> {
+        wait(self.engine.delete_range(range))
+    }
+
+    /// As [`Engine::expire`].
+    pub fn expire(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, Error> {
+        wait(self.engine.expire(key, ttl))
+    }
+
+    /// As [`Engine::expire_at`].
+    pub fn expire_at(&self, key: impl AsRef<[u8]>, time: SystemTime) -> Result<bool, Error> {
+        wait(self.engine.expire_at(key, time))
+    }
+
+    /// As [`Engine::persist`].
+    pub fn persist(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        wait(self.engine.persist(key))
+    }
+
+    /// As [`Engine::expire_with`].
+    pub fn expire_with(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: &PutOptions,
+    ) -> Result<Option<Version>, Error> {
+        wait(self.engine.expire_with(key, options))
+    }
+
+    /// As [`Engine::add`].
+    pub fn add(&self, key: impl AsRef<[u8]>, number: i64) -> Result<i64, Error> {
+        wait(self.engine.add(key, number))
+    }
+
+    /// As [`Engine::update`].
+    pub fn update(
+        &self,
+        key: impl AsRef<[u8]>,
+        change: impl FnMut(Option<&[u8]>) -> Option<Bytes>,
+    ) -> Result<Option<Bytes>, Error> {
+        wait(self.reader.update(key, change))
+    }
+
+    /// As [`Engine::read_modify_write`].
+    pub fn read_modify_write(
+        &self,
+        key: impl AsRef<[u8]>,
+        change: impl FnMut(Option<&Entry>) -> Option<Bytes>,
+    ) -> Result<Option<Version>, Error> {
+        wait(self.engine.read_modify_write(key, change))
+    }
+
+    /// As [`Engine::transaction`].
+    pub fn transaction<T>(
+        &self,
+        mut run: impl FnMut(BlockingTransaction) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let run = |transaction| ready(run(BlockingTransaction { transaction }));
+        wait(self.engine.transaction(run))
+    }
+
+    /// As [`Engine::session`].
+    pub fn session(&self, name: SessionName) -> BlockingSession {
+        BlockingSession { session: self.engine.session(name) }
+    }
+
+    /// As [`Engine::compare_and_swap`].
+    pub fn compare_and_swap(
+        &self,
+        key: impl AsRef<[u8]>,
+        expect: Expect<'_>,
+        new: Option<Bytes>,
+    ) -> Result<Cas, Error> {
+        wait(self.engine.compare_and_swap(key, expect, new))
+    }
+
+    /// As [`Engine::write`].
+    pub fn write(&self, batch: WriteBatch) -> Result<Version, Error> {
+        wait(self.engine.write(batch))
+    }
+
+    /// As [`Engine::apply`].
+    pub fn apply(&self, batch: WriteBatch) -> Result<Applied, Error> {
+        wait(self.engine.apply(batch))
+    }
+
+    /// As [`Engine::scan`], as an iterator.
+    pub fn scan<K>(&self, range: impl Keys<K>) -> BlockingScan {
+        BlockingScan { scan: self.reader.scan(range) }
+    }
+
+    /// As [`Engine::scan_prefix`], as an iterator.
+    pub fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> BlockingScan {
+        BlockingScan { scan: self.reader.scan_prefix(prefix) }
+    }
+
+    /// As [`Engine::snapshot`].
+    pub fn snapshot<K>(&self, range: impl Keys<K>) -> Result<BlockingSnapshot, Error> {
+        Ok(BlockingSnapshot { snapshot: wait(self.engine.snapshot(range))? })
+    }
+
+    /// As [`Engine::status`].
+    pub fn status(&self) -> Status {
+        self.engine.status()
+    }
+
+    /// As [`Engine::subscribe`]. [`borrow`](watch::Receiver::borrow) returns the latest status.
+    pub fn subscribe(&self) -> watch::Receiver<Status> {
+        self.engine.subscribe()
+    }
+
+    /// As [`Engine::shards`].
+    pub fn shards(&self) -> Result<Vec<ClusterShard>, Error> {
+        wait(self.engine.shards())
+    }
+
+    /// As [`Engine::split`].
+    pub fn split(&self, key: impl AsRef<[u8]>) -> Result<GroupId, Error> {
+        wait(self.engine.split(key))
+    }
+
+    /// As [`Engine::split_in_halves`].
+    pub fn split_in_halves(&self, shard: GroupId) -> Result<GroupId, Error> {
+        wait(self.engine.split_in_halves(shard))
+    }
+
+    /// As [`Engine::merge`].
+    pub fn merge(&self, one: GroupId, other: GroupId) -> Result<GroupId, Error> {
+        wait(self.engine.merge(one, other))
+    }
+
+    /// As [`Engine::nodes`].
+    pub fn nodes(&self) -> Result<ClusterNodes, Error> {
+        wait(self.engine.nodes())
+    }
+
+    /// As [`Engine::order_node`].
+    pub fn order_node(&self, order: NodeOrder) -> Result<ClusterNodes, Error> {
+        wait(self.engine.order_node(order))
+    }
+
+    /// As [`Engine::placement_plan`].
+    pub fn placement_plan(&self) -> Result<PlacementPlan, Error> {
+        wait(self.engine.placement_plan())
+    }
+
+    /// As [`Engine::pause_placement`].
+    pub fn pause_placement(&self) -> Result<(), Error> {
+        wait(self.engine.pause_placement())
+    }
+
+    /// As [`Engine::resume_placement`].
+    pub fn resume_placement(&self) -> Result<(), Error> {
+        wait(self.engine.resume_placement())
+    }
+
+    /// As [`Engine::listen`].
+    pub fn listen(&self, address: SocketAddr) -> Result<SocketAddr, Error> {
+        self.engine.listen(address)
+    }
+
+    /// As [`Engine::shutdown`].
+    pub fn shutdown(&self) -> Result<(), Error> {
+        wait(self.engine.shutdown())
+    }
+}
+
+/// A [`Snapshot`] with blocking calls.
+#[derive(Clone, Debug)]
+pub struct BlockingSnapshot {
+    snapshot: Snapshot,
+}
+
+impl BlockingSnapshot {
+    /// As [`Snapshot::get`].
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
+        wait(self.snapshot.get(key))
+    }
+
+    /// As [`Snapshot::get_many`].
+    pub fn get_many<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<Bytes>>, Error> {
+        wait(self.snapshot.get_many(keys))
+    }
+
+    /// As [`Snapshot::scan`], as an iterator.
+    pub fn scan<K>(&self, range: impl Keys<K>) -> BlockingSnapshotScan {
+        BlockingSnapshotScan { scan: self.snapshot.scan(range) }
+    }
+
+    /// As [`Snapshot::scan_prefix`], as an iterator.
+    pub fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> BlockingSnapshotScan {
+        BlockingSnapshotScan { scan: self.snapshot.scan_prefix(prefix) }
+    }
+}
+
+/// A [`SnapshotScan`] as an iterator.
+#[derive(Debug)]
+pub struct BlockingSnapshotScan {
+    scan: SnapshotScan,
+}
+
+impl BlockingSnapshotScan {
+    /// As [`SnapshotScan::skip_collections`].
+    pub fn skip_collections(self) -> BlockingSnapshotScan {
+        BlockingSnapshotScan { scan: self.scan.skip_collections() }
+    }
+}
+
+impl Iterator for BlockingSnapshotScan {
+    type Item = Result<KeyValue, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        wait(self.scan.next())
+    }
+}
+
+/// A [`Transaction`] with blocking calls.
+#[derive(Clone, Debug)]
+pub struct BlockingTransaction {
+    transaction: Transaction,
+}
+
+impl BlockingTransaction {
+    /// As [`Transaction::get`].
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
+        wait(self.transaction.get(key))
+    }
+
+    /// As [`Transaction::get_many`].
+    pub fn get_many<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> Result<Vec<Option<Bytes>>, Error> {
+        wait(self.transaction.get_many(keys))
+    }
+
+    /// As [`Transaction::scan`].
+    pub fn scan<K>(
+        &self,
+        range: impl Keys<K>,
+        rows_max: u32,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        wait(self.transaction.scan(range, rows_max))
+    }
+
+    /// As [`Transaction::scan_prefix`].
+    pub fn scan_prefix(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        rows_max: u32,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        wait(self.transaction.scan_prefix(prefix, rows_max))
+    }
+
+    /// As [`Transaction::put`].
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.transaction.put(key, value);
+    }
+
+    /// As [`Transaction::delete`].
+    pub fn delete(&self, key: impl AsRef<[u8]>) {
+        self.transaction.delete(key);
+    }
+
+    /// As [`Transaction::add`].
+    pub fn add(&self, key: impl AsRef<[u8]>, number: i64) -> Result<i64, Error> {
+        wait(self.transaction.add(key, number))
+    }
+
+    /// As [`Transaction::apply`].
+    pub fn apply(&self, batch: WriteBatch) -> Result<Vec<StepResult>, Error> {
+        wait(self.transaction.apply(batch))
+    }
+
+    /// As [`Transaction::write`].
+    pub fn write(&self, batch: WriteBatch) {
+        self.transaction.write(batch);
+    }
+}
+
+/// A [`Session`] with blocking calls.
+#[derive(Clone, Debug)]
+pub struct BlockingSession {
+    session: Session,
+}
+
+impl BlockingSession {
+    /// As [`Session::put`].
+    pub fn put(
+        &self,
+        name: WriteName,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Version, Error> {
+        wait(self.session.put(name, key, value))
+    }
+
+    /// As [`Session::put_with`].
+    pub fn put_with(
+        &self,
+        name: WriteName,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        options: &PutOptions,
+    ) -> Result<Option<Version>, Error> {
+        wait(self.session.put_with(name, key, value, options))
+    }
+
+    /// As [`Session::write`].
+    pub fn write(&self, name: WriteName, batch: WriteBatch) -> Result<Version, Error> {
+        wait(self.session.write(name, batch))
+    }
+
+    /// As [`Session::delete`].
+    pub fn delete(&self, name: WriteName, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        wait(self.session.delete(name, key))
+    }
+
+    /// As [`Session::compare_and_swap`].
+    pub fn compare_and_swap(
+        &self,
+        name: WriteName,
+        key: impl AsRef<[u8]>,
+        expect: Expect<'_>,
+        new: Option<Bytes>,
+    ) -> Result<Cas, Error> {
+        wait(self.session.compare_and_swap(name, key, expect, new))
+    }
+}
+
+impl Builder {
+    /// As [`Builder::start`], but blocks until the engine runs.
+    ///
+    /// # Errors
+    ///
+    /// As [`Builder::start`].
+    pub fn start_blocking(self) -> Result<BlockingEngine, Error> {
+        wait(self.start()).map(BlockingEngine::new)
+    }
+}
+
+/// An iterator over rows; see [`Scan`].
+#[must_use = "a scan reads nothing until it is iterated"]
+#[derive(Debug)]
+pub struct BlockingScan {
+    scan: Scan,
+}
+
+impl BlockingScan {
+    /// As [`Scan::limit`].
+    pub fn limit(self, rows: u64) -> BlockingScan {
+        BlockingScan { scan: self.scan.limit(rows) }
+    }
+
+    /// As [`Scan::after`].
+    pub fn after(self, key: impl AsRef<[u8]>) -> BlockingScan {
+        BlockingScan { scan: self.scan.after(key) }
+    }
+
+    /// As [`Scan::keys_only`].
+    pub fn keys_only(self) -> BlockingScan {
+        BlockingScan { scan: self.scan.keys_only() }
+    }
+
+    /// As [`Scan::skip_collections`].
+    pub fn skip_collections(self) -> BlockingScan {
+        BlockingScan { scan: self.scan.skip_collections() }
+    }
+
+    /// As [`Scan::reverse`].
+    pub fn reverse(self) -> BlockingScan {
+        BlockingScan { scan: self.scan.reverse() }
+    }
+
+    /// As [`Scan::timeout`].
+    pub fn timeout(self, timeout: Duration) -> BlockingScan {
+        BlockingScan { scan: self.scan.timeout(timeout) }
+    }
+
+    /// As [`Scan::consistency`].
+    pub fn consistency(self, consistency: Consistency) -> BlockingScan {
+        BlockingScan { scan: self.scan.consistency(consistency) }
+    }
+}
+
+impl Iterator for BlockingScan {
+    type Item = Result<KeyValue, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        wait(self.scan.next())
+    }
+}
+
+impl DoubleEndedIterator for BlockingScan {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        wait(self.scan.next_back())
+    }
+}

@@ -1,0 +1,123 @@
+//! The sizes of a node's parts in memory where no setting states them.
+//!
+//! A merge writes every changed shard again as a whole. With four times the memory there is a quarter of the
+//! merges, so a machine that has the memory uses some of it. With little memory all parts are smaller: together
+//! they stay well below what the process may use.
+//!
+//! What is absent: all other sizes, which are fixed.
+
+use super::memory_limit::memory_bytes;
+use std::path::Path;
+
+/// Memtables may take this part of the memory, and up to three times as much while a merge runs.
+const MEMTABLES_PART: u64 = 32;
+const MEMTABLE_BYTES_MIN: u64 = 64 << 20;
+const MEMTABLE_BYTES_MAX: u64 = 256 << 20;
+
+/// Each size is at most this part of the memory, which matters below a GiB.
+const SMALL_MEMTABLES_PART: u64 = 8;
+const SMALL_MERGED_PART: u64 = 16;
+const SMALL_CACHE_PART: u64 = 8;
+const SMALL_BUDGET_PART: u64 = 8;
+
+/// A restart replays at most this much log, unless more fits into the memtables.
+const REPLAYED_BYTES: u64 = 256 << 20;
+/// The log may grow to this many times the size of the memtables before they are merged.
+const REPLAYED_PER_MERGED_MAX: u64 = 4;
+
+/// The sizes that a node chooses itself, in bytes. As settings they have the same names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sizes {
+    /// Memtables of one checkpoint.
+    pub memtable_bytes: u64,
+    /// Memtables that are merged before they are written.
+    pub merged_memtable_bytes: u64,
+    /// The store's page cache.
+    pub cache_bytes: u64,
+    /// Requests and responses.
+    pub budget_bytes: u64,
+}
+
+impl Sizes {
+    /// The sizes with enough memory.
+    pub const USUAL: Sizes = Sizes {
+        memtable_bytes: MEMTABLE_BYTES_MIN,
+        merged_memtable_bytes: 64 << 20,
+        cache_bytes: 128 << 20,
+        // Enough for many thousands of small requests, or a few of the largest.
+        budget_bytes: 128 << 20,
+    };
+
+    /// The sizes for each of `nodes` nodes that share this process.
+    pub fn here(nodes: usize) -> Sizes {
+        memory_bytes(Path::new("/")).map_or(Sizes::USUAL, |bytes| Sizes::within(bytes, nodes))
+    }
+
+    fn within(memory_bytes: u64, nodes: usize) -> Sizes {
+        let memory_bytes = memory_bytes / (nodes as u64).max(1);
+        let usual = Sizes::USUAL;
+        Sizes {
+            memtable_bytes: (memory_bytes / MEMTABLES_PART)
+                .clamp(MEMTABLE_BYTES_MIN, MEMTABLE_BYTES_MAX)
+                .min(memory_bytes / SMALL_MEMTABLES_PART),
+            merged_memtable_bytes: usual
+                .merged_memtable_bytes
+                .min(memory_bytes / SMALL_MERGED_PART),
+            cache_bytes: usual.cache_bytes.min(memory_bytes / SMALL_CACHE_PART),
+            budget_bytes: usual.budget_bytes.min(memory_bytes / SMALL_BUDGET_PART),
+        }
+    }
+}
+
+/// How much a byte of log counts for beside memtables of this size: at the limit for the log they count as
+/// full.
+pub(crate) fn replay_weight(memtable_bytes: u64) -> f64 {
+    let most = memtable_bytes.saturating_mul(REPLAYED_PER_MERGED_MAX);
+    memtable_bytes as f64 / REPLAYED_BYTES.clamp(memtable_bytes, most) as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_follow_the_memory_within_bounds() {
+        let mib = |sizes: Sizes| {
+            let Sizes { memtable_bytes, merged_memtable_bytes, cache_bytes, budget_bytes } = sizes;
+            [memtable_bytes, merged_memtable_bytes, cache_bytes, budget_bytes].map(|it| it >> 20)
+        };
+        for (memory_gib, nodes, expected) in [
+            (1024, 1, [256, 64, 128, 128]),
+            (4, 1, [128, 64, 128, 128]),
+            (4, 4, [64, 64, 128, 128]),
+            (1, 1, [64, 64, 128, 128]),
+            (1, 2, [64, 32, 64, 64]),
+            (1, 4, [32, 16, 32, 32]),
+        ] {
+            let sizes = Sizes::within(memory_gib << 30, nodes);
+            assert_eq!(mib(sizes), expected, "{memory_gib} GiB for {nodes} nodes");
+        }
+    }
+
+    /// Beside them there are buffers of the journal, the store and connections, and what the allocator keeps.
+    #[test]
+    fn all_parts_together_leave_room_in_a_small_container() {
+        for memory_mib in [128, 256, 512, 1024, 4096] {
+            let sizes = Sizes::within(memory_mib << 20, 1);
+            let most = 3 * sizes.memtable_bytes
+                + sizes.merged_memtable_bytes
+                + sizes.cache_bytes
+                + sizes.budget_bytes;
+            assert!(most <= (memory_mib << 20) / 10 * 7, "{} of {memory_mib} MiB", most >> 20);
+        }
+    }
+
+    #[test]
+    fn a_restart_replays_no_more_than_with_small_memtables() {
+        let replayed_mib = |mib: u64| (mib as f64 / replay_weight(mib << 20)).round();
+        for (memtables, log) in [(1, 4.0), (64, 256.0), (100, 256.0), (256, 256.0), (1024, 1024.0)]
+        {
+            assert_eq!(replayed_mib(memtables), log);
+        }
+    }
+}

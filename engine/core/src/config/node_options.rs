@@ -1,0 +1,410 @@
+//! Options of one node: each with its default, and the method of [`Builder`] that sets it.
+//!
+//! What is absent: options that depend on the machine or on other nodes (`builder`), and those of single calls
+//! (`options`).
+
+use super::builder::Builder;
+use super::memory_sizes::Sizes;
+use super::read_mode::{ClockDrift, ReadMode};
+use crate::data::temporary::TemporaryDirectory;
+use crate::options::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use bytes::Bytes;
+use flotilla_router::nodes::policy::Policy;
+use flotilla_router::peer::LocalNetwork;
+use flotilla_router::tls::Tls;
+use flotilla_shard::{GroupId, NodeId};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The shortest and the longest time over which load is measured. The first is also the least for `replace_after`.
+pub const LOAD_PERIODS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3600)];
+
+/// The longest name of a zone.
+pub const ZONE_BYTES_MAX: usize = 64;
+
+/// The connection of a node to the others of its cluster.
+pub enum Network {
+    /// A single node: one replica per shard, no sockets.
+    Alone,
+    /// All nodes run in this process.
+    Local(LocalNetwork),
+    /// The nodes are connected over TCP.
+    Tcp {
+        /// The listener for the other nodes.
+        listener: TcpListener,
+        /// All nodes with their addresses, this one included.
+        peers: BTreeMap<NodeId, String>,
+    },
+    /// The node has a peer port, but no list of peers: a single node that others can join, or one that has
+    /// joined a cluster, or will.
+    Open {
+        /// The listener for the other nodes.
+        listener: TcpListener,
+        /// Members of the cluster to join, each `host:port`. Empty: none.
+        join: Vec<String>,
+    },
+}
+
+/// Options of one node.
+pub struct NodeOptions {
+    /// The node's id in its cluster, at least 1.
+    pub node_id: NodeId,
+    /// The data directory; created if missing.
+    pub directory: PathBuf,
+    /// The name of the cluster. Nodes of clusters with another name are refused.
+    pub cluster_name: String,
+    /// The connection to the other nodes.
+    pub network: Network,
+    /// The peer address that other nodes get; `None`: the one in the list of peers, or that of the listener.
+    pub announced: Option<String>,
+    /// The peer addresses of the nodes that create the cluster, if the node is to find out its part by itself.
+    pub founders: Vec<String>,
+    /// Protects the connections to other nodes.
+    pub tls: Tls,
+    /// Its servers ask for a password, so that clients on the peer port need a certificate.
+    pub has_password: bool,
+    /// The first keys of a new cluster's shards; `None`: as created, or one shard.
+    pub split_keys: Option<Vec<Bytes>>,
+    /// The number of voters of a new cluster's shards; `None`: as [`NodeList::copies`] describes.
+    ///
+    /// [`NodeList::copies`]: flotilla_router::nodes::NodeList::copies
+    pub copies: Option<u8>,
+    /// Number of threads that run shards.
+    pub lanes: usize,
+    /// Memory for requests in flight, in bytes.
+    pub budget_bytes: u64,
+    /// Size of the memtables that starts a checkpoint.
+    pub memtable_bytes: u64,
+    /// Maximum size of merged memtables that stay in memory for reads.
+    pub merged_memtable_bytes: u64,
+    /// Size of the store's page cache.
+    pub cache_bytes: usize,
+    /// Age of the oldest write in the memtables that starts a checkpoint.
+    pub checkpoint_age: Duration,
+    /// Size of one journal file.
+    pub segment_bytes: u64,
+    /// Minimum time without a heartbeat until an election; the actual time is random, up to twice as long.
+    pub election_timeout: Duration,
+    /// Interval of the leaders' heartbeats.
+    pub heartbeat_interval: Duration,
+    /// Maximum length of a key.
+    pub key_bytes_max: u64,
+    /// Maximum length of a value.
+    pub value_bytes_max: u64,
+    /// New data is refused if less than this is free on the disk.
+    pub disk_reserve_bytes: u64,
+    /// A journal write that takes longer moves leaderships to nodes with faster disks.
+    pub disk_stall_max: Duration,
+    /// A request that takes this long is recorded as slow.
+    pub slow_after: Duration,
+    /// The log names the keys of slow requests.
+    pub log_keys: bool,
+    /// Log that is kept for followers that lag behind, over all shards.
+    pub log_retain_bytes: u64,
+    /// Bandwidth limit for sending snapshots, in bytes per second.
+    pub snapshot_bytes_per_second: u64,
+    /// A node whose clock differs by more than this from the median of all nodes' clocks leads nothing.
+    pub clock_skew_max: Duration,
+    /// How linearizable reads prove that they are current.
+    pub reads: ReadMode,
+    /// Maximum deviation of the clocks' speed from true time.
+    pub clock_drift_max: ClockDrift,
+    /// Transfers shards back to the nodes that should lead them once those have returned.
+    pub balance_leaders: bool,
+    /// When shards split, merge and move by themselves.
+    pub placement: Policy,
+    /// Names the nodes that may fail together with this one; empty: none does.
+    pub zone: String,
+    /// Time for which all members must have read a newer format before the cluster rises to it.
+    pub upgrade_after: Duration,
+    /// Starts without rows that cannot be read and that no other replica has.
+    pub accept_data_loss: bool,
+    /// Trusts an old copy of the data directory, and those of other nodes.
+    pub accept_old_copies: bool,
+    /// The other nodes are lost, and the directory is a copy that no other process uses: its replicas go on alone. Takes
+    /// what the start finds.
+    pub alone: Option<Arc<Mutex<Remaining>>>,
+    /// The directory that is removed once all nodes in it have stopped.
+    pub temporary: Option<Arc<TemporaryDirectory>>,
+}
+
+/// What a node that goes on alone has of its cluster.
+#[derive(Debug, Default)]
+pub struct Remaining {
+    /// The shards with rows here.
+    pub shards: BTreeSet<GroupId>,
+    /// The time of the newest write, in milliseconds since the Unix epoch.
+    pub newest_write_ms: u64,
+    /// What is damaged, if that was accepted.
+    pub damage: Vec<String>,
+}
+
+impl NodeOptions {
+    /// The default options of a single node.
+    pub fn new(node_id: NodeId, directory: PathBuf) -> NodeOptions {
+        let sizes = Sizes::here(1);
+        NodeOptions {
+            node_id,
+            directory,
+            cluster_name: "flotilla".to_owned(),
+            network: Network::Alone,
+            announced: None,
+            founders: Vec::new(),
+            tls: Tls::default(),
+            has_password: false,
+            split_keys: None,
+            copies: None,
+            lanes: default_lanes(1),
+            budget_bytes: sizes.budget_bytes,
+            memtable_bytes: sizes.memtable_bytes,
+            merged_memtable_bytes: sizes.merged_memtable_bytes,
+            cache_bytes: usize::try_from(sizes.cache_bytes).unwrap_or(usize::MAX),
+            // Limits the log that a restart has to replay, and the share of the journal that idle shards
+            // occupy.
+            checkpoint_age: Duration::from_secs(60),
+            segment_bytes: 64 << 20,
+            // A failover starts after 0.3 to 0.6 seconds; a lost heartbeat or a slow sync does not cause
+            // one.
+            election_timeout: Duration::from_millis(300),
+            heartbeat_interval: Duration::from_millis(60),
+            key_bytes_max: KEY_BYTES_MAX,
+            value_bytes_max: VALUE_BYTES_MAX,
+            disk_reserve_bytes: 256 << 20,
+            disk_stall_max: Duration::from_secs(1),
+            slow_after: flotilla_shard::diagnosis::SLOW_AFTER,
+            log_keys: false,
+            log_retain_bytes: 1 << 30,
+            snapshot_bytes_per_second: 64 << 20,
+            clock_skew_max: Duration::from_secs(2),
+            reads: ReadMode::Lease,
+            clock_drift_max: ClockDrift::default(),
+            balance_leaders: true,
+            placement: Policy::default(),
+            zone: String::new(),
+            upgrade_after: Duration::from_secs(24 * 60 * 60),
+            accept_data_loss: false,
+            accept_old_copies: false,
+            alone: None,
+            temporary: None,
+        }
+    }
+
+    /// Target size of all journal files: the retained log and a quarter more, at least six segments.
+    pub fn journal_bytes_target(&self) -> u64 {
+        let log_and_slack = self.log_retain_bytes.saturating_add(self.log_retain_bytes / 4);
+        log_and_slack.max(self.segment_bytes.saturating_mul(6))
+    }
+}
+
+/// The smallest journal file that holds an entry with the largest value. An entry may be one MiB longer
+/// than its value, and the journal adds less than another MiB. An entry that does not fit into a file would
+/// stop this node and its peers.
+pub fn segment_bytes_min(value_bytes_max: u64) -> u64 {
+    value_bytes_max.saturating_add(2 << 20)
+}
+
+/// Half of the cores, divided among the `nodes` of this process, and at least one. The journal,
+/// checkpoints, cold reads and the kernel's network stack use the rest. On two cores, three nodes with one
+/// lane each needed half the CPU time per request of nodes with two lanes, because every message between
+/// lanes wakes a thread.
+pub(crate) fn default_lanes(nodes: usize) -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    (cores / 2 / nodes.max(1)).max(1)
+}
+
+impl Builder {
+    /// Sets how many replicas each shard of a new cluster has as soon as there are enough nodes: 1, 3, 5 or
+    /// 7. Give all its nodes the same number. It has no effect on an existing cluster, which
+    /// [`NodeOrder::Copies`](crate::NodeOrder::Copies) changes. Default: as many as [`Builder::peers`] lists, at
+    /// least three.
+    pub fn copies(mut self, copies: u8) -> Builder {
+        self.options.copies = Some(copies);
+        self
+    }
+
+    /// Sets the name of the cluster. Nodes of clusters with another name are refused. Default: `flotilla`.
+    pub fn cluster_name(mut self, name: impl Into<String>) -> Builder {
+        self.options.cluster_name = name.into();
+        self
+    }
+
+    /// Sets the age of the memtables at which they are merged into the store. Default: 60 seconds.
+    pub fn checkpoint_age(mut self, age: Duration) -> Builder {
+        self.options.checkpoint_age = age;
+        self
+    }
+
+    /// Sets the size of journal files: at least 2 MiB more than the largest value. Default: 64 MiB.
+    pub fn segment_bytes(mut self, bytes: u64) -> Builder {
+        self.options.segment_bytes = bytes;
+        self
+    }
+
+    /// Sets the time without a heartbeat after which a new leader is elected. The actual time is random, up
+    /// to twice as long. Default: 300 ms.
+    pub fn election_timeout(mut self, timeout: Duration) -> Builder {
+        self.options.election_timeout = timeout;
+        self
+    }
+
+    /// Sets the interval of the leaders' heartbeats: at most half of the election timeout. Default: 60 ms.
+    pub fn heartbeat_interval(mut self, interval: Duration) -> Builder {
+        self.options.heartbeat_interval = interval;
+        self
+    }
+
+    /// Sets the maximum length of keys. Default: 4 KiB.
+    pub fn key_bytes_max(mut self, bytes: u64) -> Builder {
+        self.options.key_bytes_max = bytes;
+        self
+    }
+
+    /// Sets the maximum length of values. Default: 8 MiB.
+    pub fn value_bytes_max(mut self, bytes: u64) -> Builder {
+        self.options.value_bytes_max = bytes;
+        self
+    }
+
+    /// Refuses new data with [`Error::DiskFull`](crate::Error::DiskFull) while less than this is free on the disk. Reads and
+    /// deletions still work. Default: 256 MiB.
+    pub fn disk_reserve_bytes(mut self, bytes: u64) -> Builder {
+        self.options.disk_reserve_bytes = bytes;
+        self
+    }
+
+    /// Transfers this node's leaderships to nodes with faster disks when a journal write takes longer than
+    /// this. Default: 1 second.
+    pub fn disk_stall_max(mut self, stall: Duration) -> Builder {
+        self.options.disk_stall_max = stall;
+        self
+    }
+
+    /// Counts requests that take this long as slow: they are in a metric, some in the log, and the latest in
+    /// `SLOWLOG`. Default: 100 milliseconds.
+    pub fn slow_after(mut self, time: Duration) -> Builder {
+        self.options.slow_after = time;
+        self
+    }
+
+    /// Lets the log name the keys of slow requests. Default: it does not.
+    pub fn log_keys(mut self, log_keys: bool) -> Builder {
+        self.options.log_keys = log_keys;
+        self
+    }
+
+    /// Sets how much log a node keeps for followers that lag behind, over all its shards. Followers that
+    /// need older entries get a snapshot. Default: 1 GiB.
+    pub fn log_retain_bytes(mut self, bytes: u64) -> Builder {
+        self.options.log_retain_bytes = bytes;
+        self
+    }
+
+    /// Limits the bandwidth for sending snapshots, in bytes per second. Default: 64 MiB.
+    pub fn snapshot_bytes_per_second(mut self, bytes: u64) -> Builder {
+        self.options.snapshot_bytes_per_second = bytes;
+        self
+    }
+
+    /// Leads no shard while this node's clock differs by more than this from the median of all nodes'
+    /// clocks. Default: 2 seconds.
+    pub fn clock_skew_max(mut self, skew: Duration) -> Builder {
+        self.options.clock_skew_max = skew;
+        self
+    }
+
+    /// Keeps leaders spread evenly: once a node has returned from a restart or a failure, the shards that
+    /// it should lead are transferred back to it, one by one. Default: true.
+    pub fn balance_leaders(mut self, balance: bool) -> Builder {
+        self.options.balance_leaders = balance;
+        self
+    }
+
+    /// Names the rack or data centre of this node. The replicas of a shard lie in different zones as far as there are
+    /// enough. Default: none.
+    pub fn zone(mut self, zone: impl Into<String>) -> Builder {
+        self.options.zone = zone.into();
+        self
+    }
+
+    /// Splits shards whose keys and values have more bytes than this. 0: none is split because of its size, and none
+    /// is merged. Give all nodes the same. Default: 256 MiB.
+    pub fn split_bytes(mut self, bytes: u64) -> Builder {
+        self.options.placement.split_bytes = bytes;
+        self
+    }
+
+    /// Splits shards of which more keys than this are read or written each second, if other threads or nodes can take
+    /// a part of that. 0: nothing splits or moves because of its load. Give all nodes the same. Default: 20,000.
+    pub fn split_load(mut self, keys_per_second: u64) -> Builder {
+        self.options.placement.split_load = keys_per_second;
+        self
+    }
+
+    /// Splits no shard because of its load while less than this percentage of the processor time is idle on all nodes: more
+    /// shards would only make each request dearer. 0: splits whatever is idle. Default: 25.
+    pub fn split_idle_percent(mut self, percent: u8) -> Builder {
+        self.options.placement.idle_percent = percent;
+        self
+    }
+
+    /// Sets the time over which the load of shards is measured: from a second to an hour. Default: 10 seconds.
+    pub fn load_period(mut self, period: Duration) -> Builder {
+        self.options.placement.period = period;
+        self
+    }
+
+    /// Merges neighbouring shards that have stayed below a quarter of [`Builder::split_bytes`] and of
+    /// [`Builder::split_load`] for this long. Give all nodes the same. Default: one hour.
+    pub fn merge_after(mut self, after: Duration) -> Builder {
+        self.options.placement.merge_after = after;
+        self
+    }
+
+    /// Replaces the replicas of a node that has been away for this long, at least a second. The node may return. Give
+    /// all nodes the same. Default: 10 minutes.
+    pub fn replace_after(mut self, after: Duration) -> Builder {
+        self.options.placement.replace_after = after;
+        self
+    }
+
+    /// Starts without data that cannot be read and that no other replica has, instead of failing with
+    /// [`Error::DataLost`](crate::Error::DataLost). Check first what that error lists. Default: false.
+    pub fn accept_data_loss(mut self, accept: bool) -> Builder {
+        self.options.accept_data_loss = accept;
+        self
+    }
+
+    /// Trusts an old copy of the data directory as it is, and those of the other nodes. Normally the replicas on
+    /// it take part in nothing until the other nodes have replaced them, because they have forgotten what they
+    /// acknowledged. If old copies are all that is left, start each node once with this option: writes that only
+    /// some nodes knew may be lost. Default: false.
+    pub fn accept_old_copies(mut self, accept: bool) -> Builder {
+        self.options.accept_old_copies = accept;
+        self
+    }
+
+    /// Sets how linearizable reads prove that they are current. Default: [`ReadMode::Lease`].
+    pub fn reads(mut self, mode: ReadMode) -> Builder {
+        self.options.reads = mode;
+        self
+    }
+
+    /// Sets the maximum deviation of the clocks' speed, on which leases depend. Default: 1 %.
+    pub fn clock_drift_max(mut self, drift: ClockDrift) -> Builder {
+        self.options.clock_drift_max = drift;
+        self
+    }
+
+    /// Sets how long all members must have read a newer data format before the cluster rises to it. Until
+    /// then the previous release can still open the directory. Zero: as soon as all members read it. New
+    /// clusters start with the newest format. Default: one day. See
+    /// [`Engine::upgrade_status`](crate::Engine::upgrade_status).
+    pub fn upgrade_after(mut self, after: Duration) -> Builder {
+        self.options.upgrade_after = after;
+        self
+    }
+}

@@ -1,0 +1,192 @@
+//! The nodes of an engine, or the client that it has instead, and their shutdown.
+//!
+//! A call of `shutdown`, or the drop of the last handle, starts one thread that stops all nodes. It
+//! continues if the call is dropped.
+//!
+//! Invariant: every caller that waits for the end is notified, even if that thread panics.
+
+use super::client_thread::RunningClient;
+use super::subscribers::Subscribers;
+use crate::background::on_own_thread;
+use crate::error::Error;
+use crate::identity::takeover::Ending;
+use crate::node::Node;
+use crate::status::{NodeState, Status};
+use prometheus::Registry;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+pub(crate) struct Member {
+    pub(crate) node: Node,
+    pub(crate) registry: Registry,
+}
+
+pub(super) struct Nodes {
+    /// All nodes of the cluster if they run in this process, else one. None if there is a client.
+    members: Vec<Member>,
+    client: Option<RunningClient>,
+    phase: watch::Sender<Phase>,
+    pub(super) subscribers: Subscribers,
+}
+
+/// Progress of the engine's shutdown.
+enum Phase {
+    Running,
+    Stopping,
+    Stopped(Result<(), Error>),
+}
+
+impl Nodes {
+    pub(super) fn new(members: Vec<Member>, client: Option<RunningClient>) -> Arc<Nodes> {
+        let (phase, _) = watch::channel(Phase::Running);
+        Arc::new(Nodes { members, client, phase, subscribers: Subscribers::default() })
+    }
+
+    pub(super) fn members(&self) -> &[Member] {
+        &self.members
+    }
+
+    pub(super) fn client(&self) -> Option<&RunningClient> {
+        self.client.as_ref()
+    }
+
+    /// The status of what serves the engine's calls: the first node, or the client.
+    pub(super) fn status(&self) -> Status {
+        match &self.client {
+            Some(client) => client.status(self.state_of(client.failure())),
+            None => self.status_of(&self.members[0]),
+        }
+    }
+
+    /// The status of each node, or that of the client.
+    pub(super) fn statuses(&self) -> Vec<Status> {
+        let members = self.members.iter().map(|member| self.status_of(member));
+        members.chain(self.client.iter().map(|_| self.status())).collect()
+    }
+
+    /// The metrics in the same order. There is at least one registry.
+    pub(super) fn registries(&self) -> Vec<&Registry> {
+        let members = self.members.iter().map(|member| &member.registry);
+        members.chain(self.client.iter().map(|client| &client.registry)).collect()
+    }
+
+    pub(super) fn failure(&self) -> Option<String> {
+        let of_node = self.members.iter().find_map(|member| member.node.failure());
+        of_node.or_else(|| self.client.as_ref()?.failure())
+    }
+
+    pub(super) async fn failed(&self) -> String {
+        if let Some(client) = &self.client {
+            return client.failed().await;
+        }
+        let waits = self.members.iter().map(|member| Box::pin(member.node.failed()));
+        futures_util::future::select_all(waits).await.0
+    }
+
+    fn status_of(&self, member: &Member) -> Status {
+        let node = &member.node;
+        let state = self.state_of(node.failure());
+        let mut connected = Vec::new();
+        if !state.is_over() {
+            let peers = node.peers().into_iter();
+            connected.extend(peers.filter(|peer| peer.is_connected()).map(|peer| peer.node));
+            // Nodes of one process remain connected until they stop.
+            let beside = self.members.iter().map(|other| &other.node);
+            let alive = beside.filter(|other| other.id() != node.id() && other.failure().is_none());
+            connected.extend(alive.map(Node::id));
+        }
+        let (name, health) = (node.cluster_name(), node.health());
+        let nodes = node.listed();
+        let status = Status::new(node.id(), name, state, node.statuses(), connected, nodes, health);
+        let (unreached, unowned) = node.unreached(&status);
+        Status { copies: node.copies(), unreached, unowned, ..status }
+    }
+
+    fn state_of(&self, failure: Option<String>) -> NodeState {
+        match (failure, &*self.phase.borrow()) {
+            (Some(reason), _) => NodeState::Failed { reason },
+            (None, Phase::Running) => NodeState::Running,
+            (None, Phase::Stopping) => NodeState::Stopping,
+            (None, Phase::Stopped(_)) => NodeState::Stopped,
+        }
+    }
+
+    pub(super) fn have_stopped(&self) -> bool {
+        matches!(&*self.phase.borrow(), Phase::Stopped(_))
+    }
+
+    /// Announces that the directories and ports will be free soon. To be held until they are.
+    pub(super) fn announce_end(&self) -> Vec<Ending> {
+        self.members.iter().map(|member| member.node.announce_end()).collect()
+    }
+
+    /// Starts to stop all nodes. True for the first call; later ones have no effect.
+    pub(super) fn begin_stop(self: &Arc<Nodes>) -> bool {
+        let is_first = self.phase.send_if_modified(|phase| {
+            let is_running = matches!(phase, Phase::Running);
+            if is_running {
+                *phase = Phase::Stopping;
+            }
+            is_running
+        });
+        if is_first {
+            let failed = Error::Storage("the engine's shutdown failed; see the log".to_owned());
+            let endings = self.announce_end();
+            let mut stopping = Stopping { nodes: self.clone(), result: Err(failed), endings };
+            // Not awaited: the caller may be dropped, or be one of the engine's own threads.
+            drop(on_own_thread("flotilla-stop", move || async move {
+                let result = match &stopping.nodes.client {
+                    Some(client) => client.shutdown().await,
+                    None => stop(&stopping.nodes.members).await,
+                };
+                stopping.set_result(result);
+            }));
+        }
+        is_first
+    }
+
+    /// Stops all nodes, or waits until they have stopped. All callers get the same result.
+    pub(super) async fn stop(self: &Arc<Nodes>) -> Result<(), Error> {
+        let mut phase = self.phase.subscribe();
+        if self.have_stopped() {
+            return Ok(());
+        }
+        self.begin_stop();
+        let stopped = phase.wait_for(|phase| matches!(phase, Phase::Stopped(_))).await;
+        match stopped.as_deref() {
+            Ok(Phase::Stopped(result)) => result.clone(),
+            // The sender is part of `self`.
+            _ => unreachable!("the channel is open"),
+        }
+    }
+}
+
+/// Held by the thread that stops the nodes. Its drop marks them as stopped, also after a panic.
+struct Stopping {
+    nodes: Arc<Nodes>,
+    result: Result<(), Error>,
+    endings: Vec<Ending>,
+}
+
+impl Stopping {
+    fn set_result(&mut self, result: Result<(), Error>) {
+        self.result = result;
+    }
+}
+
+impl Drop for Stopping {
+    fn drop(&mut self) {
+        self.endings.clear();
+        let result = std::mem::replace(&mut self.result, Ok(()));
+        self.nodes.phase.send_replace(Phase::Stopped(result));
+        self.nodes.subscribers.wake();
+    }
+}
+
+/// Stops all nodes in parallel; returns the first failure.
+async fn stop(members: &[Member]) -> Result<(), Error> {
+    // A write that one node has started may need the others to complete.
+    futures_util::future::join_all(members.iter().map(|member| member.node.hand_over())).await;
+    let ends = members.iter().map(|member| member.node.shutdown());
+    futures_util::future::join_all(ends).await.into_iter().collect()
+}

@@ -1,0 +1,149 @@
+//! What the servers of a node use of it, besides what programs do.
+//!
+//! Programs do not see this: it changes together with the servers.
+
+mod forced_recovery;
+#[cfg(feature = "redis")]
+mod redis_backend;
+
+pub use self::forced_recovery::Recovering;
+pub use crate::backup_file::source::CutSource;
+pub use crate::config::memory_sizes::Sizes;
+pub use crate::config::node_options::{
+    LOAD_PERIODS, NodeOptions, ZONE_BYTES_MAX, segment_bytes_min,
+};
+pub use crate::data::directory::JOURNAL;
+pub use crate::data::lists::former_users;
+pub use crate::data::owner::{Owner, has_cluster};
+pub use crate::error::quoted_os_error;
+pub use crate::identity::takeover::{Ending, bind, take_port};
+pub use crate::metrics::{register_insecure, register_process};
+pub use crate::node::{check_not_removed, has_asked_to_join};
+pub use crate::options::VALUE_BYTES_LIMIT;
+pub use crate::restore_steps::RestoreSteps;
+
+/// Certificates and passwords from files.
+pub mod protection {
+    pub use crate::config::credentials::{
+        authorities, certificates, explain, of_client, password, password_lines, secret,
+    };
+}
+
+use crate::backup_file::BackupError;
+use crate::cluster_nodes::ClusterNodes;
+use crate::config::builder::Builder;
+use crate::engine::Engine;
+use crate::node::Node;
+use crate::node::scripts::Scripts;
+use flotilla_router::Router;
+use flotilla_router::tls::Tls;
+use flotilla_shard::{Lanes, NodeId};
+use std::path::Path;
+
+/// Lets an engine use certificates that its servers use too. If they ask for a password, its peer port must not offer a way
+/// around that.
+pub fn protect(mut builder: Builder, tls: Tls, has_password: bool) -> Builder {
+    builder.options.tls = tls;
+    builder.options.has_password = has_password;
+    builder
+}
+
+/// The node of an engine, as its servers use it.
+pub trait Host {
+    /// The router, for operations on any shard.
+    fn router(&self) -> &Router;
+
+    /// The data directory of the first node in this process; empty for a client.
+    fn directory(&self) -> &Path;
+
+    /// Runtimes of the node's threads, on which servers run their connections.
+    fn handles(&self) -> &[tokio::runtime::Handle];
+
+    /// Runs scripts for the shards that the first node leads; `None` for a client.
+    fn scripts(&self) -> Option<&Scripts>;
+
+    /// Keys that the first node's leaders have removed because they had expired.
+    fn expired_keys(&self) -> u64;
+
+    /// The lanes of the first node, which also have its diagnosis; `None` for a client.
+    fn lanes(&self) -> Option<&Lanes>;
+
+    /// Replicas that still have to move because nodes join, are drained or were given up, as far as this node knows.
+    fn replicas_to_move(&self) -> usize;
+
+    /// The members that stay away and have no replicas left, as far as this node knows.
+    fn vacated_nodes(&self) -> Vec<NodeId>;
+
+    /// True if the node has halted: its requests would wait until their deadlines.
+    fn is_halted(&self) -> bool;
+
+    /// Announces the end of the engine to a successor in the same directory or on the same port, which then
+    /// waits. To be held until the last listener is closed.
+    fn announce_end(&self) -> Vec<Ending>;
+
+    /// The process ends after the engine's shutdown, which need not wait for the store then. To be called before
+    /// the clients leave.
+    fn ends_with_process(&self);
+
+    /// Keeps the rows of all shards as of one moment.
+    fn take_cut(&self) -> impl Future<Output = Result<CutSource, BackupError>> + Send;
+
+    /// As [`Host::take_cut`], without the shards that have no majority.
+    fn take_partial_cut(&self) -> impl Future<Output = Result<CutSource, BackupError>> + Send;
+}
+
+impl Host for Engine {
+    fn router(&self) -> &Router {
+        Engine::router(self)
+    }
+
+    fn directory(&self) -> &Path {
+        self.first_node().map_or(Path::new(""), Node::directory)
+    }
+
+    fn handles(&self) -> &[tokio::runtime::Handle] {
+        self.runtimes()
+    }
+
+    fn scripts(&self) -> Option<&Scripts> {
+        self.first_node().map(Node::scripts)
+    }
+
+    fn expired_keys(&self) -> u64 {
+        self.first_node().map_or(0, Node::expired_keys)
+    }
+
+    fn lanes(&self) -> Option<&Lanes> {
+        self.first_node().map(Node::lanes)
+    }
+
+    fn replicas_to_move(&self) -> usize {
+        let changes = self.first_node().and_then(|node| node.node_changes().ok());
+        changes.map_or(0, |changes| ClusterNodes::left_to_move(&changes))
+    }
+
+    fn vacated_nodes(&self) -> Vec<NodeId> {
+        let changes = self.first_node().and_then(|node| node.node_changes().ok());
+        changes.map_or_else(Vec::new, |changes| ClusterNodes::vacated(&changes))
+    }
+
+    fn is_halted(&self) -> bool {
+        self.first_node().is_some_and(Node::is_halted)
+    }
+
+    fn announce_end(&self) -> Vec<Ending> {
+        Engine::announce_end(self)
+    }
+
+    fn ends_with_process(&self) {
+        Engine::ends_with_process(self);
+    }
+
+    fn take_cut(&self) -> impl Future<Output = Result<CutSource, BackupError>> + Send {
+        Engine::take_cut(self)
+    }
+
+    fn take_partial_cut(&self) -> impl Future<Output = Result<CutSource, BackupError>> + Send {
+        Engine::take_partial_cut(self)
+    }
+}

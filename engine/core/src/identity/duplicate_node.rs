@@ -1,0 +1,89 @@
+//! A copy of a data directory must not disturb the node that runs on the original.
+//!
+//! The copy remembers where its cluster is. Nodes of this release ask each other which start of a node is the real
+//! one, but earlier ones would take the copy for a restart, and refuse the original from then on. So before a node
+//! connects to any other one, it looks whether it answers itself at its own listed address.
+//!
+//! What is absent: originals that have moved, or cannot be reached from here. The other nodes refuse their copies.
+
+use super::takeover;
+use crate::config::node_options::{Network, NodeOptions};
+use crate::data::directory::Directory;
+use crate::data::lists;
+use crate::error::Error;
+use crate::node::bootstrap::run_on;
+use flotilla_router::bootstrap::{Answering, BootstrapRecord, Found, who_answers};
+use flotilla_router::nodes::NodeList;
+use flotilla_router::tls::Tls;
+use flotilla_shard::{Lanes, NodeId};
+use flotilla_storage::fs::RealFs;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+/// Time between the end of a node and the moment at which its next start answers, as a rule.
+const RESTART: Duration = Duration::from_secs(2);
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Refuses to start beside the original of this directory, before anything is changed in it.
+pub(crate) async fn check(options: &NodeOptions, lanes: &Lanes) -> Result<(), Error> {
+    let none = BTreeMap::new();
+    let (listener, configured) = match &options.network {
+        Network::Tcp { listener, peers } => (listener, peers),
+        Network::Open { listener, .. } => (listener, &none),
+        Network::Alone | Network::Local(_) => return Ok(()),
+    };
+    let Some((incarnation, record)) = Directory::membership(&options.directory)? else {
+        return Ok(());
+    };
+    let list = lists::nodes(&options.directory)?.unwrap_or_else(|| NodeList::of_bootstrap(&record));
+    let me = Answering { node: options.node_id, incarnation };
+    let own = list.nodes.get(&me.node).map_or("", |own| own.address.as_str());
+    let Ok(listens) = listener.local_addr() else { return Ok(()) };
+    if own.is_empty() || !may_reach_others(me.node, &list, configured) {
+        return Ok(());
+    }
+    // An engine that still stops uses the same directory, and has it locked. Other problems are reported later.
+    let Ok(_locked) = takeover::lock(&RealFs, &options.directory) else { return Ok(()) };
+    let listens = listens.to_string();
+    if !run_on(lanes, is_running(&options.tls, own, me, &listens, &record)).await {
+        return Ok(());
+    }
+    Err(Error::Directory {
+        directory: options.directory.clone(),
+        problem: format!(
+            "its original, or a copy of it, is in use: node {} runs on that, and answers at {own}. Nothing was changed, \
+             there or here. To try something with real data, restore a backup (`flotilla backup restore`), which makes \
+             a cluster of its own; if node {} shall run on this directory, stop the other one first",
+            me.node, me.node
+        ),
+    })
+}
+
+/// True if the original answers at `address`. It may be just restarting there, so the copy does not take its place at
+/// once.
+async fn is_running(
+    tls: &Tls,
+    address: &str,
+    me: Answering,
+    own: &str,
+    record: &BootstrapRecord,
+) -> bool {
+    let begun = Instant::now();
+    loop {
+        match who_answers(tls, address, me, own, record).await {
+            Found::Member(found) => return found == me,
+            Found::Nothing | Found::Silence if begun.elapsed() < RESTART => sleep(PAUSE).await,
+            Found::Nothing | Found::Silence | Found::Other => return false,
+        }
+    }
+}
+
+/// True if a node with these `configured` addresses connects to any that its directory remembers. Copies with
+/// addresses of their own are a cluster apart.
+fn may_reach_others(me: NodeId, list: &NodeList, configured: &BTreeMap<NodeId, String>) -> bool {
+    let mut others =
+        list.nodes.iter().filter(|(node, listed)| **node != me && !listed.state.has_left());
+    others.any(|(node, listed)| configured.get(node).is_none_or(|given| *given == listed.address))
+}

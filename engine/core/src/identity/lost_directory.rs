@@ -1,0 +1,51 @@
+//! A first node that has lost its data directory, and has founded a second, empty cluster.
+//!
+//! Its command has no `--join`, so it cannot know. But the other nodes call it at its old address, and expect the
+//! directory that is lost. Then it must not serve clients: what they write would never be seen again.
+//!
+//! A node with data of its own is not affected if another cluster calls it by mistake. So only a directory in which
+//! this has happened during its first start, before it had any, is marked by the file `claimed`.
+//!
+//! What is absent: `/readyz` and the verdict of `flotilla status`, which report every such call.
+
+use crate::checksummed_file;
+use crate::health::LOST_DIRECTORY;
+use flotilla_router::Router;
+use std::path::PathBuf;
+
+const FILE: &str = "claimed";
+
+/// Keeps clients away from a node that has lost its directory.
+pub(crate) struct Claim {
+    directory: PathBuf,
+    router: Router,
+    /// The directory may be the second one of its node.
+    is_doubtful: bool,
+    is_refusing: bool,
+}
+
+impl Claim {
+    /// `is_first_start`: the directory was created by this start of the node.
+    pub(crate) fn new(directory: PathBuf, router: Router, is_first_start: bool) -> Claim {
+        let is_doubtful = is_first_start || directory.join(FILE).exists();
+        Claim { directory, router, is_doubtful, is_refusing: false }
+    }
+
+    /// Notes what nodes of another cluster say at present.
+    pub(crate) fn note(&mut self, claim: Option<String>) {
+        let claim = claim.filter(|_| self.is_doubtful);
+        if claim.is_some() == self.is_refusing {
+            return;
+        }
+        self.is_refusing = claim.is_some();
+        let Some(claim) = claim else {
+            tracing::info!("no other cluster claims this node any more: it serves clients again");
+            return self.router.set_unfit(None);
+        };
+        tracing::error!("this node serves no clients: {claim}: {LOST_DIRECTORY}");
+        self.router.set_unfit(Some(format!("{claim}: {LOST_DIRECTORY}")));
+        if let Err(error) = checksummed_file::replace(&self.directory, FILE, |out| out.u8(1)) {
+            tracing::warn!(%error, "the file `{FILE}` cannot be written");
+        }
+    }
+}

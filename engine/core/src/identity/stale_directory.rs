@@ -1,0 +1,122 @@
+//! What follows when other nodes have met starts of this node that its directory does not remember.
+//!
+//! Such a directory is an old copy: its replicas have forgotten votes and entries that they acknowledged. They
+//! take part in nothing from then on, and their leaders replace them. After that nothing is missing here that
+//! still counts, and the other nodes admit this one.
+//!
+//! Invariant: the directory counts as one that remembers a start only after its old replicas are marked durably,
+//! and none of them takes part any more.
+//!
+//! What is absent: copies that were taken while the node ran, which their replicas notice themselves.
+
+use super::stale_replicas;
+use super::start_history::{self, Lineage};
+use crate::checksummed_file;
+use flotilla_router::peer::Start;
+use flotilla_shard::{GroupId, Lanes, ReplicaId};
+use parking_lot::Mutex;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// The starts of this node's directory.
+pub(crate) struct Ancestry {
+    directory: PathBuf,
+    lanes: Lanes,
+    /// An operator accepts what the directory has forgotten.
+    accepts_old_copy: bool,
+    /// All replicas run.
+    is_open: AtomicBool,
+    /// True once the directory was found to be an old copy, in this run of the node.
+    is_old_copy: AtomicBool,
+    state: Mutex<State>,
+}
+
+struct State {
+    lineage: Lineage,
+    /// The replicas that were here when the directory was found to be an old copy.
+    marked: Option<Vec<(GroupId, ReplicaId)>>,
+}
+
+impl Ancestry {
+    pub(crate) fn new(
+        directory: PathBuf,
+        lineage: Lineage,
+        lanes: Lanes,
+        accepts_old_copy: bool,
+    ) -> Ancestry {
+        Ancestry {
+            directory,
+            lanes,
+            accepts_old_copy,
+            is_open: AtomicBool::new(false),
+            is_old_copy: AtomicBool::new(false),
+            state: Mutex::new(State { lineage, marked: None }),
+        }
+    }
+
+    /// The present start.
+    pub(crate) fn present(&self) -> Option<Start> {
+        self.state.lock().lineage.present()
+    }
+
+    /// All replicas run from now on.
+    pub(crate) fn opened(&self) {
+        self.is_open.store(true, Relaxed);
+    }
+
+    /// True if the directory was found to be an old copy. It may have forgotten that it has founded the meta group.
+    pub(crate) fn is_old_copy(&self) -> bool {
+        self.is_old_copy.load(Relaxed)
+    }
+
+    /// Excludes the replicas that were here when the directory was found to be an old copy. True once none of
+    /// them takes part any more.
+    fn exclude(&self, state: &mut State, met: Start) -> bool {
+        if !self.is_open.load(Relaxed) {
+            return false;
+        }
+        let marked = match &state.marked {
+            Some(marked) => marked,
+            None => {
+                self.is_old_copy.store(true, Relaxed);
+                let present = self.lanes.present();
+                if let Err(error) = stale_replicas::save(&self.directory, &present) {
+                    tracing::error!(%error, "this directory is an old copy, which cannot be noted: trying again");
+                    return false;
+                }
+                let known = state.lineage.present().map_or(0, |start| start.number);
+                self.lanes.mark_old_copy(&format!(
+                    "its data directory is an old copy. Other nodes have met this node in start {}, which the \
+                     directory does not remember; this is its start {known}. What it has forgotten could cost \
+                     acknowledged writes, so the leaders of the shards replace its replicas. If a shard finds no \
+                     leader because no other copy is left, --accept-old-copies starts this one as it is",
+                    met.number
+                ));
+                state.marked.insert(present)
+            }
+        };
+        let (present, suspects) = (self.lanes.present(), self.lanes.suspects());
+        marked.iter().all(|replica| !present.contains(replica) || suspects.contains(replica))
+    }
+}
+
+impl flotilla_router::peer::Lineage for Ancestry {
+    fn continues(&self, met: &[Start]) -> bool {
+        let mut state = self.state.lock();
+        let missing: Vec<Start> =
+            met.iter().copied().filter(|met| !state.lineage.remembers(*met)).collect();
+        let Some(first) = missing.first() else { return true };
+        if !self.accepts_old_copy && !self.exclude(&mut state, *first) {
+            return false;
+        }
+        missing.into_iter().for_each(|met| state.lineage.adopt(met));
+        let saved = checksummed_file::replace(&self.directory, start_history::FILE, |out| {
+            state.lineage.encode(out)
+        });
+        if let Err(error) = saved {
+            // The same happens again at the next start, which does no harm.
+            tracing::warn!(%error, "the file `{}` cannot be written", start_history::FILE);
+        }
+        true
+    }
+}

@@ -1,0 +1,128 @@
+//! Where the other nodes are.
+//!
+//! What others report about themselves counts first, then what the operator has said at this start, then the list of
+//! nodes. Each of them may be outdated: a node that calls, but is not reached where it should be, is tried at its other
+//! addresses, in turns. One that does not call is not: if this node runs on a copy of a data directory, it would disturb
+//! the originals.
+//!
+//! What is absent: addresses without a node (see [`seek`](super::discovery)).
+
+use flotilla_router::nodes::ListedNode;
+use flotilla_router::peer::PeerStatus;
+use flotilla_shard::NodeId;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// A node that calls must be reached within this time, or is tried at its next address.
+const TURN: Duration = Duration::from_secs(1);
+
+/// Chooses the address at which each other node is dialed.
+pub(super) struct Addresses {
+    /// The addresses that the operator has given to this start.
+    configured: BTreeMap<NodeId, String>,
+    /// Nodes that call and are not reached, since when.
+    unreached: BTreeMap<NodeId, Instant>,
+    /// How often a node was tried at its next address, since it has reported this one.
+    turns: BTreeMap<NodeId, (Option<String>, usize)>,
+}
+
+impl Addresses {
+    pub(super) fn new(configured: BTreeMap<NodeId, String>) -> Addresses {
+        Addresses { configured, unreached: BTreeMap::new(), turns: BTreeMap::new() }
+    }
+
+    /// The address of a node. `reported` are those that nodes have reported themselves.
+    pub(super) fn of(
+        &mut self,
+        node: NodeId,
+        listed: &ListedNode,
+        reported: &BTreeMap<NodeId, String>,
+    ) -> String {
+        let reported = reported.get(&node);
+        let (report, turn) = self.turns.entry(node).or_default();
+        if report.as_ref() != reported {
+            (*report, *turn) = (reported.cloned(), 0);
+        }
+        let mut known: Vec<&String> = Vec::new();
+        for address in
+            reported.into_iter().chain(self.configured.get(&node)).chain([&listed.address])
+        {
+            if !known.contains(&address) {
+                known.push(address);
+            }
+        }
+        known[*turn % known.len()].clone()
+    }
+
+    /// Notes which nodes are reached. True if one is tried at another address from now on.
+    pub(super) fn note(&mut self, peers: &[PeerStatus], now: Instant) -> bool {
+        let mut changes = false;
+        for peer in peers {
+            if peer.connected.contains(&true) || !peer.inbound.contains(&true) {
+                self.unreached.remove(&peer.node);
+                continue;
+            }
+            let since = self.unreached.entry(peer.node).or_insert(now);
+            if now.duration_since(*since) >= TURN {
+                *since = now;
+                self.turns.entry(peer.node).or_default().1 += 1;
+                changes = true;
+            }
+        }
+        changes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_router::nodes::MemberState;
+
+    const TWO: NodeId = NodeId(2);
+
+    fn status(is_reached: bool, is_heard: bool) -> PeerStatus {
+        PeerStatus {
+            node: TWO,
+            address: String::new(),
+            connected: [is_reached; 3],
+            inbound: [is_heard; 3],
+            boot: None,
+            clock_offset_us: None,
+            last_error: None,
+            last_refusal: None,
+        }
+    }
+
+    #[test]
+    fn a_node_that_calls_from_elsewhere_is_tried_at_each_address() {
+        let listed = ListedNode {
+            incarnation: 7,
+            address: "listed:1".to_owned(),
+            state: MemberState::Member,
+            is_founder: false,
+        };
+        let none = BTreeMap::new();
+        let reported = BTreeMap::from([(TWO, "reported:1".to_owned())]);
+        let mut addresses = Addresses::new([(TWO, "given:1".to_owned())].into());
+        assert_eq!(addresses.of(TWO, &listed, &none), "given:1");
+        assert_eq!(Addresses::new(none.clone()).of(TWO, &listed, &none), "listed:1");
+
+        let begun = Instant::now();
+        // A node that is away, or connected, stays where it is.
+        for (is_reached, is_heard) in [(false, false), (true, true), (true, false)] {
+            for at in [begun, begun + 9 * TURN] {
+                assert!(!addresses.note(&[status(is_reached, is_heard)], at));
+            }
+        }
+        let mut turns = Vec::new();
+        for at in 0..5 {
+            addresses.note(&[status(false, true)], begun + at * TURN);
+            turns.push(addresses.of(TWO, &listed, &reported));
+        }
+        assert_eq!(turns, ["reported:1", "given:1", "listed:1", "reported:1", "given:1"]);
+        assert!(!addresses.note(&[status(true, true)], begun + 9 * TURN));
+        assert_eq!(addresses.of(TWO, &listed, &reported), "given:1", "it is reached there");
+        let moved = BTreeMap::from([(TWO, "new:1".to_owned())]);
+        assert_eq!(addresses.of(TWO, &listed, &moved), "new:1", "it says so itself");
+    }
+}

@@ -1,0 +1,62 @@
+//! Looks for members at the addresses of `--join` when a node that has joined before is started again.
+//!
+//! If all nodes of a cluster have moved, their lists have only outdated addresses. The node that answers at an address
+//! that the operator has given says which node it is.
+//!
+//! What is absent: joining, for which a directory must be empty.
+
+use super::node_list::NodeChanges;
+use flotilla_router::bootstrap::{Answering, Found, who_answers};
+use flotilla_router::peer::Transport;
+use flotilla_router::tls::Tls;
+use std::time::Duration;
+use tokio::net::lookup_host;
+use tokio::time::sleep;
+
+/// The first pause between two rounds. Each one is twice as long as the one before, while other nodes are missing.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// Reports where other nodes are, while some are not connected. `own` is the address on which this node listens.
+/// Never returns.
+pub(super) async fn seek(
+    changes: NodeChanges,
+    tls: Tls,
+    me: Answering,
+    own: String,
+    seeds: Vec<String>,
+) {
+    let mut pause = PAUSE_MIN;
+    loop {
+        let is_missing = |node| !changes.transport.is_connected(node);
+        if changes.others.get().into_iter().any(is_missing) {
+            for seed in &seeds {
+                ask_all(&changes, &tls, me, &own, seed).await;
+            }
+            pause = (pause * 2).min(PAUSE_MAX);
+        } else {
+            pause = PAUSE_MIN;
+        }
+        sleep(pause).await;
+    }
+}
+
+/// Asks at all addresses of a name.
+async fn ask_all(changes: &NodeChanges, tls: &Tls, me: Answering, own: &str, seed: &str) {
+    let Ok(targets) = lookup_host(seed).await else { return };
+    let targets: Vec<String> = targets.map(|target| target.to_string()).collect();
+    for target in &targets {
+        let Found::Member(found) = who_answers(tls, target, me, own, &changes.record).await else {
+            continue;
+        };
+        let list = changes.known();
+        let is_listed =
+            list.nodes.get(&found.node).is_some_and(|it| it.incarnation == found.incarnation);
+        if found.node != me.node && is_listed && !changes.transport.is_connected(found.node) {
+            // A name with several addresses does not tell which node is meant.
+            let address = if targets.len() == 1 { seed } else { target };
+            tracing::info!(node = found.node.0, address, "found a node where --join says");
+            changes.router.cluster().receive_address(found.node, address.to_owned());
+        }
+    }
+}

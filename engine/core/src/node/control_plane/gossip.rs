@@ -1,0 +1,150 @@
+//! What this node has sent to each other node about the cluster: the lists of nodes and users, and the shards that it
+//! leads.
+//!
+//! Everything is sent once after each connection and after each change, and again after a while, since
+//! messages may be lost. While nothing changes, the work does not grow with the number of shards.
+//!
+//! Nodes without a replica of a shard learn of its new leader only from these reports, and their clients wait until then.
+//! So changes of the shards are sent at once, by a task that never waits for the meta group.
+
+use super::node_list::NodeChanges;
+use flotilla_router::nodes::NodeList;
+use flotilla_router::peer::{PeerMessage, Transport};
+use flotilla_router::users::UserList;
+use flotilla_shard::{Epoch, FORMAT_10, GroupId, Lanes, NodeId, ShardReport};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// After this time the lists are sent again, and some of the shards.
+const REPEATED_AFTER: Duration = Duration::from_secs(30);
+
+/// Most shards that are sent again at a time. They take turns.
+const REPEATED_MAX: usize = 1024;
+
+/// Most reports in one message.
+const REPORTS_MAX: usize = 256;
+
+/// The pause after a change was sent. Each look visits all shards, and thousands may change within seconds.
+const REST: Duration = Duration::from_millis(20);
+
+/// What one node was sent.
+struct Sent {
+    since: Instant,
+    list_version: u64,
+    /// The version of the list of users; `None`: no list.
+    users_version: Option<u64>,
+    /// The shards that it is to be sent next.
+    unsent: BTreeSet<GroupId>,
+    /// The next repetition begins here.
+    repeats_from: Bound<GroupId>,
+}
+
+/// What all nodes were sent.
+#[derive(Default)]
+pub(super) struct Gossip {
+    nodes: BTreeMap<NodeId, Sent>,
+    /// The shards that are led here,
+    led: BTreeMap<GroupId, Epoch>,
+    /// as of this value of [`Lanes::changes`].
+    changes: u64,
+    /// This node's address, while the list has another one.
+    pub(super) new_address: Option<String>,
+}
+
+/// Sends each change of the shards on this node when it happens. Never returns.
+pub(super) async fn spread_changes(gossip: Arc<Mutex<Gossip>>, changes: NodeChanges, lanes: Lanes) {
+    loop {
+        let seen = lanes.changes();
+        gossip.lock().spread(&changes, &lanes);
+        tokio::time::sleep(REST).await;
+        lanes.changed(seen).await;
+    }
+}
+
+impl Gossip {
+    /// Sends to each connected node what it lacks.
+    pub(super) fn spread(&mut self, changes: &NodeChanges, lanes: &Lanes) {
+        let (cluster, transport) = (changes.router.cluster(), &changes.transport);
+        cluster.receive_shards(self.look(lanes));
+        let (list, users) = (changes.known(), cluster.users().list());
+        for node in changes.others.get() {
+            if !transport.is_connected(node) || transport.reads(node) < Some(FORMAT_10) {
+                // What was sent may be lost.
+                self.nodes.remove(&node);
+                continue;
+            }
+            let mut messages = self.messages(node, &list, users.as_deref(), lanes);
+            if !messages.is_empty() {
+                // Others need it to connect, and before that no reply reaches this node.
+                messages.extend(self.new_address.clone().map(PeerMessage::Address));
+                // What is lost is sent again.
+                let _ = transport.send(node, messages);
+            }
+        }
+    }
+
+    /// Looks at the shards that are led here. Returns the reports of those that are new or have changed.
+    fn look(&mut self, lanes: &Lanes) -> Vec<ShardReport> {
+        let changes = lanes.changes();
+        if std::mem::replace(&mut self.changes, changes) == changes {
+            return Vec::new();
+        }
+        let before = std::mem::replace(&mut self.led, lanes.led());
+        let new = self.led.iter().filter(|(group, epoch)| before.get(group) != Some(epoch));
+        let new: BTreeSet<GroupId> = new.map(|(group, _)| *group).collect();
+        self.nodes.values_mut().for_each(|sent| sent.unsent.extend(&new));
+        self.reports(lanes, new)
+    }
+
+    /// The reports of `groups`. One that is no longer led here counts as new if it is led here again.
+    fn reports(&mut self, lanes: &Lanes, groups: BTreeSet<GroupId>) -> Vec<ShardReport> {
+        let mut reports = Vec::with_capacity(groups.len());
+        for group in groups {
+            match lanes.report(group) {
+                Some(report) => reports.push(report),
+                None => drop(self.led.remove(&group)),
+            }
+        }
+        reports
+    }
+
+    /// The messages that bring `node` up to date; none if it is.
+    fn messages(
+        &mut self,
+        node: NodeId,
+        list: &NodeList,
+        users: Option<&UserList>,
+        lanes: &Lanes,
+    ) -> Vec<PeerMessage> {
+        let sent = self.nodes.entry(node).or_insert_with(|| Sent {
+            since: Instant::now(),
+            list_version: 0,
+            users_version: None,
+            unsent: self.led.keys().copied().collect(),
+            repeats_from: Bound::Unbounded,
+        });
+        if sent.since.elapsed() >= REPEATED_AFTER {
+            (sent.since, sent.list_version, sent.users_version) = (Instant::now(), 0, None);
+            let mut next = self.led.range((sent.repeats_from, Bound::Unbounded)).map(|it| *it.0);
+            sent.unsent.extend(next.by_ref().take(REPEATED_MAX));
+            sent.repeats_from = next.next().map_or(Bound::Unbounded, Bound::Included);
+        }
+        let mut messages = Vec::new();
+        if sent.list_version < list.version {
+            sent.list_version = list.version;
+            messages.push(PeerMessage::Nodes(list.clone()));
+        }
+        if let Some(users) = users.filter(|users| sent.users_version < Some(users.version)) {
+            sent.users_version = Some(users.version);
+            messages.push(PeerMessage::Users(users.clone()));
+        }
+        let unsent = std::mem::take(&mut sent.unsent);
+        for part in self.reports(lanes, unsent).chunks(REPORTS_MAX) {
+            messages.push(PeerMessage::Shards(part.to_vec()));
+        }
+        messages
+    }
+}

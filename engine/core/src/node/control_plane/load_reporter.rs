@@ -1,0 +1,162 @@
+//! Measures the shards that are led here, sends their figures and the node's own to all nodes, and notes which nodes
+//! stay away.
+//!
+//! Figures are sent when they change and after each connection. Since messages may be lost, the node's are repeated
+//! each period, and those of all its shards every few periods.
+
+use super::cpu_saturation::Saturation;
+use super::placement_state::Placing;
+use flotilla_router::nodes::absence::Absences;
+use flotilla_router::nodes::figures::{NodeFigures, ShardFigures};
+use flotilla_router::nodes::meter::Meter;
+use flotilla_router::peer::{PeerMessage, Transport};
+use flotilla_shard::diagnosis::EventKind;
+use flotilla_shard::{FORMAT_WITH_SPLITS, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+/// How often the counters are read in a period: each shard's period begins when its leader or range changes.
+const LOOKS_PER_PERIOD: u32 = 5;
+
+/// All figures are sent again after so many looks.
+const REPEATED_LOOKS: u32 = 6 * LOOKS_PER_PERIOD;
+
+/// Most shards in one message.
+const SHARDS_MAX: usize = 1024;
+
+/// The options of a node that other nodes need for the plan.
+pub(in crate::node) struct Traits {
+    pub(in crate::node) zone: String,
+    pub(in crate::node) balances_leaders: bool,
+}
+
+/// This node's part in the figures of the cluster.
+pub(super) struct Measuring {
+    placing: Placing,
+    traits: Traits,
+    pub(super) meter: Meter,
+    absences: Absences,
+    saturation: Saturation,
+    look_at: Instant,
+    looks: u32,
+    /// The node's figures as they were last sent.
+    own: NodeFigures,
+    /// The nodes that were sent all figures, and have stayed connected.
+    informed: BTreeSet<NodeId>,
+    /// The nodes that were connected once, and whether they still were at the last turn.
+    links: BTreeMap<NodeId, bool>,
+}
+
+impl Measuring {
+    pub(super) fn new(placing: Placing, traits: Traits) -> Measuring {
+        Measuring {
+            meter: Meter::new(placing.policy),
+            placing,
+            traits,
+            absences: Absences::default(),
+            saturation: Saturation::default(),
+            look_at: Instant::now(),
+            looks: 0,
+            own: NodeFigures::default(),
+            informed: BTreeSet::new(),
+            links: BTreeMap::new(),
+        }
+    }
+
+    /// Measures if it is time, and sends what other nodes lack. `is_planning`: see [`NodeFigures::is_planning`].
+    pub(super) fn turn(&mut self, is_planning: bool) {
+        let (now, changes) = (Instant::now(), self.placing.changes.clone());
+        let others = changes.others.get();
+        let (connected, away): (Vec<NodeId>, Vec<NodeId>) =
+            others.iter().partition(|node| changes.transport.is_connected(**node));
+        self.informed.retain(|node| connected.contains(node));
+        self.note_links(&connected, &away);
+        let mut news = None;
+        if now >= self.look_at {
+            let survey = changes.router.cluster().survey();
+            let (limit, nodes) = (self.placing.policy.replace_after, survey.nodes());
+            let dead = self.absences.observe(now, limit, &others, &away, &nodes);
+            for node in dead.difference(&survey.dead()) {
+                tracing::warn!(%node, "a node has been away for longer than placement.replace_after");
+                self.placing.lanes.diagnosis().events.record(
+                    EventKind::Node,
+                    None,
+                    format!("has missed node {node} for longer than placement.replace_after"),
+                );
+            }
+            survey.set_dead(dead);
+            let own = self.describe(away, is_planning);
+            news = self.look(now, own);
+        }
+        for node in connected {
+            if changes.transport.reads(node) < Some(FORMAT_WITH_SPLITS) {
+                continue;
+            }
+            if self.informed.insert(node) {
+                self.send(node, &self.meter.all());
+            } else if let Some(changed) = &news {
+                self.send(node, changed);
+            }
+        }
+    }
+
+    /// Makes events of connections that were lost or have returned.
+    fn note_links(&mut self, connected: &[NodeId], away: &[NodeId]) {
+        for node in connected {
+            if self.links.insert(*node, true) == Some(false) {
+                self.record(format!("is connected with node {node} again"));
+            }
+        }
+        for node in away {
+            if self.links.get_mut(node).is_some_and(std::mem::take) {
+                self.record(format!("has lost its connection with node {node}"));
+            }
+        }
+    }
+
+    fn record(&self, text: String) {
+        self.placing.lanes.diagnosis().events.record(EventKind::Node, None, text);
+    }
+
+    /// Reads the counters. Returns the figures that have changed; `None` if nothing is to be sent.
+    fn look(&mut self, now: Instant, own: NodeFigures) -> Option<Vec<ShardFigures>> {
+        let Placing { changes, lanes, policy } = &self.placing;
+        let cluster = changes.router.cluster();
+        (self.look_at, self.looks) = (now + policy.period / LOOKS_PER_PERIOD, self.looks + 1);
+        let mut changed =
+            self.meter.measure(now, &lanes.readings(), |it| cluster.survey().shard(it));
+        if self.looks.is_multiple_of(REPEATED_LOOKS) {
+            cluster.survey().retain(|group| cluster.epoch_of(group).is_some());
+            changed = self.meter.all();
+        }
+        let is_due = own != self.own || self.looks.is_multiple_of(LOOKS_PER_PERIOD);
+        cluster.survey().receive(changes.me, own.clone(), &changed);
+        self.own = own;
+        (is_due || !changed.is_empty()).then_some(changed)
+    }
+
+    fn describe(&mut self, away: Vec<NodeId>, is_planning: bool) -> NodeFigures {
+        let lanes = &self.placing.lanes;
+        let has_run_a_period = self.looks >= LOOKS_PER_PERIOD;
+        let is_willing = lanes.forbidden().is_empty() && lanes.reluctant().is_empty();
+        NodeFigures {
+            zone: self.traits.zone.clone(),
+            lanes: lanes.count() as u32,
+            takes_replicas: !lanes.lacks_space(),
+            takes_leaderships: self.traits.balances_leaders && has_run_a_period && is_willing,
+            is_saturated: self
+                .saturation
+                .look(self.placing.policy.idle_percent, LOOKS_PER_PERIOD as usize),
+            is_planning,
+            away,
+        }
+    }
+
+    fn send(&self, to: NodeId, shards: &[ShardFigures]) {
+        let parts = shards.chunks(SHARDS_MAX).chain(shards.is_empty().then_some(shards));
+        let message =
+            |part: &[_]| PeerMessage::Figures { node: self.own.clone(), shards: part.to_vec() };
+        // What is lost is sent again.
+        let _ = self.placing.changes.transport.send(to, parts.map(message).collect());
+    }
+}

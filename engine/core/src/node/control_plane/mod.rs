@@ -1,0 +1,488 @@
+//! Nodes and replicas that come and go: the node's part in the cluster's membership.
+//!
+//! A thread keeps the newest node list on disk and passes it on, describes the shards that are led here
+//! to all nodes, and connects to nodes that have joined. Where the meta group is led, it also plans which
+//! nodes host which replicas, and sends the plan to the leaders of the shards.
+//!
+//! * [`change`] changes the node list, [`admission`] for nodes that join; [`gossip`] sends each node what it lacks.
+//! * [`measuring`] reports sizes and load, [`planning`] makes the plan from what [`placing`] gathers, and [`orders`]
+//!   executes it, with a [`sample`] of the keys for a split by load.
+//! * [`users`] keeps the list of users.
+//! * [`claim`] keeps clients away from a first node that has lost its directory.
+//! * [`addresses`] chooses where each node is dialed; [`seek`] looks for nodes that have moved.
+//!
+//! Invariants:
+//!
+//! * No read, write or election of a shard waits for this thread or for the meta group.
+//! * A plan depends on the present state only, so it can be interrupted at any time.
+//!
+//! What is absent: the plan itself ([`flotilla_router::nodes`]), and changing the members of a shard (its
+//! leader does that).
+
+mod addresses;
+mod admission;
+mod cpu_saturation;
+mod discovery;
+mod gossip;
+mod load_reporter;
+pub(super) mod node_list;
+pub(super) mod placement_state;
+mod plan_executor;
+mod planner;
+mod split_key;
+mod users;
+
+pub(super) use self::load_reporter::Traits;
+
+use self::load_reporter::Measuring;
+use self::placement_state::Placing;
+use self::plan_executor::Orders;
+use self::planner::Planning;
+use self::users::{AtStart, KeptUsers};
+use super::shared_settings;
+use crate::background::wait;
+use crate::data::lists;
+use crate::data::owner::Owner;
+use crate::error::Error;
+use crate::identity::lost_directory::Claim;
+use crate::identity::stale_directory::Ancestry;
+use addresses::Addresses;
+use flotilla_router::bootstrap::Answering;
+use flotilla_router::nodes::{ListedNode, MemberState, NodeList};
+use flotilla_router::peer::{
+    PeerAddress, PeerMessage, SharedSettings, TcpTransport, Transport, removal_notice,
+};
+use flotilla_router::tls::Tls;
+use flotilla_shard::long_wait::LongWait;
+use flotilla_shard::machine::ShardMeta;
+use flotilla_shard::{
+    Descriptor, Epoch, FORMAT_FOUNDED, FORMAT_WITH_USERS, Format, KeyRange, Lanes, LifecycleHandle,
+    META_GROUP, NodeId, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote, Role,
+};
+use gossip::Gossip;
+use node_list::NodeChanges;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+/// How often the thread looks for changes.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// How often the plan is made, and sent again.
+const PLAN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node counts as reachable for the plan until it has been away for this long.
+const AWAY_MIN: LongWait = LongWait::from_secs(15);
+
+/// How often a replica that its group seems to have removed asks about that.
+const QUESTION_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a node that was removed stays connected, so that it can complete its clients' requests.
+const LEAVING_TIME: Duration = Duration::from_secs(2);
+
+/// Longest time for one look at the meta group.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The same at the start, while other nodes wait for this one.
+const FIRST_LOOK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The node's transport, once it has one.
+pub(super) type PeerPort = Arc<OnceLock<Arc<TcpTransport>>>;
+
+/// The parts of the node that the thread uses.
+pub(super) struct NodesParts {
+    pub(super) changes: NodeChanges,
+    pub(super) lanes: Lanes,
+    pub(super) ancestry: Arc<Ancestry>,
+    pub(super) lifecycle: LifecycleHandle,
+    pub(super) directory: PathBuf,
+    pub(super) port: PeerPort,
+    /// The peer address of this node, for others, if it is configured. Else it is that of the port.
+    pub(super) address: Option<String>,
+    /// The addresses that the operator has configured for other nodes.
+    pub(super) configured: BTreeMap<NodeId, String>,
+    /// Takes the reason why this node ends.
+    pub(super) fatal: watch::Sender<Option<String>>,
+    /// Addresses at which other nodes may be.
+    pub(super) seeds: Vec<String>,
+    /// Settings that other nodes should have too.
+    pub(super) settings: SharedSettings,
+    /// Protects the connections to them.
+    pub(super) tls: Tls,
+    /// The incarnation of the data directory.
+    pub(super) incarnation: u64,
+    /// The number of its starts.
+    pub(super) boot: u64,
+    /// The format with which it is marked.
+    pub(super) marked: Format,
+}
+
+/// The running thread.
+pub(super) struct NodesService {
+    /// A message has the users stored.
+    stop: Arc<Sender<()>>,
+    thread: JoinHandle<()>,
+    /// Tasks that talk to other nodes.
+    asking: Vec<AbortHandle>,
+}
+
+struct Worker {
+    parts: NodesParts,
+    addresses: Addresses,
+    claim: Claim,
+    gossip: Arc<Mutex<Gossip>>,
+    users: KeptUsers,
+    measuring: Measuring,
+    planning: Planning,
+    orders: Orders,
+    /// The version of the list in the directory, to which the transport is connected.
+    taken: u64,
+    /// The transport got the list and these addresses.
+    connected: Option<BTreeMap<NodeId, String>>,
+    /// Nodes that were removed a moment ago.
+    leaving: BTreeMap<NodeId, Instant>,
+    /// When each node was last connected. A plan does not give up a node that is just restarting.
+    connected_at: BTreeMap<NodeId, Instant>,
+    planned_at: Instant,
+    questioned_at: Instant,
+    /// The address of this node that was last to be put into the list.
+    announced: Option<String>,
+}
+
+impl NodesService {
+    /// Starts the thread. `stored` is the list in the directory.
+    pub(super) fn start(
+        mut parts: NodesParts,
+        stored: Option<NodeList>,
+        (placing, traits): (Placing, Traits),
+    ) -> Result<NodesService, Error> {
+        let taken = stored.as_ref().map_or(0, |list| list.version);
+        let list = stored.unwrap_or_else(|| parts.changes.known());
+        parts.changes.router.cluster().receive_nodes(list);
+        let (stop, stopped) = channel();
+        let stop = Arc::new(stop);
+        parts.changes.router.cluster().users().keep_with(keeper(&stop));
+        let now = Instant::now();
+        let mut asking = parts.start_asking();
+        let addresses = Addresses::new(std::mem::take(&mut parts.configured));
+        let (directory, router) = (parts.directory.clone(), parts.changes.router.clone());
+        let is_founder = parts.changes.record.nodes.contains_key(&parts.changes.me);
+        let at_start = AtStart {
+            marked: parts.marked,
+            asks_others: parts.port.get().is_some() && !(is_founder && parts.boot == 1),
+            is_founder,
+        };
+        let users = KeptUsers::new(directory.clone(), router.cluster().users().clone(), &at_start);
+        let claim = Claim::new(directory, router, parts.boot == 1);
+        let mut worker = Worker {
+            parts,
+            addresses,
+            claim,
+            gossip: Arc::default(),
+            users,
+            measuring: Measuring::new(placing.clone(), traits),
+            planning: Planning::new(placing.clone()),
+            orders: Orders::new(placing),
+            taken,
+            connected: None,
+            leaving: BTreeMap::new(),
+            connected_at: BTreeMap::new(),
+            planned_at: now,
+            questioned_at: now,
+            announced: None,
+        };
+        // A cluster that has gone on without this node is asked before clients are served.
+        worker.take_list();
+        worker.keep_users();
+        asking.push(worker.start_spreading());
+        let thread = std::thread::Builder::new().name("flotilla-nodes".into());
+        let thread = thread.spawn(move || {
+            if catch_unwind(AssertUnwindSafe(|| worker.run(&stopped))).is_err() {
+                worker.parts.lanes.halt("the thread for changes of nodes panicked");
+            }
+        });
+        let thread = thread.map_err(|error| Error::Storage(error.to_string()))?;
+        Ok(NodesService { stop, thread, asking })
+    }
+
+    /// Stops the thread.
+    pub(super) fn stop(self) {
+        drop(self.stop);
+        self.asking.iter().for_each(AbortHandle::abort);
+        // It reports a panic itself.
+        let _ = self.thread.join();
+    }
+}
+
+/// Has the thread store the users.
+fn keeper(thread: &Arc<Sender<()>>) -> Box<impl Fn() + use<>> {
+    let thread = Arc::downgrade(thread);
+    Box::new(move || {
+        if let Some(thread) = thread.upgrade() {
+            // Without the thread nothing is stored any more.
+            let _ = thread.send(());
+        }
+    })
+}
+
+impl NodesParts {
+    /// Looks for other nodes where they may be, if the operator has said that, and compares settings with them.
+    /// Also looks for new certificates.
+    fn start_asking(&mut self) -> Vec<AbortHandle> {
+        let Some(runtime) = self.lanes.handles().first() else { return Vec::new() };
+        let settings = std::mem::take(&mut self.settings);
+        let comparing =
+            runtime.spawn(shared_settings::compare(settings, self.tls.clone(), self.port.clone()));
+        let directory = self.directory.clone();
+        let watching = self.tls.clone().watch_for(Arc::new(move || Owner::holder(&directory)));
+        let watching = runtime.spawn(watching);
+        let mut tasks = vec![comparing.abort_handle(), watching.abort_handle()];
+        let seeds = std::mem::take(&mut self.seeds);
+        if let Some(port) = self.port.get()
+            && !seeds.is_empty()
+        {
+            let own = port.local_address().to_string();
+            let me = Answering { node: self.changes.me, incarnation: self.incarnation };
+            let seeking = discovery::seek(self.changes.clone(), self.tls.clone(), me, own, seeds);
+            let seeking = runtime.spawn(seeking);
+            tasks.push(seeking.abort_handle());
+        }
+        tasks
+    }
+}
+
+impl Worker {
+    fn start_spreading(&self) -> AbortHandle {
+        let NodesParts { changes, lanes, .. } = &self.parts;
+        self.gossip.lock().new_address = self.new_address(&self.list());
+        let spreading = gossip::spread_changes(self.gossip.clone(), changes.clone(), lanes.clone());
+        lanes.handles()[0].spawn(spreading).abort_handle()
+    }
+
+    fn run(&mut self, stopped: &Receiver<()>) {
+        loop {
+            match stopped.recv_timeout(INTERVAL) {
+                Ok(()) => {
+                    self.keep_users();
+                    continue;
+                }
+                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            self.note_claims();
+            self.take_list();
+            self.keep_users();
+            self.tell_others();
+            self.found_meta_group();
+            self.measuring.turn(self.planning.is_automatic());
+            let leads = |status: flotilla_shard::ShardStatus| status.role == Role::Leader;
+            if !self.parts.lanes.meta_status().is_some_and(leads) {
+                self.planning.resign();
+            } else if self.planned_at.elapsed() >= PLAN_INTERVAL {
+                self.planned_at = Instant::now();
+                self.lead();
+            }
+            self.orders.turn(&mut self.measuring.meter);
+            if self.questioned_at.elapsed() >= QUESTION_INTERVAL {
+                self.questioned_at = Instant::now();
+                self.announced = None;
+                self.question();
+            }
+            self.announce();
+        }
+    }
+
+    /// Serves no clients while nodes of another cluster take this one for a member that has lost its directory.
+    fn note_claims(&mut self) {
+        let is_alone = self.parts.changes.others.get().is_empty();
+        let claim = self.parts.port.get().and_then(|port| port.claim());
+        self.claim.note(claim.filter(|_| is_alone));
+    }
+
+    fn list(&self) -> NodeList {
+        self.parts.changes.known()
+    }
+
+    /// Stores a new list, and connects to its nodes.
+    fn take_list(&mut self) {
+        let list = self.list();
+        if list.version > self.taken && list.version > 1 {
+            if let Err(error) = lists::save_nodes(&self.parts.directory, &list) {
+                tracing::warn!(%error, "the list of nodes cannot be stored; trying again");
+                return;
+            }
+            tracing::info!(version = list.version, "the list of nodes has changed");
+            self.taken = list.version;
+            self.connected = None;
+            self.dismiss(&list);
+        }
+        let leaving = self.leaving.len();
+        self.leaving.retain(|_, since| since.elapsed() < LEAVING_TIME);
+        if self.leaving.len() < leaving {
+            self.connected = None;
+        }
+        if let Some(port) = self.parts.port.get()
+            && self.addresses.note(&port.peers(), Instant::now())
+        {
+            self.connected = None;
+        }
+        let reported = self.parts.changes.router.cluster().addresses();
+        if self.connected.as_ref() != Some(&reported)
+            && let Some(port) = self.parts.port.get()
+        {
+            let me = self.parts.changes.me;
+            let is_peer = |(id, node): &(&NodeId, &ListedNode)| {
+                !node.state.has_left() || self.leaving.contains_key(id)
+            };
+            let others = list.nodes.iter().filter(|it| *it.0 != me && is_peer(it));
+            let others = others.map(|(id, node)| {
+                let address = self.addresses.of(*id, node, &reported);
+                (*id, PeerAddress { address, incarnation: node.incarnation })
+            });
+            let left = list.nodes.iter().filter(|it| !is_peer(it));
+            let left = left.map(|(id, _)| *id).collect();
+            port.set_members(others.collect(), &left, list.has_recovered());
+            self.connected = Some(reported);
+        }
+        // Nodes that were given up are refused by now.
+        let cluster = self.parts.changes.router.cluster();
+        cluster.note_stored(self.taken);
+        cluster.note_risen(self.parts.changes.risen.load(Relaxed));
+    }
+
+    fn keep_users(&mut self) {
+        let (others, transport) = (self.parts.changes.others.get(), &self.parts.changes.transport);
+        let reads =
+            |node: &NodeId| transport.reads(*node).filter(|_| transport.is_connected(*node));
+        let others: Vec<_> = others.iter().map(reads).collect();
+        if self.users.must_look(&others) {
+            let router = self.parts.changes.router.clone();
+            let settle =
+                async move { router.settle_users(Instant::now() + FIRST_LOOK_TIMEOUT).await };
+            self.users.looked(wait(settle).ok());
+        }
+        self.users.turn(&others);
+    }
+
+    /// Tells nodes that they were removed, so that they end in order. One that is not reached learns it when
+    /// others refuse it.
+    fn dismiss(&mut self, list: &NodeList) {
+        let NodeChanges { me, router, transport, .. } = &self.parts.changes;
+        let removed = list.nodes.iter().filter(|(_, node)| node.state == MemberState::Removed);
+        for (node, _) in removed {
+            if node == me {
+                router.leave();
+                self.parts.fatal.send_replace(Some(removal_notice(*me)));
+            } else if transport.is_connected(*node) {
+                let _ = transport.send(*node, vec![PeerMessage::Nodes(list.clone())]);
+                self.leaving.insert(*node, Instant::now());
+            }
+        }
+    }
+
+    /// Sends to each connected node what it lacks.
+    fn tell_others(&mut self) {
+        let NodesParts { changes, lanes, .. } = &self.parts;
+        let connected =
+            changes.others.get().into_iter().filter(|it| changes.transport.is_connected(*it));
+        self.connected_at.extend(connected.map(|node| (node, Instant::now())));
+        let new_address = self.new_address(&self.list());
+        let mut gossip = self.gossip.lock();
+        gossip.new_address = new_address;
+        gossip.spread(changes, lanes);
+    }
+
+    /// Starts this node's replica of the meta group, once in the life of a founder, when the whole
+    /// cluster can read what it stores.
+    fn found_meta_group(&self) {
+        let changes = &self.parts.changes;
+        let is_founder = changes.record.nodes.contains_key(&changes.me);
+        if !is_founder
+            || self.parts.ancestry.is_old_copy()
+            || !changes.can_change()
+            || self.parts.lanes.meta_status().is_some()
+        {
+            return;
+        }
+        let replica = |node: &NodeId| ReplicaDescriptor { node: *node, replica: ReplicaId(node.0) };
+        let mut meta = ShardMeta::new(Descriptor {
+            group: META_GROUP,
+            range: KeyRange::whole(),
+            epoch: Epoch::FIRST,
+            replicas: changes.record.nodes.keys().map(replica).collect(),
+        });
+        meta.format = FORMAT_FOUNDED;
+        self.parts.lifecycle.found(ReplicaId(changes.me.0), meta);
+    }
+
+    /// The duties of the node that leads the meta group.
+    fn lead(&mut self) {
+        let recent = self.connected_at.iter().filter(|(_, at)| at.elapsed() < AWAY_MIN.get());
+        let reachable = recent.map(|(node, _)| *node).chain([self.parts.changes.me]);
+        match self.planning.lead(reachable.collect(), Instant::now() + LOOK_TIMEOUT) {
+            Ok(()) => self.look_at_users(),
+            Err(error) => tracing::debug!(%error, "no plan for the shards now"),
+        }
+    }
+
+    /// Takes the list of users in the meta group: all nodes may have lost theirs.
+    fn look_at_users(&self) {
+        if self.parts.changes.risen.load(Relaxed) < FORMAT_WITH_USERS {
+            return;
+        }
+        let router = self.parts.changes.router.clone();
+        let settle = async move { router.settle_users(Instant::now() + LOOK_TIMEOUT).await };
+        if let Err(error) = wait(settle) {
+            tracing::debug!(%error, "the list of users cannot be read now");
+        }
+    }
+
+    /// Asks members of groups that seem to have removed their replica on this node. Only a member's
+    /// answer ends it.
+    fn question(&self) {
+        let known = self.parts.changes.router.cluster();
+        for (report, replica) in known.removing(&self.parts.lanes.present()) {
+            let group = report.descriptor.group;
+            let note = ReplicaNote { group, replica, news: ReplicaNews::Question };
+            for voter in &report.members.voters {
+                let message = PeerMessage::Note(note.clone());
+                let _ = self.parts.changes.transport.send(voter.node, vec![message]);
+            }
+        }
+    }
+
+    /// This node's address, if it has another one than listed.
+    fn new_address(&self, list: &NodeList) -> Option<String> {
+        let parts = &self.parts;
+        let of_port = || {
+            let address = parts.port.get()?.local_address();
+            (!address.ip().is_unspecified()).then(|| address.to_string())
+        };
+        let (listed, address) =
+            (list.nodes.get(&parts.changes.me)?, parts.address.clone().or_else(of_port)?);
+        (listed.address != address).then_some(address)
+    }
+
+    /// Puts this node's address into the list if it has another one: at once, and again after a while.
+    fn announce(&mut self) {
+        let changes = &self.parts.changes;
+        let Some(address) = self.new_address(&self.list()) else { return };
+        if !changes.can_change() || self.announced.as_ref() == Some(&address) {
+            return;
+        }
+        self.announced = Some(address.clone());
+        let deadline = Instant::now() + LOOK_TIMEOUT;
+        let announced = changes.change(deadline, |list, _| list.announce(changes.me, &address));
+        if let Err(error) = wait(announced) {
+            tracing::debug!(%error, "the node's new address is not listed yet");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Changes of the node list: read from the meta group, changed, and written back if nothing else has
+//! changed it.
+//!
+//! Invariant: the meta group decides between changes of one version; a newer list replaces its own.
+
+use crate::background::on_own_thread;
+use crate::error::Error;
+use crate::node::other_nodes::OtherNodes;
+use bytes::Bytes;
+use flotilla_router::Router;
+use flotilla_router::bootstrap::BootstrapRecord;
+use flotilla_router::nodes::survey::Survey;
+use flotilla_router::nodes::{ChangeRefused, Facts, NodeList};
+use flotilla_router::peer::Transport;
+use flotilla_router::{RouteError, TransportSlot};
+use flotilla_shard::{
+    Answer, Expect, Expiry, FORMAT_OLDEST, GroupId, NodeId, Operation, ShardReport, Write,
+    WriteOutcome,
+};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+/// The row of the meta group that has the node list.
+const ROW: &[u8] = b"nodes";
+
+/// A new cluster rises to the newest data format, and lists the address of its node, within this time.
+const START_AWAITED_MAX: Duration = Duration::from_secs(3);
+
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Changes the node list on behalf of operators and of new nodes. Clones share everything.
+#[derive(Clone)]
+pub(crate) struct NodeChanges {
+    pub(in crate::node) me: NodeId,
+    pub(in crate::node) record: Arc<BootstrapRecord>,
+    /// The number of copies in the cluster's first list.
+    pub(in crate::node) copies: Option<u8>,
+    pub(in crate::node) router: Router,
+    pub(in crate::node) transport: TransportSlot,
+    pub(in crate::node) others: OtherNodes,
+    /// The format to which the cluster has risen.
+    pub(in crate::node) risen: Arc<AtomicU8>,
+}
+
+impl NodeChanges {
+    /// Changes the list by `change`, which may be called several times. Returns the present list.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Cluster`] if the change is refused, or the meta group cannot be reached.
+    pub(crate) async fn change(
+        &self,
+        deadline: Instant,
+        change: impl Fn(&NodeList, &Facts) -> Result<Option<NodeList>, ChangeRefused>,
+    ) -> Result<Arc<NodeList>, Error> {
+        loop {
+            let (stored, version) = self.read(deadline).await?;
+            // After the loss of most nodes the meta group may go on with an older one.
+            let known = self.known();
+            let is_behind = stored.as_ref().is_some_and(|list| list.version < known.version);
+            let list = stored.filter(|_| !is_behind).unwrap_or(known);
+            let changed = change(&list, &self.facts(&list));
+            let changed = changed.map_err(|refused| Error::Cluster(refused.to_string()))?;
+            let Some(changed) = changed.or_else(|| is_behind.then(|| list.clone())) else {
+                self.router.cluster().receive_nodes(list);
+                return Ok(Arc::new(self.known()));
+            };
+            if self.write(&changed, version, deadline).await? {
+                self.router.cluster().receive_nodes(changed.clone());
+                return Ok(Arc::new(changed));
+            }
+        }
+    }
+
+    /// Fails unless the shards of `node` serve without it. Voters on nodes that respond may be unable to vote, so only a read
+    /// shows that.
+    pub(crate) async fn check_majorities(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let now = Instant::now();
+        let until = now + deadline.saturating_duration_since(now) / 2;
+        match self.router.silent_shards_on(node, until).await {
+            0 => Ok(()),
+            shards => Err(Error::Cluster(ChangeRefused::MajorityLost { node, shards }.to_string())),
+        }
+    }
+
+    /// The list in the meta group with its version; `None` before the first change.
+    pub(crate) async fn read(
+        &self,
+        deadline: Instant,
+    ) -> Result<(Option<NodeList>, Option<u64>), Error> {
+        self.check_can_change()?;
+        let read = Operation::Get { key: Bytes::from_static(ROW) };
+        let answer = self.router.start_meta(read, deadline).await.map_err(unreachable)?;
+        let Answer::Value(row) = answer else { return Err(Error::Cluster(FOREIGN.to_owned())) };
+        let Some(row) = row else { return Ok((None, None)) };
+        let list = NodeList::decode(&mut flotilla_shard::Reader::new(row.value));
+        let list = list.map_err(|error| Error::Corrupt(format!("the list of nodes: {error}")))?;
+        Ok((Some(list), Some(row.version)))
+    }
+
+    /// Writes the list if the row still has `version`. False if it was changed meanwhile.
+    async fn write(
+        &self,
+        list: &NodeList,
+        version: Option<u64>,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        let swap = Write::CompareAndSwap {
+            key: Bytes::from_static(ROW),
+            expect: version.map_or(Expect::Absent, Expect::Version),
+            new: Some(list.to_bytes()),
+            expiry: Expiry::Never,
+        };
+        let answer = self.router.start_meta(Operation::Write(swap), deadline).await;
+        match answer.map_err(unreachable)? {
+            Answer::Written(WriteOutcome::Swap { swapped, .. }) => Ok(swapped),
+            _ => Err(Error::Cluster(FOREIGN.to_owned())),
+        }
+    }
+
+    /// True once the cluster can store a list.
+    pub(super) fn can_change(&self) -> bool {
+        self.risen.load(Relaxed) > FORMAT_OLDEST
+    }
+
+    pub(super) fn check_can_change(&self) -> Result<(), Error> {
+        if !self.can_change() {
+            return Err(Error::Cluster(
+                "the nodes of this cluster cannot change before it has risen to data format 6: run \
+                 `flotilla upgrade finish`, or wait until it happens by itself"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// True once the other nodes know how to reach this one.
+    pub(super) fn has_address(&self) -> bool {
+        self.known().nodes.get(&self.me).is_some_and(|own| !own.address.is_empty())
+    }
+
+    /// Waits until a cluster that has just been created can store a list.
+    pub(crate) async fn await_rise(&self, deadline: Instant) -> Result<(), Error> {
+        self.await_start(deadline, NodeChanges::can_change).await
+    }
+
+    /// Waits for what becomes true within moments after the first start.
+    pub(super) async fn await_start(
+        &self,
+        deadline: Instant,
+        is_true: fn(&NodeChanges) -> bool,
+    ) -> Result<(), Error> {
+        if is_true(self) {
+            return Ok(());
+        }
+        let (changes, until) = (self.clone(), deadline.min(Instant::now() + START_AWAITED_MAX));
+        // The caller may have no runtime.
+        on_own_thread("flotilla-wait", move || async move {
+            while !is_true(&changes) && Instant::now() < until {
+                tokio::time::sleep(PAUSE).await;
+            }
+        })
+        .await
+    }
+
+    /// The newest list that this node has seen, or that of the bootstrap.
+    pub(crate) fn known(&self) -> NodeList {
+        match self.router.cluster().nodes() {
+            Some(list) => NodeList::clone(&list),
+            None => NodeList { copies: self.copies, ..NodeList::of_bootstrap(&self.record) },
+        }
+    }
+
+    /// The newest reports of all shards.
+    pub(crate) fn shards(&self) -> BTreeMap<GroupId, ShardReport> {
+        self.router.cluster().shards()
+    }
+
+    /// What the nodes have reported about themselves.
+    pub(crate) fn survey(&self) -> &Survey {
+        self.router.cluster().survey()
+    }
+
+    /// The other nodes that have not left the cluster, and are not connected.
+    pub(crate) fn away(&self) -> Vec<NodeId> {
+        self.others.get().into_iter().filter(|node| !self.transport.is_connected(*node)).collect()
+    }
+
+    /// What decides about changes, as this node knows it.
+    pub(crate) fn facts(&self, list: &NodeList) -> Facts {
+        let reachable = self.others.get().into_iter();
+        let reachable =
+            reachable.filter(|node| self.transport.is_connected(*node)).chain([self.me]);
+        Facts::of(list, &self.shards(), reachable.collect())
+    }
+}
+
+const FOREIGN: &str = "the meta group gave an answer of another type";
+
+fn unreachable(error: RouteError) -> Error {
+    Error::Cluster(format!(
+        "the list of nodes cannot be reached: {error}. It needs a majority of the nodes that hold it: start those that \
+         are down, and try again. Only if most of them are lost for good, run `flotilla recover --lost`"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The router's golden bytes have its value.
+    #[test]
+    fn the_row_of_the_node_list_keeps_its_key() {
+        assert_eq!(ROW, b"nodes");
+    }
+}

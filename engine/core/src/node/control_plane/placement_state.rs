@@ -1,0 +1,145 @@
+//! Gathers what the plan depends on, and pauses and resumes automatic placement.
+//!
+//! The switch is a row of the meta group. Without that row the bootstrap record decides: a cluster of an earlier
+//! release is paused, a new one is not.
+
+use super::node_list::NodeChanges;
+use crate::error::Error;
+use bytes::Bytes;
+use flotilla_router::RouteError;
+use flotilla_router::nodes::figures::Figures;
+use flotilla_router::nodes::placement::Outlook;
+use flotilla_router::nodes::policy::Policy;
+use flotilla_router::nodes::{NodeList, PlanView};
+use flotilla_shard::{
+    Answer, Expect, Expiry, FORMAT_WITH_SPLITS, GroupId, Lanes, NodeId, Operation, ShardReport,
+    Write, WriteOutcome,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+/// The row of the meta group that has the switch, and its values.
+const ROW: &[u8] = b"placement";
+const PAUSED: &[u8] = b"paused";
+const AUTOMATIC: &[u8] = b"automatic";
+
+/// The node's access to placement. Clones share everything.
+#[derive(Clone)]
+pub(crate) struct Placing {
+    pub(crate) changes: NodeChanges,
+    pub(in crate::node) lanes: Lanes,
+    pub(in crate::node) policy: Policy,
+}
+
+/// A copy of all that the plan depends on, except for the node list.
+pub(crate) struct Situation<'p> {
+    placing: &'p Placing,
+    pub(crate) shards: BTreeMap<GroupId, ShardReport>,
+    leaders: BTreeMap<GroupId, NodeId>,
+    figures: Figures,
+    dead: BTreeSet<NodeId>,
+}
+
+impl Placing {
+    /// The cluster as this node knows it now. Takes time in proportion to the number of shards.
+    pub(crate) fn situation(&self) -> Situation<'_> {
+        let cluster = self.changes.router.cluster();
+        let mut leaders = cluster.leaders();
+        // Replicas on this node know better than reports.
+        let here = self.lanes.leaderships().into_iter();
+        leaders.extend(here.filter_map(|shard| Some((shard.group, shard.leader?))));
+        let (figures, dead) = (cluster.survey().figures(), cluster.survey().dead());
+        Situation { placing: self, shards: cluster.shards(), leaders, figures, dead }
+    }
+
+    /// True once the cluster has risen to the format that automatic placement needs.
+    pub(crate) fn is_possible(&self) -> bool {
+        self.changes.risen.load(Relaxed) >= FORMAT_WITH_SPLITS
+    }
+
+    /// True if only repairs are to be done.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Cluster`] if the meta group cannot be reached.
+    pub(crate) async fn is_paused(&self, deadline: Instant) -> Result<bool, Error> {
+        Ok(!self.is_possible() || self.read(deadline).await?.0)
+    }
+
+    /// Pauses or resumes automatic placement in the whole cluster.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Cluster`] if the meta group cannot be reached, or the cluster has not risen.
+    pub(crate) async fn set_paused(&self, paused: bool, deadline: Instant) -> Result<(), Error> {
+        self.changes.await_rise(deadline).await?;
+        if !self.is_possible() {
+            return Err(Error::Cluster(format!(
+                "placement cannot be paused or resumed before the cluster has risen to data format \
+                 {FORMAT_WITH_SPLITS}: run `flotilla upgrade finish`, or wait until it happens by itself"
+            )));
+        }
+        loop {
+            let swap = Write::CompareAndSwap {
+                key: Bytes::from_static(ROW),
+                expect: self.read(deadline).await?.1,
+                new: Some(Bytes::from_static(if paused { PAUSED } else { AUTOMATIC })),
+                expiry: Expiry::Never,
+            };
+            let answer = self.changes.router.start_meta(Operation::Write(swap), deadline).await;
+            if let Answer::Written(WriteOutcome::Swap { swapped: true, .. }) =
+                answer.map_err(unreachable)?
+            {
+                tracing::info!(paused, "an operator decides about automatic placement");
+                return Ok(());
+            }
+        }
+    }
+
+    /// Whether placement is paused, and the state of the row that says so.
+    async fn read(&self, deadline: Instant) -> Result<(bool, Expect), Error> {
+        let read = Operation::Get { key: Bytes::from_static(ROW) };
+        Ok(match self.changes.router.start_meta(read, deadline).await.map_err(unreachable)? {
+            Answer::Value(Some(row)) => (row.value != AUTOMATIC, Expect::Version(row.version)),
+            _ => (!self.changes.record.begins_automatic(), Expect::Absent),
+        })
+    }
+}
+
+impl Situation<'_> {
+    /// The input of the plan.
+    pub(crate) fn outlook<'v>(
+        &'v self,
+        nodes: &'v NodeList,
+        reachable: &'v BTreeSet<NodeId>,
+        is_paused: bool,
+    ) -> Outlook<'v> {
+        Outlook {
+            view: PlanView { nodes, shards: &self.shards, reachable, catching_up: 0 },
+            leaders: &self.leaders,
+            figures: &self.figures,
+            dead: &self.dead,
+            borders: &self.placing.changes.record.split_keys,
+            policy: &self.placing.policy,
+            is_paused,
+        }
+    }
+}
+
+fn unreachable(error: RouteError) -> Error {
+    Error::Cluster(format!(
+        "the state of placement cannot be reached: {error}. It needs a majority of the nodes that hold the list of \
+         nodes, and no shard moves, splits or merges without it"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_row_of_the_placement_keeps_its_bytes() {
+        assert_eq!([ROW, PAUSED, AUTOMATIC], [&b"placement"[..], b"paused", b"automatic"]);
+    }
+}

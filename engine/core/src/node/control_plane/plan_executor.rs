@@ -1,0 +1,186 @@
+//! Executes the orders of the plan for shards that are led here: transfers, splits and merges.
+//!
+//! Invariants:
+//!
+//! * A node executes one order of each kind at a time, and one for each shard. The plan repeats the others.
+//! * An order that fails is declined for a while, so that the plan turns to other shards.
+//! * A shard with a single key declines to split until it has another one. Its leader looks for that by itself.
+
+use super::placement_state::Placing;
+use super::split_key::dividing_key;
+use crate::background::wait;
+use flotilla_router::handover::{HandoverError, SplitAt};
+use flotilla_router::nodes::meter::Meter;
+use flotilla_router::nodes::order::{Duty, Order};
+use flotilla_shard::diagnosis::EventKind;
+use flotilla_shard::{GroupId, NodeId};
+use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
+
+/// A transfer is tried so often, at this interval: the other replica must have the whole log at that moment.
+const TRANSFER_TRIES: u32 = 20;
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A split or merge that takes longer goes on, but no longer keeps the node from beginning another one.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A shard with a single key answers at once.
+const RECOUNT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The kinds of orders that are executed side by side.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Transfer,
+    Split,
+    Merge,
+}
+
+/// How an order has failed.
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    /// The other replica has not taken over.
+    NotTaken,
+    /// No key divides the requests.
+    Indivisible,
+    /// The shard is too large, and has a single key.
+    SingleKey,
+    /// The shard has neither split nor merged.
+    Refused,
+    /// Rows were copied, and then the split or merge has ended early.
+    Stopped,
+}
+
+/// The orders that are being executed. They are no longer waited for when this is dropped.
+pub(super) struct Orders {
+    placing: Placing,
+    running: Vec<(Order, JoinHandle<Result<bool, Failure>>)>,
+    /// The look at a shard that had a single key. Its result is true if it still has.
+    recount: Option<(GroupId, JoinHandle<bool>)>,
+}
+
+impl Orders {
+    pub(super) fn new(placing: Placing) -> Orders {
+        Orders { placing, running: Vec::new(), recount: None }
+    }
+
+    /// Notes the orders that have ended, and begins those that were received.
+    pub(super) fn turn(&mut self, meter: &mut Meter) {
+        for (order, task) in self.running.extract_if(.., |(_, task)| task.is_finished()) {
+            match wait(task) {
+                Ok(Ok(true)) => meter.handover_completed(order.group),
+                Ok(Ok(false)) => {}
+                Ok(Err(failure)) => failure.note(meter, order.group),
+                Err(error) if error.is_panic() => self.placing.lanes.halt("an order panicked"),
+                // The node stops.
+                Err(_) => {}
+            }
+        }
+        self.recount(meter);
+        for order in self.placing.changes.router.cluster().survey().take_orders() {
+            let competes = |(other, _): &(Order, _)| {
+                other.group == order.group || Kind::of(other.duty) == Kind::of(order.duty)
+            };
+            let is_wanted = meter.declined(order.group).is_some_and(|it| !it.includes(order.duty));
+            if is_wanted && !self.running.iter().any(competes) && self.is_current(order) {
+                let execution = execute(self.placing.clone(), order);
+                self.running.push((order, self.placing.lanes.handles()[0].spawn(execution)));
+            }
+        }
+    }
+
+    /// Looks at one shard after another of those that had a single key.
+    fn recount(&mut self, meter: &mut Meter) {
+        if let Some((group, task)) = self.recount.take_if(|(_, task)| task.is_finished()) {
+            meter.note_single_key(Instant::now(), group, wait(task).unwrap_or(true));
+        }
+        if self.recount.is_none()
+            && let Some(group) = meter.to_recount(Instant::now()).next()
+        {
+            let router = self.placing.changes.router.clone();
+            let deadline = Instant::now() + RECOUNT_TIMEOUT;
+            // After an error the plan orders a split again, which says what is wrong.
+            let look = async move { router.has_middle(group, deadline).await == Ok(false) };
+            self.recount = Some((group, self.placing.lanes.handles()[0].spawn(look)));
+        }
+    }
+
+    /// True if the shard is led here, with the range for which the order was given.
+    fn is_current(&self, order: Order) -> bool {
+        let mut led = self.placing.lanes.readings().into_iter();
+        led.any(|shard| (shard.group, shard.version) == (order.group, order.version))
+    }
+}
+
+impl Drop for Orders {
+    fn drop(&mut self) {
+        self.running.iter().for_each(|(_, task)| task.abort());
+        self.recount.iter().for_each(|(_, task)| task.abort());
+    }
+}
+
+impl Kind {
+    fn of(duty: Duty) -> Kind {
+        match duty {
+            Duty::Transfer(_) => Kind::Transfer,
+            Duty::SplitBySize | Duty::SplitByLoad => Kind::Split,
+            Duty::Merge(_) => Kind::Merge,
+        }
+    }
+}
+
+impl Failure {
+    fn note(self, meter: &mut Meter, group: GroupId) {
+        let now = Instant::now();
+        match self {
+            Failure::NotTaken => meter.decline(now, group, |it| it.transfer = true),
+            Failure::Indivisible => meter.decline(now, group, |it| it.split_by_load = true),
+            Failure::SingleKey => meter.note_single_key(now, group, true),
+            Failure::Refused => meter.decline(now, group, |it| it.handover = true),
+            Failure::Stopped => meter.handover_stopped(now, group),
+        }
+    }
+}
+
+/// True if the shard has split or merged.
+async fn execute(placing: Placing, Order { group, duty, .. }: Order) -> Result<bool, Failure> {
+    let (router, deadline) = (&placing.changes.router, Instant::now() + HANDOVER_TIMEOUT);
+    let handed = match duty {
+        Duty::Transfer(to) => return transfer(&placing, group, to).await.map(|()| false),
+        Duty::SplitBySize => router.split(group, SplitAt::Middle, deadline).await.map(drop),
+        Duty::SplitByLoad => {
+            let key = dividing_key(&placing.lanes, group).await.ok_or(Failure::Indivisible)?;
+            router.split(group, SplitAt::Key(key), deadline).await.map(drop)
+        }
+        Duty::Merge(taker) => router.merge(group, taker, deadline).await,
+    };
+    match handed {
+        Ok(()) => tracing::info!(group = group.0, ?duty, "a step of the plan is complete"),
+        // The plan is about to learn that.
+        Err(HandoverError::Busy(_) | HandoverError::Apart(..)) => return Ok(false),
+        Err(HandoverError::TooSmall(_)) => {
+            let text = format!("finds that shard {} cannot split: it has a single key", group.0);
+            placing.lanes.diagnosis().events.announce(EventKind::Split, Some(group), text);
+            return Err(Failure::SingleKey);
+        }
+        Err(error) => {
+            let kind = if let Duty::Merge(_) = duty { EventKind::Merge } else { EventKind::Split };
+            let text = format!("puts off a step of the plan: {error}");
+            placing.lanes.diagnosis().events.announce(kind, Some(group), text);
+            let has_stopped = matches!(error, HandoverError::Stopped(_));
+            return Err(if has_stopped { Failure::Stopped } else { Failure::Refused });
+        }
+    }
+    Ok(true)
+}
+
+async fn transfer(placing: &Placing, group: GroupId, to: NodeId) -> Result<(), Failure> {
+    for _ in 0..TRANSFER_TRIES {
+        placing.lanes.transfer_if_ready(group, to);
+        tokio::time::sleep(TRANSFER_INTERVAL).await;
+        if placing.lanes.leader(group) != Some(placing.changes.me) {
+            tracing::info!(group = group.0, %to, "a busy shard was transferred to a node with less load");
+            return Ok(());
+        }
+    }
+    Err(Failure::NotTaken)
+}

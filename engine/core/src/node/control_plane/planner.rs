@@ -1,0 +1,175 @@
+//! The duties of the node that leads the meta group: it makes the plan, and sends each step to its shard's leader.
+//!
+//! Invariants:
+//!
+//! * While the plan is empty and nothing changes, no shard is visited except at long intervals.
+//! * Empty plans take a small part of a core, however many shards there are. A change of the nodes never waits for that.
+//!
+//! What is absent: the plan itself ([`flotilla_router::nodes::placement`]).
+
+use super::placement_state::{Placing, Situation};
+use crate::background::wait;
+use crate::error::Error;
+use flotilla_router::nodes::NodeList;
+use flotilla_router::nodes::order::Duty;
+use flotilla_router::nodes::order::Order;
+use flotilla_router::nodes::placement::Reason;
+use flotilla_router::nodes::placement::{Action, Step};
+use flotilla_router::peer::{PeerMessage, Transport};
+use flotilla_shard::diagnosis::EventKind;
+use flotilla_shard::effects::Event;
+use flotilla_shard::{GroupId, META_GROUP, NodeId, Placement};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+/// An empty plan is made again after this time, although nothing seems to have changed.
+const REPEATED_AFTER: Duration = Duration::from_secs(60);
+
+/// After an empty plan, changes of shards wait this long for each shard: 500 times as long as the plan takes.
+const REST_PER_SHARD: Duration = Duration::from_millis(2);
+
+/// Makes and sends plans.
+pub(super) struct Planning {
+    placing: Placing,
+    /// The last plan, if it was empty.
+    idle: Option<Idle>,
+    /// This node has made the last plan, and placement was not paused.
+    is_automatic: bool,
+    /// The steps of the last plan, in words. Each is planned again until it is done.
+    planned: BTreeSet<(GroupId, String)>,
+}
+
+/// An empty plan.
+struct Idle {
+    inputs: Inputs,
+    /// The changes of shards and figures by then.
+    changes: u64,
+    at: Instant,
+    rest: Duration,
+}
+
+impl Idle {
+    fn stands(&self, inputs: &Inputs, changes: u64) -> bool {
+        let rest = if changes == self.changes { REPEATED_AFTER } else { self.rest };
+        self.inputs == *inputs && self.at.elapsed() < rest.min(REPEATED_AFTER)
+    }
+}
+
+/// Changes with everything that a plan depends on, except for the shards.
+#[derive(PartialEq, Eq)]
+struct Inputs {
+    /// The versions of the node list: in the meta group, and the newest known one.
+    versions: (Option<u64>, u64),
+    reachable: BTreeSet<NodeId>,
+    dead: BTreeSet<NodeId>,
+    is_paused: bool,
+}
+
+impl Planning {
+    pub(super) fn new(placing: Placing) -> Planning {
+        Planning { placing, idle: None, is_automatic: false, planned: BTreeSet::new() }
+    }
+
+    /// True while this node plans more than repairs.
+    pub(super) fn is_automatic(&self) -> bool {
+        self.is_automatic
+    }
+
+    /// This node does not lead the meta group.
+    pub(super) fn resign(&mut self) {
+        (self.idle, self.is_automatic) = (None, false);
+    }
+
+    /// Makes the meta group's node list known, and sends the plan for a cluster in which these nodes are `reachable`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Cluster`] if the meta group cannot be reached.
+    pub(super) fn lead(
+        &mut self,
+        reachable: BTreeSet<NodeId>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let (placing, changes) = (&self.placing, &self.placing.changes);
+        let stored = wait(changes.read(deadline))?.0.map(|list| list.version);
+        let is_paused = wait(placing.is_paused(deadline))?;
+        self.is_automatic = !is_paused;
+        let versions = (stored, changes.known().version);
+        let (cluster, counted) = (changes.router.cluster(), changes.router.cluster().changes());
+        let inputs = Inputs { versions, reachable, dead: cluster.survey().dead(), is_paused };
+        if self.idle.as_ref().is_some_and(|idle| idle.stands(&inputs, counted)) {
+            return Ok(());
+        }
+        let situation = placing.situation();
+        let list = wait(changes.change(deadline, |list, facts| {
+            match situation.outlook(list, &facts.reachable, is_paused).settled().first() {
+                Some(node) => list.settled(*node),
+                // The number of copies was given to this start, and must outlast it.
+                None if list.version == 1 && list.copies.is_some() => {
+                    Ok(Some(NodeList { version: 2, ..list.clone() }))
+                }
+                None => Ok(None),
+            }
+        }))?;
+        let steps = situation.outlook(&list, &inputs.reachable, is_paused).steps();
+        let (at, rest) = (Instant::now(), REST_PER_SHARD * situation.shards.len() as u32);
+        self.idle = steps.is_empty().then_some(Idle { inputs, changes: counted, at, rest });
+        self.planned = announce(placing, &situation, &steps, &self.planned);
+        send(placing, &situation, steps);
+        Ok(())
+    }
+}
+
+/// Makes events of the `steps` that were not planned `before`. Returns all in words.
+fn announce(
+    placing: &Placing,
+    situation: &Situation<'_>,
+    steps: &[Step],
+    before: &BTreeSet<(GroupId, String)>,
+) -> BTreeSet<(GroupId, String)> {
+    let announce = |Step { group, action, reason }: &Step| {
+        let step = (*group, action.describe(&situation.shards[group]));
+        // The reason for such a step was given when it began.
+        if !before.contains(&step) && *reason != Reason::Unfinished && *group != META_GROUP {
+            let kind = match action {
+                Action::Place(_) => EventKind::Move,
+                Action::Order(_, Order { duty: Duty::Transfer(_), .. }) => EventKind::Leader,
+                Action::Order(_, Order { duty: Duty::Merge(_), .. }) => EventKind::Merge,
+                Action::Order(..) => EventKind::Split,
+            };
+            let text = format!("plans for shard {}: {}, since {reason}", group.0, step.1);
+            placing.lanes.diagnosis().events.announce(kind, Some(*group), text);
+        }
+        step
+    };
+    steps.iter().map(announce).collect()
+}
+
+/// What is lost is sent again with the next plan.
+fn send(placing: &Placing, situation: &Situation<'_>, steps: Vec<Step>) {
+    let mut placements: BTreeMap<NodeId, Vec<Placement>> = BTreeMap::new();
+    let mut orders: BTreeMap<NodeId, Vec<Order>> = BTreeMap::new();
+    for Step { group, action, .. } in steps {
+        let report = &situation.shards[&group];
+        match action {
+            // The leader is one of the voters; the others ignore it.
+            Action::Place(placement) => report.members.voters.iter().for_each(|voter| {
+                placements.entry(voter.node).or_default().push(placement.clone());
+            }),
+            Action::Order(leader, order) => orders.entry(leader).or_default().push(order),
+        }
+    }
+    let changes = &placing.changes;
+    if let Some(own) = placements.remove(&changes.me) {
+        let events = own.into_iter().map(|it| (it.group, Event::Place(it)));
+        placing.lanes.tell_many(events.collect());
+    }
+    if let Some(own) = orders.remove(&changes.me) {
+        changes.router.cluster().survey().receive_orders(own);
+    }
+    let placements = placements.into_iter().map(|(node, it)| (node, PeerMessage::Placements(it)));
+    let orders = orders.into_iter().map(|(node, it)| (node, PeerMessage::Orders(it)));
+    for (node, message) in placements.chain(orders) {
+        let _ = changes.transport.send(node, vec![message]);
+    }
+}

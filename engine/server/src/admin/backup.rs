@@ -21,8 +21,8 @@ use flotilla_shard::{DecodeError, KeyRange, Reader, Writer};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::admin_node::AdminNode;
 use super::client;
-use super::node::AdminNode;
 use super::refusal::refuse;
 use flotilla_engine::backup::{BackupError, PinnedChunk, Source, SourceShard};
 use flotilla_engine::host::{CutSource, Host};

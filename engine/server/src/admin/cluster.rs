@@ -22,12 +22,12 @@ use serde_json::value::RawValue;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use super::admin_node::AdminNode;
 use super::health::NodeReport;
-use super::measuring::measure;
-use super::node::AdminNode;
-use super::records::{NodeEvents, SlowRecords};
 use super::refusal::refuse;
-use super::shared_result::SharedResult;
+use super::single_flight::SharedResult;
+use super::telemetry::activity::measure;
+use super::telemetry::records::{NodeEvents, SlowRecords};
 
 /// A node that has not answered by then is silent. Commands wait five seconds at least.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);

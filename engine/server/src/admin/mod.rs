@@ -28,34 +28,29 @@
 //!
 //! `guard` has the rights that each request needs, and `browsers` what keeps web pages out.
 
+mod access;
+mod admin_node;
 pub mod backup;
-mod browsers;
 mod client;
 pub mod cluster;
-pub(crate) mod cluster_gauges;
 mod console;
 pub mod diagnosis;
-pub(crate) mod gauges;
-mod guard;
 pub mod health;
-mod listener;
-mod measuring;
-mod node;
 pub mod nodes;
 pub mod placement;
-mod records;
+mod problems;
 pub mod recover;
 mod refusal;
 pub mod restore;
 pub mod shards;
-mod shared_result;
+mod single_flight;
+pub(crate) mod telemetry;
 pub mod upgrade;
-mod verdict;
 pub mod view;
 
+pub use admin_node::AdminNode;
 pub use client::{Response, get, post};
-pub use node::AdminNode;
-pub use verdict::{Verdict, ZoneVerdict};
+pub use problems::verdict::{Verdict, ZoneVerdict};
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -73,11 +68,11 @@ use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use self::access::cross_site::Hosts;
+use self::access::listener::LimitedListener;
 use self::backup::Backups;
-use self::browsers::Hosts;
 use self::cluster::Asker;
 use self::health::{Check, NodeReport};
-use self::listener::LimitedListener;
 use self::view::Readiness;
 use flotilla_router::access::Protection;
 
@@ -166,7 +161,7 @@ impl AdminServer {
         let listener = LimitedListener::new(listeners, protection.tls.clone())?;
         let asker = Asker::new(&node);
         let routes = routes(node.clone()).layer(Extension(asker.clone()));
-        let routes = guard::protect(routes, protection, hosts, node);
+        let routes = access::guard::protect(routes, protection, hosts, node);
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
             let serve = axum::serve(listener, routes).with_graceful_shutdown(async move {

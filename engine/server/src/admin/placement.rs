@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
-use super::node::AdminNode;
+use super::admin_node::AdminNode;
 use super::refusal::refuse;
 use flotilla_engine::{Error, PlacementPlan, PlacementStep};
 

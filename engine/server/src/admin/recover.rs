@@ -14,7 +14,7 @@ use flotilla_router::recovering::{Fate, LeftShard, Plan, SetAside};
 use flotilla_shard::survivors::{Condition, Survivor};
 use serde::{Deserialize, Serialize};
 
-use super::node::AdminNode;
+use super::admin_node::AdminNode;
 use super::refusal::refuse;
 use flotilla_engine::host::Recovering;
 use flotilla_engine::{Error, GroupId, NodeId};

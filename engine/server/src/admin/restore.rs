@@ -20,9 +20,9 @@ use flotilla_router::restore::{Begun, Cancelled};
 use flotilla_shard::{KeyRange, Reader, RestoreStep, Row, Write, Writer, pages};
 use serde::{Deserialize, Serialize};
 
+use super::admin_node::AdminNode;
 use super::backup::{ask, refused};
 use super::client::Body as Sent;
-use super::node::AdminNode;
 use flotilla_engine::Engine;
 use flotilla_engine::backup::{BackupError, RestoreTarget};
 use flotilla_engine::host::{RestoreSteps, VALUE_BYTES_LIMIT};

@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
-use super::node::AdminNode;
+use super::admin_node::AdminNode;
 use super::refusal::refuse;
 use flotilla_engine::splits::{escape_key, parse_key};
 use flotilla_engine::{ClusterShard, Engine, GroupId};

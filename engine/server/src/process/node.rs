@@ -14,10 +14,10 @@ use tokio::task::JoinHandle;
 
 use super::Failure;
 use super::limits::fitting_connections;
-use crate::admin::cluster_gauges::ClusterGauges;
-use crate::admin::gauges::AdminGauges;
 use crate::admin::health::{HealthView, NodeReport};
 use crate::admin::nodes::NodesView;
+use crate::admin::telemetry::cluster_gauges::ClusterGauges;
+use crate::admin::telemetry::node_gauges::AdminGauges;
 use crate::admin::upgrade::UpgradeView;
 use crate::admin::view::NodeView;
 use crate::admin::{AdminNode, AdminServer};

@@ -19,11 +19,11 @@ mod data_dir;
 mod error;
 mod file;
 mod keys;
-mod load;
+pub(crate) mod load;
 mod peers;
 mod ports;
 mod size;
-mod text;
+mod text_values;
 pub mod typed;
 mod values;
 

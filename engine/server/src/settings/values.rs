@@ -3,7 +3,7 @@
 use super::peers::Peers;
 use super::ports::PEER_ADDR_DEFAULT;
 use super::size::Size;
-use super::text;
+use super::text_values;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,85 +19,91 @@ use flotilla_engine::{Builder, ClockDrift, NodeId, ReadMode, splits};
 #[non_exhaustive]
 pub struct Settings {
     /// The name of the cluster. Nodes of clusters with another name are refused. Cannot change later.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub cluster_name: String,
     /// This node's id, from 1. Cannot change later. If it is not given, it is that of the data directory; a
     /// node that joins a cluster gets it there.
-    #[serde(with = "text::number")]
+    #[serde(with = "text_values::number")]
     pub node_id: u64,
     /// The directory for all data of this node. Only one process can use it at a time.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub data_dir: PathBuf,
     /// The address on which to listen for other nodes: `host:port`. Empty: the address of this node in
     /// `peers`, or `127.0.0.1:7101` if there is none.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub peer_addr: String,
     /// The address under which other nodes reach this one: `host:port`. Empty: that in `peers`, or where it listens.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub peer_announce: String,
     /// The address on which to listen for Redis clients: `host:port`. Port 0 chooses a free one.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub resp_addr: String,
     /// Answers `CLUSTER SLOTS` and the like, for Redis clients that take the addresses of all nodes. The same on all
     /// nodes.
-    #[serde(deserialize_with = "text::switch")]
+    #[serde(deserialize_with = "text_values::switch")]
     pub resp_cluster: bool,
     /// The address under which such clients reach this node: `host:port`. Empty: that on which it listens, or the
     /// host of its peer address.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub resp_announce: String,
     /// The address on which to serve `/healthz`, `/readyz`, `/metrics` and `/status`: `host:port`. Port 0
     /// chooses a free one.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub admin_addr: String,
     /// Public host names under which the admin port answers requests that have neither TLS nor a password.
     /// `*.example.com` stands for all below that name, and `*` for any.
-    #[serde(deserialize_with = "text::host_names")]
+    #[serde(deserialize_with = "text_values::host_names")]
     pub admin_hosts: Vec<String>,
     /// All nodes of the cluster, this one included, with their peer addresses. Empty: a cluster of this
     /// node alone.
     pub peers: Peers,
     /// Members of the cluster that a node with an empty directory joins, each `host:port` of its peer port.
     /// Without effect once the directory belongs to a cluster.
-    #[serde(deserialize_with = "text::peer_addresses")]
+    #[serde(deserialize_with = "text_values::peer_addresses")]
     pub join: Vec<String>,
     /// The peer addresses of the nodes that create the cluster, the same on all nodes. With an empty directory a node
     /// founds the cluster with them, or joins it. Instead of `peers` and `node_id`.
-    #[serde(deserialize_with = "text::peer_addresses")]
+    #[serde(deserialize_with = "text_values::peer_addresses")]
     pub founders: Vec<String>,
     /// The number of replicas of each shard of a new cluster. `None`: as many as `peers` lists, at least
     /// three as soon as there are three nodes. Without effect on an existing cluster.
-    #[serde(deserialize_with = "text::optional_number", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        deserialize_with = "text_values::optional_number",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub copies: Option<u8>,
     /// The number of shards of a new cluster, divided evenly by the first two key bytes. `None`: one, or as
     /// `split_at` says. For an existing cluster it is only compared.
-    #[serde(deserialize_with = "text::optional_number", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        deserialize_with = "text_values::optional_number",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub shards: Option<u32>,
     /// The first key of each shard but the first, with `\xNN` escapes; instead of `shards`.
-    #[serde(deserialize_with = "text::list_or_text")]
+    #[serde(deserialize_with = "text_values::list_or_text")]
     pub split_at: Vec<String>,
     /// Number of threads for shards and connections. 0: half of the cores.
-    #[serde(with = "text::number")]
+    #[serde(with = "text_values::number")]
     pub lanes: usize,
     /// The log filter, such as `info` or `warn,flotilla_router=debug`.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub log: String,
     /// The folder with this node's certificate (`tls.crt`), its key (`tls.key`), and the authorities that it trusts
     /// (`ca.crt`). All ports use TLS then.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub certs: PathBuf,
     /// A file with the password of the user `default`, who needs none if this is empty.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub password_file: PathBuf,
     /// The file to which refused logins and requests, and the orders of administrators, are added. Empty: none.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub audit_log: PathBuf,
     /// Permits plain text, and listening on addresses other than loopback without TLS and a password.
-    #[serde(deserialize_with = "text::switch")]
+    #[serde(deserialize_with = "text_values::switch")]
     pub insecure: bool,
     /// Time for which all members must have read a newer data format before the cluster rises to it. Then
     /// older releases can no longer open the data directories.
-    #[serde(with = "text::period")]
+    #[serde(with = "text_values::period")]
     pub upgrade_after: Duration,
     /// Settings of consensus.
     pub raft: RaftSettings,
@@ -118,13 +124,13 @@ pub struct Settings {
 pub struct RaftSettings {
     /// A follower that gets no message from its leader for this long, at random up to twice as long, starts
     /// an election. The same on all nodes.
-    #[serde(with = "text::duration")]
+    #[serde(with = "text_values::duration")]
     pub election_timeout: Duration,
     /// Interval of the leaders' heartbeats. At most a fifth of `election_timeout`.
-    #[serde(with = "text::duration")]
+    #[serde(with = "text_values::duration")]
     pub heartbeat_interval: Duration,
     /// A node whose clock differs by more than this from the median of all nodes' clocks leads nothing.
-    #[serde(with = "text::duration")]
+    #[serde(with = "text_values::duration")]
     pub clock_skew_max: Duration,
     /// How linearizable reads prove that they are current: `lease` or `read_index`.
     #[serde(with = "text")]
@@ -134,7 +140,7 @@ pub struct RaftSettings {
     #[serde(with = "text")]
     pub clock_drift_max: ClockDrift,
     /// Transfers leaderships back to nodes that have returned from a restart or a failure.
-    #[serde(deserialize_with = "text::switch")]
+    #[serde(deserialize_with = "text_values::switch")]
     pub balance_leaders: bool,
 }
 
@@ -153,12 +159,12 @@ pub struct StorageSettings {
     /// Size of one journal file.
     pub segment_bytes: Size,
     /// Memtables older than this are merged even when small, which limits the log that a restart replays.
-    #[serde(with = "text::duration")]
+    #[serde(with = "text_values::duration")]
     pub checkpoint_age: Duration,
     /// New data is refused if less than this is free on the disk; reads and deletions still work.
     pub disk_reserve: Size,
     /// A journal write that takes longer moves leaderships to other nodes.
-    #[serde(with = "text::duration")]
+    #[serde(with = "text_values::duration")]
     pub disk_stall_max: Duration,
     /// Log that all shards together keep for followers that lag behind. Followers that need older entries
     /// get a snapshot.
@@ -167,11 +173,11 @@ pub struct StorageSettings {
     pub snapshot_rate: Size,
     /// Starts without data that cannot be read and that no other replica has. Check first what is lost, and
     /// set this to false again afterwards.
-    #[serde(deserialize_with = "text::switch")]
+    #[serde(deserialize_with = "text_values::switch")]
     pub accept_data_loss: bool,
     /// Trusts old copies of data directories as they are. Only if nothing else is left: writes that only some
     /// nodes knew may be lost.
-    #[serde(deserialize_with = "text::switch")]
+    #[serde(deserialize_with = "text_values::switch")]
     pub accept_old_copies: bool,
 }
 
@@ -181,24 +187,24 @@ pub struct StorageSettings {
 #[non_exhaustive]
 pub struct PlacementSettings {
     /// The rack or data centre of this node. The replicas of a shard lie in different zones. Empty: none.
-    #[serde(deserialize_with = "text::text")]
+    #[serde(deserialize_with = "text_values::text")]
     pub zone: String,
     /// A shard with more bytes of keys and values is split. 0: none is, and none is merged.
     pub split_bytes: Size,
     /// A shard of which more keys are read or written each second is split. 0: load counts for nothing.
-    #[serde(with = "text::number")]
+    #[serde(with = "text_values::number")]
     pub split_load: u64,
     /// Load splits no shard while less of the processor time is idle on all nodes.
-    #[serde(with = "text::number")]
+    #[serde(with = "text_values::number")]
     pub split_idle_percent: u8,
     /// The time over which load is measured.
-    #[serde(with = "text::duration")]
+    #[serde(with = "text_values::duration")]
     pub load_period: Duration,
     /// Neighbours that have stayed below a quarter of both limits for this long are merged.
-    #[serde(with = "text::duration")]
+    #[serde(with = "text_values::duration")]
     pub merge_after: Duration,
     /// The replicas of a node that has been away for this long are replaced.
-    #[serde(with = "text::duration")]
+    #[serde(with = "text_values::duration")]
     pub replace_after: Duration,
 }
 
@@ -208,10 +214,10 @@ pub struct PlacementSettings {
 #[non_exhaustive]
 pub struct DiagnosisSettings {
     /// A request that takes this long is recorded as slow.
-    #[serde(with = "text::duration")]
+    #[serde(with = "text_values::duration")]
     pub slow_after: Duration,
     /// The log names the keys of slow requests.
-    #[serde(deserialize_with = "text::switch")]
+    #[serde(deserialize_with = "text_values::switch")]
     pub log_keys: bool,
 }
 
@@ -233,7 +239,7 @@ pub struct LimitSettings {
     /// Memory for requests in flight. Further ones are refused with `BUSY`.
     pub budget_bytes: Size,
     /// Maximum number of Redis clients.
-    #[serde(with = "text::number")]
+    #[serde(with = "text_values::number")]
     pub connections_max: usize,
 }
 

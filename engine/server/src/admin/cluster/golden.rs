@@ -5,8 +5,8 @@
 
 use super::Topic;
 use crate::admin::health::NodeReport;
-use crate::admin::measuring::Activity;
-use crate::admin::records::{NodeEvents, SlowRecords, StepsRecord};
+use crate::admin::telemetry::activity::Activity;
+use crate::admin::telemetry::records::{NodeEvents, SlowRecords, StepsRecord};
 use crate::admin::upgrade::UpgradeView;
 use flotilla_shard::diagnosis::EventKind;
 use serde::Serialize;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use flotilla_shard::diagnosis::{Step, Steps};
 use serde::{Deserialize, Serialize};
 
-use super::keys::shown;
+use super::redaction::shown;
+use crate::admin::access::guard::SeesKeys;
 use crate::admin::cluster::{Gathered, SilentNode};
-use crate::admin::guard::SeesKeys;
-use crate::admin::records::{EventRecord, NodeEvents, SlowRecord, SlowRecords};
+use crate::admin::telemetry::records::{EventRecord, NodeEvents, SlowRecord, SlowRecords};
 
 /// The body of `/events`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,17 +9,17 @@
 //!
 //! The JSON is stable for scripts: fields may be added, and the sentences may change.
 
-mod findings;
-mod keys;
 mod lists;
 mod overview;
+mod redaction;
 #[cfg(test)]
 mod tests;
+mod thresholds;
 
-pub use super::measuring::{ClientActivity, DiskView, SnapshotView};
-pub use findings::meaning_of;
+pub use super::telemetry::activity::{ClientActivity, DiskView, SnapshotView};
 pub use lists::{EventView, EventsView, SlowRequestView, SlowView, StepView};
 pub use overview::{HotKeyView, NodeOverview, Overview, ShardOverview, VerdictView};
+pub use thresholds::meaning_of;
 
 use std::sync::Arc;
 
@@ -29,9 +29,9 @@ use axum::routing::get;
 use axum::{Extension, Json, Router};
 use bytes::Bytes;
 
+use super::access::guard::SeesKeys;
 use super::cluster::{Asker, NotOpen, Topic};
-use super::guard::SeesKeys;
-use super::shared_result::SharedResult;
+use super::single_flight::SharedResult;
 
 /// The kinds of events.
 pub const EVENT_KINDS: [&str; 9] = flotilla_shard::diagnosis::EventKind::NAMES;
@@ -69,9 +69,9 @@ async fn overview(
 /// Adds the findings, which name only keys that the caller may see.
 fn judged(mut overview: Overview, sees: SeesKeys) -> Overview {
     for hot in &mut overview.hot_keys {
-        hot.key = keys::shown(std::mem::take(&mut hot.key), sees);
+        hot.key = redaction::shown(std::mem::take(&mut hot.key), sees);
     }
-    Overview { findings: findings::of(&overview), ..overview }
+    Overview { findings: thresholds::of(&overview), ..overview }
 }
 
 async fn slow(

@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use super::lists::{EventView, StepView, merged};
 use crate::admin::cluster::Gathered;
 use crate::admin::health::NodeReport;
-use crate::admin::measuring::{
+use crate::admin::problems::verdict::{Verdict, ZoneVerdict};
+use crate::admin::telemetry::activity::{
     Activity, ClientActivity, DiskView, HOT_MAX, LedShard, SnapshotView, TOTAL,
 };
-use crate::admin::records::{keep_latest, unix_ms};
-use crate::admin::verdict::{Verdict, ZoneVerdict};
+use crate::admin::telemetry::records::{keep_latest, unix_ms};
 use crate::admin::view::ShardView;
 
 /// The body of `/overview`.

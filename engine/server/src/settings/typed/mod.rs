@@ -5,7 +5,7 @@
 //!
 //! What is absent: the name of the setting or file, which the caller adds to the error.
 
-mod address;
+pub(crate) mod address;
 mod duration;
 mod encoding;
 

@@ -3,9 +3,9 @@
 //! Invariant: they are there from the first moment on, also while the node waits for others and has no data. So
 //! alerts can fire for a node that never becomes ready.
 
-use super::health::{Awaited, NodeReport};
-use super::node::AdminNode;
-use super::view::Readiness;
+use crate::admin::admin_node::AdminNode;
+use crate::admin::health::{Awaited, NodeReport};
+use crate::admin::view::Readiness;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, IntGaugeVec, Opts, Registry};

@@ -1,7 +1,7 @@
 //! All reports of a cluster combined, and what they say about each shard.
 
-use super::Verdict;
 use super::absences::Absences;
+use super::verdict::Verdict;
 use super::zones::{Layout, Voters};
 use crate::admin::health::{HealthView, MetaGroupView, NodeReport};
 use crate::admin::view::{NodeView, PeerView};

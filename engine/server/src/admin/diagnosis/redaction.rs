@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
-use crate::admin::guard::SeesKeys;
+use crate::admin::access::guard::SeesKeys;
 
 /// Unknown outside this process, so that no reader can try which key has a digest.
 static SECRET: LazyLock<RandomState> = LazyLock::new(RandomState::new);

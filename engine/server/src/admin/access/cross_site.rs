@@ -20,7 +20,7 @@ const PRIVATE_DOMAINS: [&str; 6] =
 const NAME_BYTES_MAX: usize = 253;
 
 /// The names under which a node answers requests that have neither TLS nor a password.
-pub(super) struct Hosts {
+pub(crate) struct Hosts {
     /// Names in lower case; one that begins with `*` stands for all that end as it does.
     listed: Vec<String>,
     /// The port can be reached from other machines.
@@ -29,12 +29,12 @@ pub(super) struct Hosts {
 
 impl Hosts {
     /// `listed` are accepted besides the names that no site can own. Their ports are ignored.
-    pub(super) fn new(listed: &[String], is_exposed: bool) -> Hosts {
+    pub(crate) fn new(listed: &[String], is_exposed: bool) -> Hosts {
         Hosts { listed: listed.iter().map(|host| name_of(host)).collect(), is_exposed }
     }
 
     /// The name in the request's `Host`, if it may be that of another site.
-    pub(super) fn foreign_name(&self, request: &Request) -> Option<String> {
+    pub(crate) fn foreign_name(&self, request: &Request) -> Option<String> {
         // Prometheus scrapes by any name. Metrics contain no keys, and the whole network may read them here.
         let is_scrape = self.is_exposed && request.uri().path() == "/metrics";
         if is_scrape || is_command(request) {
@@ -78,7 +78,7 @@ fn is_command(request: &Request) -> bool {
 }
 
 /// True if a page of another site could have sent this POST without the browser asking first.
-pub(super) fn may_be_form(request: &Request) -> bool {
+pub(crate) fn may_be_form(request: &Request) -> bool {
     let headers = request.headers();
     let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
     let kind = kind.and_then(|kind| kind.split(';').next()).unwrap_or_default();

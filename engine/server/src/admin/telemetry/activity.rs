@@ -15,68 +15,68 @@ use flotilla_shard::diagnosis::StepSums;
 use flotilla_shard::{GroupId, Lanes, ShardReading};
 use serde::{Deserialize, Serialize};
 
-use super::health::NodeReport;
-use super::node::AdminNode;
 use super::records::{NodeEvents, keep_latest, unix_ms};
-use super::view::{NodeView, hex};
+use crate::admin::admin_node::AdminNode;
+use crate::admin::health::NodeReport;
+use crate::admin::view::{NodeView, hex};
 
 /// The time of a measurement.
 const WINDOW: Duration = Duration::from_secs(1);
 
 /// A node reports so many of its hottest keys and busiest clients.
-pub(super) const HOT_MAX: usize = 10;
+pub(crate) const HOT_MAX: usize = 10;
 
 /// A node's second. Rates are per second. Fields may be added; readers skip unknown ones.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Activity {
+pub(crate) struct Activity {
     /// At its end.
-    pub(super) report: NodeReport,
+    pub(crate) report: NodeReport,
     /// The shards that it leads.
-    pub(super) led: Vec<LedShard>,
+    pub(crate) led: Vec<LedShard>,
     /// Each with its shard and its rate.
-    pub(super) hot_keys: Vec<(String, u64, f64)>,
-    pub(super) clients: Vec<ClientActivity>,
+    pub(crate) hot_keys: Vec<(String, u64, f64)>,
+    pub(crate) clients: Vec<ClientActivity>,
     /// Commands of all its Redis clients.
-    pub(super) commands: f64,
+    pub(crate) commands: f64,
     /// Those of them that were valid and have failed, by the kind of their error.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) refused: BTreeMap<String, f64>,
+    pub(crate) refused: BTreeMap<String, f64>,
     /// The shards of [`NodeView::unreached`], with their keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) unreached: Vec<UnreachedShard>,
+    pub(crate) unreached: Vec<UnreachedShard>,
     /// The number of writes and their seconds, by step and for [`TOTAL`].
-    pub(super) steps: BTreeMap<String, (u64, f64)>,
+    pub(crate) steps: BTreeMap<String, (u64, f64)>,
     /// The mean of the journal's syncs, or the age of a write that still waits for one, if that is more.
-    pub(super) sync_ms: Option<f64>,
-    pub(super) disk: Option<DiskView>,
-    pub(super) snapshots: Vec<SnapshotView>,
-    pub(super) events: NodeEvents,
-    pub(super) replicas_to_move: usize,
-    pub(super) backup_at_ms: Option<u64>,
+    pub(crate) sync_ms: Option<f64>,
+    pub(crate) disk: Option<DiskView>,
+    pub(crate) snapshots: Vec<SnapshotView>,
+    pub(crate) events: NodeEvents,
+    pub(crate) replicas_to_move: usize,
+    pub(crate) backup_at_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) certificate_warnings: Vec<String>,
+    pub(crate) certificate_warnings: Vec<String>,
 }
 
 /// Stands for all steps together.
-pub(super) const TOTAL: &str = "total";
+pub(crate) const TOTAL: &str = "total";
 
 /// A shard at its leader.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct LedShard {
-    pub(super) shard: u64,
-    pub(super) bytes: u64,
-    pub(super) reads: f64,
-    pub(super) writes: f64,
-    pub(super) is_handing_over: bool,
+pub(crate) struct LedShard {
+    pub(crate) shard: u64,
+    pub(crate) bytes: u64,
+    pub(crate) reads: f64,
+    pub(crate) writes: f64,
+    pub(crate) is_handing_over: bool,
 }
 
 /// A shard as its last leader has described it. Keys are in hex, and the `end` of the last shard is empty.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct UnreachedShard {
-    pub(super) shard: u64,
-    pub(super) start: String,
-    pub(super) end: String,
-    pub(super) nodes: Vec<u64>,
+pub(crate) struct UnreachedShard {
+    pub(crate) shard: u64,
+    pub(crate) start: String,
+    pub(crate) end: String,
+    pub(crate) nodes: Vec<u64>,
 }
 
 /// The connections of Redis clients to one node that have the same host, name and user.
@@ -128,7 +128,7 @@ pub struct SnapshotView {
 }
 
 /// Measures an [`Activity`], and returns it as JSON; `None` unless the node runs. One at a time.
-pub(super) async fn measure(node: Arc<dyn AdminNode>) -> Option<Bytes> {
+pub(crate) async fn measure(node: Arc<dyn AdminNode>) -> Option<Bytes> {
     let lanes = node.engine()?.lanes()?.clone();
     let diagnosis = lanes.diagnosis().clone();
     let timing = diagnosis.times.time_all();

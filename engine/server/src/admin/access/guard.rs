@@ -19,9 +19,9 @@ use flotilla_redis::{Login, User};
 use flotilla_router::access::Protection;
 use serde_json::{Value, json};
 
-use super::AdminNode;
-use super::browsers::{Hosts, may_be_form};
+use super::cross_site::{Hosts, may_be_form};
 use super::listener::Caller;
+use crate::admin::AdminNode;
 
 /// Paths for everyone.
 const OPEN: [&str; 2] = ["/healthz", "/readyz"];
@@ -41,7 +41,7 @@ type Service = axum::extract::connect_info::IntoMakeServiceWithConnectInfo<axum:
 
 /// Whether a caller may read the keys of requests: one who may only watch may not.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SeesKeys(pub(super) bool);
+pub(crate) struct SeesKeys(pub(crate) bool);
 
 /// What the guard looks at.
 #[derive(Clone)]
@@ -52,7 +52,7 @@ struct Guard {
 }
 
 /// Guards `routes`.
-pub(super) fn protect(
+pub(crate) fn protect(
     routes: axum::Router,
     protection: Protection,
     hosts: Hosts,

@@ -11,19 +11,19 @@ use serde::{Deserialize, Serialize};
 
 /// The events of a node, the oldest first.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct NodeEvents(pub(super) Vec<EventRecord>);
+pub(crate) struct NodeEvents(pub(crate) Vec<EventRecord>);
 
 /// See [`NodeEvent`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct EventRecord {
-    pub(super) at_ms: u64,
-    pub(super) kind: String,
-    pub(super) shard: Option<u64>,
-    pub(super) text: String,
+pub(crate) struct EventRecord {
+    pub(crate) at_ms: u64,
+    pub(crate) kind: String,
+    pub(crate) shard: Option<u64>,
+    pub(crate) text: String,
 }
 
 impl NodeEvents {
-    pub(super) fn of(diagnosis: &Diagnosis) -> NodeEvents {
+    pub(crate) fn of(diagnosis: &Diagnosis) -> NodeEvents {
         let record = |NodeEvent { at, kind, group, text }| EventRecord {
             at_ms: unix_ms(at),
             kind: kind.name().to_owned(),
@@ -35,7 +35,7 @@ impl NodeEvents {
 }
 
 /// Keeps the last few of `events`. Those of nodes have their own share, since one of them explains hundreds of shards'.
-pub(super) fn keep_latest<T>(events: &mut Vec<T>, shard: impl Fn(&T) -> Option<u64>) {
+pub(crate) fn keep_latest<T>(events: &mut Vec<T>, shard: impl Fn(&T) -> Option<u64>) {
     const KEPT: [usize; 2] = [15, 35];
     let class = |event: &T| usize::from(shard(event).is_some());
     let mut left = [0, 0];
@@ -48,28 +48,28 @@ pub(super) fn keep_latest<T>(events: &mut Vec<T>, shard: impl Fn(&T) -> Option<u
 
 /// What a node knows of slow requests.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct SlowRecords {
+pub(crate) struct SlowRecords {
     /// Those that it has received.
-    pub(super) requests: Vec<SlowRecord>,
+    pub(crate) requests: Vec<SlowRecord>,
     /// The steps of writes at its leaders.
-    pub(super) writes: Vec<(WriteName, StepsRecord)>,
+    pub(crate) writes: Vec<(WriteName, StepsRecord)>,
 }
 
 /// See [`SlowRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct SlowRecord {
-    pub(super) at_ms: u64,
-    pub(super) operation: String,
-    pub(super) key: String,
-    pub(super) shard: Option<u64>,
-    pub(super) name: Option<WriteName>,
-    pub(super) outcome: String,
-    pub(super) retried: Option<String>,
-    pub(super) steps: StepsRecord,
+pub(crate) struct SlowRecord {
+    pub(crate) at_ms: u64,
+    pub(crate) operation: String,
+    pub(crate) key: String,
+    pub(crate) shard: Option<u64>,
+    pub(crate) name: Option<WriteName>,
+    pub(crate) outcome: String,
+    pub(crate) retried: Option<String>,
+    pub(crate) steps: StepsRecord,
 }
 
 impl SlowRecords {
-    pub(super) fn of(diagnosis: &Diagnosis) -> SlowRecords {
+    pub(crate) fn of(diagnosis: &Diagnosis) -> SlowRecords {
         let request = |request: SlowRequest| SlowRecord {
             at_ms: unix_ms(request.at),
             operation: request.operation.to_owned(),
@@ -91,22 +91,22 @@ impl SlowRecords {
 
 /// Microseconds by the names of the steps; those without time are left out.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct StepsRecord(BTreeMap<String, u32>);
+pub(crate) struct StepsRecord(BTreeMap<String, u32>);
 
 impl StepsRecord {
-    pub(super) fn of(steps: &Steps) -> StepsRecord {
+    pub(crate) fn of(steps: &Steps) -> StepsRecord {
         let us = |step: Step| u32::try_from(steps[step].as_micros()).unwrap_or(u32::MAX);
         let taken = Step::ALL.into_iter().filter(|step| us(*step) > 0);
         StepsRecord(taken.map(|step| (step.name().to_owned(), us(step))).collect())
     }
 
-    pub(super) fn steps(&self) -> Steps {
+    pub(crate) fn steps(&self) -> Steps {
         let us = |step: Step| self.0.get(step.name()).copied().unwrap_or(0);
         Steps(Step::ALL.map(|step| Duration::from_micros(us(step).into())))
     }
 }
 
 /// Milliseconds since the Unix epoch.
-pub(super) fn unix_ms(moment: SystemTime) -> u64 {
+pub(crate) fn unix_ms(moment: SystemTime) -> u64 {
     moment.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }

@@ -49,7 +49,7 @@ const SHORT_REQUEST_MAX: LongWait = LongWait::from_secs(10);
 const UNREAD_MAX: Duration = Duration::from_secs(60);
 
 /// One or more listeners that accept [`LimitedStream`]s.
-pub(super) struct LimitedListener {
+pub(crate) struct LimitedListener {
     ports: Vec<Port>,
     tls: Tls,
     strangers: Lobby,
@@ -58,7 +58,7 @@ pub(super) struct LimitedListener {
 
 impl LimitedListener {
     /// Takes sockets that listen already; at least one. Needs a tokio runtime.
-    pub(super) fn new(
+    pub(crate) fn new(
         listeners: Vec<std::net::TcpListener>,
         tls: Tls,
     ) -> io::Result<LimitedListener> {
@@ -114,8 +114,8 @@ impl axum::serve::Listener for LimitedListener {
 
 /// Who sends a request.
 #[derive(Clone, Debug)]
-pub(super) struct Caller {
-    pub(super) address: SocketAddr,
+pub(crate) struct Caller {
+    pub(crate) address: SocketAddr,
     opened: Arc<Opened>,
 }
 
@@ -139,7 +139,7 @@ enum Place {
 
 impl Caller {
     /// Records that a request was permitted: the connection may send long bodies, and leaves the lobby if it can.
-    pub(super) fn admit(&self) {
+    pub(crate) fn admit(&self) {
         self.opened.has_logged_in.store(true, Relaxed);
         let mut place = self.opened.place.lock();
         if matches!(*place, Place::Lobby(_))
@@ -149,12 +149,12 @@ impl Caller {
         }
     }
 
-    pub(super) fn is_encrypted(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         self.opened.is_encrypted.load(Relaxed)
     }
 
     /// The user whose certificate was shown.
-    pub(super) fn user(&self) -> Option<&str> {
+    pub(crate) fn user(&self) -> Option<&str> {
         self.opened.user.get().map(String::as_str)
     }
 }
@@ -173,7 +173,7 @@ enum State {
 }
 
 /// A connection whose reads fail after [`IDLE_MAX`] without data.
-pub(super) struct LimitedStream {
+pub(crate) struct LimitedStream {
     stream: State,
     opened: Arc<Opened>,
     /// When the present request began, and its bytes so far.

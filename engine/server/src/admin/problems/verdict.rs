@@ -11,23 +11,16 @@
 //! * Zones never change that word, nor an exit code: a cluster in two zones always needs one of them, and
 //!   scripts must still be able to wait for it.
 
-mod absences;
-mod reports;
-#[cfg(test)]
-mod tests;
-mod words;
-mod zones;
-
-pub use zones::ZoneVerdict;
+pub use super::zones::ZoneVerdict;
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::Serialize;
 
-use self::reports::{ClusterReport, present};
-use self::words::listed;
-use super::health::{LockView, NodeReport};
+use super::cluster_state::{ClusterReport, present};
+use super::wording::listed;
+use crate::admin::health::{LockView, NodeReport};
 
 /// The state of a cluster as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -202,7 +195,7 @@ impl Verdict {
         match self.survives_zone_loss().filter(|_| self.survives_losses > Some(0)) {
             None => Ok(()),
             Some(true) => f.write_str(", or of any one zone"),
-            Some(false) => write!(f, ", but not of zone {}", zones::needed(&self.zones)),
+            Some(false) => write!(f, ", but not of zone {}", super::zones::needed(&self.zones)),
         }
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::words::listed;
+use super::wording::listed;
 use super::zones::ZoneVerdict;
 
 /// The nodes that are away, by what they mean for the cluster.

@@ -8,9 +8,9 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, GaugeVec, IntGauge, IntGaugeVec, Opts, Registry};
 
-use super::health::NodeReport;
-use super::node::AdminNode;
-use super::verdict::Verdict;
+use crate::admin::admin_node::AdminNode;
+use crate::admin::health::NodeReport;
+use crate::admin::problems::verdict::Verdict;
 
 /// So many shards have a series at most, however many there are.
 const BUSIEST_MAX: usize = 10;

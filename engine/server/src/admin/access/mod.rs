@@ -1,0 +1,5 @@
+//! x
+
+pub(crate) mod cross_site;
+pub(crate) mod guard;
+pub(crate) mod listener;

@@ -10,9 +10,9 @@ use flotilla::splits::escape_key;
 use flotilla_router::printable;
 use serde_json::Value;
 
-use crate::client::{Client, Reply};
+use crate::client::resp::{Client, Reply};
 use crate::context::destination::{Destination, Origin, Port, is_context_named};
-use crate::data::Target;
+use crate::keys::Target;
 use crate::output::Format;
 
 /// Shows and changes the users of a cluster, as Redis' ACL does.

@@ -14,8 +14,8 @@ use flotilla_storage::pages::PageId;
 use flotilla_storage::store::{PageOptions, ShardState, Store, StoreMetrics, StoreOptions};
 use serde_json::{Value, json};
 
+use crate::output::tables;
 use crate::output::{Format, print_json};
-use crate::tables;
 use flotilla::server::process::Failure;
 
 /// Arguments of `flotilla inspect`.

@@ -16,33 +16,21 @@ macro_rules! say {
 }
 
 mod acl;
-mod authority;
 mod backup;
 mod cert;
 mod client;
+mod cluster;
 mod config;
 mod context;
-mod data;
-mod databases;
-mod delete;
 mod demo;
 mod diagnosis;
+mod files;
 mod inspect;
+mod keys;
 mod manual;
-mod node;
-mod order;
 mod output;
-mod ownership;
-mod placement;
-mod port;
 mod recover;
-mod reports;
-mod secret;
-mod shard;
-mod status;
-mod streams;
-mod tables;
-mod upgrade;
+mod transfer;
 
 use std::process::ExitCode;
 use std::sync::LazyLock;
@@ -80,34 +68,34 @@ enum Command {
     /// Run one node.
     Serve(ServeArgs),
     /// Show the state of running nodes and how many node failures the cluster survives.
-    Status(status::StatusArgs),
+    Status(cluster::status::StatusArgs),
     Top(diagnosis::top::TopArgs),
     Explain(diagnosis::explain::ExplainArgs),
     Slow(diagnosis::slow::SlowArgs),
     Events(diagnosis::events::EventsArgs),
     /// List, drain, replace and remove nodes, and check whether one may be stopped.
-    Node(node::NodeArgs),
+    Node(cluster::node::NodeArgs),
     /// Show which shards split, merge or move next and why; pause and resume that.
-    Placement(placement::PlacementArgs),
+    Placement(cluster::placement::PlacementArgs),
     /// Print the value of a key, unchanged.
-    Get(data::GetArgs),
+    Get(keys::GetArgs),
     /// Store a value under a key.
-    Put(data::PutArgs),
+    Put(keys::PutArgs),
     /// Remove keys, or all with a prefix; prints how many existed.
-    Delete(delete::DeleteArgs),
+    Delete(keys::delete::DeleteArgs),
     /// Print keys and values, one row per line.
-    Scan(data::ScanArgs),
+    Scan(keys::ScanArgs),
     /// Back up all keys, and list, verify and restore backups.
     Backup(backup::BackupArgs),
     Recover(recover::RecoverArgs),
-    Export(port::ExportArgs),
-    Import(port::ImportArgs),
+    Export(transfer::ExportArgs),
+    Import(transfer::ImportArgs),
     /// Check the data directory of a stopped node for damage.
     Inspect(inspect::InspectArgs),
     /// List the shards of a running cluster, and split or merge them by hand.
-    Shard(shard::ShardArgs),
+    Shard(cluster::shard::ShardArgs),
     /// Show or control the upgrade of running nodes to the next data format.
-    Upgrade(upgrade::UpgradeArgs),
+    Upgrade(cluster::upgrade::UpgradeArgs),
     Acl(acl::AclArgs),
     /// Create certificates for TLS, and show them.
     Cert(cert::CertArgs),
@@ -128,7 +116,7 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
 fn main() -> ExitCode {
     let result = run(arguments::<Cli>());
     let code = match result {
-        Ok(()) if backup::words::lacks_keys() => ExitCode::from(3),
+        Ok(()) if output::backup_messages::lacks_keys() => ExitCode::from(3),
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             complain(format_args!("flotilla: {failure}"));
@@ -151,24 +139,24 @@ fn run(cli: Cli) -> Result<(), Failure> {
     match cli.command {
         Command::Demo(args) => demo::run(&args),
         Command::Serve(args) => serve(&args),
-        Command::Status(args) => status::run(&args),
+        Command::Status(args) => cluster::status::run(&args),
         Command::Top(args) => diagnosis::top::run(&args),
         Command::Explain(args) => diagnosis::explain::run(&args),
         Command::Slow(args) => diagnosis::slow::run(&args),
         Command::Events(args) => diagnosis::events::run(&args),
-        Command::Node(args) => node::run(&args),
-        Command::Placement(args) => placement::run(&args),
-        Command::Get(args) => data::get(&args),
-        Command::Put(args) => data::put(&args),
-        Command::Delete(args) => delete::run(&args),
+        Command::Node(args) => cluster::node::run(&args),
+        Command::Placement(args) => cluster::placement::run(&args),
+        Command::Get(args) => keys::get(&args),
+        Command::Put(args) => keys::put(&args),
+        Command::Delete(args) => keys::delete::run(&args),
         Command::Recover(args) => recover::run(&args),
-        Command::Scan(args) => data::scan(&args),
+        Command::Scan(args) => keys::scan(&args),
         Command::Backup(args) => backup::run(&args),
-        Command::Export(args) => port::export(&args),
-        Command::Import(args) => port::import(&args),
+        Command::Export(args) => transfer::export(&args),
+        Command::Import(args) => transfer::import(&args),
         Command::Inspect(args) => inspect::run(&args),
-        Command::Shard(args) => shard::run(&args),
-        Command::Upgrade(args) => upgrade::run(&args),
+        Command::Shard(args) => cluster::shard::run(&args),
+        Command::Upgrade(args) => cluster::upgrade::run(&args),
         Command::Acl(args) => acl::run(&args),
         Command::Cert(args) => cert::run(&args, &cli.login.certs_folder()?),
         Command::Config(args) => config::run(&args),

@@ -2,7 +2,6 @@
 
 mod database;
 mod restore;
-pub mod words;
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -26,17 +25,17 @@ use indicatif::{HumanBytes, HumanCount};
 use serde_json::json;
 
 use self::restore::RestoreArgs;
-use self::words::{
+use crate::client::target::db_number;
+use crate::context::destination::AdminAddr;
+use crate::files::ownership::KeptOwner;
+use crate::files::secret::{ReadSecretArgs, SecretArgs};
+use crate::files::streams::{self, is_output, is_stdin};
+use crate::output::backup_messages::{
     failed, info_json, keys, progress, say_damage, say_missing, say_newest_write, time,
 };
-use crate::context::destination::AdminAddr;
-use crate::databases::db_number;
+use crate::output::tables;
 use crate::output::{Format, print_json};
-use crate::ownership::KeptOwner;
-use crate::port::{Row, Selection, StoredCollection};
-use crate::secret::{ReadSecretArgs, SecretArgs};
-use crate::streams::{self, is_output, is_stdin};
-use crate::tables;
+use crate::transfer::{Row, Selection, StoredCollection};
 
 /// How often a backup begins again when nodes or leaders go away meanwhile.
 const ATTEMPTS: u32 = 5;

@@ -18,16 +18,16 @@ use flotilla::splits::{check_splits, even_splits, parse_key};
 use serde_json::json;
 
 use super::database::{OneDatabase, databases_in};
-use super::words::{
+use crate::client::target::db_number;
+use crate::context::destination::{AdminAddr, Origin};
+use crate::files::ownership::KeptOwner;
+use crate::files::secret::ReadSecretArgs;
+use crate::files::streams::{is_input, is_stdin};
+use crate::output::Format;
+use crate::output::backup_messages::{
     failed, keys, restored_json, say_missing, say_start, time, when_interrupted, with_progress,
 };
-use crate::context::destination::{AdminAddr, Origin};
-use crate::databases::db_number;
-use crate::output::Format;
-use crate::ownership::KeptOwner;
-use crate::port::into_databases;
-use crate::secret::ReadSecretArgs;
-use crate::streams::{is_input, is_stdin};
+use crate::transfer::into_databases;
 
 /// Restore a backup: as a new cluster, or into one that runs.
 ///

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use self::destination::LoginArgs;
 use self::file::{Context, ContextFile, Contexts};
 use crate::output::Format;
-use crate::tables;
+use crate::output::tables;
 
 const NAME_BYTES_MAX: usize = 64;
 

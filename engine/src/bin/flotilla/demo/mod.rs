@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use self::changes::Changes;
 use self::load::{Load, Progress};
-use crate::tables;
+use crate::output::tables;
 use flotilla::server::admin::Verdict;
 
 /// How long the cluster may take to be bootstrapped or to restart.

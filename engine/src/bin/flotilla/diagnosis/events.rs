@@ -11,7 +11,7 @@ use flotilla_router::printable;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::{read, time_text, warn_of};
-use crate::order::Asked;
+use crate::cluster::membership::Asked;
 use crate::output::{Format, print_json};
 
 /// Show what has happened and why: leaders, moves, splits, snapshots, stopped writes.

@@ -1,6 +1,6 @@
 //! `flotilla explain`: in words, why the cluster or a shard is slow or stuck, and where a shard is.
 
-use crate::databases::db_number;
+use crate::client::target::db_number;
 use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
 use flotilla::server::admin::diagnosis::{EventsView, Overview, ShardOverview, SlowView};
@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::slow::summary;
 use super::{ms_text, nodes_text, overview, read, steps_text, time_text};
-use crate::order::Asked;
+use crate::cluster::membership::Asked;
 use crate::output::Format;
 
 /// Slow requests that are older say nothing about the present.

@@ -12,7 +12,7 @@ use flotilla::server::admin::diagnosis::{Overview, StepView};
 use flotilla::server::process::{Failure, complain};
 use serde::de::DeserializeOwned;
 
-use crate::order::Asked;
+use crate::cluster::membership::Asked;
 
 fn read<T: DeserializeOwned>(asked: &Asked, path: &str) -> Result<T, Failure> {
     asked.call(path, None::<()>, "records no events and no slow requests")

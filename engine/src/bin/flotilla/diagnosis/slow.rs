@@ -8,9 +8,9 @@ use flotilla::server::admin::diagnosis::{SlowRequestView, SlowView, meaning_of};
 use flotilla::server::process::Failure;
 
 use super::{ms_text, read, steps_text, time_text, warn_of};
-use crate::order::Asked;
+use crate::cluster::membership::Asked;
+use crate::output::tables;
 use crate::output::{Format, print_json};
-use crate::tables;
 
 /// Show the latest slow requests, and the steps in which they have spent their time.
 #[derive(Debug, Args)]

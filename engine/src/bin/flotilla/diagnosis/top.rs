@@ -10,9 +10,9 @@ use flotilla::server::process::Failure;
 use flotilla_router::printable;
 
 use super::{ms_text, nodes_text, overview, steps_text, time_text};
-use crate::order::Asked;
+use crate::cluster::membership::Asked;
+use crate::output::tables::{self, Table};
 use crate::output::{Format, print_json};
-use crate::tables::{self, Table};
 
 /// Goes to the upper left corner of a terminal, and erases all.
 const CLEAR: &str = "\x1b[H\x1b[2J";

@@ -1,6 +1,6 @@
 //! `flotilla recover`: most nodes are lost for good, and what is left goes on, in the same cluster or as a new one.
 
-mod running;
+mod in_place;
 
 use std::path::{Path, PathBuf};
 
@@ -12,13 +12,13 @@ use flotilla::settings::check_cluster_name;
 use flotilla::splits::escape_range;
 use serde_json::json;
 
-use crate::backup::words::{
+use crate::context::destination::AdminAddr;
+use crate::files::ownership::KeptOwner;
+use crate::output::Format;
+use crate::output::backup_messages::{
     failed, keys, restored_json, say_damage, say_missing, say_newest_write, say_start, time,
     when_interrupted, with_progress,
 };
-use crate::context::destination::AdminAddr;
-use crate::output::Format;
-use crate::ownership::KeptOwner;
 
 /// Go on with what is left when most copies of some shards are lost for good. If most are left, use `flotilla node
 /// replace` instead.
@@ -101,7 +101,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let (Some(data_dir), Some(into)) = (&args.data_dir, &args.into) else {
         let (apply, begin_empty) = (args.apply, args.begin_empty);
         let order = RecoverOrder { lost: args.lost.clone(), apply, begin_empty };
-        return running::run(&order, args.admin.find()?, args.format);
+        return in_place::run(&order, args.admin.find()?, args.format);
     };
     let mut options = RestoreOptions::default();
     if let Some(name) = &args.cluster_name {

@@ -1,0 +1,5 @@
+//! x
+
+pub mod node_reports;
+pub mod resp;
+pub mod target;

@@ -1,0 +1,349 @@
+//! `flotilla node list`, and the orders that change the nodes of a running cluster.
+//!
+//! Any node takes them. Replicas move in the background, so a command that shows their progress can be
+//! interrupted.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use flotilla::server::admin::nodes::{ClusterNodeView, NodeOrderView, NodesView};
+use flotilla::server::admin::{Response, get, post};
+use flotilla::server::process::Failure;
+use flotilla::settings::typed;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::context::destination::AdminAddr;
+use crate::output::tables;
+use crate::output::{Format, print_json};
+
+/// Interval between queries while replicas move.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often in a row no node may respond while replicas move.
+const SILENT_MAX: usize = 10;
+
+/// The place of the zone among the columns of the node list, if any node has one.
+const ZONE_COLUMN: usize = 2;
+
+/// What a release without `/nodes` lacks.
+const UNCHANGEABLE: &str = "cannot change nodes";
+
+/// The nodes that are asked: the first that responds.
+#[derive(Debug, Args)]
+pub struct Asked {
+    #[command(flatten)]
+    admin: AdminAddr,
+
+    /// How long to wait for each node.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = typed::seconds)]
+    timeout: Duration,
+}
+
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    #[command(flatten)]
+    asked: Asked,
+}
+
+#[derive(Debug, Args)]
+pub struct OrderArgs {
+    /// The id of the node.
+    #[arg(value_name = "NODE")]
+    node: u64,
+
+    #[command(flatten)]
+    asked: Asked,
+}
+
+#[derive(Debug, Args)]
+pub struct DrainArgs {
+    #[command(flatten)]
+    order: OrderArgs,
+
+    /// Return at once, while the replicas move.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct ReplaceArgs {
+    #[command(flatten)]
+    order: OrderArgs,
+
+    /// Return at once, while the replicas are replaced.
+    #[arg(long)]
+    no_wait: bool,
+
+    /// Replace the node even if some shards have no majority without it. They stay closed: `flotilla recover --lost` has
+    /// them go on instead.
+    #[arg(long)]
+    accept_data_loss: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct CopiesArgs {
+    /// The number of replicas of each shard.
+    #[arg(value_name = "N", value_parser = copies_parser())]
+    copies: u8,
+
+    #[command(flatten)]
+    asked: Asked,
+}
+
+fn copies_parser() -> impl TypedValueParser<Value = u8> {
+    PossibleValuesParser::new(["1", "3", "5", "7"]).try_map(|number| number.parse::<u8>())
+}
+
+/// Runs `flotilla node list`.
+pub fn list(args: &ListArgs, format: Format) -> Result<(), Failure> {
+    let view = args.asked.look()?;
+    if format.is_json() {
+        return print_json(&view);
+    }
+    let listed = || view.nodes.iter().filter(|node| node.state != "removed");
+    let has_zones = listed().any(|node| node.zone.is_some());
+    let mut titles = vec!["node", "address", "state", "#replicas", "#leads", "left to move"];
+    if has_zones {
+        titles.insert(ZONE_COLUMN, "zone");
+    }
+    let mut table = tables::table(&titles);
+    for node in listed() {
+        let connection = if node.connected || node.state == "lost" { "" } else { ", not reached" };
+        let replicas = match node.learners {
+            0 => node.replicas.to_string(),
+            learners => format!("{} ({learners} not voting)", node.replicas),
+        };
+        let mut cells = vec![
+            format!("node {}", node.node_id),
+            node.address.clone(),
+            format!("{}{connection}", node.state),
+            replicas,
+            node.leaders.to_string(),
+            left(node).unwrap_or_default(),
+        ];
+        if has_zones {
+            cells.insert(ZONE_COLUMN, node.zone.clone().unwrap_or_default());
+        }
+        table.add_row(cells);
+    }
+    say!("{table}");
+    match view.copies {
+        1 => say!("Each shard has 1 copy."),
+        copies => say!("Each shard has {copies} copies if there are as many nodes."),
+    }
+    for node in listed().filter(|node| node.vacated).map(|node| node.node_id) {
+        say!(
+            "Node {node} is away and has no replicas left: start it again, or end its membership with `flotilla node \
+             remove {node}`."
+        );
+    }
+    if let Some(reason) = &view.unchangeable {
+        say!("The nodes cannot change now: {reason}.");
+    }
+    Ok(())
+}
+
+/// What is left to move, for people; `None` if that is nothing.
+fn left(node: &ClusterNodeView) -> Option<String> {
+    // The column of replicas counts shards, so the list of nodes is named apart.
+    let has_list = node.holds_node_list && node.state != "joining" && node.left_to_move > 0;
+    let shards = match node.left_to_move - usize::from(has_list) {
+        0 => None,
+        1 => Some("1 replica".to_owned()),
+        more => Some(format!("{more} replicas")),
+    };
+    let parts: Vec<String> =
+        shards.into_iter().chain(has_list.then(|| "the list of nodes".to_owned())).collect();
+    let count = (!parts.is_empty()).then(|| parts.join(" and "));
+    match (count, &node.waits_for) {
+        (Some(count), Some(reason)) => Some(format!("{count}; {reason}")),
+        (count, reason) => count.or_else(|| reason.clone()),
+    }
+}
+
+/// Runs `flotilla node drain`.
+pub fn drain(args: &DrainArgs, format: Format) -> Result<(), Failure> {
+    let node = args.order.node;
+    let view = args.order.give(NodeOrderView::Drain { node })?;
+    format.remark(format_args!("node {node} is draining: its replicas move to other nodes"));
+    if args.no_wait {
+        return format.print(&view, || ());
+    }
+    format.print(&args.order.watch("draining", "the drain", format)?, || {
+        say!(
+            "node {node} holds no replicas any more: `flotilla node remove {node}` ends its membership"
+        );
+    })
+}
+
+/// Runs `flotilla node undrain`.
+pub fn undrain(args: &OrderArgs, format: Format) -> Result<(), Failure> {
+    let node = args.node;
+    let view = args.give(NodeOrderView::Undrain { node })?;
+    format.print(&view, || say!("node {node} stays, and gets its share of the replicas"))
+}
+
+/// Runs `flotilla node replace`.
+pub fn replace(args: &ReplaceArgs, format: Format) -> Result<(), Failure> {
+    let (node, accept_data_loss) = (args.order.node, args.accept_data_loss);
+    let view = args.order.give(NodeOrderView::Replace { node, accept_data_loss })?;
+    format
+        .remark(format_args!("node {node} is given up: its replicas are replaced on other nodes"));
+    if args.no_wait {
+        return format.print(&view, || ());
+    }
+    format.print(&args.order.watch("lost", "the replacement", format)?, || {
+        say!(
+            "all replicas of node {node} are replaced: `flotilla node remove {node}` ends its membership"
+        );
+    })
+}
+
+/// Runs `flotilla node remove`.
+pub fn remove(args: &OrderArgs, format: Format) -> Result<(), Failure> {
+    let node = args.node;
+    format.print(&args.give(NodeOrderView::Remove { node })?, || {
+        say!(
+            "node {node} is removed: if it still runs, it stops itself. Keep its directory until no keys are missing"
+        );
+    })
+}
+
+/// Runs `flotilla node copies`.
+pub fn copies(args: &CopiesArgs, format: Format) -> Result<(), Failure> {
+    let copies = args.copies;
+    args.asked.order(NodeOrderView::Copies { copies })?;
+    let view = args.asked.look()?;
+    if format.is_json() {
+        return print_json(&view);
+    }
+    let takes = |node: &&ClusterNodeView| matches!(&node.state[..], "member" | "joining");
+    let nodes = view.nodes.iter().filter(takes).count();
+    if copies == 1 {
+        say!("each shard gets 1 replica: the loss of a disk is the loss of its data");
+    } else if nodes < usize::from(copies) {
+        say!(
+            "each shard gets {copies} replicas as soon as there are {copies} nodes; now {nodes} can hold some"
+        );
+    } else {
+        say!("each shard gets {copies} replicas");
+    }
+    Ok(())
+}
+
+impl OrderArgs {
+    /// Gives an order about the node.
+    fn give(&self, order: NodeOrderView) -> Result<NodesView, Failure> {
+        let known = self.asked.look()?;
+        if !known.nodes.iter().any(|listed| listed.node_id == self.node) {
+            let present = known.nodes.iter().filter(|listed| listed.state != "removed");
+            let present: Vec<String> = present.map(|listed| listed.node_id.to_string()).collect();
+            return Err(Failure::usage(format!(
+                "there is no node {}; the nodes are {}",
+                self.node,
+                present.join(", ")
+            )));
+        }
+        self.asked.order(order)
+    }
+
+    /// Shows how many replicas of the node are left, until none is. Fails if its `state` changes.
+    fn watch(&self, state: &str, work: &str, format: Format) -> Result<NodesView, Failure> {
+        let (mut said, mut silent) = (String::new(), 0);
+        loop {
+            let view = match self.asked.look() {
+                Ok(view) => view,
+                Err(failure) if silent == SILENT_MAX => {
+                    return Err(Failure::runtime(format!(
+                        "{failure}; {work} goes on without this command"
+                    )));
+                }
+                Err(_) => {
+                    silent += 1;
+                    std::thread::sleep(LOOK_INTERVAL);
+                    continue;
+                }
+            };
+            silent = 0;
+            let node = view.nodes.iter().find(|listed| listed.node_id == self.node);
+            let Some(node) = node.filter(|node| node.state == state) else {
+                return Err(Failure::runtime(format!("{work} of node {} was ended", self.node)));
+            };
+            let left = match (left(node), view.unchangeable.clone()) {
+                (None, None) => return Ok(view),
+                (left, reason) => left.or(reason).unwrap_or_default(),
+            };
+            if left != said {
+                format.remark(format_args!("left to move: {left}"));
+                said = left;
+            }
+            std::thread::sleep(LOOK_INTERVAL);
+        }
+    }
+}
+
+impl Asked {
+    /// The nodes of the cluster.
+    pub fn look(&self) -> Result<NodesView, Failure> {
+        self.get("/nodes", UNCHANGEABLE)
+    }
+
+    fn order(&self, order: NodeOrderView) -> Result<NodesView, Failure> {
+        self.call("/nodes", Some(order), UNCHANGEABLE)
+    }
+
+    /// Reads `path`, as [`Asked::call`] does.
+    pub fn get<T: DeserializeOwned>(&self, path: &str, lack: &str) -> Result<T, Failure> {
+        self.call(path, None::<()>, lack)
+    }
+
+    /// Posts `order` to `path`, or only reads that: the response of the first node that gives one. `lack` says what a
+    /// release without that path cannot do.
+    pub fn call<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        order: Option<impl Serialize>,
+        lack: &str,
+    ) -> Result<T, Failure> {
+        let body = order.map(|order| serde_json::to_string(&order));
+        let body = body.transpose().map_err(Failure::runtime)?;
+        let destination = self.admin.find()?;
+        if body.is_some() {
+            destination.announce();
+        }
+        let mut silent = Vec::new();
+        for address in &destination.addresses {
+            let response = match &body {
+                Some(body) => post(address, path, body, self.timeout),
+                None => get(address, path, self.timeout),
+            };
+            match response {
+                Ok(response) if response.code != 503 => return read(address, &response, lack),
+                Ok(_) => silent.push(format!("{address} has not opened its data, or is stopping")),
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
+                {
+                    let timeout = humantime::format_duration(self.timeout);
+                    silent.push(format!("no answer from {address} within {timeout} (--timeout)"));
+                }
+                Err(error) => silent.push(format!("no answer from {address}: {error}")),
+            }
+        }
+        Err(Failure::runtime(silent.join("; ")))
+    }
+}
+
+fn read<T: DeserializeOwned>(address: &str, response: &Response, lack: &str) -> Result<T, Failure> {
+    let invalid =
+        |error| Failure::runtime(format!("the response of {address} is invalid: {error}"));
+    match response.code {
+        200 => serde_json::from_slice(&response.body).map_err(invalid),
+        404 => Err(Failure::runtime(format!(
+            "the release of the node at {address} {lack}: install the newer one"
+        ))),
+        _ => Err(Failure::runtime(response.refusal())),
+    }
+}

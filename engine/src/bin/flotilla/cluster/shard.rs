@@ -1,0 +1,215 @@
+//! `flotilla shard`: lists the shards of a running cluster, and splits and merges them by hand.
+//!
+//! Any node takes the orders. Keys move in the background, so a command that waits for them can be interrupted.
+
+use std::time::{Duration, Instant};
+
+use clap::{ArgGroup, Args, Subcommand};
+use flotilla::server::admin::shards::{
+    ClusterShardView, ShardOrderResult, ShardOrderView, ShardsView,
+};
+use flotilla::server::process::Failure;
+use flotilla::splits::{escape_key, parse_key};
+use serde_json::json;
+
+use super::membership::Asked;
+use crate::output::Format;
+use crate::output::tables;
+
+/// Interval between queries while keys move.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// An order of which nothing shows for so long has failed. Finding the middle of a large shard takes some seconds.
+const UNSEEN_MAX: Duration = Duration::from_secs(30);
+
+/// What a release without `/shards` lacks.
+const LACK: &str = "cannot list, split or merge shards";
+
+/// Arguments of `flotilla shard`.
+#[derive(Debug, Args)]
+pub struct ShardArgs {
+    #[command(subcommand)]
+    action: Action,
+
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the shards of the cluster in key order.
+    List(ListArgs),
+    /// Split a shard in halves, or at a key. Waits until the keys have moved; Ctrl-C ends only this command.
+    Split(SplitArgs),
+    /// Make one shard of two neighbours. Waits until the keys have moved; Ctrl-C ends only this command.
+    Merge(MergeArgs),
+}
+
+#[derive(Debug, Args)]
+struct ListArgs {
+    #[command(flatten)]
+    asked: Asked,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("place").required(true).args(["shard", "at"])))]
+struct SplitArgs {
+    /// The shard, of whose bytes each part gets half.
+    #[arg(value_name = "SHARD", value_parser = shard_number)]
+    shard: Option<u64>,
+
+    /// The first key of the new shard: text, with \xNN for any byte.
+    #[arg(long, value_name = "KEY", value_parser = key_text)]
+    at: Option<String>,
+
+    #[command(flatten)]
+    asked: Asked,
+}
+
+#[derive(Debug, Args)]
+struct MergeArgs {
+    /// One shard.
+    #[arg(value_name = "SHARD", value_parser = shard_number)]
+    one: u64,
+
+    /// The shard before or after it. The one with more keys stays.
+    #[arg(value_name = "NEIGHBOUR", value_parser = shard_number)]
+    other: u64,
+
+    #[command(flatten)]
+    asked: Asked,
+}
+
+/// Logs and errors write shard 4 as `g4`.
+fn shard_number(text: &str) -> Result<u64, &'static str> {
+    let number = text.strip_prefix(['g', 'G']).unwrap_or(text).parse();
+    number.map_err(|_| "a shard is a number, as `flotilla shard list` shows it")
+}
+
+/// The key as the list of shards writes it.
+fn key_text(text: &str) -> Result<String, String> {
+    parse_key(text).map(|key| escape_key(&key)).map_err(|error| error.to_string())
+}
+
+/// Runs `flotilla shard`.
+pub fn run(args: &ShardArgs) -> Result<(), Failure> {
+    let format = args.format;
+    match &args.action {
+        Action::List(args) => list(args, format),
+        Action::Split(args) => split(args, format),
+        Action::Merge(args) => merge(args, format),
+    }
+}
+
+fn look(asked: &Asked) -> Result<ShardsView, Failure> {
+    asked.get("/shards", LACK)
+}
+
+fn list(args: &ListArgs, format: Format) -> Result<(), Failure> {
+    let view = look(&args.asked)?;
+    format.print(&view, || show(view.shards.iter()))
+}
+
+fn show<'a>(shards: impl Iterator<Item = &'a ClusterShardView>) {
+    let mut table = tables::table(&["#shard", "from", "to below", "#about keys", "nodes", "now"]);
+    for shard in shards {
+        let node = |node: &u64| {
+            if shard.leader == Some(*node) { format!("{node}*") } else { node.to_string() }
+        };
+        let [from, to] = match (&*shard.start, &shard.end) {
+            (start, Some(end)) if start == end => ["(no keys)", ""],
+            ("", end) => ["(lowest)", end.as_deref().unwrap_or("(highest)")],
+            (start, end) => [start, end.as_deref().unwrap_or("(highest)")],
+        };
+        table.add_row([
+            shard.shard.to_string(),
+            visible(from),
+            visible(to),
+            shard.keys_estimate.map_or("?".to_owned(), |keys| keys.to_string()),
+            shard.voters.iter().map(node).collect::<Vec<_>>().join(" "),
+            match (shard.gives_to, shard.takes_from) {
+                (Some(taker), _) => format!("gives keys to shard {taker}"),
+                (_, Some(giver)) => format!("takes keys from shard {giver}"),
+                _ => String::new(),
+            },
+        ]);
+    }
+    say!("{table}\n* leads");
+}
+
+/// Spaces at the ends of a key would not show in a table.
+fn visible(key: &str) -> String {
+    if key.trim() == key { key.to_owned() } else { key.replace(' ', "\\x20") }
+}
+
+fn split(args: &SplitArgs, format: Format) -> Result<(), Failure> {
+    let before = look(&args.asked)?.shards;
+    let (order, old) = match (&args.at, args.shard) {
+        (Some(at), _) => (ShardOrderView::Split { at: at.clone() }, None),
+        (None, shard) => {
+            let shard = shard.expect("one of the two is required");
+            (ShardOrderView::Halve { shard }, before.iter().find(|it| it.shard == shard))
+        }
+    };
+    let is_new = |shard: &ClusterShardView| match old {
+        Some(old) => shard.end == old.end && before.iter().all(|it| it.shard != shard.shard),
+        None => Some(&shard.start) == args.at.as_ref(),
+    };
+    let (new, shards) =
+        order_and_wait(&args.asked, order, format, |shards| shards.iter().find(|it| is_new(it)))?;
+    let at = shards.iter().position(|shard| shard.shard == new).unwrap_or(0);
+    let parts: Vec<_> = shards.iter().take(at + 1).skip(at.saturating_sub(1)).collect();
+    let is_new = before.iter().all(|shard| shard.shard != new);
+    format.print(&json!({ "shard": new, "new": is_new, "shards": parts }), || {
+        match is_new {
+            true => say!("Shard {new} is new."),
+            false => say!("Shard {new} begins there already."),
+        }
+        show(parts.iter().copied());
+    })
+}
+
+fn merge(args: &MergeArgs, format: Format) -> Result<(), Failure> {
+    let both = [args.one, args.other];
+    let (left, shards) =
+        order_and_wait(&args.asked, ShardOrderView::Merge { shards: both }, format, |shards| {
+            let mut left = shards.iter().filter(|shard| both.contains(&shard.shard));
+            left.next().filter(|_| left.next().is_none())
+        })?;
+    let merged: Vec<_> = shards.iter().filter(|shard| shard.shard == left).collect();
+    format.print(&json!({ "shard": left, "shards": merged }), || {
+        say!("Shard {left} has the keys of both.");
+        show(merged.iter().copied());
+    })
+}
+
+/// The shard that results from `order`, and all shards afterwards. If the node does not wait for the end, `find` looks for
+/// that shard.
+fn order_and_wait(
+    asked: &Asked,
+    order: ShardOrderView,
+    format: Format,
+    find: impl Fn(&[ClusterShardView]) -> Option<&ClusterShardView>,
+) -> Result<(u64, Vec<ClusterShardView>), Failure> {
+    let result: ShardOrderResult = asked.call("/shards", Some(order), LACK)?;
+    if let Some(shard) = result.shard {
+        return Ok((shard, look(asked)?.shards));
+    }
+    format.remark(format_args!("Keys are moving. That goes on if you end this command."));
+    let mut seen_at = Instant::now();
+    while seen_at.elapsed() < UNSEEN_MAX {
+        let shards = look(asked)?.shards;
+        if let Some(done) =
+            find(&shards).filter(|it| it.takes_from.is_none() && it.keys_estimate.is_some())
+        {
+            return Ok((done.shard, shards));
+        }
+        if shards.iter().any(|shard| shard.takes_from.is_some()) {
+            seen_at = Instant::now();
+        }
+        std::thread::sleep(LOOK_INTERVAL);
+    }
+    Err(Failure::runtime(
+        "no keys are moving: the node's log says why, and `flotilla status` whether a shard lacks copies",
+    ))
+}

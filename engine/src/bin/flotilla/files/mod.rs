@@ -1,0 +1,5 @@
+//! x
+
+pub mod ownership;
+pub mod secret;
+pub mod streams;

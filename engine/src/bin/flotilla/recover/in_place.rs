@@ -1,0 +1,220 @@
+//! `flotilla recover --lost`: the nodes that are left go on without the others.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use flotilla::server::admin::post;
+use flotilla::server::admin::recover::{FateView, LeftView, LogView, RecoverOrder, RecoverView};
+use flotilla::server::process::{Failure, complain};
+
+use crate::context::destination::Destination;
+use crate::output::Format;
+use crate::output::backup_messages::{say_lost, time};
+use crate::output::tables;
+
+/// Longer than a node takes at most.
+const TIMEOUT: Duration = Duration::from_secs(40);
+
+/// A node without the others takes so long until it accepts orders.
+const OPENED_MAX: Duration = Duration::from_secs(20);
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Shows what becomes of each shard, or carries it out.
+pub fn run(order: &RecoverOrder, destination: &Destination, format: Format) -> Result<(), Failure> {
+    if order.apply {
+        destination.announce();
+        complain(format_args!("waiting until the lost nodes have been silent for ten seconds"));
+    }
+    let view = ask(order, &destination.addresses)?;
+    let is_lost = |shard: &&LeftView| matches!(shard.fate, FateView::Lost | FateView::Unusable);
+    let gone = view.shards.iter().filter(|shard| shard.group > 0).filter(is_lost).count();
+    let damaged = view.superseded.iter().filter(|shard| shard.fate == FateView::Unusable).count();
+    say_lost(gone + damaged + view.unowned.len());
+    format.print(&view, || show(&view, order, gone))
+}
+
+/// `gone` is the number of shards without a usable copy.
+fn show(view: &RecoverView, order: &RecoverOrder, gone: usize) {
+    let mut table = tables::table(&["#shard", "first key", "had copies on", "left: log up to", ""]);
+    let (serving, others): (Vec<&LeftView>, Vec<&LeftView>) =
+        view.shards.iter().partition(|shard| shard.fate == FateView::Serves);
+    for shard in &others {
+        let first = match shard.group {
+            0 => "(nodes and users)".to_owned(),
+            _ if shard.end.as_ref() == Some(&shard.start) => "(no keys)".to_owned(),
+            _ => tables::key_text(&shard.start),
+        };
+        let fate = fate(shard, order);
+        table.add_tall_row([
+            shard.group.to_string(),
+            first,
+            listed(&shard.voters),
+            shard.logs.iter().map(log).collect::<Vec<_>>().join("\n"),
+            fate,
+        ]);
+    }
+    if !others.is_empty() {
+        say!("{table}");
+        if !serving.is_empty() {
+            say!(
+                "Shards that keep their majority and serve on: {}. -o json lists them.",
+                serving.len()
+            );
+        }
+    }
+    say!("{}", summary(view, order));
+    if gone > 0 && !order.begin_empty {
+        say!(
+            "Shards without a usable copy stay unavailable: {gone}. With --apply --begin-empty they begin empty; their \
+             keys come back only from a backup."
+        );
+    }
+    for shard in view.without_keys.iter().filter(|_| !order.apply) {
+        say!("Shard {shard} was begun for a split, and has no keys. --apply ends it.");
+    }
+    for keys in &view.unowned {
+        let fate = match order.begin_empty {
+            false => {
+                "They stay closed: with --apply --begin-empty a neighbour serves them, without their values."
+            }
+            true => "A neighbour serves them now, without their values.",
+        };
+        say!("No shard is left for the keys from {keys}. {fate}");
+    }
+    show_moved_keys(view, order);
+}
+
+/// What follows from copies that have missed splits and merges.
+fn show_moved_keys(view: &RecoverView, order: &RecoverOrder) {
+    for shard in &view.shards {
+        let group = shard.group;
+        for keys in &shard.returning {
+            say!(
+                "The keys from {keys} return to shard {group}, as it last had them: later writes to them are missing."
+            );
+        }
+        for keys in shard.set_aside.iter().filter(|_| view.needs_recovery && !order.apply) {
+            say!(
+                "Shard {group} gives up the keys from {keys}. Its rows of them are set aside in a file."
+            );
+        }
+    }
+    for shard in &view.superseded {
+        let fate = match shard.fate == FateView::Unusable && !order.begin_empty {
+            true => {
+                "Its damaged replicas may have later writes: copy their directories, then --apply --begin-empty ends it."
+            }
+            false => "It ends.",
+        };
+        say!(
+            "Shard {} has no usable copy, and others have its keys as they were earlier. {fate}",
+            shard.group
+        );
+    }
+    for aside in &view.set_aside {
+        let (node, group, keys) = (aside.node, aside.group, aside.keys.join(", and from "));
+        match &aside.file {
+            Some(file) => {
+                say!("Node {node} has set aside the rows of shard {group} from {keys}: {file}")
+            }
+            None => say!(
+                "The rows of shard {group} from {keys} were damaged on node {node}, and are not set aside."
+            ),
+        }
+    }
+    if view.set_aside.iter().any(|aside| aside.file.is_some()) {
+        say!(
+            "`flotilla backup export FILE` reads such a file. Delete it when you are sure that nothing is missing."
+        );
+    }
+}
+
+fn ask(order: &RecoverOrder, addresses: &[String]) -> Result<RecoverView, Failure> {
+    let body = serde_json::to_string(order).map_err(Failure::runtime)?;
+    let (mut silent, until) = (Vec::new(), Instant::now() + OPENED_MAX);
+    // A node that was just started does not know at once who may give orders.
+    let ask = |address: &str| loop {
+        match post(address, "/recover", &body, TIMEOUT) {
+            Ok(response) if response.code == 503 && Instant::now() < until => {
+                std::thread::sleep(PAUSE);
+            }
+            response => break response,
+        }
+    };
+    for address in addresses {
+        let response = match ask(address) {
+            Ok(response) => response,
+            Err(error) => {
+                silent.push(format!("no answer from {address}: {error}"));
+                continue;
+            }
+        };
+        return match response.code {
+            200 => serde_json::from_slice(&response.body).map_err(|error| {
+                Failure::runtime(format!("the response of {address} is invalid: {error}"))
+            }),
+            404 => Err(Failure::runtime(format!(
+                "the release of the node at {address} cannot recover: install the newer one on the nodes that are left"
+            ))),
+            _ => Err(Failure::runtime(response.refusal())),
+        };
+    }
+    Err(Failure::runtime(silent.join("; ")))
+}
+
+fn log(log: &LogView) -> String {
+    let defect = log.defect.as_ref().map(|defect| format!(" ({defect})")).unwrap_or_default();
+    format!("node {}: {} in term {}{defect}", log.node, log.last_index, log.last_term)
+}
+
+fn fate(shard: &LeftView, order: &RecoverOrder) -> String {
+    match shard.fate {
+        FateView::Serves => "serves on".to_owned(),
+        FateView::GoesOn { node, complete_until_ms: None } => {
+            format!("node {node} goes on, nothing is missing")
+        }
+        FateView::GoesOn { node, complete_until_ms: Some(0) } => {
+            format!("node {node} goes on, complete until an unknown time")
+        }
+        FateView::GoesOn { node, complete_until_ms: Some(ms) } => {
+            let until = SystemTime::UNIX_EPOCH + Duration::from_millis(ms);
+            format!("node {node} goes on, complete until {}", time(until))
+        }
+        FateView::Lost if shard.group == 0 => "is made again".to_owned(),
+        FateView::Lost if order.begin_empty => "begins empty: all its keys are lost".to_owned(),
+        FateView::Lost => "stays closed: all its keys are lost".to_owned(),
+        _ if order.begin_empty => "begins empty: what is left is damaged".to_owned(),
+        _ => "stays closed: what is left is damaged".to_owned(),
+    }
+}
+
+fn summary(view: &RecoverView, order: &RecoverOrder) -> String {
+    let nodes = listed(&order.lost);
+    let is_dead = |shard: &&LeftView| shard.fate != FateView::Serves;
+    let dead = view.shards.iter().filter(is_dead).count();
+    // Earlier releases do not say whether a recovery is needed.
+    let has_moved_keys =
+        view.needs_recovery || !view.unowned.is_empty() || !view.without_keys.is_empty();
+    match (dead, order.apply) {
+        (0, false) if has_moved_keys => format!(
+            "Nothing was changed. --apply gives up the nodes {nodes} for good: switch them off first."
+        ),
+        (0, false) => {
+            format!(
+                "All shards serve on. Run `flotilla node replace` for each of the nodes {nodes}."
+            )
+        }
+        (_, false) => format!(
+            "{dead} of {} have no majority without the nodes {nodes}. Nothing was changed. --apply does what is written \
+             above, and gives up these nodes for good: switch them off first.",
+            view.shards.len()
+        ),
+        (_, true) => format!(
+            "The cluster goes on without the nodes {nodes}. They are refused if they return. Let others join, and \
+             `flotilla node list` shows when all shards have their copies again."
+        ),
+    }
+}
+
+fn listed(nodes: &[u64]) -> String {
+    nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,12 @@
+//! Hashes, sets, sorted sets, lists and streams on their way out and in, a part at a time.
+//!
+//! * [`part`]: some items of a collection, and their line in an export.
+//! * [`reading`], [`stored`]: parts from a node or a Redis, and from a backup.
+//! * [`filling`]: the transaction that stores a part.
+//! * [`merging`]: the transaction that adds its absent elements.
+
+pub mod from_backup;
+pub mod from_server;
+pub mod merge;
+pub mod part;
+pub mod store;

@@ -1,0 +1,220 @@
+//! `flotilla import`: stores the [lines](super::line) of a file, or the keys of a
+//! [Redis](super::redis).
+//!
+//! An import replaces values and collections, so it can be repeated with the same result, also after it was
+//! interrupted. Lines for the same key take effect in their order.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Cursor, IsTerminal, Read};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use flotilla::backup::{FileKind, decrypted};
+use flotilla::server::process::Failure;
+use flotilla::settings::typed;
+use flotilla::splits::parse_key;
+
+use super::collections::part::Succession;
+use super::line::Line;
+use super::redis::{Redis, RedisArgs};
+use super::selection::Selection;
+use super::writer::{Refused, WriteOptions, Writer};
+use crate::client::target::db_number;
+use crate::files::secret::ReadSecretArgs;
+use crate::files::streams::is_stdin;
+use crate::keys::TargetArgs;
+use crate::output::Format;
+use crate::output::backup_messages::say_incomplete;
+
+/// What a file is shows within these.
+const FIRST_BYTES: u64 = 512;
+/// The largest value there can be has 60 MiB, and its escapes up to six letters for a byte.
+const LINE_BYTES_MAX: u64 = 400 << 20;
+/// Bad lines that `--dry-run` names.
+const BAD_LINES_MAX: u64 = 20;
+
+/// Store the keys of an export, or copy those of a Redis.
+///
+/// A line is a JSON object such as {"key":"a","value":"b","expires_at_ms":1893456000000}, as `flotilla
+/// export` writes it, with "db":1 if the key is in database 1. Hashes, sets, sorted sets, lists and streams have
+/// "type" and "items" instead of "value". Existing keys are overwritten. Keys whose time is
+/// over are left out.
+///
+/// A Redis is copied with all its databases, and a Redis cluster with all its members. If anything is left out that
+/// you have not excluded, the command names it and ends with exit code 3.
+///
+/// The import can be repeated, for example after it was interrupted: the result is the same.
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    #[command(flatten)]
+    target: TargetArgs,
+
+    /// Only keys with this prefix, with \xNN escapes.
+    #[arg(long, value_name = "PREFIX", default_value = "")]
+    prefix: String,
+
+    /// Store the keys with this in front of them, with \xNN escapes.
+    #[arg(long, value_name = "PREFIX", default_value = "")]
+    under: String,
+
+    /// Store all keys in this database, instead of the one where they were.
+    #[arg(long, value_name = "N", value_parser = db_number)]
+    db: Option<u8>,
+
+    /// Keep the values of keys that exist.
+    #[arg(long)]
+    if_absent: bool,
+
+    /// As --if-absent, and add the absent fields and members to hashes, sets and sorted sets that exist. Lists and
+    /// streams that exist are kept, and named.
+    #[arg(long)]
+    merge: bool,
+
+    /// Read and check everything, but store nothing.
+    #[arg(long)]
+    dry_run: bool,
+
+    #[command(flatten)]
+    secret: ReadSecretArgs,
+
+    #[command(flatten)]
+    redis: RedisArgs,
+
+    #[command(flatten)]
+    format: Format,
+
+    /// The file to read; `-` or nothing for standard input.
+    #[arg(value_name = "FILE", conflicts_with = "redis")]
+    file: Option<PathBuf>,
+}
+
+/// Runs `flotilla import`.
+pub fn import(args: &ImportArgs) -> Result<(), Failure> {
+    let options = WriteOptions {
+        under: parse_key(&args.under).map_err(Failure::usage)?.to_vec(),
+        db: args.db,
+        if_absent: args.if_absent || args.merge,
+        merges: args.merge,
+        is_dry_run: args.dry_run,
+    };
+    let target = args.target.find()?;
+    args.target.announce()?;
+    let totals = if args.redis.is_given() {
+        let prefix = parse_key(&args.prefix).map_err(Failure::usage)?;
+        let source = Redis::find(&args.redis, target, &options)?;
+        let mut writer = Writer::connect(target, options)?;
+        source.copy(&prefix, &mut writer)?;
+        writer.finish()
+    } else {
+        let selection = Selection::new(&args.prefix, None)?;
+        args.secret.apply()?;
+        let (name, lines) = open(args.file.as_deref())?;
+        let mut writer = Writer::connect(target, options)?;
+        import_lines(&name, lines, &selection, &mut writer)?;
+        writer.finish()
+    };
+    if !totals.is_whole() {
+        say_incomplete(if args.dry_run {
+            "the import would not be whole"
+        } else {
+            "the import is not whole"
+        });
+    }
+    args.format.print(&totals.json(), || say!("{totals}"))
+}
+
+/// Opens the file, and returns its name for messages.
+fn open(file: Option<&Path>) -> Result<(String, Box<dyn BufRead>), Failure> {
+    let (name, from): (String, Box<dyn Read>) = match file {
+        None if io::stdin().is_terminal() => {
+            let words = "name the FILE to import, or pipe its lines into this command";
+            return Err(Failure::usage(words));
+        }
+        Some(file) if !is_stdin(file) => {
+            let name = file.display().to_string();
+            if let Some(kind) = FileKind::of_folder(file) {
+                return Err(Failure::usage(format!("{name}: {kind}")));
+            }
+            let opened = File::open(file).map_err(|error| unread(&name, &error))?;
+            (name, Box::new(opened))
+        }
+        _ => ("standard input".to_owned(), Box::new(io::stdin())),
+    };
+    let mut from = decrypted(from).map_err(|error| unread(&name, &error))?;
+    let mut first = Vec::new();
+    let read = (&mut from).take(FIRST_BYTES).read_to_end(&mut first);
+    read.map_err(|error| unread(&name, &error))?;
+    match FileKind::of(&first) {
+        // An export of no keys is empty.
+        None | Some(FileKind::Empty | FileKind::Export) => {}
+        Some(kind) => return Err(Failure::usage(format!("{name}: {kind}"))),
+    }
+    let whole = BufReader::new(Cursor::new(first).chain(from));
+    let text = typed::utf8(whole).map_err(|error| unread(&name, &error))?;
+    Ok((name, text))
+}
+
+fn unread(name: &str, error: &io::Error) -> Failure {
+    Failure::runtime(format!("cannot read {name}: {error}"))
+}
+
+/// Stores the lines. A dry run names the bad ones; otherwise the first ends the import.
+fn import_lines(
+    name: &str,
+    mut from: impl BufRead,
+    selection: &Selection,
+    writer: &mut Writer<'_>,
+) -> Result<(), Failure> {
+    let (mut number, mut bad) = (0, 0);
+    let (mut line, mut succession) = (Vec::new(), Succession::default());
+    loop {
+        line.clear();
+        let read = from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
+        if read.map_err(|error| unread(name, &error))? == 0 {
+            break;
+        }
+        number += 1;
+        if line.len() as u64 == LINE_BYTES_MAX {
+            let words = format!("line {number} of {name} is longer than any value can be");
+            return Err(Failure::runtime(words));
+        }
+        if line.trim_ascii().is_empty() {
+            continue;
+        }
+        match Line::parse(&line).and_then(|line| succession.check(line.part()).map(|()| line)) {
+            Ok(line) if !selection.has(line.place().0, line.place().1) => {}
+            Ok(Line::String(row)) => stop_at_refusal(name, writer.put(number, row)?)?,
+            Ok(Line::Part(part)) => stop_at_refusal(name, writer.put_part(number, part)?)?,
+            Err(reason) if writer.is_dry_run() => {
+                bad += 1;
+                if bad <= BAD_LINES_MAX {
+                    writer.complain(format_args!("line {number} of {name}: {reason}"));
+                }
+            }
+            Err(reason) => return Err(bad_line(name, number, &reason)),
+        }
+    }
+    stop_at_refusal(name, writer.flush()?)?;
+    if let Err(reason) = succession.check(None) {
+        return Err(Failure::runtime(format!("{name} is cut off: {reason}")));
+    }
+    match bad {
+        0 => Ok(()),
+        1 => Err(Failure::runtime(format!("1 line of {name} cannot be imported"))),
+        _ => Err(Failure::runtime(format!("{bad} lines of {name} cannot be imported"))),
+    }
+}
+
+fn stop_at_refusal(name: &str, refused: Vec<Refused>) -> Result<(), Failure> {
+    match refused.first() {
+        Some(Refused { number, reason, .. }) => Err(bad_line(name, *number, reason)),
+        None => Ok(()),
+    }
+}
+
+fn bad_line(name: &str, number: u64, reason: &str) -> Failure {
+    Failure::runtime(format!(
+        "line {number} of {name}: {reason}\nOther lines may be stored already. Correct or remove this \
+         one and import the file again; --dry-run lists all lines that cannot be read."
+    ))
+}

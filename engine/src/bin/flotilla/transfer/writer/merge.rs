@@ -1,0 +1,131 @@
+//! `import --merge`: adds absent elements to the collections that exist, and names those that cannot take any.
+//!
+//! A collection that exists keeps its expiry. One of several parts never replaces its key, not even after an interrupted
+//! import: clients may have added to it.
+
+use flotilla::server::process::Failure;
+
+use super::{Batch, INCOMPLETE, Refused, Writer, permanent};
+use crate::client::resp::Reply;
+use crate::transfer::collections::merge::{self, Merged, is_mergeable};
+use crate::transfer::collections::part::Part;
+use crate::transfer::collections::store::beside;
+
+/// A collection of which some parts are merged.
+pub(super) struct Merging {
+    /// This import has created its key, or one that was interrupted.
+    is_new: bool,
+    added: u64,
+}
+
+impl Batch<'_> {
+    fn merge(&mut self, parts: &[&Part]) -> Result<Vec<Merged>, Failure> {
+        let Some(pipeline) = &mut self.pipeline else { return Ok(Vec::new()) };
+        let is_dry_run = self.is_dry_run;
+        let request = if is_dry_run { merge::question } else { merge::request };
+        let requests: Vec<_> = parts.iter().map(|part| request(part)).collect();
+        let replies = pipeline.request(&requests)?;
+        let judge = |(part, reply): (&&Part, Reply)| match reply {
+            Reply::Error(error) => match permanent(&error) {
+                Some(reason) => Ok(Merged::Refused(reason.to_owned())),
+                None => Err(pipeline.refused(&error)),
+            },
+            Reply::List(replies) => {
+                let replies = if is_dry_run { merge::as_if_merged(replies) } else { replies };
+                merge::judge(part.kind, &replies).ok_or_else(|| pipeline.confused("a merge"))
+            }
+            _ => Err(pipeline.confused("a merge")),
+        };
+        parts.iter().zip(replies).map(judge).collect()
+    }
+}
+
+impl Writer<'_> {
+    /// Merges collections of one part, whose keys were found to exist.
+    pub(super) fn merge_whole(
+        &mut self,
+        db: u8,
+        parts: Vec<(u64, Part)>,
+    ) -> Result<Vec<Refused>, Failure> {
+        let (parts, others): (Vec<_>, Vec<_>) =
+            parts.into_iter().partition(|(_, part)| is_mergeable(part.kind));
+        others.iter().for_each(|(_, part)| self.keep_existing(part));
+        let results =
+            self.batch(db)?.merge(&parts.iter().map(|(_, part)| part).collect::<Vec<_>>())?;
+        let mut refused = Vec::new();
+        for ((number, part), merged) in parts.into_iter().zip(results) {
+            match merged {
+                Merged::Added { count, is_new } => {
+                    self.end_merge(&part, &Merging { is_new, added: count })?;
+                }
+                Merged::OtherType => self.keep_existing(&part),
+                Merged::Refused(reason) => refused.push(Refused { number, key: part.key, reason }),
+            }
+        }
+        Ok(refused)
+    }
+
+    /// Merges the next one of several parts.
+    pub(super) fn merge_part(&mut self, number: u64, part: Part) -> Result<Vec<Refused>, Failure> {
+        let (mut refused, mark) = (self.flush()?, beside(&part.key, "importing"));
+        if part.number == 0 {
+            let batch = self.batch(part.db)?;
+            let is_new = !batch.ask(&[b"EXISTS", &part.key])? || batch.ask(&[b"EXISTS", &mark])?;
+            if is_new {
+                batch.ask(&[b"SET", &mark, INCOMPLETE])?;
+            }
+            self.merging = Some(Merging { is_new, added: 0 });
+        }
+        let Some(mut merging) = self.merging.take() else { return Ok(refused) };
+        match self.batch(part.db)?.merge(&[&part])?.pop() {
+            Some(Merged::Added { count, is_new }) => {
+                // The key may have expired between two parts.
+                merging =
+                    Merging { is_new: merging.is_new || is_new, added: merging.added + count };
+                if part.has_more {
+                    self.merging = Some(merging);
+                    return Ok(refused);
+                }
+                self.end_merge(&part, &merging)?;
+            }
+            Some(Merged::OtherType) | None => self.keep_existing(&part),
+            Some(Merged::Refused(reason)) => {
+                refused.push(Refused { number, key: part.key.clone(), reason });
+            }
+        }
+        if merging.is_new {
+            self.batch(part.db)?.ask(&[b"DEL", &mark])?;
+        }
+        self.progress.inc(1);
+        Ok(refused)
+    }
+
+    /// Counts a collection after its `last` part. A new one gets its expiry.
+    fn end_merge(&mut self, last: &Part, merging: &Merging) -> Result<(), Failure> {
+        if merging.is_new {
+            if let Some(time) = last.expires_at_ms.map(|time| time.to_string()) {
+                self.batch(last.db)?.ask(&[b"PEXPIREAT", &last.key, time.as_bytes(), b"NX"])?;
+            }
+            *self.totals.written.entry(last.db).or_default() += 1;
+        } else if merging.added > 0 {
+            self.totals.merged.0 += 1;
+            self.totals.merged.1 += merging.added;
+        } else {
+            self.leave_out("existing", 1);
+        }
+        Ok(())
+    }
+
+    /// Counts a collection that is left out because its key exists. A merge names it, since its elements may be missing.
+    pub(super) fn keep_existing(&mut self, part: &Part) {
+        if !self.options.merges {
+            return self.leave_out("existing", 1);
+        }
+        let reason = match is_mergeable(part.kind) {
+            true => "the key has another type now".to_owned(),
+            false => format!("the key exists, and a {} cannot be merged", part.kind.name()),
+        };
+        self.name_left_out(&part.key, &format!("{reason}; --under imports it beside that"));
+        self.leave_out("not merged (named above)", 1);
+    }
+}

@@ -1,0 +1,493 @@
+//! Stores rows in batches, and counts what happened to them.
+//!
+//! A collection of one part is a row like others. The parts of a larger one are stored one after the other, and meanwhile
+//! a key beside it marks it as incomplete: so `--if-absent` does not keep what an interrupted import has left.
+
+mod dry_run;
+mod merge;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::fmt;
+
+use flotilla::server::process::{Failure, complain};
+use flotilla::splits::escape_key;
+use indicatif::ProgressBar;
+
+use super::clock::now_ms;
+use super::collections::merge::is_mergeable;
+use super::collections::part::Part;
+use super::collections::store::{Filled, Filling, beside};
+use super::line::Row;
+use super::pipeline::{COMMANDS_MAX, Pipeline, Request};
+use super::progress::{keys, progress};
+use crate::client::resp::{Reply, encode};
+use crate::keys::Target;
+
+/// Size of the writes that are sent together, unless a single one is larger.
+const BATCH_BYTES: usize = 1 << 20;
+/// Beginnings of longer keys are named.
+const NAME_BYTES: usize = 200;
+
+/// The value of the key that marks a collection as incomplete.
+const INCOMPLETE: &[u8] = b"the key before this one is incomplete: repeat the import";
+
+/// A write that can never succeed, because the key or value is too large or the key is empty.
+pub struct Refused {
+    /// As given to [`Writer::put`].
+    pub number: u64,
+    pub key: Vec<u8>,
+    pub reason: String,
+}
+
+/// How rows are stored.
+#[derive(Clone, Debug, Default)]
+pub struct WriteOptions {
+    /// The keys are stored with this in front of them.
+    pub under: Vec<u8>,
+    /// All keys are stored in this database; `None`: each in its own.
+    pub db: Option<u8>,
+    /// Keys that exist keep their values.
+    pub if_absent: bool,
+    /// With `if_absent`: hashes, sets and sorted sets that exist get the elements that they lack.
+    pub merges: bool,
+    /// Nothing is stored.
+    pub is_dry_run: bool,
+}
+
+/// Rows on their way into a node.
+pub struct Writer<'a> {
+    target: &'a Target,
+    options: WriteOptions,
+    /// By the number of their database.
+    batches: BTreeMap<u8, Batch<'a>>,
+    /// How much waits in all batches.
+    rows: usize,
+    bytes: usize,
+    /// The [length](Filling::length) of the collection whose next part follows; `None` if it is left out.
+    length: Option<u64>,
+    /// The collection whose next part follows, if it is merged.
+    merging: Option<merge::Merging>,
+    /// The databases of the source from which keys have come.
+    sources: BTreeSet<u8>,
+    progress: ProgressBar,
+    totals: Totals,
+}
+
+/// Rows for one database, and the connection that has selected it.
+#[derive(Default)]
+struct Batch<'a> {
+    /// `None` in a dry run that need not or cannot ask which keys exist.
+    pipeline: Option<Pipeline<'a>>,
+    is_dry_run: bool,
+    /// Hashes of the absent keys that a dry run has counted: a later line for the same key would find it.
+    predicted: HashSet<u64>,
+    commands: Vec<Request>,
+    names: Vec<Name>,
+    keys: HashSet<Vec<u8>>,
+    /// By their keys: the collections that are merged if they exist.
+    parts: HashMap<Vec<u8>, Part>,
+}
+
+/// The number and key of a row, and the checks if it is a collection.
+type Name = (u64, Vec<u8>, Option<Filling>);
+
+/// What became of the rows of a batch.
+#[derive(Default)]
+struct Stored {
+    written: u64,
+    existing: u64,
+    /// Collections that exist and are to be merged, with their numbers.
+    to_merge: Vec<(u64, Part)>,
+    /// Pending entries of streams.
+    unclaimed: u64,
+    refused: Vec<Refused>,
+}
+
+impl Batch<'_> {
+    /// Sends the commands. `if_absent`: they keep the keys that exist.
+    fn store(&mut self, if_absent: bool) -> Result<Stored, Failure> {
+        let Some(pipeline) = self.pipeline.as_mut().filter(|_| !self.is_dry_run) else {
+            return self.predict(if_absent);
+        };
+        let (commands, names) =
+            (std::mem::take(&mut self.commands), std::mem::take(&mut self.names));
+        self.keys.clear();
+        let mut parts = std::mem::take(&mut self.parts);
+        let mut stored = Stored::default();
+        for ((number, key, filling), reply) in names.into_iter().zip(pipeline.request(&commands)?) {
+            let filled = match (reply, filling) {
+                (Reply::Simple(_), None) => Some(Filled::Stored { unclaimed: 0 }),
+                // Also if the reply to the first attempt was lost: then this import stored it.
+                (Reply::Bulk(None), None) => Some(Filled::Existing),
+                (Reply::List(replies), Some(filling)) => filling.judge(&replies),
+                (Reply::Error(error), _) => match permanent(&error) {
+                    Some(reason) => Some(Filled::Refused(reason.to_owned())),
+                    None => return Err(pipeline.refused(&error)),
+                },
+                _ => None,
+            };
+            match filled.ok_or_else(|| pipeline.confused("a write"))? {
+                Filled::Stored { unclaimed } => {
+                    stored.written += 1;
+                    stored.unclaimed += unclaimed;
+                }
+                Filled::Existing => match parts.remove(&key) {
+                    Some(part) => stored.to_merge.push((number, part)),
+                    None => stored.existing += 1,
+                },
+                Filled::Refused(reason) => stored.refused.push(Refused { number, key, reason }),
+                Filled::Incomplete(reason) => {
+                    pipeline.call(&[encode(&[b"DEL", &key])])?;
+                    stored.refused.push(Refused { number, key, reason });
+                }
+            }
+        }
+        Ok(stored)
+    }
+
+    /// Executes a command at once. True if it replies with a number above 0, which it never does for a key that cannot
+    /// be. A dry run executes only `EXISTS`.
+    fn ask(&mut self, words: &[&[u8]]) -> Result<bool, Failure> {
+        let is_executed = !self.is_dry_run || words[0] == b"EXISTS";
+        let Some(pipeline) = self.pipeline.as_mut().filter(|_| is_executed) else {
+            return Ok(false);
+        };
+        match pipeline.call(&[encode(words)])?.pop() {
+            Some(Reply::Error(error)) if permanent(&error).is_none() => {
+                Err(pipeline.refused(&error))
+            }
+            reply => Ok(matches!(reply, Some(Reply::Integer(1..)))),
+        }
+    }
+}
+
+impl<'a> Writer<'a> {
+    /// Connects to the node. A dry run does so only to ask which keys exist, and also works without it.
+    pub fn connect(target: &'a Target, mut options: WriteOptions) -> Result<Writer<'a>, Failure> {
+        if options.is_dry_run
+            && options.if_absent
+            && let Err(failure) = target.connect()
+        {
+            complain(format_args!("{failure}\nThe keys are counted as if none of them existed"));
+            (options.if_absent, options.merges) = (false, false);
+        }
+        let totals = Totals { is_dry_run: options.is_dry_run, ..Totals::default() };
+        let (batches, sources, progress) = (BTreeMap::new(), BTreeSet::new(), progress(true));
+        let (rows, bytes, length, merging) = (0, 0, None, None);
+        let mut writer = Writer {
+            target,
+            options,
+            batches,
+            rows,
+            bytes,
+            length,
+            merging,
+            sources,
+            progress,
+            totals,
+        };
+        writer.batch(writer.options.db.unwrap_or(0))?;
+        Ok(writer)
+    }
+
+    /// True if nothing is stored.
+    pub fn is_dry_run(&self) -> bool {
+        self.options.is_dry_run
+    }
+
+    /// The rows that wait for this database. The first call connects to it.
+    fn batch(&mut self, db: u8) -> Result<&mut Batch<'a>, Failure> {
+        Ok(match self.batches.entry(db) {
+            Entry::Occupied(found) => found.into_mut(),
+            Entry::Vacant(missing) => {
+                let WriteOptions { is_dry_run, if_absent, .. } = self.options;
+                let pipeline = match is_dry_run && !if_absent {
+                    true => None,
+                    false => Some(Pipeline::connect(self.target, db)?),
+                };
+                missing.insert(Batch { pipeline, is_dry_run, ..Batch::default() })
+            }
+        })
+    }
+
+    /// The database into which the keys of database `source` go.
+    fn destination(&mut self, source: u8) -> u8 {
+        let Some(db) = self.options.db else { return source };
+        if self.sources.insert(source) && self.sources.len() == 2 {
+            self.complain(format_args!(
+                "the keys of several databases go into database {db}: of those with the same name only one is kept"
+            ));
+        }
+        db
+    }
+
+    /// Stores a row, at the latest with the next [`flush`](Writer::flush). Returns earlier rows that
+    /// were refused; `number` identifies the row there.
+    pub fn put(&mut self, number: u64, mut row: Row) -> Result<Vec<Refused>, Failure> {
+        row.key.splice(..0, self.options.under.iter().copied());
+        if row.expires_at_ms.is_some_and(|time| time <= now_ms()) {
+            self.leave_out("expired", 1);
+            return Ok(Vec::new());
+        }
+        let time = row.expires_at_ms.map(|time| time.to_string());
+        let mut words: Vec<&[u8]> = vec![b"SET", &row.key, &row.value];
+        if let Some(time) = &time {
+            words.extend([b"PXAT", time.as_bytes()]);
+        }
+        if self.options.if_absent {
+            words.push(b"NX");
+        }
+        let request = Request { bytes: encode(&words), commands: 1 };
+        let db = self.destination(row.db);
+        self.add(db, request, (number, row.key, None))
+    }
+
+    /// As [`Writer::put`], for the next part of a collection.
+    pub fn put_part(&mut self, number: u64, mut part: Part) -> Result<Vec<Refused>, Failure> {
+        part.key.splice(..0, self.options.under.iter().copied());
+        part.db = self.destination(part.db);
+        if part.number == 0 && part.expires_at_ms.is_some_and(|time| time <= now_ms()) {
+            (self.length, self.merging) = (None, None);
+            self.leave_out("expired", 1);
+            return Ok(Vec::new());
+        }
+        if part.number == 0 && !part.has_more {
+            let (request, filling) = Filling::of(&part, 0, self.options.if_absent);
+            let refused = self.add(part.db, request, (number, part.key.clone(), Some(filling)))?;
+            if self.options.merges {
+                self.batch(part.db)?.parts.insert(part.key.clone(), part);
+            }
+            return Ok(refused);
+        }
+        if self.options.merges && is_mergeable(part.kind) {
+            return self.merge_part(number, part);
+        }
+        let mut refused = self.flush()?;
+        let mark = beside(&part.key, "importing");
+        if part.number == 0 {
+            self.length = self.begin_parts(&part, &mark)?.then_some(0);
+        }
+        let Some(before) = self.length else { return Ok(refused) };
+        let (request, filling) = Filling::of(&part, before, false);
+        let (length, batch) = (filling.length, self.batch(part.db)?);
+        batch.commands.push(request);
+        batch.names.push((number, part.key.clone(), Some(filling)));
+        let stored = batch.store(false)?;
+        let is_refused = !stored.refused.is_empty();
+        if is_refused && part.number > 0 {
+            batch.ask(&[b"DEL", &part.key])?;
+        }
+        if is_refused || !part.has_more {
+            batch.ask(&[b"DEL", &mark])?;
+        }
+        self.length = (!is_refused).then_some(length);
+        let written = if part.has_more { 0 } else { stored.written };
+        self.progress.inc(written);
+        refused.extend(self.count(part.db, Stored { written, ..stored }));
+        Ok(refused)
+    }
+
+    /// Sets the `mark` of a collection of several parts. False if its key is to be kept.
+    fn begin_parts(&mut self, part: &Part, mark: &[u8]) -> Result<bool, Failure> {
+        let WriteOptions { if_absent, merges, .. } = self.options;
+        let batch = self.batch(part.db)?;
+        // A merge replaces nothing: clients may have added to what an interrupted import has left.
+        if if_absent
+            && batch.ask(&[b"EXISTS", &part.key])?
+            && (merges || !batch.ask(&[b"EXISTS", mark])?)
+        {
+            self.keep_existing(part);
+            return Ok(false);
+        }
+        batch.ask(&[b"SET", mark, INCOMPLETE])?;
+        Ok(true)
+    }
+
+    /// Adds a write to the batch of its database.
+    fn add(&mut self, db: u8, request: Request, name: Name) -> Result<Vec<Refused>, Failure> {
+        // The writes of a batch may be executed in any order.
+        let is_full = self.rows >= COMMANDS_MAX || self.bytes >= BATCH_BYTES;
+        let refused = match is_full || self.batch(db)?.keys.contains(&name.1) {
+            true => self.flush()?,
+            false => Vec::new(),
+        };
+        self.rows += 1;
+        self.bytes += request.bytes.len();
+        let batch = self.batch(db)?;
+        batch.commands.push(request);
+        batch.keys.insert(name.1.clone());
+        batch.names.push(name);
+        Ok(refused)
+    }
+
+    /// Waits until all rows are stored. Returns those that were refused.
+    pub fn flush(&mut self) -> Result<Vec<Refused>, Failure> {
+        (self.rows, self.bytes) = (0, 0);
+        let (mut refused, if_absent) = (Vec::new(), self.options.if_absent);
+        for db in self.batches.keys().copied().collect::<Vec<_>>() {
+            let batch = self.batch(db)?;
+            let (count, mut stored) = (batch.commands.len() as u64, batch.store(if_absent)?);
+            refused.extend(self.merge_whole(db, std::mem::take(&mut stored.to_merge))?);
+            self.progress.inc(count);
+            refused.extend(self.count(db, stored));
+        }
+        refused.sort_by_key(|row| row.number);
+        Ok(refused)
+    }
+
+    /// Adds to the totals, and returns the rows that were refused.
+    fn count(&mut self, db: u8, stored: Stored) -> Vec<Refused> {
+        if stored.written > 0 {
+            *self.totals.written.entry(db).or_default() += stored.written;
+        }
+        self.leave_out("existing", stored.existing);
+        self.lose("pending but deleted from a stream", stored.unclaimed);
+        stored.refused
+    }
+
+    /// Counts what should have been stored and is not, by a reason or its type.
+    pub fn lose(&mut self, what: &str, count: u64) {
+        self.totals.has_lost |= count > 0;
+        self.leave_out(what, count);
+    }
+
+    /// Reports something else that the copy lacks, or may lack.
+    pub fn note_omission(&mut self, reason: String) {
+        if !self.totals.omissions.contains(&reason) {
+            self.complain(&reason);
+            self.totals.omissions.push(reason);
+        }
+    }
+
+    /// Counts keys that are not to be stored, by a reason.
+    fn leave_out(&mut self, what: &str, count: u64) {
+        if count > 0 {
+            *self.totals.left_out.entry(what.to_owned()).or_default() += count;
+        }
+    }
+
+    /// Writes a line to standard error, above the progress.
+    pub fn complain(&self, line: impl fmt::Display) {
+        self.progress.suspend(|| complain(line));
+    }
+
+    /// Names and counts rows that were refused.
+    pub fn name_refused(&mut self, refused: &[Refused]) {
+        for Refused { key, reason, .. } in refused {
+            self.name_left_out(key, reason);
+        }
+        self.lose("refused (named above)", refused.len() as u64);
+    }
+
+    fn name_left_out(&self, key: &[u8], reason: &str) {
+        let (start, more) = key.get(..NAME_BYTES).map_or((key, ""), |start| (start, "…"));
+        self.complain(format_args!("left out `{}`{more}: {reason}", escape_key(start)));
+    }
+
+    /// The totals, after the last [`flush`](Writer::flush).
+    pub fn finish(self) -> Totals {
+        assert!(self.rows == 0, "rows were not flushed");
+        self.progress.finish_and_clear();
+        self.totals
+    }
+}
+
+/// The text of an error that concerns the key or value itself.
+fn permanent(error: &str) -> Option<&str> {
+    let text = error.strip_prefix("ERR ")?;
+    let starts = ["the key is empty", "keys that begin with ", "keys with "];
+    let is_permanent = text.contains(" exceeds the limit of ")
+        || starts.iter().any(|start| text.starts_with(start));
+    is_permanent.then_some(text)
+}
+
+/// What became of the keys.
+#[derive(Debug, Default)]
+pub struct Totals {
+    is_dry_run: bool,
+    /// By the number of the database.
+    written: BTreeMap<u8, u64>,
+    /// The collections that existed and got elements, and those elements.
+    merged: (u64, u64),
+    /// By reason or type.
+    left_out: BTreeMap<String, u64>,
+    /// Some of these should have been stored.
+    has_lost: bool,
+    /// What else the copy lacks, as sentences.
+    omissions: Vec<String>,
+}
+
+impl Totals {
+    /// False if the copy lacks something that the options have not excluded.
+    pub fn is_whole(&self) -> bool {
+        !self.has_lost && self.omissions.is_empty()
+    }
+
+    pub fn json(&self) -> serde_json::Value {
+        let mut json = serde_json::json!({
+            "keys": self.written.values().sum::<u64>(), "databases": self.written,
+            "left_out": self.left_out, "dry_run": self.is_dry_run,
+        });
+        if let (keys @ 1.., elements) = self.merged {
+            json["merged"] = serde_json::json!({ "keys": keys, "elements": elements });
+        }
+        if !self.is_whole() {
+            json["incomplete"] = true.into();
+            json["omissions"] = self.omissions.clone().into();
+        }
+        json
+    }
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let written = keys(self.written.values().sum());
+        let databases = into_databases(self.written.keys());
+        match self.is_dry_run {
+            true => write!(f, "{written} can be imported{databases}; nothing was stored")?,
+            false => write!(f, "imported {written}{databases}")?,
+        }
+        if let (merged @ 1.., elements) = self.merged {
+            let plural = if elements == 1 { "" } else { "s" };
+            let verb = if self.is_dry_run { "would merge" } else { "merged" };
+            write!(f, "\n{verb} {elements} element{plural} into {}", keys(merged))?;
+        }
+        for (at, (what, count)) in self.left_out.iter().enumerate() {
+            write!(f, "{}{count} {what}", if at == 0 { "\nleft out: " } else { ", " })?;
+        }
+        Ok(())
+    }
+}
+
+/// ` into databases 0, 1`; empty if there is only database 0.
+pub fn into_databases<'a>(written: impl Iterator<Item = &'a u8>) -> String {
+    let numbers: Vec<String> = written.map(u8::to_string).collect();
+    match &numbers[..] {
+        [] => String::new(),
+        [one] if one == "0" => String::new(),
+        [one] => format!(" into database {one}"),
+        several => format!(" into databases {}", several.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn totals_name_what_was_left_out() {
+        let mut totals = Totals { written: [(0, 1)].into(), ..Totals::default() };
+        assert_eq!(totals.to_string(), "imported 1 key");
+        totals.left_out = [("ReJSON-RL", 12), ("expired", 1)]
+            .map(|(what, count)| (what.to_owned(), count))
+            .into();
+        assert_eq!(totals.to_string(), "imported 1 key\nleft out: 12 ReJSON-RL, 1 expired");
+        let totals = |written: &[(u8, u64)]| {
+            Totals { written: written.iter().copied().collect(), ..Totals::default() }.to_string()
+        };
+        assert_eq!(totals(&[]), "imported 0 keys");
+        assert_eq!(totals(&[(3, 2)]), "imported 2 keys into database 3");
+        assert_eq!(totals(&[(0, 1), (15, 2)]), "imported 3 keys into databases 0, 15");
+    }
+}

@@ -4,6 +4,7 @@
 //! with a small runtime, so that the caller's executor, whichever it is, only waits for the result.
 
 use crate::error::Error;
+use flotilla_shard::Lanes;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -79,4 +80,16 @@ pub(crate) fn wait_until<F: Future>(future: F, deadline: Option<Instant>) -> Opt
             }
         }
     }
+}
+
+/// Polls `future` in the runtime of the first lane, which drives its timers and sockets. The future may
+/// borrow from the caller.
+pub(crate) async fn run_on<F: Future>(lanes: &Lanes, future: F) -> F::Output {
+    let handle = lanes.handles()[0].clone();
+    let mut future = std::pin::pin!(future);
+    std::future::poll_fn(move |context| {
+        let _entered = handle.enter();
+        future.as_mut().poll(context)
+    })
+    .await
 }

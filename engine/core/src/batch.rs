@@ -3,8 +3,8 @@
 use crate::entry::{Expect, Version};
 use crate::error::{Error, unexpected};
 use crate::keys::{Keys, with_prefix};
-use crate::names::{SessionName, WriteName};
 use crate::options::{PutCondition, PutExpiry, PutOptions};
+use crate::session::{SessionName, WriteName};
 use bytes::Bytes;
 use flotilla_shard::pages::{alias, into_unaliased};
 use flotilla_shard::{

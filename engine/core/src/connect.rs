@@ -43,73 +43,16 @@ pub struct ClientBuilder {
     request_timeout: Duration,
 }
 
-impl Engine {
-    /// Connects to a cluster as a client: an engine without data, directory or listening port. `addresses` are the peer
-    /// ports of some nodes, each `host:port`. One that answers is enough; it names the others.
-    ///
-    /// The client sends each request to the leader of its shard, and follows leaders, shards and nodes as they change. Reads
-    /// and writes have the same guarantees as on a node. Calls that change nodes, shards or formats, and backups, need a node:
-    /// see [`Error::NeedsNode`].
-    ///
-    /// A client acts without a user, like an embedded engine. So a cluster with a password or users admits it only with a
-    /// [certificate for nodes](ClientBuilder::certs).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use flotilla_engine as flotilla;
-    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
-    /// # let directory = tempfile::tempdir().unwrap();
-    /// let node = flotilla::Engine::open(directory.path()).await?;
-    /// let address = node.listen("127.0.0.1:0".parse().expect("an address"))?;
-    ///
-    /// let db = flotilla::Engine::connect([address.to_string()]).await?;
-    /// db.put("fruit/apple", "red").await?;
-    /// assert_eq!(node.get("fruit/apple").await?.as_deref(), Some(&b"red"[..]));
-    /// db.shutdown().await?;
-    /// # node.shutdown().await
-    /// # }).unwrap();
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// * [`Error::Connect`] if no node admits the client, or the addresses lead to different clusters.
-    /// * [`Error::Options`] if there is no address, or one without a port.
-    pub async fn connect<A: Into<String>>(
-        addresses: impl IntoIterator<Item = A>,
-    ) -> Result<Engine, Error> {
-        Engine::client(addresses).connect().await
-    }
-
-    /// Configures a client with other options than those of [`Engine::connect`].
-    pub fn client<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ClientBuilder {
+impl ClientBuilder {
+    pub(crate) fn new(addresses: Vec<String>) -> ClientBuilder {
         ClientBuilder {
-            addresses: addresses.into_iter().map(Into::into).collect(),
+            addresses,
             cluster_name: None,
             certs: None,
             request_timeout: REQUEST_TIMEOUT,
         }
     }
-}
 
-impl BlockingEngine {
-    /// As [`Engine::connect`].
-    ///
-    /// ```no_run
-    /// # use flotilla_engine as flotilla;
-    /// let db = flotilla::BlockingEngine::connect(["10.0.0.1:7101", "10.0.0.2:7101"])?;
-    /// db.put("key", "value")?;
-    /// db.shutdown()?;
-    /// # Ok::<(), flotilla::Error>(())
-    /// ```
-    pub fn connect<A: Into<String>>(
-        addresses: impl IntoIterator<Item = A>,
-    ) -> Result<BlockingEngine, Error> {
-        Engine::client(addresses).connect_blocking()
-    }
-}
-
-impl ClientBuilder {
     /// Refuses a cluster with another name. Default: any name; with [`ClientBuilder::certs`], `flotilla`.
     pub fn cluster_name(mut self, name: impl Into<String>) -> ClientBuilder {
         self.cluster_name = Some(name.into());

@@ -10,6 +10,7 @@
 
 use crate::data::disk_speed::DiskSpeed;
 use crate::error::Error;
+use crate::identity::lost_directory::LOST_DIRECTORY;
 use flotilla_router::peer::{PeerStatus, TcpTransport};
 use flotilla_shard::{GroupId, Lanes, NodeId, ShardLag};
 use prometheus::core::{Collector, Desc};
@@ -17,10 +18,6 @@ use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, Registry};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-
-/// Advice for a node without others that is a member elsewhere.
-pub(crate) const LOST_DIRECTORY: &str = "if its data directory was lost, stop it, move this directory away, and start it with \
-                              --join; if not, correct the peer addresses of the other cluster";
 
 /// No transaction keeps a lock for so long unless a shard that it needs cannot serve.
 const LOCK_STUCK_AFTER: Duration = Duration::from_secs(20);

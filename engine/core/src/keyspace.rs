@@ -36,14 +36,6 @@ pub struct Keyspace {
     prefix: Bytes,
 }
 
-impl Engine {
-    /// The keys that begin with `name` and a slash. Keyspaces of different names share no key: a `/` or `%` in a name is
-    /// written `%2F` or `%25`.
-    pub fn keyspace(&self, name: impl AsRef<[u8]>) -> Keyspace {
-        Keyspace { engine: self.clone(), prefix: prefix_of(name.as_ref()).into() }
-    }
-}
-
 fn prefix_of(name: &[u8]) -> Vec<u8> {
     let escaped = name.iter().flat_map(|byte| match byte {
         b'/' => b"%2F",
@@ -55,6 +47,10 @@ fn prefix_of(name: &[u8]) -> Vec<u8> {
 
 #[allow(clippy::missing_errors_doc, reason = "they are those of the engine's methods")]
 impl Keyspace {
+    pub(crate) fn new(engine: Engine, name: &[u8]) -> Keyspace {
+        Keyspace { engine, prefix: prefix_of(name).into() }
+    }
+
     /// A keyspace within this one.
     pub fn keyspace(&self, name: impl AsRef<[u8]>) -> Keyspace {
         Keyspace { engine: self.engine.clone(), prefix: self.key(prefix_of(name.as_ref())) }

@@ -12,18 +12,11 @@ use crate::batch::WriteBatch;
 use crate::engine::{Engine, outcome_of, put_of, version_of_put};
 use crate::entry::{Cas, Expect, Version, ms_of};
 use crate::error::{Error, unexpected};
-use crate::names::{SessionName, WriteName};
 use crate::options::PutOptions;
 use bytes::Bytes;
 use flotilla_shard::{Answer, Expiry, Operation, Origin, Write, WriteOutcome};
-use std::time::Duration;
-
-impl Engine {
-    /// Returns a session with a name that the program chose; see [`Session`].
-    pub fn session(&self, name: SessionName) -> Session {
-        Session { engine: self.clone(), name }
-    }
-}
+use std::num::NonZeroU64;
+use std::time::{Duration, SystemTime};
 
 /// Writes that any process which knows their names can repeat.
 ///
@@ -58,6 +51,10 @@ pub struct Session {
 }
 
 impl Session {
+    pub(crate) fn new(engine: Engine, name: SessionName) -> Session {
+        Session { engine, name }
+    }
+
     /// The name of the session.
     pub fn name(&self) -> SessionName {
         self.name
@@ -177,4 +174,38 @@ impl Session {
         let operation = Operation::Write(write);
         Ok(self.engine.router().start_as(origin, operation, deadline).await?)
     }
+}
+
+/// The name of a session: a unique random number and its time of creation. To repeat a call, the program
+/// needs both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SessionName {
+    /// A number that identifies the session, best chosen at random.
+    pub id: NonZeroU64,
+    /// Time of creation. Shards drop sessions that were unused for an hour, or earlier if there are
+    /// thousands. After that they admit no session of that age.
+    pub born: SystemTime,
+}
+
+impl SessionName {
+    /// Creates a name from a random number and the present time.
+    pub fn new() -> SessionName {
+        SessionName { id: rand::random(), born: SystemTime::now() }
+    }
+}
+
+impl Default for SessionName {
+    fn default() -> SessionName {
+        SessionName::new()
+    }
+}
+
+/// The name of one write within its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteName {
+    /// A number from 1. Use each for one write only, on whatever key, and again only to repeat that write.
+    pub sequence: u64,
+    /// The caller will repeat no write with a lower sequence, so that shards may drop their results. At
+    /// most `sequence`. Starts at 1, and grows as results arrive.
+    pub lowest_unacknowledged: u64,
 }

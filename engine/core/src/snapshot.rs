@@ -9,11 +9,9 @@
 //!
 //! What is absent: reading backwards, which the steps of a cut do not offer.
 
-use crate::engine::Engine;
 use crate::entry::{KeyValue, Version, time_of};
 use crate::error::Error;
 use crate::keys::Keys;
-use crate::options::deadline_after;
 use bytes::Bytes;
 use flotilla_router::cut::{Cut, CutError};
 use flotilla_shard::machine::ShardMeta;
@@ -58,48 +56,13 @@ struct Clock {
     shift_ms: i64,
 }
 
-impl Engine {
-    /// Keeps the rows of `range` as they are at one moment between this call and its return, in however many shards
-    /// they lie. Writes wait for some milliseconds once, not while it is read.
-    ///
-    /// Whether a key has expired at that moment is judged by this machine's clock.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Timeout`] if leaders changed or were too busy until the timeout; [`Error::DiskFull`] and
-    /// [`Error::Busy`] if a node has no room for it; another [`Error`] if a shard cannot be reached.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use flotilla_engine as flotilla;
-    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
-    /// # let directory = tempfile::tempdir().unwrap();
-    /// # let db = flotilla::Engine::builder(directory.path()).split_at(["m"]).start().await?;
-    /// db.put("a", "1").await?;
-    /// db.put("z", "1").await?;
-    /// let snapshot = db.snapshot(..).await?;
-    /// db.put("z", "2").await?;
-    /// assert_eq!(snapshot.get("z").await?.as_deref(), Some(&b"1"[..]));
-    /// let mut rows = snapshot.scan(..);
-    /// while let Some(row) = rows.next().await {
-    ///     assert_eq!(row?.value, "1");
-    /// }
-    /// # db.shutdown().await
-    /// # }).unwrap();
-    /// ```
-    pub async fn snapshot<K>(&self, range: impl Keys<K>) -> Result<Snapshot, Error> {
-        let (range, deadline) = (range.into_range(), deadline_after(self.request_timeout()));
-        self.learn_shards()?;
-        let cut = self.router().take_cut_in(&range, deadline).await?;
+impl Snapshot {
+    pub(crate) fn new(cut: Cut, range: KeyRange, key_bytes_max: usize) -> Snapshot {
         let taken_ms = crate::entry::ms_of(SystemTime::now());
         let clocks = cut.shards().iter().map(|_| OnceCell::new()).collect();
-        let key_bytes_max = self.limits().key_bytes_max as usize;
-        Ok(Snapshot { kept: Arc::new(Kept { cut, range, taken_ms, clocks, key_bytes_max }) })
+        Snapshot { kept: Arc::new(Kept { cut, range, taken_ms, clocks, key_bytes_max }) }
     }
-}
 
-impl Snapshot {
     /// The value of `key` at that moment; `None` if it was absent.
     ///
     /// # Errors

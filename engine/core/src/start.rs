@@ -5,12 +5,13 @@
 
 use crate::background::on_own_thread;
 use crate::config::builder::Builder;
+use crate::config::check::refuse;
 use crate::config::credentials;
 use crate::config::memory_sizes::Sizes;
 use crate::config::node_options::{Network, NodeOptions, default_lanes};
+use crate::config::temporary::TemporaryDirectory;
 use crate::data::directory::JOURNAL;
 use crate::data::owner::{Owner, has_cluster};
-use crate::data::temporary::TemporaryDirectory;
 use crate::engine::{Engine, Member};
 use crate::error::Error;
 use crate::identity::takeover;
@@ -23,32 +24,6 @@ use flotilla_shard::NodeId;
 use prometheus::Registry;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// Maximum number of nodes of [`Builder::replicas`].
-const REPLICAS_MAX: u64 = 9;
-
-impl Engine {
-    /// Opens the engine in `directory`: durable, with one replica, one shard, and no sockets.
-    ///
-    /// The directory is created if missing. A relative path is resolved now, so that the program may change
-    /// its current directory later. If a previous engine in this directory is still shutting down, this
-    /// waits for it.
-    ///
-    /// # Errors
-    ///
-    /// * [`Error::Options`] if the path is empty.
-    /// * [`Error::DirectoryInUse`] if another engine uses the directory.
-    /// * [`Error::Directory`] if it belongs to another node or cluster.
-    /// * [`Error::DataLost`], [`Error::Storage`] and [`Error::Corrupt`] if it cannot be read.
-    pub async fn open(directory: impl AsRef<Path>) -> Result<Engine, Error> {
-        Engine::builder(directory).start().await
-    }
-
-    /// Configures an engine in `directory` with other options than those of [`Engine::open`].
-    pub fn builder(directory: impl AsRef<Path>) -> Builder {
-        Builder::new(directory.as_ref())
-    }
-}
 
 impl Builder {
     /// Starts the engine. A new cluster is created once all its nodes have been started; a node of an
@@ -238,8 +213,4 @@ async fn start_nodes(all: Vec<NodeOptions>) -> Result<Vec<Member>, Error> {
     };
     let members = nodes.into_iter().zip(registries);
     Ok(members.map(|(node, registry)| Member { node, registry }).collect())
-}
-
-fn refuse<T>(why: impl Into<String>) -> Result<T, Error> {
-    Err(Error::Options(why.into()))
 }

@@ -5,8 +5,6 @@
 use crate::engine::Engine;
 use crate::entry::{Entry, KeyValue, check_string};
 use crate::error::Error;
-use crate::keys::{Keys, with_prefix};
-use crate::options::WAIT_MAX;
 use bytes::{Bytes, BytesMut};
 use flotilla_router::watch::{WatchError, Watcher};
 use flotilla_shard::{Happened, KeyRange, Reader, Seen, Writer};
@@ -37,8 +35,8 @@ pub enum Change {
 /// shards have split, merged or moved. In another cluster, such as one that was made of a backup, its watch falls behind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchPosition {
-    cluster: u64,
-    seen: Seen,
+    pub(crate) cluster: u64,
+    pub(crate) seen: Seen,
 }
 
 /// The changes of a range of keys: each once, and those of a key in their order. Created by [`Engine::watch`].
@@ -58,83 +56,8 @@ pub struct Watch {
     end: Option<Error>,
 }
 
-impl Engine {
-    /// Watches the keys of `range`: the stream has all their changes after this call has returned, through restarts of nodes,
-    /// changes of leaders, splits and merges. To know the keys, watch first and read then.
-    ///
-    /// A slow reader delays no write. The shards keep the latest changes, 16 MiB each at most, until an hour after the last
-    /// watch of these keys; beyond that the stream ends with [`Error::FellBehind`].
-    ///
-    /// # Errors
-    ///
-    /// [`Error::InvalidArgument`] for an empty range, [`Error::Cluster`] before an upgrade is complete, or another [`Error`]. No
-    /// key is changed.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use flotilla_engine as flotilla;
-    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
-    /// # let db = flotilla::Engine::temporary().await?;
-    /// use flotilla::Change;
-    ///
-    /// let mut watch = db.watch("a".."c").await?;
-    /// db.put("b", "1").await?;
-    /// db.delete("b").await?;
-    /// assert!(matches!(watch.next().await, Some(Ok(Change::Put(row))) if row.value == "1"));
-    ///
-    /// // Another watch goes on from there, perhaps in another process.
-    /// let position = watch.position().to_bytes();
-    /// let mut watch = db.watch_from(&flotilla::WatchPosition::from_bytes(&position)?).await?;
-    /// assert_eq!(watch.next().await, Some(Ok(Change::Delete("b".into()))));
-    /// # db.shutdown().await
-    /// # }).unwrap();
-    /// ```
-    pub async fn watch<K>(&self, range: impl Keys<K>) -> Result<Watch, Error> {
-        let range = range.into_range();
-        self.check_watched(&range)?;
-        let timeout = self.request_timeout().min(WAIT_MAX);
-        let watcher = self.router().watch_range(range, timeout).await.map_err(without_effect)?;
-        Ok(Watch::new(self, watcher, self.cluster_id()))
-    }
-
-    /// As [`Engine::watch`], for the keys that begin with `prefix`.
-    ///
-    /// # Errors
-    ///
-    /// As [`Engine::watch`].
-    pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, Error> {
-        self.watch(with_prefix(prefix)).await
-    }
-
-    /// Goes on where an earlier watch was at `position`. If the shards no longer have what followed, the stream says so.
-    ///
-    /// # Errors
-    ///
-    /// As [`Engine::watch`].
-    pub async fn watch_from(&self, position: &WatchPosition) -> Result<Watch, Error> {
-        self.check_watched(position.range())?;
-        let (seen, timeout) = (position.seen.clone(), self.request_timeout().min(WAIT_MAX));
-        let watcher = self.router().watch_from(seen, timeout).await.map_err(without_effect)?;
-        Ok(Watch::new(self, watcher, position.cluster))
-    }
-
-    /// A watch without keys would wait for ever, also beyond a shutdown.
-    fn check_watched(&self, range: &KeyRange) -> Result<(), Error> {
-        let words = "the range to watch is empty: its end must be greater than its start";
-        match range.is_empty() {
-            true => Err(Error::InvalidArgument(words.to_owned())),
-            false => self.check_range(range),
-        }
-    }
-}
-
-fn without_effect(error: flotilla_router::RouteError) -> Error {
-    if error.maybe_committed() { Error::Timeout { maybe_committed: false } } else { error.into() }
-}
-
 impl Watch {
-    fn new(engine: &Engine, watcher: Watcher, cluster: u64) -> Watch {
+    pub(crate) fn new(engine: &Engine, watcher: Watcher, cluster: u64) -> Watch {
         let is_foreign = cluster != engine.cluster_id();
         Watch { watcher, cluster, is_foreign, prefix: Bytes::new(), end: None }
     }

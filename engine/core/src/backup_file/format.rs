@@ -3,8 +3,8 @@
 //! A backup is a sequence of blocks, so that it can be written into a pipe. The checksum of each block covers
 //! its number, too: none can be missing, repeated or moved. The last block says that the backup is whole.
 
+use super::BackupError;
 use super::file_kind::{FIRST_BYTES, FileKind};
-use super::{BackupError, BackupInfo};
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{KeyRange, Reader, Writer};
 use std::io::{self, Read};
@@ -33,6 +33,31 @@ const BLOCK_BYTES_MAX: u32 = 1 << 30;
 
 /// LZ4 makes nothing more than this many times shorter.
 const COMPRESSION_MAX: usize = 256;
+
+/// What is in a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupInfo {
+    /// Identifies the backup.
+    pub id: u64,
+    /// The id of the backup whose changes this one has; `None` if it is full.
+    pub base: Option<u64>,
+    /// Identifies the cluster; a restored one has another id.
+    pub cluster_id: u64,
+    /// The name of the cluster.
+    pub cluster_name: String,
+    /// The moment of the backup, by the clock of the node that made it.
+    pub created: SystemTime,
+    /// The number of shards.
+    pub shards: usize,
+    /// The number of keys, with those that had expired and were not removed yet. 0 if the backup was not read
+    /// to its end.
+    pub keys: u64,
+    /// Bytes of keys and values, with a few more for each row. 0 if the backup was not read to its end.
+    pub bytes: u64,
+    /// Keys that it lacks, because their shards had no replica left when it was made.
+    pub missing: Vec<KeyRange>,
+}
 
 /// A part of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]

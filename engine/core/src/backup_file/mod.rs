@@ -7,7 +7,6 @@ mod error;
 mod file_kind;
 pub(crate) mod folder;
 pub(crate) mod format;
-mod info;
 pub(crate) mod layers;
 pub(crate) mod legacy_keys;
 mod live_restore;
@@ -24,7 +23,7 @@ pub use folder::{
     BackupFile, list, read_keys, read_rows, read_stream_keys, read_stream_rows, verify,
     verify_stream,
 };
-pub use format::FORMAT_VERSION;
+pub use format::{BackupInfo, FORMAT_VERSION};
 pub use info::BackupInfo;
 pub use live_restore::{RestoreTarget, restore_into, restore_stream_into};
 pub use source::{Source, SourceShard};

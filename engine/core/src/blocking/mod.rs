@@ -13,14 +13,14 @@ use crate::background::wait;
 use crate::backup_file::{BackupError, BackupFile, BackupInfo, BackupOptions, Source};
 use crate::batch::{Applied, StepResult, WriteBatch};
 use crate::cluster_nodes::{ClusterNodes, NodeOrder};
+use crate::engine::PlacementPlan;
 use crate::entry::{Cas, Entry, Expect, KeyValue, Version};
 use crate::error::Error;
 use crate::keys::Keys;
-use crate::names::{SessionName, WriteName};
 use crate::options::{PutOptions, ReadOptions};
-use crate::placement::PlacementPlan;
 use crate::scan::Scan;
 use crate::session::Session;
+use crate::session::{SessionName, WriteName};
 use crate::snapshot::{Snapshot, SnapshotScan};
 use crate::status::Status;
 use crate::{Builder, ClusterShard, Consistency, Engine, GroupId, Transaction};
@@ -355,6 +355,33 @@ impl BlockingEngine {
     /// As [`Engine::shutdown`].
     pub fn shutdown(&self) -> Result<(), Error> {
         wait(self.engine.shutdown())
+    }
+
+    /// As [`Engine::temporary`].
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// let db = flotilla::BlockingEngine::temporary()?;
+    /// assert_eq!(db.get("key")?, None);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    pub fn temporary() -> Result<BlockingEngine, Error> {
+        Builder::temporary().start_blocking()
+    }
+
+    /// As [`Engine::connect`].
+    ///
+    /// ```no_run
+    /// # use flotilla_engine as flotilla;
+    /// let db = flotilla::BlockingEngine::connect(["10.0.0.1:7101", "10.0.0.2:7101"])?;
+    /// db.put("key", "value")?;
+    /// db.shutdown()?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    pub fn connect<A: Into<String>>(
+        addresses: impl IntoIterator<Item = A>,
+    ) -> Result<BlockingEngine, Error> {
+        Engine::client(addresses).connect_blocking()
     }
 }
 

@@ -2,15 +2,18 @@
 //!
 //! What is absent: contradictions to the directory and to other nodes.
 
+use super::builder::Builder;
 use super::node_options::{LOAD_PERIODS, ZONE_BYTES_MAX, segment_bytes_min};
 use super::read_mode::ClockDrift;
 use crate::error::Error;
-use crate::start::{Builder, REPLICAS_MAX, refuse};
 use flotilla_router::nodes::changes::COPIES_MAX;
 use std::collections::BTreeSet;
 
+/// Maximum number of nodes of [`Builder::replicas`].
+const REPLICAS_MAX: u64 = 9;
+
 impl Builder {
-    pub(super) fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         self.check_nodes()?;
         self.check_founders()?;
         self.check_placement()?;
@@ -154,4 +157,8 @@ impl Builder {
         }
         Ok(())
     }
+}
+
+pub(crate) fn refuse<T>(why: impl Into<String>) -> Result<T, Error> {
+    Err(Error::Options(why.into()))
 }

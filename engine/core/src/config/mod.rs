@@ -1,10 +1,10 @@
 //! x
 
 pub(crate) mod builder;
-mod check;
+pub(crate) mod check;
 pub(crate) mod credentials;
 mod memory_limit;
 pub(crate) mod memory_sizes;
 pub(crate) mod node_options;
 pub(crate) mod read_mode;
-mod temporary;
+pub(crate) mod temporary;

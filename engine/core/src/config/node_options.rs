@@ -6,7 +6,7 @@
 use super::builder::Builder;
 use super::memory_sizes::Sizes;
 use super::read_mode::{ClockDrift, ReadMode};
-use crate::data::temporary::TemporaryDirectory;
+use super::temporary::TemporaryDirectory;
 use crate::options::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bytes::Bytes;
 use flotilla_router::nodes::policy::Policy;

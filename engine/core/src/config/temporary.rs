@@ -5,10 +5,10 @@
 //! What is absent: the directory (`data::temporary`), and waiting for its removal (`engine::dropped`).
 
 use super::builder::Builder;
-use crate::blocking::BlockingEngine;
-use crate::data::temporary::TemporaryDirectory;
-use crate::engine::Engine;
 use crate::error::Error;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 
 /// Two journal files are allocated in advance. The journal lengthens them for an entry that does not fit.
 const SEGMENT_BYTES: u64 = 2 << 20;
@@ -44,42 +44,33 @@ impl Builder {
     }
 }
 
-impl Engine {
-    /// Starts an empty engine for a test, in a new directory below [`std::env::temp_dir`]. It takes about 5 MiB of
-    /// disk at first, and has the usual limits for keys and values.
-    ///
-    /// [`Engine::shutdown`] removes the directory. So does dropping the last handle, which blocks until then, for
-    /// at most three seconds.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Directory`] or [`Error::Storage`] if the directory cannot be created or written.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use flotilla_engine as flotilla;
-    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
-    /// let db = flotilla::Engine::temporary().await?;
-    /// db.put("key", "value").await?;
-    /// # Ok::<(), flotilla::Error>(())
-    /// # }).unwrap();
-    /// ```
-    pub async fn temporary() -> Result<Engine, Error> {
-        Builder::temporary().start().await
+/// Owns a directory: dropping this removes it with all its files.
+#[derive(Debug)]
+pub struct TemporaryDirectory {
+    path: PathBuf,
+}
+
+impl TemporaryDirectory {
+    /// A path among the system's temporary files that cannot be guessed.
+    pub(crate) fn new_path() -> PathBuf {
+        std::env::temp_dir().join(format!("flotilla-{:032x}", rand::random::<u128>()))
+    }
+
+    /// Creates the directory, for this user alone. An existing one is refused: its files would be removed.
+    pub(crate) fn create(path: &Path) -> Result<TemporaryDirectory, Error> {
+        DirBuilder::new().mode(0o700).create(path).map_err(|error| Error::Directory {
+            directory: path.to_owned(),
+            problem: format!("it cannot be created; set TMPDIR to a writable directory: {error}"),
+        })?;
+        Ok(TemporaryDirectory { path: path.to_owned() })
     }
 }
 
-impl BlockingEngine {
-    /// As [`Engine::temporary`].
-    ///
-    /// ```
-    /// # use flotilla_engine as flotilla;
-    /// let db = flotilla::BlockingEngine::temporary()?;
-    /// assert_eq!(db.get("key")?, None);
-    /// # Ok::<(), flotilla::Error>(())
-    /// ```
-    pub fn temporary() -> Result<BlockingEngine, Error> {
-        Builder::temporary().start_blocking()
+impl Drop for TemporaryDirectory {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.path) {
+            let directory = self.path.display();
+            tracing::warn!(%directory, %error, "a temporary directory cannot be removed");
+        }
     }
 }

@@ -18,33 +18,26 @@
 //!
 //! What is absent: the content of journal and store.
 
+use super::node_file::{FILE, NodeRecord, decode, encode};
 use crate::checksummed_file;
 use crate::error::Error;
 use crate::identity::start_history::{self, Lineage};
 use crate::identity::takeover;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flotilla_router::bootstrap::{BootstrapRecord, BootstrapState, BootstrapStore, StoreError};
 use flotilla_router::upgrade::Marks;
-use flotilla_shard::{
-    DecodeError, FORMAT_FOUNDED, FORMAT_NEWEST, FORMAT_OLDEST, Format, NodeId, Reader, Writer,
-    is_readable,
-};
+use flotilla_shard::{FORMAT_FOUNDED, FORMAT_OLDEST, Format, NodeId};
 use flotilla_storage::fs::{DirectoryLock, FileSystem, LockError, RealFs, read_exact_at};
 use flotilla_storage::journal;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const FILE: &str = "node";
-const MAGIC: &[u8] = b"flotilla node";
 /// The journal's folder in a data directory.
 pub const JOURNAL: &str = "journal";
 /// The store's folder in a data directory.
 pub(crate) const STORE: &str = "store";
 
-/// Of a marked directory, with the formats.
-const VERSION: u32 = 2;
-const VERSION_WITHOUT_FORMATS: u32 = 1;
 const HELD_FILE: &str = "upgrade-held";
 /// Marks a directory that was created by a release which rises to its newest format at once, until it has.
 const NEW_FILE: &str = "upgrade-at-once";
@@ -64,21 +57,11 @@ pub(crate) const RESTORING_FILE: &str = "restoring";
 pub(crate) struct Directory {
     fs: Arc<dyn FileSystem>,
     path: PathBuf,
-    record: Record,
+    record: NodeRecord,
     lineage: Lineage,
     /// No release has used it that could not rise to the newest format.
     is_new: bool,
     _lock: DirectoryLock,
-}
-
-#[derive(Clone)]
-struct Record {
-    node: NodeId,
-    incarnation: u64,
-    boot: u64,
-    bootstrapped: bool,
-    bootstrap: BootstrapState,
-    marks: Marks,
 }
 
 impl Directory {
@@ -119,7 +102,7 @@ impl Directory {
                 refuse_orphans(&*fs, path)?;
                 create_empty(&*fs, &path.join(NEW_FILE))?;
                 let incarnation = rand::random::<u64>().max(1);
-                Record {
+                NodeRecord {
                     node,
                     incarnation,
                     boot: 0,
@@ -161,7 +144,7 @@ impl Directory {
         let lock = takeover::lock(&*fs, path)
             .map_err(|error| storage(path, "cannot be locked", &error))?;
         let marks = Marks { marked: FORMAT_FOUNDED, risen: FORMAT_FOUNDED, is_held: false };
-        let record = Record {
+        let record = NodeRecord {
             node,
             incarnation,
             boot: 0,
@@ -345,7 +328,7 @@ fn remove_backup_copy(path: &Path) {
 }
 
 /// Reads the file of a directory that may be in use; `None` if there is none.
-fn peek(path: &Path) -> Result<Option<Record>, Error> {
+fn peek(path: &Path) -> Result<Option<NodeRecord>, Error> {
     // The disk may be read-only.
     match std::fs::read(path.join(FILE)) {
         // A damaged file is refused when the directory is opened.
@@ -443,75 +426,6 @@ fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-fn encode(record: &Record) -> Vec<u8> {
-    let mut buffer = BytesMut::new();
-    let mut out = Writer::new(&mut buffer);
-    out.bytes(MAGIC);
-    let names_formats = record.marks.marked > FORMAT_OLDEST;
-    out.u32(if names_formats { VERSION } else { VERSION_WITHOUT_FORMATS });
-    out.u64(record.node.0);
-    out.u64(record.incarnation);
-    out.u64(record.boot);
-    out.bool(record.bootstrapped);
-    match &record.bootstrap {
-        BootstrapState::Blank => out.u8(0),
-        BootstrapState::Prepared(bootstrap) => {
-            out.u8(1);
-            out.bytes(&bootstrap.encode());
-        }
-        BootstrapState::Committed(bootstrap) => {
-            out.u8(2);
-            out.bytes(&bootstrap.encode());
-        }
-    }
-    if names_formats {
-        let mut out = Writer::new(&mut buffer);
-        out.u8(record.marks.marked);
-        out.u8(record.marks.risen);
-    }
-    let checksum = crc32c::crc32c(&buffer);
-    buffer.extend_from_slice(&checksum.to_le_bytes());
-    buffer.to_vec()
-}
-
-fn decode(mut bytes: Bytes) -> Result<Record, DecodeError> {
-    if bytes.len() < 4 {
-        return Err(DecodeError("it ends early"));
-    }
-    let checksum = bytes.split_off(bytes.len() - 4);
-    if crc32c::crc32c(&bytes).to_le_bytes() != checksum[..] {
-        return Err(DecodeError("its checksum is wrong"));
-    }
-    let mut input = Reader::new(bytes);
-    if input.bytes()? != MAGIC {
-        return Err(DecodeError("it is not a node's file"));
-    }
-    let version = input.u32()?;
-    if version != VERSION && version != VERSION_WITHOUT_FORMATS {
-        return Err(DecodeError("its format version is another release's"));
-    }
-    let (node, incarnation, boot) = (NodeId(input.u64()?), input.u64()?, input.u64()?);
-    let bootstrapped = input.bool()?;
-    let bootstrap = match input.u8()? {
-        0 => BootstrapState::Blank,
-        1 => BootstrapState::Prepared(BootstrapRecord::decode(input.bytes()?)?),
-        2 => BootstrapState::Committed(BootstrapRecord::decode(input.bytes()?)?),
-        _ => return Err(DecodeError("its bootstrap record has an unknown state")),
-    };
-    let mut marks = Marks::default();
-    if version == VERSION {
-        (marks.marked, marks.risen) = (input.u8()?, input.u8()?);
-        if marks.marked > FORMAT_NEWEST {
-            return Err(DecodeError("a newer release has raised its format"));
-        }
-        if !is_readable(marks.risen) {
-            return Err(DecodeError("no release has written data of its format"));
-        }
-    }
-    input.finish()?;
-    Ok(Record { node, incarnation, boot, bootstrapped, bootstrap, marks })
-}
-
 fn storage(path: &Path, what: &str, error: &dyn std::error::Error) -> Error {
     Error::Storage(format!("{} {what}: {error}", path.display()))
 }
@@ -519,7 +433,8 @@ fn storage(path: &Path, what: &str, error: &dyn std::error::Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_shard::FORMAT_10;
+    use crate::data::node_file::MAGIC;
+    use flotilla_shard::{FORMAT_10, FORMAT_NEWEST};
     use flotilla_storage::sim::SimFs;
 
     #[test]

@@ -17,5 +17,5 @@ pub(crate) mod disk_monitor;
 pub(crate) mod disk_speed;
 pub(crate) mod lists;
 mod losses;
+mod node_file;
 pub(crate) mod owner;
-pub(crate) mod temporary;

@@ -2,14 +2,111 @@
 
 use super::Engine;
 use crate::background::wait;
-use crate::backup_file::{BackupError, BackupInfo, RestoreTarget, restore_into};
+use crate::backup_file::source::CutSource;
+use crate::backup_file::{
+    BackupError, BackupFile, BackupInfo, BackupOptions, BackupStream, RestoreTarget, create,
+    restore_into,
+};
+use crate::node::Node;
 use crate::restore_steps::RestoreSteps;
 use bytes::Bytes;
 use flotilla_router::restore::{Begun, Cancelled};
-use flotilla_shard::Row;
+use flotilla_shard::{GroupId, Row};
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// How long a backup looks for a moment at which all shards hold still. The admin port closes connections
+/// after half a minute without data: the reason of a failure must arrive before.
+/// A shard that takes longer for a read has no majority.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(12);
+
+const MOMENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Engine {
+    /// Begins a backup of all keys as of one moment, which lies between this call and its return. Writes wait
+    /// for some milliseconds. See [`backup`](crate::backup) for reading and restoring it.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use flotilla_engine as flotilla;
+    /// use std::io::Write;
+    ///
+    /// async fn back_up(db: &flotilla::Engine) -> Result<(), Box<dyn std::error::Error>> {
+    ///     let mut file = std::fs::File::create("keys.backup")?;
+    ///     let mut stream = db.backup().await?;
+    ///     while let Some(bytes) = stream.next().await? {
+    ///         file.write_all(&bytes)?;
+    ///     }
+    ///     Ok(file.sync_all()?)
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Moment`] if shards have no leader, change it again and again, or run on nodes of an older
+    /// release.
+    pub async fn backup(&self) -> Result<BackupStream, BackupError> {
+        Ok(BackupStream::start(self.take_cut().await?)?)
+    }
+
+    /// Writes a backup of all keys as of one moment into the file `target`, or into the folder `target`. In a
+    /// folder, it has only what changed since the last one, where that is possible; see
+    /// [`backup`](crate::backup).
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::backup`], and those of the file.
+    pub async fn backup_to(
+        &self,
+        target: impl AsRef<Path>,
+        options: BackupOptions,
+    ) -> Result<BackupFile, BackupError> {
+        let (mut source, target) = (self.take_cut().await?, target.as_ref().to_owned());
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
+            // The caller may have gone; then the file is complete all the same.
+            let _ = sender.send(create(&mut source, &target, options, &mut |_| {}));
+        })?;
+        let ended = |_| BackupError::Unstored("its thread has ended".to_owned());
+        receiver.await.map_err(ended)?
+    }
+
+    /// The first node. Backups contain the users of the cluster, which a client does not get.
+    pub(crate) fn node_for_backups(&self) -> Result<&Node, BackupError> {
+        self.node("backup").map_err(|error| BackupError::Refused(error.to_string()))
+    }
+
+    /// Keeps the rows of all shards as of one moment.
+    pub(crate) async fn take_cut(&self) -> Result<CutSource, BackupError> {
+        self.take_cut_of(None, MOMENT_TIMEOUT).await
+    }
+
+    /// As [`Engine::take_cut`], without the shards that have no majority.
+    pub(crate) async fn take_partial_cut(&self) -> Result<CutSource, BackupError> {
+        let node = self.node_for_backups()?;
+        node.learn_shards().map_err(|error| BackupError::Node(error.to_string()))?;
+        let answering = node.router().answering_shards(Instant::now() + ANSWER_TIMEOUT).await?;
+        if answering.is_empty() {
+            let text = "no shard has a majority: start more nodes, or read the data directory of one (--data-dir)";
+            return Err(BackupError::Refused(text.to_owned()));
+        }
+        self.take_cut_of(Some(&answering), MOMENT_TIMEOUT).await
+    }
+
+    /// As [`Engine::take_cut`], without the shards that are not among the `remaining` ones.
+    pub(crate) async fn take_cut_of(
+        &self,
+        remaining: Option<&BTreeSet<GroupId>>,
+        timeout: Duration,
+    ) -> Result<CutSource, BackupError> {
+        let node = self.node_for_backups()?;
+        let (cluster, deadline) =
+            ((node.cluster_id(), node.cluster_name()), Instant::now() + timeout);
+        Ok(CutSource::begin(node.router(), cluster, remaining, deadline).await?)
+    }
+
     /// Restores a backup into this cluster, with `prefix` before each key. There must be no such keys, so that
     /// without a prefix the cluster must be empty. `backup` is a file, or a folder, of which the newest one is
     /// taken.

@@ -1,24 +1,78 @@
 //! The cluster's nodes: listed, changed, and given a peer port.
 
 use super::Engine;
-use crate::backup_file::create;
-use crate::backup_file::source::CutSource;
-use crate::backup_file::{BackupError, BackupFile, BackupOptions, BackupStream};
 use crate::cluster_nodes::{ClusterNodes, NodeOrder};
 use crate::error::Error;
-use crate::node::Node;
-use flotilla_shard::{GroupId, NodeId};
+use crate::node::{Node, Placing};
+use bytes::Bytes;
+use flotilla_router::handover::{HandoverError, SplitAt};
+use flotilla_router::nodes::placement::Step;
+use flotilla_shard::{
+    FORMAT_WITH_SPLITS, GroupId, HandoverRole, HandoverState, KeyRange, NodeId, ShardReport,
+};
+use futures_util::StreamExt;
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long a backup looks for a moment at which all shards hold still. The admin port closes connections
-/// after half a minute without data: the reason of a failure must arrive before.
-/// A shard that takes longer for a read has no majority.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(12);
+/// Longest time for the answers of all shards.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
 
-const MOMENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// So many shards are asked at a time.
+const ASKED_MAX: usize = 1024;
+
+/// Longest wait for a split or a merge: a large shard under load takes minutes.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A shard of the cluster. See [`Engine::shards`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterShard {
+    /// Its number, which no other shard ever gets.
+    pub id: GroupId,
+    /// Its keys; none before a new shard has taken its first ones.
+    pub range: KeyRange,
+    /// The nodes of the replicas that vote.
+    pub voters: Vec<NodeId>,
+    /// The node that leads it, as far as known.
+    pub leader: Option<NodeId>,
+    /// About how many keys it has; `None` if it has not answered, or before the upgrade to format 16.
+    pub keys_estimate: Option<u64>,
+    /// The shard that is taking keys from it.
+    pub gives_to: Option<GroupId>,
+    /// The shard from which it is taking keys.
+    pub takes_from: Option<GroupId>,
+}
+
+/// What the cluster does next to its shards. See [`Engine::placement_plan`](crate::Engine::placement_plan).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PlacementPlan {
+    /// True if no shard splits, merges or moves by itself. Orders about nodes are still executed, and missing copies
+    /// are made.
+    pub is_paused: bool,
+    /// The next steps, the most urgent first; while paused, those that would follow a resume. Each node takes only a
+    /// few at a time, so more may follow.
+    pub steps: Vec<PlacementStep>,
+    /// The nodes that have been away for longer than [`Builder::replace_after`](crate::Builder::replace_after).
+    pub dead: Vec<NodeId>,
+    /// Why only repairs can be planned now; `None` if nothing is missing.
+    pub waits_for: Option<String>,
+    /// The splits that are due and cannot be done now, each with what prevents it as its reason.
+    pub held: Vec<PlacementStep>,
+}
+
+/// One step of a [`PlacementPlan`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PlacementStep {
+    /// The shard; 0 stands for the cluster's own data.
+    pub shard: GroupId,
+    /// What happens to it, in words for operators.
+    pub action: String,
+    /// Why, likewise.
+    pub reason: String,
+}
 
 impl Engine {
     /// Lists the nodes of the cluster, with their replicas and what is left to move. With several nodes in
@@ -105,89 +159,6 @@ impl Engine {
         Ok(list.version)
     }
 
-    /// Begins a backup of all keys as of one moment, which lies between this call and its return. Writes wait
-    /// for some milliseconds. See [`backup`](crate::backup) for reading and restoring it.
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// # use flotilla_engine as flotilla;
-    /// use std::io::Write;
-    ///
-    /// async fn back_up(db: &flotilla::Engine) -> Result<(), Box<dyn std::error::Error>> {
-    ///     let mut file = std::fs::File::create("keys.backup")?;
-    ///     let mut stream = db.backup().await?;
-    ///     while let Some(bytes) = stream.next().await? {
-    ///         file.write_all(&bytes)?;
-    ///     }
-    ///     Ok(file.sync_all()?)
-    /// }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// [`BackupError::Moment`] if shards have no leader, change it again and again, or run on nodes of an older
-    /// release.
-    pub async fn backup(&self) -> Result<BackupStream, BackupError> {
-        Ok(BackupStream::start(self.take_cut().await?)?)
-    }
-
-    /// Writes a backup of all keys as of one moment into the file `target`, or into the folder `target`. In a
-    /// folder, it has only what changed since the last one, where that is possible; see
-    /// [`backup`](crate::backup).
-    ///
-    /// # Errors
-    ///
-    /// As [`Engine::backup`], and those of the file.
-    pub async fn backup_to(
-        &self,
-        target: impl AsRef<Path>,
-        options: BackupOptions,
-    ) -> Result<BackupFile, BackupError> {
-        let (mut source, target) = (self.take_cut().await?, target.as_ref().to_owned());
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
-            // The caller may have gone; then the file is complete all the same.
-            let _ = sender.send(create(&mut source, &target, options, &mut |_| {}));
-        })?;
-        let ended = |_| BackupError::Unstored("its thread has ended".to_owned());
-        receiver.await.map_err(ended)?
-    }
-
-    /// The first node. Backups contain the users of the cluster, which a client does not get.
-    pub(crate) fn node_for_backups(&self) -> Result<&Node, BackupError> {
-        self.node("backup").map_err(|error| BackupError::Refused(error.to_string()))
-    }
-
-    /// Keeps the rows of all shards as of one moment.
-    pub(crate) async fn take_cut(&self) -> Result<CutSource, BackupError> {
-        self.take_cut_of(None, MOMENT_TIMEOUT).await
-    }
-
-    /// As [`Engine::take_cut`], without the shards that have no majority.
-    pub(crate) async fn take_partial_cut(&self) -> Result<CutSource, BackupError> {
-        let node = self.node_for_backups()?;
-        node.learn_shards().map_err(|error| BackupError::Node(error.to_string()))?;
-        let answering = node.router().answering_shards(Instant::now() + ANSWER_TIMEOUT).await?;
-        if answering.is_empty() {
-            let text = "no shard has a majority: start more nodes, or read the data directory of one (--data-dir)";
-            return Err(BackupError::Refused(text.to_owned()));
-        }
-        self.take_cut_of(Some(&answering), MOMENT_TIMEOUT).await
-    }
-
-    /// As [`Engine::take_cut`], without the shards that are not among the `remaining` ones.
-    pub(crate) async fn take_cut_of(
-        &self,
-        remaining: Option<&BTreeSet<GroupId>>,
-        timeout: Duration,
-    ) -> Result<CutSource, BackupError> {
-        let node = self.node_for_backups()?;
-        let (cluster, deadline) =
-            ((node.cluster_id(), node.cluster_name()), Instant::now() + timeout);
-        Ok(CutSource::begin(node.router(), cluster, remaining, deadline).await?)
-    }
-
     /// Opens the peer port of a node that was started without one, so that other nodes can join: a program
     /// with a single replica grows to three without a restart. Returns the address, with the port that was
     /// chosen for port 0. Other nodes must be able to reach it. Give it to [`Builder::listen`] from the next
@@ -220,5 +191,192 @@ impl Engine {
         let bound = listener.local_addr().map_err(cannot)?;
         node.listen(listener)?;
         Ok(bound)
+    }
+
+    /// Lists all shards of the cluster in key order, and last those without keys. Each one is asked, so the list may show
+    /// keys that are moving twice, or not at all.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Shutdown`] if the engine has ended.
+    pub async fn shards(&self) -> Result<Vec<ClusterShard>, Error> {
+        self.learn_shards()?;
+        let (router, deadline) = (self.router(), Instant::now() + LOOK_TIMEOUT);
+        let asked = futures_util::stream::iter(router.known_shards()).map(|known| async move {
+            let state = router.shard_state(known.descriptor.group, deadline).await;
+            (known, state.ok())
+        });
+        let answers: Vec<_> = asked.buffer_unordered(ASKED_MAX).collect().await;
+        let leaders = match self.shared.nodes.client() {
+            Some(client) => client.client.leaders(),
+            None => self.node("shard")?.leaders(),
+        };
+        let shards = answers.into_iter().map(|(known, state)| {
+            let leader = leaders.get(&known.descriptor.group).copied();
+            ClusterShard::of(known, state, leader)
+        });
+        let mut shards: Vec<_> = shards.filter(|it| !router.cluster().has_ended(it.id)).collect();
+        shards.sort_by_key(|shard| (shard.range.is_empty(), shard.range.start.clone(), shard.id));
+        Ok(shards)
+    }
+
+    /// Makes `key` the first key of a shard, and returns that. Clients go on meanwhile. Does nothing if a shard begins there.
+    ///
+    /// The rows from `key` on are copied, so it takes the longer the more there are. Once keys move, the split goes on to its
+    /// end also if this call is dropped, or the node stops.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # use flotilla::{Engine, Error};
+    /// async fn split_and_merge(db: &Engine) -> Result<(), Error> {
+    ///     let upper = db.split("user:m").await?;
+    ///     let lower = db.shards().await?[0].id;
+    ///     db.merge(lower, upper).await.map(drop)
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Cluster`] if the shard cannot split now, with what to do instead; also if it has not ended after ten
+    ///   minutes.
+    /// * As [`Engine::get`] for the key, and if the shard has no leader.
+    pub async fn split(&self, key: impl AsRef<[u8]>) -> Result<GroupId, Error> {
+        self.node("shard split")?;
+        self.check_key(key.as_ref())?;
+        if flotilla_shard::pages::has_marker(key.as_ref()) {
+            let words = "a border must not look like the name of a page: split at a shorter key";
+            return Err(Error::InvalidArgument(words.to_owned()));
+        }
+        let (router, key) = (self.router(), Bytes::copy_from_slice(key.as_ref()));
+        let shard = router.shard_of(&key, self.deadline(None)).await?;
+        if shard.range.start == key {
+            return Ok(shard.group);
+        }
+        let deadline = Instant::now() + HANDOVER_TIMEOUT;
+        router.split(shard.group, SplitAt::Key(key), deadline).await.map_err(refused)
+    }
+
+    /// Splits `shard` where each part gets half of its bytes, and returns the upper one. Otherwise as [`Engine::split`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::split`].
+    pub async fn split_in_halves(&self, shard: GroupId) -> Result<GroupId, Error> {
+        self.node("shard split")?;
+        let deadline = Instant::now() + HANDOVER_TIMEOUT;
+        self.router().split(shard, SplitAt::Middle, deadline).await.map_err(refused)
+    }
+
+    /// Makes one shard of two neighbours, and returns it: the one with more keys stays. Otherwise as [`Engine::split`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::split`].
+    pub async fn merge(&self, one: GroupId, other: GroupId) -> Result<GroupId, Error> {
+        self.node("shard merge")?;
+        let (router, soon) = (self.router(), self.deadline(None));
+        let keys_of_one = router.shard_state(one, soon).await.map_err(refused)?.keys_estimate;
+        let keys_of_other = router.shard_state(other, soon).await.map_err(refused)?.keys_estimate;
+        let (taker, giver) = if keys_of_one >= keys_of_other { (one, other) } else { (other, one) };
+        router.merge(giver, taker, Instant::now() + HANDOVER_TIMEOUT).await.map_err(refused)?;
+        Ok(taker)
+    }
+
+    /// Says which shards split, merge or move next, and why. Any node can be asked.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Cluster`] if too few nodes respond.
+    /// * [`Error::Shutdown`] if the engine has ended.
+    pub async fn placement_plan(&self) -> Result<PlacementPlan, Error> {
+        let placing = self.node("placement")?.placing()?;
+        PlacementPlan::look(&placing, self.deadline(None)).await
+    }
+
+    /// Stops automatic splits, merges and moves, and the replacement of nodes that are away: in the whole cluster, and
+    /// until [`Engine::resume_placement`], also across restarts. Splits and merges that have begun are completed.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Cluster`] if too few nodes respond, or the cluster has not risen to the data format of this release.
+    /// * [`Error::Shutdown`] if the engine has ended.
+    pub async fn pause_placement(&self) -> Result<(), Error> {
+        self.node("placement")?.placing()?.set_paused(true, self.deadline(None)).await
+    }
+
+    /// Lets shards split, merge and move by themselves. New clusters begin so; those of earlier releases begin paused.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::pause_placement`].
+    pub async fn resume_placement(&self) -> Result<(), Error> {
+        self.node("placement")?.placing()?.set_paused(false, self.deadline(None)).await
+    }
+}
+
+impl ClusterShard {
+    fn of(
+        known: ShardReport,
+        state: Option<HandoverState>,
+        leader: Option<NodeId>,
+    ) -> ClusterShard {
+        let keys_estimate = state.as_ref().map(|state| state.keys_estimate);
+        let (report, role) = state.map_or((known, HandoverRole::Idle), |it| (it.report, it.role));
+        let (gives_to, takes_from) = match role {
+            HandoverRole::Giving(handover) => (Some(handover.taker), None),
+            HandoverRole::Taking(handover) => (None, Some(handover.giver.group)),
+            HandoverRole::Idle | HandoverRole::Ended => (None, None),
+        };
+        let descriptor = report.descriptor;
+        ClusterShard {
+            id: descriptor.group,
+            range: descriptor.range,
+            voters: descriptor.replicas.iter().map(|voter| voter.node).collect(),
+            leader,
+            keys_estimate,
+            gives_to,
+            takes_from,
+        }
+    }
+}
+
+fn refused(error: HandoverError) -> Error {
+    match error {
+        HandoverError::Route(error) => error.into(),
+        refusal => Error::Cluster(refusal.to_string()),
+    }
+}
+
+impl PlacementPlan {
+    /// The plan that follows from what this node knows.
+    pub(crate) async fn look(placing: &Placing, deadline: Instant) -> Result<PlacementPlan, Error> {
+        let changes = &placing.changes;
+        changes.await_rise(deadline).await?;
+        let is_paused = placing.is_paused(deadline).await?;
+        let (list, situation) = (changes.known(), placing.situation());
+        let facts = changes.facts(&list);
+        let outlook = situation.outlook(&list, &facts.reachable, !placing.is_possible());
+        let step = |Step { group, action, reason }: Step| PlacementStep {
+            shard: group,
+            action: action.describe(&situation.shards[&group]),
+            reason: reason.to_string(),
+        };
+        let waits_for = match outlook.silent().first() {
+            _ if !placing.is_possible() => Some(format!(
+                "the cluster has not risen to data format {FORMAT_WITH_SPLITS}: see `flotilla upgrade`"
+            )),
+            Some(node) => Some(format!("node {node} has not reported its shards yet")),
+            None => None,
+        };
+        let steps = outlook.steps().into_iter().map(step).collect();
+        let dead = outlook.dead.iter().copied().collect();
+        let held = outlook.held().into_iter().map(|(shard, hold)| PlacementStep {
+            shard,
+            action: "split".to_owned(),
+            reason: hold.to_string(),
+        });
+        Ok(PlacementPlan { is_paused, steps, dead, waits_for, held: held.collect() })
     }
 }

@@ -5,7 +5,6 @@
 //!
 //! What is absent: metrics of the process (`process_*`), which belong to the program.
 
-use super::Engine;
 use super::local_nodes::Nodes;
 use flotilla_shard::NodeId;
 use prometheus::Registry;
@@ -22,42 +21,15 @@ pub struct EngineCollector {
     nodes: Weak<Nodes>,
 }
 
-impl Engine {
-    /// Returns the metrics of this engine as a collector for a registry of the program. The registry may
-    /// contain several engines: each metric has the label `engine` with this `name`. With several nodes in
-    /// one process ([`Builder::replicas`](crate::Builder::replicas)) it also has the label `replica`. An
-    /// engine that has ended has no metrics.
-    ///
-    /// The engine's own registries ([`Engine::registry`]) do not change. To use the name for another
-    /// engine, first `unregister` a collector of that name.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use flotilla_engine as flotilla;
-    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
-    /// # let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    /// let orders = flotilla::Engine::open(one.path()).await?;
-    /// let users = flotilla::Engine::open(two.path()).await?;
-    /// let registry = flotilla::Registry::new(); // or that of the program
-    /// registry.register(Box::new(orders.collector("orders"))).expect("a new name");
-    /// registry.register(Box::new(users.collector("users"))).expect("a new name");
-    /// assert!(!registry.gather().is_empty());
-    /// # orders.shutdown().await?;
-    /// # users.shutdown().await
-    /// # }).unwrap();
-    /// ```
-    pub fn collector(&self, name: impl Into<String>) -> EngineCollector {
-        let name = name.into();
+impl EngineCollector {
+    pub(super) fn new(name: String, nodes: &Arc<Nodes>) -> EngineCollector {
         let labels = [("engine".to_owned(), name.clone())].into();
         let help = "All metrics of an engine.".to_owned();
         let described = Desc::new("flotilla_engine".to_owned(), help, Vec::new(), labels)
             .expect("a label may have any value");
-        EngineCollector { name, described, nodes: Arc::downgrade(&self.shared.nodes) }
+        EngineCollector { name, described, nodes: Arc::downgrade(nodes) }
     }
-}
 
-impl EngineCollector {
     fn families_of(&self, registry: &Registry, replica: Option<NodeId>) -> Vec<MetricFamily> {
         let mut own = vec![label("engine", self.name.clone())];
         own.extend(replica.map(|node| label("replica", node.to_string())));

@@ -1,11 +1,20 @@
 //! Status, metrics and shutdown of an engine.
 
+use super::collector::EngineCollector;
+use super::local_nodes::Nodes;
 use super::{Engine, EngineShared};
 use crate::error::Error;
 use crate::status::Status;
 use crate::upgrade::{UpgradeOrder, UpgradeStatus};
 use prometheus::Registry;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
+
+/// The drop may happen on one of the engine's threads, which cannot end while it waits.
+const END_AWAITED_MAX: Duration = Duration::from_secs(3);
+
+const END_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Engine {
     /// The present status of the node and its shards. With several nodes in one process: of the first.
@@ -104,16 +113,60 @@ impl Engine {
     pub async fn shutdown(&self) -> Result<(), Error> {
         self.shared.nodes.stop().await
     }
+
+    /// Returns the metrics of this engine as a collector for a registry of the program. The registry may
+    /// contain several engines: each metric has the label `engine` with this `name`. With several nodes in
+    /// one process ([`Builder::replicas`](crate::Builder::replicas)) it also has the label `replica`. An
+    /// engine that has ended has no metrics.
+    ///
+    /// The engine's own registries ([`Engine::registry`]) do not change. To use the name for another
+    /// engine, first `unregister` a collector of that name.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    /// let orders = flotilla::Engine::open(one.path()).await?;
+    /// let users = flotilla::Engine::open(two.path()).await?;
+    /// let registry = flotilla::Registry::new(); // or that of the program
+    /// registry.register(Box::new(orders.collector("orders"))).expect("a new name");
+    /// registry.register(Box::new(users.collector("users"))).expect("a new name");
+    /// assert!(!registry.gather().is_empty());
+    /// # orders.shutdown().await?;
+    /// # users.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    pub fn collector(&self, name: impl Into<String>) -> EngineCollector {
+        EngineCollector::new(name.into(), &self.shared.nodes)
+    }
 }
 
 impl Drop for EngineShared {
     fn drop(&mut self) {
-        super::dropped::end_if_temporary(&self.nodes);
+        end_if_temporary(&self.nodes);
         if self.nodes.begin_stop() && self.nodes.client().is_none() {
             tracing::warn!(
                 "an engine was dropped without shutdown(); it ends in the background, and its directory \
                  stays locked until then"
             );
         }
+    }
+}
+
+/// Stops the nodes if they are temporary, and blocks until their directory is removed.
+///
+/// Other engines stop in the background. A test's process often exits right after the drop, and would leave the
+/// directory behind.
+fn end_if_temporary(nodes: &Arc<Nodes>) {
+    if !nodes.members().iter().any(|member| member.node.is_temporary()) {
+        return;
+    }
+    nodes.begin_stop();
+    // Without a future: inside of a task, tokio's channels may defer their wake-up until the task yields.
+    let until = Instant::now() + END_AWAITED_MAX;
+    while !nodes.have_stopped() && Instant::now() < until {
+        std::thread::sleep(END_POLL_INTERVAL);
     }
 }

@@ -23,25 +23,25 @@ mod backups;
 pub(crate) mod client_thread;
 mod cluster;
 mod collector;
-mod dropped;
 mod lifecycle;
 mod local_nodes;
-mod placement;
 mod reads;
-mod shards;
 mod subscribers;
 mod transaction;
-mod update;
 mod update_chains;
 mod writes;
 
 use self::client_thread::RunningClient;
 use crate::batch::{Step, WriteBatch};
+use crate::config::builder::Builder;
+use crate::connect::ClientBuilder;
 pub(crate) use crate::entry::outcome_of;
 use crate::error::Error;
 use crate::identity::takeover::Ending;
+use crate::keyspace::Keyspace;
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};
+use crate::session::{Session, SessionName};
 use bytes::Bytes;
 pub use collector::EngineCollector;
 use flotilla_router::Router;
@@ -51,6 +51,7 @@ use flotilla_shard::{
 pub(crate) use local_nodes::Member;
 use local_nodes::Nodes;
 pub use shards::ClusterShard;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -115,6 +116,93 @@ pub(crate) struct EngineShared {
 }
 
 impl Engine {
+    /// Opens the engine in `directory`: durable, with one replica, one shard, and no sockets.
+    ///
+    /// The directory is created if missing. A relative path is resolved now, so that the program may change
+    /// its current directory later. If a previous engine in this directory is still shutting down, this
+    /// waits for it.
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Options`] if the path is empty.
+    /// * [`Error::DirectoryInUse`] if another engine uses the directory.
+    /// * [`Error::Directory`] if it belongs to another node or cluster.
+    /// * [`Error::DataLost`], [`Error::Storage`] and [`Error::Corrupt`] if it cannot be read.
+    pub async fn open(directory: impl AsRef<Path>) -> Result<Engine, Error> {
+        Engine::builder(directory).start().await
+    }
+
+    /// Configures an engine in `directory` with other options than those of [`Engine::open`].
+    pub fn builder(directory: impl AsRef<Path>) -> Builder {
+        Builder::new(directory.as_ref())
+    }
+
+    /// Starts an empty engine for a test, in a new directory below [`std::env::temp_dir`]. It takes about 5 MiB of
+    /// disk at first, and has the usual limits for keys and values.
+    ///
+    /// [`Engine::shutdown`] removes the directory. So does dropping the last handle, which blocks until then, for
+    /// at most three seconds.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Directory`] or [`Error::Storage`] if the directory cannot be created or written.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// let db = flotilla::Engine::temporary().await?;
+    /// db.put("key", "value").await?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// # }).unwrap();
+    /// ```
+    pub async fn temporary() -> Result<Engine, Error> {
+        Builder::temporary().start().await
+    }
+
+    /// Connects to a cluster as a client: an engine without data, directory or listening port. `addresses` are the peer
+    /// ports of some nodes, each `host:port`. One that answers is enough; it names the others.
+    ///
+    /// The client sends each request to the leader of its shard, and follows leaders, shards and nodes as they change. Reads
+    /// and writes have the same guarantees as on a node. Calls that change nodes, shards or formats, and backups, need a node:
+    /// see [`Error::NeedsNode`].
+    ///
+    /// A client acts without a user, like an embedded engine. So a cluster with a password or users admits it only with a
+    /// [certificate for nodes](ClientBuilder::certs).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let directory = tempfile::tempdir().unwrap();
+    /// let node = flotilla::Engine::open(directory.path()).await?;
+    /// let address = node.listen("127.0.0.1:0".parse().expect("an address"))?;
+    ///
+    /// let db = flotilla::Engine::connect([address.to_string()]).await?;
+    /// db.put("fruit/apple", "red").await?;
+    /// assert_eq!(node.get("fruit/apple").await?.as_deref(), Some(&b"red"[..]));
+    /// db.shutdown().await?;
+    /// # node.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// * [`Error::Connect`] if no node admits the client, or the addresses lead to different clusters.
+    /// * [`Error::Options`] if there is no address, or one without a port.
+    pub async fn connect<A: Into<String>>(
+        addresses: impl IntoIterator<Item = A>,
+    ) -> Result<Engine, Error> {
+        Engine::client(addresses).connect().await
+    }
+
+    /// Configures a client with other options than those of [`Engine::connect`].
+    pub fn client<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ClientBuilder {
+        ClientBuilder::new(addresses.into_iter().map(Into::into).collect())
+    }
+
     pub(crate) fn new(nodes: Vec<Member>, limits: Limits, request_timeout: Duration) -> Engine {
         let router = nodes[0].node.router().clone();
         router.share_process_with(nodes[1..].iter().map(|other| other.node.router()));
@@ -169,6 +257,17 @@ impl Engine {
     /// their own never do so.
     pub fn with_blocking_reads(&self) -> Engine {
         Engine { may_block: true, ..self.clone() }
+    }
+
+    /// The keys that begin with `name` and a slash. Keyspaces of different names share no key: a `/` or `%` in a name is
+    /// written `%2F` or `%25`.
+    pub fn keyspace(&self, name: impl AsRef<[u8]>) -> Keyspace {
+        Keyspace::new(self.clone(), name.as_ref())
+    }
+
+    /// Returns a session with a name that the program chose; see [`Session`].
+    pub fn session(&self, name: SessionName) -> Session {
+        Session::new(self.clone(), name)
     }
 
     /// The first node in this process; `None` for a client without data.

@@ -4,10 +4,12 @@ use super::Engine;
 use crate::entry::{Entry, KeyValue, check_string};
 use crate::error::{Error, unexpected};
 use crate::keys::{Keys, with_prefix};
-use crate::options::ReadOptions;
+use crate::options::{ReadOptions, WAIT_MAX, deadline_after};
 use crate::scan::Scan;
+use crate::snapshot::Snapshot;
+use crate::watch::{Watch, WatchPosition};
 use bytes::Bytes;
-use flotilla_shard::{Answer, Consistency, Operation};
+use flotilla_shard::{Answer, Consistency, KeyRange, Operation};
 use std::cell::Cell;
 use std::task::Poll;
 use std::time::Instant;
@@ -232,6 +234,111 @@ impl Engine {
     pub async fn count<K>(&self, range: impl Keys<K>) -> Result<u64, Error> {
         Ok(self.router().count(range.into_range(), self.deadline(None)).await?)
     }
+
+    /// Keeps the rows of `range` as they are at one moment between this call and its return, in however many shards
+    /// they lie. Writes wait for some milliseconds once, not while it is read.
+    ///
+    /// Whether a key has expired at that moment is judged by this machine's clock.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Timeout`] if leaders changed or were too busy until the timeout; [`Error::DiskFull`] and
+    /// [`Error::Busy`] if a node has no room for it; another [`Error`] if a shard cannot be reached.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let directory = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Engine::builder(directory.path()).split_at(["m"]).start().await?;
+    /// db.put("a", "1").await?;
+    /// db.put("z", "1").await?;
+    /// let snapshot = db.snapshot(..).await?;
+    /// db.put("z", "2").await?;
+    /// assert_eq!(snapshot.get("z").await?.as_deref(), Some(&b"1"[..]));
+    /// let mut rows = snapshot.scan(..);
+    /// while let Some(row) = rows.next().await {
+    ///     assert_eq!(row?.value, "1");
+    /// }
+    /// # db.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    pub async fn snapshot<K>(&self, range: impl Keys<K>) -> Result<Snapshot, Error> {
+        let (range, deadline) = (range.into_range(), deadline_after(self.request_timeout()));
+        self.learn_shards()?;
+        let cut = self.router().take_cut_in(&range, deadline).await?;
+        Ok(Snapshot::new(cut, range, self.limits().key_bytes_max as usize))
+    }
+
+    /// Watches the keys of `range`: the stream has all their changes after this call has returned, through restarts of nodes,
+    /// changes of leaders, splits and merges. To know the keys, watch first and read then.
+    ///
+    /// A slow reader delays no write. The shards keep the latest changes, 16 MiB each at most, until an hour after the last
+    /// watch of these keys; beyond that the stream ends with [`Error::FellBehind`].
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidArgument`] for an empty range, [`Error::Cluster`] before an upgrade is complete, or another [`Error`]. No
+    /// key is changed.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use flotilla_engine as flotilla;
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let db = flotilla::Engine::temporary().await?;
+    /// use flotilla::Change;
+    ///
+    /// let mut watch = db.watch("a".."c").await?;
+    /// db.put("b", "1").await?;
+    /// db.delete("b").await?;
+    /// assert!(matches!(watch.next().await, Some(Ok(Change::Put(row))) if row.value == "1"));
+    ///
+    /// // Another watch goes on from there, perhaps in another process.
+    /// let position = watch.position().to_bytes();
+    /// let mut watch = db.watch_from(&flotilla::WatchPosition::from_bytes(&position)?).await?;
+    /// assert_eq!(watch.next().await, Some(Ok(Change::Delete("b".into()))));
+    /// # db.shutdown().await
+    /// # }).unwrap();
+    /// ```
+    pub async fn watch<K>(&self, range: impl Keys<K>) -> Result<Watch, Error> {
+        let range = range.into_range();
+        self.check_watched(&range)?;
+        let timeout = self.request_timeout().min(WAIT_MAX);
+        let watcher = self.router().watch_range(range, timeout).await.map_err(without_effect)?;
+        Ok(Watch::new(self, watcher, self.cluster_id()))
+    }
+
+    /// As [`Engine::watch`], for the keys that begin with `prefix`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::watch`].
+    pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, Error> {
+        self.watch(with_prefix(prefix)).await
+    }
+
+    /// Goes on where an earlier watch was at `position`. If the shards no longer have what followed, the stream says so.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::watch`].
+    pub async fn watch_from(&self, position: &WatchPosition) -> Result<Watch, Error> {
+        self.check_watched(position.range())?;
+        let (seen, timeout) = (position.seen.clone(), self.request_timeout().min(WAIT_MAX));
+        let watcher = self.router().watch_from(seen, timeout).await.map_err(without_effect)?;
+        Ok(Watch::new(self, watcher, position.cluster))
+    }
+
+    /// A watch without keys would wait for ever, also beyond a shutdown.
+    fn check_watched(&self, range: &KeyRange) -> Result<(), Error> {
+        let words = "the range to watch is empty: its end must be greater than its start";
+        match range.is_empty() {
+            true => Err(Error::InvalidArgument(words.to_owned())),
+            false => self.check_range(range),
+        }
+    }
 }
 
 /// Yields now and then: a direct read never waits, so a loop of them would hold up the other tasks and the timers of its
@@ -248,4 +355,8 @@ async fn share_thread() {
         Poll::Pending
     })
     .await;
+}
+
+fn without_effect(error: flotilla_router::RouteError) -> Error {
+    if error.maybe_committed() { Error::Timeout { maybe_committed: false } } else { error.into() }
 }

@@ -7,11 +7,9 @@
 //! What is absent: originals that have moved, or cannot be reached from here. The other nodes refuse their copies.
 
 use super::takeover;
+use crate::background::run_on;
 use crate::config::node_options::{Network, NodeOptions};
-use crate::data::directory::Directory;
-use crate::data::lists;
 use crate::error::Error;
-use crate::node::bootstrap::run_on;
 use flotilla_router::bootstrap::{Answering, BootstrapRecord, Found, who_answers};
 use flotilla_router::nodes::NodeList;
 use flotilla_router::tls::Tls;
@@ -26,18 +24,29 @@ const RESTART: Duration = Duration::from_secs(2);
 
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// What a data directory has stored about its node's place in a cluster.
+pub(crate) struct StoredMembership {
+    pub(crate) incarnation: u64,
+    pub(crate) record: BootstrapRecord,
+    pub(crate) list: NodeList,
+}
+
 /// Refuses to start beside the original of this directory, before anything is changed in it.
-pub(crate) async fn check(options: &NodeOptions, lanes: &Lanes) -> Result<(), Error> {
+///
+/// `stored` reads what the directory says about its node; `None` if it belongs to no cluster yet. It is called only for
+/// a node with a peer port.
+pub(crate) async fn check(
+    options: &NodeOptions,
+    lanes: &Lanes,
+    stored: impl FnOnce() -> Result<Option<StoredMembership>, Error>,
+) -> Result<(), Error> {
     let none = BTreeMap::new();
     let (listener, configured) = match &options.network {
         Network::Tcp { listener, peers } => (listener, peers),
         Network::Open { listener, .. } => (listener, &none),
         Network::Alone | Network::Local(_) => return Ok(()),
     };
-    let Some((incarnation, record)) = Directory::membership(&options.directory)? else {
-        return Ok(());
-    };
-    let list = lists::nodes(&options.directory)?.unwrap_or_else(|| NodeList::of_bootstrap(&record));
+    let Some(StoredMembership { incarnation, record, list }) = stored()? else { return Ok(()) };
     let me = Answering { node: options.node_id, incarnation };
     let own = list.nodes.get(&me.node).map_or("", |own| own.address.as_str());
     let Ok(listens) = listener.local_addr() else { return Ok(()) };

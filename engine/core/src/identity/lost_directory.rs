@@ -9,11 +9,14 @@
 //! What is absent: `/readyz` and the verdict of `flotilla status`, which report every such call.
 
 use crate::checksummed_file;
-use crate::health::LOST_DIRECTORY;
 use flotilla_router::Router;
 use std::path::PathBuf;
 
 const FILE: &str = "claimed";
+
+/// Advice for a node without others that is a member elsewhere.
+pub(crate) const LOST_DIRECTORY: &str = "if its data directory was lost, stop it, move this directory away, and start it with \
+                              --join; if not, correct the peer addresses of the other cluster";
 
 /// Keeps clients away from a node that has lost its directory.
 pub(crate) struct Claim {

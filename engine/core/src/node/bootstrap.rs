@@ -4,12 +4,13 @@
 //!
 //! What is absent: the protocol of the agreement (see [`flotilla_router::bootstrap`]).
 
+use crate::background::run_on;
 use crate::config::node_options::NodeOptions;
 use crate::data::directory::Directory;
 use crate::error::Error;
 use flotilla_router::bootstrap::{
     self, BootstrapError, BootstrapNode, BootstrapOptions, BootstrapRecord, BootstrapState,
-    BootstrapStore, FORMAT_VERSION,
+    FORMAT_VERSION,
 };
 use flotilla_router::nodes::NodeList;
 use flotilla_shard::{Lanes, NodeId};
@@ -34,18 +35,6 @@ pub(super) async fn agree(
         tls: options.tls.clone(),
     };
     run_on(lanes, bootstrap::agree(listener, bootstrap_options, directory)).await
-}
-
-/// Polls `future` in the runtime of the first lane, which drives its timers and sockets. The future may
-/// borrow from the caller.
-pub(super) async fn run_on<F: Future>(lanes: &Lanes, future: F) -> F::Output {
-    let handle = lanes.handles()[0].clone();
-    let mut future = std::pin::pin!(future);
-    std::future::poll_fn(move |context| {
-        let _entered = handle.enter();
-        future.as_mut().poll(context)
-    })
-    .await
 }
 
 /// Bootstraps a cluster whose directories are all in this process: a single node, or all nodes.

@@ -11,8 +11,9 @@
 //!
 //! What is absent: the [bootstrap](super::bootstrap) and [joining](super::join) themselves.
 
-use super::bootstrap::{agree, run_on};
+use super::bootstrap::agree;
 use super::join;
+use crate::background::run_on;
 use crate::config::node_options::{Network, NodeOptions};
 use crate::data::directory::Directory;
 use crate::error::Error;

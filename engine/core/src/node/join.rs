@@ -18,8 +18,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::net::lookup_host;
 
-use super::bootstrap::run_on;
 use super::shared_settings;
+use crate::background::run_on;
 
 /// The file with the identity of a directory that is joining.
 const JOINING: &str = "joining";

@@ -36,21 +36,23 @@ mod stop;
 mod upgrade;
 
 use self::scripts::Scripts;
+use crate::background::run_on;
 use crate::config::node_options::{Network, NodeOptions};
 use crate::data::directory::Directory;
 use crate::data::lists;
 use crate::error::Error;
 use crate::health::{Health, HealthSource};
+use crate::identity::duplicate_node::{self, StoredMembership};
 use crate::status::Status;
 use crate::upgrade::{UpgradeOrder, UpgradeStatus};
-use assemble::{assemble, start_lanes};
+use assemble::start_lanes;
 pub(crate) use bootstrap::bootstrap_together;
 use control_plane::PeerPort;
 pub(crate) use control_plane::node_list::NodeChanges;
 pub(crate) use control_plane::placement_state::Placing;
 use flotilla_router::Router;
 use flotilla_router::bootstrap::BootstrapRecord;
-use flotilla_router::nodes::MemberState;
+use flotilla_router::nodes::{MemberState, NodeList};
 use flotilla_router::peer::PeerStatus;
 use flotilla_shard::{GroupId, KeyRange, Lanes, META_GROUP, NodeId, ShardStatus};
 pub use join::{check_not_removed, has_asked as has_asked_to_join};
@@ -59,7 +61,7 @@ use peer_port::PortOpener;
 use prometheus::Registry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use stop::{Running, stop_lanes};
@@ -147,7 +149,7 @@ impl Node {
                 }
             }
         };
-        bootstrap::run_on(&self.lanes, waiting).await;
+        run_on(&self.lanes, waiting).await;
     }
 
     /// Waits until each other node has answered or is known to be away. The cluster may have gone on without this one and
@@ -160,7 +162,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        bootstrap::run_on(&self.lanes, waiting).await;
+        run_on(&self.lanes, waiting).await;
     }
 
     /// Waits until the node knows the users of the cluster: its servers refuse all clients before. If it has lost their
@@ -173,7 +175,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        bootstrap::run_on(&self.lanes, waiting).await;
+        run_on(&self.lanes, waiting).await;
     }
 
     /// Opens the directory, and finds the cluster that it belongs to, or creates or joins one.
@@ -196,7 +198,7 @@ impl Node {
         if options.alone.is_none() {
             check_not_removed(&options.directory)?;
         }
-        crate::identity::duplicate_node::check(options, lanes).await?;
+        duplicate_node::check(options, lanes, || stored_membership(&options.directory)).await?;
         let mut directory = Directory::open(&options.directory, options.node_id)?;
         if let Some(list) = lists::nodes(&options.directory)? {
             let record = bootstrap::record_of_member(options, &directory, &list)?;
@@ -422,4 +424,11 @@ impl Node {
             }
         }
     }
+}
+
+/// The membership of the directory at `path`, read without locking it; `None` if it belongs to no cluster yet.
+fn stored_membership(path: &Path) -> Result<Option<StoredMembership>, Error> {
+    let Some((incarnation, record)) = Directory::membership(path)? else { return Ok(None) };
+    let list = lists::nodes(path)?.unwrap_or_else(|| NodeList::of_bootstrap(&record));
+    Ok(Some(StoredMembership { incarnation, record, list }))
 }

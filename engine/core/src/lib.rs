@@ -1,8 +1,16 @@
 //! Nodes of Flotilla, and the API for programs that embed them.
 //!
-//! The crate `flotilla` offers all of this except [`host`]; start reading there. Here are [`Engine`] with its
-//! options and results, the node that it runs ([`node`]), the node's data directory ([`data`]), and backups
-//! ([`backup`]).
+//! The crate `flotilla` offers all of this except [`host`]; start reading there. The files beside
+//! this one are the types of the public API. Each folder uses only those below it:
+//!
+//! | folder | subject |
+//! | --- | --- |
+//! | [`backup`], `blocking`, [`typed`], [`host`] | layers over the engine: offline restore, blocking and typed calls, access for servers |
+//! | `engine` | [`Engine`] and its calls |
+//! | `node` | starts, connects and stops the parts of a node; its control plane |
+//! | `data` | the data directory and its disk |
+//! | `identity` | detects copied, stale and lost data directories |
+//! | `config`, `backup_file`, [`metrics`] | options; the files of backups; metrics of the node as a whole |
 //!
 //! What is absent: servers for other processes, configuration files, and the command line.
 #![forbid(unsafe_code)]
@@ -14,6 +22,7 @@ mod batch;
 mod blocking;
 mod checksummed_file;
 mod cluster_nodes;
+mod compat;
 mod config;
 mod connect;
 mod data;
@@ -60,15 +69,13 @@ pub use flotilla_shard::{Consistency, Epoch, GroupId, KeyRange, NodeId, Role, Sh
 pub use health::{FollowersBehind, Health, Lag, Link};
 pub use keys::Keys;
 pub use keyspace::Keyspace;
-pub use names::{SessionName, WriteName};
 pub use options::{
     KEY_BYTES_MAX, Limits, PutCondition, PutExpiry, PutOptions, REQUEST_TIMEOUT, ReadOptions,
     VALUE_BYTES_MAX,
 };
-pub use placement::{PlacementPlan, PlacementStep};
 pub use prometheus::Registry;
 pub use scan::Scan;
-pub use session::Session;
+pub use session::{Session, SessionName, WriteName};
 pub use snapshot::{Snapshot, SnapshotScan};
 pub use status::{NodeState, Status};
 pub use upgrade::{FORMATS, UpgradeOrder, UpgradeStatus};

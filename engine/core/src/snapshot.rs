@@ -35,11 +35,11 @@ const PAGE_BYTES: u32 = 1 << 20;
 /// for reports, not for each request.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    kept: Arc<Kept>,
+    kept: Arc<SnapshotState>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct SnapshotState {
     cut: Cut,
     range: KeyRange,
     taken_ms: u64,
@@ -60,7 +60,7 @@ impl Snapshot {
     pub(crate) fn new(cut: Cut, range: KeyRange, key_bytes_max: usize) -> Snapshot {
         let taken_ms = crate::entry::ms_of(SystemTime::now());
         let clocks = cut.shards().iter().map(|_| OnceCell::new()).collect();
-        Snapshot { kept: Arc::new(Kept { cut, range, taken_ms, clocks, key_bytes_max }) }
+        Snapshot { kept: Arc::new(SnapshotState { cut, range, taken_ms, clocks, key_bytes_max }) }
     }
 
     /// The value of `key` at that moment; `None` if it was absent.
@@ -126,7 +126,7 @@ struct Page {
     rest: Option<KeyRange>,
 }
 
-impl Kept {
+impl SnapshotState {
     /// The first rows of `range`, which is not empty. There may be none although more follow.
     async fn read(&self, range: KeyRange, bytes_max: u32) -> Result<Page, Error> {
         let mut shards = self.cut.shards().iter().enumerate();
@@ -217,15 +217,15 @@ impl From<CutError> for Error {
 /// A stream of the rows of a [`Snapshot`], in key order. It ends after an error, except for [`Error::WrongType`].
 #[must_use = "a scan reads nothing until it is polled"]
 pub struct SnapshotScan {
-    kept: Arc<Kept>,
+    kept: Arc<SnapshotState>,
     /// What was not read yet.
     rest: Option<KeyRange>,
     rows: std::vec::IntoIter<Result<KeyValue, Error>>,
-    reading: Option<Reading>,
+    reading: Option<PageFuture>,
     skips_collections: bool,
 }
 
-type Reading = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
+type PageFuture = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 
 impl SnapshotScan {
     /// As [`Scan::skip_collections`](crate::Scan::skip_collections).

@@ -12,7 +12,7 @@ use crate::config::node_options::{Network, NodeOptions, default_lanes};
 use crate::config::temporary::TemporaryDirectory;
 use crate::data::directory::JOURNAL;
 use crate::data::owner::{Owner, has_cluster};
-use crate::engine::{Engine, Member};
+use crate::engine::{Engine, LocalNode};
 use crate::error::Error;
 use crate::identity::takeover;
 use crate::node::Node;
@@ -202,7 +202,7 @@ fn absolute(directory: &Path) -> Result<PathBuf, Error> {
 }
 
 /// Starts all nodes of this process. Several nodes start together, since they elect each other.
-async fn start_nodes(all: Vec<NodeOptions>) -> Result<Vec<Member>, Error> {
+async fn start_nodes(all: Vec<NodeOptions>) -> Result<Vec<LocalNode>, Error> {
     let registries: Vec<Registry> = all.iter().map(|_| Registry::new()).collect();
     let mut starts: Vec<_> = all.into_iter().zip(registries.iter().cloned()).collect();
     let nodes = if starts.len() == 1 {
@@ -212,5 +212,5 @@ async fn start_nodes(all: Vec<NodeOptions>) -> Result<Vec<Member>, Error> {
         Node::start_together(starts).await?
     };
     let members = nodes.into_iter().zip(registries);
-    Ok(members.map(|(node, registry)| Member { node, registry }).collect())
+    Ok(members.map(|(node, registry)| LocalNode { node, registry }).collect())
 }

@@ -5,24 +5,6 @@
 //! [`Engine::restore_backup`] restores into the running cluster.
 //! `docs/internals/formats/backup.md` specifies the bytes.
 //!
-//! | file | subject |
-//! | --- | --- |
-//! | `source` | where the rows come from |
-//! | `write` | a backup from them, perhaps with an older one |
-//! | `format` | the bytes of a backup |
-//! | `kind` | files that are taken for a backup |
-//! | `layers` | reading a backup together with those that it is based on |
-//! | `info`, `error` | what is in a backup, and why there is none |
-//! | `folder` | files: their names, which is based on which, interrupted ones |
-//! | `create` | a new file |
-//! | `stream` | a new backup as a stream |
-//! | `encryption` | files that only holders of a secret can read |
-//! | `stopped` | a stopped node, to back it up |
-//! | `survivor`, `scratch` | the last node of a cluster that has lost the others |
-//! | `restore`, `target`, `placed_pages` | a data directory from a backup |
-//! | `earlier_keys` | keys of earlier releases that have the marker of pages |
-//! | `running` | a running cluster with the keys of a backup |
-//!
 //! Invariants:
 //!
 //! * A backup that is cut off, altered, or not one at all is refused. Nothing of it is ever served.
@@ -35,6 +17,11 @@
 //! [`Engine::backup_to`]: crate::Engine::backup_to
 //! [`Engine::restore_backup`]: crate::Engine::restore_backup
 
+// The files themselves are written and read in `backup_file`. Here is what needs a data directory or a node:
+//
+// * `restore` builds a data directory from a backup, with `new_directory` and `store_order`.
+// * `stopped` opens a stopped node for a backup.
+// * `survivor` reads the last directory of a lost cluster, in a `working_copy`.
 mod new_directory;
 mod restore;
 mod stopped;

@@ -4,7 +4,7 @@ use super::BackupError;
 use super::restore::RestoreOptions;
 use super::store_order::{CHUNK_BYTES, PlacedPages};
 use crate::backup_file::create::sync_folder;
-use crate::backup_file::format::Begin;
+use crate::backup_file::format::BackupHeader;
 use crate::backup_file::layers::LayerShard;
 use crate::config::node_options::NodeOptions;
 use crate::data::directory::{Directory, RESTORING_FILE};
@@ -34,7 +34,7 @@ use std::sync::mpsc::channel;
 const APPLIED: (u64, u64) = (1, 1);
 
 /// A directory that is being filled.
-pub(super) struct Target {
+pub(super) struct NewDirectory {
     directory: Directory,
     journal: Journal,
     checkpointer: Checkpointer,
@@ -55,12 +55,12 @@ pub(super) struct Target {
     format: Format,
 }
 
-impl Target {
+impl NewDirectory {
     pub(super) fn create(
         path: &Path,
-        begin: &Begin,
+        begin: &BackupHeader,
         options: &RestoreOptions,
-    ) -> Result<Target, BackupError> {
+    ) -> Result<NewDirectory, BackupError> {
         let node = NodeId(1);
         let mut node_options = NodeOptions::new(node, path.to_owned());
         let name = options.cluster_name.as_ref().unwrap_or(&begin.cluster_name);
@@ -85,7 +85,7 @@ impl Target {
             directory.set_marks(Marks { marked: format, ..Marks::default() }).map_err(unstored)?;
         }
         let checkpointer = Checkpointer::start(store, Vec::new()).map_err(unstored)?;
-        Ok(Target {
+        Ok(NewDirectory {
             directory,
             journal,
             checkpointer,

@@ -3,13 +3,13 @@
 //! Until the backup was read to its end, a file marks the directory as incomplete: no node starts on it. So it can
 //! be a mount point.
 
-use super::new_directory::Target;
+use super::new_directory::NewDirectory;
 use super::store_order::SPOOLS;
 use super::{BackupError, BackupInfo};
 use crate::backup_file::create::sync_folder;
 use crate::backup_file::folder::open_whole;
 use crate::backup_file::layers::Layers;
-use crate::backup_file::legacy_keys::Renaming;
+use crate::backup_file::legacy_keys::LegacyKeyRenamer;
 use crate::backup_file::write::Progress;
 use crate::data::directory::RESTORING_FILE;
 use crate::data::directory::{JOURNAL, STORE};
@@ -174,7 +174,7 @@ fn fill(
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupInfo, BackupError> {
     let users = layers.begin().users.clone();
-    let mut target = Target::create(path, layers.begin(), options)?;
+    let mut target = NewDirectory::create(path, layers.begin(), options)?;
     // From now on a missing list is a loss.
     lists::found_users(path)?;
     if let Some(users) = users {
@@ -185,7 +185,7 @@ fn fill(
     let mut progress = Progress::default();
     while let Some(shard) = layers.next_shard()? {
         target.begin_source(&shard)?;
-        let mut renaming = Renaming::default();
+        let mut renaming = LegacyKeyRenamer::default();
         while let Some((key, stored)) = renaming.next_row(|| layers.next_row())? {
             progress.keys += u64::from(!pages::is_name(&key));
             progress.bytes_read += (key.len() + stored.len()) as u64;

@@ -20,7 +20,7 @@ pub(super) const CHUNK_BYTES: usize = 1 << 20;
 pub(super) const SPOOLS: [&str; 2] = ["restoring.pages", "restoring.keys"];
 
 /// A key and its stored row.
-type Stored = (Bytes, Bytes);
+type StoredRow = (Bytes, Bytes);
 
 /// Gives collections their numbers, and holds rows back.
 pub(super) struct PlacedPages {
@@ -47,7 +47,7 @@ impl PlacedPages {
         &mut self,
         key: &Bytes,
         stored: &Bytes,
-    ) -> Result<Option<Stored>, BackupError> {
+    ) -> Result<Option<StoredRow>, BackupError> {
         let row = || row_of(key, stored).map_err(BackupError::Damaged);
         let [held_pages, held_keys] = &mut self.spools;
         if let Some(page) = PageId::of(key).filter(|_| pages::is_name(key)) {
@@ -75,7 +75,7 @@ impl PlacedPages {
     }
 
     /// At the end of a shard: the next of the rows that were held back. `None` after the last ones.
-    pub(super) fn next_held(&mut self) -> Result<Option<Vec<Stored>>, BackupError> {
+    pub(super) fn next_held(&mut self) -> Result<Option<Vec<StoredRow>>, BackupError> {
         for spool in &mut self.spools {
             if let Some(chunk) = spool.pop()? {
                 return rows_of(&chunk).map(Some).map_err(BackupError::Unstored);

@@ -7,7 +7,7 @@
 //! What is absent: going on in a cluster that has living nodes.
 
 use super::restore::{check_new, restore};
-use super::working_copy::Scratch;
+use super::working_copy::WorkingCopy;
 use super::{BackupError, BackupInfo, RestoreOptions};
 use crate::background::wait;
 use crate::backup_file::source::{Source, SourceShard};
@@ -57,7 +57,7 @@ pub struct Survivor {
     remaining: Arc<Mutex<Remaining>>,
     has_others: bool,
     /// Dropped after the engine has ended.
-    _copy: Scratch,
+    _copy: WorkingCopy,
 }
 
 impl Survivor {
@@ -73,7 +73,7 @@ impl Survivor {
         accepts_loss: bool,
     ) -> Result<Survivor, BackupError> {
         let record = record(directory)?;
-        Survivor::start(directory, &record, Scratch::copy(directory, target)?, accepts_loss)
+        Survivor::start(directory, &record, WorkingCopy::copy(directory, target)?, accepts_loss)
     }
 
     /// The same for a `target` where no plain rows may be written, as that of an encrypted backup. The copy is the folder
@@ -88,13 +88,18 @@ impl Survivor {
         accepts_loss: bool,
     ) -> Result<Survivor, BackupError> {
         let record = record(directory)?;
-        Survivor::start(directory, &record, Scratch::copy_within(directory, target)?, accepts_loss)
+        Survivor::start(
+            directory,
+            &record,
+            WorkingCopy::copy_within(directory, target)?,
+            accepts_loss,
+        )
     }
 
     fn start(
         directory: &Path,
         record: &BootstrapRecord,
-        copy: Scratch,
+        copy: WorkingCopy,
         accepts_loss: bool,
     ) -> Result<Survivor, BackupError> {
         let lacks_users = accepts_loss && lists::former_users(copy.path()).serial() == 0;

@@ -14,30 +14,30 @@ const MOVED_ASIDE: &str = "store.redb.damaged";
 
 /// The copy. Dropping it deletes it.
 #[derive(Debug)]
-pub(super) struct Scratch {
+pub(super) struct WorkingCopy {
     path: PathBuf,
 }
 
-impl Scratch {
+impl WorkingCopy {
     /// Copies the directory of a stopped node to a new place beside `target`.
-    pub(super) fn copy(directory: &Path, target: &Path) -> Result<Scratch, BackupError> {
+    pub(super) fn copy(directory: &Path, target: &Path) -> Result<WorkingCopy, BackupError> {
         if !directory.is_dir() {
             return Err(BackupError::Refused("it is no directory".to_owned()).at(directory));
         }
-        Scratch::copy_to(directory, place(directory, target)?)
+        WorkingCopy::copy_to(directory, place(directory, target)?)
     }
 
     /// Copies it to a folder of its own, so that its rows reach no place that did not have them. A copy that an
     /// interrupted attempt has left beside `target` is deleted.
-    pub(super) fn copy_within(directory: &Path, target: &Path) -> Result<Scratch, BackupError> {
+    pub(super) fn copy_within(directory: &Path, target: &Path) -> Result<WorkingCopy, BackupError> {
         let beside = place(directory, target)?;
         if is_copy(&beside) {
             remove_unused(&beside)?;
         }
-        Scratch::copy_to(directory, directory.join(BACKUP_COPY))
+        WorkingCopy::copy_to(directory, directory.join(BACKUP_COPY))
     }
 
-    fn copy_to(directory: &Path, path: PathBuf) -> Result<Scratch, BackupError> {
+    fn copy_to(directory: &Path, path: PathBuf) -> Result<WorkingCopy, BackupError> {
         let _original = lock(directory)?;
         let failed = |error: io::Error| BackupError::from(error).at(&path);
         // What an interrupted attempt has left: an empty folder if it had no mark yet, or no longer.
@@ -49,7 +49,7 @@ impl Scratch {
             remove_unused(&path)?;
         }
         create_private(&path).map_err(failed)?;
-        let scratch = Scratch { path };
+        let scratch = WorkingCopy { path };
         let failed = |error: io::Error| BackupError::from(error).at(&scratch.path);
         fs::write(scratch.path.join(MARK), []).map_err(failed)?;
         let _copy = lock(&scratch.path)?;
@@ -76,7 +76,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for WorkingCopy {
     fn drop(&mut self) {
         if let Err(error) = remove(&self.path) {
             tracing::warn!(directory = %self.path.display(), %error, "the copy cannot be deleted");
@@ -222,10 +222,10 @@ mod tests {
         fs::write(data.join("store.redb.damaged-1"), "old").unwrap();
         fs::create_dir(dir.path().join("new.copy")).unwrap();
         fs::write(dir.path().join("new.copy/foreign"), "bytes").unwrap();
-        let foreign = Scratch::copy(&data, &target).unwrap_err();
+        let foreign = WorkingCopy::copy(&data, &target).unwrap_err();
         assert!(foreign.to_string().contains("move it away"), "{foreign}");
         fs::write(dir.path().join("new.copy").join(MARK), "").unwrap();
-        let copy = Scratch::copy(&data, &target).unwrap();
+        let copy = WorkingCopy::copy(&data, &target).unwrap();
         assert_eq!(fs::read(copy.path().join("journal/1")).unwrap(), b"bytes");
         assert!(!copy.path().join("store.redb.damaged-1").exists());
         drop(copy);
@@ -233,12 +233,12 @@ mod tests {
         assert!(!data.join(LOCK_FILE).exists(), "the original was only read");
         let locked = {
             let _node = RealFs.try_lock(&data).unwrap();
-            Scratch::copy(&data, &target).unwrap_err()
+            WorkingCopy::copy(&data, &target).unwrap_err()
         };
         assert!(locked.to_string().contains("stop that first"), "{locked}");
         std::os::unix::fs::symlink(&data, dir.path().join("link")).unwrap();
         for inside in ["data/new", "data/journal/a/b", "link/new", "data/"] {
-            let refused = Scratch::copy(&data, &dir.path().join(inside));
+            let refused = WorkingCopy::copy(&data, &dir.path().join(inside));
             let is_copy = inside == "data/";
             assert_eq!(refused.is_ok(), is_copy, "{inside}: {refused:?}");
         }

@@ -7,7 +7,7 @@ use super::encryption::{Encrypted, is_encrypted};
 use super::folder::{BackupFile, Chain, EXTENSION, list_unauthenticated, open};
 use super::layers::Layers;
 use super::source::Source;
-use super::write::{Older, Progress, write};
+use super::write::{BaseBackup, Progress, write};
 use super::{BackupError, BackupInfo};
 use std::ffi::OsString;
 use std::fs::{File, TryLockError};
@@ -66,19 +66,19 @@ pub fn create(
     options: BackupOptions,
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupFile, BackupError> {
-    let place = Place::of(target, source, options)?;
+    let place = Destination::of(target, source, options)?;
     let partial = with_suffix(&place.unfinished, ".partial");
     let interrupted = with_suffix(&place.unfinished, ".interrupted");
-    let file = claim(&partial, &interrupted).map_err(|error| error.at(&partial))?;
+    let file = lost_directory(&partial, &interrupted).map_err(|error| error.at(&partial))?;
     let mut is_full = place.base.is_none();
     let mut written = match &place.base {
         Some(base) => base.open().and_then(|layers| {
-            let older = Some(Older { layers, is_base: true });
-            write_file(source, (place.created, options), older, &file, on_progress)
+            let older = Some(BaseBackup { layers, is_base: true });
+            write_file(source, place.created, options, older, &file, on_progress)
         }),
         None => {
             let older = left_over(&interrupted, source);
-            write_file(source, (place.created, options), older, &file, on_progress)
+            write_file(source, place.created, options, older, &file, on_progress)
         }
     };
     let mut replaced = None;
@@ -88,7 +88,7 @@ pub fn create(
         // The older backup is damaged.
         replaced = written.err();
         is_full = true;
-        written = write_file(source, (place.created, options), None, &file, on_progress);
+        written = write_file(source, place.created, options, None, &file, on_progress);
     }
     let written = written.and_then(|info| {
         file.sync_all()?;
@@ -117,8 +117,9 @@ pub fn create(
 /// Writes the whole file from its beginning.
 fn write_file(
     source: &mut dyn Source,
-    (created, options): (SystemTime, BackupOptions),
-    older: Option<Older>,
+    created: SystemTime,
+    options: BackupOptions,
+    older: Option<BaseBackup>,
     file: &File,
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupInfo, BackupError> {
@@ -140,7 +141,7 @@ fn write_file(
 }
 
 /// Where a backup goes, and what it is based on.
-struct Place {
+struct Destination {
     path: PathBuf,
     /// The moment; in a folder later than those of all other backups, even if a clock was set back: the newest
     /// one is restored.
@@ -150,19 +151,19 @@ struct Place {
     base: Option<Chain>,
 }
 
-impl Place {
+impl Destination {
     fn of(
         target: &Path,
         source: &dyn Source,
         options: BackupOptions,
-    ) -> Result<Place, BackupError> {
+    ) -> Result<Destination, BackupError> {
         let is_folder = target.to_string_lossy().ends_with(is_separator) || target.is_dir();
         if !is_folder {
             if target.exists() && !options.is_replacing {
                 return Err(BackupError::Exists.at(target));
             }
             let (path, created) = (target.to_owned(), source.created());
-            return Ok(Place { unfinished: path.clone(), path, created, base: None });
+            return Ok(Destination { unfinished: path.clone(), path, created, base: None });
         }
         std::fs::create_dir_all(target).map_err(|error| BackupError::from(error).at(target))?;
         let others = list_unauthenticated(target)?;
@@ -182,7 +183,7 @@ impl Place {
         }
         let is_full = options.is_full || !source.missing().is_empty();
         let base = if is_full { None } else { base(target, source, options)? };
-        Ok(Place { path, created, unfinished: target.join("unfinished"), base })
+        Ok(Destination { path, created, unfinished: target.join("unfinished"), base })
     }
 }
 
@@ -218,15 +219,15 @@ fn is_of(layers: &Layers, source: &dyn Source) -> bool {
 }
 
 /// What an interrupted attempt has left.
-fn left_over(interrupted: &Path, source: &dyn Source) -> Option<Older> {
+fn left_over(interrupted: &Path, source: &dyn Source) -> Option<BaseBackup> {
     let input = Box::new(open(interrupted).ok()?);
     let layers = Layers::open_unfinished((Some(interrupted.to_owned()), input)).ok()?;
-    is_of(&layers, source).then_some(Older { layers, is_base: false })
+    is_of(&layers, source).then_some(BaseBackup { layers, is_base: false })
 }
 
 /// Creates the file, and locks it against other processes. What the last attempt has left there becomes
 /// `interrupted`, unless that has more.
-fn claim(partial: &Path, interrupted: &Path) -> Result<File, BackupError> {
+fn lost_directory(partial: &Path, interrupted: &Path) -> Result<File, BackupError> {
     match File::options().read(true).write(true).open(partial) {
         Ok(left) => {
             if matches!(left.try_lock(), Err(TryLockError::WouldBlock)) {

@@ -25,18 +25,18 @@ pub(crate) const FOLDER: &str = "set-aside";
 
 /// The folder of one node.
 #[derive(Clone)]
-pub(crate) struct AsideFolder {
+pub(crate) struct DiscardedRowsFolder {
     path: PathBuf,
     cluster: (u64, String),
     /// A recovery that has timed out is repeated while the first file is still being written.
     writing: Arc<Mutex<()>>,
 }
 
-impl AsideFolder {
-    pub(crate) fn new(directory: &Path, record: &BootstrapRecord) -> AsideFolder {
+impl DiscardedRowsFolder {
+    pub(crate) fn new(directory: &Path, record: &BootstrapRecord) -> DiscardedRowsFolder {
         let path = directory.join(FOLDER);
         let path = std::path::absolute(&path).unwrap_or(path);
-        AsideFolder {
+        DiscardedRowsFolder {
             path,
             cluster: (record.cluster_id as u64, record.cluster_name.clone()),
             writing: Arc::default(),
@@ -69,7 +69,7 @@ impl AsideFolder {
     }
 }
 
-impl AsideWriter for AsideFolder {
+impl AsideWriter for DiscardedRowsFolder {
     fn write(&self, rows: PinnedCopy) -> oneshot::Receiver<AsideOutcome> {
         let (folder, (sender, outcome)) = (self.clone(), oneshot::channel());
         // The thread goes on by itself. If it cannot be started, the sender is dropped.

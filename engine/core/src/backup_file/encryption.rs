@@ -86,12 +86,12 @@ fn file_key(derived: &[u8; 32], salt: &Salt) -> LessSafeKey {
 }
 
 /// Numbers the pieces.
-struct Pieces {
+struct PieceCounter {
     key: LessSafeKey,
     next: u64,
 }
 
-impl Pieces {
+impl PieceCounter {
     fn nonce(&self, is_last: bool) -> Nonce {
         let mut nonce = [0; 12];
         nonce[..8].copy_from_slice(&self.next.to_be_bytes());
@@ -103,7 +103,7 @@ impl Pieces {
 /// Encrypts what is written. [`Encrypted::finish`] must be called at the end: else the file counts as cut off.
 pub struct Encrypted<W> {
     out: W,
-    pieces: Pieces,
+    pieces: PieceCounter,
     piece: Vec<u8>,
 }
 
@@ -133,7 +133,7 @@ impl<W: Write> Encrypted<W> {
         out.write_all(&ITERATIONS.to_le_bytes())?;
         out.write_all(&slow_salt)?;
         out.write_all(&salt)?;
-        let pieces = Pieces { key: file_key(&derived, &salt), next: 0 };
+        let pieces = PieceCounter { key: file_key(&derived, &salt), next: 0 };
         Ok(Encrypted { out, pieces, piece: Vec::with_capacity(PIECE_BYTES) })
     }
 
@@ -217,12 +217,13 @@ fn decrypt(mut input: impl Read + 'static, accepts_plain: bool) -> io::Result<Bo
         let text = "it is encrypted in a way that this release does not know: use a newer one";
         return Err(io::Error::new(ErrorKind::InvalidData, text));
     }
-    let mut reader = Decrypted { input, pieces: None, piece: Vec::new(), at: 0, is_over: false };
+    let mut reader =
+        DecryptingReader { input, pieces: None, piece: Vec::new(), at: 0, is_over: false };
     reader.read_raw()?;
     let mut secrets = SECRETS.lock();
     for secret in secrets.iter_mut().rev() {
         let key = file_key(&secret.derive(salt(8), number(4)), &salt(8 + SALT_BYTES));
-        let (raw, mut pieces) = (reader.piece.clone(), Pieces { key, next: 0 });
+        let (raw, mut pieces) = (reader.piece.clone(), PieceCounter { key, next: 0 });
         if reader.open_piece(&mut pieces).is_ok() {
             reader.pieces = Some(pieces);
             return Ok(Box::new(reader));
@@ -236,9 +237,9 @@ fn decrypt(mut input: impl Read + 'static, accepts_plain: bool) -> io::Result<Bo
     Err(io::Error::new(ErrorKind::PermissionDenied, text))
 }
 
-struct Decrypted<R> {
+struct DecryptingReader<R> {
     input: R,
-    pieces: Option<Pieces>,
+    pieces: Option<PieceCounter>,
     /// The present piece, decrypted.
     piece: Vec<u8>,
     /// How much of it was read.
@@ -247,7 +248,7 @@ struct Decrypted<R> {
     is_over: bool,
 }
 
-impl<R: Read> Decrypted<R> {
+impl<R: Read> DecryptingReader<R> {
     /// Reads the next piece as it is.
     fn read_raw(&mut self) -> io::Result<()> {
         self.piece.clear();
@@ -257,7 +258,7 @@ impl<R: Read> Decrypted<R> {
     }
 
     /// Decrypts the piece that was read.
-    fn open_piece(&mut self, pieces: &mut Pieces) -> io::Result<()> {
+    fn open_piece(&mut self, pieces: &mut PieceCounter) -> io::Result<()> {
         let is_short = self.piece.len() < PIECE_BYTES + AES_256_GCM.tag_len();
         // A short piece is the last one, and a full one mostly not.
         for is_last in [is_short, !is_short] {
@@ -277,7 +278,7 @@ impl<R: Read> Decrypted<R> {
     }
 }
 
-impl<R: Read> Read for Decrypted<R> {
+impl<R: Read> Read for DecryptingReader<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.at == self.piece.len() {
             if self.is_over || out.is_empty() {

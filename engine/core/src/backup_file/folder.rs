@@ -8,7 +8,7 @@ use super::encryption::{decrypted, unauthenticated};
 use super::file_kind::FileKind;
 use super::format::{Decoder, unread};
 use super::layers::{Input, Layers};
-use super::legacy_keys::Renaming;
+use super::legacy_keys::LegacyKeyRenamer;
 use super::{BackupError, BackupInfo};
 use crate::entry::Entry;
 use crate::splits::escape_key;
@@ -209,7 +209,7 @@ fn read_each(
     mut on_row: impl FnMut(Bytes, Row) -> Result<(), BackupError>,
 ) -> Result<BackupInfo, BackupError> {
     while layers.next_shard()?.is_some() {
-        let mut renaming = Renaming::default();
+        let mut renaming = LegacyKeyRenamer::default();
         while let Some((key, stored)) = renaming.next_row(|| layers.next_row())? {
             let row = row_of(&key, &stored).map_err(BackupError::Damaged)?;
             on_row(key, row)?;

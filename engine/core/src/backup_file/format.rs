@@ -63,7 +63,7 @@ pub struct BackupInfo {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     /// The first one.
-    Begin(Begin),
+    BackupHeader(BackupHeader),
     /// The users of the cluster.
     Users(Bytes),
     /// The keys of the shards that had no replica left.
@@ -94,7 +94,7 @@ pub(crate) enum Part {
 
 /// What a backup says about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Begin {
+pub(crate) struct BackupHeader {
     /// Identifies the backup.
     pub(crate) id: u64,
     /// The backup whose changes follow.
@@ -114,7 +114,7 @@ pub(crate) struct Begin {
     pub(crate) has_collections: bool,
 }
 
-impl Begin {
+impl BackupHeader {
     fn version(&self) -> u32 {
         match (self.missing.is_empty(), &self.users) {
             _ if self.has_collections => FORMAT_VERSION,
@@ -149,7 +149,7 @@ impl Encoder {
         if self.blocks == 0 {
             buffer.extend_from_slice(MAGIC);
             let version = match part {
-                Part::Begin(begin) => begin.version(),
+                Part::BackupHeader(begin) => begin.version(),
                 _ => WITHOUT_USERS,
             };
             buffer.extend_from_slice(&version.to_le_bytes());
@@ -167,7 +167,7 @@ impl Encoder {
 fn encode_body(part: &Part, body: &mut BytesMut) -> u8 {
     let mut out = Writer::new(body);
     match part {
-        Part::Begin(begin) => {
+        Part::BackupHeader(begin) => {
             out.u64(begin.id);
             out.bool(begin.base.is_some());
             begin.base.iter().for_each(|base| out.u64(*base));
@@ -254,8 +254,8 @@ impl<R: Read> Decoder<R> {
     }
 
     /// The first part. The shards cover all keys.
-    pub(crate) fn begin(&mut self) -> Result<Begin, BackupError> {
-        let Part::Begin(mut begin) = self.next()? else {
+    pub(crate) fn begin(&mut self) -> Result<BackupHeader, BackupError> {
+        let Part::BackupHeader(mut begin) = self.next()? else {
             return Err(self.damaged("the backup does not begin here"));
         };
         let mut next = Some(Bytes::new());
@@ -312,7 +312,7 @@ impl<R: Read> Decoder<R> {
 
 impl BackupInfo {
     /// What a backup says about itself, without the number of its keys.
-    pub(crate) fn of(begin: &Begin) -> BackupInfo {
+    pub(crate) fn of(begin: &BackupHeader) -> BackupInfo {
         BackupInfo {
             id: begin.id,
             base: begin.base,
@@ -365,7 +365,7 @@ fn decode_body(kind: u8, body: Bytes) -> Result<Part, String> {
                 let shards =
                     (0..input.count(5)?).map(|_| input.range()).collect::<Result<_, _>>()?;
                 let (users, missing) = (None, Vec::new());
-                Part::Begin(Begin {
+                Part::BackupHeader(BackupHeader {
                     id,
                     base,
                     created_ms,

@@ -5,7 +5,7 @@
 //! the newest layer: a wrong or altered base is found.
 
 use super::encryption::decrypted;
-use super::format::{Begin, Decoder, Part, unread};
+use super::format::{BackupHeader, Decoder, Part, unread};
 use super::legacy_keys::{allows_pages, in_memory};
 use super::{BackupError, BackupInfo};
 use bytes::Bytes;
@@ -85,7 +85,7 @@ impl Layers {
     }
 
     /// What the newest one says about itself.
-    pub(crate) fn begin(&self) -> &Begin {
+    pub(crate) fn begin(&self) -> &BackupHeader {
         &self.layers[0].begin
     }
 
@@ -200,7 +200,7 @@ impl Layers {
 struct Layer {
     path: Option<PathBuf>,
     decoder: Decoder<Box<dyn Read>>,
-    begin: Begin,
+    begin: BackupHeader,
     range: KeyRange,
     /// Of the present shard.
     allows_pages: bool,

@@ -13,7 +13,7 @@ use flotilla_storage::store::{row_of, stored_form};
 use std::collections::VecDeque;
 
 /// A key and its stored row.
-type Stored = (Bytes, Bytes);
+type StoredRow = (Bytes, Bytes);
 
 /// False if the shard with this record has a format without collections.
 pub(crate) fn allows_pages(record: &Bytes) -> bool {
@@ -27,19 +27,19 @@ pub(crate) fn in_memory(key: Bytes, allows_pages: bool) -> Bytes {
 
 /// Reads rows for a cluster that may have pages: keys that would lie among them are [renamed](pages::renamed).
 #[derive(Default)]
-pub(crate) struct Renaming {
+pub(crate) struct LegacyKeyRenamer {
     /// They wait for the rows that lie before their new keys.
-    renamed: VecDeque<Stored>,
+    renamed: VecDeque<StoredRow>,
     /// The next of the other rows.
-    ahead: Option<Stored>,
+    ahead: Option<StoredRow>,
 }
 
-impl Renaming {
+impl LegacyKeyRenamer {
     /// The next row of a shard, whose rows `read` returns; `None` after the last one.
     pub(crate) fn next_row(
         &mut self,
-        mut read: impl FnMut() -> Result<Option<Stored>, BackupError>,
-    ) -> Result<Option<Stored>, BackupError> {
+        mut read: impl FnMut() -> Result<Option<StoredRow>, BackupError>,
+    ) -> Result<Option<StoredRow>, BackupError> {
         while self.ahead.is_none()
             && let Some((key, stored)) = read()?
         {

@@ -5,7 +5,7 @@
 
 use super::folder::{open_whole, read_all};
 use super::layers::Layers;
-use super::legacy_keys::Renaming;
+use super::legacy_keys::LegacyKeyRenamer;
 use super::write::Progress;
 use super::{BackupError, BackupInfo};
 use bytes::Bytes;
@@ -105,7 +105,7 @@ fn load(
     };
     match target.cancel(Some(restore)) {
         // Only the last response was missing.
-        Ok(Cancelled::Opened) => Ok(info),
+        Ok(Cancelled::OpenStorage) => Ok(info),
         Ok(_) => Err(error),
         Err(cancel) => {
             Err(BackupError::Closed { error: Box::new(error), cancel: Box::new(cancel) })
@@ -130,7 +130,7 @@ fn fill(
         if prefix.is_empty() {
             sessions_ms = sessions_ms.max(meta.sessions.latest_ms());
         }
-        let mut renaming = Renaming::default();
+        let mut renaming = LegacyKeyRenamer::default();
         while let Some((key, stored)) = renaming.next_row(|| layers.next_row())? {
             let row = row_of(&key, &stored).map_err(BackupError::Damaged)?;
             let is_page = pages::is_name(&key);

@@ -1,4 +1,21 @@
-//! x
+//! Writes and reads backup files. `docs/internals/formats/backup.md` specifies their bytes.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `format` | encoding and decoding of one backup |
+//! | `encryption` | encrypted backups and exports |
+//! | `file_kind` | recognizes a file by its first bytes, for error messages |
+//! | `source` | the rows of a running cluster as of one backup point |
+//! | `write` | a full or incremental backup from a source |
+//! | `create`, `stream` | such a backup as a file, or as a stream of bytes |
+//! | `layers` | reads a backup together with those that it is based on |
+//! | `folder` | the backups in a folder, and which is based on which |
+//! | `live_restore` | feeds the rows of a backup to a running cluster |
+//! | `legacy_keys` | renames keys of early releases that collide with the pages of collections |
+//! | `discarded_rows` | saves the rows that a replica gives up in a forced recovery |
+//!
+//! What is absent: nodes and data directories. The engine and its nodes use this folder; [`crate::backup`] uses them in
+//! turn, and is the public path of the items here.
 
 pub(crate) mod create;
 pub(crate) mod discarded_rows;
@@ -24,7 +41,6 @@ pub use folder::{
     verify_stream,
 };
 pub use format::{BackupInfo, FORMAT_VERSION};
-pub use info::BackupInfo;
 pub use live_restore::{RestoreTarget, restore_into, restore_stream_into};
 pub use source::{Source, SourceShard};
 pub use stream::BackupStream;

@@ -74,7 +74,7 @@ pub trait Source {
 
 /// The rows that the cluster of a router keeps.
 #[derive(Debug)]
-pub struct CutSource {
+pub struct BackupPointSource {
     cut: Cut,
     cluster_id: u64,
     cluster_name: String,
@@ -87,13 +87,14 @@ pub struct CutSource {
     users: Option<Bytes>,
 }
 
-impl CutSource {
+impl BackupPointSource {
     pub(crate) async fn begin(
         router: &Router,
-        (cluster_id, cluster_name): (u64, &str),
+        cluster_id: u64,
+        cluster_name: &str,
         remaining: Option<&BTreeSet<GroupId>>,
         deadline: Instant,
-    ) -> Result<CutSource, CutError> {
+    ) -> Result<BackupPointSource, CutError> {
         let Some(users) = router.cluster().users().list() else {
             // A restored cluster would let everyone in.
             let text = "this node does not know the users of the cluster yet";
@@ -116,7 +117,7 @@ impl CutSource {
         let mut all: Vec<_> = kept.chain(empty).collect();
         all.sort_by(|(one, _), (other, _)| one.range.start.cmp(&other.range.start));
         let (shards, places) = all.into_iter().unzip();
-        Ok(CutSource {
+        Ok(BackupPointSource {
             missing: cut.missing().iter().map(|shard| shard.range.clone()).collect(),
             cut,
             cluster_id,
@@ -158,7 +159,7 @@ impl CutSource {
     }
 }
 
-impl Source for CutSource {
+impl Source for BackupPointSource {
     fn cluster_name(&self) -> &str {
         &self.cluster_name
     }

@@ -1,7 +1,7 @@
 //! A new backup as a stream of bytes, for programs that store it themselves.
 
 use super::BackupError;
-use super::source::{CutSource, Source};
+use super::source::{BackupPointSource, Source};
 use super::write::write_to;
 use bytes::Bytes;
 use std::io::{self, ErrorKind, Write};
@@ -20,11 +20,11 @@ pub struct BackupStream {
 }
 
 impl BackupStream {
-    pub(crate) fn start(mut source: CutSource) -> io::Result<BackupStream> {
+    pub(crate) fn start(mut source: BackupPointSource) -> io::Result<BackupStream> {
         let keys_estimate = source.shards().iter().map(|shard| shard.keys_estimate).sum();
         let (sender, pieces) = channel(WAITING_MAX);
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
-            let mut out = Pieces { sender: sender.clone() };
+            let mut out = ChannelWriter { sender: sender.clone() };
             if let Err(error) = write_to(&mut source, &mut out, &mut |_| {}) {
                 // The reader may have gone, which is the error then.
                 let _ = sender.blocking_send(Err(error));
@@ -48,11 +48,11 @@ impl BackupStream {
     }
 }
 
-struct Pieces {
+struct ChannelWriter {
     sender: Sender<Result<Bytes, BackupError>>,
 }
 
-impl Write for Pieces {
+impl Write for ChannelWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let piece = Bytes::copy_from_slice(bytes);
         let sent = self.sender.blocking_send(Ok(piece));

@@ -4,7 +4,7 @@
 //! others. If these are not the same as in the older backup, something was deleted, and all rows of the chunk
 //! are read. So the result never depends on versions, only the amount of data that is read.
 
-use super::format::{Begin, Encoder, Part, milliseconds};
+use super::format::{BackupHeader, Encoder, Part, milliseconds};
 use super::layers::Layers;
 use super::legacy_keys::{allows_pages, in_memory};
 use super::source::Source;
@@ -36,14 +36,14 @@ pub struct Progress {
 }
 
 /// An older backup of the same shards, while a new one is written.
-pub(crate) struct Older {
+pub(crate) struct BaseBackup {
     pub(crate) layers: Layers,
     /// The new backup has only what is different. Else the older one, which may be cut off, only spares reading
     /// its rows from the cluster.
     pub(crate) is_base: bool,
 }
 
-impl Older {
+impl BaseBackup {
     /// A base without its end could not be restored, and neither could a backup that is based on it.
     fn check_end(mut self) -> Result<(), BackupError> {
         if self.is_base {
@@ -72,21 +72,26 @@ pub fn write_to(
 pub(crate) fn write(
     source: &mut dyn Source,
     created: SystemTime,
-    mut older: Option<Older>,
+    mut older: Option<BaseBackup>,
     out: &mut dyn Write,
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupInfo, BackupError> {
     let shards = source.shards().to_vec();
     let base = older.as_ref().filter(|older| older.is_base).map(|older| older.layers.begin().id);
-    let begin = Begin::new(source, created, base)?;
+    let begin = BackupHeader::new(source, created, base)?;
     let more = begin.more();
     let mut info = BackupInfo::of(&begin);
     let keys_estimate = shards.iter().map(|shard| shard.keys_estimate).sum();
     let mut progress = Progress { keys: 0, keys_estimate, bytes_read: 0 };
     let (is_base, mut rows) = (base.is_some(), 0);
-    let mut blocks =
-        Blocks { out, encoder: Encoder::default(), is_base, allows_pages: true, rows: Vec::new() };
-    blocks.put(&Part::Begin(begin))?;
+    let mut blocks = BlockSink {
+        out,
+        encoder: Encoder::default(),
+        is_base,
+        allows_pages: true,
+        rows: Vec::new(),
+    };
+    blocks.put(&Part::BackupHeader(begin))?;
     more.iter().try_for_each(|part| blocks.put(part))?;
     for (at, shard) in shards.iter().enumerate() {
         let mut older = OlderRows::begin(older.as_mut())?;
@@ -98,7 +103,7 @@ pub(crate) fn write(
             let mut read = |since: u64| -> Result<_, BackupError> {
                 let chunk = source.chunk(at, after.clone(), since)?;
                 progress.bytes_read += chunk.rows.len() as u64;
-                Received::of(chunk, blocks.allows_pages)
+                SourceChunk::of(chunk, blocks.allows_pages)
             };
             let since = older.since();
             let mut received = read(since)?;
@@ -120,18 +125,18 @@ pub(crate) fn write(
         info.keys += check.keys();
         info.bytes += check.bytes();
     }
-    older.map_or(Ok(()), Older::check_end)?;
+    older.map_or(Ok(()), BaseBackup::check_end)?;
     blocks.put(&Part::End { rows })?;
     Ok(info)
 }
 
-impl Begin {
+impl BackupHeader {
     fn new(
         source: &mut dyn Source,
         created: SystemTime,
         base: Option<u64>,
-    ) -> Result<Begin, BackupError> {
-        Ok(Begin {
+    ) -> Result<BackupHeader, BackupError> {
+        Ok(BackupHeader {
             has_collections: may_have_collections(source)?,
             id: rand::random(),
             base,
@@ -157,26 +162,26 @@ fn may_have_collections(source: &mut dyn Source) -> Result<bool, BackupError> {
 }
 
 /// A chunk of the source, with keys as they are [in memory](in_memory).
-struct Received {
+struct SourceChunk {
     chunk: PinnedChunk,
     rows: Vec<(Bytes, Bytes)>,
     /// Its last key as the source has named it.
     after: Option<Bytes>,
 }
 
-impl Received {
-    fn of(mut chunk: PinnedChunk, allows_pages: bool) -> Result<Received, BackupError> {
+impl SourceChunk {
+    fn of(mut chunk: PinnedChunk, allows_pages: bool) -> Result<SourceChunk, BackupError> {
         let rows = rows_of(&chunk.rows).map_err(BackupError::Damaged)?.into_iter();
         let rows = rows.map(|(key, stored)| (in_memory(key, allows_pages), stored)).collect();
         let after = chunk.last.take();
         chunk.last = after.clone().map(|key| in_memory(key, allows_pages));
-        Ok(Received { chunk, rows, after })
+        Ok(SourceChunk { chunk, rows, after })
     }
 }
 
 /// Rows of the source and of an older backup, in key order.
 struct Merge<'a, 'b> {
-    blocks: &'a mut Blocks<'b>,
+    blocks: &'a mut BlockSink<'b>,
     check: &'a mut RowsCheck,
     range: &'a KeyRange,
     /// The source has returned all rows, not only the newer ones.
@@ -220,7 +225,7 @@ impl Merge<'_, '_> {
 }
 
 /// Where the blocks of the backup go.
-struct Blocks<'a> {
+struct BlockSink<'a> {
     out: &'a mut dyn Write,
     encoder: Encoder,
     /// Only differences from the older backup are written.
@@ -231,7 +236,7 @@ struct Blocks<'a> {
     rows: Vec<u8>,
 }
 
-impl Blocks<'_> {
+impl BlockSink<'_> {
     fn put(&mut self, part: &Part) -> Result<(), BackupError> {
         if !self.rows.is_empty() {
             let rows = Part::Rows(std::mem::take(&mut self.rows).into());
@@ -274,7 +279,7 @@ struct OlderRows<'a> {
 }
 
 impl<'a> OlderRows<'a> {
-    fn begin(older: Option<&'a mut Older>) -> Result<OlderRows<'a>, BackupError> {
+    fn begin(older: Option<&'a mut BaseBackup>) -> Result<OlderRows<'a>, BackupError> {
         let (mut layers, mut since) = (older.map(|older| &mut older.layers), 0);
         if let Some(layers) = &mut layers {
             since = layers.next_shard()?.map_or(0, |shard| shard.version + 1);

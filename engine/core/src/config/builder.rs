@@ -1,4 +1,4 @@
-//! Configures engines. The options of a single node are in `node_options`, the start is in `start`.
+//! The [`Builder`] of an engine. The options of a single node are in `node_options`, the start is in `crate::start`.
 
 use super::node_options::NodeOptions;
 use crate::options::REQUEST_TIMEOUT;

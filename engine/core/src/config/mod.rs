@@ -1,4 +1,16 @@
-//! x
+//! What a program can set before an engine starts: the [`Builder`](builder::Builder), its defaults and its checks.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `builder` | the options of the engine as a whole |
+//! | `node_options` | the options of one node, with their setters |
+//! | `check` | refuses options that contradict each other |
+//! | `read_mode` | leases or ReadIndex, and the clock drift that leases tolerate |
+//! | `memory_sizes`, `memory_limit` | default sizes, derived from the memory that the process may use |
+//! | `credentials` | reads certificates and passwords from files |
+//! | `temporary` | small defaults and a self-deleting directory, for tests |
+//!
+//! What is absent: starting the engine (`start`), and configuration files, which belong to the server.
 
 pub(crate) mod builder;
 pub(crate) mod check;

@@ -1,8 +1,8 @@
-//! Engines for tests: in a directory of their own, small, and gone when they end.
+//! Engines for tests: small defaults, and a data directory that is removed when the last node has stopped.
 //!
-//! They differ from others in their sizes only, so that a test runs the code that the program runs.
+//! They differ from other engines in their sizes only, so a test runs the same code as the program.
 //!
-//! What is absent: the directory (`data::temporary`), and waiting for its removal (`engine::dropped`).
+//! What is absent: cleaning up after a killed process. Its directory stays until the system clears its temporary files.
 
 use super::builder::Builder;
 use crate::error::Error;

@@ -12,7 +12,7 @@ use crate::config::read_mode::ReadMode;
 use crate::data::directory::Directory;
 use crate::data::directory::STORE;
 use crate::data::lists;
-use crate::data::losses::Losses;
+use crate::data::losses::LossReport;
 use crate::error::Error;
 use crate::identity::stale_replicas;
 use crate::options::VALUE_BYTES_LIMIT;
@@ -32,7 +32,7 @@ use flotilla_storage::store::{ShardState, Store, StoreError, StoreMetrics, Store
 use std::collections::BTreeMap;
 
 /// The opened journal and store, and the restored replicas.
-pub(crate) struct Opened {
+pub(crate) struct OpenStorage {
     pub(crate) journal: Journal,
     pub(crate) store: Store,
     pub(crate) replicas: Vec<ReplicaStart>,
@@ -59,7 +59,7 @@ pub(crate) fn open_store(
         result => return result.map_err(failed),
     };
     tracing::error!(directory = %dir.display(), %error, "the store cannot be read");
-    let mut losses = Losses::load(directory.path(), options.accept_data_loss)?;
+    let mut losses = LossReport::load(directory.path(), options.accept_data_loss)?;
     let mut inventory = lists::replicas(directory.path())?.unwrap_or_default();
     let found =
         inventory.compare(options.node_id, founded_shards(options, bootstrap), recovery, |_| None);
@@ -84,7 +84,7 @@ pub(crate) fn recover(
     mut recovery: Recovery,
     store: Store,
     states: Vec<ShardState>,
-) -> Result<Opened, Error> {
+) -> Result<OpenStorage, Error> {
     report(directory, &recovery);
     let founded = founded_shards(options, bootstrap);
     if !directory.is_bootstrapped() {
@@ -95,7 +95,7 @@ pub(crate) fn recover(
         states.into_iter().map(|state| (state.group, state)).collect();
     let damaged: BTreeMap<GroupId, String> =
         store.damaged().iter().map(|shard| (shard.group, shard.error.to_string())).collect();
-    let mut losses = Losses::load(directory.path(), options.accept_data_loss)?;
+    let mut losses = LossReport::load(directory.path(), options.accept_data_loss)?;
     let listed = lists::replicas(directory.path())?;
     let mut inventory = listed.clone().unwrap_or_default();
     let stored = |group| {
@@ -133,13 +133,13 @@ pub(crate) fn recover(
     if let Some(remaining) = &options.alone {
         *remaining.lock() = Remaining { damage, ..remaining_in(&replicas, &journal) };
     }
-    Ok(Opened { journal, store, replicas, inventory })
+    Ok(OpenStorage { journal, store, replicas, inventory })
 }
 
 fn open_replicas(
     options: &NodeOptions,
     found: Vec<Remains>,
-    losses: &Losses,
+    losses: &LossReport,
     store: &Store,
     journal: &mut Journal,
 ) -> Result<Vec<ReplicaStart>, Error> {

@@ -21,7 +21,7 @@
 use super::node_file::{FILE, NodeRecord, decode, encode};
 use crate::checksummed_file;
 use crate::error::Error;
-use crate::identity::start_history::{self, Lineage};
+use crate::identity::start_history::{self, StartHistory};
 use crate::identity::takeover;
 use bytes::Bytes;
 use flotilla_router::bootstrap::{BootstrapRecord, BootstrapState, BootstrapStore, StoreError};
@@ -58,7 +58,7 @@ pub(crate) struct Directory {
     fs: Arc<dyn FileSystem>,
     path: PathBuf,
     record: NodeRecord,
-    lineage: Lineage,
+    start_history: StartHistory,
     /// No release has used it that could not rise to the newest format.
     is_new: bool,
     _lock: DirectoryLock,
@@ -126,9 +126,9 @@ impl Directory {
         record.marks.is_held = names.iter().any(|name| name == HELD_FILE);
         record.boot += 1;
         let is_new = names.iter().any(|name| name == NEW_FILE);
-        let lineage = next_start(&*fs, path, record.boot);
+        let start_history = next_start(&*fs, path, record.boot);
         let directory =
-            Directory { fs, path: path.to_owned(), record, lineage, is_new, _lock: lock };
+            Directory { fs, path: path.to_owned(), record, start_history, is_new, _lock: lock };
         directory.save_first()?;
         Ok(directory)
     }
@@ -152,8 +152,8 @@ impl Directory {
             bootstrap: BootstrapState::Committed(record),
             marks,
         };
-        let (path, lineage) = (path.to_owned(), Lineage::default());
-        let directory = Directory { fs, path, record, lineage, is_new: true, _lock: lock };
+        let (path, start_history) = (path.to_owned(), StartHistory::default());
+        let directory = Directory { fs, path, record, start_history, is_new: true, _lock: lock };
         directory.save_first()
     }
 
@@ -210,8 +210,8 @@ impl Directory {
     }
 
     /// The starts of the directory, this one included.
-    pub(crate) fn lineage(&self) -> &Lineage {
-        &self.lineage
+    pub(crate) fn start_history(&self) -> &StartHistory {
+        &self.start_history
     }
 
     /// True once the first records of the node's groups are in the journal.
@@ -354,15 +354,15 @@ fn replace(fs: &dyn FileSystem, path: &Path, name: &str, bytes: &[u8]) -> io::Re
 
 /// Enters a start into the file of all starts. A node also starts without it: then its next start looks like one
 /// after a run of an earlier release.
-fn next_start(fs: &dyn FileSystem, path: &Path, boot: u64) -> Lineage {
+fn next_start(fs: &dyn FileSystem, path: &Path, boot: u64) -> StartHistory {
     let known = match read(fs, &path.join(start_history::FILE)) {
-        Ok(bytes) => checksummed_file::open(Bytes::from(bytes), Lineage::decode),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Lineage::default()),
+        Ok(bytes) => checksummed_file::open(Bytes::from(bytes), StartHistory::decode),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(StartHistory::default()),
         Err(error) => Err(error),
     };
     let mut known = known.unwrap_or_else(|error| {
         tracing::warn!(%error, "the file `{}` is damaged: the starts of this directory are unknown", start_history::FILE);
-        Lineage::default()
+        StartHistory::default()
     });
     known.begin(boot);
     let bytes = checksummed_file::seal(|out| known.encode(out));

@@ -3,7 +3,7 @@
 //! Journal files and checkpoints take and free space in leaps. So the pace is the slope of a line through minutes of
 //! readings, and there is no forecast from the first few.
 
-use super::disk_monitor::{Probe, Reading};
+use super::disk_monitor::{DiskProbe, DiskReading};
 use flotilla_shard::diagnosis::{Diagnosis, DiskSpace};
 use prometheus::{Gauge, Registry};
 use std::collections::VecDeque;
@@ -70,11 +70,11 @@ impl Forecast {
 ///
 /// If `registry` already has that metric.
 pub(crate) fn with_forecast(
-    mut probe: Probe,
+    mut probe: DiskProbe,
     reserve_bytes: u64,
     diagnosis: Arc<Diagnosis>,
     registry: &Registry,
-) -> Result<Probe, prometheus::Error> {
+) -> Result<DiskProbe, prometheus::Error> {
     let help = "Time until new data is refused, at the pace of the last 15 minutes; +Inf: the disk is not filling.";
     let gauge = Gauge::new("flotilla_disk_full_in_seconds", help)?;
     gauge.set(f64::INFINITY);
@@ -82,7 +82,8 @@ pub(crate) fn with_forecast(
     let (mut forecast, start) = (Forecast::default(), Instant::now());
     Ok(Box::new(move || {
         let reading = probe();
-        if let Reading { free_bytes: Some(free_bytes), size_bytes: Some(size_bytes), .. } = reading
+        if let DiskReading { free_bytes: Some(free_bytes), size_bytes: Some(size_bytes), .. } =
+            reading
         {
             let room_bytes = free_bytes.saturating_add(reading.reusable_bytes);
             let full_in =

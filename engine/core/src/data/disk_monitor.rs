@@ -1,6 +1,6 @@
 //! Monitors free space and write latency of a node's disk.
 //!
-//! A separate thread does this, because a slow disk may delay its responses. It takes a [`Reading`] at an
+//! A separate thread does this, because a slow disk may delay its responses. It takes a [`DiskReading`] at an
 //! interval, lets [`DiskJudge`] evaluate it, and notifies the node of changes.
 //!
 //! Invariants:
@@ -28,7 +28,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-use super::disk_speed::{DiskSpeed, SpeedJudge, Syncs};
+use super::disk_speed::{DiskSpeed, SpeedJudge, SyncTotals};
 use flotilla_shard::Lanes;
 use flotilla_storage::journal::{JournalHealth, JournalMetrics};
 use flotilla_storage::store::{CheckpointCompletion, Checkpointed, Store, StoreError};
@@ -63,7 +63,7 @@ impl Default for DiskOptions {
 
 /// State of the disk at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Reading {
+pub(crate) struct DiskReading {
     /// Free space in bytes; `None`: the operating system did not report it.
     pub(crate) free_bytes: Option<u64>,
     /// Used and free space in bytes; `None`: the operating system did not report it.
@@ -79,7 +79,7 @@ pub(crate) struct Reading {
     /// Age of the oldest write that is not durable.
     pub(crate) oldest_wait_ms: u64,
     /// The journal's syncs until now.
-    pub(crate) syncs: Syncs,
+    pub(crate) syncs: SyncTotals,
 }
 
 /// A change of the disk's state.
@@ -136,7 +136,7 @@ impl DiskJudge {
     }
 
     /// Processes a reading and returns the changes.
-    pub(crate) fn observe(&mut self, reading: &Reading) -> Vec<DiskEvent> {
+    pub(crate) fn observe(&mut self, reading: &DiskReading) -> Vec<DiskEvent> {
         let mut events = Vec::new();
         self.judge_room(reading, &mut events);
         self.judge_speed(reading, &mut events);
@@ -144,7 +144,7 @@ impl DiskJudge {
     }
 
     /// Returns a change between scarce and plentiful space.
-    pub(crate) fn observe_scarcity(&mut self, reading: &Reading) -> Option<DiskEvent> {
+    pub(crate) fn observe_scarcity(&mut self, reading: &DiskReading) -> Option<DiskEvent> {
         let enough = self.options.reserve_bytes.saturating_mul(2);
         let is_scarce = self.is_full
             || reading
@@ -154,7 +154,7 @@ impl DiskJudge {
         (is_scarce != was_scarce).then_some(DiskEvent::Scarce(is_scarce))
     }
 
-    fn judge_room(&mut self, reading: &Reading, events: &mut Vec<DiskEvent>) {
+    fn judge_room(&mut self, reading: &DiskReading, events: &mut Vec<DiskEvent>) {
         let reserve = self.options.reserve_bytes;
         // Pages are not quite full.
         let needed = reserve.max(reading.unwritten_bytes + reading.unwritten_bytes / 4);
@@ -178,7 +178,7 @@ impl DiskJudge {
         }
     }
 
-    fn judge_speed(&mut self, reading: &Reading, events: &mut Vec<DiskEvent>) {
+    fn judge_speed(&mut self, reading: &DiskReading, events: &mut Vec<DiskEvent>) {
         let waited = Duration::from_millis(reading.oldest_wait_ms);
         // A write that waits for space is late too: this node should not lead.
         if waited >= self.options.slow_after {
@@ -277,7 +277,7 @@ impl DiskMetrics {
 }
 
 /// Reads the state of the disk.
-pub(crate) type Probe = Box<dyn FnMut() -> Reading + Send>;
+pub(crate) type DiskProbe = Box<dyn FnMut() -> DiskReading + Send>;
 
 /// Receives changes. Must not block on the disk.
 pub(crate) type EventSink = Box<dyn FnMut(DiskEvent) + Send>;
@@ -298,7 +298,7 @@ impl DiskMonitor {
     /// If the operating system cannot start a thread.
     pub(crate) fn start(
         options: DiskOptions,
-        mut probe: Probe,
+        mut probe: DiskProbe,
         mut notify: EventSink,
         metrics: DiskMetrics,
         panicked: impl FnOnce() + Send + 'static,
@@ -364,7 +364,7 @@ impl Drop for DiskMonitor {
 }
 
 /// A disk that counts as full mostly has space left, which is puzzling without these figures.
-fn log_shortage(reading: &Reading, reserve_bytes: u64) {
+fn log_shortage(reading: &DiskReading, reserve_bytes: u64) {
     let mib = |bytes: u64| format!("{} MiB", bytes >> 20);
     let free = reading.free_bytes.map_or_else(|| "an unknown amount".to_owned(), mib);
     tracing::error!(
@@ -378,10 +378,11 @@ fn log_shortage(reading: &Reading, reserve_bytes: u64) {
 /// The probe of a running node.
 pub(crate) fn probe(
     directory: &Path,
-    (journal, metrics): (Arc<JournalHealth>, JournalMetrics),
+    journal: Arc<JournalHealth>,
+    metrics: JournalMetrics,
     store: Store,
     room: Arc<StoreRoom>,
-) -> Probe {
+) -> DiskProbe {
     let directory = directory.to_owned();
     let mut has_warned = false;
     Box::new(move || {
@@ -394,7 +395,7 @@ pub(crate) fn probe(
                 "the file system does not report its free space"
             );
         }
-        Reading {
+        DiskReading {
             free_bytes: free.ok(),
             size_bytes: size_bytes(&directory),
             reusable_bytes: store.reusable_bytes(),
@@ -404,7 +405,7 @@ pub(crate) fn probe(
             oldest_wait_ms: journal.oldest_wait_ms(),
             syncs: {
                 let (count, seconds) = metrics.syncs();
-                Syncs { count, seconds }
+                SyncTotals { count, seconds }
             },
         }
     })
@@ -449,8 +450,8 @@ mod tests {
     use flotilla_testkit::eventually;
     use std::sync::mpsc::sync_channel;
 
-    fn free(bytes: u64) -> Reading {
-        Reading { free_bytes: Some(bytes), ..Reading::default() }
+    fn free(bytes: u64) -> DiskReading {
+        DiskReading { free_bytes: Some(bytes), ..DiskReading::default() }
     }
 
     fn judge() -> DiskJudge {
@@ -467,13 +468,13 @@ mod tests {
         }
         assert_eq!(judge.observe(&free(150)), [DiskEvent::Free]);
         assert_eq!(judge.observe(&free(101)), []);
-        assert_eq!(judge.observe(&Reading::default()), [], "an unknown state is not an alarm");
+        assert_eq!(judge.observe(&DiskReading::default()), [], "an unknown state is not an alarm");
     }
 
     #[test]
     fn rows_in_memory_must_fit_although_they_are_more_than_the_reserve() {
         let mut judge = judge();
-        let with = |unwritten_bytes| Reading { unwritten_bytes, ..free(300) };
+        let with = |unwritten_bytes| DiskReading { unwritten_bytes, ..free(300) };
         assert_eq!(judge.observe(&with(240)), []);
         assert_eq!(judge.observe(&with(250)), [DiskEvent::Full]);
         assert_eq!(judge.observe(&with(210)), [], "the next writes would fill it again");
@@ -492,14 +493,14 @@ mod tests {
     #[test]
     fn free_space_in_the_store_counts_unless_almost_no_other_is_left() {
         let mut judge = judge();
-        let with = |free_bytes, reusable_bytes| Reading { reusable_bytes, ..free(free_bytes) };
+        let with = |free_bytes, reusable_bytes| DiskReading { reusable_bytes, ..free(free_bytes) };
         assert_eq!(judge.observe(&with(60, 39)), [DiskEvent::Full]);
         assert_eq!(judge.observe(&with(60, 89)), []);
         assert_eq!(judge.observe(&with(24, 1000)), [], "the journal has no room");
         assert_eq!(judge.observe(&with(60, 90)), [DiskEvent::Free]);
         assert_eq!(judge.observe(&with(60, 40)), []);
         assert_eq!(judge.observe(&with(60, 39)), [DiskEvent::Full]);
-        let store = Reading { store_is_full: true, ..with(60, 1000) };
+        let store = DiskReading { store_is_full: true, ..with(60, 1000) };
         assert_eq!(judge.observe(&store), [DiskEvent::GiveUpReserve]);
         assert_eq!(judge.observe(&with(49, 1000)), [], "the journal will take its reserve back");
         assert_eq!(judge.observe(&with(50, 1000)), [DiskEvent::Free, DiskEvent::KeepReserve]);
@@ -508,10 +509,10 @@ mod tests {
     #[test]
     fn a_failed_write_counts_whatever_the_file_system_reports() {
         let mut judge = judge();
-        let journal = Reading { journal_is_full: true, ..free(1000) };
+        let journal = DiskReading { journal_is_full: true, ..free(1000) };
         assert_eq!(judge.observe(&journal), [DiskEvent::Full]);
         assert_eq!(judge.observe(&free(1000)), [DiskEvent::Free]);
-        let store = Reading { store_is_full: true, ..free(1000) };
+        let store = DiskReading { store_is_full: true, ..free(1000) };
         assert_eq!(judge.observe(&store), [DiskEvent::Full, DiskEvent::GiveUpReserve]);
         // Enough for the store only: the journal does not reserve space yet.
         assert_eq!(judge.observe(&free(120)), []);
@@ -521,8 +522,8 @@ mod tests {
     #[test]
     fn a_slow_disk_must_be_fast_for_a_while() {
         let mut judge = judge();
-        let slow = Reading { oldest_wait_ms: 1000, ..free(1000) };
-        assert_eq!(judge.observe(&Reading { oldest_wait_ms: 999, ..free(1000) }), []);
+        let slow = DiskReading { oldest_wait_ms: 1000, ..free(1000) };
+        assert_eq!(judge.observe(&DiskReading { oldest_wait_ms: 999, ..free(1000) }), []);
         assert_eq!(judge.observe(&slow), [DiskEvent::Slow]);
         for _ in 0..FAST_READINGS - 1 {
             assert_eq!(judge.observe(&free(1000)), []);
@@ -539,7 +540,7 @@ mod tests {
         let (readings, next) = sync_channel(0);
         let (sender, told) = channel();
         let mut first = Some(free(0));
-        let probe: Probe = Box::new(move || {
+        let probe: DiskProbe = Box::new(move || {
             // At the end of the test there are no new readings.
             first.take().unwrap_or_else(|| next.recv().unwrap_or(free(1000)))
         });
@@ -571,10 +572,10 @@ mod tests {
     /// The node leads on, but operators learn of it.
     #[test]
     fn slow_syncs_are_known_before_any_write_takes_too_long() {
-        let mut syncs = Syncs::default();
-        let probe: Probe = Box::new(move || {
-            syncs = Syncs { count: syncs.count + 2, seconds: syncs.seconds + 0.7 };
-            Reading { syncs, ..free(1000) }
+        let mut syncs = SyncTotals::default();
+        let probe: DiskProbe = Box::new(move || {
+            syncs = SyncTotals { count: syncs.count + 2, seconds: syncs.seconds + 0.7 };
+            DiskReading { syncs, ..free(1000) }
         });
         let metrics = DiskMetrics::register(&Registry::new()).expect("an empty registry");
         let options = DiskOptions {

@@ -18,7 +18,7 @@ const SYNCS_MIN: u64 = 4;
 
 /// The journal's syncs since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Syncs {
+pub(crate) struct SyncTotals {
     pub(crate) count: u64,
     /// Time that they took, including the writes before them.
     pub(crate) seconds: f64,
@@ -29,7 +29,7 @@ pub(crate) struct Syncs {
 pub(crate) struct SpeedJudge {
     /// A sync takes longer on a slow disk.
     sync_max: Duration,
-    readings: VecDeque<Syncs>,
+    readings: VecDeque<SyncTotals>,
     is_slow: bool,
 }
 
@@ -40,7 +40,7 @@ impl SpeedJudge {
     }
 
     /// Processes a reading. True if the disk is slow.
-    pub(crate) fn observe(&mut self, now: Syncs) -> bool {
+    pub(crate) fn observe(&mut self, now: SyncTotals) -> bool {
         let first = *self.readings.front().unwrap_or(&now);
         self.readings.push_back(now);
         if self.readings.len() > READINGS {
@@ -77,7 +77,7 @@ mod tests {
     /// Observes as many syncs of `millis` each as happen between two readings, `times` times.
     fn observe(
         judge: &mut SpeedJudge,
-        now: &mut Syncs,
+        now: &mut SyncTotals,
         each: u64,
         millis: u64,
         times: u32,
@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn three_writes_a_second_are_slow_until_they_are_clearly_faster() {
-        let (mut judge, mut now) = (SpeedJudge::new(Duration::from_millis(250)), Syncs::default());
+        let (mut judge, mut now) =
+            (SpeedJudge::new(Duration::from_millis(250)), SyncTotals::default());
         assert!(!observe(&mut judge, &mut now, 100, 5, 50), "a sound disk");
         assert!(observe(&mut judge, &mut now, 2, 333, 20));
         assert!(observe(&mut judge, &mut now, 3, 150, 20), "not clearly faster");
@@ -100,7 +101,8 @@ mod tests {
 
     #[test]
     fn few_syncs_say_nothing() {
-        let (mut judge, mut now) = (SpeedJudge::new(Duration::from_millis(250)), Syncs::default());
+        let (mut judge, mut now) =
+            (SpeedJudge::new(Duration::from_millis(250)), SyncTotals::default());
         assert!(!observe(&mut judge, &mut now, 1, 900, 3), "one sync may wait for anything");
         assert!(observe(&mut judge, &mut now, 1, 900, 3));
         assert!(!observe(&mut judge, &mut now, 0, 0, 20), "there are no more writes");

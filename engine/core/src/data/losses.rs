@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 const FILE: &str = "losses";
 
 /// Losses of shards that have no other replica.
-pub(crate) struct Losses {
+pub(crate) struct LossReport {
     path: PathBuf,
     is_accepting: bool,
     /// The cluster has grown since its bootstrap: other nodes have replicas, although a shard was created
@@ -30,9 +30,9 @@ pub(crate) struct Losses {
     new: BTreeMap<GroupId, String>,
 }
 
-impl Losses {
+impl LossReport {
     /// Reads the accepted losses. With `is_accepting`, new losses are accepted too.
-    pub(crate) fn load(directory: &Path, is_accepting: bool) -> Result<Losses, Error> {
+    pub(crate) fn load(directory: &Path, is_accepting: bool) -> Result<LossReport, Error> {
         let path = directory.join(FILE);
         let mut accepted = BTreeSet::new();
         match fs::read_to_string(&path) {
@@ -52,7 +52,7 @@ impl Losses {
             Err(error) => return Err(failed(&path, &error)),
         }
         let has_grown = lists::nodes(directory)?.is_some_and(|list| list.nodes.len() > 1);
-        Ok(Losses { path, is_accepting, has_grown, accepted, new: BTreeMap::new() })
+        Ok(LossReport { path, is_accepting, has_grown, accepted, new: BTreeMap::new() })
     }
 
     /// Adds a loss of a shard, as it was created. Ignored if the shard has other replicas: `has_others` is
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn a_loss_is_named_then_accepted_and_only_that_one() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let load = |accept| Losses::load(dir.path(), accept).expect("a readable file");
+        let load = |accept| LossReport::load(dir.path(), accept).expect("a readable file");
         let log = RecoveredGroup { base: (7, 1), last_index: 9, ..RecoveredGroup::default() };
         let mut losses = load(false);
         losses.add(&shard(3, 1), None, "gone", Some(&log));

@@ -1,14 +1,13 @@
-//! A node's data directory and disk: identity, exclusive use, recovery of the shards, free space.
+//! A node's data directory and its disk.
 //!
-//! * [`directory`] holds the node's identity and lock; [`takeover`] waits for a predecessor that is stopping.
-//! * [`owner`] is what can be known about a directory before its node starts.
-//! * [`recovery`] opens journal and store and rebuilds the replicas; [`losses`] records accepted data loss.
-//! * [`sealed`] reads and replaces small files; [`lists`] has those of replicas and of nodes.
-//! * [`starts`] remembers the last start of each peer, [`lineage`] those of the directory itself: so copies of
-//!   directories are recognized.
-//! * [`marks`] names the replicas of an old copy; [`temporary`] removes the directory of a test.
-//! * [`disk`] measures free space and write latency while the node runs, and [`speed`] judges its syncs.
-//! * [`forecast`] says when it will be full.
+//! * [`directory`] locks the directory and keeps the file `node`, which `node_file` encodes.
+//! * [`owner`] tells whose a directory is before its node starts.
+//! * [`lists`] stores the replicas that have lived here, and the nodes and users of the cluster.
+//! * [`crash_recovery`] opens journal and store and rebuilds the replicas; [`losses`] records accepted data loss.
+//! * [`disk_monitor`] measures free space and write latency, [`disk_speed`] judges the syncs, and [`disk_forecast`]
+//!   predicts when the disk will be full.
+//!
+//! What is absent: the detection of copied and stale directories (`identity`).
 
 pub(crate) mod crash_recovery;
 pub(crate) mod directory;

@@ -1,8 +1,8 @@
-//! Restoring a backup into the cluster while it runs.
+//! Backups of the running cluster, and restores into it.
 
 use super::Engine;
 use crate::background::wait;
-use crate::backup_file::source::CutSource;
+use crate::backup_file::source::BackupPointSource;
 use crate::backup_file::{
     BackupError, BackupFile, BackupInfo, BackupOptions, BackupStream, RestoreTarget, create,
     restore_into,
@@ -79,12 +79,12 @@ impl Engine {
     }
 
     /// Keeps the rows of all shards as of one moment.
-    pub(crate) async fn take_cut(&self) -> Result<CutSource, BackupError> {
+    pub(crate) async fn take_cut(&self) -> Result<BackupPointSource, BackupError> {
         self.take_cut_of(None, MOMENT_TIMEOUT).await
     }
 
     /// As [`Engine::take_cut`], without the shards that have no majority.
-    pub(crate) async fn take_partial_cut(&self) -> Result<CutSource, BackupError> {
+    pub(crate) async fn take_partial_cut(&self) -> Result<BackupPointSource, BackupError> {
         let node = self.node_for_backups()?;
         node.learn_shards().map_err(|error| BackupError::Node(error.to_string()))?;
         let answering = node.router().answering_shards(Instant::now() + ANSWER_TIMEOUT).await?;
@@ -100,11 +100,11 @@ impl Engine {
         &self,
         remaining: Option<&BTreeSet<GroupId>>,
         timeout: Duration,
-    ) -> Result<CutSource, BackupError> {
+    ) -> Result<BackupPointSource, BackupError> {
         let node = self.node_for_backups()?;
-        let (cluster, deadline) =
-            ((node.cluster_id(), node.cluster_name()), Instant::now() + timeout);
-        Ok(CutSource::begin(node.router(), cluster, remaining, deadline).await?)
+        let deadline = Instant::now() + timeout;
+        let (id, name) = (node.cluster_id(), node.cluster_name());
+        Ok(BackupPointSource::begin(node.router(), id, name, remaining, deadline).await?)
     }
 
     /// Restores a backup into this cluster, with `prefix` before each key. There must be no such keys, so that
@@ -145,7 +145,7 @@ impl Engine {
         backup: impl AsRef<Path>,
         prefix: impl AsRef<[u8]>,
     ) -> Result<BackupInfo, BackupError> {
-        let mut target = Running { engine: self.clone() };
+        let mut target = LiveCluster { engine: self.clone() };
         let prefix = Bytes::copy_from_slice(prefix.as_ref());
         let backup = backup.as_ref().to_owned();
         let (sender, receiver) = tokio::sync::oneshot::channel();
@@ -169,17 +169,17 @@ impl Engine {
 }
 
 /// This cluster.
-struct Running {
+struct LiveCluster {
     engine: Engine,
 }
 
-impl Running {
+impl LiveCluster {
     fn steps(&self) -> RestoreSteps<'_> {
         RestoreSteps(&self.engine)
     }
 }
 
-impl RestoreTarget for Running {
+impl RestoreTarget for LiveCluster {
     fn begin(&mut self, backup: u64, prefix: &Bytes) -> Result<Begun, BackupError> {
         wait(self.steps().begin(backup, prefix))
     }

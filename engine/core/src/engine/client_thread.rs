@@ -34,7 +34,7 @@ struct ClientThread {
     ended: BoxFuture<'static, Result<(), Error>>,
 }
 
-type Connected = Result<(Client, Handle), ConnectError>;
+type ConnectResult = Result<(Client, Handle), ConnectError>;
 
 impl RunningClient {
     /// Starts the thread, and waits until it has found the cluster.
@@ -95,7 +95,7 @@ impl RunningClient {
 async fn run(
     options: ClientOptions,
     metrics: RouterMetrics,
-    found: oneshot::Sender<Connected>,
+    found: oneshot::Sender<ConnectResult>,
     stopped: oneshot::Receiver<()>,
 ) {
     let connected = Client::connect(options, metrics).await;

@@ -1,9 +1,11 @@
-//! The cluster's nodes: listed, changed, and given a peer port.
+//! Administration of the cluster: its nodes, splits and merges by hand, and automatic placement.
+//!
+//! What is absent: the placement plan itself, which the router computes.
 
 use super::Engine;
 use crate::cluster_nodes::{ClusterNodes, NodeOrder};
 use crate::error::Error;
-use crate::node::{Node, Placing};
+use crate::node::{Node, PlacementState};
 use bytes::Bytes;
 use flotilla_router::handover::{HandoverError, SplitAt};
 use flotilla_router::nodes::placement::Step;
@@ -291,8 +293,8 @@ impl Engine {
     /// * [`Error::Cluster`] if too few nodes respond.
     /// * [`Error::Shutdown`] if the engine has ended.
     pub async fn placement_plan(&self) -> Result<PlacementPlan, Error> {
-        let placing = self.node("placement")?.placing()?;
-        PlacementPlan::look(&placing, self.deadline(None)).await
+        let placement_state = self.node("placement")?.placement_state()?;
+        PlacementPlan::look(&placement_state, self.deadline(None)).await
     }
 
     /// Stops automatic splits, merges and moves, and the replacement of nodes that are away: in the whole cluster, and
@@ -303,7 +305,7 @@ impl Engine {
     /// * [`Error::Cluster`] if too few nodes respond, or the cluster has not risen to the data format of this release.
     /// * [`Error::Shutdown`] if the engine has ended.
     pub async fn pause_placement(&self) -> Result<(), Error> {
-        self.node("placement")?.placing()?.set_paused(true, self.deadline(None)).await
+        self.node("placement")?.placement_state()?.set_paused(true, self.deadline(None)).await
     }
 
     /// Lets shards split, merge and move by themselves. New clusters begin so; those of earlier releases begin paused.
@@ -312,7 +314,7 @@ impl Engine {
     ///
     /// As [`Engine::pause_placement`].
     pub async fn resume_placement(&self) -> Result<(), Error> {
-        self.node("placement")?.placing()?.set_paused(false, self.deadline(None)).await
+        self.node("placement")?.placement_state()?.set_paused(false, self.deadline(None)).await
     }
 }
 
@@ -351,20 +353,23 @@ fn refused(error: HandoverError) -> Error {
 
 impl PlacementPlan {
     /// The plan that follows from what this node knows.
-    pub(crate) async fn look(placing: &Placing, deadline: Instant) -> Result<PlacementPlan, Error> {
-        let changes = &placing.changes;
+    pub(crate) async fn look(
+        placement_state: &PlacementState,
+        deadline: Instant,
+    ) -> Result<PlacementPlan, Error> {
+        let changes = &placement_state.changes;
         changes.await_rise(deadline).await?;
-        let is_paused = placing.is_paused(deadline).await?;
-        let (list, situation) = (changes.known(), placing.situation());
+        let is_paused = placement_state.is_paused(deadline).await?;
+        let (list, situation) = (changes.known(), placement_state.situation());
         let facts = changes.facts(&list);
-        let outlook = situation.outlook(&list, &facts.reachable, !placing.is_possible());
+        let outlook = situation.outlook(&list, &facts.reachable, !placement_state.is_possible());
         let step = |Step { group, action, reason }: Step| PlacementStep {
             shard: group,
             action: action.describe(&situation.shards[&group]),
             reason: reason.to_string(),
         };
         let waits_for = match outlook.silent().first() {
-            _ if !placing.is_possible() => Some(format!(
+            _ if !placement_state.is_possible() => Some(format!(
                 "the cluster has not risen to data format {FORMAT_WITH_SPLITS}: see `flotilla upgrade`"
             )),
             Some(node) => Some(format!("node {node} has not reported its shards yet")),

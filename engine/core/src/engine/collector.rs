@@ -5,7 +5,7 @@
 //!
 //! What is absent: metrics of the process (`process_*`), which belong to the program.
 
-use super::local_nodes::Nodes;
+use super::local_nodes::LocalNodes;
 use flotilla_shard::NodeId;
 use prometheus::Registry;
 use prometheus::core::{Collector, Desc};
@@ -18,11 +18,11 @@ pub struct EngineCollector {
     name: String,
     /// Identifies the collector: registries compare collectors by their descriptions.
     described: Desc,
-    nodes: Weak<Nodes>,
+    nodes: Weak<LocalNodes>,
 }
 
 impl EngineCollector {
-    pub(super) fn new(name: String, nodes: &Arc<Nodes>) -> EngineCollector {
+    pub(super) fn new(name: String, nodes: &Arc<LocalNodes>) -> EngineCollector {
         let labels = [("engine".to_owned(), name.clone())].into();
         let help = "All metrics of an engine.".to_owned();
         let described = Desc::new("flotilla_engine".to_owned(), help, Vec::new(), labels)

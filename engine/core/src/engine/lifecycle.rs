@@ -1,7 +1,7 @@
 //! Status, metrics and shutdown of an engine.
 
 use super::collector::EngineCollector;
-use super::local_nodes::Nodes;
+use super::local_nodes::LocalNodes;
 use super::{Engine, EngineShared};
 use crate::error::Error;
 use crate::status::Status;
@@ -159,7 +159,7 @@ impl Drop for EngineShared {
 ///
 /// Other engines stop in the background. A test's process often exits right after the drop, and would leave the
 /// directory behind.
-fn end_if_temporary(nodes: &Arc<Nodes>) {
+fn end_if_temporary(nodes: &Arc<LocalNodes>) {
     if !nodes.members().iter().any(|member| member.node.is_temporary()) {
         return;
     }

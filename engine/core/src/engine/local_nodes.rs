@@ -9,21 +9,21 @@ use super::client_thread::RunningClient;
 use super::subscribers::Subscribers;
 use crate::background::on_own_thread;
 use crate::error::Error;
-use crate::identity::takeover::Ending;
+use crate::identity::takeover::ShutdownNotice;
 use crate::node::Node;
 use crate::status::{NodeState, Status};
 use prometheus::Registry;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-pub(crate) struct Member {
+pub(crate) struct LocalNode {
     pub(crate) node: Node,
     pub(crate) registry: Registry,
 }
 
-pub(super) struct Nodes {
+pub(super) struct LocalNodes {
     /// All nodes of the cluster if they run in this process, else one. None if there is a client.
-    members: Vec<Member>,
+    members: Vec<LocalNode>,
     client: Option<RunningClient>,
     phase: watch::Sender<Phase>,
     pub(super) subscribers: Subscribers,
@@ -32,17 +32,17 @@ pub(super) struct Nodes {
 /// Progress of the engine's shutdown.
 enum Phase {
     Running,
-    Stopping,
+    StopGuard,
     Stopped(Result<(), Error>),
 }
 
-impl Nodes {
-    pub(super) fn new(members: Vec<Member>, client: Option<RunningClient>) -> Arc<Nodes> {
+impl LocalNodes {
+    pub(super) fn new(members: Vec<LocalNode>, client: Option<RunningClient>) -> Arc<LocalNodes> {
         let (phase, _) = watch::channel(Phase::Running);
-        Arc::new(Nodes { members, client, phase, subscribers: Subscribers::default() })
+        Arc::new(LocalNodes { members, client, phase, subscribers: Subscribers::default() })
     }
 
-    pub(super) fn members(&self) -> &[Member] {
+    pub(super) fn members(&self) -> &[LocalNode] {
         &self.members
     }
 
@@ -83,7 +83,7 @@ impl Nodes {
         futures_util::future::select_all(waits).await.0
     }
 
-    fn status_of(&self, member: &Member) -> Status {
+    fn status_of(&self, member: &LocalNode) -> Status {
         let node = &member.node;
         let state = self.state_of(node.failure());
         let mut connected = Vec::new();
@@ -106,7 +106,7 @@ impl Nodes {
         match (failure, &*self.phase.borrow()) {
             (Some(reason), _) => NodeState::Failed { reason },
             (None, Phase::Running) => NodeState::Running,
-            (None, Phase::Stopping) => NodeState::Stopping,
+            (None, Phase::StopGuard) => NodeState::StopGuard,
             (None, Phase::Stopped(_)) => NodeState::Stopped,
         }
     }
@@ -116,23 +116,23 @@ impl Nodes {
     }
 
     /// Announces that the directories and ports will be free soon. To be held until they are.
-    pub(super) fn announce_end(&self) -> Vec<Ending> {
+    pub(super) fn announce_end(&self) -> Vec<ShutdownNotice> {
         self.members.iter().map(|member| member.node.announce_end()).collect()
     }
 
     /// Starts to stop all nodes. True for the first call; later ones have no effect.
-    pub(super) fn begin_stop(self: &Arc<Nodes>) -> bool {
+    pub(super) fn begin_stop(self: &Arc<LocalNodes>) -> bool {
         let is_first = self.phase.send_if_modified(|phase| {
             let is_running = matches!(phase, Phase::Running);
             if is_running {
-                *phase = Phase::Stopping;
+                *phase = Phase::StopGuard;
             }
             is_running
         });
         if is_first {
             let failed = Error::Storage("the engine's shutdown failed; see the log".to_owned());
             let endings = self.announce_end();
-            let mut stopping = Stopping { nodes: self.clone(), result: Err(failed), endings };
+            let mut stopping = StopGuard { nodes: self.clone(), result: Err(failed), endings };
             // Not awaited: the caller may be dropped, or be one of the engine's own threads.
             drop(on_own_thread("flotilla-stop", move || async move {
                 let result = match &stopping.nodes.client {
@@ -146,7 +146,7 @@ impl Nodes {
     }
 
     /// Stops all nodes, or waits until they have stopped. All callers get the same result.
-    pub(super) async fn stop(self: &Arc<Nodes>) -> Result<(), Error> {
+    pub(super) async fn stop(self: &Arc<LocalNodes>) -> Result<(), Error> {
         let mut phase = self.phase.subscribe();
         if self.have_stopped() {
             return Ok(());
@@ -162,19 +162,19 @@ impl Nodes {
 }
 
 /// Held by the thread that stops the nodes. Its drop marks them as stopped, also after a panic.
-struct Stopping {
-    nodes: Arc<Nodes>,
+struct StopGuard {
+    nodes: Arc<LocalNodes>,
     result: Result<(), Error>,
-    endings: Vec<Ending>,
+    endings: Vec<ShutdownNotice>,
 }
 
-impl Stopping {
+impl StopGuard {
     fn set_result(&mut self, result: Result<(), Error>) {
         self.result = result;
     }
 }
 
-impl Drop for Stopping {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         self.endings.clear();
         let result = std::mem::replace(&mut self.result, Ok(()));
@@ -184,7 +184,7 @@ impl Drop for Stopping {
 }
 
 /// Stops all nodes in parallel; returns the first failure.
-async fn stop(members: &[Member]) -> Result<(), Error> {
+async fn stop(members: &[LocalNode]) -> Result<(), Error> {
     // A write that one node has started may need the others to complete.
     futures_util::future::join_all(members.iter().map(|member| member.node.hand_over())).await;
     let ends = members.iter().map(|member| member.node.shutdown());

@@ -3,13 +3,16 @@
 //! An [`Engine`] runs on its own threads. Its futures only wait for results of those threads, and need no
 //! runtime.
 //!
-//! | file or folder | subject |
+//! | file | subject |
 //! | --- | --- |
-//! | `reads`, `writes`, `update`, `transaction` | the calls of the public API |
-//! | `chains` | concurrent updates of one key |
-//! | `nodes`, `lifecycle` | the nodes of an engine; status and shutdown |
-//! | `cluster` | the nodes of the cluster |
-//! | `subscribers`, `collector` | status changes and metrics for the program |
+//! | this one | constructors, handles, and the checks of keys and values |
+//! | `reads` | gets, scans, snapshots and watches |
+//! | `writes`, `update_chains` | puts, batches and read-modify-write; concurrent updates of one key |
+//! | `transaction` | transactions |
+//! | `cluster` | nodes, shards and their placement |
+//! | `backups` | backup and restore while the cluster runs |
+//! | `lifecycle`, `subscribers`, `collector` | status, metrics and shutdown |
+//! | `local_nodes`, `client_thread` | what an engine runs: nodes in this process, or connections to a cluster |
 //!
 //! Invariants:
 //!
@@ -37,20 +40,20 @@ use crate::config::builder::Builder;
 use crate::connect::ClientBuilder;
 pub(crate) use crate::entry::outcome_of;
 use crate::error::Error;
-use crate::identity::takeover::Ending;
+use crate::identity::takeover::ShutdownNotice;
 use crate::keyspace::Keyspace;
 use crate::node::Node;
 use crate::options::{Limits, deadline_after};
 use crate::session::{Session, SessionName};
 use bytes::Bytes;
+pub use cluster::{ClusterShard, PlacementPlan, PlacementStep};
 pub use collector::EngineCollector;
 use flotilla_router::Router;
 use flotilla_shard::{
     Expect, KeyRange, NodeId, Operation, Requirement, Write, WriteOutcome, pages,
 };
-pub(crate) use local_nodes::Member;
-use local_nodes::Nodes;
-pub use shards::ClusterShard;
+pub(crate) use local_nodes::LocalNode;
+use local_nodes::LocalNodes;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -109,10 +112,10 @@ pub struct Engine {
 
 /// State that the handles share.
 pub(crate) struct EngineShared {
-    nodes: Arc<Nodes>,
+    nodes: Arc<LocalNodes>,
     router: Router,
     limits: Limits,
-    chains: update_chains::Chains,
+    chains: update_chains::UpdateChains,
 }
 
 impl Engine {
@@ -203,15 +206,15 @@ impl Engine {
         ClientBuilder::new(addresses.into_iter().map(Into::into).collect())
     }
 
-    pub(crate) fn new(nodes: Vec<Member>, limits: Limits, request_timeout: Duration) -> Engine {
+    pub(crate) fn new(nodes: Vec<LocalNode>, limits: Limits, request_timeout: Duration) -> Engine {
         let router = nodes[0].node.router().clone();
         router.share_process_with(nodes[1..].iter().map(|other| other.node.router()));
         Engine {
             shared: Arc::new(EngineShared {
-                nodes: Nodes::new(nodes, None),
+                nodes: LocalNodes::new(nodes, None),
                 router,
                 limits,
-                chains: update_chains::Chains::default(),
+                chains: update_chains::UpdateChains::default(),
             }),
             request_timeout,
             may_block: false,
@@ -221,9 +224,9 @@ impl Engine {
     /// An engine without nodes.
     pub(crate) fn of_client(client: RunningClient, request_timeout: Duration) -> Engine {
         let (router, limits) = (client.client.router.clone(), client.limits());
-        let nodes = Nodes::new(Vec::new(), Some(client));
+        let nodes = LocalNodes::new(Vec::new(), Some(client));
         let shared =
-            EngineShared { nodes, router, limits, chains: update_chains::Chains::default() };
+            EngineShared { nodes, router, limits, chains: update_chains::UpdateChains::default() };
         Engine { shared: Arc::new(shared), request_timeout, may_block: false }
     }
 
@@ -297,7 +300,7 @@ impl Engine {
     }
 
     /// Announces that the directories and ports of all nodes in this process will be free soon.
-    pub(crate) fn announce_end(&self) -> Vec<Ending> {
+    pub(crate) fn announce_end(&self) -> Vec<ShutdownNotice> {
         self.shared.nodes.announce_end()
     }
 

@@ -1,4 +1,4 @@
-//! Reads of single keys, several keys, and ranges.
+//! Reads: single keys, several keys, scans, snapshots and watches.
 
 use super::Engine;
 use crate::entry::{Entry, KeyValue, check_string};

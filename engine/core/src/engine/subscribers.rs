@@ -6,7 +6,7 @@
 //! Invariant: the last status that a subscriber gets shows that the node has stopped or failed. Then the
 //! channel closes.
 
-use super::local_nodes::Nodes;
+use super::local_nodes::LocalNodes;
 use crate::status::Status;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -50,9 +50,9 @@ impl Subscribers {
     }
 }
 
-impl Nodes {
+impl LocalNodes {
     /// Subscribes to the status of the first node.
-    pub(super) fn subscribe(self: &Arc<Nodes>) -> watch::Receiver<Status> {
+    pub(super) fn subscribe(self: &Arc<LocalNodes>) -> watch::Receiver<Status> {
         let mut subscribers = self.subscribers.inner.lock();
         let now = self.status();
         let is_over = now.state.is_over();

@@ -37,20 +37,20 @@ const PAGE_BYTES: u64 = 1 << 20;
 /// One run of the closure of [`Engine::transaction`].
 #[derive(Clone, Debug)]
 pub struct Transaction {
-    shared: Arc<Shared>,
+    shared: Arc<TransactionState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct TransactionState {
     /// Batches whose conditions were not looked at yet: that needs reads.
     batches: parking_lot::Mutex<Vec<WriteBatch>>,
     /// `None` when the run has ended.
-    run: tokio::sync::Mutex<Option<Run>>,
+    run: tokio::sync::Mutex<Option<Attempt>>,
 }
 
 /// What a run has done so far.
 #[derive(Debug)]
-struct Run {
+struct Attempt {
     engine: Engine,
     deadline: Instant,
     /// The number of this run, from 1.
@@ -168,7 +168,7 @@ impl Transaction {
     }
 
     /// The run, with all that was written so far.
-    async fn catch_up<'a>(&self, run: &'a mut Option<Run>) -> Result<&'a mut Run, Error> {
+    async fn catch_up<'a>(&self, run: &'a mut Option<Attempt>) -> Result<&'a mut Attempt, Error> {
         let run = run.as_mut().ok_or(Error::Conflict { attempts: 0 })?;
         let batches = std::mem::take(&mut *self.shared.batches.lock());
         if run.refused.is_none() && !batches.is_empty() {
@@ -186,7 +186,7 @@ impl Transaction {
     }
 }
 
-impl Run {
+impl Attempt {
     /// The value of a key that was read or written, unless it is a collection.
     fn string(&self, key: &Bytes) -> Result<Option<&Bytes>, Error> {
         match self.kind(key) {
@@ -329,7 +329,7 @@ impl Run {
             batch::Step::Expire(_, _) if present.is_none() => StepResult::Expires(false),
             batch::Step::Expire(key, expiry) => {
                 let kind = self.kind(&key);
-                self.set_of_kind(key, (present, kind), expiry);
+                self.set_of_kind(key, present, kind, expiry);
                 StepResult::Expires(true)
             }
             batch::Step::DeleteRange(range) => {
@@ -342,15 +342,10 @@ impl Run {
     }
 
     fn set(&mut self, key: Bytes, value: Option<Bytes>, expiry: Expiry) {
-        self.set_of_kind(key, (value, Kind::String), expiry);
+        self.set_of_kind(key, value, Kind::String, expiry);
     }
 
-    fn set_of_kind(
-        &mut self,
-        key: Bytes,
-        (value, kind): (Option<Bytes>, Kind),
-        mut expiry: Expiry,
-    ) {
+    fn set_of_kind(&mut self, key: Bytes, value: Option<Bytes>, kind: Kind, mut expiry: Expiry) {
         // As in a shard, a value without any time is gone for the steps behind it.
         let is_gone = match expiry {
             Expiry::At(at_ms) => at_ms <= self.engine.router().environment().wall_ms(),
@@ -539,7 +534,7 @@ impl Engine {
     }
 
     fn begin_run(&self, number: u32, locks: Option<Coordinator>, deadline: Instant) -> Transaction {
-        let run = Run {
+        let run = Attempt {
             engine: self.clone(),
             deadline,
             number,
@@ -550,6 +545,8 @@ impl Engine {
             refused: None,
         };
         let run = tokio::sync::Mutex::new(Some(run));
-        Transaction { shared: Arc::new(Shared { batches: parking_lot::Mutex::default(), run }) }
+        Transaction {
+            shared: Arc::new(TransactionState { batches: parking_lot::Mutex::default(), run }),
+        }
     }
 }

@@ -16,7 +16,7 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 
 /// The chains of all keys that are being updated, each with the number of its updates.
 #[derive(Default)]
-pub(super) struct Chains(Mutex<HashMap<Bytes, (Arc<Mutex<Chain>>, usize)>>);
+pub(super) struct UpdateChains(Mutex<HashMap<Bytes, (Arc<Mutex<Chain>>, usize)>>);
 
 #[derive(Default)]
 struct Chain {
@@ -39,12 +39,12 @@ pub(super) struct Basis {
 
 /// The part of one update in the chain of its key.
 pub(super) struct Link<'a> {
-    chains: &'a Chains,
+    chains: &'a UpdateChains,
     key: Bytes,
     chain: Arc<Mutex<Chain>>,
 }
 
-impl Chains {
+impl UpdateChains {
     pub(super) fn join(&self, key: &Bytes) -> Link<'_> {
         let mut all = self.0.lock();
         let (chain, updates) = all.entry(key.clone()).or_default();

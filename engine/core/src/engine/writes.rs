@@ -1,4 +1,8 @@
-//! Writes: single keys, batches, deletions of ranges, and expiry.
+//! Writes: single keys, batches, deletions of ranges, expiry, and read-modify-write.
+//!
+//! The closure of an update runs at its caller, and its result is stored if the key has not changed meanwhile. If other
+//! writes keep interfering, the update locks the key instead, and waits for its turn at the shard's leader. Updates of one
+//! key through one engine do not wait for each other's commits: see [`super::update_chains`].
 
 use super::Engine;
 use super::update_chains::{Basis, Link};

@@ -23,10 +23,10 @@ const TIMEOUT: Duration = Duration::from_secs(25);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// What the node of this engine does for an operator after the loss of most nodes.
-pub struct Recovering<'a>(pub &'a Engine);
+pub struct ForcedRecovery<'a>(pub &'a Engine);
 
-impl Recovering<'_> {
-    /// What is left without the `lost` nodes. Changes nothing. [`Recovering::apply`] on this node will keep no less.
+impl ForcedRecovery<'_> {
+    /// What is left without the `lost` nodes. Changes nothing. [`ForcedRecovery::apply`] on this node will keep no less.
     ///
     /// # Errors
     ///

@@ -6,8 +6,10 @@ mod forced_recovery;
 #[cfg(feature = "redis")]
 mod redis_backend;
 
-pub use self::forced_recovery::Recovering;
-pub use crate::backup_file::source::CutSource;
+pub use self::forced_recovery::ForcedRecovery;
+pub use crate::backup_file::source::BackupPointSource;
+#[doc(hidden)]
+pub use crate::compat::{CutSource, Ending, Recovering};
 pub use crate::config::memory_sizes::Sizes;
 pub use crate::config::node_options::{
     LOAD_PERIODS, NodeOptions, ZONE_BYTES_MAX, segment_bytes_min,
@@ -16,7 +18,7 @@ pub use crate::data::directory::JOURNAL;
 pub use crate::data::lists::former_users;
 pub use crate::data::owner::{Owner, has_cluster};
 pub use crate::error::quoted_os_error;
-pub use crate::identity::takeover::{Ending, bind, take_port};
+pub use crate::identity::takeover::{ShutdownNotice, bind, take_port};
 pub use crate::metrics::{register_insecure, register_process};
 pub use crate::node::{check_not_removed, has_asked_to_join};
 pub use crate::options::VALUE_BYTES_LIMIT;
@@ -79,17 +81,19 @@ pub trait Host {
 
     /// Announces the end of the engine to a successor in the same directory or on the same port, which then
     /// waits. To be held until the last listener is closed.
-    fn announce_end(&self) -> Vec<Ending>;
+    fn announce_end(&self) -> Vec<ShutdownNotice>;
 
     /// The process ends after the engine's shutdown, which need not wait for the store then. To be called before
     /// the clients leave.
     fn ends_with_process(&self);
 
     /// Keeps the rows of all shards as of one moment.
-    fn take_cut(&self) -> impl Future<Output = Result<CutSource, BackupError>> + Send;
+    fn take_cut(&self) -> impl Future<Output = Result<BackupPointSource, BackupError>> + Send;
 
     /// As [`Host::take_cut`], without the shards that have no majority.
-    fn take_partial_cut(&self) -> impl Future<Output = Result<CutSource, BackupError>> + Send;
+    fn take_partial_cut(
+        &self,
+    ) -> impl Future<Output = Result<BackupPointSource, BackupError>> + Send;
 }
 
 impl Host for Engine {
@@ -131,7 +135,7 @@ impl Host for Engine {
         self.first_node().is_some_and(Node::is_halted)
     }
 
-    fn announce_end(&self) -> Vec<Ending> {
+    fn announce_end(&self) -> Vec<ShutdownNotice> {
         Engine::announce_end(self)
     }
 
@@ -139,11 +143,13 @@ impl Host for Engine {
         Engine::ends_with_process(self);
     }
 
-    fn take_cut(&self) -> impl Future<Output = Result<CutSource, BackupError>> + Send {
+    fn take_cut(&self) -> impl Future<Output = Result<BackupPointSource, BackupError>> + Send {
         Engine::take_cut(self)
     }
 
-    fn take_partial_cut(&self) -> impl Future<Output = Result<CutSource, BackupError>> + Send {
+    fn take_partial_cut(
+        &self,
+    ) -> impl Future<Output = Result<BackupPointSource, BackupError>> + Send {
         Engine::take_partial_cut(self)
     }
 }

@@ -19,7 +19,7 @@ pub(crate) const LOST_DIRECTORY: &str = "if its data directory was lost, stop it
                               --join; if not, correct the peer addresses of the other cluster";
 
 /// Keeps clients away from a node that has lost its directory.
-pub(crate) struct Claim {
+pub(crate) struct LostDirectoryGuard {
     directory: PathBuf,
     router: Router,
     /// The directory may be the second one of its node.
@@ -27,21 +27,25 @@ pub(crate) struct Claim {
     is_refusing: bool,
 }
 
-impl Claim {
+impl LostDirectoryGuard {
     /// `is_first_start`: the directory was created by this start of the node.
-    pub(crate) fn new(directory: PathBuf, router: Router, is_first_start: bool) -> Claim {
+    pub(crate) fn new(
+        directory: PathBuf,
+        router: Router,
+        is_first_start: bool,
+    ) -> LostDirectoryGuard {
         let is_doubtful = is_first_start || directory.join(FILE).exists();
-        Claim { directory, router, is_doubtful, is_refusing: false }
+        LostDirectoryGuard { directory, router, is_doubtful, is_refusing: false }
     }
 
     /// Notes what nodes of another cluster say at present.
-    pub(crate) fn note(&mut self, claim: Option<String>) {
-        let claim = claim.filter(|_| self.is_doubtful);
-        if claim.is_some() == self.is_refusing {
+    pub(crate) fn note(&mut self, lost_directory: Option<String>) {
+        let lost_directory = lost_directory.filter(|_| self.is_doubtful);
+        if lost_directory.is_some() == self.is_refusing {
             return;
         }
-        self.is_refusing = claim.is_some();
-        let Some(claim) = claim else {
+        self.is_refusing = lost_directory.is_some();
+        let Some(lost_directory) = lost_directory else {
             tracing::info!("no other cluster claims this node any more: it serves clients again");
             return self.router.set_unfit(None);
         };

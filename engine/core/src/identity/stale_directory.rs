@@ -10,7 +10,7 @@
 //! What is absent: copies that were taken while the node ran, which their replicas notice themselves.
 
 use super::stale_replicas;
-use super::start_history::{self, Lineage};
+use super::start_history::{self, StartHistory};
 use crate::checksummed_file;
 use flotilla_router::peer::Start;
 use flotilla_shard::{GroupId, Lanes, ReplicaId};
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The starts of this node's directory.
-pub(crate) struct Ancestry {
+pub(crate) struct StaleDirectoryCheck {
     directory: PathBuf,
     lanes: Lanes,
     /// An operator accepts what the directory has forgotten.
@@ -32,31 +32,31 @@ pub(crate) struct Ancestry {
 }
 
 struct State {
-    lineage: Lineage,
+    start_history: StartHistory,
     /// The replicas that were here when the directory was found to be an old copy.
     marked: Option<Vec<(GroupId, ReplicaId)>>,
 }
 
-impl Ancestry {
+impl StaleDirectoryCheck {
     pub(crate) fn new(
         directory: PathBuf,
-        lineage: Lineage,
+        start_history: StartHistory,
         lanes: Lanes,
         accepts_old_copy: bool,
-    ) -> Ancestry {
-        Ancestry {
+    ) -> StaleDirectoryCheck {
+        StaleDirectoryCheck {
             directory,
             lanes,
             accepts_old_copy,
             is_open: AtomicBool::new(false),
             is_old_copy: AtomicBool::new(false),
-            state: Mutex::new(State { lineage, marked: None }),
+            state: Mutex::new(State { start_history, marked: None }),
         }
     }
 
     /// The present start.
     pub(crate) fn present(&self) -> Option<Start> {
-        self.state.lock().lineage.present()
+        self.state.lock().start_history.present()
     }
 
     /// All replicas run from now on.
@@ -84,7 +84,7 @@ impl Ancestry {
                     tracing::error!(%error, "this directory is an old copy, which cannot be noted: trying again");
                     return false;
                 }
-                let known = state.lineage.present().map_or(0, |start| start.number);
+                let known = state.start_history.present().map_or(0, |start| start.number);
                 self.lanes.mark_old_copy(&format!(
                     "its data directory is an old copy. Other nodes have met this node in start {}, which the \
                      directory does not remember; this is its start {known}. What it has forgotten could cost \
@@ -100,18 +100,18 @@ impl Ancestry {
     }
 }
 
-impl flotilla_router::peer::Lineage for Ancestry {
+impl flotilla_router::peer::Lineage for StaleDirectoryCheck {
     fn continues(&self, met: &[Start]) -> bool {
         let mut state = self.state.lock();
         let missing: Vec<Start> =
-            met.iter().copied().filter(|met| !state.lineage.remembers(*met)).collect();
+            met.iter().copied().filter(|met| !state.start_history.remembers(*met)).collect();
         let Some(first) = missing.first() else { return true };
         if !self.accepts_old_copy && !self.exclude(&mut state, *first) {
             return false;
         }
-        missing.into_iter().for_each(|met| state.lineage.adopt(met));
+        missing.into_iter().for_each(|met| state.start_history.adopt(met));
         let saved = checksummed_file::replace(&self.directory, start_history::FILE, |out| {
-            state.lineage.encode(out)
+            state.start_history.encode(out)
         });
         if let Err(error) = saved {
             // The same happens again at the next start, which does no harm.

@@ -5,7 +5,7 @@
 //! next start their marks move into the journal, where they last until the replicas are replaced.
 //! `--accept-old-copies` lifts them.
 //!
-//! What is absent: how that is learned (see `node/ancestry`).
+//! What is absent: how that is learned (see `stale_directory`).
 
 use crate::checksummed_file;
 use crate::error::Error;

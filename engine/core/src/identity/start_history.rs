@@ -6,7 +6,7 @@
 //! Each start is written before the file `node` counts it, so that no message of this node is older than its
 //! entry. A number without an entry was counted by a release that wrote none: then the number alone decides.
 //!
-//! What is absent: what follows for the node's replicas (see `node/ancestry`).
+//! What is absent: what follows for the node's replicas (see `stale_directory`).
 
 use flotilla_router::peer::Start;
 use flotilla_shard::{DecodeError, Reader, Writer};
@@ -19,14 +19,14 @@ const KEPT_MAX: usize = 1000;
 
 /// The starts of a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Lineage {
+pub(crate) struct StartHistory {
     /// In ascending order; the last one is the present one.
     own: Vec<Start>,
     /// Starts of other copies of the directory, from which nothing is missing here that still counts.
     adopted: Vec<Start>,
 }
 
-impl Lineage {
+impl StartHistory {
     /// Adds the start with this number, which is the present one from now on.
     pub(crate) fn begin(&mut self, boot: u64) {
         let start = Start::draw(boot);
@@ -64,12 +64,12 @@ impl Lineage {
         }
     }
 
-    pub(crate) fn decode(input: &mut Reader) -> Result<Lineage, DecodeError> {
+    pub(crate) fn decode(input: &mut Reader) -> Result<StartHistory, DecodeError> {
         let mut starts = || -> Result<Vec<Start>, DecodeError> {
             let count = input.count(8)?;
             (0..count).map(|_| Ok(Start { number: input.u32()?, nonce: input.u32()? })).collect()
         };
-        Ok(Lineage { own: starts()?, adopted: starts()? })
+        Ok(StartHistory { own: starts()?, adopted: starts()? })
     }
 }
 
@@ -83,28 +83,31 @@ mod tests {
     use super::*;
     use bytes::BytesMut;
 
-    fn started(lineage: &Lineage, boots: std::ops::RangeInclusive<u64>) -> (Lineage, Start) {
-        let mut lineage = lineage.clone();
-        boots.for_each(|boot| lineage.begin(boot));
-        let present = lineage.present().expect("it was started");
-        (lineage, present)
+    fn started(
+        start_history: &StartHistory,
+        boots: std::ops::RangeInclusive<u64>,
+    ) -> (StartHistory, Start) {
+        let mut start_history = start_history.clone();
+        boots.for_each(|boot| start_history.begin(boot));
+        let present = start_history.present().expect("it was started");
+        (start_history, present)
     }
 
     /// A peer may have been away for many restarts.
     #[test]
     fn a_directory_remembers_all_its_starts() {
-        let (early, met) = started(&Lineage::default(), 1..=3);
+        let (early, met) = started(&StartHistory::default(), 1..=3);
         for last in [4, 303, 5000] {
             assert!(started(&early, 4..=last).0.remembers(met), "after start {last}");
         }
         let mut buffer = BytesMut::new();
         early.encode(&mut Writer::new(&mut buffer));
-        assert_eq!(Lineage::decode(&mut Reader::new(buffer.freeze())), Ok(early));
+        assert_eq!(StartHistory::decode(&mut Reader::new(buffer.freeze())), Ok(early));
     }
 
     #[test]
     fn two_copies_do_not_remember_each_other_however_often_they_start() {
-        let (before, _) = started(&Lineage::default(), 1..=3);
+        let (before, _) = started(&StartHistory::default(), 1..=3);
         let (_, of_copy) = started(&before, 4..=6);
         for last in [4, 6, 9, 400] {
             let (mut original, _) = started(&before, 4..=last);
@@ -117,14 +120,14 @@ mod tests {
     /// It wrote no entries, and neither do attempts that end before they are counted.
     #[test]
     fn numbers_decide_about_starts_with_an_earlier_release() {
-        let (lineage, _) = started(&Lineage::default(), 7..=8);
-        let (lineage, present) = started(&lineage, 11..=11);
+        let (start_history, _) = started(&StartHistory::default(), 7..=8);
+        let (start_history, present) = started(&start_history, 11..=11);
         for (number, is_remembered) in
             [(1, true), (6, true), (7, false), (10, true), (11, false), (12, false)]
         {
             let met = Start { number, nonce: 0 };
-            assert_eq!(lineage.remembers(met), is_remembered, "{met:?}");
+            assert_eq!(start_history.remembers(met), is_remembered, "{met:?}");
         }
-        assert_ne!(started(&lineage, 11..=11).1, present);
+        assert_ne!(started(&start_history, 11..=11).1, present);
     }
 }

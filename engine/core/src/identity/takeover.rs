@@ -33,21 +33,21 @@ const NOT_ENDING: &[u8] = b"      \n";
 static ENDING_HERE: Mutex<Vec<(PathBuf, Option<u16>)>> = Mutex::new(Vec::new());
 
 /// The announcement that a node is stopping. Dropping it withdraws the announcement.
-pub struct Ending {
+pub struct ShutdownNotice {
     place: (PathBuf, Option<u16>),
 }
 
-impl Ending {
+impl ShutdownNotice {
     /// Announces that this directory and port will be free soon.
-    pub fn announce(directory: &Path, port: Option<u16>) -> Ending {
+    pub fn announce(directory: &Path, port: Option<u16>) -> ShutdownNotice {
         let place = (directory.to_owned(), port);
         ENDING_HERE.lock().push(place.clone());
         write_state(&RealFs, directory, ENDING);
-        Ending { place }
+        ShutdownNotice { place }
     }
 }
 
-impl Drop for Ending {
+impl Drop for ShutdownNotice {
     fn drop(&mut self) {
         let mut ending = ENDING_HERE.lock();
         if let Some(at) = ending.iter().position(|place| *place == self.place) {
@@ -176,7 +176,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let held = lock(&RealFs, dir.path()).unwrap();
         assert!(!is_announced(&RealFs, dir.path()));
-        let endings = [Some(1), None].map(|port| Ending::announce(dir.path(), port));
+        let endings = [Some(1), None].map(|port| ShutdownNotice::announce(dir.path(), port));
         drop(held);
         for ending in endings {
             assert!(is_announced(&RealFs, dir.path()));

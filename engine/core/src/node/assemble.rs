@@ -8,18 +8,18 @@
 
 use super::clock_skew::ClockWatch;
 use super::control_plane::node_list::NodeChanges;
-use super::control_plane::{NodesParts, NodesService, PeerPort, Traits};
+use super::control_plane::{ControlPlane, ControlPlaneContext, NodeTraits, PeerPort};
 use super::leader_balance::{Balancer, LeaderBalance};
 use super::other_nodes::OtherNodes;
 use super::peer_port::PortOpener;
 use super::scripts::Scripts;
 use super::shared_settings;
-use super::stop::{Running, stop_lanes};
-use super::upgrade::{Parts, Upgrades};
+use super::stop::{NodeServices, stop_lanes};
+use super::upgrade::{UpgradeContext, UpgradeThread};
 use super::{Node, NodeHandles};
-use crate::backup_file::discarded_rows::AsideFolder;
+use crate::backup_file::discarded_rows::DiscardedRowsFolder;
 use crate::config::node_options::{Network, NodeOptions};
-use crate::data::crash_recovery::{self, Opened};
+use crate::data::crash_recovery::{self, OpenStorage};
 use crate::data::directory::Directory;
 use crate::data::directory::JOURNAL;
 use crate::data::disk_forecast::with_forecast;
@@ -28,7 +28,7 @@ use crate::data::disk_speed::DiskSpeed;
 use crate::data::lists;
 use crate::error::Error;
 use crate::health::HealthSource;
-use crate::identity::stale_directory::Ancestry;
+use crate::identity::stale_directory::StaleDirectoryCheck;
 use flotilla_router::bootstrap::BootstrapRecord;
 use flotilla_router::nodes::policy::Policy;
 use flotilla_router::peer::{LocalNetwork, Transport};
@@ -43,8 +43,7 @@ use flotilla_storage::journal::{
     Completion, Journal, JournalError, JournalHealth, JournalMetrics, JournalOptions, JournalThread,
 };
 use flotilla_storage::store::{
-    CheckpointCompletion, CheckpointHandle, Checkpointer, ReadPool, Store, StoreMetrics,
-    StoreOptions,
+    CheckpointCompletion, Checkpointer, ReadPool, Store, StoreMetrics, StoreOptions,
 };
 use parking_lot::Mutex;
 use prometheus::Registry;
@@ -99,7 +98,7 @@ pub(super) async fn assemble(
     let halted = fatal_sender.clone();
     lanes.on_halt(move |reason| drop(halted.send_replace(Some(reason.to_owned()))));
 
-    let Opened { journal, store, replicas, inventory } = opened;
+    let OpenStorage { journal, store, replicas, inventory } = opened;
     let room = StoreRoom::new();
     let (to_journal, to_store) = completions(&lanes, &room);
     let (reader, syncs) = (journal.reader(), metrics.journal.clone());
@@ -110,18 +109,24 @@ pub(super) async fn assemble(
     let slot = TransportSlot::new();
     let budget = Budget::paced(options.budget_bytes, Pace::of_budget(options.budget_bytes));
     let router = new_router(&options, &lanes, &slot, &budget, &registry)?;
-    let aside = AsideFolder::new(directory.path(), &bootstrap);
+    let aside = DiscardedRowsFolder::new(directory.path(), &bootstrap);
     router.set_aside_with(Arc::new(aside));
     let outbox = Arc::new(slot.clone());
-    let to_pack = (store.clone(), checkpointer.handle());
-    let (snapshot_handle, snapshots) =
-        start_snapshots(&options, &directory, to_pack, &outbox, &lanes, metrics.snapshots)?;
+    let (snapshot_handle, snapshots) = start_snapshots(
+        &options,
+        &directory,
+        &store,
+        &checkpointer,
+        &outbox,
+        &lanes,
+        metrics.snapshots,
+    )?;
     let opener = port_opener(&options, &directory, &bootstrap, &router, &slot, &lanes, &registry);
     let (changes, others) = (opener.changes.clone(), opener.changes.others.clone());
     let connected = connect(&options, &opener)?;
     let local = connected.local.clone().map(|network| (network, options.node_id));
     let lifecycle = start_lifecycle(&options, &directory, inventory, &store, &outbox, &lanes)?;
-    let to_watch = (handle.health(), syncs, store, room);
+    let to_watch = DiskUsers { journal: handle.health(), syncs, store, room };
     let disk = watch_disk(&options, &directory, &lanes, to_watch, &registry)?;
     let scripts = Scripts::new(&options, &router);
     let wiring = Wiring {
@@ -137,15 +142,15 @@ pub(super) async fn assemble(
     };
     let clock = watch_clock(&options, &others, &slot, &lanes, &registry)?;
     lanes.open(wiring, replicas).await;
-    opener.ancestry.opened();
+    opener.stale_check.opened();
     router.learn(lanes.descriptors());
     let health = report_health(&lanes, &opener.port, disk.speed(), &registry)?;
     announce(&options, &bootstrap, &directory, &lanes);
     let balance = balance_leaders(&options, &others, &slot, &lanes, &registry)?;
     let nodes = start_nodes(&options, &opener, &lifecycle, connected, fatal_sender)?;
-    let parts = Parts::of(&options, others, &router, slot, &lanes, changes.risen.clone());
+    let parts = UpgradeContext::of(&options, others, &router, slot, &lanes, changes.risen.clone());
     let (path, port) = (directory.path().to_owned(), opener.port.clone());
-    let upgrades = Upgrades::start(parts, directory, &registry)?;
+    let upgrades = UpgradeThread::start(parts, directory, &registry)?;
     Ok(Node {
         id: options.node_id,
         router: router.clone(),
@@ -161,7 +166,7 @@ pub(super) async fn assemble(
         #[cfg(feature = "redis")]
         disk_reserve_bytes: options.disk_reserve_bytes,
         parts: Mutex::new(Some(NodeHandles { upgrade: upgrades.handle(), changes, opener })),
-        running: Mutex::new(Some(Running {
+        running: Mutex::new(Some(NodeServices {
             router,
             lanes,
             clock,
@@ -227,13 +232,15 @@ fn report_health(
 fn start_snapshots(
     options: &NodeOptions,
     directory: &Directory,
-    (store, checkpoints): (Store, CheckpointHandle),
+    store: &Store,
+    checkpointer: &Checkpointer,
     outbox: &Arc<TransportSlot>,
     lanes: &Lanes,
     metrics: SnapshotMetrics,
 ) -> Result<(SnapshotHandle, Snapshots), Error> {
     let options = snapshot_options(options, directory);
     let lanes = Arc::new(lanes.clone());
+    let (store, checkpoints) = (store.clone(), checkpointer.handle());
     Snapshots::start(options, store, checkpoints, outbox.clone(), lanes, metrics).map_err(failed)
 }
 
@@ -282,9 +289,9 @@ fn port_opener(
         marked: directory.marks().marked,
         directory: directory.path().to_owned(),
         accepts_old_copies: options.accept_old_copies,
-        ancestry: Arc::new(Ancestry::new(
+        stale_check: Arc::new(StaleDirectoryCheck::new(
             directory.path().to_owned(),
-            directory.lineage().clone(),
+            directory.start_history().clone(),
             lanes.clone(),
             options.accept_old_copies,
         )),
@@ -306,13 +313,13 @@ fn start_nodes(
     options: &NodeOptions,
     opener: &PortOpener,
     lifecycle: &LifecycleService,
-    Connected { address, configured, seeds, .. }: Connected,
+    Connectivity { address, configured, seeds, .. }: Connectivity,
     fatal: watch::Sender<Option<String>>,
-) -> Result<NodesService, Error> {
-    let parts = NodesParts {
+) -> Result<ControlPlane, Error> {
+    let parts = ControlPlaneContext {
         changes: opener.changes.clone(),
         lanes: opener.lanes.clone(),
-        ancestry: opener.ancestry.clone(),
+        stale_check: opener.stale_check.clone(),
         lifecycle: lifecycle.handle(),
         directory: opener.directory.clone(),
         port: opener.port.clone(),
@@ -326,8 +333,9 @@ fn start_nodes(
         boot: opener.boot,
         marked: opener.marked,
     };
-    let traits = Traits { zone: options.zone.clone(), balances_leaders: options.balance_leaders };
-    NodesService::start(parts, lists::nodes(&opener.directory)?, (opener.placing(), traits))
+    let traits =
+        NodeTraits { zone: options.zone.clone(), balances_leaders: options.balance_leaders };
+    ControlPlane::start(parts, lists::nodes(&opener.directory)?, opener.placement_state(), traits)
 }
 
 fn watch_clock(
@@ -360,7 +368,7 @@ fn balance_leaders(
 }
 
 /// How the node is connected to others.
-struct Connected {
+struct Connectivity {
     local: Option<LocalNetwork>,
     /// Its peer address, for others, if it is configured.
     address: Option<String>,
@@ -370,10 +378,10 @@ struct Connected {
     seeds: Vec<String>,
 }
 
-fn connect(options: &NodeOptions, opener: &PortOpener) -> Result<Connected, Error> {
+fn connect(options: &NodeOptions, opener: &PortOpener) -> Result<Connectivity, Error> {
     let router = &opener.changes.router;
     let (configured, seeds) = (BTreeMap::new(), Vec::new());
-    let mut connected = Connected { local: None, address: None, configured, seeds };
+    let mut connected = Connectivity { local: None, address: None, configured, seeds };
     let cannot = |error: std::io::Error| Error::Cluster(error.to_string());
     match &options.network {
         Network::Alone => {}
@@ -439,11 +447,19 @@ fn snapshot_options(options: &NodeOptions, directory: &Directory) -> SnapshotOpt
     }
 }
 
+/// The journal and the store, as the disk monitor observes them.
+struct DiskUsers {
+    journal: Arc<JournalHealth>,
+    syncs: JournalMetrics,
+    store: Store,
+    room: Arc<StoreRoom>,
+}
+
 fn watch_disk(
     options: &NodeOptions,
     directory: &Directory,
     lanes: &Lanes,
-    (journal, syncs, store, room): (Arc<JournalHealth>, JournalMetrics, Store, Arc<StoreRoom>),
+    DiskUsers { journal, syncs, store, room }: DiskUsers,
     registry: &Registry,
 ) -> Result<DiskMonitor, Error> {
     let disk_options = DiskOptions {
@@ -453,8 +469,7 @@ fn watch_disk(
     };
     let leading = lanes.clone();
     let slow = move |is_slow| leading.set_reluctant(is_slow, DISK_SLOW);
-    let probe =
-        disk_monitor::probe(directory.path(), (journal.clone(), syncs), store.clone(), room);
+    let probe = disk_monitor::probe(directory.path(), journal.clone(), syncs, store.clone(), room);
     let diagnosis = lanes.diagnosis().clone();
     DiskMonitor::start(
         disk_options,
@@ -481,7 +496,7 @@ fn open_disk(
     directory: &mut Directory,
     bootstrap: &BootstrapRecord,
     registry: &Registry,
-) -> Result<(Opened, Metrics), Error> {
+) -> Result<(OpenStorage, Metrics), Error> {
     let metrics = Metrics {
         journal: JournalMetrics::new(),
         store: StoreMetrics::new(),

@@ -12,7 +12,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The groups that are led here, as of a value of [`Lanes::changes`].
-type Led = (u64, Arc<BTreeMap<GroupId, ShardReport>>);
+type LedGroups = (u64, Arc<BTreeMap<GroupId, ShardReport>>);
 
 /// See the module's documentation.
 pub(super) struct NodeForClients {
@@ -20,7 +20,7 @@ pub(super) struct NodeForClients {
     lanes: Lanes,
     has_password: bool,
     /// Collected once for all clients.
-    led: Mutex<Option<Led>>,
+    led: Mutex<Option<LedGroups>>,
 }
 
 impl NodeForClients {

@@ -126,7 +126,7 @@ pub(super) struct Balancer {
     election_timeout: Duration,
     peers: BTreeMap<NodeId, Peer>,
     /// The last transfer, until its outcome is known.
-    ordered: Option<Ordered>,
+    ordered: Option<PendingTransfer>,
     /// The shard of the last transfer.
     last: GroupId,
 }
@@ -143,7 +143,7 @@ struct Step {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Ordered {
+struct PendingTransfer {
     group: GroupId,
     to: NodeId,
     until: Duration,
@@ -227,7 +227,8 @@ impl Balancer {
             step.transfer = Some((group, to));
             step.pause = (PACE / count).clamp(INTERVAL_MIN, INTERVAL);
             // The leader gives up a transfer after an election timeout.
-            self.ordered = Some(Ordered { group, to, until: now + 2 * self.election_timeout });
+            self.ordered =
+                Some(PendingTransfer { group, to, until: now + 2 * self.election_timeout });
         }
         step
     }

@@ -6,11 +6,11 @@
 //!
 //! * [`assemble`] starts the parts, [`stop`] stops them; [`bootstrap`] determines the cluster, [`join`] enters
 //!   one that exists, and [`founders`] chooses between the two.
-//! * [`agreed`] compares settings with other nodes.
-//! * [`clients`] admits clients without data.
-//! * [`ancestry`] excludes the replicas of an old copy of a data directory.
-//! * [`original`] keeps a copy of a directory away from the node on the original.
-//! * [`balance`] spreads leaders, [`clock`] compares clocks, [`upgrade`] changes the data format.
+//! * [`peer_port`] opens the port for other nodes, and [`client_admission`] admits clients without data there.
+//! * [`control_plane`] keeps the membership and places the shards.
+//! * [`shared_settings`] compares the size limits with those of other nodes, [`clock_skew`] the clocks.
+//! * [`leader_balance`] spreads leaders, [`upgrade`] changes the data format.
+//! * [`scripts`] runs the calls of Redis clients for the shards that are led here.
 //!
 //! Invariants:
 //!
@@ -49,7 +49,7 @@ use assemble::start_lanes;
 pub(crate) use bootstrap::bootstrap_together;
 use control_plane::PeerPort;
 pub(crate) use control_plane::node_list::NodeChanges;
-pub(crate) use control_plane::placement_state::Placing;
+pub(crate) use control_plane::placement_state::PlacementState;
 use flotilla_router::Router;
 use flotilla_router::bootstrap::BootstrapRecord;
 use flotilla_router::nodes::{MemberState, NodeList};
@@ -64,7 +64,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
-use stop::{Running, stop_lanes};
+use stop::{NodeServices, stop_lanes};
 use tokio::sync::watch;
 use upgrade::UpgradeHandle;
 
@@ -91,7 +91,7 @@ pub(crate) struct Node {
     health: HealthSource,
     /// Dropped at the shutdown, since it keeps threads alive.
     parts: Mutex<Option<NodeHandles>>,
-    running: Mutex<Option<Running>>,
+    running: Mutex<Option<NodeServices>>,
     /// The process ends after the shutdown: see [`stop`].
     ends_with_process: AtomicBool,
     is_temporary: bool,
@@ -137,7 +137,7 @@ impl Node {
     /// directory. Then its clients are refused from the beginning.
     async fn await_claims(&self) {
         let (until, port) = (Instant::now() + CLAIMS_AWAITED, self.port.clone());
-        let is_claimed = || port.get().is_some_and(|port| port.claim().is_some());
+        let is_claimed = || port.get().is_some_and(|port| port.lost_directory().is_some());
         let waiting = async {
             while !is_claimed() && Instant::now() < until {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -386,8 +386,8 @@ impl Node {
     }
 
     /// Shows, pauses and resumes automatic placement.
-    pub(crate) fn placing(&self) -> Result<Placing, Error> {
-        Ok(self.parts.lock().as_ref().ok_or(Error::Shutdown)?.opener.placing())
+    pub(crate) fn placement_state(&self) -> Result<PlacementState, Error> {
+        Ok(self.parts.lock().as_ref().ok_or(Error::Shutdown)?.opener.placement_state())
     }
 
     /// Has the router know all shards, also those of which no node reports anything.

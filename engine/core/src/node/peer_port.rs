@@ -3,10 +3,10 @@
 use super::client_admission::NodeForClients;
 use super::control_plane::PeerPort;
 use super::control_plane::node_list::NodeChanges;
-use super::control_plane::placement_state::Placing;
+use super::control_plane::placement_state::PlacementState;
 use crate::error::Error;
 use crate::identity::peer_starts;
-use crate::identity::stale_directory::Ancestry;
+use crate::identity::stale_directory::StaleDirectoryCheck;
 use flotilla_router::nodes::policy::Policy;
 use flotilla_router::peer::{PeerMetrics, SharedSettings, TcpTransport, TransportOptions};
 use flotilla_router::tls::Tls;
@@ -27,7 +27,7 @@ pub(super) struct PortOpener {
     pub(super) marked: Format,
     pub(super) directory: PathBuf,
     pub(super) accepts_old_copies: bool,
-    pub(super) ancestry: Arc<Ancestry>,
+    pub(super) stale_check: Arc<StaleDirectoryCheck>,
     /// Settings that other nodes should have too.
     pub(super) settings: SharedSettings,
     pub(super) tls: Tls,
@@ -40,8 +40,12 @@ pub(super) struct PortOpener {
 
 impl PortOpener {
     /// The node's access to placement.
-    pub(super) fn placing(&self) -> Placing {
-        Placing { changes: self.changes.clone(), lanes: self.lanes.clone(), policy: self.policy }
+    pub(super) fn placement_state(&self) -> PlacementState {
+        PlacementState {
+            changes: self.changes.clone(),
+            lanes: self.lanes.clone(),
+            policy: self.policy,
+        }
     }
 
     /// Accepts other nodes on `listener`, and connects to those of the cluster. `addresses` are those that
@@ -69,8 +73,8 @@ impl PortOpener {
             TransportOptions::for_cluster(*me, self.incarnation, self.boot, record, addresses);
         options.format_risen = risen.clone();
         options.starts = Arc::new(peer_starts::load(&self.directory, self.accepts_old_copies));
-        options.start = self.ancestry.present();
-        options.lineage = Some(self.ancestry.clone());
+        options.start = self.stale_check.present();
+        options.start_history = Some(self.stale_check.clone());
         options.settings = self.settings.clone();
         options.tls = self.tls.clone();
         options.outbox_account = Some(router.budget().account(Part::Outboxes));

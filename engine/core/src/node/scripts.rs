@@ -1,4 +1,4 @@
-//! The interpreter for the scripts of Redis clients.
+//! The interpreter for the scripts of Redis clients. Without the feature `redis` it is a stub that runs nothing.
 
 use crate::config::node_options::NodeOptions;
 use flotilla_router::Router;

@@ -23,14 +23,14 @@
 
 use super::Node;
 use super::clock_skew::ClockWatch;
-use super::control_plane::{NodesService, PeerPort};
+use super::control_plane::{ControlPlane, PeerPort};
 use super::leader_balance::LeaderBalance;
-use super::upgrade::Upgrades;
+use super::upgrade::UpgradeThread;
 use crate::config::temporary::TemporaryDirectory;
 use crate::data::directory::Directory;
 use crate::data::disk_monitor::DiskMonitor;
 use crate::error::Error;
-use crate::identity::takeover::Ending;
+use crate::identity::takeover::ShutdownNotice;
 use flotilla_router::Router;
 use flotilla_router::peer::LocalNetwork;
 use flotilla_shard::{Lanes, LifecycleService, NodeId, Snapshots};
@@ -52,7 +52,7 @@ const LAST_CHECKPOINT_BYTES_MAX: u64 = 64 << 20;
 const STORE_AWAITED_MAX: Duration = Duration::from_millis(500);
 
 /// The parts to stop, in the order of the fields.
-pub(super) struct Running {
+pub(super) struct NodeServices {
     pub(super) router: Router,
     pub(super) lanes: Lanes,
     pub(super) clock: ClockWatch,
@@ -65,16 +65,16 @@ pub(super) struct Running {
     pub(super) journal: JournalThread,
     pub(super) pool: Arc<ReadPool>,
     pub(super) lifecycle: LifecycleService,
-    pub(super) nodes: NodesService,
-    pub(super) upgrades: Upgrades,
+    pub(super) nodes: ControlPlane,
+    pub(super) upgrades: UpgradeThread,
     pub(super) temporary: Option<Arc<TemporaryDirectory>>,
 }
 
 impl Node {
     /// Announces that the node's directory and port will be free soon. To be held until they are.
-    pub(crate) fn announce_end(&self) -> Ending {
+    pub(crate) fn announce_end(&self) -> ShutdownNotice {
         let port = self.port.get().map(|transport| transport.local_address().port());
-        Ending::announce(&self.directory, port)
+        ShutdownNotice::announce(&self.directory, port)
     }
 
     /// The process ends after the shutdown of this node, which need not wait for the store then. Begins the last
@@ -172,9 +172,9 @@ impl Drop for Node {
     }
 }
 
-impl Running {
+impl NodeServices {
     /// Blocks until everything has stopped that the journal does not make up for, with the result of its last sync.
-    fn stop(self, ending: Ending) -> (StoreThreads, Result<(), Error>) {
+    fn stop(self, ending: ShutdownNotice) -> (StoreThreads, Result<(), Error>) {
         self.nodes.stop();
         let directory = self.upgrades.stop();
         drop(self.clock);
@@ -186,7 +186,7 @@ impl Running {
         self.lifecycle.stop();
         self.snapshots.shutdown();
         let journaled = self.journal.shutdown();
-        let Running { checkpointer, lanes, pool, temporary, .. } = self;
+        let NodeServices { checkpointer, lanes, pool, temporary, .. } = self;
         let rest = StoreThreads {
             checkpointer,
             lanes,
@@ -207,7 +207,7 @@ struct StoreThreads {
     /// Held to the end, so that no other engine can use the directory before.
     _directory: Option<Directory>,
     /// A successor waits as long as this stands.
-    _ending: Ending,
+    _ending: ShutdownNotice,
     /// Removed when nothing writes to it any more.
     _temporary: Option<Arc<TemporaryDirectory>>,
 }

@@ -40,11 +40,11 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The same while shards rise: each has to find a leader first.
 const INTERVAL_RISING_MAX: Duration = Duration::from_millis(100);
 
-type Answer = Result<UpgradeStatus, Error>;
+type OrderReply = Result<UpgradeStatus, Error>;
 
-/// The running thread. [`Upgrades::stop`] stops it and returns the directory.
-pub(super) struct Upgrades {
-    orders: Sender<(UpgradeOrder, Sender<Answer>)>,
+/// The running thread. [`UpgradeThread::stop`] stops it and returns the directory.
+pub(super) struct UpgradeThread {
+    orders: Sender<(UpgradeOrder, Sender<OrderReply>)>,
     status: Arc<Mutex<UpgradeStatus>>,
     thread: JoinHandle<Directory>,
 }
@@ -52,12 +52,12 @@ pub(super) struct Upgrades {
 /// Sends an operator's orders to the thread. Clones share it.
 #[derive(Clone)]
 pub(super) struct UpgradeHandle {
-    orders: Sender<(UpgradeOrder, Sender<Answer>)>,
+    orders: Sender<(UpgradeOrder, Sender<OrderReply>)>,
     status: Arc<Mutex<UpgradeStatus>>,
 }
 
 /// The parts of the node that the thread uses.
-pub(super) struct Parts {
+pub(super) struct UpgradeContext {
     pub(super) node: NodeId,
     pub(super) others: OtherNodes,
     pub(super) after: Duration,
@@ -68,7 +68,7 @@ pub(super) struct Parts {
     pub(super) risen: Arc<AtomicU8>,
 }
 
-impl Parts {
+impl UpgradeContext {
     pub(super) fn of(
         options: &NodeOptions,
         others: OtherNodes,
@@ -76,10 +76,10 @@ impl Parts {
         transport: TransportSlot,
         lanes: &Lanes,
         risen: Arc<AtomicU8>,
-    ) -> Parts {
+    ) -> UpgradeContext {
         let (node, after) = (options.node_id, options.upgrade_after);
         let (router, lanes) = (router.clone(), lanes.clone());
-        Parts { node, others, after, router, transport, lanes, risen }
+        UpgradeContext { node, others, after, router, transport, lanes, risen }
     }
 }
 
@@ -91,7 +91,7 @@ struct Gauges {
 }
 
 struct Driver {
-    parts: Parts,
+    parts: UpgradeContext,
     upgrade: Upgrade,
     directory: Directory,
     status: Arc<Mutex<UpgradeStatus>>,
@@ -105,12 +105,12 @@ struct Driver {
     shared_sessions_until_ms: u64,
 }
 
-impl Upgrades {
+impl UpgradeThread {
     pub(super) fn start(
-        parts: Parts,
+        parts: UpgradeContext,
         directory: Directory,
         registry: &Registry,
-    ) -> Result<Upgrades, Error> {
+    ) -> Result<UpgradeThread, Error> {
         let failed = |error: &dyn std::error::Error| Error::Storage(error.to_string());
         let gauges = Gauges::register(registry).map_err(|error| failed(&error))?;
         let (marks, boot, is_new) = (directory.marks(), directory.boot(), directory.is_new());
@@ -143,7 +143,7 @@ impl Upgrades {
                 driver.directory
             })
             .map_err(|error| failed(&error))?;
-        Ok(Upgrades { orders, status, thread })
+        Ok(UpgradeThread { orders, status, thread })
     }
 
     pub(super) fn handle(&self) -> UpgradeHandle {
@@ -171,7 +171,7 @@ impl UpgradeHandle {
 }
 
 impl Driver {
-    fn run(&mut self, orders: &Receiver<(UpgradeOrder, Sender<Answer>)>) {
+    fn run(&mut self, orders: &Receiver<(UpgradeOrder, Sender<OrderReply>)>) {
         let (mut interval, mut seen) = (INTERVAL_MIN, None);
         loop {
             let lowest = self.tick();

@@ -25,7 +25,7 @@ use super::admin_node::AdminNode;
 use super::client;
 use super::refusal::refuse;
 use flotilla_engine::backup::{BackupError, PinnedChunk, Source, SourceShard};
-use flotilla_engine::host::{CutSource, Host};
+use flotilla_engine::host::{BackupPointSource, Host};
 use flotilla_engine::splits::{escape_key, parse_key};
 
 /// Backups at once, also those that were interrupted a moment ago.
@@ -133,7 +133,7 @@ pub(super) struct Backups {
 }
 
 struct Open {
-    source: Arc<CutSource>,
+    source: Arc<BackupPointSource>,
     used: Instant,
 }
 
@@ -231,7 +231,7 @@ impl Backups {
         Ok(view)
     }
 
-    fn source(&self, backup: &str, shard: usize) -> Result<Arc<CutSource>, BackupError> {
+    fn source(&self, backup: &str, shard: usize) -> Result<Arc<BackupPointSource>, BackupError> {
         let mut open = self.open.lock();
         let found = open.get_mut(backup).ok_or_else(|| {
             BackupError::Node("the backup has ended, because no requests came: begin again".into())

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
 use super::refusal::refuse;
-use flotilla_engine::host::Recovering;
+use flotilla_engine::host::ForcedRecovery;
 use flotilla_engine::{Error, GroupId, NodeId};
 
 /// The body of a POST to `/recover`, such as `{"lost": [4, 5]}`.
@@ -216,8 +216,8 @@ pub(super) async fn order(
     let is_wanted = move || !asker.is_closed();
     let work = tokio::spawn(async move {
         match order.apply {
-            true => Recovering(&engine).apply(&lost, order.begin_empty, is_wanted).await,
-            false => Recovering(&engine).look(&lost).await.map(|plan| (plan, Vec::new())),
+            true => ForcedRecovery(&engine).apply(&lost, order.begin_empty, is_wanted).await,
+            false => ForcedRecovery(&engine).look(&lost).await.map(|plan| (plan, Vec::new())),
         }
     });
     match work.await {

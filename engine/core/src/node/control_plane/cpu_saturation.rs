@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 
 /// The latest readings of the machine's idle time and of all its time, in ticks.
 #[derive(Default)]
-pub(super) struct Saturation(VecDeque<[u64; 2]>);
+pub(super) struct CpuSaturation(VecDeque<[u64; 2]>);
 
-impl Saturation {
+impl CpuSaturation {
     /// True if less than `idle_percent` were idle since the last call, or over the last `calls`. False if the system does not say.
     pub(super) fn look(&mut self, idle_percent: u8, calls: usize) -> bool {
         let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
@@ -44,7 +44,7 @@ mod tests {
     fn a_machine_is_saturated_at_once_and_for_a_while() {
         assert_eq!(times("cpu  10 0 5 70 10 1 2 2 9 9\ncpu0 1 2 3"), Some([80, 100]));
         assert_eq!((times(""), times("cpu  1 2")), (None, None));
-        let mut saturation = Saturation::default();
+        let mut saturation = CpuSaturation::default();
         let readings = [[0, 0], [90, 100], [95, 200], [95, 300], [145, 400], [195, 500]];
         let found = readings.map(|now| saturation.observe(now, 25, 3));
         assert_eq!(found, [false, false, true, true, true, false]);

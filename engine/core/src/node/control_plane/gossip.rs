@@ -31,7 +31,7 @@ const REPORTS_MAX: usize = 256;
 const REST: Duration = Duration::from_millis(20);
 
 /// What one node was sent.
-struct Sent {
+struct SentToPeer {
     since: Instant,
     list_version: u64,
     /// The version of the list of users; `None`: no list.
@@ -45,7 +45,7 @@ struct Sent {
 /// What all nodes were sent.
 #[derive(Default)]
 pub(super) struct Gossip {
-    nodes: BTreeMap<NodeId, Sent>,
+    nodes: BTreeMap<NodeId, SentToPeer>,
     /// The shards that are led here,
     led: BTreeMap<GroupId, Epoch>,
     /// as of this value of [`Lanes::changes`].
@@ -119,7 +119,7 @@ impl Gossip {
         users: Option<&UserList>,
         lanes: &Lanes,
     ) -> Vec<PeerMessage> {
-        let sent = self.nodes.entry(node).or_insert_with(|| Sent {
+        let sent = self.nodes.entry(node).or_insert_with(|| SentToPeer {
             since: Instant::now(),
             list_version: 0,
             users_version: None,

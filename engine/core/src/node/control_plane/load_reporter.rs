@@ -4,8 +4,8 @@
 //! Figures are sent when they change and after each connection. Since messages may be lost, the node's are repeated
 //! each period, and those of all its shards every few periods.
 
-use super::cpu_saturation::Saturation;
-use super::placement_state::Placing;
+use super::cpu_saturation::CpuSaturation;
+use super::placement_state::PlacementState;
 use flotilla_router::nodes::absence::Absences;
 use flotilla_router::nodes::figures::{NodeFigures, ShardFigures};
 use flotilla_router::nodes::meter::Meter;
@@ -25,18 +25,18 @@ const REPEATED_LOOKS: u32 = 6 * LOOKS_PER_PERIOD;
 const SHARDS_MAX: usize = 1024;
 
 /// The options of a node that other nodes need for the plan.
-pub(in crate::node) struct Traits {
+pub(in crate::node) struct NodeTraits {
     pub(in crate::node) zone: String,
     pub(in crate::node) balances_leaders: bool,
 }
 
 /// This node's part in the figures of the cluster.
-pub(super) struct Measuring {
-    placing: Placing,
-    traits: Traits,
+pub(super) struct LoadReporter {
+    placement_state: PlacementState,
+    traits: NodeTraits,
     pub(super) meter: Meter,
     absences: Absences,
-    saturation: Saturation,
+    saturation: CpuSaturation,
     look_at: Instant,
     looks: u32,
     /// The node's figures as they were last sent.
@@ -47,14 +47,14 @@ pub(super) struct Measuring {
     links: BTreeMap<NodeId, bool>,
 }
 
-impl Measuring {
-    pub(super) fn new(placing: Placing, traits: Traits) -> Measuring {
-        Measuring {
-            meter: Meter::new(placing.policy),
-            placing,
+impl LoadReporter {
+    pub(super) fn new(placement_state: PlacementState, traits: NodeTraits) -> LoadReporter {
+        LoadReporter {
+            meter: Meter::new(placement_state.policy),
+            placement_state,
             traits,
             absences: Absences::default(),
-            saturation: Saturation::default(),
+            saturation: CpuSaturation::default(),
             look_at: Instant::now(),
             looks: 0,
             own: NodeFigures::default(),
@@ -65,7 +65,7 @@ impl Measuring {
 
     /// Measures if it is time, and sends what other nodes lack. `is_planning`: see [`NodeFigures::is_planning`].
     pub(super) fn turn(&mut self, is_planning: bool) {
-        let (now, changes) = (Instant::now(), self.placing.changes.clone());
+        let (now, changes) = (Instant::now(), self.placement_state.changes.clone());
         let others = changes.others.get();
         let (connected, away): (Vec<NodeId>, Vec<NodeId>) =
             others.iter().partition(|node| changes.transport.is_connected(**node));
@@ -74,11 +74,11 @@ impl Measuring {
         let mut news = None;
         if now >= self.look_at {
             let survey = changes.router.cluster().survey();
-            let (limit, nodes) = (self.placing.policy.replace_after, survey.nodes());
+            let (limit, nodes) = (self.placement_state.policy.replace_after, survey.nodes());
             let dead = self.absences.observe(now, limit, &others, &away, &nodes);
             for node in dead.difference(&survey.dead()) {
                 tracing::warn!(%node, "a node has been away for longer than placement.replace_after");
-                self.placing.lanes.diagnosis().events.record(
+                self.placement_state.lanes.diagnosis().events.record(
                     EventKind::Node,
                     None,
                     format!("has missed node {node} for longer than placement.replace_after"),
@@ -115,12 +115,12 @@ impl Measuring {
     }
 
     fn record(&self, text: String) {
-        self.placing.lanes.diagnosis().events.record(EventKind::Node, None, text);
+        self.placement_state.lanes.diagnosis().events.record(EventKind::Node, None, text);
     }
 
     /// Reads the counters. Returns the figures that have changed; `None` if nothing is to be sent.
     fn look(&mut self, now: Instant, own: NodeFigures) -> Option<Vec<ShardFigures>> {
-        let Placing { changes, lanes, policy } = &self.placing;
+        let PlacementState { changes, lanes, policy } = &self.placement_state;
         let cluster = changes.router.cluster();
         (self.look_at, self.looks) = (now + policy.period / LOOKS_PER_PERIOD, self.looks + 1);
         let mut changed =
@@ -136,7 +136,7 @@ impl Measuring {
     }
 
     fn describe(&mut self, away: Vec<NodeId>, is_planning: bool) -> NodeFigures {
-        let lanes = &self.placing.lanes;
+        let lanes = &self.placement_state.lanes;
         let has_run_a_period = self.looks >= LOOKS_PER_PERIOD;
         let is_willing = lanes.forbidden().is_empty() && lanes.reluctant().is_empty();
         NodeFigures {
@@ -146,7 +146,7 @@ impl Measuring {
             takes_leaderships: self.traits.balances_leaders && has_run_a_period && is_willing,
             is_saturated: self
                 .saturation
-                .look(self.placing.policy.idle_percent, LOOKS_PER_PERIOD as usize),
+                .look(self.placement_state.policy.idle_percent, LOOKS_PER_PERIOD as usize),
             is_planning,
             away,
         }
@@ -157,6 +157,6 @@ impl Measuring {
         let message =
             |part: &[_]| PeerMessage::Figures { node: self.own.clone(), shards: part.to_vec() };
         // What is lost is sent again.
-        let _ = self.placing.changes.transport.send(to, parts.map(message).collect());
+        let _ = self.placement_state.changes.transport.send(to, parts.map(message).collect());
     }
 }

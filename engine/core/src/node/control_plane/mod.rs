@@ -1,15 +1,14 @@
-//! Nodes and replicas that come and go: the node's part in the cluster's membership.
+//! The node's part in the control plane: cluster membership, the list of users, and the placement of shards.
 //!
-//! A thread keeps the newest node list on disk and passes it on, describes the shards that are led here
-//! to all nodes, and connects to nodes that have joined. Where the meta group is led, it also plans which
-//! nodes host which replicas, and sends the plan to the leaders of the shards.
+//! One thread stores the newest node list and passes it on, connects to nodes that have joined, and reports the shards
+//! that are led here. On the leader of the meta group it also plans splits, merges and moves, and sends each step to
+//! the leader of its shard.
 //!
-//! * [`change`] changes the node list, [`admission`] for nodes that join; [`gossip`] sends each node what it lacks.
-//! * [`measuring`] reports sizes and load, [`planning`] makes the plan from what [`placing`] gathers, and [`orders`]
-//!   executes it, with a [`sample`] of the keys for a split by load.
-//! * [`users`] keeps the list of users.
-//! * [`claim`] keeps clients away from a first node that has lost its directory.
-//! * [`addresses`] chooses where each node is dialed; [`seek`] looks for nodes that have moved.
+//! * Membership: [`node_list`] changes the list by compare-and-swap, [`admission`] decides about nodes that ask to join,
+//!   and [`gossip`] sends each peer what it lacks. [`addresses`] chooses where a peer is dialed, [`discovery`] finds
+//!   peers that have moved, and [`users`] stores the list of users.
+//! * Placement: [`load_reporter`] publishes sizes, load and [`cpu_saturation`]; [`placement_state`] gathers the inputs of
+//!   the plan, [`planner`] makes it, and [`plan_executor`] carries it out, with [`split_key`] for splits by load.
 //!
 //! Invariants:
 //!
@@ -32,20 +31,20 @@ mod planner;
 mod split_key;
 mod users;
 
-pub(super) use self::load_reporter::Traits;
+pub(super) use self::load_reporter::NodeTraits;
 
-use self::load_reporter::Measuring;
-use self::placement_state::Placing;
-use self::plan_executor::Orders;
-use self::planner::Planning;
-use self::users::{AtStart, KeptUsers};
+use self::load_reporter::LoadReporter;
+use self::placement_state::PlacementState;
+use self::plan_executor::PlanExecutor;
+use self::planner::Planner;
+use self::users::{StoredUsers, UsersAtStart};
 use super::shared_settings;
 use crate::background::wait;
 use crate::data::lists;
 use crate::data::owner::Owner;
 use crate::error::Error;
-use crate::identity::lost_directory::Claim;
-use crate::identity::stale_directory::Ancestry;
+use crate::identity::lost_directory::LostDirectoryGuard;
+use crate::identity::stale_directory::StaleDirectoryCheck;
 use addresses::Addresses;
 use flotilla_router::bootstrap::Answering;
 use flotilla_router::nodes::{ListedNode, MemberState, NodeList};
@@ -98,10 +97,10 @@ const FIRST_LOOK_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) type PeerPort = Arc<OnceLock<Arc<TcpTransport>>>;
 
 /// The parts of the node that the thread uses.
-pub(super) struct NodesParts {
+pub(super) struct ControlPlaneContext {
     pub(super) changes: NodeChanges,
     pub(super) lanes: Lanes,
-    pub(super) ancestry: Arc<Ancestry>,
+    pub(super) stale_check: Arc<StaleDirectoryCheck>,
     pub(super) lifecycle: LifecycleHandle,
     pub(super) directory: PathBuf,
     pub(super) port: PeerPort,
@@ -126,7 +125,7 @@ pub(super) struct NodesParts {
 }
 
 /// The running thread.
-pub(super) struct NodesService {
+pub(super) struct ControlPlane {
     /// A message has the users stored.
     stop: Arc<Sender<()>>,
     thread: JoinHandle<()>,
@@ -134,15 +133,15 @@ pub(super) struct NodesService {
     asking: Vec<AbortHandle>,
 }
 
-struct Worker {
-    parts: NodesParts,
+struct ControlLoop {
+    parts: ControlPlaneContext,
     addresses: Addresses,
-    claim: Claim,
+    claim: LostDirectoryGuard,
     gossip: Arc<Mutex<Gossip>>,
-    users: KeptUsers,
-    measuring: Measuring,
-    planning: Planning,
-    orders: Orders,
+    users: StoredUsers,
+    load_reporter: LoadReporter,
+    planner: Planner,
+    orders: PlanExecutor,
     /// The version of the list in the directory, to which the transport is connected.
     taken: u64,
     /// The transport got the list and these addresses.
@@ -157,13 +156,14 @@ struct Worker {
     announced: Option<String>,
 }
 
-impl NodesService {
+impl ControlPlane {
     /// Starts the thread. `stored` is the list in the directory.
     pub(super) fn start(
-        mut parts: NodesParts,
+        mut parts: ControlPlaneContext,
         stored: Option<NodeList>,
-        (placing, traits): (Placing, Traits),
-    ) -> Result<NodesService, Error> {
+        placement_state: PlacementState,
+        traits: NodeTraits,
+    ) -> Result<ControlPlane, Error> {
         let taken = stored.as_ref().map_or(0, |list| list.version);
         let list = stored.unwrap_or_else(|| parts.changes.known());
         parts.changes.router.cluster().receive_nodes(list);
@@ -175,22 +175,23 @@ impl NodesService {
         let addresses = Addresses::new(std::mem::take(&mut parts.configured));
         let (directory, router) = (parts.directory.clone(), parts.changes.router.clone());
         let is_founder = parts.changes.record.nodes.contains_key(&parts.changes.me);
-        let at_start = AtStart {
+        let at_start = UsersAtStart {
             marked: parts.marked,
             asks_others: parts.port.get().is_some() && !(is_founder && parts.boot == 1),
             is_founder,
         };
-        let users = KeptUsers::new(directory.clone(), router.cluster().users().clone(), &at_start);
-        let claim = Claim::new(directory, router, parts.boot == 1);
-        let mut worker = Worker {
+        let users =
+            StoredUsers::new(directory.clone(), router.cluster().users().clone(), &at_start);
+        let lost_directory = LostDirectoryGuard::new(directory, router, parts.boot == 1);
+        let mut worker = ControlLoop {
             parts,
             addresses,
-            claim,
+            lost_directory,
             gossip: Arc::default(),
             users,
-            measuring: Measuring::new(placing.clone(), traits),
-            planning: Planning::new(placing.clone()),
-            orders: Orders::new(placing),
+            load_reporter: LoadReporter::new(placement_state.clone(), traits),
+            planner: Planner::new(placement_state.clone()),
+            orders: PlanExecutor::new(placement_state),
             taken,
             connected: None,
             leaving: BTreeMap::new(),
@@ -210,7 +211,7 @@ impl NodesService {
             }
         });
         let thread = thread.map_err(|error| Error::Storage(error.to_string()))?;
-        Ok(NodesService { stop, thread, asking })
+        Ok(ControlPlane { stop, thread, asking })
     }
 
     /// Stops the thread.
@@ -233,7 +234,7 @@ fn keeper(thread: &Arc<Sender<()>>) -> Box<impl Fn() + use<>> {
     })
 }
 
-impl NodesParts {
+impl ControlPlaneContext {
     /// Looks for other nodes where they may be, if the operator has said that, and compares settings with them.
     /// Also looks for new certificates.
     fn start_asking(&mut self) -> Vec<AbortHandle> {
@@ -259,9 +260,9 @@ impl NodesParts {
     }
 }
 
-impl Worker {
+impl ControlLoop {
     fn start_spreading(&self) -> AbortHandle {
-        let NodesParts { changes, lanes, .. } = &self.parts;
+        let ControlPlaneContext { changes, lanes, .. } = &self.parts;
         self.gossip.lock().new_address = self.new_address(&self.list());
         let spreading = gossip::spread_changes(self.gossip.clone(), changes.clone(), lanes.clone());
         lanes.handles()[0].spawn(spreading).abort_handle()
@@ -282,15 +283,15 @@ impl Worker {
             self.keep_users();
             self.tell_others();
             self.found_meta_group();
-            self.measuring.turn(self.planning.is_automatic());
+            self.load_reporter.turn(self.planner.is_automatic());
             let leads = |status: flotilla_shard::ShardStatus| status.role == Role::Leader;
             if !self.parts.lanes.meta_status().is_some_and(leads) {
-                self.planning.resign();
+                self.planner.resign();
             } else if self.planned_at.elapsed() >= PLAN_INTERVAL {
                 self.planned_at = Instant::now();
                 self.lead();
             }
-            self.orders.turn(&mut self.measuring.meter);
+            self.orders.turn(&mut self.load_reporter.meter);
             if self.questioned_at.elapsed() >= QUESTION_INTERVAL {
                 self.questioned_at = Instant::now();
                 self.announced = None;
@@ -303,8 +304,8 @@ impl Worker {
     /// Serves no clients while nodes of another cluster take this one for a member that has lost its directory.
     fn note_claims(&mut self) {
         let is_alone = self.parts.changes.others.get().is_empty();
-        let claim = self.parts.port.get().and_then(|port| port.claim());
-        self.claim.note(claim.filter(|_| is_alone));
+        let lost_directory = self.parts.port.get().and_then(|port| port.lost_directory());
+        self.lost_directory.note(lost_directory.filter(|_| is_alone));
     }
 
     fn list(&self) -> NodeList {
@@ -390,7 +391,7 @@ impl Worker {
 
     /// Sends to each connected node what it lacks.
     fn tell_others(&mut self) {
-        let NodesParts { changes, lanes, .. } = &self.parts;
+        let ControlPlaneContext { changes, lanes, .. } = &self.parts;
         let connected =
             changes.others.get().into_iter().filter(|it| changes.transport.is_connected(*it));
         self.connected_at.extend(connected.map(|node| (node, Instant::now())));
@@ -406,7 +407,7 @@ impl Worker {
         let changes = &self.parts.changes;
         let is_founder = changes.record.nodes.contains_key(&changes.me);
         if !is_founder
-            || self.parts.ancestry.is_old_copy()
+            || self.parts.stale_check.is_old_copy()
             || !changes.can_change()
             || self.parts.lanes.meta_status().is_some()
         {
@@ -427,7 +428,7 @@ impl Worker {
     fn lead(&mut self) {
         let recent = self.connected_at.iter().filter(|(_, at)| at.elapsed() < AWAY_MIN.get());
         let reachable = recent.map(|(node, _)| *node).chain([self.parts.changes.me]);
-        match self.planning.lead(reachable.collect(), Instant::now() + LOOK_TIMEOUT) {
+        match self.planner.lead(reachable.collect(), Instant::now() + LOOK_TIMEOUT) {
             Ok(()) => self.look_at_users(),
             Err(error) => tracing::debug!(%error, "no plan for the shards now"),
         }

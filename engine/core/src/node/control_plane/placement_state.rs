@@ -26,31 +26,37 @@ const AUTOMATIC: &[u8] = b"automatic";
 
 /// The node's access to placement. Clones share everything.
 #[derive(Clone)]
-pub(crate) struct Placing {
+pub(crate) struct PlacementState {
     pub(crate) changes: NodeChanges,
     pub(in crate::node) lanes: Lanes,
     pub(in crate::node) policy: Policy,
 }
 
 /// A copy of all that the plan depends on, except for the node list.
-pub(crate) struct Situation<'p> {
-    placing: &'p Placing,
+pub(crate) struct PlacementSnapshot<'p> {
+    placement_state: &'p PlacementState,
     pub(crate) shards: BTreeMap<GroupId, ShardReport>,
     leaders: BTreeMap<GroupId, NodeId>,
     figures: Figures,
     dead: BTreeSet<NodeId>,
 }
 
-impl Placing {
+impl PlacementState {
     /// The cluster as this node knows it now. Takes time in proportion to the number of shards.
-    pub(crate) fn situation(&self) -> Situation<'_> {
+    pub(crate) fn situation(&self) -> PlacementSnapshot<'_> {
         let cluster = self.changes.router.cluster();
         let mut leaders = cluster.leaders();
         // Replicas on this node know better than reports.
         let here = self.lanes.leaderships().into_iter();
         leaders.extend(here.filter_map(|shard| Some((shard.group, shard.leader?))));
         let (figures, dead) = (cluster.survey().figures(), cluster.survey().dead());
-        Situation { placing: self, shards: cluster.shards(), leaders, figures, dead }
+        PlacementSnapshot {
+            placement_state: self,
+            shards: cluster.shards(),
+            leaders,
+            figures,
+            dead,
+        }
     }
 
     /// True once the cluster has risen to the format that automatic placement needs.
@@ -107,7 +113,7 @@ impl Placing {
     }
 }
 
-impl Situation<'_> {
+impl PlacementSnapshot<'_> {
     /// The input of the plan.
     pub(crate) fn outlook<'v>(
         &'v self,
@@ -120,8 +126,8 @@ impl Situation<'_> {
             leaders: &self.leaders,
             figures: &self.figures,
             dead: &self.dead,
-            borders: &self.placing.changes.record.split_keys,
-            policy: &self.placing.policy,
+            borders: &self.placement_state.changes.record.split_keys,
+            policy: &self.placement_state.policy,
             is_paused,
         }
     }

@@ -6,7 +6,7 @@
 //! * An order that fails is declined for a while, so that the plan turns to other shards.
 //! * A shard with a single key declines to split until it has another one. Its leader looks for that by itself.
 
-use super::placement_state::Placing;
+use super::placement_state::PlacementState;
 use super::split_key::dividing_key;
 use crate::background::wait;
 use flotilla_router::handover::{HandoverError, SplitAt};
@@ -29,7 +29,7 @@ const RECOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The kinds of orders that are executed side by side.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum OrderKind {
     Transfer,
     Split,
     Merge,
@@ -37,7 +37,7 @@ enum Kind {
 
 /// How an order has failed.
 #[derive(Clone, Copy, Debug)]
-enum Failure {
+enum OrderFailure {
     /// The other replica has not taken over.
     NotTaken,
     /// No key divides the requests.
@@ -51,16 +51,16 @@ enum Failure {
 }
 
 /// The orders that are being executed. They are no longer waited for when this is dropped.
-pub(super) struct Orders {
-    placing: Placing,
-    running: Vec<(Order, JoinHandle<Result<bool, Failure>>)>,
+pub(super) struct PlanExecutor {
+    placement_state: PlacementState,
+    running: Vec<(Order, JoinHandle<Result<bool, OrderFailure>>)>,
     /// The look at a shard that had a single key. Its result is true if it still has.
     recount: Option<(GroupId, JoinHandle<bool>)>,
 }
 
-impl Orders {
-    pub(super) fn new(placing: Placing) -> Orders {
-        Orders { placing, running: Vec::new(), recount: None }
+impl PlanExecutor {
+    pub(super) fn new(placement_state: PlacementState) -> PlanExecutor {
+        PlanExecutor { placement_state, running: Vec::new(), recount: None }
     }
 
     /// Notes the orders that have ended, and begins those that were received.
@@ -70,20 +70,23 @@ impl Orders {
                 Ok(Ok(true)) => meter.handover_completed(order.group),
                 Ok(Ok(false)) => {}
                 Ok(Err(failure)) => failure.note(meter, order.group),
-                Err(error) if error.is_panic() => self.placing.lanes.halt("an order panicked"),
+                Err(error) if error.is_panic() => {
+                    self.placement_state.lanes.halt("an order panicked")
+                }
                 // The node stops.
                 Err(_) => {}
             }
         }
         self.recount(meter);
-        for order in self.placing.changes.router.cluster().survey().take_orders() {
+        for order in self.placement_state.changes.router.cluster().survey().take_orders() {
             let competes = |(other, _): &(Order, _)| {
-                other.group == order.group || Kind::of(other.duty) == Kind::of(order.duty)
+                other.group == order.group || OrderKind::of(other.duty) == OrderKind::of(order.duty)
             };
             let is_wanted = meter.declined(order.group).is_some_and(|it| !it.includes(order.duty));
             if is_wanted && !self.running.iter().any(competes) && self.is_current(order) {
-                let execution = execute(self.placing.clone(), order);
-                self.running.push((order, self.placing.lanes.handles()[0].spawn(execution)));
+                let execution = execute(self.placement_state.clone(), order);
+                self.running
+                    .push((order, self.placement_state.lanes.handles()[0].spawn(execution)));
             }
         }
     }
@@ -96,59 +99,64 @@ impl Orders {
         if self.recount.is_none()
             && let Some(group) = meter.to_recount(Instant::now()).next()
         {
-            let router = self.placing.changes.router.clone();
+            let router = self.placement_state.changes.router.clone();
             let deadline = Instant::now() + RECOUNT_TIMEOUT;
             // After an error the plan orders a split again, which says what is wrong.
             let look = async move { router.has_middle(group, deadline).await == Ok(false) };
-            self.recount = Some((group, self.placing.lanes.handles()[0].spawn(look)));
+            self.recount = Some((group, self.placement_state.lanes.handles()[0].spawn(look)));
         }
     }
 
     /// True if the shard is led here, with the range for which the order was given.
     fn is_current(&self, order: Order) -> bool {
-        let mut led = self.placing.lanes.readings().into_iter();
+        let mut led = self.placement_state.lanes.readings().into_iter();
         led.any(|shard| (shard.group, shard.version) == (order.group, order.version))
     }
 }
 
-impl Drop for Orders {
+impl Drop for PlanExecutor {
     fn drop(&mut self) {
         self.running.iter().for_each(|(_, task)| task.abort());
         self.recount.iter().for_each(|(_, task)| task.abort());
     }
 }
 
-impl Kind {
-    fn of(duty: Duty) -> Kind {
+impl OrderKind {
+    fn of(duty: Duty) -> OrderKind {
         match duty {
-            Duty::Transfer(_) => Kind::Transfer,
-            Duty::SplitBySize | Duty::SplitByLoad => Kind::Split,
-            Duty::Merge(_) => Kind::Merge,
+            Duty::Transfer(_) => OrderKind::Transfer,
+            Duty::SplitBySize | Duty::SplitByLoad => OrderKind::Split,
+            Duty::Merge(_) => OrderKind::Merge,
         }
     }
 }
 
-impl Failure {
+impl OrderFailure {
     fn note(self, meter: &mut Meter, group: GroupId) {
         let now = Instant::now();
         match self {
-            Failure::NotTaken => meter.decline(now, group, |it| it.transfer = true),
-            Failure::Indivisible => meter.decline(now, group, |it| it.split_by_load = true),
-            Failure::SingleKey => meter.note_single_key(now, group, true),
-            Failure::Refused => meter.decline(now, group, |it| it.handover = true),
-            Failure::Stopped => meter.handover_stopped(now, group),
+            OrderFailure::NotTaken => meter.decline(now, group, |it| it.transfer = true),
+            OrderFailure::Indivisible => meter.decline(now, group, |it| it.split_by_load = true),
+            OrderFailure::SingleKey => meter.note_single_key(now, group, true),
+            OrderFailure::Refused => meter.decline(now, group, |it| it.handover = true),
+            OrderFailure::Stopped => meter.handover_stopped(now, group),
         }
     }
 }
 
 /// True if the shard has split or merged.
-async fn execute(placing: Placing, Order { group, duty, .. }: Order) -> Result<bool, Failure> {
-    let (router, deadline) = (&placing.changes.router, Instant::now() + HANDOVER_TIMEOUT);
+async fn execute(
+    placement_state: PlacementState,
+    Order { group, duty, .. }: Order,
+) -> Result<bool, OrderFailure> {
+    let (router, deadline) = (&placement_state.changes.router, Instant::now() + HANDOVER_TIMEOUT);
     let handed = match duty {
-        Duty::Transfer(to) => return transfer(&placing, group, to).await.map(|()| false),
+        Duty::Transfer(to) => return transfer(&placement_state, group, to).await.map(|()| false),
         Duty::SplitBySize => router.split(group, SplitAt::Middle, deadline).await.map(drop),
         Duty::SplitByLoad => {
-            let key = dividing_key(&placing.lanes, group).await.ok_or(Failure::Indivisible)?;
+            let key = dividing_key(&placement_state.lanes, group)
+                .await
+                .ok_or(OrderFailure::Indivisible)?;
             router.split(group, SplitAt::Key(key), deadline).await.map(drop)
         }
         Duty::Merge(taker) => router.merge(group, taker, deadline).await,
@@ -159,28 +167,32 @@ async fn execute(placing: Placing, Order { group, duty, .. }: Order) -> Result<b
         Err(HandoverError::Busy(_) | HandoverError::Apart(..)) => return Ok(false),
         Err(HandoverError::TooSmall(_)) => {
             let text = format!("finds that shard {} cannot split: it has a single key", group.0);
-            placing.lanes.diagnosis().events.announce(EventKind::Split, Some(group), text);
-            return Err(Failure::SingleKey);
+            placement_state.lanes.diagnosis().events.announce(EventKind::Split, Some(group), text);
+            return Err(OrderFailure::SingleKey);
         }
         Err(error) => {
             let kind = if let Duty::Merge(_) = duty { EventKind::Merge } else { EventKind::Split };
             let text = format!("puts off a step of the plan: {error}");
-            placing.lanes.diagnosis().events.announce(kind, Some(group), text);
+            placement_state.lanes.diagnosis().events.announce(kind, Some(group), text);
             let has_stopped = matches!(error, HandoverError::Stopped(_));
-            return Err(if has_stopped { Failure::Stopped } else { Failure::Refused });
+            return Err(if has_stopped { OrderFailure::Stopped } else { OrderFailure::Refused });
         }
     }
     Ok(true)
 }
 
-async fn transfer(placing: &Placing, group: GroupId, to: NodeId) -> Result<(), Failure> {
+async fn transfer(
+    placement_state: &PlacementState,
+    group: GroupId,
+    to: NodeId,
+) -> Result<(), OrderFailure> {
     for _ in 0..TRANSFER_TRIES {
-        placing.lanes.transfer_if_ready(group, to);
+        placement_state.lanes.transfer_if_ready(group, to);
         tokio::time::sleep(TRANSFER_INTERVAL).await;
-        if placing.lanes.leader(group) != Some(placing.changes.me) {
+        if placement_state.lanes.leader(group) != Some(placement_state.changes.me) {
             tracing::info!(group = group.0, %to, "a busy shard was transferred to a node with less load");
             return Ok(());
         }
     }
-    Err(Failure::NotTaken)
+    Err(OrderFailure::NotTaken)
 }

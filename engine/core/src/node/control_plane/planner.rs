@@ -7,7 +7,7 @@
 //!
 //! What is absent: the plan itself ([`flotilla_router::nodes::placement`]).
 
-use super::placement_state::{Placing, Situation};
+use super::placement_state::{PlacementSnapshot, PlacementState};
 use crate::background::wait;
 use crate::error::Error;
 use flotilla_router::nodes::NodeList;
@@ -29,10 +29,10 @@ const REPEATED_AFTER: Duration = Duration::from_secs(60);
 const REST_PER_SHARD: Duration = Duration::from_millis(2);
 
 /// Makes and sends plans.
-pub(super) struct Planning {
-    placing: Placing,
+pub(super) struct Planner {
+    placement_state: PlacementState,
     /// The last plan, if it was empty.
-    idle: Option<Idle>,
+    idle: Option<EmptyPlan>,
     /// This node has made the last plan, and placement was not paused.
     is_automatic: bool,
     /// The steps of the last plan, in words. Each is planned again until it is done.
@@ -40,16 +40,16 @@ pub(super) struct Planning {
 }
 
 /// An empty plan.
-struct Idle {
-    inputs: Inputs,
+struct EmptyPlan {
+    inputs: InputVersions,
     /// The changes of shards and figures by then.
     changes: u64,
     at: Instant,
     rest: Duration,
 }
 
-impl Idle {
-    fn stands(&self, inputs: &Inputs, changes: u64) -> bool {
+impl EmptyPlan {
+    fn stands(&self, inputs: &InputVersions, changes: u64) -> bool {
         let rest = if changes == self.changes { REPEATED_AFTER } else { self.rest };
         self.inputs == *inputs && self.at.elapsed() < rest.min(REPEATED_AFTER)
     }
@@ -57,7 +57,7 @@ impl Idle {
 
 /// Changes with everything that a plan depends on, except for the shards.
 #[derive(PartialEq, Eq)]
-struct Inputs {
+struct InputVersions {
     /// The versions of the node list: in the meta group, and the newest known one.
     versions: (Option<u64>, u64),
     reachable: BTreeSet<NodeId>,
@@ -65,9 +65,9 @@ struct Inputs {
     is_paused: bool,
 }
 
-impl Planning {
-    pub(super) fn new(placing: Placing) -> Planning {
-        Planning { placing, idle: None, is_automatic: false, planned: BTreeSet::new() }
+impl Planner {
+    pub(super) fn new(placement_state: PlacementState) -> Planner {
+        Planner { placement_state, idle: None, is_automatic: false, planned: BTreeSet::new() }
     }
 
     /// True while this node plans more than repairs.
@@ -90,17 +90,18 @@ impl Planning {
         reachable: BTreeSet<NodeId>,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (placing, changes) = (&self.placing, &self.placing.changes);
+        let (placement_state, changes) = (&self.placement_state, &self.placement_state.changes);
         let stored = wait(changes.read(deadline))?.0.map(|list| list.version);
-        let is_paused = wait(placing.is_paused(deadline))?;
+        let is_paused = wait(placement_state.is_paused(deadline))?;
         self.is_automatic = !is_paused;
         let versions = (stored, changes.known().version);
         let (cluster, counted) = (changes.router.cluster(), changes.router.cluster().changes());
-        let inputs = Inputs { versions, reachable, dead: cluster.survey().dead(), is_paused };
+        let inputs =
+            InputVersions { versions, reachable, dead: cluster.survey().dead(), is_paused };
         if self.idle.as_ref().is_some_and(|idle| idle.stands(&inputs, counted)) {
             return Ok(());
         }
-        let situation = placing.situation();
+        let situation = placement_state.situation();
         let list = wait(changes.change(deadline, |list, facts| {
             match situation.outlook(list, &facts.reachable, is_paused).settled().first() {
                 Some(node) => list.settled(*node),
@@ -113,17 +114,17 @@ impl Planning {
         }))?;
         let steps = situation.outlook(&list, &inputs.reachable, is_paused).steps();
         let (at, rest) = (Instant::now(), REST_PER_SHARD * situation.shards.len() as u32);
-        self.idle = steps.is_empty().then_some(Idle { inputs, changes: counted, at, rest });
-        self.planned = announce(placing, &situation, &steps, &self.planned);
-        send(placing, &situation, steps);
+        self.idle = steps.is_empty().then_some(EmptyPlan { inputs, changes: counted, at, rest });
+        self.planned = announce(placement_state, &situation, &steps, &self.planned);
+        send(placement_state, &situation, steps);
         Ok(())
     }
 }
 
 /// Makes events of the `steps` that were not planned `before`. Returns all in words.
 fn announce(
-    placing: &Placing,
-    situation: &Situation<'_>,
+    placement_state: &PlacementState,
+    situation: &PlacementSnapshot<'_>,
     steps: &[Step],
     before: &BTreeSet<(GroupId, String)>,
 ) -> BTreeSet<(GroupId, String)> {
@@ -138,7 +139,7 @@ fn announce(
                 Action::Order(..) => EventKind::Split,
             };
             let text = format!("plans for shard {}: {}, since {reason}", group.0, step.1);
-            placing.lanes.diagnosis().events.announce(kind, Some(*group), text);
+            placement_state.lanes.diagnosis().events.announce(kind, Some(*group), text);
         }
         step
     };
@@ -146,7 +147,7 @@ fn announce(
 }
 
 /// What is lost is sent again with the next plan.
-fn send(placing: &Placing, situation: &Situation<'_>, steps: Vec<Step>) {
+fn send(placement_state: &PlacementState, situation: &PlacementSnapshot<'_>, steps: Vec<Step>) {
     let mut placements: BTreeMap<NodeId, Vec<Placement>> = BTreeMap::new();
     let mut orders: BTreeMap<NodeId, Vec<Order>> = BTreeMap::new();
     for Step { group, action, .. } in steps {
@@ -159,16 +160,16 @@ fn send(placing: &Placing, situation: &Situation<'_>, steps: Vec<Step>) {
             Action::Order(leader, order) => orders.entry(leader).or_default().push(order),
         }
     }
-    let changes = &placing.changes;
+    let changes = &placement_state.changes;
     if let Some(own) = placements.remove(&changes.me) {
         let events = own.into_iter().map(|it| (it.group, Event::Place(it)));
-        placing.lanes.tell_many(events.collect());
+        placement_state.lanes.tell_many(events.collect());
     }
     if let Some(own) = orders.remove(&changes.me) {
         changes.router.cluster().survey().receive_orders(own);
     }
     let placements = placements.into_iter().map(|(node, it)| (node, PeerMessage::Placements(it)));
-    let orders = orders.into_iter().map(|(node, it)| (node, PeerMessage::Orders(it)));
+    let orders = orders.into_iter().map(|(node, it)| (node, PeerMessage::PlanExecutor(it)));
     for (node, message) in placements.chain(orders) {
         let _ = changes.transport.send(node, vec![message]);
     }

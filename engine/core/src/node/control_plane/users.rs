@@ -21,7 +21,7 @@ const LOOKING_MAX: Duration = Duration::from_secs(10);
 const LOOK_PAUSE: Duration = Duration::from_millis(400);
 
 /// What a node knows at its start.
-pub(super) struct AtStart {
+pub(super) struct UsersAtStart {
     /// The format with which the directory is marked.
     pub(super) marked: Format,
     /// Others may have changed the users while the node was away.
@@ -31,7 +31,7 @@ pub(super) struct AtStart {
 }
 
 /// Keeps the list in the directory.
-pub(super) struct KeptUsers {
+pub(super) struct StoredUsers {
     directory: PathBuf,
     users: Arc<Users>,
     /// The version in the directory.
@@ -43,8 +43,8 @@ pub(super) struct KeptUsers {
     looked_at: Instant,
 }
 
-impl KeptUsers {
-    pub(super) fn new(directory: PathBuf, users: Arc<Users>, start: &AtStart) -> KeptUsers {
+impl StoredUsers {
+    pub(super) fn new(directory: PathBuf, users: Arc<Users>, start: &UsersAtStart) -> StoredUsers {
         let stored = lists::users(&directory);
         let had_none = matches!(stored, Ok(None)) && start.marked < FORMAT_WITH_USERS;
         let kept = stored.as_ref().ok().and_then(|list| Some(list.as_ref()?.version));
@@ -69,10 +69,10 @@ impl KeptUsers {
             users.begin();
         }
         let (is_founder, now) = (start.is_founder, Instant::now());
-        KeptUsers { directory, users, kept, had_none, is_founder, started: now, looked_at: now }
+        StoredUsers { directory, users, kept, had_none, is_founder, started: now, looked_at: now }
     }
 
-    /// True if it is time to read the list of the meta group. `others` are as in [`KeptUsers::turn`].
+    /// True if it is time to read the list of the meta group. `others` are as in [`StoredUsers::turn`].
     pub(super) fn must_look(&mut self, others: &[Option<Format>]) -> bool {
         let had_none = self.had_none && self.is_founder;
         let must = self.users.serial() == 0
@@ -134,12 +134,12 @@ impl KeptUsers {
 mod tests {
     use super::*;
 
-    const START: AtStart =
-        AtStart { marked: FORMAT_WITH_USERS, asks_others: true, is_founder: true };
+    const START: UsersAtStart =
+        UsersAtStart { marked: FORMAT_WITH_USERS, asks_others: true, is_founder: true };
 
-    fn start(directory: &tempfile::TempDir, start: &AtStart) -> (Arc<Users>, KeptUsers) {
+    fn start(directory: &tempfile::TempDir, start: &UsersAtStart) -> (Arc<Users>, StoredUsers) {
         let users = Arc::new(Users::default());
-        (users.clone(), KeptUsers::new(directory.path().to_owned(), users, start))
+        (users.clone(), StoredUsers::new(directory.path().to_owned(), users, start))
     }
 
     fn version(users: &Users) -> Option<u64> {
@@ -197,9 +197,9 @@ mod tests {
     fn clusters_without_users_need_no_list() {
         let directory = tempfile::tempdir().unwrap();
         let (users, _) =
-            start(&directory, &AtStart { marked: 1, asks_others: false, is_founder: true });
+            start(&directory, &UsersAtStart { marked: 1, asks_others: false, is_founder: true });
         assert_eq!(version(&users), Some(0));
-        let joined = AtStart { marked: 6, asks_others: true, is_founder: false };
+        let joined = UsersAtStart { marked: 6, asks_others: true, is_founder: false };
         let (users, mut kept) = start(&directory, &joined);
         kept.started -= ASKING_MAX;
         kept.turn(&[Some(FORMAT_WITH_USERS)]);

@@ -16,3 +16,7 @@ pub mod local;
 pub mod login;
 pub mod process;
 pub mod settings;
+
+// For the commands of the binary. The crate `flotilla` does not offer them to programs.
+pub use admin::diagnosis::thresholds::Leadership;
+pub use admin::problems::Assessment;

@@ -38,7 +38,7 @@ pub mod diagnosis;
 pub mod health;
 pub mod nodes;
 pub mod placement;
-mod problems;
+pub(crate) mod problems;
 pub mod recover;
 mod refusal;
 pub mod restore;
@@ -50,7 +50,7 @@ pub mod view;
 
 pub use admin_node::AdminNode;
 pub use client::{Response, get, post};
-pub use problems::verdict::{Verdict, ZoneVerdict};
+pub use problems::{Verdict, ZoneVerdict};
 
 use std::net::SocketAddr;
 use std::sync::Arc;

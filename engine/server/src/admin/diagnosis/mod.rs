@@ -3,9 +3,9 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `overview` | one second of all nodes, put together |
-//! | `findings` | what is remarkable in it, in words |
+//! | `thresholds` | detects the problems that only these figures show |
 //! | `lists` | the slow requests and the events of all nodes |
-//! | `keys` | hides keys from those who may only watch |
+//! | `redaction` | hides keys from those who may only watch |
 //!
 //! The JSON is stable for scripts: fields may be added, and the sentences may change.
 
@@ -14,12 +14,12 @@ mod overview;
 mod redaction;
 #[cfg(test)]
 mod tests;
-mod thresholds;
+pub(crate) mod thresholds;
 
+pub use super::problems::wording::meaning_of;
 pub use super::telemetry::activity::{ClientActivity, DiskView, SnapshotView};
 pub use lists::{EventView, EventsView, SlowRequestView, SlowView, StepView};
 pub use overview::{HotKeyView, NodeOverview, Overview, ShardOverview, VerdictView};
-pub use thresholds::meaning_of;
 
 use std::sync::Arc;
 
@@ -29,6 +29,7 @@ use axum::routing::get;
 use axum::{Extension, Json, Router};
 use bytes::Bytes;
 
+use self::overview::Diagnosis;
 use super::access::guard::SeesKeys;
 use super::cluster::{Asker, NotOpen, Topic};
 use super::single_flight::SharedResult;
@@ -52,9 +53,9 @@ async fn overview(
     Extension(SeesKeys(sees)): Extension<SeesKeys>,
 ) -> Result<impl IntoResponse, NotOpen> {
     let both = |gathered| {
-        let overview = Overview::of(gathered);
+        let diagnosis = Diagnosis::of(gathered);
         [false, true].map(|sees| {
-            let json = serde_json::to_vec(&judged(overview.clone(), SeesKeys(sees)));
+            let json = serde_json::to_vec(&diagnosis.clone().shown(SeesKeys(sees)));
             Bytes::from(json.expect("the keys of its maps are text"))
         })
     };
@@ -64,14 +65,6 @@ async fn overview(
     };
     let both = overviews.next(work).await.ok_or(NotOpen)?;
     Ok(([(CONTENT_TYPE, "application/json")], both[usize::from(sees)].clone()))
-}
-
-/// Adds the findings, which name only keys that the caller may see.
-fn judged(mut overview: Overview, sees: SeesKeys) -> Overview {
-    for hot in &mut overview.hot_keys {
-        hot.key = redaction::shown(std::mem::take(&mut hot.key), sees);
-    }
-    Overview { findings: thresholds::of(&overview), ..overview }
 }
 
 async fn slow(

@@ -8,9 +8,11 @@ use flotilla_shard::diagnosis::Step;
 use serde::{Deserialize, Serialize};
 
 use super::lists::{EventView, StepView, merged};
+use super::{redaction, thresholds};
+use crate::admin::access::guard::SeesKeys;
 use crate::admin::cluster::Gathered;
 use crate::admin::health::NodeReport;
-use crate::admin::problems::verdict::{Verdict, ZoneVerdict};
+use crate::admin::problems::{Assessment, Problem, Verdict, ZoneVerdict, runs_unreported, wording};
 use crate::admin::telemetry::activity::{
     Activity, ClientActivity, DiskView, HOT_MAX, LedShard, SnapshotView, TOTAL,
 };
@@ -172,21 +174,43 @@ impl Overview {
     pub fn load(&self) -> f64 {
         self.shards.iter().map(|shard| shard.reads + shard.writes).sum()
     }
+}
 
-    /// Its findings are only those of the verdict, about nodes that are away and about zones.
-    pub(super) fn of(gathered: Gathered<Activity>) -> Overview {
+/// An overview without its findings, and the problems from which they are worded for each reader.
+#[derive(Clone, Default)]
+pub(super) struct Diagnosis {
+    overview: Overview,
+    problems: Vec<Problem>,
+}
+
+impl Diagnosis {
+    /// The overview with its findings. It names only keys that the reader may see.
+    pub(super) fn shown(self, sees: SeesKeys) -> Overview {
+        let Diagnosis { mut overview, mut problems } = self;
+        let in_problems = problems.iter_mut().filter_map(|problem| match problem {
+            Problem::HotKey { key, .. } => Some(key),
+            _ => None,
+        });
+        for key in overview.hot_keys.iter_mut().map(|hot| &mut hot.key).chain(in_problems) {
+            *key = redaction::shown(std::mem::take(key), sees);
+        }
+        Overview { findings: wording::findings(&problems), ..overview }
+    }
+
+    /// Puts the measured seconds of all nodes together.
+    pub(super) fn of(gathered: Gathered<Activity>) -> Diagnosis {
         let all: Vec<Activity> = gathered.answers.into_iter().map(|answer| answer.body).collect();
         let reports: Vec<NodeReport> = all.iter().map(|it| it.report.clone()).collect();
-        let Some(own) = reports.first() else { return Overview::default() };
-        let (verdict, (mut shards, lags)) = (Verdict::of(&reports), shards(&all));
+        let Some(own) = reports.first() else { return Diagnosis::default() };
+        let Assessment { verdict, mut problems } = Assessment::of(&reports);
+        let (mut shards, lags) = shards(&all, &mut problems);
         let answering = all.iter().map(|it| NodeOverview::of(it, &lags));
-        let silent = gathered.silent.into_iter().map(|silent| NodeOverview {
-            node_id: silent.node_id,
-            replicas: shards.iter().filter(|it| it.replicas.contains(&silent.node_id)).count(),
-            runs: is_connected(&reports, silent.node_id)
-                && !verdict.missing_nodes.contains(&silent.node_id),
-            problems: vec![silent.reason],
-            ..NodeOverview::default()
+        let silent = gathered.silent.into_iter().map(|silent| {
+            let (node, runs) =
+                (silent.node_id, runs_unreported(silent.node_id, &reports, &verdict));
+            problems.push(Problem::NoStatistics { node, reason: silent.reason, runs });
+            let replicas = shards.iter().filter(|it| it.replicas.contains(&node)).count();
+            NodeOverview { node_id: node, replicas, runs, ..NodeOverview::default() }
         });
         let mut nodes: Vec<NodeOverview> = answering.chain(silent).collect();
         nodes.sort_by_key(|node| node.node_id);
@@ -202,7 +226,6 @@ impl Overview {
             cluster: own.view.cluster.clone(),
             node_id: own.view.node_id,
             verdict: VerdictView::of(&verdict),
-            findings: verdict.absences.iter().chain(&verdict.zone_advice).cloned().collect(),
             nodes,
             zones: verdict.zones,
             shards,
@@ -217,14 +240,13 @@ impl Overview {
             ..Overview::default()
         };
         overview.hot_keys = hot_keys(&all, &overview);
-        overview
+        thresholds::detect(&overview, &lags, &mut problems);
+        let mut labels = wording::node_labels(&problems);
+        for node in &mut overview.nodes {
+            node.problems = labels.remove(&node.node_id).unwrap_or_default();
+        }
+        Diagnosis { overview, problems }
     }
-}
-
-/// The verdict does not miss a node that was drained and stopped.
-fn is_connected(reports: &[NodeReport], node: u64) -> bool {
-    let mut peers = reports.iter().flat_map(|report| &report.view.nodes);
-    peers.any(|peer| peer.node_id == node && peer.connected)
 }
 
 impl VerdictView {
@@ -243,25 +265,9 @@ impl VerdictView {
     }
 }
 
-/// Words in [`NodeOverview::problems`].
-pub(super) const DISK_FULL: &str = "disk full";
-pub(super) const DISK_SLOW: &str = "disk slow";
-pub(super) const STALLED: &str = "writes wait for the store";
-
 impl NodeOverview {
     fn of(activity: &Activity, lags: &BTreeMap<u64, u64>) -> NodeOverview {
-        let (view, health) =
-            (&activity.report.view, activity.report.health.clone().unwrap_or_default());
-        let flags = [
-            (health.disk_full, DISK_FULL),
-            (health.disk_slow, DISK_SLOW),
-            (!health.stalled.is_empty(), STALLED),
-            (lags.contains_key(&view.node_id), "behind"),
-            (!view.suspect.is_empty(), "has lost journal content"),
-            (!view.damaged.is_empty(), "has damaged rows"),
-        ];
-        let flagged = flags.into_iter().filter(|(is, _)| *is).map(|(_, words)| words.to_owned());
-        let leads_nothing = health.leads_nothing.iter().map(|why| format!("leads nothing: {why}"));
+        let view = &activity.report.view;
         NodeOverview {
             node_id: view.node_id,
             answers: true,
@@ -276,7 +282,6 @@ impl NodeOverview {
             sync_ms: activity.sync_ms,
             disk: activity.disk,
             certificate_warnings: activity.certificate_warnings.clone(),
-            problems: flagged.chain(leads_nothing).collect(),
             ..NodeOverview::default()
         }
     }
@@ -297,8 +302,12 @@ impl NodeOverview {
     }
 }
 
-/// All shards in key order, and the entries that each node which is behind lacks.
-fn shards(all: &[Activity]) -> (Vec<ShardOverview>, BTreeMap<u64, u64>) {
+/// All shards in key order, and the entries that each node which is behind lacks. Adds splits and merges to
+/// the `problems`.
+fn shards(
+    all: &[Activity],
+    problems: &mut Vec<Problem>,
+) -> (Vec<ShardOverview>, BTreeMap<u64, u64>) {
     let mut replicas: BTreeMap<u64, Vec<(u64, &ShardView)>> = BTreeMap::new();
     let (mut voters, mut led) = (BTreeMap::new(), BTreeMap::new());
     for activity in all {
@@ -307,7 +316,7 @@ fn shards(all: &[Activity]) -> (Vec<ShardOverview>, BTreeMap<u64, u64>) {
         voters.extend(view.placement.iter().map(|it| ((it.group, node), &it.nodes)));
         led.extend(activity.led.iter().map(|it| ((it.shard, node), *it)));
     }
-    let (mut behind, mut problems) = troubles(all);
+    let mut behind = nodes_behind(problems);
     let (mut shards, mut lags) = (Vec::new(), BTreeMap::new());
     for (group, replicas) in replicas {
         let newest =
@@ -322,8 +331,7 @@ fn shards(all: &[Activity]) -> (Vec<ShardOverview>, BTreeMap<u64, u64>) {
         }
         let LedShard { bytes, reads, writes, is_handing_over, .. } =
             led.get(&(group, node)).copied().unwrap_or_default();
-        let mut problems = problems.remove(&group).unwrap_or_default();
-        problems.extend(is_handing_over.then(|| "it is splitting or merging".to_owned()));
+        problems.extend(is_handing_over.then_some(Problem::HandingOver { shard: group }));
         let shard = ShardOverview {
             shard: group,
             start: key_of(&newest.start),
@@ -336,9 +344,13 @@ fn shards(all: &[Activity]) -> (Vec<ShardOverview>, BTreeMap<u64, u64>) {
             bytes,
             reads,
             writes,
-            problems,
+            problems: Vec::new(),
         };
         shards.push((&newest.start, shard));
+    }
+    let mut labels = wording::shard_labels(problems);
+    for (_, shard) in &mut shards {
+        shard.problems = labels.remove(&shard.shard).unwrap_or_default();
     }
     shards.extend(unreached(all));
     // Keys in hex sort as they do themselves.
@@ -369,33 +381,15 @@ fn unreached(all: &[Activity]) -> Vec<(&String, ShardOverview)> {
     shards.collect()
 }
 
-/// By shard: the nodes that are behind, and its other problems.
-fn troubles(all: &[Activity]) -> (BTreeMap<u64, BTreeSet<u64>>, BTreeMap<u64, Vec<String>>) {
+/// By shard: the nodes whose replicas are behind.
+fn nodes_behind(problems: &[Problem]) -> BTreeMap<u64, BTreeSet<u64>> {
     let mut behind: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
-    let mut problems: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-    for NodeReport { view, health } in all.iter().map(|it| &it.report) {
-        let (node, health) = (view.node_id, health.clone().unwrap_or_default());
-        for lag in &health.behind {
-            behind.entry(lag.group).or_default().insert(node);
-        }
-        for followers in &health.followers_behind {
-            behind.entry(followers.group).or_default().extend(&followers.nodes);
-        }
-        for (groups, words) in [
-            (&view.suspect, "has lost journal content, and neither votes nor acknowledges"),
-            (&view.damaged, "has damaged rows, and waits for a snapshot"),
-            (&view.installing, "installs a snapshot"),
-            (&health.stalled, "holds writes back until the store has merged earlier ones"),
-        ] {
-            for group in groups {
-                problems
-                    .entry(*group)
-                    .or_default()
-                    .push(format!("its replica on node {node} {words}"));
-            }
+    for problem in problems {
+        if let Problem::ReplicaBehind { shard, node } = problem {
+            behind.entry(*shard).or_default().insert(*node);
         }
     }
-    (behind, problems)
+    behind
 }
 
 fn key_of(hex: &str) -> String {

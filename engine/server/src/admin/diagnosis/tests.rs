@@ -38,7 +38,7 @@ fn gathered<T: DeserializeOwned>(bodies: &[Value]) -> Gathered<T> {
 fn found(change: impl FnOnce(&mut Vec<Value>)) -> (Overview, Vec<String>) {
     let mut nodes = vec![idle(1), idle(2), idle(3)];
     change(&mut nodes);
-    let overview = judged(Overview::of(gathered(&nodes)), SeesKeys(true));
+    let overview = Diagnosis::of(gathered(&nodes)).shown(SeesKeys(true));
     (overview.clone(), overview.findings)
 }
 
@@ -90,7 +90,7 @@ fn a_deposed_leader_that_does_not_know_it_yet_is_not_believed() {
 fn who_may_only_watch_reads_no_key_also_in_findings() {
     let mut nodes = [idle(1), idle(2)];
     nodes[0]["hot_keys"] = json!([["token:secret", 1, 900.0]]);
-    let text = json!(judged(Overview::of(gathered(&nodes)), SeesKeys(false))).to_string();
+    let text = json!(Diagnosis::of(gathered(&nodes)).shown(SeesKeys(false))).to_string();
     assert!(text.contains("is hot") && !text.contains("secret"), "{text}");
 }
 

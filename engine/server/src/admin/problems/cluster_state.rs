@@ -1,14 +1,15 @@
-//! All reports of a cluster combined, and what they say about each shard.
+//! Combines the reports of all nodes, and detects the problems that no single one shows: quorums, outages, zones.
 
-use super::absences::Absences;
-use super::verdict::Verdict;
-use super::zones::{Layout, Voters};
-use crate::admin::health::{HealthView, MetaGroupView, NodeReport};
-use crate::admin::view::{NodeView, PeerView};
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::verdict::Summary;
+use super::zones::{Layout, Voters, ZoneVerdict};
+use super::{MemberReport, Outage, Problem};
+use crate::admin::health::{HealthView, MetaGroupView};
+use crate::admin::view::{NodeView, PeerView};
+
 #[derive(Default)]
-struct Shard {
+struct ShardState {
     /// The newest epoch that was reported.
     epoch: (u64, u64),
     /// The nodes of its voters at that epoch.
@@ -31,27 +32,24 @@ struct Shard {
 
 /// All reports combined.
 #[derive(Default)]
-pub(super) struct ClusterReport {
-    shards: BTreeMap<u64, Shard>,
+pub(super) struct ClusterState {
+    shards: BTreeMap<u64, ShardState>,
     /// The voters of shards that some node has no replica of, and does not reach.
     unreached: BTreeMap<u64, BTreeSet<u64>>,
+    /// Keys without a known shard, according to the serving node that knows most.
+    unowned: Vec<String>,
+    /// The nodes that have sent a report.
+    answered: BTreeSet<u64>,
     missing: BTreeSet<u64>,
-    fetching: BTreeSet<u64>,
-    behind: BTreeSet<u64>,
     full: BTreeSet<u64>,
     slow: BTreeSet<u64>,
     stopping: BTreeSet<u64>,
-    opening: BTreeSet<u64>,
     joining: BTreeSet<u64>,
-    /// A node waits for its admission.
-    is_asking: bool,
-    empty: BTreeSet<u64>,
     draining: BTreeSet<u64>,
     /// Nodes that were lost or removed.
     left: BTreeSet<u64>,
     /// All nodes.
     known: BTreeSet<u64>,
-    claimed: BTreeSet<u64>,
     /// The number of replicas that each shard gets as soon as there are enough nodes; 0: unknown.
     copies: usize,
     /// Nodes that lead no shard, whatever happens to the others.
@@ -65,6 +63,12 @@ pub(super) struct ClusterReport {
     zones: BTreeMap<u64, String>,
     /// The newest members of the meta group that were reported.
     meta: Option<MetaGroupView>,
+}
+
+/// The result of [`ClusterState::detect`].
+pub(super) struct Detected {
+    pub(super) problems: Vec<Problem>,
+    pub(super) summary: Summary,
 }
 
 /// Numbers of a shard's replicas.
@@ -83,29 +87,37 @@ struct ReplicaCounts {
     with_space: usize,
 }
 
-impl Shard {
+impl ShardState {
     fn quorum(&self) -> usize {
         self.nodes.len() / 2 + 1
     }
 }
 
-impl ClusterReport {
-    pub(super) fn of(reports: &[&NodeReport], answered: &BTreeSet<u64>) -> ClusterReport {
-        let mut cluster = ClusterReport::default();
-        for report in reports {
-            cluster.add_view(&report.view, answered);
+impl ClusterState {
+    pub(super) fn of(members: &[MemberReport<'_>]) -> ClusterState {
+        let views = || members.iter().map(|member| &member.report.view);
+        let serving = views().filter(|view| !view.shards.is_empty());
+        let unowned = serving.map(|view| &view.unowned).min_by_key(|unowned| unowned.len());
+        let mut cluster = ClusterState {
+            answered: views().map(|view| view.node_id).collect(),
+            unowned: unowned.cloned().unwrap_or_default(),
+            ..ClusterState::default()
+        };
+        for MemberReport { report, problems } in members {
+            cluster.add_view(&report.view);
+            problems.iter().for_each(|problem| cluster.add_problem(problem));
             if let Some(health) = &report.health {
                 cluster.add_health(&report.view, health);
             }
         }
         // A node responds before it has opened its data.
-        let closed = reports.iter().map(|report| &report.view).filter(|view| {
-            let is_its = |shard: &Shard| shard.nodes.contains(&view.node_id);
+        let closed = views().filter(|view| {
+            let is_its = |shard: &ShardState| shard.nodes.contains(&view.node_id);
             view.shards.is_empty() && cluster.shards.values().any(is_its)
         });
         cluster.missing.extend(closed.map(|view| view.node_id));
         if cluster.shards.values().any(|shard| shard.led) {
-            let cut_off = reports.iter().map(|report| &report.view).filter(|view| is_cut_off(view));
+            let cut_off = views().filter(|view| is_cut_off(view));
             cluster.missing.extend(cut_off.map(|view| view.node_id));
         }
         for shard in cluster.shards.values_mut().filter(|shard| !shard.is_watched) {
@@ -116,9 +128,9 @@ impl ClusterReport {
         cluster
     }
 
-    fn add_view(&mut self, view: &NodeView, answered: &BTreeSet<u64>) {
+    fn add_view(&mut self, view: &NodeView) {
         let lost = view.nodes.iter().filter(|node| !node.connected).map(|node| node.node_id);
-        self.missing.extend(lost.filter(|node| !answered.contains(node)));
+        self.missing.extend(lost.filter(|node| !self.answered.contains(node)));
         self.left.extend(&view.left);
         self.known.extend(view.nodes.iter().map(|node| node.node_id));
         for node in &view.nodes {
@@ -148,12 +160,29 @@ impl ClusterReport {
         for shard in &view.unreached {
             self.unreached.entry(shard.group).or_default().extend(&shard.nodes);
         }
-        for group in &view.suspect {
-            self.shards.entry(*group).or_default().suspects.insert(view.node_id);
-        }
-        for group in view.damaged.iter().chain(&view.installing) {
-            self.shards.entry(*group).or_default().without_rows.insert(view.node_id);
-            self.fetching.insert(view.node_id);
+    }
+
+    /// Notes how a reported problem limits the use of replicas.
+    fn add_problem(&mut self, problem: &Problem) {
+        match problem {
+            Problem::DiskFull { node, .. } => _ = self.full.insert(*node),
+            Problem::DiskSlow { node } => _ = self.slow.insert(*node),
+            Problem::Stopping { node } => _ = self.stopping.insert(*node),
+            Problem::LeadsNothing { node, .. } => _ = self.leads_nothing.insert(*node),
+            Problem::ReplicaBehind { shard, node } => {
+                self.shards.entry(*shard).or_default().behind.insert(*node);
+            }
+            Problem::Suspect { node, shards } => {
+                for shard in shards {
+                    self.shards.entry(*shard).or_default().suspects.insert(*node);
+                }
+            }
+            Problem::Damaged { node, shards } | Problem::Installing { node, shards } => {
+                for shard in shards {
+                    self.shards.entry(*shard).or_default().without_rows.insert(*node);
+                }
+            }
+            _ => {}
         }
     }
 
@@ -164,12 +193,6 @@ impl ClusterReport {
         }
         for shard in &health.leaderless {
             self.shards.entry(shard.group).or_default().without_leader.insert(node);
-        }
-        for lag in &health.behind {
-            self.shards.entry(lag.group).or_default().behind.insert(node);
-        }
-        for lag in &health.followers_behind {
-            self.shards.entry(lag.group).or_default().behind.extend(&lag.nodes);
         }
         for link in &health.links {
             self.broken.insert((node.min(link.node_id), node.max(link.node_id)));
@@ -182,33 +205,11 @@ impl ClusterReport {
             self.meta.clone_from(&health.meta_group);
         }
         self.copies = self.copies.max(health.copies);
-        if health.claimed.is_some() {
-            self.claimed.insert(node);
-        }
-        if health.disk_full {
-            self.full.insert(node);
-        }
-        if health.disk_slow {
-            self.slow.insert(node);
-        }
-        if health.stopping {
-            self.stopping.insert(node);
-        }
-        if health.opening {
-            self.opening.insert(node);
-        }
-        self.is_asking |= health.joining;
-        if health.open && view.shards.is_empty() {
-            self.empty.insert(node);
-        }
-        if !health.leads_nothing.is_empty() {
-            self.leads_nothing.insert(node);
-        }
     }
 
     /// Approximately the fewest nodes without which all others are connected. Of a pair it is the
     /// one that did not respond.
-    fn unlinked(&self, answered: &BTreeSet<u64>) -> BTreeSet<u64> {
+    fn unlinked(&self) -> BTreeSet<u64> {
         let mut broken = self.broken.clone();
         let is_there = |node: &u64| !self.missing.contains(node) && !self.left.contains(node);
         broken.retain(|(a, b)| is_there(a) && is_there(b));
@@ -216,7 +217,8 @@ impl ClusterReport {
         while !broken.is_empty() {
             let count = |node: u64| broken.iter().filter(|(a, b)| *a == node || *b == node).count();
             let nodes = broken.iter().flat_map(|(a, b)| [*a, *b]);
-            let worst = nodes.max_by_key(|node| (count(*node), !answered.contains(node), *node));
+            let worst =
+                nodes.max_by_key(|node| (count(*node), !self.answered.contains(node), *node));
             let worst = worst.expect("there are pairs");
             broken.retain(|(a, b)| *a != worst && *b != worst);
             unlinked.insert(worst);
@@ -225,14 +227,14 @@ impl ClusterReport {
     }
 
     /// True if the replica of `shard` on `node` takes part in its group.
-    fn works(&self, shard: &Shard, node: u64) -> bool {
+    fn works(&self, shard: &ShardState, node: u64) -> bool {
         !self.missing.contains(&node)
             && !self.left.contains(&node)
             && !shard.suspects.contains(&node)
     }
 
     /// True if that replica can also stand in for a stopped one without delay.
-    fn steps_in(&self, shard: &Shard, node: u64, unlinked: &BTreeSet<u64>) -> bool {
+    fn steps_in(&self, shard: &ShardState, node: u64, unlinked: &BTreeSet<u64>) -> bool {
         self.works(shard, node)
             && !unlinked.contains(&node)
             && !self.stopping.contains(&node)
@@ -251,7 +253,7 @@ impl ClusterReport {
         (self.draining.contains(&node) || stays_away) && !self.hosts(node)
     }
 
-    fn count(&self, shard: &Shard, unlinked: &BTreeSet<u64>) -> ReplicaCounts {
+    fn count(&self, shard: &ShardState, unlinked: &BTreeSet<u64>) -> ReplicaCounts {
         let works = |node: &&u64| self.works(shard, **node);
         let has_rows = |node: &&u64| works(node) && !shard.without_rows.contains(node);
         let steps_in = |node: &&u64| self.steps_in(shard, **node, unlinked);
@@ -269,9 +271,9 @@ impl ClusterReport {
     }
 
     /// The shards whose writes wait for no slow disk.
-    fn quick_shards(&self, answered: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let unlinked = self.unlinked(answered);
-        let is_quick = |shard: &Shard| self.count(shard, &unlinked).quick >= shard.quorum();
+    fn quick_shards(&self) -> BTreeSet<u64> {
+        let unlinked = self.unlinked();
+        let is_quick = |shard: &ShardState| self.count(shard, &unlinked).quick >= shard.quorum();
         self.shards.iter().filter(|(_, shard)| is_quick(shard)).map(|(group, _)| *group).collect()
     }
 
@@ -282,23 +284,19 @@ impl ClusterReport {
         voters.saturating_sub(usize::from(voters.is_multiple_of(2)))
     }
 
-    /// The shards with fewer voters than that.
-    fn growing(&self) -> Vec<u64> {
-        let wanted = self.voters_wanted();
-        let shards = self.shards.iter().filter(|(_, shard)| shard.nodes.len() < wanted);
-        shards.map(|(group, _)| *group).collect()
-    }
-
     /// The groups that would not serve all requests while `node` is stopped, or whose writes would begin to wait for a
-    /// slow disk, ascending.
-    pub(super) fn stopped_by(mut self, node: u64, answered: &BTreeSet<u64>) -> Vec<u64> {
-        let has_space = |shard: &Shard| !shard.nodes.is_subset(&self.full);
+    /// slow disk, ascending. `None` if no report knows the node.
+    pub(super) fn stopped_by(mut self, node: u64) -> Option<Vec<u64>> {
+        if !self.answered.contains(&node) && !self.known.contains(&node) {
+            return None;
+        }
+        let has_space = |shard: &ShardState| !shard.nodes.is_subset(&self.full);
         let writable: BTreeSet<u64> =
             self.shards.iter().filter(|(_, shard)| has_space(shard)).map(|it| *it.0).collect();
-        let quick = self.quick_shards(answered);
+        let quick = self.quick_shards();
         self.missing.insert(node);
-        let unlinked = self.unlinked(answered);
-        let stops = |(group, shard): (&u64, &Shard)| {
+        let unlinked = self.unlinked();
+        let stops = |(group, shard): (&u64, &ShardState)| {
             let replicas = self.count(shard, &unlinked);
             let takes_data = replicas.with_space > 0 || !writable.contains(group);
             let stays_quick = replicas.quick >= shard.quorum() || !quick.contains(group);
@@ -306,138 +304,149 @@ impl ClusterReport {
             let goes_on = is_led && takes_data && stays_quick;
             (!goes_on).then_some(*group)
         };
-        self.shards.iter().filter_map(stops).collect()
+        Some(self.shards.iter().filter_map(stops).collect())
     }
 
     /// Adds the shards without a majority of which no report has a replica.
     fn add_unreached(&mut self) {
         for (group, nodes) in std::mem::take(&mut self.unreached) {
-            let shard = Shard { nodes, ..Shard::default() };
+            let shard = ShardState { nodes, ..ShardState::default() };
             if self.count(&shard, &BTreeSet::new()).working < shard.quorum() {
                 self.shards.entry(group).or_insert(shard);
             }
         }
     }
 
-    /// The shards whose voters are no majority without the nodes that never return.
-    fn lost(&self) -> Vec<u64> {
-        let is_lost = |shard: &Shard| shard.nodes.difference(&self.left).count() < shard.quorum();
-        let shards =
-            self.shards.iter().filter(|(_, shard)| !self.left.is_empty() && is_lost(shard));
-        shards.map(|(group, _)| *group).collect()
-    }
-
     /// True if no replica that works has both rows and room for more.
-    fn is_read_only(&self, shard: &Shard) -> bool {
+    fn is_read_only(&self, shard: &ShardState) -> bool {
         let mut working = shard.nodes.iter().filter(|node| self.works(shard, **node));
         working.all(|node| self.full.contains(node) || shard.without_rows.contains(node))
     }
 
-    /// What the reports say about the cluster.
-    pub(super) fn judge(mut self, answered: &BTreeSet<u64>) -> Verdict {
+    /// The problems that follow from all reports together.
+    pub(super) fn detect(&mut self) -> Detected {
         self.add_unreached();
-        let unlinked = self.unlinked(answered);
-        let (mut unavailable, mut degraded, mut read_only) = (Vec::new(), Vec::new(), Vec::new());
+        let unlinked = self.unlinked();
+        let mut problems = Vec::new();
+        let survives_losses = self.detect_in_shards(&unlinked, &mut problems);
+        let is_available = !problems.iter().any(|it| matches!(it, Problem::Unavailable { .. }));
+        problems.extend(self.missing.iter().map(|&node| Problem::Missing { node }));
+        problems.extend(unlinked.iter().map(|&node| Problem::Unlinked { node }));
+        problems.extend(self.joining.iter().map(|&node| Problem::Joining { node }));
+        problems.extend(self.draining.iter().map(|&node| Problem::Draining { node }));
+        if !self.unowned.is_empty() {
+            problems.push(Problem::Unowned { ranges: self.unowned.clone() });
+        }
+        let away: BTreeSet<u64> = self.missing.difference(&self.answered).copied().collect();
+        let layout = self.layout(&away, &unlinked);
+        let zones = layout.judge();
+        self.detect_absences(&away, &zones, is_available, &mut problems);
+        // Advice about zones would distract while nodes must return first.
+        let is_whole = self.missing.iter().all(|node| self.is_unneeded(*node));
+        if is_available && is_whole && !self.shards.is_empty() {
+            problems.extend(layout.dependency(&zones).map(Problem::ZoneNeeded));
+        }
+        let survives_losses = survives_losses.filter(|_| is_available && self.unowned.is_empty());
+        Detected {
+            problems,
+            summary: Summary { shards: self.shards.len(), survives_losses, zones },
+        }
+    }
+
+    /// False for a problem of a node on which nothing depends: the cluster is healthy all the same.
+    pub(super) fn matters(&self, problem: &Problem) -> bool {
+        match problem {
+            Problem::Missing { node }
+            | Problem::Stopping { node }
+            | Problem::Unlinked { node }
+            | Problem::DiskSlow { node } => !self.is_unneeded(*node),
+            _ => true,
+        }
+    }
+
+    /// Adds the problems of each shard. Returns how many more nodes may fail before a shard that serves now stops.
+    fn detect_in_shards(
+        &self,
+        unlinked: &BTreeSet<u64>,
+        problems: &mut Vec<Problem>,
+    ) -> Option<usize> {
         let mut survives: Option<usize> = None;
-        let mut behind = std::mem::take(&mut self.behind);
+        let mut behind: BTreeSet<u64> = BTreeSet::new();
         let wanted = self.voters_wanted();
-        for (group, shard) in &self.shards {
-            let ReplicaCounts { working, whole, ready, leaders, .. } = self.count(shard, &unlinked);
-            let quorum = shard.quorum();
+        for (&shard, state) in &self.shards {
+            let ReplicaCounts { working, whole, ready, leaders, .. } = self.count(state, unlinked);
+            let (voters, quorum) = (state.nodes.len(), state.quorum());
             let spare = ready.saturating_sub(quorum).min(leaders.saturating_sub(1));
             // All replicas may work, and yet only one of them may lead.
-            let needs_all = spare == 0 && shard.nodes.len() > quorum;
-            if whole.min(ready) < shard.nodes.len() || needs_all || shard.nodes.len() < wanted {
-                degraded.push(*group);
+            let needs_all = spare == 0 && voters > quorum;
+            if whole.min(ready) < voters || needs_all || voters < wanted {
+                problems.push(Problem::Degraded { shard });
             }
-            let is_leaderless = !shard.led && shard.witnesses > 0;
+            if voters < wanted {
+                problems.push(Problem::Growing { shard });
+            }
+            if !self.left.is_empty() && state.nodes.difference(&self.left).count() < quorum {
+                problems.push(Problem::Lost { shard });
+            }
+            let is_leaderless = !state.led && state.witnesses > 0;
             if is_leaderless || working < quorum || whole == 0 {
-                unavailable.push(*group);
+                problems.push(Problem::Unavailable { shard });
                 continue;
             }
-            if self.is_read_only(shard) {
-                read_only.push(*group);
+            if self.is_read_only(state) {
+                problems.push(Problem::ReadOnly { shard });
             }
-            behind.extend(shard.behind.iter().filter(|node| self.works(shard, **node)));
+            behind.extend(state.behind.iter().filter(|node| self.works(state, **node)));
             survives = Some(survives.map_or(spare, |least| least.min(spare)));
         }
-        let needed = |nodes: &BTreeSet<u64>| self.needed(nodes);
-        let verdict = Verdict {
-            growing: self.growing(),
-            lost: self.lost(),
-            unowned: Vec::new(),
-            oldest_lock: None,
-            replaced_nodes: self.left.iter().copied().filter(|node| self.hosts(*node)).collect(),
-            survives_losses: survives.filter(|_| unavailable.is_empty()),
-            unavailable,
-            degraded,
-            read_only,
-            missing_nodes: needed(&self.missing),
-            stopping_nodes: needed(&self.stopping),
-            unlinked_nodes: needed(&unlinked),
-            fetching_nodes: self.fetching.iter().copied().collect(),
-            behind_nodes: behind.into_iter().collect(),
-            full_nodes: self.full.iter().copied().collect(),
-            slow_nodes: needed(&self.slow),
-            opening_nodes: self.opening.iter().copied().collect(),
-            joining_nodes: self.joining.iter().copied().collect(),
-            empty_nodes: self.empty.iter().copied().collect(),
-            draining_nodes: self.draining.iter().copied().collect(),
-            is_asking: self.is_asking,
-            claimed_nodes: self.claimed.iter().copied().collect(),
-            shards: self.shards.len(),
-            vacated_nodes: Vec::new(),
-            zones: Vec::new(),
-            zone_advice: None,
-            absences: Vec::new(),
-        };
-        self.explain(verdict, &unlinked, answered)
+        problems.extend(behind.into_iter().map(|node| Problem::Behind { node }));
+        survives
     }
 
-    fn needed(&self, nodes: &BTreeSet<u64>) -> Vec<u64> {
-        nodes.iter().copied().filter(|node| !self.is_unneeded(*node)).collect()
-    }
-
-    /// Adds what the verdict says about zones, and about the nodes that are away.
-    fn explain(
+    /// Adds one problem for each cause of absence: a zone that is down, a single node, nodes that were given up, and
+    /// nodes on which nothing depends.
+    fn detect_absences(
         &self,
-        verdict: Verdict,
-        unlinked: &BTreeSet<u64>,
-        answered: &BTreeSet<u64>,
-    ) -> Verdict {
-        let away: BTreeSet<u64> = self.missing.difference(answered).copied().collect();
-        let layout = self.layout(&away, unlinked);
-        let zones = layout.judge();
-        let (unneeded, missed): (Vec<u64>, Vec<u64>) =
-            away.iter().partition(|node| self.is_unneeded(**node));
-        let vacated_nodes =
-            unneeded.iter().copied().filter(|node| !self.draining.contains(node)).collect();
-        let is_available = verdict.unavailable.is_empty();
-        let (given_up, reasons) = (&verdict.replaced_nodes[..], &self.reasons);
-        let shards_on = |nodes: &[u64]| {
-            self.shards
-                .values()
-                .filter(|shard| nodes.iter().any(|node| shard.nodes.contains(node)))
-                .count()
+        away: &BTreeSet<u64>,
+        zones: &[ZoneVerdict],
+        is_replaceable: bool,
+        problems: &mut Vec<Problem>,
+    ) {
+        let outage = |zone: Option<String>, nodes: Vec<u64>| {
+            let reason = nodes.iter().filter_map(|node| self.reasons.get(node)).flatten().next();
+            let has_voter = |shard: &&ShardState| nodes.iter().any(|it| shard.nodes.contains(it));
+            let shards = self.shards.values().filter(has_voter).count();
+            Problem::Outage(Outage { zone, reason: reason.cloned(), nodes, shards, is_replaceable })
         };
-        let absences = Absences { missed, unneeded, given_up, reasons, is_available }
-            .findings(&zones, shards_on);
-        let is_whole = is_available && verdict.shards > 0 && verdict.missing_nodes.is_empty();
-        let zone_advice = layout.advice(&zones).filter(|_| is_whole);
-        Verdict { vacated_nodes, zones, zone_advice, absences, ..verdict }
+        let (unneeded, mut missed): (Vec<u64>, Vec<u64>) =
+            away.iter().partition(|node| self.is_unneeded(**node));
+        for zone in zones.iter().filter(|zone| zone.is_down) {
+            let nodes: Vec<u64> = missed.extract_if(.., |node| zone.nodes.contains(node)).collect();
+            if !nodes.is_empty() {
+                problems.push(outage(Some(zone.name.clone()), nodes));
+            }
+        }
+        problems.extend(missed.into_iter().map(|node| outage(None, vec![node])));
+        let nodes: Vec<u64> = self.left.iter().copied().filter(|node| self.hosts(*node)).collect();
+        if !nodes.is_empty() {
+            problems.push(Problem::Unreplaced { nodes });
+        }
+        for node in unneeded {
+            problems.push(Problem::Vacated { node, was_drained: self.draining.contains(&node) });
+        }
     }
 
     fn layout<'c>(&'c self, away: &'c BTreeSet<u64>, unlinked: &BTreeSet<u64>) -> Layout<'c> {
-        let voters = |shard: &Shard| {
+        let voters = |shard: &ShardState| {
             let all: Vec<u64> = shard.nodes.iter().copied().collect();
             let ready =
                 all.iter().copied().filter(|node| self.steps_in(shard, *node, unlinked)).collect();
             Voters { all, ready }
         };
-        let meta = self
-            .meta
-            .as_ref()
-            .map(|meta| Shard { nodes: meta.nodes.iter().copied().collect(), ..Shard::default() });
+        let meta = self.meta.as_ref().map(|meta| ShardState {
+            nodes: meta.nodes.iter().copied().collect(),
+            ..ShardState::default()
+        });
         let is_member = |node: &u64| self.known.contains(node) && !self.left.contains(node);
         let zones = self.zones.iter().filter(|(node, _)| is_member(node));
         let takes =
@@ -450,13 +459,6 @@ impl ClusterReport {
             hosts: self.known.iter().copied().filter(takes).collect(),
         }
     }
-}
-
-/// The reports without those of nodes that have left the cluster, according to others.
-pub(super) fn present(reports: &[NodeReport]) -> Vec<&NodeReport> {
-    let left: BTreeSet<u64> =
-        reports.iter().flat_map(|report| &report.view.left).copied().collect();
-    reports.iter().filter(|report| !left.contains(&report.view.node_id)).collect()
 }
 
 /// True if the node is connected to no other and knows no leader: the others may have refused it.

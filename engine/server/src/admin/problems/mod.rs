@@ -1,9 +1,215 @@
-//! x
+//! What is wrong with a cluster: one typed list of [`Problem`]s behind every view of its state.
+//!
+//! ```text
+//! reports of nodes ─┬─ reported:       what each node says about itself ─┐    ┌─ Verdict: first line, exit codes, metrics
+//!                   ├─ cluster_state:  quorums, outages, zones           ├─>──┼─ notes: the end of `flotilla status`
+//!                   └─ links:          broken connections                │    ├─ findings: `explain`, `top`, the console
+//! one measured second ─ diagnosis:     slow disks, hot keys, refusals ───┘    └─ labels: a row of a node or a shard
+//! ```
+//!
+//! To add a problem, add a variant, detect it in one of the places on the left, and give it a text in `wording` for each
+//! view that should show it. If it should end *Healthy*, record it in the [`Verdict`] too.
+//!
+//! Invariants:
+//!
+//! * Each variant is detected in one place. Views select and word problems; they do not inspect reports.
+//! * Problems are never serialized. Nodes exchange their reports, so different releases can assess each other.
+//!
+//! What is absent: readiness, which concerns one node and has rules of its own ([`health`](super::health)).
 
-mod absences;
 mod cluster_state;
+mod links;
+mod reported;
 #[cfg(test)]
 mod tests;
-pub(crate) mod verdict;
-mod wording;
+mod verdict;
+pub(super) mod wording;
 mod zones;
+
+pub use verdict::Verdict;
+pub use zones::ZoneVerdict;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use self::cluster_state::ClusterState;
+use super::health::{LockView, NodeReport};
+
+/// One thing that is wrong or remarkable, with the data that views need to describe it.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Problem {
+    // What a node reports (`reported`).
+    /// The node is still opening its data.
+    Opening { node: u64 },
+    /// The node waits until a member of its cluster admits it.
+    AwaitsAdmission,
+    /// The node serves, and holds no replicas.
+    NoReplicas { node: u64 },
+    /// The node is shutting down.
+    Stopping { node: u64 },
+    /// The node is alone, and another cluster takes it for a member: it has probably lost its data directory.
+    Claimed { node: u64 },
+    /// The node refuses new data. The sizes are known only in a diagnosis.
+    DiskFull { node: u64, free_bytes: Option<u64>, reserve_bytes: Option<u64> },
+    /// The node considers its disk so slow that writes wait for it.
+    DiskSlow { node: u64 },
+    /// Committed entries that the node has not applied, in all its replicas.
+    Unapplied { node: u64, entries: u64 },
+    /// A replica lacks entries that were committed a second ago, according to itself or to its leader.
+    ReplicaBehind { shard: u64, node: u64 },
+    /// Replicas have lost journal content, and neither vote nor acknowledge.
+    Suspect { node: u64, shards: Vec<u64> },
+    /// Replicas have damaged rows, and wait for snapshots.
+    Damaged { node: u64, shards: Vec<u64> },
+    /// Replicas are installing snapshots.
+    Installing { node: u64, shards: Vec<u64> },
+    /// Leaders hold writes back until the store has merged earlier ones.
+    Stalled { node: u64, shards: Vec<u64> },
+    /// The node cannot lead.
+    LeadsNothing { node: u64, reason: String },
+    /// The node leads only where no other one can.
+    AvoidsLeading { node: u64, reason: String },
+    /// The node's oldest lock of a transaction is a second old or more.
+    OldLock(LockView),
+
+    // What follows from all reports together (`cluster_state`, `zones`).
+    /// The shard has no known leader, no majority of working replicas, or no replica with all rows.
+    Unavailable { shard: u64 },
+    /// The shard's majority was on nodes that are given up.
+    Lost { shard: u64 },
+    /// The shard survives fewer failures than it should.
+    Degraded { shard: u64 },
+    /// All usable replicas of the shard are on full disks.
+    ReadOnly { shard: u64 },
+    /// The shard has fewer voters than it gets with the present nodes.
+    Growing { shard: u64 },
+    /// No node knows a shard for these keys.
+    Unowned { ranges: Vec<String> },
+    /// The node is not reached, is cut off from all others, or has not opened its data.
+    Missing { node: u64 },
+    /// The node runs, and is blamed for connections that do not work in both directions.
+    Unlinked { node: u64 },
+    /// A working replica on the node is behind in a shard that serves.
+    Behind { node: u64 },
+    /// The node has joined, and is getting its share of the replicas.
+    Joining { node: u64 },
+    /// The node's replicas are moving to others.
+    Draining { node: u64 },
+    /// Nodes that the cluster needs send no report: one, or those of a zone that is down.
+    Outage(Outage),
+    /// Nodes were given up, and still have voters.
+    Unreplaced { nodes: Vec<u64> },
+    /// The node is away and has no voters, because it was drained or has stayed away.
+    Vacated { node: u64, was_drained: bool },
+    /// Some groups would lose their majority with one zone, even while all their voters work.
+    ZoneNeeded(zones::ZoneDependency),
+
+    // Connections between nodes that run (`links`).
+    /// `node` gets connections from `peer`, and cannot connect to it.
+    CannotConnect { node: u64, peer: u64, reason: Option<String> },
+    /// `node` can connect to `peer`, and gets no connection from it.
+    NotCalled { node: u64, peer: u64, reason: Option<String> },
+    /// `node` has no connection with `peers` in either direction.
+    CutOff { node: u64, peers: BTreeSet<u64>, reasons: BTreeSet<String> },
+
+    // What only the measured second of a diagnosis shows (`diagnosis`).
+    /// No majority of these shards' voters runs. `away` are the nodes that could still be started.
+    NoMajority { shards: Vec<u64>, away: Vec<u64> },
+    /// A majority of these shards' voters runs, and no leader.
+    Leaderless { shards: Vec<u64> },
+    /// The shard is splitting or merging.
+    HandingOver { shard: u64 },
+    /// The node has not answered the diagnosis; `runs` if others are connected to it all the same.
+    NoStatistics { node: u64, reason: String, runs: bool },
+    /// At the present pace the disk is full within a day.
+    DiskFillsUp { node: u64, free_bytes: u64, left: Duration },
+    /// The node's mean sync in that second was slow.
+    SlowSync { node: u64, ms: f64 },
+    /// How far a node is behind its leaders. `entries` is `None` if it reports none of these replicas.
+    Lag { node: u64, shards: usize, entries: Option<u64>, snapshots: Option<SnapshotProgress> },
+    /// The node's certificates need attention.
+    Certificates { node: u64, warnings: Vec<String> },
+    /// Valid commands fail, `rate` a second, most of them with the error `kind`.
+    Refusals { rate: f64, kind: String },
+    /// The mean write is slow, and spends most of its time in `step`.
+    SlowWrites { total_ms: f64, step: String, step_ms: f64 },
+    /// One key has a large `share` of all requests.
+    HotKey { key: String, shard: u64, rate: f64, share: f64 },
+    /// One shard has most of the load.
+    HotShard { shard: u64, rate: f64, share: f64 },
+    /// One client sends most of the commands. `name` may be empty.
+    BusyClient { node: u64, name: String, address: String, user: String, rate: f64, share: f64 },
+    /// Replicas still have to move.
+    PendingMoves { replicas: usize },
+}
+
+/// Nodes that are away for one cause. Every node reports its own broken connection to them; operators read of it once.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Outage {
+    /// The zone that is down; `None` for a single node.
+    zone: Option<String>,
+    nodes: Vec<u64>,
+    /// Why others cannot connect.
+    reason: Option<String>,
+    /// The number of shards with a voter there.
+    shards: usize,
+    /// False while some shard lacks a majority: nodes cannot be replaced then.
+    is_replaceable: bool,
+}
+
+/// The snapshots that are on their way to a node, added up.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct SnapshotProgress {
+    pub(super) sent_bytes: u64,
+    pub(super) bytes: u64,
+}
+
+/// The problems that the reports of some nodes show, and the verdict that follows from them.
+#[derive(Debug)]
+pub struct Assessment {
+    /// The state of the cluster as a whole.
+    pub verdict: Verdict,
+    pub(super) problems: Vec<Problem>,
+}
+
+impl Assessment {
+    /// Detects the problems in these reports. More reports make the result more certain.
+    pub fn of(reports: &[NodeReport]) -> Assessment {
+        let own: Vec<Vec<Problem>> = reports.iter().map(reported::detect).collect();
+        let members = of_members(reports, &own);
+        let mut state = ClusterState::of(&members);
+        let derived = state.detect();
+        let all = members.iter().flat_map(|member| member.problems).chain(&derived.problems);
+        let verdict = Verdict::sum_up(all.filter(|it| state.matters(it)), derived.summary);
+        let mut problems = links::detect(reports, &verdict);
+        problems.extend(own.into_iter().flatten().chain(derived.problems));
+        Assessment { verdict, problems }
+    }
+
+    /// A line for each problem of a running node that the verdict does not explain.
+    pub fn notes(&self) -> Vec<String> {
+        self.problems.iter().filter_map(wording::note).collect()
+    }
+}
+
+/// The report of a node that belongs to the cluster, and the problems in it.
+struct MemberReport<'r> {
+    report: &'r NodeReport,
+    problems: &'r [Problem],
+}
+
+/// Pairs each report with its problems. A node that has left according to any report has no say about the cluster.
+fn of_members<'r>(reports: &'r [NodeReport], own: &'r [Vec<Problem>]) -> Vec<MemberReport<'r>> {
+    assert_eq!(reports.len(), own.len(), "each report has its list of problems");
+    let left: BTreeSet<u64> = reports.iter().flat_map(|it| &it.view.left).copied().collect();
+    let all = reports.iter().zip(own).map(|(report, problems)| MemberReport { report, problems });
+    all.filter(|member| !left.contains(&member.report.view.node_id)).collect()
+}
+
+/// True if a node without a report runs, as far as the others can tell.
+pub(super) fn runs_unreported(node: u64, reports: &[NodeReport], verdict: &Verdict) -> bool {
+    // Both are needed: the verdict does not miss a node that was drained and stopped.
+    let mut peers = reports.iter().flat_map(|report| &report.view.nodes);
+    peers.any(|peer| peer.node_id == node && peer.connected)
+        && !verdict.missing_nodes.contains(&node)
+}

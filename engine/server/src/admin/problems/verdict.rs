@@ -1,6 +1,7 @@
 //! The first line of every status: whether the cluster can serve, and how many nodes it can lose.
 //!
-//! Derived from the reports of one or more nodes. One node knows its own replicas, their leaders,
+//! It sums up the problems that were detected in the reports of one or more nodes.
+//! One node knows its own replicas, their leaders,
 //! which of its followers are behind, and its connections with other nodes. More reports make the
 //! verdict more certain; a node that sends none counts as lost unless the others are connected to
 //! it.
@@ -11,15 +12,14 @@
 //! * Zones never change that word, nor an exit code: a cluster in two zones always needs one of them, and
 //!   scripts must still be able to wait for it.
 
-pub use super::zones::ZoneVerdict;
-
-use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::Serialize;
 
-use super::cluster_state::{ClusterReport, present};
-use super::wording::listed;
+use super::cluster_state::ClusterState;
+use super::wording::{self, listed};
+use super::zones::{self, ZoneVerdict};
+use super::{Assessment, Problem, of_members, reported};
 use crate::admin::health::{LockView, NodeReport};
 
 /// The state of a cluster as a whole.
@@ -88,31 +88,14 @@ impl Verdict {
     /// Derives the verdict from these reports. A node counts as working if it responded and is not
     /// cut off, or if all nodes that responded are connected to it.
     pub fn of(reports: &[NodeReport]) -> Verdict {
-        let reports = present(reports);
-        let answered: BTreeSet<u64> = reports.iter().map(|report| report.view.node_id).collect();
-        let mut verdict = ClusterReport::of(&reports, &answered).judge(&answered);
-        let locks = reports.iter().filter_map(|report| report.health.as_ref()?.oldest_lock);
-        verdict.oldest_lock = locks.max_by_key(|lock| lock.age_ms);
-        let serving = || reports.iter().map(|it| &it.view).filter(|it| !it.shards.is_empty());
-        match serving().map(|view| &view.unowned).min_by_key(|unowned| unowned.len()) {
-            Some(unowned) if !unowned.is_empty() => {
-                Verdict { unowned: unowned.clone(), survives_losses: None, ..verdict }
-            }
-            _ => verdict,
-        }
+        Assessment::of(reports).verdict
     }
 
     /// The groups that would not serve all requests while `node` is stopped, or whose writes would begin to
     /// wait for a slow disk, ascending. `None` if no report knows the node.
     pub fn waits_for(reports: &[NodeReport], node: u64) -> Option<Vec<u64>> {
-        let reports = present(reports);
-        let answered: BTreeSet<u64> = reports.iter().map(|report| report.view.node_id).collect();
-        let cluster = ClusterReport::of(&reports, &answered);
-        let listed = reports.iter().flat_map(|report| &report.view.nodes);
-        if !answered.contains(&node) && !listed.into_iter().any(|known| known.node_id == node) {
-            return None;
-        }
-        Some(cluster.stopped_by(node, &answered))
+        let own: Vec<Vec<Problem>> = reports.iter().map(reported::detect).collect();
+        ClusterState::of(&of_members(reports, &own)).stopped_by(node)
     }
 
     /// True if every group keeps a majority without any one zone; `None` with fewer than two zones.
@@ -140,6 +123,108 @@ impl Verdict {
             && self.degraded.is_empty()
             && self.oldest_lock.is_none_or(|lock| !lock.stuck)
             && troubled.iter().all(|nodes| nodes.is_empty())
+    }
+}
+
+/// What a verdict says besides the problems.
+pub(super) struct Summary {
+    pub(super) shards: usize,
+    pub(super) survives_losses: Option<usize>,
+    pub(super) zones: Vec<ZoneVerdict>,
+}
+
+impl Verdict {
+    /// Sorts the problems into the fields of a verdict.
+    pub(super) fn sum_up<'p>(
+        problems: impl Iterator<Item = &'p Problem>,
+        summary: Summary,
+    ) -> Verdict {
+        let Summary { shards, survives_losses, zones } = summary;
+        let mut verdict = Verdict {
+            shards,
+            survives_losses,
+            zones,
+            unavailable: Vec::new(),
+            lost: Vec::new(),
+            unowned: Vec::new(),
+            degraded: Vec::new(),
+            read_only: Vec::new(),
+            missing_nodes: Vec::new(),
+            stopping_nodes: Vec::new(),
+            unlinked_nodes: Vec::new(),
+            fetching_nodes: Vec::new(),
+            behind_nodes: Vec::new(),
+            full_nodes: Vec::new(),
+            slow_nodes: Vec::new(),
+            opening_nodes: Vec::new(),
+            joining_nodes: Vec::new(),
+            draining_nodes: Vec::new(),
+            empty_nodes: Vec::new(),
+            replaced_nodes: Vec::new(),
+            vacated_nodes: Vec::new(),
+            zone_advice: None,
+            absences: Vec::new(),
+            growing: Vec::new(),
+            claimed_nodes: Vec::new(),
+            oldest_lock: None,
+            is_asking: false,
+        };
+        problems.for_each(|problem| verdict.record(problem));
+        debug_assert_eq!(
+            verdict.survives_losses.is_some(),
+            verdict.is_available(),
+            "only a cluster that serves can survive losses"
+        );
+        verdict
+    }
+
+    fn record(&mut self, problem: &Problem) {
+        match problem {
+            Problem::Unavailable { shard } => insert(&mut self.unavailable, *shard),
+            Problem::Lost { shard } => insert(&mut self.lost, *shard),
+            Problem::Degraded { shard } => insert(&mut self.degraded, *shard),
+            Problem::ReadOnly { shard } => insert(&mut self.read_only, *shard),
+            Problem::Growing { shard } => insert(&mut self.growing, *shard),
+            Problem::Unowned { ranges } => self.unowned.clone_from(ranges),
+            Problem::Missing { node } => insert(&mut self.missing_nodes, *node),
+            Problem::Stopping { node } => insert(&mut self.stopping_nodes, *node),
+            Problem::Unlinked { node } => insert(&mut self.unlinked_nodes, *node),
+            Problem::Damaged { node, .. } | Problem::Installing { node, .. } => {
+                insert(&mut self.fetching_nodes, *node);
+            }
+            Problem::Behind { node } => insert(&mut self.behind_nodes, *node),
+            Problem::DiskFull { node, .. } => insert(&mut self.full_nodes, *node),
+            Problem::DiskSlow { node } => insert(&mut self.slow_nodes, *node),
+            Problem::Opening { node } => insert(&mut self.opening_nodes, *node),
+            Problem::Joining { node } => insert(&mut self.joining_nodes, *node),
+            Problem::Draining { node } => insert(&mut self.draining_nodes, *node),
+            Problem::NoReplicas { node } => insert(&mut self.empty_nodes, *node),
+            Problem::Claimed { node } => insert(&mut self.claimed_nodes, *node),
+            Problem::AwaitsAdmission => self.is_asking = true,
+            Problem::OldLock(lock) => {
+                let locks = self.oldest_lock.into_iter().chain([*lock]);
+                self.oldest_lock = locks.max_by_key(|lock| lock.age_ms);
+            }
+            Problem::Outage(_) => self.absences.extend(wording::finding(problem)),
+            Problem::Unreplaced { nodes } => {
+                self.replaced_nodes.clone_from(nodes);
+                self.absences.extend(wording::finding(problem));
+            }
+            Problem::Vacated { node, was_drained } => {
+                self.vacated_nodes.extend((!was_drained).then_some(*node));
+                self.absences.extend(wording::finding(problem));
+            }
+            Problem::ZoneNeeded(_) => self.zone_advice = wording::finding(problem),
+            // Causes and details, which other views show.
+            _ => {}
+        }
+    }
+}
+
+/// Adds `id` to an ascending list, unless it is there.
+fn insert(ids: &mut Vec<u64>, id: u64) {
+    if let Err(at) = ids.binary_search(&id) {
+        ids.insert(at, id);
     }
 }
 
@@ -195,7 +280,9 @@ impl Verdict {
         match self.survives_zone_loss().filter(|_| self.survives_losses > Some(0)) {
             None => Ok(()),
             Some(true) => f.write_str(", or of any one zone"),
-            Some(false) => write!(f, ", but not of zone {}", super::zones::needed(&self.zones)),
+            Some(false) => {
+                write!(f, ", but not of zone {}", zones::needed(&self.zones).join(" or "))
+            }
         }
     }
 

@@ -21,6 +21,31 @@ pub struct ZoneVerdict {
     pub survives_loss: Option<bool>,
 }
 
+/// Groups that would lose their majority with one zone.
+#[derive(Debug, Clone, PartialEq)]
+pub(in crate::admin) struct ZoneDependency {
+    /// The zones that must not fail.
+    pub(super) zones: Vec<String>,
+    /// How many of all shards depend on one of them.
+    pub(super) shards: usize,
+    pub(super) all_shards: usize,
+    /// The meta group does too.
+    pub(super) has_meta_group: bool,
+    pub(super) remedy: ZoneRemedy,
+}
+
+/// What ends a [`ZoneDependency`].
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum ZoneRemedy {
+    /// There are enough nodes and zones: placement will spread the voters.
+    AwaitPlacement,
+    StartZone,
+    /// There are only two zones.
+    AddZone,
+    /// The other zones have too few nodes.
+    AddNode,
+}
+
 /// The voters of a Raft group.
 pub(super) struct Voters {
     pub(super) all: Vec<u64>,
@@ -63,8 +88,8 @@ impl Layout<'_> {
         zones.into_iter().map(judge).collect()
     }
 
-    /// What to do if voters are placed so that a zone is needed even while all of them work.
-    pub(super) fn advice(&self, zones: &[ZoneVerdict]) -> Option<String> {
+    /// Detects voters that are placed so that a zone is needed even while all of them work.
+    pub(super) fn dependency(&self, zones: &[ZoneVerdict]) -> Option<ZoneDependency> {
         let needs_a_zone = |group: &&Voters| {
             let has_most = |zone: &ZoneVerdict| {
                 group.all.iter().filter(|node| !zone.nodes.contains(node)).count()
@@ -78,26 +103,22 @@ impl Layout<'_> {
             return None;
         }
         let shards = self.shards.iter().filter(needs_a_zone).count();
-        let what = match (shards, crowded.len() > shards) {
-            (0, _) => "the lists of nodes and users".to_owned(),
-            (_, false) => format!("{shards} of {} shards", self.shards.len()),
-            (_, true) => {
-                format!("{shards} of {} shards and the lists of nodes and users", self.shards.len())
-            }
-        };
         let remedy = if crowded.iter().all(|group| self.can_spread(group.all.len())) {
-            "Replicas move apart by themselves unless placement is paused: see `flotilla placement plan`"
+            ZoneRemedy::AwaitPlacement
         } else if zones.iter().any(|zone| zone.is_down) {
-            "Start the zone that is down, or let a node join in a new one"
+            ZoneRemedy::StartZone
         } else if zones.len() == 2 {
-            "Two zones are too few: let a node join with a third `placement.zone`"
+            ZoneRemedy::AddZone
         } else {
-            "The other zones have too few nodes: let a node join in one of them"
+            ZoneRemedy::AddNode
         };
-        Some(format!(
-            "The loss of zone {} would leave {what} without a majority. {remedy}.",
-            needed(zones)
-        ))
+        Some(ZoneDependency {
+            zones: needed(zones),
+            shards,
+            all_shards: self.shards.len(),
+            has_meta_group: crowded.len() > shards,
+            remedy,
+        })
     }
 
     fn groups(&self) -> impl Iterator<Item = &Voters> {
@@ -117,8 +138,8 @@ impl Layout<'_> {
     }
 }
 
-/// The names of the zones that run, and whose loss is not survived: "a or b".
-pub(super) fn needed(zones: &[ZoneVerdict]) -> String {
+/// The names of the zones that run, and whose loss is not survived.
+pub(super) fn needed(zones: &[ZoneVerdict]) -> Vec<String> {
     let needed = zones.iter().filter(|zone| zone.survives_loss == Some(false) && !zone.is_down);
-    needed.map(|zone| zone.name.as_str()).collect::<Vec<_>>().join(" or ")
+    needed.map(|zone| zone.name.clone()).collect()
 }

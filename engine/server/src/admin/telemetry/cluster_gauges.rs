@@ -10,7 +10,7 @@ use prometheus::{Gauge, GaugeVec, IntGauge, IntGaugeVec, Opts, Registry};
 
 use crate::admin::admin_node::AdminNode;
 use crate::admin::health::NodeReport;
-use crate::admin::problems::verdict::Verdict;
+use crate::admin::problems::Verdict;
 
 /// So many shards have a series at most, however many there are.
 const BUSIEST_MAX: usize = 10;

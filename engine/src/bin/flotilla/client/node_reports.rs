@@ -15,6 +15,7 @@ use flotilla::server::admin::health::NodeReport;
 use flotilla::server::admin::{Verdict, get};
 use flotilla::server::process::Failure;
 use flotilla_router::printable;
+use flotilla_server::Assessment;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -29,6 +30,8 @@ pub struct NodeReports<'a> {
     /// Running members that no named node can ask, because of its release or theirs.
     pub unasked: Vec<u64>,
     pub verdict: Verdict,
+    /// The problems of running nodes that the verdict does not explain, a line each.
+    pub notes: Vec<String>,
 }
 
 impl NodeReports<'_> {
@@ -130,7 +133,8 @@ fn judge(
     unreachable: Vec<(&String, String)>,
     mut reasons: Reasons,
 ) -> NodeReports<'_> {
-    let verdict = Verdict::of(&reports);
+    let assessment = Assessment::of(&reports);
+    let (notes, verdict) = (assessment.notes(), assessment.verdict);
     // The verdict misses no node that has left, or on which nothing depends.
     let missing = verdict.missing_nodes.iter().filter(|node| !has_report(&reports, **node));
     let mut absent = unreported(&reports, &reports);
@@ -144,7 +148,7 @@ fn judge(
             }
         }
     }
-    NodeReports { reports, unreachable, silent, unasked, verdict }
+    NodeReports { reports, unreachable, silent, unasked, verdict, notes }
 }
 
 fn has_report(reports: &[NodeReport], node: u64) -> bool {

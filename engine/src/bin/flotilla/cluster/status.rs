@@ -1,11 +1,11 @@
 //! `flotilla status`: queries admin ports and derives a verdict from their reports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use flotilla::server::admin::Verdict;
-use flotilla::server::admin::health::{LeaderlessView, NodeReport};
+use flotilla::server::admin::health::LeaderlessView;
 use flotilla::server::process::Failure;
 use flotilla::settings::typed;
 use flotilla_router::printable;
@@ -150,85 +150,11 @@ fn print_tables(reports: &NodeReports<'_>) {
         let hints: BTreeSet<&String> = hints.collect();
         hints.iter().for_each(|hint| say!("Hint: {}.", printable::line(hint)));
     }
-    for note in link_notes(reports).into_iter().chain(reports.reports.iter().flat_map(notes)) {
+    for note in &reports.notes {
         say!("{}", printable::line(note));
     }
     reports.say_absent();
     reports.verdict.zone_advice.iter().for_each(|advice| say!("{}", printable::line(advice)));
-}
-
-/// The broken connections between nodes that run. The verdict has one finding for each node that is away.
-fn link_notes(asked: &NodeReports<'_>) -> Vec<String> {
-    let NodeReports { reports, verdict, .. } = asked;
-    let is_blamed =
-        |node: &u64| verdict.unlinked_nodes.contains(node) || verdict.missing_nodes.contains(node);
-    let runs = |node: u64| {
-        let mut peers = reports.iter().flat_map(|report| &report.view.nodes);
-        let has_report = reports.iter().any(|report| report.view.node_id == node);
-        let is_connected = peers.any(|peer| peer.node_id == node && peer.connected);
-        let has_left = reports.iter().any(|report| report.view.left.contains(&node));
-        !has_left && (has_report || is_connected && !verdict.missing_nodes.contains(&node))
-    };
-    let mut notes = Vec::new();
-    // For each node that is cut off: from which others, and why.
-    let mut cut_off: BTreeMap<u64, (BTreeSet<u64>, BTreeSet<&str>)> = BTreeMap::new();
-    for report in reports {
-        let (node, links) = (report.view.node_id, report.health.iter().flat_map(|it| &it.links));
-        // A node that calls and cannot be called runs, even if no other sign says so.
-        for link in links.filter(|link| link.heard || runs(link.node_id)) {
-            let (other, reason) = (link.node_id, link.reason.as_deref());
-            let note = match (link.reached, link.heard) {
-                (false, false) => {
-                    let mut pair = [node, other];
-                    pair.sort_by_key(|node| (is_blamed(node), *node));
-                    let (others, reasons) = cut_off.entry(pair[1]).or_default();
-                    others.insert(pair[0]);
-                    reasons.extend(reason);
-                    continue;
-                }
-                (false, true) => {
-                    format!("node {node} cannot connect to node {other}, which is running")
-                }
-                (true, _) => format!(
-                    "node {other} does not connect to node {node}, but node {node} can connect to it"
-                ),
-            };
-            notes.push(with_reasons(note, reason));
-        }
-    }
-    notes.extend(cut_off.into_iter().map(|(node, (others, reasons))| {
-        let others = others.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-        with_reasons(format!("node {node} is not connected with node {others}"), reasons)
-    }));
-    notes
-}
-
-fn with_reasons<'r>(note: String, reasons: impl IntoIterator<Item = &'r str>) -> String {
-    let reasons: Vec<&str> = reasons.into_iter().collect();
-    if reasons.is_empty() { note } else { format!("{note}: {}", reasons.join("; ")) }
-}
-
-/// The other problems that a node reports, for people.
-fn notes(report: &NodeReport) -> Vec<String> {
-    let node = report.view.node_id;
-    let Some(health) = &report.health else { return Vec::new() };
-    let mut notes = Vec::new();
-    let entries: u64 = health.behind.iter().map(|lag| lag.entries).sum();
-    if entries > 0 {
-        notes.push(format!("node {node} has not applied {entries} committed entries yet"));
-    }
-    if !health.stalled.is_empty() {
-        notes.push(format!(
-            "writes of {} shards wait until the store of node {node} has merged earlier ones",
-            health.stalled.len()
-        ));
-    }
-    notes.extend(
-        health.leads_nothing.iter().map(|why| format!("node {node} leads no shard: {why}")),
-    );
-    let rather = health.rather_follows.iter();
-    notes.extend(rather.map(|why| format!("node {node} leaves leadership to other nodes: {why}")));
-    notes
 }
 
 fn as_json(reports: &NodeReports<'_>) -> Value {
@@ -266,6 +192,8 @@ fn as_json(reports: &NodeReports<'_>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla::server::admin::health::NodeReport;
+    use flotilla_server::Assessment;
 
     /// Without it a slow cluster looks healthy.
     #[test]
@@ -276,8 +204,9 @@ mod tests {
             });
             serde_json::from_value::<NodeReport>(status).expect("a status")
         };
-        assert_eq!(notes(&report(&[])), [""; 0]);
-        let notes = notes(&report(&[4, 7]));
+        let notes = |report| Assessment::of(&[report]).notes();
+        assert_eq!(notes(report(&[])), [""; 0]);
+        let notes = notes(report(&[4, 7]));
         assert!(
             notes[0].contains("writes of 2 shards wait until the store of node 2"),
             "{notes:?}"

@@ -8,6 +8,7 @@ use flotilla::server::process::Failure;
 use flotilla::splits::parse_key;
 use flotilla_redis::stored_key;
 use flotilla_router::printable;
+use flotilla_server::Leadership;
 use serde_json::json;
 
 use super::slow::summary;
@@ -57,7 +58,7 @@ enum Subject {
 pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
     let (asked, named) = (&args.asked, args.subject.zip(args.name.as_deref()));
     let overview = overview(asked)?;
-    let shard = named.map(|named| find(&overview, named, args.db)).transpose()?;
+    let shard = named.map(|(subject, name)| find(&overview, subject, name, args.db)).transpose()?;
     let mut slow = read::<SlowView>(asked, "/slow")?.requests;
     slow.retain(|it| it.at_ms + RECENT_MS >= overview.at_ms);
     slow.retain(|it| shard.is_none_or(|shard| it.shard == Some(shard.shard)));
@@ -90,7 +91,8 @@ pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
 
 fn find<'o>(
     overview: &'o Overview,
-    (subject, name): (Subject, &str),
+    subject: Subject,
+    name: &str,
     db: u8,
 ) -> Result<&'o ShardOverview, Failure> {
     let mut shards = overview.shards.iter();
@@ -177,21 +179,23 @@ fn of_shard(overview: &Overview, shard: &ShardOverview) -> Vec<String> {
 
 /// Where its replicas and its leader are, or why it has none.
 fn whereabouts(overview: &Overview, shard: &ShardOverview) -> String {
-    let answers = |id: &u64| overview.runs(*id);
-    let silent: Vec<u64> = shard.replicas.iter().copied().filter(|id| !answers(id)).collect();
-    let (voters, place) = (shard.replicas.len(), nodes_text(&shard.replicas));
-    if voters - silent.len() <= voters / 2 {
-        return format!(
-            "It is stuck, or this node is cut off: it needs {} of its replicas on {place}, and there is no answer from \
-             {}. Start them; if they are lost for good, see `flotilla recover`.",
-            voters / 2 + 1,
-            nodes_text(&silent)
-        );
-    }
-    match shard.leader.filter(answers) {
-        Some(leader) => format!("Its replicas are on {place}, and node {leader} leads it."),
-        None => format!(
+    let place = nodes_text(&shard.replicas);
+    match Leadership::of(shard, overview) {
+        Leadership::Led(leader) => {
+            format!("Its replicas are on {place}, and node {leader} leads it.")
+        }
+        Leadership::Electing => format!(
             "Its replicas are on {place}. They elect a leader; until then its requests wait."
         ),
+        Leadership::NoMajority => {
+            let silent: Vec<u64> =
+                shard.replicas.iter().copied().filter(|id| !overview.runs(*id)).collect();
+            format!(
+                "It is stuck, or this node is cut off: it needs {} of its replicas on {place}, and there is no answer from \
+                 {}. Start them; if they are lost for good, see `flotilla recover`.",
+                shard.replicas.len() / 2 + 1,
+                nodes_text(&silent)
+            )
+        }
     }
 }

@@ -1,0 +1,46 @@
+//! The problems that one node states in its report.
+
+use super::Problem;
+use crate::admin::health::{HealthView, NodeReport};
+
+/// Notes and the labels of shards are shown in the order of this list.
+pub(super) fn detect(report: &NodeReport) -> Vec<Problem> {
+    let (view, node) = (&report.view, report.view.node_id);
+    // Nodes of early releases send none.
+    let unknown = HealthView::default();
+    let health = report.health.as_ref().unwrap_or(&unknown);
+    let some = |shards: &[u64]| (!shards.is_empty()).then(|| shards.to_vec());
+    let entries: u64 = health.behind.iter().map(|lag| lag.entries).sum();
+    let single = [
+        health.opening.then_some(Problem::Opening { node }),
+        health.joining.then_some(Problem::AwaitsAdmission),
+        (health.open && view.shards.is_empty()).then_some(Problem::NoReplicas { node }),
+        health.stopping.then_some(Problem::Stopping { node }),
+        health.claimed.is_some().then_some(Problem::Claimed { node }),
+        health.disk_full.then_some(Problem::DiskFull {
+            node,
+            free_bytes: None,
+            reserve_bytes: None,
+        }),
+        health.disk_slow.then_some(Problem::DiskSlow { node }),
+        (entries > 0).then_some(Problem::Unapplied { node, entries }),
+        some(&view.suspect).map(|shards| Problem::Suspect { node, shards }),
+        some(&view.damaged).map(|shards| Problem::Damaged { node, shards }),
+        some(&view.installing).map(|shards| Problem::Installing { node, shards }),
+        some(&health.stalled).map(|shards| Problem::Stalled { node, shards }),
+        health.oldest_lock.map(Problem::OldLock),
+    ];
+    let mut problems: Vec<Problem> = single.into_iter().flatten().collect();
+    for reason in health.leads_nothing.iter().cloned() {
+        problems.push(Problem::LeadsNothing { node, reason });
+    }
+    for reason in health.rather_follows.iter().cloned() {
+        problems.push(Problem::AvoidsLeading { node, reason });
+    }
+    let own = health.behind.iter().map(|lag| (lag.group, node));
+    let followers = health.followers_behind.iter();
+    let followers = followers.flat_map(|lag| lag.nodes.iter().map(|node| (lag.group, *node)));
+    problems
+        .extend(own.chain(followers).map(|(shard, node)| Problem::ReplicaBehind { shard, node }));
+    problems
+}

@@ -16,7 +16,7 @@ mod one_address;
 mod operators;
 mod output;
 mod packages;
-mod port;
+mod transfer;
 
 mod redis;
 mod secrets;

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
 use super::client;
-use super::refusal::refuse;
+use super::refuse;
 use flotilla_engine::backup::{BackupError, PinnedChunk, Source, SourceShard};
 use flotilla_engine::host::{BackupPointSource, Host};
 use flotilla_engine::splits::{escape_key, parse_key};
@@ -129,10 +129,10 @@ pub struct BackupShardView {
 /// The backups that clients read from this node.
 #[derive(Default)]
 pub(super) struct Backups {
-    open: Mutex<HashMap<String, Open>>,
+    open: Mutex<HashMap<String, OpenBackup>>,
 }
 
-struct Open {
+struct OpenBackup {
     source: Arc<BackupPointSource>,
     used: Instant,
 }
@@ -225,7 +225,7 @@ impl Backups {
             users: source.users().map(|users| STANDARD.encode(users)),
             missing: source.shards().iter().enumerate().filter_map(is_missing).collect(),
         };
-        let open = Open { source: Arc::new(source), used: Instant::now() };
+        let open = OpenBackup { source: Arc::new(source), used: Instant::now() };
         self.open.lock().insert(backup.clone(), open);
         tokio::spawn(let_go(Arc::downgrade(self), backup));
         Ok(view)

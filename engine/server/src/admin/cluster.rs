@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 
 use super::admin_node::AdminNode;
 use super::health::NodeReport;
-use super::refusal::refuse;
+use super::refuse;
 use super::single_flight::SharedResult;
 use super::telemetry::activity::measure;
 use super::telemetry::records::{NodeEvents, SlowRecords};

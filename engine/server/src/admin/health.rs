@@ -43,23 +43,23 @@ impl NodeReport {
     }
 
     /// What the node waits for before it serves; `None` once it does.
-    pub(crate) fn awaits(&self) -> Option<Awaited> {
+    pub(crate) fn awaits(&self) -> Option<StartupPhase> {
         let health = self.health.as_ref()?;
         // A node of a large cluster may have no replicas, and serves clients all the same.
         if !self.view.shards.is_empty() || health.open {
-            return health.is_joining(&self.view).then_some(Awaited::Share);
+            return health.is_joining(&self.view).then_some(StartupPhase::Share);
         }
         Some(match (health.opening, health.joining) {
-            (true, _) => Awaited::Data,
-            (false, true) => Awaited::Admission,
-            (false, false) => Awaited::Nodes,
+            (true, _) => StartupPhase::Data,
+            (false, true) => StartupPhase::Admission,
+            (false, false) => StartupPhase::Nodes,
         })
     }
 }
 
 /// What a node waits for before it serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Awaited {
+pub(crate) enum StartupPhase {
     /// It opens its data.
     Data,
     /// All nodes of a new cluster must have been started.
@@ -70,22 +70,22 @@ pub(crate) enum Awaited {
     Share,
 }
 
-impl Awaited {
+impl StartupPhase {
     /// All of them with their names in metrics.
-    pub(crate) const ALL: [(&'static str, Awaited); 4] = [
-        ("data", Awaited::Data),
-        ("nodes", Awaited::Nodes),
-        ("admission", Awaited::Admission),
-        ("share", Awaited::Share),
+    pub(crate) const ALL: [(&'static str, StartupPhase); 4] = [
+        ("data", StartupPhase::Data),
+        ("nodes", StartupPhase::Nodes),
+        ("admission", StartupPhase::Admission),
+        ("share", StartupPhase::Share),
     ];
 
     /// The reason in `/readyz`.
     fn reason(self) -> &'static str {
         match self {
-            Awaited::Data => "the node is opening its data",
-            Awaited::Nodes => super::view::UNBORN,
-            Awaited::Admission => "the node is joining its cluster",
-            Awaited::Share => {
+            StartupPhase::Data => "the node is opening its data",
+            StartupPhase::Nodes => super::view::UNBORN,
+            StartupPhase::Admission => "the node is joining its cluster",
+            StartupPhase::Share => {
                 "the node has joined, and does not have its share of the replicas yet"
             }
         }
@@ -345,7 +345,7 @@ impl Readiness {
 impl HealthView {
     /// Adds the zones, the meta group and the vacated nodes. The node's own zone is given, because the engine reports it
     /// only some moments after the start.
-    pub(crate) fn add_layout(&mut self, engine: &Engine, (node_id, zone): (u64, &str)) {
+    pub(crate) fn add_layout(&mut self, engine: &Engine, node_id: u64, zone: &str) {
         let others = Host::router(engine).cluster().survey().zones().into_iter();
         let others = others.map(|(node, zone)| (node.0, zone)).filter(|it| it.0 != node_id);
         let own = (!zone.is_empty()).then(|| (node_id, zone.to_owned()));
@@ -555,7 +555,7 @@ mod tests {
             report.view.shards = shards;
             let reason = judged(&report).reason.expect("it is not ready");
             assert!(reason.ends_with("its share of the replicas yet"), "{reason}");
-            assert_eq!(report.awaits(), Some(Awaited::Share));
+            assert_eq!(report.awaits(), Some(StartupPhase::Share));
         }
         report.view.nodes[0].state = None;
         assert!(judged(&report).ready && report.awaits().is_none());

@@ -7,7 +7,7 @@
 //! | `/metrics` | Prometheus text format 0.0.4 |
 //! | `/status` | replicas on the node and its health, as JSON ([`view`], [`health`]) |
 //! | `/cluster/status`, `/cluster/upgrade` | `/status` or `/upgrade` of all nodes ([`cluster`]) |
-//! | `/overview`, `/slow`, `/events` | what the cluster does, and why it is slow ([`diagnosis`]; `measuring` and `records` are what each node adds) |
+//! | `/overview`, `/slow`, `/events` | what the cluster does, and why it is slow ([`diagnosis`]) |
 //! | `/nodes` | the nodes of the cluster, as JSON ([`nodes`]); POST changes them |
 //! | `/placement` | what happens next to the shards, as JSON ([`placement`]); POST pauses and resumes it |
 //! | `/restore`, `/restore/rows` | POST restores a backup into the running cluster ([`restore`]) |
@@ -17,7 +17,8 @@
 //! | `/upgrade` | progress towards the next format, as JSON ([`upgrade`]); POST changes it |
 //! | `/console` | a page for browsers, to which `/` leads ([`console`]) |
 //!
-//! Anything else is 404; other methods than GET and HEAD are 405.
+//! `/backup`, `/recover`, `/restore` and `/restore/rows` take only POST. `/nodes`, `/placement`, `/shards` and `/upgrade`
+//! take POST besides GET and HEAD, and the rest only GET and HEAD. Other methods are 405, other paths 404.
 //!
 //! Invariants:
 //!
@@ -26,7 +27,8 @@
 //! * The number of connections is limited, and new ones displace those that have not logged in, so that probes can
 //!   always connect.
 //!
-//! `guard` has the rights that each request needs, and `browsers` what keeps web pages out.
+//! Each public module is a route, or its JSON. Behind them, `access` decides who may use the port, `problems` what is wrong
+//! with the cluster, and `telemetry` has what this node measures.
 
 mod access;
 mod admin_node;
@@ -40,7 +42,6 @@ pub mod nodes;
 pub mod placement;
 pub(crate) mod problems;
 pub mod recover;
-mod refusal;
 pub mod restore;
 pub mod shards;
 mod single_flight;
@@ -295,4 +296,9 @@ async fn not_found() -> HttpResponse {
         ],
     });
     (StatusCode::NOT_FOUND, Json(body)).into_response()
+}
+
+/// The response to a refused request: a status code, and the reason as JSON.
+fn refuse(code: StatusCode, reason: &str) -> HttpResponse {
+    (code, Json(json!({ "error": reason }))).into_response()
 }

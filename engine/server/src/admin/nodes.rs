@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
-use super::refusal::refuse;
+use super::refuse;
 use flotilla_engine::{ClusterNode, ClusterNodes, NodeId, NodeOrder};
 
 /// The body of `/nodes`.

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
-use super::refusal::refuse;
+use super::refuse;
 use flotilla_engine::{Error, PlacementPlan, PlacementStep};
 
 const NOT_RUNNING: &str = "the node has not opened its data yet, or is stopping";

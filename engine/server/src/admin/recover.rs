@@ -15,7 +15,7 @@ use flotilla_shard::survivors::{Condition, Survivor};
 use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
-use super::refusal::refuse;
+use super::refuse;
 use flotilla_engine::host::ForcedRecovery;
 use flotilla_engine::{Error, GroupId, NodeId};
 

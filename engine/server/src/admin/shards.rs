@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
-use super::refusal::refuse;
+use super::refuse;
 use flotilla_engine::splits::{escape_key, parse_key};
 use flotilla_engine::{ClusterShard, Engine, GroupId};
 

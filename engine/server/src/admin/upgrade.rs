@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
-use super::refusal::refuse;
+use super::refuse;
 use flotilla_engine::{UpgradeOrder, UpgradeStatus};
 
 /// The body of `/upgrade`.

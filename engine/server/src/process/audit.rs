@@ -34,7 +34,7 @@ const FIELD_BYTES_MAX: usize = 128;
 pub(super) struct AuditLayer {
     /// Takes each line.
     put: fn(&[u8]),
-    second: Mutex<Second>,
+    second: Mutex<RefusalWindow>,
 }
 
 impl AuditLayer {
@@ -44,24 +44,24 @@ impl AuditLayer {
 }
 
 /// The refusals of one second.
-struct Second {
+struct RefusalWindow {
     begun: Instant,
     refusals: u32,
 }
 
-impl Default for Second {
-    fn default() -> Second {
-        Second { begun: Instant::now(), refusals: 0 }
+impl Default for RefusalWindow {
+    fn default() -> RefusalWindow {
+        RefusalWindow { begun: Instant::now(), refusals: 0 }
     }
 }
 
-impl Second {
+impl RefusalWindow {
     /// Counts a refusal at `now`. Returns whether it gets a line, and how many did not in the second before.
     fn count(&mut self, now: Instant) -> (bool, u32) {
         let mut unlogged = 0;
         if now.saturating_duration_since(self.begun) >= Duration::from_secs(1) {
             unlogged = self.refusals.saturating_sub(REFUSALS_MAX);
-            *self = Second { begun: now, refusals: 0 };
+            *self = RefusalWindow { begun: now, refusals: 0 };
         }
         self.refusals += 1;
         (self.refusals <= REFUSALS_MAX, unlogged)
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_refusals_is_counted() {
-        let mut second = Second::default();
+        let mut second = RefusalWindow::default();
         let begun = second.begun;
         let logged = (0..500).filter(|_| second.count(begun).0).count();
         assert_eq!(logged, REFUSALS_MAX as usize);

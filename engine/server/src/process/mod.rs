@@ -16,7 +16,6 @@ mod log_fields;
 mod log_filter;
 mod logging;
 mod node;
-mod privacy;
 mod serve;
 mod settings_args;
 mod signals;

@@ -234,7 +234,7 @@ impl AdminNode for NodeAccess {
         let mut health = HealthView::from(&status.health);
         (health.open, health.copies) = (true, status.copies);
         health.stopping = self.is_stopping.load(Relaxed);
-        health.add_layout(engine, (status.node_id.0, &self.zone));
+        health.add_layout(engine, status.node_id.0, &self.zone);
         Some(health)
     }
 

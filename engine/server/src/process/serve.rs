@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use flotilla_router::Removal;
 
+use super::limits::keep_files_private;
 use super::limits::{allow_many_files, use_small_pages};
-use super::privacy::keep_files_private;
 use super::{Failure, Listeners, RunningNode, SettingsArgs, Signals};
 use crate::settings::{Loaded, Settings};
 

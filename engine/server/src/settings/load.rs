@@ -83,7 +83,7 @@ pub struct Loaded {
 /// [`SettingsError`] with the first invalid value, or with all contradictions.
 pub fn load(layers: &Layers) -> Result<Loaded, SettingsError> {
     let (variables, ignored_variables) = variables(&layers.environment);
-    let mut given = Given::default();
+    let mut given = MergedLayers::default();
     let named = variables.iter().find(|(about, ..)| *about == Variable::File);
     let named = named.map(|(_, _, path)| existing(path));
     let mut notes = Vec::new();
@@ -154,13 +154,13 @@ fn check(settings: &Settings, owner: Option<Owner>, node_id: &Origin) -> Result<
 
 /// Values of the layers that were merged so far; later layers replace those of earlier ones.
 #[derive(Default)]
-struct Given {
+struct MergedLayers {
     layers: ConfigBuilder<DefaultState>,
     /// Each value as written, with its origin.
     values: BTreeMap<&'static str, (toml::Value, Origin)>,
 }
 
-impl Given {
+impl MergedLayers {
     fn set(
         &mut self,
         key: &'static str,

@@ -20,7 +20,7 @@ pub(super) fn serialize<T: Display, S: Serializer>(
 /// A single value of any type.
 #[derive(Deserialize)]
 #[serde(untagged)]
-pub(super) enum Written {
+pub(super) enum AnyValue {
     Text(String),
     Switch(bool),
     Unsigned(u64),
@@ -28,14 +28,14 @@ pub(super) enum Written {
     Number(f64),
 }
 
-impl Display for Written {
+impl Display for AnyValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Written::Text(text) => text.fmt(f),
-            Written::Switch(on) => on.fmt(f),
-            Written::Unsigned(number) => number.fmt(f),
-            Written::Integer(number) => number.fmt(f),
-            Written::Number(number) => number.fmt(f),
+            AnyValue::Text(text) => text.fmt(f),
+            AnyValue::Switch(on) => on.fmt(f),
+            AnyValue::Unsigned(number) => number.fmt(f),
+            AnyValue::Integer(number) => number.fmt(f),
+            AnyValue::Number(number) => number.fmt(f),
         }
     }
 }
@@ -44,7 +44,7 @@ fn read<'de, T, D: Deserializer<'de>>(
     deserializer: D,
     parse: impl FnOnce(&str) -> Result<T, String>,
 ) -> Result<T, D::Error> {
-    let written = Written::deserialize(deserializer)
+    let written = AnyValue::deserialize(deserializer)
         .map_err(|_| de::Error::custom("a single value is wanted, not a list or a table"))?;
     parse(&written.to_string()).map_err(de::Error::custom)
 }
@@ -99,8 +99,8 @@ pub(super) fn list_or_text<'de, D: Deserializer<'de>>(
         }
 
         fn visit_seq<A: de::SeqAccess<'de>>(self, seq: A) -> Result<Vec<String>, A::Error> {
-            let items = Vec::<Written>::deserialize(de::value::SeqAccessDeserializer::new(seq))?;
-            Ok(items.iter().map(Written::to_string).collect())
+            let items = Vec::<AnyValue>::deserialize(de::value::SeqAccessDeserializer::new(seq))?;
+            Ok(items.iter().map(AnyValue::to_string).collect())
         }
     }
 
@@ -146,7 +146,7 @@ pub(super) mod number {
 pub(super) fn optional_number<'de, T: TryFrom<u64>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
-    let written = Option::<Written>::deserialize(deserializer)?;
+    let written = Option::<AnyValue>::deserialize(deserializer)?;
     written.map(|written| whole(&written.to_string())).transpose().map_err(de::Error::custom)
 }
 

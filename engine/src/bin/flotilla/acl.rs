@@ -11,8 +11,8 @@ use flotilla_router::printable;
 use serde_json::Value;
 
 use crate::client::resp::{Client, Reply};
+use crate::client::target::Target;
 use crate::context::destination::{Destination, Origin, Port, is_context_named};
-use crate::keys::Target;
 use crate::output::Format;
 
 /// Shows and changes the users of a cluster, as Redis' ACL does.

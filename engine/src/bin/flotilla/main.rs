@@ -1,4 +1,5 @@
-//! The `flotilla` binary: one file per subcommand, and what they share.
+//! The `flotilla` binary: a file or folder for each group of subcommands. They share `client`, `context`, `files` and
+//! `output`.
 //!
 //! Exit codes: 0 for success, 1 for a failure while running, 2 for a wrong command line or
 //! configuration, 3 if the result lacks keys, as was permitted with `--partial`. Results go to standard output, everything else to standard error.

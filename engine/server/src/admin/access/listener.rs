@@ -87,18 +87,18 @@ impl axum::serve::Listener for LimitedListener {
             tracing::debug!(%error, "a connection to the admin port may outlive its client");
         }
         let idle = Box::pin(tokio::time::sleep(IDLE_MAX));
-        let opened = Arc::new(Opened {
+        let opened = Arc::new(ConnectionState {
             is_encrypted: AtomicBool::new(false),
             user: OnceLock::new(),
             has_logged_in: AtomicBool::new(false),
-            place: Mutex::new(Place::Lobby(seat)),
+            place: Mutex::new(ConnectionPool::Lobby(seat)),
             operators: self.operators.clone(),
         });
         let (tls, shared) = (self.tls.clone(), opened.clone());
         // The handshake is part of the first read, so that no client keeps others waiting.
         let opening = Box::pin(async move {
             stream.peek(&mut [0]).await?;
-            if let Place::Lobby(seat) = &mut *shared.place.lock() {
+            if let ConnectionPool::Lobby(seat) = &mut *shared.place.lock() {
                 seat.note_spoken();
             }
             tls.accept(stream, Callers::Clients).await
@@ -116,23 +116,23 @@ impl axum::serve::Listener for LimitedListener {
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) address: SocketAddr,
-    opened: Arc<Opened>,
+    opened: Arc<ConnectionState>,
 }
 
 /// What a connection shares with the guard of its requests.
 #[derive(Debug)]
-struct Opened {
+struct ConnectionState {
     is_encrypted: AtomicBool,
     /// The user whose certificate the client has shown.
     user: OnceLock<String>,
     has_logged_in: AtomicBool,
-    place: Mutex<Place>,
+    place: Mutex<ConnectionPool>,
     operators: Arc<Semaphore>,
 }
 
 /// The limit towards which a connection counts.
 #[derive(Debug)]
-enum Place {
+enum ConnectionPool {
     Lobby(Seat),
     Operators { _permit: OwnedSemaphorePermit },
 }
@@ -142,10 +142,10 @@ impl Caller {
     pub(crate) fn admit(&self) {
         self.opened.has_logged_in.store(true, Relaxed);
         let mut place = self.opened.place.lock();
-        if matches!(*place, Place::Lobby(_))
+        if matches!(*place, ConnectionPool::Lobby(_))
             && let Ok(_permit) = self.opened.operators.clone().try_acquire_owned()
         {
-            *place = Place::Operators { _permit };
+            *place = ConnectionPool::Operators { _permit };
         }
     }
 
@@ -167,7 +167,7 @@ impl Connected<IncomingStream<'_, LimitedListener>> for Caller {
 
 enum State {
     Opening(Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>),
-    Open(Stream),
+    OpenBackup(Stream),
     /// The handshake has failed. Writing goes on for a moment.
     Failed,
 }
@@ -175,7 +175,7 @@ enum State {
 /// A connection whose reads fail after [`IDLE_MAX`] without data.
 pub(crate) struct LimitedStream {
     stream: State,
-    opened: Arc<Opened>,
+    opened: Arc<ConnectionState>,
     /// When the present request began, and its bytes so far.
     request: Option<(Instant, usize)>,
     idle: Pin<Box<Sleep>>,
@@ -196,10 +196,10 @@ impl LimitedStream {
             if let Some(user) = stream.user() {
                 self.opened.user.get_or_init(|| user.to_owned());
             }
-            self.stream = State::Open(stream);
+            self.stream = State::OpenBackup(stream);
         }
         Poll::Ready(match &mut self.stream {
-            State::Open(stream) => Ok(Pin::new(stream)),
+            State::OpenBackup(stream) => Ok(Pin::new(stream)),
             State::Opening(_) | State::Failed => Err(io::ErrorKind::NotConnected.into()),
         })
     }

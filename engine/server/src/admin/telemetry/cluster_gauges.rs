@@ -24,11 +24,11 @@ pub(crate) struct ClusterGauges {
     to_move: IntGauge,
     snapshots: IntGauge,
     /// Describes the families. Each collection has series of its own.
-    labelled: Labelled,
+    labelled: LabelledGauges,
 }
 
 /// The families whose series come and go.
-struct Labelled {
+struct LabelledGauges {
     busiest: IntGaugeVec,
     own_zone: IntGaugeVec,
     zone_up: GaugeVec,
@@ -55,7 +55,7 @@ impl ClusterGauges {
             losses: Gauge::new("flotilla_losses_survived", losses)?,
             to_move: IntGauge::new("flotilla_replicas_to_move", to_move)?,
             snapshots: IntGauge::new("flotilla_snapshot_remaining_bytes", snapshots)?,
-            labelled: Labelled::new(),
+            labelled: LabelledGauges::new(),
         }))
     }
 
@@ -64,7 +64,7 @@ impl ClusterGauges {
     }
 
     /// Sets the plain gauges, and those of `labelled`.
-    fn look(&self, node: &dyn AdminNode, engine: &Engine, labelled: &Labelled) -> Option<()> {
+    fn look(&self, node: &dyn AdminNode, engine: &Engine, labelled: &LabelledGauges) -> Option<()> {
         let report = NodeReport::new(node.view(), node.health());
         let node_id = report.view.node_id;
         self.node_id.set(node_id as i64);
@@ -90,8 +90,8 @@ impl ClusterGauges {
     }
 }
 
-impl Labelled {
-    fn new() -> Labelled {
+impl LabelledGauges {
+    fn new() -> LabelledGauges {
         let busiest = "Keys read or written each second in the last placement.load_period, for the ten busiest shards \
                        that are led here.";
         let own_zone = "Always 1; the label is the placement.zone of this node.";
@@ -105,7 +105,7 @@ impl Labelled {
         };
         let by_zone =
             |name: &str, help: &str| GaugeVec::new(Opts::new(name, help), &["zone"]).expect(valid);
-        Labelled {
+        LabelledGauges {
             busiest: integers("flotilla_busiest_shard_keys_per_second", busiest, "shard"),
             own_zone: integers("flotilla_zone_info", own_zone, "zone"),
             zone_up: by_zone("flotilla_zone_up", zone_up),
@@ -141,7 +141,7 @@ impl Collector for ClusterGauges {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let labelled = Labelled::new();
+        let labelled = LabelledGauges::new();
         if let Some(node) = self.node.upgrade()
             && let Some(engine) = node.engine()
         {

@@ -4,7 +4,7 @@
 //! alerts can fire for a node that never becomes ready.
 
 use crate::admin::admin_node::AdminNode;
-use crate::admin::health::{Awaited, NodeReport};
+use crate::admin::health::{NodeReport, StartupPhase};
 use crate::admin::view::Readiness;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
@@ -70,7 +70,7 @@ impl Collector for AdminGauges {
             is_ready = Readiness::judge(&report, node.failure(), &[]).ready;
         }
         self.ready.set(i64::from(is_ready));
-        for (name, what) in Awaited::ALL {
+        for (name, what) in StartupPhase::ALL {
             let value = i64::from(awaited == Some(what));
             self.starting.with_label_values(&[name]).set(value);
         }

@@ -97,7 +97,7 @@ type Reasons = BTreeMap<u64, Option<String>>;
 /// Lets the node of each report ask the others, if it is connected to one that has no report yet.
 fn add_others(
     reports: &mut Vec<NodeReport>,
-    mut gather: impl FnMut(usize) -> Result<Gathered<NodeReport>, Unanswered>,
+    mut gather: impl FnMut(usize) -> Result<Gathered<NodeReport>, RequestError>,
 ) -> Reasons {
     let mut reasons = Reasons::new();
     for at in 0..reports.len() {
@@ -119,7 +119,7 @@ fn add_others(
             Err(unanswered) if unanswered.is_unknown => {
                 wanted.into_iter().for_each(|node| _ = reasons.entry(node).or_default());
             }
-            Err(Unanswered { reason, .. }) => {
+            Err(RequestError { reason, .. }) => {
                 let reason = format!("node {} cannot ask it: {reason}", reports[at].view.node_id);
                 reasons.extend(wanted.into_iter().map(|node| (node, Some(reason.clone()))));
             }
@@ -164,7 +164,7 @@ pub fn unreported(reports: &[NodeReport], witnesses: &[NodeReport]) -> BTreeSet<
 }
 
 /// Why a node gave no response that can be used.
-pub struct Unanswered {
+pub struct RequestError {
     pub reason: String,
     /// Its release lacks the path.
     pub is_unknown: bool,
@@ -175,8 +175,8 @@ pub fn ask<T: DeserializeOwned>(
     address: &str,
     path: &str,
     timeout: Duration,
-) -> Result<T, Unanswered> {
-    let failed = |reason| Unanswered { reason, is_unknown: false };
+) -> Result<T, RequestError> {
+    let failed = |reason| RequestError { reason, is_unknown: false };
     let response = get(address, path, timeout).map_err(|error| match error.kind() {
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
             failed(format!("no response within {}", humantime::format_duration(timeout)))
@@ -184,7 +184,7 @@ pub fn ask<T: DeserializeOwned>(
         _ => failed(error.to_string()),
     })?;
     if response.code != 200 {
-        return Err(Unanswered { reason: response.refusal(), is_unknown: response.code == 404 });
+        return Err(RequestError { reason: response.refusal(), is_unknown: response.code == 404 });
     }
     serde_json::from_slice(&response.body)
         .map_err(|error| failed(format!("the response is not a status: {error}")))
@@ -231,7 +231,7 @@ mod tests {
             let reached = match relay {
                 Relay::Reaches(reached) => reached,
                 Relay::IsOnlyNew => std::slice::from_ref(&named[at].0),
-                _ => return Err(Unanswered { reason: "timeout".to_owned(), is_unknown }),
+                _ => return Err(RequestError { reason: "timeout".to_owned(), is_unknown }),
             };
             let answer = |node: &u64| json!({ "node_id": node, "body": report(*node, fourth) });
             let silent = (1..=4).filter(|node| !reached.contains(node));

@@ -1,23 +1,15 @@
-//! `flotilla node list`, and the orders that change the nodes of a running cluster.
+//! `flotilla node list`, `drain`, `undrain`, `replace`, `remove` and `copies`: the membership of a running cluster.
 //!
-//! Any node takes them. Replicas move in the background, so a command that shows their progress can be
+//! Any node takes these orders. Replicas move in the background, so a command that shows their progress can be
 //! interrupted.
 
-use std::io::ErrorKind;
-use std::time::Duration;
-
+use crate::client::admin::AdminTarget;
+use crate::output::{Format, print_json, tables};
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use flotilla::server::admin::nodes::{ClusterNodeView, NodeOrderView, NodesView};
-use flotilla::server::admin::{Response, get, post};
 use flotilla::server::process::Failure;
-use flotilla::settings::typed;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
-use crate::context::destination::AdminAddr;
-use crate::output::tables;
-use crate::output::{Format, print_json};
+use std::time::Duration;
 
 /// Interval between queries while replicas move.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,21 +23,10 @@ const ZONE_COLUMN: usize = 2;
 /// What a release without `/nodes` lacks.
 const UNCHANGEABLE: &str = "cannot change nodes";
 
-/// The nodes that are asked: the first that responds.
-#[derive(Debug, Args)]
-pub struct Asked {
-    #[command(flatten)]
-    admin: AdminAddr,
-
-    /// How long to wait for each node.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = typed::seconds)]
-    timeout: Duration,
-}
-
 #[derive(Debug, Args)]
 pub struct ListArgs {
     #[command(flatten)]
-    asked: Asked,
+    asked: AdminTarget,
 }
 
 #[derive(Debug, Args)]
@@ -55,7 +36,7 @@ pub struct OrderArgs {
     node: u64,
 
     #[command(flatten)]
-    asked: Asked,
+    asked: AdminTarget,
 }
 
 #[derive(Debug, Args)]
@@ -90,7 +71,7 @@ pub struct CopiesArgs {
     copies: u8,
 
     #[command(flatten)]
-    asked: Asked,
+    asked: AdminTarget,
 }
 
 fn copies_parser() -> impl TypedValueParser<Value = u8> {
@@ -285,7 +266,7 @@ impl OrderArgs {
     }
 }
 
-impl Asked {
+impl AdminTarget {
     /// The nodes of the cluster.
     pub fn look(&self) -> Result<NodesView, Failure> {
         self.get("/nodes", UNCHANGEABLE)
@@ -293,57 +274,5 @@ impl Asked {
 
     fn order(&self, order: NodeOrderView) -> Result<NodesView, Failure> {
         self.call("/nodes", Some(order), UNCHANGEABLE)
-    }
-
-    /// Reads `path`, as [`Asked::call`] does.
-    pub fn get<T: DeserializeOwned>(&self, path: &str, lack: &str) -> Result<T, Failure> {
-        self.call(path, None::<()>, lack)
-    }
-
-    /// Posts `order` to `path`, or only reads that: the response of the first node that gives one. `lack` says what a
-    /// release without that path cannot do.
-    pub fn call<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        order: Option<impl Serialize>,
-        lack: &str,
-    ) -> Result<T, Failure> {
-        let body = order.map(|order| serde_json::to_string(&order));
-        let body = body.transpose().map_err(Failure::runtime)?;
-        let destination = self.admin.find()?;
-        if body.is_some() {
-            destination.announce();
-        }
-        let mut silent = Vec::new();
-        for address in &destination.addresses {
-            let response = match &body {
-                Some(body) => post(address, path, body, self.timeout),
-                None => get(address, path, self.timeout),
-            };
-            match response {
-                Ok(response) if response.code != 503 => return read(address, &response, lack),
-                Ok(_) => silent.push(format!("{address} has not opened its data, or is stopping")),
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
-                {
-                    let timeout = humantime::format_duration(self.timeout);
-                    silent.push(format!("no answer from {address} within {timeout} (--timeout)"));
-                }
-                Err(error) => silent.push(format!("no answer from {address}: {error}")),
-            }
-        }
-        Err(Failure::runtime(silent.join("; ")))
-    }
-}
-
-fn read<T: DeserializeOwned>(address: &str, response: &Response, lack: &str) -> Result<T, Failure> {
-    let invalid =
-        |error| Failure::runtime(format!("the response of {address} is invalid: {error}"));
-    match response.code {
-        200 => serde_json::from_slice(&response.body).map_err(invalid),
-        404 => Err(Failure::runtime(format!(
-            "the release of the node at {address} {lack}: install the newer one"
-        ))),
-        _ => Err(Failure::runtime(response.refusal())),
     }
 }

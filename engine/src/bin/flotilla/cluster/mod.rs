@@ -1,4 +1,5 @@
-//! x
+//! Commands that show and change a running cluster through its admin ports: `status`, `node`, `shard`, `placement`
+//! and `upgrade`.
 
 pub mod membership;
 pub mod node;

@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use flotilla::server::admin::placement::{PlacementOrderView, PlacementView};
 use flotilla::server::process::Failure;
 
-use super::membership::Asked;
+use crate::client::admin::AdminTarget;
 use crate::output::Format;
 use crate::output::tables;
 
@@ -19,7 +19,7 @@ pub struct PlacementArgs {
     action: Action,
 
     #[command(flatten)]
-    asked: Asked,
+    asked: AdminTarget,
 
     #[command(flatten)]
     format: Format,

@@ -12,7 +12,7 @@ use flotilla::server::process::Failure;
 use flotilla::splits::{escape_key, parse_key};
 use serde_json::json;
 
-use super::membership::Asked;
+use crate::client::admin::AdminTarget;
 use crate::output::Format;
 use crate::output::tables;
 
@@ -48,7 +48,7 @@ enum Action {
 #[derive(Debug, Args)]
 struct ListArgs {
     #[command(flatten)]
-    asked: Asked,
+    asked: AdminTarget,
 }
 
 #[derive(Debug, Args)]
@@ -63,7 +63,7 @@ struct SplitArgs {
     at: Option<String>,
 
     #[command(flatten)]
-    asked: Asked,
+    asked: AdminTarget,
 }
 
 #[derive(Debug, Args)]
@@ -77,7 +77,7 @@ struct MergeArgs {
     other: u64,
 
     #[command(flatten)]
-    asked: Asked,
+    asked: AdminTarget,
 }
 
 /// Logs and errors write shard 4 as `g4`.
@@ -101,7 +101,7 @@ pub fn run(args: &ShardArgs) -> Result<(), Failure> {
     }
 }
 
-fn look(asked: &Asked) -> Result<ShardsView, Failure> {
+fn look(asked: &AdminTarget) -> Result<ShardsView, Failure> {
     asked.get("/shards", LACK)
 }
 
@@ -186,7 +186,7 @@ fn merge(args: &MergeArgs, format: Format) -> Result<(), Failure> {
 /// The shard that results from `order`, and all shards afterwards. If the node does not wait for the end, `find` looks for
 /// that shard.
 fn order_and_wait(
-    asked: &Asked,
+    asked: &AdminTarget,
     order: ShardOrderView,
     format: Format,
     find: impl Fn(&[ClusterShardView]) -> Option<&ClusterShardView>,

@@ -180,7 +180,7 @@ impl Answers<'_> {
     }
 }
 
-fn not_asked(address: &str, unanswered: &node_reports::Unanswered) -> String {
+fn not_asked(address: &str, unanswered: &node_reports::RequestError) -> String {
     match unanswered.is_unknown {
         true => format!("the release at {address} asks no other nodes: name this one too"),
         false => format!("{address} cannot ask it: {}", unanswered.reason),

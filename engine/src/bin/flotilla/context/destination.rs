@@ -65,7 +65,7 @@ impl LoginArgs {
     }
 
     /// Logs in for all connections of the process.
-    fn log_in(&self, selected: Option<&Selected>) -> Result<(), Failure> {
+    fn log_in(&self, selected: Option<&SelectedContext>) -> Result<(), Failure> {
         let choose = |flag: &Option<String>, name: &str, stored: Option<PathBuf>| {
             let (flag, variable) =
                 (flag.as_ref().map(PathBuf::from), variable(name)?.map(PathBuf::from));
@@ -154,14 +154,14 @@ fn reachable(address: String) -> String {
 }
 
 /// The context of this command.
-struct Selected {
+struct SelectedContext {
     name: String,
     context: Context,
     file: ContextFile,
 }
 
-impl Selected {
-    fn find(flags: &LoginArgs) -> Result<Option<Selected>, Failure> {
+impl SelectedContext {
+    fn find(flags: &LoginArgs) -> Result<Option<SelectedContext>, Failure> {
         let file = ContextFile::find();
         if let Some(missing) = file.as_ref().filter(|file| file.is_named && !file.path.exists()) {
             let path = missing.path.display();
@@ -172,7 +172,7 @@ impl Selected {
         let contexts = file.as_ref().map(ContextFile::read).transpose()?.unwrap_or_default();
         let Some(name) = flags.selected(&contexts) else { return Ok(None) };
         let context = contexts.named(&name)?.clone();
-        Ok(file.map(|file| Selected { name, context, file }))
+        Ok(file.map(|file| SelectedContext { name, context, file }))
     }
 
     fn addresses(&self, port: Port) -> Result<Vec<String>, Failure> {
@@ -212,7 +212,7 @@ impl Destination {
     /// Finds the addresses, if the flag has `given` none, and logs in.
     pub fn find(port: Port, given: Vec<String>) -> Result<Destination, Failure> {
         let flags = FLAGS.get_or_init(LoginArgs::default);
-        let selected = Selected::find(flags)?;
+        let selected = SelectedContext::find(flags)?;
         let stored =
             selected.as_ref().map(|it| it.addresses(port)).transpose()?.unwrap_or_default();
         let (addresses, origin) = if !given.is_empty() {
@@ -221,7 +221,7 @@ impl Destination {
             && let Some(addresses) = port.in_environment()?
         {
             (addresses, Origin::Environment)
-        } else if let Some(Selected { name, .. }) = &selected {
+        } else if let Some(SelectedContext { name, .. }) = &selected {
             if stored.is_empty() {
                 let flag = port.flag();
                 return Err(Failure::usage(format!(

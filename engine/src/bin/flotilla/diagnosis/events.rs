@@ -11,7 +11,7 @@ use flotilla_router::printable;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::{read, time_text, warn_of};
-use crate::cluster::membership::Asked;
+use crate::client::admin::AdminTarget;
 use crate::output::{Format, print_json};
 
 /// Show what has happened and why: leaders, moves, splits, snapshots, stopped writes.
@@ -20,7 +20,7 @@ use crate::output::{Format, print_json};
 #[derive(Debug, Args)]
 pub struct EventsArgs {
     #[command(flatten)]
-    asked: Asked,
+    asked: AdminTarget,
 
     /// Only events of this shard.
     #[arg(long, value_name = "SHARD")]
@@ -57,7 +57,7 @@ impl EventsArgs {
 /// Runs `flotilla events`.
 pub fn run(args: &EventsArgs) -> Result<(), Failure> {
     let mut view = args.read()?;
-    let mut seen = Seen::default();
+    let mut seen = SeenEvents::default();
     view.events = seen.take_new(view.events);
     view.events.drain(..view.events.len().saturating_sub(args.last));
     warn_of(&view.silent);
@@ -104,9 +104,9 @@ fn print(event: &EventView, format: Format) -> std::io::Result<()> {
 
 /// The events that each node had when it last answered. Clocks differ and leap, so a time cannot stand for them.
 #[derive(Default)]
-struct Seen(BTreeMap<u64, Vec<EventView>>);
+struct SeenEvents(BTreeMap<u64, Vec<EventView>>);
 
-impl Seen {
+impl SeenEvents {
     fn take_new(&mut self, events: Vec<EventView>) -> Vec<EventView> {
         let is_new = |it: &&EventView| self.0.get(&it.node_id).is_none_or(|old| !old.contains(it));
         let new = events.iter().filter(is_new).cloned().collect();
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn each_event_is_new_once_also_if_its_node_is_silent_in_between_or_its_clock_is_late() {
-        let mut seen = Seen::default();
+        let mut seen = SeenEvents::default();
         let mut new = |events: &[(u64, u64)]| {
             let event = |(node, at): &(u64, u64)| {
                 let event =

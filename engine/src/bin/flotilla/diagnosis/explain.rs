@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::slow::summary;
 use super::{ms_text, nodes_text, overview, read, steps_text, time_text};
-use crate::cluster::membership::Asked;
+use crate::client::admin::AdminTarget;
 use crate::output::Format;
 
 /// Slow requests that are older say nothing about the present.
@@ -40,7 +40,7 @@ pub struct ExplainArgs {
     db: u8,
 
     #[command(flatten)]
-    asked: Asked,
+    asked: AdminTarget,
 
     #[command(flatten)]
     format: Format,

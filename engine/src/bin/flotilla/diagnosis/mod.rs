@@ -12,14 +12,14 @@ use flotilla::server::admin::diagnosis::{Overview, StepView};
 use flotilla::server::process::{Failure, complain};
 use serde::de::DeserializeOwned;
 
-use crate::cluster::membership::Asked;
+use crate::client::admin::AdminTarget;
 
-fn read<T: DeserializeOwned>(asked: &Asked, path: &str) -> Result<T, Failure> {
+fn read<T: DeserializeOwned>(asked: &AdminTarget, path: &str) -> Result<T, Failure> {
     asked.call(path, None::<()>, "records no events and no slow requests")
 }
 
 /// Takes a second.
-fn overview(asked: &Asked) -> Result<Overview, Failure> {
+fn overview(asked: &AdminTarget) -> Result<Overview, Failure> {
     read(asked, "/overview")
 }
 

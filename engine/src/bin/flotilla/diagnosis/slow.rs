@@ -8,7 +8,7 @@ use flotilla::server::admin::diagnosis::{SlowRequestView, SlowView, meaning_of};
 use flotilla::server::process::Failure;
 
 use super::{ms_text, read, steps_text, time_text, warn_of};
-use crate::cluster::membership::Asked;
+use crate::client::admin::AdminTarget;
 use crate::output::tables;
 use crate::output::{Format, print_json};
 
@@ -16,7 +16,7 @@ use crate::output::{Format, print_json};
 #[derive(Debug, Args)]
 pub struct SlowArgs {
     #[command(flatten)]
-    asked: Asked,
+    asked: AdminTarget,
 
     /// Only requests to this shard.
     #[arg(long, value_name = "SHARD")]

@@ -10,7 +10,7 @@ use flotilla::server::process::Failure;
 use flotilla_router::printable;
 
 use super::{ms_text, nodes_text, overview, steps_text, time_text};
-use crate::cluster::membership::Asked;
+use crate::client::admin::AdminTarget;
 use crate::output::tables::{self, Table};
 use crate::output::{Format, print_json};
 
@@ -26,7 +26,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 pub struct TopArgs {
     #[command(flatten)]
-    asked: Asked,
+    asked: AdminTarget,
 
     /// Show one second and end, as it does when the output is JSON or no terminal.
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! x
+//! Local files that commands read and write: standard streams, secrets, and the owners of data directories.
 
 pub mod ownership;
 pub mod secret;

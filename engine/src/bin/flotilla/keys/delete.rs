@@ -11,8 +11,9 @@ use flotilla::splits::parse_key;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use super::{Place, parts_of, pattern_of};
+use super::DatabaseArgs;
 use crate::client::resp::{Reply, encode};
+use crate::client::target::{parts_of, pattern_of};
 use crate::output::Format;
 use crate::output::backup_messages::{keys, progress};
 use crate::transfer::Pipeline;
@@ -27,7 +28,7 @@ const DELETE_KEYS: usize = 256;
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
     #[command(flatten)]
-    place: Place,
+    place: DatabaseArgs,
 
     /// Remove all keys with this prefix, with \xNN escapes. It is not a pattern, and must not be empty.
     #[arg(long, value_name = "PREFIX", conflicts_with = "keys")]

@@ -8,75 +8,25 @@
 
 pub mod delete;
 
-use std::fmt;
-use std::io::{IsTerminal, Read, Write};
-use std::sync::OnceLock;
-use std::time::Duration;
-
-use clap::Args;
-use flotilla::settings::{RESP_PORT, typed};
-use flotilla::splits::{SplitError, escape_key, parse_key};
-use flotilla_router::printable;
-
-use crate::client::resp::{Client, ClientError, Reply, encode};
-use crate::client::target::db_number;
-use crate::context::destination::{Destination, Port};
+use crate::client::resp::{Reply, encode};
+use crate::client::target::{Connection, TargetArgs, db_number, pattern_of};
 use crate::output::{Format, write_line};
 use crate::transfer::{Row, kind_named, write_start};
+use clap::Args;
 use flotilla::server::process::Failure;
+use flotilla::settings::typed;
+use flotilla::splits::{SplitError, escape_key, parse_key};
+use flotilla_router::printable;
 use flotilla_shard::collection::Kind;
+use std::io::{IsTerminal, Read, Write};
+use std::time::Duration;
 
 /// Number of keys in one call of `SCAN`.
 const PAGE_KEYS: &[u8] = b"256";
 
-/// The flags of commands that use the Redis port.
-#[derive(Debug, Args)]
-pub struct TargetArgs {
-    /// Address of a node for Redis clients; default: FLOTILLA_RESP_ADDR, the context, or 127.0.0.1:7001.
-    #[arg(long, value_name = "HOST:PORT", value_parser = resp_address)]
-    addr: Option<String>,
-
-    /// How long to wait for a reply.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = typed::seconds)]
-    timeout: Duration,
-
-    #[arg(skip)]
-    found: OnceLock<(Destination, Target)>,
-}
-
-impl TargetArgs {
-    /// The node; the same at each call.
-    pub fn find(&self) -> Result<&Target, Failure> {
-        Ok(&self.found()?.1)
-    }
-
-    /// See [`Destination::announce`].
-    pub fn announce(&self) -> Result<(), Failure> {
-        self.found().map(|(destination, _)| destination.announce())
-    }
-
-    fn found(&self) -> Result<&(Destination, Target), Failure> {
-        if let Some(found) = self.found.get() {
-            return Ok(found);
-        }
-        let destination = Destination::find(Port::Redis, self.addr.iter().cloned().collect())?;
-        let target = Target { timeout: self.timeout, ..Target::of(&destination.addresses[0]) };
-        Ok(self.found.get_or_init(|| (destination, target)))
-    }
-}
-
-/// A server, and how long to wait for it.
-#[derive(Debug)]
-pub struct Target {
-    pub addr: String,
-    pub timeout: Duration,
-    /// False for a server that is none of Flotilla.
-    pub is_node: bool,
-}
-
 /// The database of the keys, and the node.
 #[derive(Debug, Args)]
-pub struct Place {
+pub struct DatabaseArgs {
     #[command(flatten)]
     pub target: TargetArgs,
 
@@ -85,7 +35,7 @@ pub struct Place {
     pub db: u8,
 }
 
-impl Place {
+impl DatabaseArgs {
     pub fn connect(&self) -> Result<Connection<'_>, Failure> {
         let mut connection = self.target.find()?.connect()?;
         connection.select(self.db)?;
@@ -118,7 +68,7 @@ enum Content {
 #[derive(Debug, Args)]
 pub struct GetArgs {
     #[command(flatten)]
-    place: Place,
+    place: DatabaseArgs,
 
     /// The key, with \xNN escapes.
     #[arg(value_name = "KEY")]
@@ -132,7 +82,7 @@ pub struct GetArgs {
 #[derive(Debug, Args)]
 pub struct PutArgs {
     #[command(flatten)]
-    place: Place,
+    place: DatabaseArgs,
 
     /// Let the value expire after this time; a plain number is in seconds.
     #[arg(long, value_name = "DURATION", value_parser = time_to_live)]
@@ -151,7 +101,7 @@ pub struct PutArgs {
 #[derive(Debug, Args)]
 pub struct ScanArgs {
     #[command(flatten)]
-    place: Place,
+    place: DatabaseArgs,
 
     /// Only keys with this prefix, with \xNN escapes.
     #[arg(long, value_name = "PREFIX", default_value = "")]
@@ -165,96 +115,9 @@ pub struct ScanArgs {
     format: Format,
 }
 
-fn resp_address(text: &str) -> Result<String, String> {
-    typed::address(text, RESP_PORT)
-}
-
 /// A plain number is in seconds, as in Redis; otherwise a time with its unit, up to months.
 fn time_to_live(text: &str) -> Result<Duration, String> {
     text.trim().parse().map(Duration::from_secs).or_else(|_| typed::period(text))
-}
-
-impl Target {
-    /// A node, with the usual patience.
-    pub fn of(address: &str) -> Target {
-        Target { addr: address.to_owned(), timeout: Duration::from_secs(10), is_node: true }
-    }
-
-    /// Connects to the node.
-    pub fn connect(&self) -> Result<Connection<'_>, Failure> {
-        if self.timeout.is_zero() {
-            return Err(Failure::usage("--timeout must not be zero"));
-        }
-        let client = self.open().map_err(|error| self.failed("connect to", &error))?;
-        Ok(Connection { target: self, client })
-    }
-
-    /// A new connection.
-    pub fn open(&self) -> Result<Client, ClientError> {
-        match self.is_node {
-            true => Client::connect_to_node(&self.addr, self.timeout),
-            false => Client::connect(&self.addr, self.timeout),
-        }
-    }
-
-    /// The failure to `what` (a verb) this node.
-    pub fn failed(&self, what: &str, error: &ClientError) -> Failure {
-        Failure::runtime(format!("cannot {what} {}: {error}", self.addr))
-    }
-}
-
-/// A connection to the node of a command.
-pub struct Connection<'a> {
-    pub target: &'a Target,
-    pub client: Client,
-}
-
-impl Connection<'_> {
-    /// Uses this database for what follows. New connections have database 0.
-    pub fn select(&mut self, db: u8) -> Result<(), Failure> {
-        match db {
-            0 => Ok(()),
-            _ => self.call(&[b"SELECT", db.to_string().as_bytes()]).map(drop),
-        }
-    }
-
-    /// Sends a command; error replies are failures.
-    pub fn call(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
-        match self.ask(words)? {
-            Reply::Error(error) => Err(self.refused(&error)),
-            reply => Ok(reply),
-        }
-    }
-
-    /// Sends a command and returns its reply, also if that is an error.
-    pub fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
-        self.client.call(words).map_err(|error| self.target.failed("query", &error))
-    }
-
-    /// The failure for an error reply.
-    pub fn refused(&self, error: &str) -> Failure {
-        Failure::runtime(format!("{} replied: {error}", self.target.addr))
-    }
-
-    /// The next cursor, and keys that match the pattern.
-    pub fn scan_page(
-        &mut self,
-        cursor: &[u8],
-        pattern: &[u8],
-        count: &[u8],
-    ) -> Result<(Vec<u8>, Vec<Vec<u8>>), Failure> {
-        match self.call(&[b"SCAN", cursor, b"MATCH", pattern, b"COUNT", count])? {
-            Reply::List(parts) => parts_of(parts)
-                .ok_or_else(|| Failure::runtime("the node's reply to SCAN is invalid")),
-            other => self.unexpected(&other),
-        }
-    }
-
-    /// The failure for a reply of the wrong type.
-    pub fn unexpected<T>(&self, reply: &impl fmt::Debug) -> Result<T, Failure> {
-        let (address, what) = (&self.target.addr, format!("{reply:.80?}"));
-        Err(Failure::runtime(format!("{address} sent an unexpected reply: {what}")))
-    }
 }
 
 /// Runs `flotilla get`.
@@ -421,29 +284,4 @@ fn kinds(connection: &mut Connection<'_>, keys: &[&[u8]]) -> Result<Vec<Option<K
         .into_iter()
         .map(kind)
         .collect()
-}
-
-/// The cursor and keys of a reply to `SCAN`.
-pub fn parts_of(parts: Vec<Reply>) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
-    let [Reply::Bulk(Some(cursor)), Reply::List(keys)] = <[Reply; 2]>::try_from(parts).ok()? else {
-        return None;
-    };
-    let key = |reply| match reply {
-        Reply::Bulk(Some(key)) => Some(key),
-        _ => None,
-    };
-    Some((cursor, keys.into_iter().map(key).collect::<Option<_>>()?))
-}
-
-/// The pattern for keys with this prefix.
-pub fn pattern_of(prefix: &[u8]) -> Vec<u8> {
-    let mut pattern = Vec::with_capacity(prefix.len() + 1);
-    for byte in prefix {
-        if matches!(byte, b'*' | b'?' | b'[' | b']' | b'\\' | b'^' | b'-') {
-            pattern.push(b'\\');
-        }
-        pattern.push(*byte);
-    }
-    pattern.push(b'*');
-    pattern
 }

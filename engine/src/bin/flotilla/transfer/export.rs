@@ -22,12 +22,12 @@ use super::collections::from_server::Collections;
 use super::collections::part::{Part, kind_named};
 use super::line::Row;
 use super::pipeline::Pipeline;
-use super::progress::{keys, progress};
+use super::{keys, progress};
 use crate::client::resp::{Reply, encode};
 use crate::client::target::db_number;
+use crate::client::target::{Target, TargetArgs};
 use crate::files::secret::SecretArgs;
 use crate::files::streams;
-use crate::keys::{Target, TargetArgs};
 use crate::output::backup_messages::say_missing;
 
 /// Rows in one reply, which also ends at 1 MiB.
@@ -95,9 +95,9 @@ fn export_stream(args: &ExportArgs, file: &Path, range: &KeyRange) -> Result<Opt
     let out = streams::output(file).map_err(|error| unwritten(&place, &error))?;
     let is_visible = !out.is_terminal();
     match write_rows(args, range, out, is_visible) {
-        Err(Broken::Write(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(None),
-        Err(Broken::Write(error)) => Err(unwritten(place, &error)),
-        Err(Broken::Node(failure)) => Err(failure),
+        Err(ExportError::Write(error)) if error.kind() == ErrorKind::BrokenPipe => Ok(None),
+        Err(ExportError::Write(error)) => Err(unwritten(place, &error)),
+        Err(ExportError::Node(failure)) => Err(failure),
         Ok((count, _)) => Ok(Some(count)),
     }
 }
@@ -134,8 +134,8 @@ fn export_file(args: &ExportArgs, file: &Path, range: &KeyRange) -> Result<u64, 
         .map_err(|error| failed(&error))?;
     let (count, beside) = match write_rows(args, range, beside, true) {
         Ok(done) => done,
-        Err(Broken::Write(error)) => return Err(failed(&error)),
-        Err(Broken::Node(failure)) => return Err(failure),
+        Err(ExportError::Write(error)) => return Err(failed(&error)),
+        Err(ExportError::Node(failure)) => return Err(failure),
     };
     keep(beside, &place, args.force).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => exists(file),
@@ -163,20 +163,20 @@ fn keep(beside: NamedTempFile, place: &Path, replace: bool) -> io::Result<()> {
 }
 
 /// Why an export ended early.
-enum Broken {
+enum ExportError {
     Node(Failure),
     Write(io::Error),
 }
 
-impl From<Failure> for Broken {
-    fn from(failure: Failure) -> Broken {
-        Broken::Node(failure)
+impl From<Failure> for ExportError {
+    fn from(failure: Failure) -> ExportError {
+        ExportError::Node(failure)
     }
 }
 
-impl From<io::Error> for Broken {
-    fn from(error: io::Error) -> Broken {
-        Broken::Write(error)
+impl From<io::Error> for ExportError {
+    fn from(error: io::Error) -> ExportError {
+        ExportError::Write(error)
     }
 }
 
@@ -186,7 +186,7 @@ fn write_rows<W: Write>(
     range: &KeyRange,
     out: W,
     is_visible: bool,
-) -> Result<(u64, W), Broken> {
+) -> Result<(u64, W), ExportError> {
     let mut out = BufWriter::with_capacity(OUT_BYTES, out);
     let bar = progress(is_visible);
     match args.secret.apply()? {
@@ -207,7 +207,7 @@ fn write_databases(
     range: &KeyRange,
     out: &mut dyn Write,
     bar: &ProgressBar,
-) -> Result<(), Broken> {
+) -> Result<(), ExportError> {
     let databases = match args.db {
         Some(db) => vec![db],
         None => databases(args.target.find()?)?,
@@ -254,11 +254,11 @@ fn databases(target: &Target) -> Result<Vec<u8>, Failure> {
 }
 
 /// A key and its value; a collection has none.
-type Listed = (Vec<u8>, Option<Vec<u8>>);
+type ListedKey = (Vec<u8>, Option<Vec<u8>>);
 
 /// Some rows of a database.
 struct Rows {
-    rows: Vec<Listed>,
+    rows: Vec<ListedKey>,
     /// The key to continue from; empty at the end.
     next: Vec<u8>,
     /// The stored keys of a shard that was left out.
@@ -314,11 +314,11 @@ fn rows_of(mut parts: Vec<Reply>) -> Option<Rows> {
 fn write_page(
     pipeline: &mut Pipeline<'_>,
     db: u8,
-    rows: Vec<Listed>,
+    rows: Vec<ListedKey>,
     mut out: &mut dyn Write,
     bar: &ProgressBar,
-) -> Result<(), Broken> {
-    let question = |(key, value): &Listed| match value {
+) -> Result<(), ExportError> {
+    let question = |(key, value): &ListedKey| match value {
         Some(_) => encode(&[b"PEXPIRETIME", key]),
         None => encode(&[b"TYPE", key]),
     };
@@ -338,7 +338,7 @@ fn write_page(
             (None, reply) if kind(&reply).is_some() => {
                 let mut write = |part: Part| {
                     bar.inc(u64::from(!part.has_more));
-                    part.write(&mut out).map_err(Broken::Write)
+                    part.write(&mut out).map_err(ExportError::Write)
                 };
                 collections.read_next(pipeline, &mut write)?;
             }

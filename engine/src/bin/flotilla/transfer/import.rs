@@ -14,15 +14,15 @@ use flotilla::server::process::Failure;
 use flotilla::settings::typed;
 use flotilla::splits::parse_key;
 
-use super::collections::part::Succession;
+use super::collections::part::PartSequence;
 use super::line::Line;
 use super::redis::{Redis, RedisArgs};
 use super::selection::Selection;
 use super::writer::{Refused, WriteOptions, Writer};
+use crate::client::target::TargetArgs;
 use crate::client::target::db_number;
 use crate::files::secret::ReadSecretArgs;
 use crate::files::streams::is_stdin;
-use crate::keys::TargetArgs;
 use crate::output::Format;
 use crate::output::backup_messages::say_incomplete;
 
@@ -166,7 +166,7 @@ fn import_lines(
     writer: &mut Writer<'_>,
 ) -> Result<(), Failure> {
     let (mut number, mut bad) = (0, 0);
-    let (mut line, mut succession) = (Vec::new(), Succession::default());
+    let (mut line, mut succession) = (Vec::new(), PartSequence::default());
     loop {
         line.clear();
         let read = from.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);

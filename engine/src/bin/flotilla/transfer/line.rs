@@ -14,15 +14,14 @@
 //! Earlier releases wrote the keys of a backup as they are stored, with the prefix of their database. These are
 //! recognized: no key of database 0 begins with such a prefix.
 
-use std::io::{self, Write};
-
-use flotilla::server::resp::split_stored_key;
-use serde::Deserialize;
-use serde_json::value::RawValue;
-
 use super::collections::part::{Part, kind_named, parse_item};
 use super::fields::{bytes_of, reason, write_bytes, write_start};
 use crate::client::target::check_db;
+use flotilla::server::resp::split_stored_key;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use std::io::{self, Write};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,6 +139,12 @@ impl Fields<'_> {
         let (number, has_more) = (self.part.unwrap_or(0), self.more.unwrap_or(false));
         Ok(Part { db, key, kind, items, number, has_more, expires_at_ms: self.expires_at_ms })
     }
+}
+
+/// Milliseconds since 1970.
+pub fn now_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! `flotilla export` and `flotilla import`: all keys as lines of JSON, and back, also from a Redis.
 //!
-//! * [`line`], [`fields`]: the format; [`clock`]: its times.
+//! * [`line`], [`fields`]: the format.
 //! * [`export`], [`import`], [`redis`]: from a node, into a node, from a Redis.
 //! * [`collections`]: the other types than strings.
 //! * [`selection`]: which keys to read.
@@ -10,14 +10,12 @@
 //!
 //! What is absent: a copy from one moment. Clients may write meanwhile.
 
-mod clock;
 mod collections;
-pub mod export;
+mod export;
 mod fields;
-pub mod import;
+mod import;
 mod line;
 mod pipeline;
-mod progress;
 mod redis;
 mod selection;
 mod writer;
@@ -31,3 +29,21 @@ pub use line::Row;
 pub use pipeline::Pipeline;
 pub use selection::Selection;
 pub use writer::into_databases;
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+/// A count of keys on standard error; invisible if that is not a terminal.
+fn progress(is_visible: bool) -> ProgressBar {
+    let target = match is_visible {
+        true => ProgressDrawTarget::stderr(),
+        false => ProgressDrawTarget::hidden(),
+    };
+    let bar = ProgressBar::with_draw_target(None, target);
+    let style = "{spinner} {human_pos} keys  {per_sec}";
+    bar.with_style(ProgressStyle::with_template(style).expect("a constant template is valid"))
+}
+
+/// `1 key`, `2 keys`.
+fn keys(count: u64) -> String {
+    format!("{count} {}", if count == 1 { "key" } else { "keys" })
+}

@@ -10,7 +10,7 @@ use flotilla::server::process::Failure;
 
 use super::collections::from_server::Server;
 use crate::client::resp::{Client, ClientError, Reply};
-use crate::keys::Target;
+use crate::client::target::Target;
 
 /// Commands that are sent without waiting for a reply; a node executes as many at once.
 pub const COMMANDS_MAX: usize = 1000;
@@ -29,7 +29,7 @@ pub struct Request {
 }
 
 /// The same, borrowed.
-type Sent<'a> = (&'a [u8], usize);
+type RequestRef<'a> = (&'a [u8], usize);
 
 /// A connection that is renewed if it breaks. All its commands are for one database.
 pub struct Pipeline<'a> {
@@ -65,7 +65,7 @@ impl<'a> Pipeline<'a> {
         self.call_each(&requests.iter().map(|it| (&it.bytes[..], it.commands)).collect::<Vec<_>>())
     }
 
-    fn call_each(&mut self, commands: &[Sent<'_>]) -> Result<Vec<Reply>, Failure> {
+    fn call_each(&mut self, commands: &[RequestRef<'_>]) -> Result<Vec<Reply>, Failure> {
         let mut replies = Vec::with_capacity(commands.len());
         for commands in commands.chunks(COMMANDS_MAX) {
             replies.extend(self.call_together(commands)?);
@@ -87,7 +87,7 @@ impl<'a> Pipeline<'a> {
         Failure::runtime(format!("{} sent an invalid reply to {command}", self.target.addr))
     }
 
-    fn call_together(&mut self, commands: &[Sent<'_>]) -> Result<Vec<Reply>, Failure> {
+    fn call_together(&mut self, commands: &[RequestRef<'_>]) -> Result<Vec<Reply>, Failure> {
         let mut replies: Vec<Option<Reply>> = commands.iter().map(|_| None).collect();
         let mut left = commands.len();
         let (mut since, mut pause) = (Instant::now(), PAUSE_MIN);
@@ -117,7 +117,7 @@ impl<'a> Pipeline<'a> {
     /// Sends the commands that have no reply yet. Returns why some still have none.
     fn attempt(
         &mut self,
-        commands: &[Sent<'_>],
+        commands: &[RequestRef<'_>],
         replies: &mut [Option<Reply>],
     ) -> Result<Option<String>, ClientError> {
         if self.is_broken

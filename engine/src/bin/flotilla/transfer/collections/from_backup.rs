@@ -13,7 +13,7 @@ use flotilla_shard::collection::{self, Collection, Kind, Source, Tree};
 use flotilla_shard::pages::PageId;
 use tempfile::SpooledTempFile;
 
-use super::part::{Item, Part, Parts, id_text};
+use super::part::{Item, Part, PartSplitter, id_text};
 
 /// Pages are kept in memory up to this size.
 const MEMORY_BYTES: usize = 64 << 20;
@@ -79,7 +79,8 @@ impl StoredCollection {
         let (kind, expires_at_ms) = (Kind::of(self.head.flags), self.head.expires_at_ms);
         let trees = Collection::open(self, self.key.clone(), kind, &self.head.value)?;
         let mut write = |part: Part| part.write(out);
-        let mut parts = Parts::new((self.db, self.key.to_vec()), kind, expires_at_ms, &mut write);
+        let mut parts =
+            PartSplitter::new(self.db, self.key.to_vec(), kind, expires_at_ms, &mut write);
         let mut push = |item: Option<Item>| parts.push(item.ok_or_else(|| self.damaged())?);
         let mut items = trees.items(Tree(0), 0..u64::MAX, false);
         if kind == Kind::Hash && trees.encoding() == 0 {

@@ -11,10 +11,10 @@ use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
 use flotilla_shard::collection::Kind;
 
-use super::part::{Item, Part, Parts, id_text, parse_id, parsed};
+use super::part::{Item, Part, PartSplitter, id_text, parse_id, parsed};
 use crate::client::resp::{Reply, encode};
-use crate::keys::parts_of;
-use crate::transfer::clock::now_ms;
+use crate::client::target::parts_of;
+use crate::transfer::line::now_ms;
 
 /// Items in the first request for a key, and in any.
 const ITEMS_FIRST: u64 = 32;
@@ -73,13 +73,13 @@ impl Collections {
             return Ok(false);
         };
         let Some(mut expires_at_ms) = expiry_in(server, expiry)? else { return Ok(true) };
-        let parts = Parts::new((self.db, key.clone()), kind, expires_at_ms, on_part);
-        let mut reading = Reading { server, key: &key, kind, parts, requests: 0 };
+        let parts = PartSplitter::new(self.db, key.clone(), kind, expires_at_ms, on_part);
+        let mut reading = CollectionReader { server, key: &key, kind, parts, requests: 0 };
         let mut is_there = reading.read_items(first)?;
         if is_there && kind == Kind::Stream {
             is_there = reading.read_groups()?;
         }
-        let Reading { server, parts, requests, .. } = reading;
+        let CollectionReader { server, parts, requests, .. } = reading;
         if is_there && requests > 0 {
             let command = expiry_request(server, &key);
             let reply = call(server, command)?;
@@ -198,16 +198,16 @@ impl Position {
 }
 
 /// One collection that is being read.
-struct Reading<'a, 'b, E> {
+struct CollectionReader<'a, 'b, E> {
     server: &'a mut dyn Server,
     key: &'a [u8],
     kind: Kind,
-    parts: Parts<'b, E>,
+    parts: PartSplitter<'b, E>,
     /// Those after the first.
     requests: u64,
 }
 
-impl<E: From<Failure>> Reading<'_, '_, E> {
+impl<E: From<Failure>> CollectionReader<'_, '_, E> {
     fn ask(&mut self, command: Vec<u8>) -> Result<Reply, Failure> {
         self.requests += 1;
         call(self.server, command)

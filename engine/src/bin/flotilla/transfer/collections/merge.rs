@@ -13,7 +13,7 @@ use crate::transfer::pipeline::Request;
 
 /// What became of a part.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Merged {
+pub enum MergeOutcome {
     /// So many elements were absent.
     Added {
         count: u64,
@@ -86,11 +86,11 @@ pub fn as_if_merged(replies: Vec<Reply>) -> Vec<Reply> {
 }
 
 /// Judges the elements of the reply to `EXEC`; `None` if they are not those of the transaction.
-pub fn judge(kind: Kind, replies: &[Reply]) -> Option<Merged> {
+pub fn judge(kind: Kind, replies: &[Reply]) -> Option<MergeOutcome> {
     let [Reply::Simple(found), added @ ..] = replies else { return None };
     let is_new = found == b"none";
     if !is_new && found != kind.name().as_bytes() {
-        return Some(Merged::OtherType);
+        return Some(MergeOutcome::OtherType);
     }
     let mut count = 0;
     for reply in added {
@@ -98,10 +98,10 @@ pub fn judge(kind: Kind, replies: &[Reply]) -> Option<Merged> {
             Reply::Integer(added) => count += added.unsigned_abs(),
             Reply::Error(error) => {
                 let reason = error.strip_prefix("ERR ").unwrap_or(error);
-                return Some(Merged::Refused(reason.to_owned()));
+                return Some(MergeOutcome::Refused(reason.to_owned()));
             }
             _ => return None,
         }
     }
-    Some(Merged::Added { count, is_new })
+    Some(MergeOutcome::Added { count, is_new })
 }

@@ -1,9 +1,9 @@
 //! Hashes, sets, sorted sets, lists and streams on their way out and in, a part at a time.
 //!
 //! * [`part`]: some items of a collection, and their line in an export.
-//! * [`reading`], [`stored`]: parts from a node or a Redis, and from a backup.
-//! * [`filling`]: the transaction that stores a part.
-//! * [`merging`]: the transaction that adds its absent elements.
+//! * [`from_server`], [`from_backup`]: parts from a node or a Redis, and from a backup.
+//! * [`store`]: the transaction that stores a part.
+//! * [`merge`]: the transaction that adds its absent elements.
 
 pub mod from_backup;
 pub mod from_server;

@@ -192,22 +192,23 @@ impl StreamItem<'_> {
 }
 
 /// Divides the items of a collection into parts.
-pub struct Parts<'a, E> {
+pub struct PartSplitter<'a, E> {
     part: Part,
     bytes: usize,
     on_part: &'a mut dyn FnMut(Part) -> Result<(), E>,
 }
 
-impl<'a, E> Parts<'a, E> {
+impl<'a, E> PartSplitter<'a, E> {
     pub fn new(
-        (db, key): (u8, Vec<u8>),
+        db: u8,
+        key: Vec<u8>,
         kind: Kind,
         expires_at_ms: Option<u64>,
         on_part: &'a mut dyn FnMut(Part) -> Result<(), E>,
-    ) -> Parts<'a, E> {
+    ) -> PartSplitter<'a, E> {
         let part =
             Part { db, key, kind, items: Vec::new(), number: 0, has_more: true, expires_at_ms };
-        Parts { part, bytes: 0, on_part }
+        PartSplitter { part, bytes: 0, on_part }
     }
 
     pub fn push(&mut self, item: Item) -> Result<(), E> {
@@ -239,12 +240,12 @@ impl<'a, E> Parts<'a, E> {
 
 /// Checks that the lines of each collection follow each other without a gap.
 #[derive(Default)]
-pub struct Succession {
+pub struct PartSequence {
     /// The database, key, kind and number of the next part.
     next: Option<(u8, Vec<u8>, Kind, u64)>,
 }
 
-impl Succession {
+impl PartSequence {
     /// Takes the next line, which has `part` or a string; without a part also the end of the file.
     pub fn check(&mut self, part: Option<&Part>) -> Result<(), String> {
         let place = |part: &Part, number| (part.db, part.key.clone(), part.kind, number);
@@ -271,7 +272,7 @@ mod tests {
             found.push(part);
             Ok::<(), ()>(())
         };
-        let mut parts = Parts::new((0, b"k".to_vec()), kind, None, &mut keep);
+        let mut parts = PartSplitter::new(0, b"k".to_vec(), kind, None, &mut keep);
         items.for_each(|item| parts.push(item).unwrap());
         parts.end(Some(7)).unwrap();
         found
@@ -318,7 +319,7 @@ mod tests {
     fn a_missing_or_repeated_part_is_noticed() {
         let parts = parts(Kind::List, (0..2001).map(|_| vec![Vec::new()]));
         let is_whole = |order: &[usize]| {
-            let mut succession = Succession::default();
+            let mut succession = PartSequence::default();
             let mut lines = order.iter().map(|at| Some(&parts[*at])).chain([None]);
             lines.all(|part| succession.check(part).is_ok())
         };

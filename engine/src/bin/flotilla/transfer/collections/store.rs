@@ -39,7 +39,7 @@ enum Check {
 
 /// What became of a part.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Filled {
+pub enum StoreOutcome {
     /// It is stored, except for so many pending entries that are no longer in the stream.
     Stored { unclaimed: u64 },
     /// The key exists, and is kept.
@@ -51,7 +51,7 @@ pub enum Filled {
 }
 
 /// The checks for the reply to the transaction of a part.
-pub struct Filling {
+pub struct ReplyChecks {
     checks: Vec<Check>,
     /// The elements of a list or the entries of a stream, with those of this part.
     pub length: u64,
@@ -144,10 +144,10 @@ fn command_for<'a>(key: &'a [u8], item: &StreamItem<'a>) -> (Vec<&'a [u8]>, Chec
     (words, check)
 }
 
-impl Filling {
-    /// The transaction for `part`. `before` is the [length](Filling::length) of the part before. `if_absent` is for a part
+impl ReplyChecks {
+    /// The transaction for `part`. `before` is the [length](ReplyChecks::length) of the part before. `if_absent` is for a part
     /// that is the whole collection.
-    pub fn of(part: &Part, before: u64, if_absent: bool) -> (Request, Filling) {
+    pub fn of(part: &Part, before: u64, if_absent: bool) -> (Request, ReplyChecks) {
         let mut transaction = Transaction { bytes: encode(&[b"MULTI"]), checks: Vec::new() };
         // A transaction has no conditions, but a rename has.
         let key = if if_absent { beside(&part.key, "new") } else { part.key.clone() };
@@ -164,18 +164,20 @@ impl Filling {
         }
         let Transaction { mut bytes, checks } = transaction;
         bytes.extend(encode(&[b"EXEC"]));
-        (Request { bytes, commands: checks.len() + 2 }, Filling { checks, length })
+        (Request { bytes, commands: checks.len() + 2 }, ReplyChecks { checks, length })
     }
 
     /// Judges the elements of the reply to `EXEC`; `None` if they are not those of the transaction.
-    pub fn judge(&self, replies: &[Reply]) -> Option<Filled> {
+    pub fn judge(&self, replies: &[Reply]) -> Option<StoreOutcome> {
         let (mut unclaimed, mut problem) = (0, None);
         for (check, reply) in self.checks.iter().zip(replies) {
             let found = match (check, reply) {
-                (Check::Renamed, Reply::Integer(0)) => return Some(Filled::Existing),
+                (Check::Renamed, Reply::Integer(0)) => return Some(StoreOutcome::Existing),
                 // Nothing was stored under the other key, or it has just expired. The key itself is as it was.
                 (Check::Renamed, Reply::Error(_)) => {
-                    return Some(problem.map_or(Filled::Stored { unclaimed }, Filled::Refused));
+                    return Some(
+                        problem.map_or(StoreOutcome::Stored { unclaimed }, StoreOutcome::Refused),
+                    );
                 }
                 (Check::Repeatable(words), Reply::Error(error)) if error.contains(words) => {
                     continue;
@@ -197,7 +199,7 @@ impl Filling {
             };
             problem.get_or_insert(found);
         }
-        let filled = problem.map_or(Filled::Stored { unclaimed }, Filled::Incomplete);
+        let filled = problem.map_or(StoreOutcome::Stored { unclaimed }, StoreOutcome::Incomplete);
         (replies.len() == self.checks.len()).then_some(filled)
     }
 }

@@ -9,11 +9,11 @@ use flotilla::server::process::Failure;
 
 use super::server::Server;
 use crate::client::resp::{Reply, encode};
-use crate::keys::{parts_of, pattern_of};
-use crate::transfer::clock::now_ms;
+use crate::client::target::{parts_of, pattern_of};
 use crate::transfer::collections::from_server::{self, Collections, Server as _};
 use crate::transfer::collections::part::{Item, kind_named};
 use crate::transfer::line::Row;
+use crate::transfer::line::now_ms;
 use crate::transfer::writer::{Refused, Writer};
 
 /// Keys in one call of `SCAN`.

@@ -23,8 +23,8 @@ use flotilla::settings::typed;
 
 use self::server::{Server, is_flotilla};
 use super::writer::{WriteOptions, Writer};
+use crate::client::target::Target;
 use crate::client::target::check_db;
-use crate::keys::Target;
 
 /// The port of a Redis.
 const REDIS_PORT: u16 = 6379;

@@ -13,7 +13,7 @@ use flotilla::settings::typed;
 use super::RedisArgs;
 use super::cluster::{own_slots, primaries};
 use crate::client::resp::Reply;
-use crate::keys::{Connection, Target};
+use crate::client::target::{Connection, Target};
 
 /// Contains the password; the same variable as for `redis-cli`.
 const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";

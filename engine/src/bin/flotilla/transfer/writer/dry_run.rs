@@ -4,18 +4,18 @@ use std::hash::BuildHasher;
 
 use flotilla::server::process::Failure;
 
-use super::{Batch, Refused, Stored, permanent};
+use super::{Batch, BatchOutcome, RejectedWrite, permanent};
 use crate::client::resp::{Reply, encode};
 
 impl Batch<'_> {
     /// Counts the batch as [`Batch::store`] would.
-    pub(super) fn predict(&mut self, if_absent: bool) -> Result<Stored, Failure> {
+    pub(super) fn predict(&mut self, if_absent: bool) -> Result<BatchOutcome, Failure> {
         let (names, mut parts) = (std::mem::take(&mut self.names), std::mem::take(&mut self.parts));
         self.commands.clear();
         self.keys.clear();
-        let mut stored = Stored::default();
+        let mut stored = BatchOutcome::default();
         let Some(pipeline) = self.pipeline.as_mut().filter(|_| if_absent) else {
-            return Ok(Stored { written: names.len() as u64, ..stored });
+            return Ok(BatchOutcome { written: names.len() as u64, ..stored });
         };
         let questions: Vec<_> = names.iter().map(|(_, key, _)| encode(&[b"EXISTS", key])).collect();
         for ((number, key, _), reply) in names.into_iter().zip(pipeline.call(&questions)?) {
@@ -33,7 +33,7 @@ impl Batch<'_> {
                 },
                 Reply::Error(error) => {
                     let reason = permanent(&error).ok_or_else(|| pipeline.refused(&error))?;
-                    stored.refused.push(Refused { number, key, reason: reason.to_owned() });
+                    stored.refused.push(RejectedWrite { number, key, reason: reason.to_owned() });
                 }
                 _ => return Err(pipeline.confused("EXISTS")),
             }

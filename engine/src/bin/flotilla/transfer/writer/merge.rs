@@ -5,21 +5,21 @@
 
 use flotilla::server::process::Failure;
 
-use super::{Batch, INCOMPLETE, Refused, Writer, permanent};
+use super::{Batch, INCOMPLETE, RejectedWrite, Writer, permanent};
 use crate::client::resp::Reply;
-use crate::transfer::collections::merge::{self, Merged, is_mergeable};
+use crate::transfer::collections::merge::{self, MergeOutcome, is_mergeable};
 use crate::transfer::collections::part::Part;
 use crate::transfer::collections::store::beside;
 
 /// A collection of which some parts are merged.
-pub(super) struct Merging {
+pub(super) struct PartialMerge {
     /// This import has created its key, or one that was interrupted.
     is_new: bool,
     added: u64,
 }
 
 impl Batch<'_> {
-    fn merge(&mut self, parts: &[&Part]) -> Result<Vec<Merged>, Failure> {
+    fn merge(&mut self, parts: &[&Part]) -> Result<Vec<MergeOutcome>, Failure> {
         let Some(pipeline) = &mut self.pipeline else { return Ok(Vec::new()) };
         let is_dry_run = self.is_dry_run;
         let request = if is_dry_run { merge::question } else { merge::request };
@@ -27,7 +27,7 @@ impl Batch<'_> {
         let replies = pipeline.request(&requests)?;
         let judge = |(part, reply): (&&Part, Reply)| match reply {
             Reply::Error(error) => match permanent(&error) {
-                Some(reason) => Ok(Merged::Refused(reason.to_owned())),
+                Some(reason) => Ok(MergeOutcome::RejectedWrite(reason.to_owned())),
                 None => Err(pipeline.refused(&error)),
             },
             Reply::List(replies) => {
@@ -46,7 +46,7 @@ impl Writer<'_> {
         &mut self,
         db: u8,
         parts: Vec<(u64, Part)>,
-    ) -> Result<Vec<Refused>, Failure> {
+    ) -> Result<Vec<RejectedWrite>, Failure> {
         let (parts, others): (Vec<_>, Vec<_>) =
             parts.into_iter().partition(|(_, part)| is_mergeable(part.kind));
         others.iter().for_each(|(_, part)| self.keep_existing(part));
@@ -55,18 +55,24 @@ impl Writer<'_> {
         let mut refused = Vec::new();
         for ((number, part), merged) in parts.into_iter().zip(results) {
             match merged {
-                Merged::Added { count, is_new } => {
-                    self.end_merge(&part, &Merging { is_new, added: count })?;
+                MergeOutcome::Added { count, is_new } => {
+                    self.end_merge(&part, &PartialMerge { is_new, added: count })?;
                 }
-                Merged::OtherType => self.keep_existing(&part),
-                Merged::Refused(reason) => refused.push(Refused { number, key: part.key, reason }),
+                MergeOutcome::OtherType => self.keep_existing(&part),
+                MergeOutcome::RejectedWrite(reason) => {
+                    refused.push(RejectedWrite { number, key: part.key, reason })
+                }
             }
         }
         Ok(refused)
     }
 
     /// Merges the next one of several parts.
-    pub(super) fn merge_part(&mut self, number: u64, part: Part) -> Result<Vec<Refused>, Failure> {
+    pub(super) fn merge_part(
+        &mut self,
+        number: u64,
+        part: Part,
+    ) -> Result<Vec<RejectedWrite>, Failure> {
         let (mut refused, mark) = (self.flush()?, beside(&part.key, "importing"));
         if part.number == 0 {
             let batch = self.batch(part.db)?;
@@ -74,23 +80,23 @@ impl Writer<'_> {
             if is_new {
                 batch.ask(&[b"SET", &mark, INCOMPLETE])?;
             }
-            self.merging = Some(Merging { is_new, added: 0 });
+            self.merging = Some(PartialMerge { is_new, added: 0 });
         }
         let Some(mut merging) = self.merging.take() else { return Ok(refused) };
         match self.batch(part.db)?.merge(&[&part])?.pop() {
-            Some(Merged::Added { count, is_new }) => {
+            Some(MergeOutcome::Added { count, is_new }) => {
                 // The key may have expired between two parts.
                 merging =
-                    Merging { is_new: merging.is_new || is_new, added: merging.added + count };
+                    PartialMerge { is_new: merging.is_new || is_new, added: merging.added + count };
                 if part.has_more {
                     self.merging = Some(merging);
                     return Ok(refused);
                 }
                 self.end_merge(&part, &merging)?;
             }
-            Some(Merged::OtherType) | None => self.keep_existing(&part),
-            Some(Merged::Refused(reason)) => {
-                refused.push(Refused { number, key: part.key.clone(), reason });
+            Some(MergeOutcome::OtherType) | None => self.keep_existing(&part),
+            Some(MergeOutcome::RejectedWrite(reason)) => {
+                refused.push(RejectedWrite { number, key: part.key.clone(), reason });
             }
         }
         if merging.is_new {
@@ -101,7 +107,7 @@ impl Writer<'_> {
     }
 
     /// Counts a collection after its `last` part. A new one gets its expiry.
-    fn end_merge(&mut self, last: &Part, merging: &Merging) -> Result<(), Failure> {
+    fn end_merge(&mut self, last: &Part, merging: &PartialMerge) -> Result<(), Failure> {
         if merging.is_new {
             if let Some(time) = last.expires_at_ms.map(|time| time.to_string()) {
                 self.batch(last.db)?.ask(&[b"PEXPIREAT", &last.key, time.as_bytes(), b"NX"])?;

@@ -14,15 +14,15 @@ use flotilla::server::process::{Failure, complain};
 use flotilla::splits::escape_key;
 use indicatif::ProgressBar;
 
-use super::clock::now_ms;
 use super::collections::merge::is_mergeable;
 use super::collections::part::Part;
-use super::collections::store::{Filled, Filling, beside};
+use super::collections::store::{ReplyChecks, StoreOutcome, beside};
 use super::line::Row;
+use super::line::now_ms;
 use super::pipeline::{COMMANDS_MAX, Pipeline, Request};
-use super::progress::{keys, progress};
+use super::{keys, progress};
 use crate::client::resp::{Reply, encode};
-use crate::keys::Target;
+use crate::client::target::Target;
 
 /// Size of the writes that are sent together, unless a single one is larger.
 const BATCH_BYTES: usize = 1 << 20;
@@ -33,7 +33,7 @@ const NAME_BYTES: usize = 200;
 const INCOMPLETE: &[u8] = b"the key before this one is incomplete: repeat the import";
 
 /// A write that can never succeed, because the key or value is too large or the key is empty.
-pub struct Refused {
+pub struct RejectedWrite {
     /// As given to [`Writer::put`].
     pub number: u64,
     pub key: Vec<u8>,
@@ -64,10 +64,10 @@ pub struct Writer<'a> {
     /// How much waits in all batches.
     rows: usize,
     bytes: usize,
-    /// The [length](Filling::length) of the collection whose next part follows; `None` if it is left out.
+    /// The [length](ReplyChecks::length) of the collection whose next part follows; `None` if it is left out.
     length: Option<u64>,
     /// The collection whose next part follows, if it is merged.
-    merging: Option<merge::Merging>,
+    merging: Option<merge::PartialMerge>,
     /// The databases of the source from which keys have come.
     sources: BTreeSet<u8>,
     progress: ProgressBar,
@@ -83,30 +83,30 @@ struct Batch<'a> {
     /// Hashes of the absent keys that a dry run has counted: a later line for the same key would find it.
     predicted: HashSet<u64>,
     commands: Vec<Request>,
-    names: Vec<Name>,
+    names: Vec<PendingRow>,
     keys: HashSet<Vec<u8>>,
     /// By their keys: the collections that are merged if they exist.
     parts: HashMap<Vec<u8>, Part>,
 }
 
 /// The number and key of a row, and the checks if it is a collection.
-type Name = (u64, Vec<u8>, Option<Filling>);
+type PendingRow = (u64, Vec<u8>, Option<ReplyChecks>);
 
 /// What became of the rows of a batch.
 #[derive(Default)]
-struct Stored {
+struct BatchOutcome {
     written: u64,
     existing: u64,
     /// Collections that exist and are to be merged, with their numbers.
     to_merge: Vec<(u64, Part)>,
     /// Pending entries of streams.
     unclaimed: u64,
-    refused: Vec<Refused>,
+    refused: Vec<RejectedWrite>,
 }
 
 impl Batch<'_> {
     /// Sends the commands. `if_absent`: they keep the keys that exist.
-    fn store(&mut self, if_absent: bool) -> Result<Stored, Failure> {
+    fn store(&mut self, if_absent: bool) -> Result<BatchOutcome, Failure> {
         let Some(pipeline) = self.pipeline.as_mut().filter(|_| !self.is_dry_run) else {
             return self.predict(if_absent);
         };
@@ -114,32 +114,34 @@ impl Batch<'_> {
             (std::mem::take(&mut self.commands), std::mem::take(&mut self.names));
         self.keys.clear();
         let mut parts = std::mem::take(&mut self.parts);
-        let mut stored = Stored::default();
+        let mut stored = BatchOutcome::default();
         for ((number, key, filling), reply) in names.into_iter().zip(pipeline.request(&commands)?) {
             let filled = match (reply, filling) {
-                (Reply::Simple(_), None) => Some(Filled::Stored { unclaimed: 0 }),
+                (Reply::Simple(_), None) => Some(StoreOutcome::BatchOutcome { unclaimed: 0 }),
                 // Also if the reply to the first attempt was lost: then this import stored it.
-                (Reply::Bulk(None), None) => Some(Filled::Existing),
+                (Reply::Bulk(None), None) => Some(StoreOutcome::Existing),
                 (Reply::List(replies), Some(filling)) => filling.judge(&replies),
                 (Reply::Error(error), _) => match permanent(&error) {
-                    Some(reason) => Some(Filled::Refused(reason.to_owned())),
+                    Some(reason) => Some(StoreOutcome::RejectedWrite(reason.to_owned())),
                     None => return Err(pipeline.refused(&error)),
                 },
                 _ => None,
             };
             match filled.ok_or_else(|| pipeline.confused("a write"))? {
-                Filled::Stored { unclaimed } => {
+                StoreOutcome::BatchOutcome { unclaimed } => {
                     stored.written += 1;
                     stored.unclaimed += unclaimed;
                 }
-                Filled::Existing => match parts.remove(&key) {
+                StoreOutcome::Existing => match parts.remove(&key) {
                     Some(part) => stored.to_merge.push((number, part)),
                     None => stored.existing += 1,
                 },
-                Filled::Refused(reason) => stored.refused.push(Refused { number, key, reason }),
-                Filled::Incomplete(reason) => {
+                StoreOutcome::RejectedWrite(reason) => {
+                    stored.refused.push(RejectedWrite { number, key, reason })
+                }
+                StoreOutcome::Incomplete(reason) => {
                     pipeline.call(&[encode(&[b"DEL", &key])])?;
-                    stored.refused.push(Refused { number, key, reason });
+                    stored.refused.push(RejectedWrite { number, key, reason });
                 }
             }
         }
@@ -224,7 +226,7 @@ impl<'a> Writer<'a> {
 
     /// Stores a row, at the latest with the next [`flush`](Writer::flush). Returns earlier rows that
     /// were refused; `number` identifies the row there.
-    pub fn put(&mut self, number: u64, mut row: Row) -> Result<Vec<Refused>, Failure> {
+    pub fn put(&mut self, number: u64, mut row: Row) -> Result<Vec<RejectedWrite>, Failure> {
         row.key.splice(..0, self.options.under.iter().copied());
         if row.expires_at_ms.is_some_and(|time| time <= now_ms()) {
             self.leave_out("expired", 1);
@@ -244,7 +246,7 @@ impl<'a> Writer<'a> {
     }
 
     /// As [`Writer::put`], for the next part of a collection.
-    pub fn put_part(&mut self, number: u64, mut part: Part) -> Result<Vec<Refused>, Failure> {
+    pub fn put_part(&mut self, number: u64, mut part: Part) -> Result<Vec<RejectedWrite>, Failure> {
         part.key.splice(..0, self.options.under.iter().copied());
         part.db = self.destination(part.db);
         if part.number == 0 && part.expires_at_ms.is_some_and(|time| time <= now_ms()) {
@@ -253,7 +255,7 @@ impl<'a> Writer<'a> {
             return Ok(Vec::new());
         }
         if part.number == 0 && !part.has_more {
-            let (request, filling) = Filling::of(&part, 0, self.options.if_absent);
+            let (request, filling) = ReplyChecks::of(&part, 0, self.options.if_absent);
             let refused = self.add(part.db, request, (number, part.key.clone(), Some(filling)))?;
             if self.options.merges {
                 self.batch(part.db)?.parts.insert(part.key.clone(), part);
@@ -269,7 +271,7 @@ impl<'a> Writer<'a> {
             self.length = self.begin_parts(&part, &mark)?.then_some(0);
         }
         let Some(before) = self.length else { return Ok(refused) };
-        let (request, filling) = Filling::of(&part, before, false);
+        let (request, filling) = ReplyChecks::of(&part, before, false);
         let (length, batch) = (filling.length, self.batch(part.db)?);
         batch.commands.push(request);
         batch.names.push((number, part.key.clone(), Some(filling)));
@@ -284,7 +286,7 @@ impl<'a> Writer<'a> {
         self.length = (!is_refused).then_some(length);
         let written = if part.has_more { 0 } else { stored.written };
         self.progress.inc(written);
-        refused.extend(self.count(part.db, Stored { written, ..stored }));
+        refused.extend(self.count(part.db, BatchOutcome { written, ..stored }));
         Ok(refused)
     }
 
@@ -305,7 +307,12 @@ impl<'a> Writer<'a> {
     }
 
     /// Adds a write to the batch of its database.
-    fn add(&mut self, db: u8, request: Request, name: Name) -> Result<Vec<Refused>, Failure> {
+    fn add(
+        &mut self,
+        db: u8,
+        request: Request,
+        name: PendingRow,
+    ) -> Result<Vec<RejectedWrite>, Failure> {
         // The writes of a batch may be executed in any order.
         let is_full = self.rows >= COMMANDS_MAX || self.bytes >= BATCH_BYTES;
         let refused = match is_full || self.batch(db)?.keys.contains(&name.1) {
@@ -322,7 +329,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Waits until all rows are stored. Returns those that were refused.
-    pub fn flush(&mut self) -> Result<Vec<Refused>, Failure> {
+    pub fn flush(&mut self) -> Result<Vec<RejectedWrite>, Failure> {
         (self.rows, self.bytes) = (0, 0);
         let (mut refused, if_absent) = (Vec::new(), self.options.if_absent);
         for db in self.batches.keys().copied().collect::<Vec<_>>() {
@@ -337,7 +344,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Adds to the totals, and returns the rows that were refused.
-    fn count(&mut self, db: u8, stored: Stored) -> Vec<Refused> {
+    fn count(&mut self, db: u8, stored: BatchOutcome) -> Vec<RejectedWrite> {
         if stored.written > 0 {
             *self.totals.written.entry(db).or_default() += stored.written;
         }
@@ -373,8 +380,8 @@ impl<'a> Writer<'a> {
     }
 
     /// Names and counts rows that were refused.
-    pub fn name_refused(&mut self, refused: &[Refused]) {
-        for Refused { key, reason, .. } in refused {
+    pub fn name_refused(&mut self, refused: &[RejectedWrite]) {
+        for RejectedWrite { key, reason, .. } in refused {
             self.name_left_out(key, reason);
         }
         self.lose("refused (named above)", refused.len() as u64);

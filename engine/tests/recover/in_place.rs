@@ -1,275 +1,18 @@
-//! What one node has left when its cluster has lost the others.
+//! `flotilla recover --lost`: the nodes that are left go on as the same cluster.
 
-mod handovers;
-mod report;
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-
-use flotilla::backup::{BackupError, RestoreOptions, recover as recover_into};
-use flotilla::server::admin::restore::RestoreOrder;
-use rustix::process::Signal;
-
-use crate::kit::{
-    Ended, Node, Process, TestCluster, builder_in, eventually, flotilla, free_addresses, http,
-    open_blocking, path_text, promptly, run_with, such_that, within,
+use super::{
+    apply, await_done, await_replicas, await_shards, files_in, once_disconnected, recover,
+    shards_of,
 };
-
-fn recover(data: &Path, into: &Path, more: &[&str]) -> Ended {
-    run_with(
-        &[&["recover", "--data-dir", path_text(data), "--into", path_text(into)], more].concat(),
-    )
-}
-
-/// All files of a directory with their content.
-fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut files = BTreeMap::new();
-    for entry in directory.read_dir().unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            files.extend(files_in(&path));
-        } else if path.is_file() {
-            files.insert(path.clone(), std::fs::read(&path).unwrap());
-        }
-    }
-    files
-}
-
-/// Kills a recovery into `new` while the file `step` exists. It begins anew if the kill comes too late.
-fn kill_recovery_at(step: &Path, data: &Path, new: &Path) {
-    let words = ["recover", "--data-dir", path_text(data), "--into", path_text(new)];
-    eventually(&format!("a recovery is killed at {}", step.display()), || {
-        let mut recovery = Process::start(&mut flotilla(&words));
-        promptly("the recovery reaches the step", || step.exists() || recovery.has_ended());
-        drop(recovery);
-        // Data without the mark must be complete: the next recovery would refuse the directory.
-        let has_data = new.exists() && files_in(new).keys().any(|file| !file.ends_with("LOCK"));
-        if has_data && !new.join("restoring").exists() {
-            let node = Node::serve(new, &[]);
-            node.await_ready();
-            assert_eq!(node.redis("DBSIZE"), ":120\r\n");
-            drop(node);
-            std::fs::remove_dir_all(new).unwrap();
-        }
-        step.exists()
-    });
-}
-
-#[test]
-fn the_last_of_three_nodes_becomes_a_new_cluster() {
-    let (cluster, mut nodes) = TestCluster::serve_three();
-    nodes[0].redis("ACL SETUSER keeper on >secret ~* +@all");
-    // Without the third node, the first one has every write that is acknowledged.
-    nodes.pop().unwrap().process.end_by(Signal::KILL);
-    for number in 0..120 {
-        let key = format!("\"\\x{:02x}key\"", number * 2);
-        assert_eq!(nodes[0].redis(&format!("SET {key} value{number}")), "+OK\r\n");
-    }
-    let running = recover(&cluster.dir(1), &cluster.path().join("new"), &[]);
-    assert_eq!(running.code, Some(1), "{running:?}");
-    assert!(running.stderr.contains("stop that first"), "{running:?}");
-    for node in nodes {
-        node.process.end_by(Signal::KILL);
-    }
-
-    let (data, new) = (cluster.dir(1), cluster.path().join("new"));
-    let before = files_in(&data);
-    // It is killed at any step, and repeated. The first step leaves only the lock file.
-    std::fs::create_dir(&new).unwrap();
-    std::fs::write(new.join("LOCK"), "").unwrap();
-    for step in [new.with_extension("copy"), new.join("restoring")] {
-        kill_recovery_at(&step, &data, &new);
-    }
-    // It was killed between making the folder of its copy and marking it.
-    std::fs::create_dir(cluster.path().join("none.copy")).unwrap();
-    let tried = recover(&data, &cluster.path().join("none"), &["--dry-run"]);
-    assert_eq!(tried.code, Some(0), "{tried:?}");
-    assert!(tried.stdout.ends_with("has about 120 keys\n"), "{tried:?}");
-    assert!(!cluster.path().join("none").exists());
-    let ended = recover(&data, &new, &[]);
-    assert_eq!(ended.code, Some(0), "{ended:?}");
-    assert!(ended.stdout.contains("recovered 120 keys"), "{ended:?}");
-    assert!(ended.stderr.contains("the newest write is of 20"), "{ended:?}");
-    let backup = cluster.path().join("last.backup");
-    let words =
-        ["backup", "create", path_text(&backup), "--data-dir", path_text(&data), "--same-disk"];
-    let saved = run_with(&words);
-    assert_eq!(saved.code, Some(0), "{saved:?}");
-    assert!(saved.stdout.contains(": 120 keys in "), "{saved:?}");
-    assert!(before == files_in(&data), "the directory was only read");
-    let left = |path: &Path| path.with_extension("copy").exists();
-    assert!(!left(&new) && !cluster.path().join("last.backup.copy").exists());
-
-    // Part of its log is damaged: that is named, and accepted or not.
-    for (path, content) in &before {
-        let is_journal = path.parent().is_some_and(|folder| folder.ends_with("journal"));
-        let place = content.windows(7).position(|bytes| bytes == b"value60");
-        if let Some(place) = place.filter(|_| is_journal) {
-            let mut damaged = content.clone();
-            damaged[place] ^= 1;
-            std::fs::write(path, damaged).unwrap();
-        }
-    }
-    let other = cluster.path().join("other");
-    let refused = recover(&data, &other, &[]);
-    assert_eq!(refused.code, Some(2), "{refused:?}");
-    assert!(refused.stderr.contains("add --partial") && !other.exists(), "{refused:?}");
-    let accepted = recover(&data, &other, &["--partial"]);
-    assert_eq!(accepted.code, Some(3), "{accepted:?}");
-    assert!(accepted.stderr.contains("damaged: shard "), "{accepted:?}");
-    std::fs::write(data.join("users"), "damaged").unwrap();
-    let closed = cluster.path().join("closed");
-    let accepted = recover(&data, &closed, &["--partial"]);
-    assert!(accepted.stderr.contains("damaged: the list of users"), "{accepted:?}");
-    assert!(Node::serve(&closed, &[]).redis("GET a").starts_with("-NOAUTH"));
-
-    let node = Node::serve(&new, &[]);
-    node.await_ready();
-    assert_eq!(node.redis("DBSIZE"), ":120\r\n");
-    assert_eq!(node.redis("GET \"\\x02key\""), "$6\r\nvalue1\r\n");
-    assert!(node.redis("ACL LIST").contains("keeper"));
-}
-
-/// Some shards have no copy on the one node whose directory is left.
-#[test]
-fn missing_shards_are_named_and_begin_empty_only_on_request() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = || {
-        let builder = builder_in(dir.path().join("old")).replicas(5).copies(3).shards(8);
-        builder.start_blocking().unwrap()
-    };
-    let db = cluster();
-    for number in 0..=255u8 {
-        db.put([number, b'k'], [number]).unwrap();
-    }
-    // Each shard moves to three of the five nodes.
-    eventually("node 1 has only some of the shards", || {
-        such_that(db.status().shards, |shards| {
-            shards.len() != 8 && shards.iter().all(|shard| shard.nodes.len() == 3)
-        })
-    });
-    db.shutdown().unwrap();
-    let data = dir.path().join("old/node-1");
-    let new = dir.path().join("new");
-    let options = RestoreOptions::default();
-    let refused = recover_into(&data, &new, false, &options, &mut |_| {});
-    let refused = refused.unwrap_err();
-    assert!(matches!(refused.cause(), BackupError::Incomplete(_)), "{refused}");
-    assert!(!new.exists());
-    let recovered = recover_into(&data, &new, true, &options, &mut |_| {}).unwrap();
-    let missing = &recovered.info.missing;
-    assert!(!missing.is_empty() && missing.len() < 8, "{recovered:?}");
-
-    let db = open_blocking(&new);
-    for number in 0..=255u8 {
-        let key = [number, b'k'];
-        let is_missing = missing.iter().any(|range| range.contains(&key));
-        let expected = (!is_missing).then(|| vec![number]);
-        assert_eq!(db.get(key).unwrap().map(|value| value.to_vec()), expected, "{number}");
-        db.put(key, "new").unwrap();
-    }
-    db.shutdown().unwrap();
-}
-
-/// Two of five nodes die, and with them the majorities of some shards.
-#[test]
-fn what_still_has_a_majority_is_backed_up() {
-    let cluster = TestCluster::new(5)
-        .short_waits()
-        .flags(&["--shards", "8", "--copies", "3", "--lanes", "1"]);
-    let mut nodes = cluster.serve_all();
-    for number in 0..=255u8 {
-        let reply = nodes[0].redis(&format!("SET \"\\x{number:02x}k\" {number}"));
-        assert_eq!(reply, "+OK\r\n");
-    }
-    // Each shard moves to three of the nodes.
-    await_replicas(&nodes, 3 * 8);
-    // The two with the most shards in common.
-    let shards: Vec<BTreeSet<u64>> = nodes.iter().map(shards_of).collect();
-    let pairs = (0..5).flat_map(|one| (one + 1..5).map(move |other| (one, other)));
-    let (one, other) =
-        pairs.max_by_key(|(one, other)| (&shards[*one] & &shards[*other]).len()).unwrap();
-    let dead = (&shards[one] & &shards[other]).len();
-    assert!(dead > 0);
-    nodes.remove(other).process.end_by(Signal::KILL);
-    nodes.remove(one).process.end_by(Signal::KILL);
-    let (one_id, other_id) = (one as u64 + 1, other as u64 + 1);
-    nodes.iter().for_each(|node| node.await_disconnected(&[one_id, other_id]));
-
-    // The others elect new leaders.
-    let has_majority =
-        |group: &u64| !(shards[one].contains(group) && shards[other].contains(group));
-    for group in (1..=8).filter(has_majority) {
-        let key = format!("GET \"\\x{:02x}k\"", (group - 1) * 32);
-        await_done(&nodes[0], &key);
-    }
-    let lost = format!("{one_id},{other_id}");
-    let recovering = ["recover", "--lost", &lost, "--admin-addr", &nodes[0].admin];
-    let plan = run_with(&recovering);
-    assert_eq!(plan.code, Some(0), "{plan:?}");
-    assert_eq!(plan.stdout.matches(" goes on, complete until 20").count(), dead, "{plan:?}");
-    assert!(plan.stdout.contains(&format!("{dead} of 9 have no majority")), "{plan:?}");
-
-    let file = cluster.path().join("rest.backup");
-    check_partial_reads(&nodes[0], dead, &file);
-    let new = cluster.path().join("new");
-    let restored =
-        run_with(&["backup", "restore", path_text(&file), "--data-dir", path_text(&new)]);
-    assert_eq!(restored.code, Some(3), "{restored:?}");
-    let db = open_blocking(&new);
-    let found = (0..=255u8).filter(|number| db.get([*number, b'k']).unwrap().is_some());
-    assert_eq!(found.count(), 32 * (8 - dead));
-    db.shutdown().unwrap();
-
-    // The three that are left go on with the last copies of the others.
-    let recovered = run_with(&[&recovering[..], &["--apply"]].concat());
-    assert_eq!(recovered.code, Some(0), "{recovered:?}");
-    for number in 0..=255u8 {
-        let reply = nodes[1].redis(&format!("GET \"\\x{number:02x}k\""));
-        assert!(reply.contains(&format!("\r\n{number}\r\n")), "{number}: {reply}");
-        assert_eq!(nodes[2].redis(&format!("SET \"\\x{number:02x}k\" new")), "+OK\r\n");
-    }
-    // They get their copies again.
-    await_replicas(&nodes, 3 * 8);
-    // A lost node returns: it learns that, and keeps its data.
-    let returned = cluster.spawn(one_id).wait();
-    assert!(returned.stderr.contains("was lost with others"), "{returned:?}");
-    let old = cluster.dir(one_id);
-    let saved = cluster.path().join("old.backup");
-    let words =
-        ["backup", "create", path_text(&saved), "--same-disk", "--data-dir", path_text(&old)];
-    let saved = run_with(&[&words[..], &["--partial"]].concat());
-    assert!(saved.stdout.contains(" keys in "), "{saved:?}");
-}
-
-/// Reads all keys in every way while `dead` of eight shards have no majority, and backs up the others into `file`. Each
-/// way waits for the dead shards until its timeout, so all run at the same time.
-fn check_partial_reads(node: &Node, dead: usize, file: &Path) {
-    let start = |words: &[&str]| Process::start(flotilla(words).arg("--partial"));
-    let backup =
-        start(&["backup", "create", path_text(file), "--same-disk", "--admin-addr", &node.admin]);
-    let export = start(&["export", "--addr", &node.resp]);
-    let requests = ["DBSIZE", "SCAN 0 COUNT 1000", "FLOTILLA.RANGE \"\" \"\" COUNT PARTIAL"];
-    let clients = requests.map(|request| {
-        let mut client = node.client();
-        client.send_inline(request);
-        client
-    });
-    let [size, scan, count] =
-        clients.map(|mut it| String::from_utf8_lossy(&it.reply()).into_owned());
-    assert!(size.starts_with("-TRYAGAIN") && size.contains("PARTIAL"), "{size}");
-    assert_eq!(size.matches("from \"").count(), dead, "{size}");
-    assert!(scan.contains("Missing are the keys from"), "{scan}");
-    assert!(count.starts_with(&format!("*{}\r\n:{}\r\n", 1 + dead, 32 * (8 - dead))), "{count}");
-
-    let [backup, export] = [backup, export].map(Process::wait);
-    for partial in [&backup, &export] {
-        assert_eq!(partial.code, Some(3), "{partial:?}");
-        assert_eq!(partial.stderr.matches("missing: the keys from").count(), dead, "{partial:?}");
-    }
-    assert_eq!(export.stdout.lines().count(), 32 * (8 - dead));
-}
+use crate::kit::{
+    Node, Process, TestCluster, eventually, flotilla, free_addresses, http, open_blocking,
+    path_text, promptly, run_with, such_that, within,
+};
+use rustix::process::Signal;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
 /// Both lost nodes return at once: they are a majority of the old cluster, and must not serve.
 #[test]
@@ -315,12 +58,6 @@ fn one_of_three_goes_on_and_the_others_never_return() {
     nodes.extend([cluster.serve(4), cluster.serve(5)]);
     await_replicas(&nodes, 3 * 4);
     assert!(nodes[2].redis(&format!("GET {}", key(8))).contains("new"));
-}
-
-fn shards_of(node: &Node) -> BTreeSet<u64> {
-    let status = node.get("/status").json();
-    let shards = status["shards"].as_array().unwrap().iter();
-    shards.filter_map(|shard| shard["group"].as_u64()).collect()
 }
 
 /// A node has missed that another one joined: it must not decide without that.
@@ -390,43 +127,6 @@ fn key(first: u8) -> String {
 /// A key in this one of eight shards.
 fn key_in(group: u64) -> String {
     key((group as u8 - 1) * 32)
-}
-
-/// Waits until the shards of the nodes are as wanted.
-#[track_caller]
-fn await_shards(nodes: &[Node], is_wanted: impl Fn(&[BTreeSet<u64>]) -> bool) {
-    eventually("the shards are placed", || {
-        such_that(Vec::from_iter(nodes.iter().map(shards_of)), |hosted| is_wanted(hosted))
-    });
-}
-
-/// Waits until the nodes have `count` replicas in all.
-#[track_caller]
-fn await_replicas(nodes: &[Node], count: usize) {
-    await_shards(nodes, |hosted| hosted.iter().map(BTreeSet::len).sum::<usize>() == count);
-}
-
-/// Repeats a request until its reply is no error.
-#[track_caller]
-fn await_done(node: &Node, request: &str) {
-    eventually(&format!("{request} succeeds"), || {
-        such_that(node.redis(request), |reply| !reply.starts_with('-'))
-    });
-}
-
-/// Gives the order until the connections to the lost nodes have ended.
-fn apply(node: &Node, lost: &str, more: &[&str]) -> Ended {
-    once_disconnected(node, lost, &[&["--apply"], more].concat())
-}
-
-/// Runs `recover` until the node has noticed that the lost ones are gone: before, it refuses.
-fn once_disconnected(node: &Node, lost: &str, more: &[&str]) -> Ended {
-    let words = [&["recover", "--lost", lost, "--admin-addr", &node.admin], more];
-    eventually("the lost nodes do not respond", || {
-        such_that(run_with(&words.concat()), |ended| {
-            !ended.stderr.contains("responds, so it is not lost")
-        })
-    })
 }
 
 /// No copy that is left can say how long the shards of that node have had no leader.
@@ -674,21 +374,6 @@ fn an_interrupted_order_gives_up_nobody_and_the_lost_are_heard_again() {
     );
 }
 
-/// The keys of the restore were never served, so nothing is missing without them.
-#[test]
-fn a_directory_that_stopped_during_a_restore_is_recovered() {
-    let dir = tempfile::tempdir().unwrap();
-    let (old, new) = (dir.path().join("old"), dir.path().join("new"));
-    let node = Node::serve(&old, &["--shards", "4"]);
-    node.await_reply("SET key value", "+OK\r\n");
-    let begin = RestoreOrder::Begin { backup: "1".to_owned(), prefix: "old/".to_owned() };
-    let begun = http::post_json(&node.admin, "/restore", &serde_json::to_string(&begin).unwrap());
-    assert_eq!(begun.unwrap().code, 200);
-    node.process.end_by(Signal::KILL);
-    let ended = recover(&old, &new, &[]);
-    assert!(ended.code == Some(0) && ended.stdout.contains("recovered 1 key"), "{ended:?}");
-}
-
 /// Two of three nodes respond, but the replica on the second one cannot vote.
 #[test]
 fn a_node_is_not_replaced_while_it_may_have_the_only_good_copy() {
@@ -714,4 +399,18 @@ fn damage_journal(directory: &Path) {
             std::fs::write(path, content).unwrap();
         }
     }
+}
+
+#[test]
+fn shards_that_keep_their_majority_are_counted_and_not_listed() {
+    let (_cluster, mut nodes) = TestCluster::serve_three();
+    nodes.pop();
+    nodes[0].await_disconnected(&[3]);
+    let words = ["recover", "--lost", "3", "--admin-addr", &nodes[0].admin];
+    let shown = eventually("all shards serve on", || {
+        such_that(run_with(&words).stdout, |text| text.contains("All shards serve on"))
+    });
+    assert_eq!(shown.lines().count(), 1, "{shown}");
+    let json = run_with(&[&words[..], &["-o", "json"]].concat()).stdout;
+    assert!(serde_json::from_str::<Value>(&json).unwrap()["shards"].as_array().unwrap().len() >= 4);
 }

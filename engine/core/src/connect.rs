@@ -44,7 +44,7 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    pub(crate) fn new(addresses: Vec<String>) -> ClientBuilder {
+    pub(crate) fn new(addresses: BTreeSet<String>) -> ClientBuilder {
         ClientBuilder {
             addresses,
             cluster_name: None,

@@ -116,12 +116,7 @@ impl Health {
             && self.claimed == other.claimed
     }
 
-    fn of(
-        lanes: &Lanes,
-        speed: &DiskSpeed,
-        peers: &[PeerStatus],
-        lost_directory: Option<String>,
-    ) -> Health {
+    fn of(lanes: &Lanes, speed: &DiskSpeed, peers: &[PeerStatus], claim: Option<String>) -> Health {
         let lags = lanes.lags();
         let behind = lags.iter().filter(|lag| lag.entries > 0);
         let followers = lags.iter().filter(|lag| !lag.nodes_behind.is_empty());
@@ -143,9 +138,9 @@ impl Health {
             is_disk_slow: speed.is_slow(),
             leads_nothing: lanes.forbidden(),
             rather_follows: lanes.reluctant(),
-            claimed: lost_directory
+            claimed: claim
                 .filter(|_| peers.is_empty())
-                .map(|lost_directory| format!("{claim}: {LOST_DIRECTORY}")),
+                .map(|claim| format!("{claim}: {LOST_DIRECTORY}")),
         }
     }
 }
@@ -185,8 +180,8 @@ impl HealthSource {
         let port = self.port.upgrade();
         let transport = port.as_ref().and_then(|port| port.get());
         let peers = transport.map_or_else(Vec::new, |transport| transport.peers());
-        let lost_directory = transport.and_then(|transport| transport.lost_directory());
-        Health::of(&self.lanes, &self.speed, &peers, lost_directory)
+        let claim = transport.and_then(|transport| transport.claim());
+        Health::of(&self.lanes, &self.speed, &peers, claim)
     }
 
     /// Registers metrics that read the health.

@@ -29,7 +29,7 @@ use tokio::sync::OnceCell;
 /// Keys and values that a scan reads at once.
 const PAGE_BYTES: u32 = 1 << 20;
 
-/// The rows of a range as of one moment; taken by [`Engine::snapshot`].
+/// The rows of a range as of one moment; taken by [`Engine::snapshot`](crate::Engine::snapshot).
 ///
 /// Clones are the same snapshot. The nodes keep its rows until the last one is dropped, on disk and in memory: take it
 /// for reports, not for each request.

@@ -66,7 +66,7 @@ pub(crate) fn words(waiting: &Waiting) -> Option<String> {
             format!("going back: start these nodes, which have to acknowledge it: {}", list(nodes))
         }
         Waiting::Unknown(nodes) => format!("no connection yet to {}", list(nodes)),
-        Waiting::BaseBackup(nodes) => {
+        Waiting::Older(nodes) => {
             let mut words = String::new();
             for (at, (node, format)) in nodes.iter().enumerate() {
                 let separator = if at == 0 { "" } else { ", " };
@@ -113,7 +113,7 @@ mod tests {
     fn every_reason_to_wait_has_a_text() {
         for (waiting, said) in [
             (
-                Waiting::BaseBackup(vec![(NodeId(2), 1), (NodeId(3), 1)]),
+                Waiting::Older(vec![(NodeId(2), 1), (NodeId(3), 1)]),
                 "node 2 reads format 1: install the newer release, node 3",
             ),
             (Waiting::Time(Duration::from_secs(86_399)), "23 h 59 min"),

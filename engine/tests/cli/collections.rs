@@ -1,6 +1,6 @@
 //! Hashes, sets, sorted sets, lists and streams through backups, exports and imports.
 
-use crate::cli::port::{call, start};
+use crate::cli::transfer::{call, start};
 use crate::kit::{Client, Ended, Node, RealRedis, path_text, run_with};
 
 /// The keys that [`fill`] writes. The second sorts between the first and the names of its pages, and the last behind all

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
-use crate::cli::port::{call, start};
+use crate::cli::transfer::{call, start};
 use crate::kit::{flotilla, free_addresses, run};
 
 /// Serves on a free port until the test ends, and returns the address. `connect` returns what replies to the

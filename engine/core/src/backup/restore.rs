@@ -8,7 +8,7 @@ use super::store_order::SPOOLS;
 use super::{BackupError, BackupInfo};
 use crate::backup_file::create::sync_folder;
 use crate::backup_file::folder::open_whole;
-use crate::backup_file::layers::Layers;
+use crate::backup_file::layers::{Input, Layers};
 use crate::backup_file::legacy_keys::LegacyKeyRenamer;
 use crate::backup_file::write::Progress;
 use crate::data::directory::RESTORING_FILE;
@@ -63,7 +63,7 @@ pub fn restore(
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupInfo, BackupError> {
     check_new(directory)?;
-    restore_layers(Layers::open(vec![(None, Box::new(input))])?, directory, options, on_progress)
+    restore_layers(Layers::open(vec![Input::stream(input)])?, directory, options, on_progress)
 }
 
 /// As [`restore`], from a file, or from the newest backup in a folder. A backup of changes needs those that it is

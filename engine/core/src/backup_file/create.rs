@@ -5,7 +5,7 @@
 
 use super::encryption::{Encrypted, is_encrypted};
 use super::folder::{BackupFile, Chain, EXTENSION, list_unauthenticated, open};
-use super::layers::Layers;
+use super::layers::{Input, Layers};
 use super::source::Source;
 use super::write::{BaseBackup, Progress, write};
 use super::{BackupError, BackupInfo};
@@ -69,7 +69,7 @@ pub fn create(
     let place = Destination::of(target, source, options)?;
     let partial = with_suffix(&place.unfinished, ".partial");
     let interrupted = with_suffix(&place.unfinished, ".interrupted");
-    let file = lost_directory(&partial, &interrupted).map_err(|error| error.at(&partial))?;
+    let file = claim(&partial, &interrupted).map_err(|error| error.at(&partial))?;
     let mut is_full = place.base.is_none();
     let mut written = match &place.base {
         Some(base) => base.open().and_then(|layers| {
@@ -221,13 +221,13 @@ fn is_of(layers: &Layers, source: &dyn Source) -> bool {
 /// What an interrupted attempt has left.
 fn left_over(interrupted: &Path, source: &dyn Source) -> Option<BaseBackup> {
     let input = Box::new(open(interrupted).ok()?);
-    let layers = Layers::open_unfinished((Some(interrupted.to_owned()), input)).ok()?;
+    let layers = Layers::open_unfinished(Input::file(interrupted, input)).ok()?;
     is_of(&layers, source).then_some(BaseBackup { layers, is_base: false })
 }
 
 /// Creates the file, and locks it against other processes. What the last attempt has left there becomes
 /// `interrupted`, unless that has more.
-fn lost_directory(partial: &Path, interrupted: &Path) -> Result<File, BackupError> {
+fn claim(partial: &Path, interrupted: &Path) -> Result<File, BackupError> {
     match File::options().read(true).write(true).open(partial) {
         Ok(left) => {
             if matches!(left.try_lock(), Err(TryLockError::WouldBlock)) {

@@ -27,7 +27,8 @@ pub(crate) const FOLDER: &str = "set-aside";
 #[derive(Clone)]
 pub(crate) struct DiscardedRowsFolder {
     path: PathBuf,
-    cluster: (u64, String),
+    cluster_id: u64,
+    cluster_name: String,
     /// A recovery that has timed out is repeated while the first file is still being written.
     writing: Arc<Mutex<()>>,
 }
@@ -38,7 +39,8 @@ impl DiscardedRowsFolder {
         let path = std::path::absolute(&path).unwrap_or(path);
         DiscardedRowsFolder {
             path,
-            cluster: (record.cluster_id as u64, record.cluster_name.clone()),
+            cluster_id: record.cluster_id as u64,
+            cluster_name: record.cluster_name.clone(),
             writing: Arc::default(),
         }
     }
@@ -50,7 +52,7 @@ impl DiscardedRowsFolder {
         if file.exists() {
             return written;
         }
-        let mut source = CopySource::new(copy, &self.cluster);
+        let mut source = CopySource::new(copy, self);
         let mut write = || {
             if !source.has_rows()? {
                 return Ok(AsideOutcome::Empty);
@@ -94,21 +96,21 @@ fn file_name(copy: &PinnedCopy) -> String {
 /// The parts of a copy as the shards of a backup. The keys between them are missing.
 struct CopySource<'a> {
     copy: PinnedCopy,
-    cluster: &'a (u64, String),
+    folder: &'a DiscardedRowsFolder,
     created: SystemTime,
     shards: Vec<SourceShard>,
     missing: Vec<KeyRange>,
 }
 
 impl<'a> CopySource<'a> {
-    fn new(copy: PinnedCopy, cluster: &'a (u64, String)) -> CopySource<'a> {
+    fn new(copy: PinnedCopy, folder: &'a DiscardedRowsFolder) -> CopySource<'a> {
         let present = || copy.parts.iter().map(|(range, _)| range);
         let missing = KeyRange::gaps_between(present());
         let mut ranges: Vec<KeyRange> = present().chain(&missing).cloned().collect();
         ranges.sort_by(|one, other| one.start.cmp(&other.start));
         let shard = |range| SourceShard { range, version: copy.version, keys_estimate: 0 };
         let shards = ranges.into_iter().map(shard).collect();
-        CopySource { copy, cluster, created: SystemTime::now(), shards, missing }
+        CopySource { copy, folder, created: SystemTime::now(), shards, missing }
     }
 
     fn has_rows(&mut self) -> Result<bool, BackupError> {
@@ -124,11 +126,11 @@ impl<'a> CopySource<'a> {
 
 impl Source for CopySource<'_> {
     fn cluster_name(&self) -> &str {
-        &self.cluster.1
+        &self.folder.cluster_name
     }
 
     fn cluster_id(&self) -> u64 {
-        self.cluster.0
+        self.folder.cluster_id
     }
 
     fn created(&self) -> SystemTime {

@@ -136,7 +136,7 @@ pub fn verify(path: &Path) -> Result<Vec<BackupFile>, BackupError> {
 ///
 /// [`BackupError`] if it is not whole.
 pub fn verify_stream(input: impl Read + 'static) -> Result<BackupInfo, BackupError> {
-    read_all(Layers::open(vec![(None, Box::new(input))])?)
+    read_all(Layers::open(vec![Input::stream(input)])?)
 }
 
 /// Reads a backup, and passes each key with its value to `on_row`: that of a file, or the newest in a folder.
@@ -162,7 +162,7 @@ pub fn read_stream_keys(
     input: impl Read + 'static,
     on_row: &mut dyn FnMut(Bytes, Entry) -> std::io::Result<()>,
 ) -> Result<BackupInfo, BackupError> {
-    read_values(Layers::open(vec![(None, Box::new(input))])?, on_row)
+    read_values(Layers::open(vec![Input::stream(input)])?, on_row)
 }
 
 /// As [`read_keys`], with the rows as [`RestoreTarget::add`](crate::backup::RestoreTarget::add) takes them: also those of
@@ -187,7 +187,7 @@ pub fn read_stream_rows(
     input: impl Read + 'static,
     on_row: &mut dyn FnMut(Bytes, Row) -> std::io::Result<()>,
 ) -> Result<BackupInfo, BackupError> {
-    read_each(Layers::open(vec![(None, Box::new(input))])?, |key, row| Ok(on_row(key, row)?))
+    read_each(Layers::open(vec![Input::stream(input)])?, |key, row| Ok(on_row(key, row)?))
 }
 
 fn read_values(
@@ -229,7 +229,7 @@ pub(crate) fn read_all(mut layers: Layers) -> Result<BackupInfo, BackupError> {
 /// Opens the backup of a file, of a pipe or device, or the newest one of a folder.
 pub(crate) fn open_whole(path: &Path) -> Result<Layers, BackupError> {
     match is_stream(path) {
-        true => Layers::open(vec![(Some(path.to_owned()), Box::new(open(path)?))]),
+        true => Layers::open(vec![Input::file(path, open(path)?)]),
         false => Chain::of(path)?.open(),
     }
 }
@@ -296,7 +296,7 @@ impl Chain {
 
     pub(crate) fn open(&self) -> Result<Layers, BackupError> {
         let input = |file: &BackupFile| -> Result<Input, BackupError> {
-            Ok((Some(file.path.clone()), Box::new(open(&file.path)?)))
+            Ok(Input::file(&file.path, open(&file.path)?))
         };
         Layers::open(self.files.iter().map(input).collect::<Result<_, _>>()?)
     }

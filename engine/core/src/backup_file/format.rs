@@ -63,7 +63,7 @@ pub struct BackupInfo {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     /// The first one.
-    BackupHeader(BackupHeader),
+    Begin(BackupHeader),
     /// The users of the cluster.
     Users(Bytes),
     /// The keys of the shards that had no replica left.
@@ -149,7 +149,7 @@ impl Encoder {
         if self.blocks == 0 {
             buffer.extend_from_slice(MAGIC);
             let version = match part {
-                Part::BackupHeader(begin) => begin.version(),
+                Part::Begin(begin) => begin.version(),
                 _ => WITHOUT_USERS,
             };
             buffer.extend_from_slice(&version.to_le_bytes());
@@ -167,7 +167,7 @@ impl Encoder {
 fn encode_body(part: &Part, body: &mut BytesMut) -> u8 {
     let mut out = Writer::new(body);
     match part {
-        Part::BackupHeader(begin) => {
+        Part::Begin(begin) => {
             out.u64(begin.id);
             out.bool(begin.base.is_some());
             begin.base.iter().for_each(|base| out.u64(*base));
@@ -255,7 +255,7 @@ impl<R: Read> Decoder<R> {
 
     /// The first part. The shards cover all keys.
     pub(crate) fn begin(&mut self) -> Result<BackupHeader, BackupError> {
-        let Part::BackupHeader(mut begin) = self.next()? else {
+        let Part::Begin(mut begin) = self.next()? else {
             return Err(self.damaged("the backup does not begin here"));
         };
         let mut next = Some(Bytes::new());
@@ -365,7 +365,7 @@ fn decode_body(kind: u8, body: Bytes) -> Result<Part, String> {
                 let shards =
                     (0..input.count(5)?).map(|_| input.range()).collect::<Result<_, _>>()?;
                 let (users, missing) = (None, Vec::new());
-                Part::BackupHeader(BackupHeader {
+                Part::Begin(BackupHeader {
                     id,
                     base,
                     created_ms,

@@ -14,10 +14,24 @@ use flotilla_storage::pages;
 use flotilla_storage::store::{RowsCheck, changes_of, rows_of};
 use std::collections::VecDeque;
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-/// The bytes of a backup, with the file that has them.
-pub(crate) type Input = (Option<PathBuf>, Box<dyn Read>);
+/// The bytes of a backup.
+pub(crate) struct Input {
+    /// The file that has them, for error messages; `None` for a stream.
+    path: Option<PathBuf>,
+    reader: Box<dyn Read>,
+}
+
+impl Input {
+    pub(crate) fn file(path: &Path, reader: impl Read + 'static) -> Input {
+        Input { path: Some(path.to_owned()), reader: Box::new(reader) }
+    }
+
+    pub(crate) fn stream(reader: impl Read + 'static) -> Input {
+        Input { path: None, reader: Box::new(reader) }
+    }
+}
 
 /// A shard in a backup.
 #[derive(Clone, Debug)]
@@ -212,7 +226,7 @@ struct Layer {
 }
 
 impl Layer {
-    fn open((path, input): Input) -> Result<Layer, BackupError> {
+    fn open(Input { path, reader: input }: Input) -> Result<Layer, BackupError> {
         let begin = |input| {
             let mut decoder = Decoder::new(input);
             decoder.begin().map(|begin| (decoder, begin))

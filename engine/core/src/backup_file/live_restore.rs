@@ -4,7 +4,7 @@
 //! everything is removed again.
 
 use super::folder::{open_whole, read_all};
-use super::layers::Layers;
+use super::layers::{Input, Layers};
 use super::legacy_keys::LegacyKeyRenamer;
 use super::write::Progress;
 use super::{BackupError, BackupInfo};
@@ -71,7 +71,7 @@ pub fn restore_stream_into(
     prefix: &Bytes,
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupInfo, BackupError> {
-    load(target, Layers::open(vec![(None, Box::new(input))])?, prefix, on_progress)
+    load(target, Layers::open(vec![Input::stream(input)])?, prefix, on_progress)
 }
 
 /// As [`restore_stream_into`], from a file, or from the newest backup in a folder.
@@ -105,7 +105,7 @@ fn load(
     };
     match target.cancel(Some(restore)) {
         // Only the last response was missing.
-        Ok(Cancelled::OpenStorage) => Ok(info),
+        Ok(Cancelled::Opened) => Ok(info),
         Ok(_) => Err(error),
         Err(cancel) => {
             Err(BackupError::Closed { error: Box::new(error), cancel: Box::new(cancel) })

@@ -91,7 +91,7 @@ pub(crate) fn write(
         allows_pages: true,
         rows: Vec::new(),
     };
-    blocks.put(&Part::BackupHeader(begin))?;
+    blocks.put(&Part::Begin(begin))?;
     more.iter().try_for_each(|part| blocks.put(part))?;
     for (at, shard) in shards.iter().enumerate() {
         let mut older = OlderRows::begin(older.as_mut())?;

@@ -4,10 +4,10 @@
 //! tasks of the thread: use [`Engine`] there.
 
 mod keyspace;
-mod watch;
+mod watches;
 
 pub use keyspace::{BlockingKeyspace, BlockingTyped, BlockingTypedScan};
-pub use watch::BlockingWatch;
+pub use watches::BlockingWatch;
 
 use crate::background::wait;
 use crate::backup_file::{BackupError, BackupFile, BackupInfo, BackupOptions, Source};

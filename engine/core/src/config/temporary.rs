@@ -21,7 +21,7 @@ const LOG_RETAIN_BYTES: u64 = 64 << 20;
 const DISK_RESERVE_BYTES: u64 = 1 << 20;
 
 impl Builder {
-    /// Configures an engine like that of [`Engine::temporary`], with other options.
+    /// Configures an engine like that of [`Engine::temporary`](crate::Engine::temporary), with other options.
     ///
     /// It has other defaults for [`segment_bytes`](Builder::segment_bytes) (2 MiB, whatever the largest value),
     /// [`memtable_bytes`](Builder::memtable_bytes) (16 MiB), [`log_retain_bytes`](Builder::log_retain_bytes)

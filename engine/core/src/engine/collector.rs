@@ -13,7 +13,7 @@ use prometheus::proto::{LabelPair, MetricFamily};
 use std::fmt;
 use std::sync::{Arc, Weak};
 
-/// The metrics of an engine, created by [`Engine::collector`].
+/// The metrics of an engine, created by [`Engine::collector`](crate::Engine::collector).
 pub struct EngineCollector {
     name: String,
     /// Identifies the collector: registries compare collectors by their descriptions.

@@ -32,7 +32,7 @@ pub(super) struct LocalNodes {
 /// Progress of the engine's shutdown.
 enum Phase {
     Running,
-    StopGuard,
+    Stopping,
     Stopped(Result<(), Error>),
 }
 
@@ -106,7 +106,7 @@ impl LocalNodes {
         match (failure, &*self.phase.borrow()) {
             (Some(reason), _) => NodeState::Failed { reason },
             (None, Phase::Running) => NodeState::Running,
-            (None, Phase::StopGuard) => NodeState::StopGuard,
+            (None, Phase::Stopping) => NodeState::Stopping,
             (None, Phase::Stopped(_)) => NodeState::Stopped,
         }
     }
@@ -125,7 +125,7 @@ impl LocalNodes {
         let is_first = self.phase.send_if_modified(|phase| {
             let is_running = matches!(phase, Phase::Running);
             if is_running {
-                *phase = Phase::StopGuard;
+                *phase = Phase::Stopping;
             }
             is_running
         });

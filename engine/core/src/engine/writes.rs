@@ -531,7 +531,8 @@ impl Engine {
             if new.is_none() && current.is_none() {
                 return Ok(None);
             }
-            let expect = current.map_or(Expect::Absent, |entry| Expect::Version(entry.version.0));
+            let expect =
+                current.map_or(Expect::Absent, |entry| Expect::Version(entry.version)).to_shard();
             let is_put = new.is_some();
             match self.swap(key.clone(), expect, new, Expiry::Keep, deadline).await? {
                 Cas::Swapped { version } => return Ok(is_put.then_some(version)),

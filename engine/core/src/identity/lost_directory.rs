@@ -39,13 +39,13 @@ impl LostDirectoryGuard {
     }
 
     /// Notes what nodes of another cluster say at present.
-    pub(crate) fn note(&mut self, lost_directory: Option<String>) {
-        let lost_directory = lost_directory.filter(|_| self.is_doubtful);
-        if lost_directory.is_some() == self.is_refusing {
+    pub(crate) fn note(&mut self, claim: Option<String>) {
+        let claim = claim.filter(|_| self.is_doubtful);
+        if claim.is_some() == self.is_refusing {
             return;
         }
-        self.is_refusing = lost_directory.is_some();
-        let Some(lost_directory) = lost_directory else {
+        self.is_refusing = claim.is_some();
+        let Some(claim) = claim else {
             tracing::info!("no other cluster claims this node any more: it serves clients again");
             return self.router.set_unfit(None);
         };

@@ -10,7 +10,7 @@ use crate::data::directory::Directory;
 use crate::error::Error;
 use flotilla_router::bootstrap::{
     self, BootstrapError, BootstrapNode, BootstrapOptions, BootstrapRecord, BootstrapState,
-    FORMAT_VERSION,
+    BootstrapStore, FORMAT_VERSION,
 };
 use flotilla_router::nodes::NodeList;
 use flotilla_shard::{Lanes, NodeId};

@@ -35,6 +35,7 @@ mod shared_settings;
 mod stop;
 mod upgrade;
 
+use self::assemble::{assemble, start_lanes};
 use self::scripts::Scripts;
 use crate::background::run_on;
 use crate::config::node_options::{Network, NodeOptions};
@@ -45,7 +46,6 @@ use crate::health::{Health, HealthSource};
 use crate::identity::duplicate_node::{self, StoredMembership};
 use crate::status::Status;
 use crate::upgrade::{UpgradeOrder, UpgradeStatus};
-use assemble::start_lanes;
 pub(crate) use bootstrap::bootstrap_together;
 use control_plane::PeerPort;
 pub(crate) use control_plane::node_list::NodeChanges;
@@ -137,7 +137,7 @@ impl Node {
     /// directory. Then its clients are refused from the beginning.
     async fn await_claims(&self) {
         let (until, port) = (Instant::now() + CLAIMS_AWAITED, self.port.clone());
-        let is_claimed = || port.get().is_some_and(|port| port.lost_directory().is_some());
+        let is_claimed = || port.get().is_some_and(|port| port.claim().is_some());
         let waiting = async {
             while !is_claimed() && Instant::now() < until {
                 tokio::time::sleep(Duration::from_millis(10)).await;

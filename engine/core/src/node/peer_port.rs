@@ -74,7 +74,7 @@ impl PortOpener {
         options.format_risen = risen.clone();
         options.starts = Arc::new(peer_starts::load(&self.directory, self.accepts_old_copies));
         options.start = self.stale_check.present();
-        options.start_history = Some(self.stale_check.clone());
+        options.lineage = Some(self.stale_check.clone());
         options.settings = self.settings.clone();
         options.tls = self.tls.clone();
         options.outbox_account = Some(router.budget().account(Part::Outboxes));

@@ -182,11 +182,11 @@ impl ControlPlane {
         };
         let users =
             StoredUsers::new(directory.clone(), router.cluster().users().clone(), &at_start);
-        let lost_directory = LostDirectoryGuard::new(directory, router, parts.boot == 1);
+        let claim = LostDirectoryGuard::new(directory, router, parts.boot == 1);
         let mut worker = ControlLoop {
             parts,
             addresses,
-            lost_directory,
+            claim,
             gossip: Arc::default(),
             users,
             load_reporter: LoadReporter::new(placement_state.clone(), traits),
@@ -304,8 +304,8 @@ impl ControlLoop {
     /// Serves no clients while nodes of another cluster take this one for a member that has lost its directory.
     fn note_claims(&mut self) {
         let is_alone = self.parts.changes.others.get().is_empty();
-        let lost_directory = self.parts.port.get().and_then(|port| port.lost_directory());
-        self.lost_directory.note(lost_directory.filter(|_| is_alone));
+        let claim = self.parts.port.get().and_then(|port| port.claim());
+        self.claim.note(claim.filter(|_| is_alone));
     }
 
     fn list(&self) -> NodeList {

@@ -169,7 +169,7 @@ fn send(placement_state: &PlacementState, situation: &PlacementSnapshot<'_>, ste
         changes.router.cluster().survey().receive_orders(own);
     }
     let placements = placements.into_iter().map(|(node, it)| (node, PeerMessage::Placements(it)));
-    let orders = orders.into_iter().map(|(node, it)| (node, PeerMessage::PlanExecutor(it)));
+    let orders = orders.into_iter().map(|(node, it)| (node, PeerMessage::Orders(it)));
     for (node, message) in placements.chain(orders) {
         let _ = changes.transport.send(node, vec![message]);
     }

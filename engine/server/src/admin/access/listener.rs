@@ -167,7 +167,7 @@ impl Connected<IncomingStream<'_, LimitedListener>> for Caller {
 
 enum State {
     Opening(Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>),
-    OpenBackup(Stream),
+    Open(Stream),
     /// The handshake has failed. Writing goes on for a moment.
     Failed,
 }
@@ -196,10 +196,10 @@ impl LimitedStream {
             if let Some(user) = stream.user() {
                 self.opened.user.get_or_init(|| user.to_owned());
             }
-            self.stream = State::OpenBackup(stream);
+            self.stream = State::Open(stream);
         }
         Poll::Ready(match &mut self.stream {
-            State::OpenBackup(stream) => Ok(Pin::new(stream)),
+            State::Open(stream) => Ok(Pin::new(stream)),
             State::Opening(_) | State::Failed => Err(io::ErrorKind::NotConnected.into()),
         })
     }

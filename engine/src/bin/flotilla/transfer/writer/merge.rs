@@ -114,8 +114,8 @@ impl Writer<'_> {
             }
             *self.totals.written.entry(last.db).or_default() += 1;
         } else if merging.added > 0 {
-            self.totals.merged.0 += 1;
-            self.totals.merged.1 += merging.added;
+            self.totals.merged_keys += 1;
+            self.totals.merged_elements += merging.added;
         } else {
             self.leave_out("existing", 1);
         }

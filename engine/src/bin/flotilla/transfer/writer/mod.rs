@@ -415,8 +415,9 @@ pub struct Totals {
     is_dry_run: bool,
     /// By the number of the database.
     written: BTreeMap<u8, u64>,
-    /// The collections that existed and got elements, and those elements.
-    merged: (u64, u64),
+    /// Collections that existed and were merged, and the elements that were added to them.
+    merged_keys: u64,
+    merged_elements: u64,
     /// By reason or type.
     left_out: BTreeMap<String, u64>,
     /// Some of these should have been stored.
@@ -436,7 +437,7 @@ impl Totals {
             "keys": self.written.values().sum::<u64>(), "databases": self.written,
             "left_out": self.left_out, "dry_run": self.is_dry_run,
         });
-        if let (keys @ 1.., elements) = self.merged {
+        if let (keys @ 1.., elements) = (self.merged_keys, self.merged_elements) {
             json["merged"] = serde_json::json!({ "keys": keys, "elements": elements });
         }
         if !self.is_whole() {
@@ -455,7 +456,7 @@ impl fmt::Display for Totals {
             true => write!(f, "{written} can be imported{databases}; nothing was stored")?,
             false => write!(f, "imported {written}{databases}")?,
         }
-        if let (merged @ 1.., elements) = self.merged {
+        if let (merged @ 1.., elements) = (self.merged_keys, self.merged_elements) {
             let plural = if elements == 1 { "" } else { "s" };
             let verb = if self.is_dry_run { "would merge" } else { "merged" };
             write!(f, "\n{verb} {elements} element{plural} into {}", keys(merged))?;

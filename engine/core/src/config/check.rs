@@ -12,6 +12,27 @@ use std::collections::BTreeSet;
 /// Maximum number of nodes of [`Builder::replicas`].
 const REPLICAS_MAX: u64 = 9;
 
+/// What makes a list of founders unusable. The builder and the settings of a server each word it in their own terms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FoundersFault<'a> {
+    /// A single founder that has lost its directory would found a second cluster.
+    Single,
+    /// This address is listed twice, perhaps in another case.
+    Twice(&'a str),
+}
+
+impl FoundersFault<'_> {
+    /// The fault of this list; `None` if it has none, or is empty.
+    pub fn of(founders: &[String]) -> Option<FoundersFault<'_>> {
+        if founders.len() == 1 {
+            return Some(FoundersFault::Single);
+        }
+        let mut seen = BTreeSet::new();
+        let twice = founders.iter().find(|address| !seen.insert(address.to_ascii_lowercase()));
+        twice.map(|address| FoundersFault::Twice(address))
+    }
+}
+
 impl Builder {
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.check_nodes()?;
@@ -109,14 +130,13 @@ impl Builder {
                 "a node with founders that listens on all addresses must know its own: give announce",
             );
         }
-        if founders.len() == 1 {
-            return refuse(
+        match FoundersFault::of(founders) {
+            Some(FoundersFault::Single) => refuse(
                 "a single founder that lost its directory would found a second cluster: list three",
-            );
-        }
-        let mut seen = BTreeSet::new();
-        match founders.iter().find(|address| !seen.insert(address.to_ascii_lowercase())) {
-            Some(twice) => refuse(format!("{twice} is listed twice among the founders")),
+            ),
+            Some(FoundersFault::Twice(twice)) => {
+                refuse(format!("{twice} is listed twice among the founders"))
+            }
             None => Ok(()),
         }
     }

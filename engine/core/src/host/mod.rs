@@ -10,6 +10,7 @@ pub use self::forced_recovery::ForcedRecovery;
 pub use crate::backup_file::source::BackupPointSource;
 #[doc(hidden)]
 pub use crate::compat::{CutSource, Ending, Recovering};
+pub use crate::config::check::FoundersFault;
 pub use crate::config::memory_sizes::Sizes;
 pub use crate::config::node_options::{
     LOAD_PERIODS, NodeOptions, ZONE_BYTES_MAX, segment_bytes_min,

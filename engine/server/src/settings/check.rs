@@ -2,7 +2,6 @@
 //!
 //! All problems are reported together, so that a file can be corrected at once.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -12,7 +11,9 @@ use super::size::Size;
 use super::typed::{self, split_address};
 use super::values::Settings;
 use flotilla_engine::ClockDrift;
-use flotilla_engine::host::{LOAD_PERIODS, VALUE_BYTES_LIMIT, ZONE_BYTES_MAX, segment_bytes_min};
+use flotilla_engine::host::{
+    FoundersFault, LOAD_PERIODS, VALUE_BYTES_LIMIT, ZONE_BYTES_MAX, segment_bytes_min,
+};
 use flotilla_router::nodes::changes::COPIES_MAX;
 
 /// All problems of some settings. Its text has one line per problem.
@@ -196,13 +197,10 @@ impl Settings {
             problems
                 .push("founders and peers both list the first nodes: give one of them".to_owned());
         }
-        if self.founders.len() == 1 {
-            problems.push("a single founder that lost its directory would found a second cluster: list three in founders".to_owned());
-        }
-        let mut seen = BTreeSet::new();
-        if let Some(twice) = self.founders.iter().find(|it| !seen.insert(it.to_ascii_lowercase())) {
-            problems.push(format!("founders lists {twice} twice: name each node once"));
-        }
+        problems.extend(FoundersFault::of(&self.founders).map(|fault| match fault {
+            FoundersFault::Single => "a single founder that lost its directory would found a second cluster: list three in founders".to_owned(),
+            FoundersFault::Twice(twice) => format!("founders lists {twice} twice: name each node once"),
+        }));
         let own = self.peer_public_addr();
         let is_local_only = is_loopback(own) && !self.founders.iter().all(|it| is_loopback(it));
         if self.peer_announce.is_empty() && (is_local_only || !is_dialable(own)) {

@@ -221,6 +221,10 @@ impl Directory {
 
     /// Records that the first records of the node's groups are in the journal.
     pub(crate) fn set_bootstrapped(&mut self) -> Result<(), Error> {
+        debug_assert!(
+            matches!(self.record.bootstrap, BootstrapState::Committed(_)),
+            "groups are created only for a cluster that was agreed on"
+        );
         self.record.bootstrapped = true;
         self.save()
     }

@@ -38,6 +38,7 @@ enum Phase {
 
 impl LocalNodes {
     pub(super) fn new(members: Vec<LocalNode>, client: Option<RunningClient>) -> Arc<LocalNodes> {
+        assert_eq!(members.is_empty(), client.is_some(), "an engine has either nodes or a client");
         let (phase, _) = watch::channel(Phase::Running);
         Arc::new(LocalNodes { members, client, phase, subscribers: Subscribers::default() })
     }
@@ -176,6 +177,7 @@ impl StopGuard {
 
 impl Drop for StopGuard {
     fn drop(&mut self) {
+        debug_assert!(!self.nodes.have_stopped(), "one thread stops the nodes, once");
         self.endings.clear();
         let result = std::mem::replace(&mut self.result, Ok(()));
         self.nodes.phase.send_replace(Phase::Stopped(result));

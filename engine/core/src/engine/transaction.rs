@@ -232,6 +232,7 @@ impl Attempt {
                 aliases.iter().map(|key| locked.rows[key].clone()).collect()
             }
         };
+        debug_assert_eq!(found.len(), new.len(), "each key that was read is remembered");
         let keep =
             |entry: Entry| Entry { value: detach_value(entry.value, router.budget()), ..entry };
         self.read.extend(new.into_iter().zip(found.into_iter().map(|entry| entry.map(keep))));

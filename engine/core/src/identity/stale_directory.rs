@@ -109,6 +109,10 @@ impl flotilla_router::peer::Lineage for StaleDirectoryCheck {
         if !self.accepts_old_copy && !self.exclude(&mut state, *first) {
             return false;
         }
+        debug_assert!(
+            self.accepts_old_copy || state.marked.is_some(),
+            "a start is adopted only after the stale replicas are marked durably"
+        );
         missing.into_iter().for_each(|met| state.start_history.adopt(met));
         let saved = checksummed_file::replace(&self.directory, start_history::FILE, |out| {
             state.start_history.encode(out)

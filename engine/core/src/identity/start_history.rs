@@ -33,6 +33,7 @@ impl StartHistory {
         // An entry with this number belongs to an attempt that was interrupted before it was counted.
         self.own.retain(|known| known.number < start.number);
         push(&mut self.own, start);
+        debug_assert_eq!(self.present(), Some(start), "the last start is the present one");
     }
 
     /// The present start.

@@ -89,6 +89,7 @@ impl PlanExecutor {
                     .push((order, self.placement_state.lanes.handles()[0].spawn(execution)));
             }
         }
+        debug_assert!(self.running.len() <= 3, "one transfer, one split and one merge at a time");
     }
 
     /// Looks at one shard after another of those that had a single key.

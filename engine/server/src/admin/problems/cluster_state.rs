@@ -376,6 +376,7 @@ impl ClusterState {
         for (&shard, state) in &self.shards {
             let ReplicaCounts { working, whole, ready, leaders, .. } = self.count(state, unlinked);
             let (voters, quorum) = (state.nodes.len(), state.quorum());
+            debug_assert!(leaders <= whole.min(ready) && whole.max(ready) <= working);
             let spare = ready.saturating_sub(quorum).min(leaders.saturating_sub(1));
             // All replicas may work, and yet only one of them may lead.
             let needs_all = spare == 0 && voters > quorum;

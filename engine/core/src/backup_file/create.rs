@@ -220,7 +220,7 @@ fn is_of(layers: &Layers, source: &dyn Source) -> bool {
 
 /// What an interrupted attempt has left.
 fn left_over(interrupted: &Path, source: &dyn Source) -> Option<BaseBackup> {
-    let input = Box::new(open(interrupted).ok()?);
+    let input = open(interrupted).ok()?;
     let layers = Layers::open_unfinished(Input::file(interrupted, input)).ok()?;
     is_of(&layers, source).then_some(BaseBackup { layers, is_base: false })
 }

@@ -69,7 +69,7 @@ pub fn allow_many_files() {
 /// New files and folders of this process get permissions for its user only; so does the data directory, if it exists
 /// already and belongs to that user.
 #[cfg(unix)]
-pub(super) fn keep_files_private(data_dir: &Path) {
+pub(super) fn keep_files_private(data_dir: &std::path::Path) {
     use rustix::fs::Mode;
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
     const OTHERS: u32 = 0o077;
@@ -89,7 +89,7 @@ pub(super) fn keep_files_private(data_dir: &Path) {
 }
 
 #[cfg(not(unix))]
-pub(super) fn keep_files_private(_: &Path) {}
+pub(super) fn keep_files_private(_: &std::path::Path) {}
 
 #[cfg(test)]
 mod tests {

@@ -1,18 +1,29 @@
 //! Nodes of Flotilla, and the API for programs that embed them.
 //!
-//! The crate `flotilla` offers all of this except [`host`]; start reading there. Here are [`Engine`] with its
-//! options and results, the node that it runs ([`node`]), the node's data directory ([`data`]), and backups
-//! ([`backup`]).
+//! The crate `flotilla` offers all of this except [`host`]; start reading there. The files beside
+//! this one are the types of the public API. Each folder uses only those below it:
+//!
+//! | folder | subject |
+//! | --- | --- |
+//! | [`backup`], `blocking`, [`typed`], [`host`] | layers over the engine: offline restore, blocking and typed calls, access for servers |
+//! | `engine` | [`Engine`] and its calls |
+//! | `node` | starts, connects and stops the parts of a node; its control plane |
+//! | `data` | the data directory and its disk |
+//! | `identity` | detects copied, stale and lost data directories |
+//! | `config`, `backup_file`, [`metrics`] | options; the files of backups; metrics of the node as a whole |
 //!
 //! What is absent: servers for other processes, configuration files, and the command line.
 #![forbid(unsafe_code)]
 
 mod background;
 pub mod backup;
+mod backup_file;
 mod batch;
 mod blocking;
-mod builder;
-mod client;
+mod checksummed_file;
+mod cluster_nodes;
+mod compat;
+mod config;
 mod connect;
 mod data;
 mod engine;
@@ -20,32 +31,19 @@ mod entry;
 mod error;
 mod health;
 pub mod host;
+mod identity;
 mod keys;
 mod keyspace;
-mod leases;
-mod memory;
 pub mod metrics;
-mod names;
 mod node;
-mod node_options;
-mod nodes;
 mod options;
-mod placement;
-mod protection;
-mod recovering;
 mod restore_steps;
 mod scan;
-#[cfg_attr(feature = "redis", path = "scripts.rs")]
-#[cfg_attr(not(feature = "redis"), path = "no_scripts.rs")]
-mod scripts;
-#[cfg(feature = "redis")]
-mod served;
 mod session;
 mod snapshot;
 pub mod splits;
 mod start;
 mod status;
-mod temporary;
 pub mod typed;
 mod upgrade;
 mod watch;
@@ -55,10 +53,14 @@ pub use blocking::{
     BlockingEngine, BlockingKeyspace, BlockingScan, BlockingSession, BlockingSnapshot,
     BlockingSnapshotScan, BlockingTransaction, BlockingTyped, BlockingTypedScan, BlockingWatch,
 };
-pub use builder::Builder;
 pub use bytes::Bytes;
+pub use cluster_nodes::{ClusterNode, ClusterNodes, NodeOrder};
+pub use config::builder::Builder;
+pub use config::read_mode::{ClockDrift, ReadMode};
 pub use connect::ClientBuilder;
-pub use engine::{ClusterShard, Engine, EngineCollector, Transaction};
+pub use engine::{
+    ClusterShard, Engine, EngineCollector, PlacementPlan, PlacementStep, Transaction,
+};
 pub use entry::{Cas, Entry, Expect, KeyValue, Version};
 pub use error::Error;
 pub use flotilla_router::client::ConnectFailure;
@@ -67,17 +69,13 @@ pub use flotilla_shard::{Consistency, Epoch, GroupId, KeyRange, NodeId, Role, Sh
 pub use health::{FollowersBehind, Health, Lag, Link};
 pub use keys::Keys;
 pub use keyspace::Keyspace;
-pub use leases::{ClockDrift, ReadMode};
-pub use names::{SessionName, WriteName};
-pub use nodes::{ClusterNode, ClusterNodes, NodeOrder};
 pub use options::{
     KEY_BYTES_MAX, Limits, PutCondition, PutExpiry, PutOptions, REQUEST_TIMEOUT, ReadOptions,
     VALUE_BYTES_MAX,
 };
-pub use placement::{PlacementPlan, PlacementStep};
 pub use prometheus::Registry;
 pub use scan::Scan;
-pub use session::Session;
+pub use session::{Session, SessionName, WriteName};
 pub use snapshot::{Snapshot, SnapshotScan};
 pub use status::{NodeState, Status};
 pub use upgrade::{FORMATS, UpgradeOrder, UpgradeStatus};

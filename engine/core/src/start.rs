@@ -3,21 +3,20 @@
 //! Options that contradict each other are refused here, before anything is written. Contradictions to the
 //! directory or to other nodes are refused when the node starts.
 
-mod check;
-
 use crate::background::on_own_thread;
-use crate::builder::Builder;
+use crate::config::builder::Builder;
+use crate::config::check::refuse;
+use crate::config::credentials;
+use crate::config::memory_sizes::Sizes;
+use crate::config::node_options::{Network, NodeOptions, default_lanes};
+use crate::config::temporary::TemporaryDirectory;
 use crate::data::directory::JOURNAL;
 use crate::data::owner::{Owner, has_cluster};
-use crate::data::takeover;
-use crate::data::temporary::TemporaryDirectory;
-use crate::engine::{Engine, Member};
+use crate::engine::{Engine, LocalNode};
 use crate::error::Error;
-use crate::memory::Sizes;
+use crate::identity::takeover;
 use crate::node::Node;
-use crate::node_options::{Network, NodeOptions, default_lanes};
 use crate::options::Limits;
-use crate::protection;
 use crate::splits::{check_splits, even_splits};
 use flotilla_router::peer::LocalNetwork;
 use flotilla_router::tls::Tls;
@@ -25,32 +24,6 @@ use flotilla_shard::NodeId;
 use prometheus::Registry;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// Maximum number of nodes of [`Builder::replicas`].
-const REPLICAS_MAX: u64 = 9;
-
-impl Engine {
-    /// Opens the engine in `directory`: durable, with one replica, one shard, and no sockets.
-    ///
-    /// The directory is created if missing. A relative path is resolved now, so that the program may change
-    /// its current directory later. If a previous engine in this directory is still shutting down, this
-    /// waits for it.
-    ///
-    /// # Errors
-    ///
-    /// * [`Error::Options`] if the path is empty.
-    /// * [`Error::DirectoryInUse`] if another engine uses the directory.
-    /// * [`Error::Directory`] if it belongs to another node or cluster.
-    /// * [`Error::DataLost`], [`Error::Storage`] and [`Error::Corrupt`] if it cannot be read.
-    pub async fn open(directory: impl AsRef<Path>) -> Result<Engine, Error> {
-        Engine::builder(directory).start().await
-    }
-
-    /// Configures an engine in `directory` with other options than those of [`Engine::open`].
-    pub fn builder(directory: impl AsRef<Path>) -> Builder {
-        Builder::new(directory.as_ref())
-    }
-}
 
 impl Builder {
     /// Starts the engine. A new cluster is created once all its nodes have been started; a node of an
@@ -91,7 +64,7 @@ impl Builder {
         }
         if let Some(folder) = &self.certs {
             let cluster = &self.options.cluster_name;
-            let loaded = protection::certificates(folder, cluster, self.permits_plain);
+            let loaded = credentials::certificates(folder, cluster, self.permits_plain);
             self.options.tls = loaded.map_err(Error::Options)?;
         }
         let replicas = usize::try_from(self.replicas.unwrap_or(1)).unwrap_or(usize::MAX);
@@ -229,7 +202,7 @@ fn absolute(directory: &Path) -> Result<PathBuf, Error> {
 }
 
 /// Starts all nodes of this process. Several nodes start together, since they elect each other.
-async fn start_nodes(all: Vec<NodeOptions>) -> Result<Vec<Member>, Error> {
+async fn start_nodes(all: Vec<NodeOptions>) -> Result<Vec<LocalNode>, Error> {
     let registries: Vec<Registry> = all.iter().map(|_| Registry::new()).collect();
     let mut starts: Vec<_> = all.into_iter().zip(registries.iter().cloned()).collect();
     let nodes = if starts.len() == 1 {
@@ -239,9 +212,5 @@ async fn start_nodes(all: Vec<NodeOptions>) -> Result<Vec<Member>, Error> {
         Node::start_together(starts).await?
     };
     let members = nodes.into_iter().zip(registries);
-    Ok(members.map(|(node, registry)| Member { node, registry }).collect())
-}
-
-fn refuse<T>(why: impl Into<String>) -> Result<T, Error> {
-    Err(Error::Options(why.into()))
+    Ok(members.map(|(node, registry)| LocalNode { node, registry }).collect())
 }

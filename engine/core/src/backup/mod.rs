@@ -5,24 +5,6 @@
 //! [`Engine::restore_backup`] restores into the running cluster.
 //! `docs/internals/formats/backup.md` specifies the bytes.
 //!
-//! | file | subject |
-//! | --- | --- |
-//! | `source` | where the rows come from |
-//! | `write` | a backup from them, perhaps with an older one |
-//! | `format` | the bytes of a backup |
-//! | `kind` | files that are taken for a backup |
-//! | `layers` | reading a backup together with those that it is based on |
-//! | `info`, `error` | what is in a backup, and why there is none |
-//! | `folder` | files: their names, which is based on which, interrupted ones |
-//! | `create` | a new file |
-//! | `stream` | a new backup as a stream |
-//! | `encryption` | files that only holders of a secret can read |
-//! | `stopped` | a stopped node, to back it up |
-//! | `survivor`, `scratch` | the last node of a cluster that has lost the others |
-//! | `restore`, `target`, `placed_pages` | a data directory from a backup |
-//! | `earlier_keys` | keys of earlier releases that have the marker of pages |
-//! | `running` | a running cluster with the keys of a backup |
-//!
 //! Invariants:
 //!
 //! * A backup that is cut off, altered, or not one at all is refused. Nothing of it is ever served.
@@ -35,46 +17,28 @@
 //! [`Engine::backup_to`]: crate::Engine::backup_to
 //! [`Engine::restore_backup`]: crate::Engine::restore_backup
 
-pub(crate) mod aside;
-mod create;
-mod earlier_keys;
-mod encryption;
-mod error;
-mod folder;
-mod format;
-mod info;
-mod kind;
-mod layers;
-mod placed_pages;
+// The files themselves are written and read in `backup_file`. Here is what needs a data directory or a node:
+//
+// * `restore` builds a data directory from a backup, with `new_directory` and `store_order`.
+// * `stopped` opens a stopped node for a backup.
+// * `survivor` reads the last directory of a lost cluster, in a `working_copy`.
+mod new_directory;
 mod restore;
-mod running;
-mod scratch;
-pub(crate) mod source;
 mod stopped;
-mod stream;
+mod store_order;
 mod survivor;
-mod target;
 #[cfg(test)]
 mod tests;
-mod write;
+mod working_copy;
 
-pub use create::{BackupOptions, create};
-pub use encryption::{Encrypted, decrypted, refuse_plain, use_secret};
-pub use error::BackupError;
-pub use flotilla_storage::store::PinnedChunk;
-pub use folder::{
-    BackupFile, list, read_keys, read_rows, read_stream_keys, read_stream_rows, verify,
-    verify_stream,
+pub use crate::backup_file::{
+    BackupError, BackupFile, BackupInfo, BackupOptions, BackupStream, Encrypted, FORMAT_VERSION,
+    FileKind, PinnedChunk, Progress, RestoreTarget, Source, SourceShard, create, decrypted, list,
+    read_keys, read_rows, read_stream_keys, read_stream_rows, refuse_plain, restore_into,
+    restore_stream_into, use_secret, verify, verify_stream, write_to,
 };
-pub use format::FORMAT_VERSION;
-pub use info::BackupInfo;
-pub use kind::FileKind;
 pub use restore::{RestoreOptions, restore, restore_from};
-pub use running::{RestoreTarget, restore_into, restore_stream_into};
-pub use source::{Source, SourceShard};
 pub use stopped::open_stopped;
-pub use stream::BackupStream;
 pub use survivor::{Recovered, Survivor, has_others, recover};
-pub use write::{Progress, write_to};
 
 pub use flotilla_router::restore::{Begun, Cancelled, RestoreError};

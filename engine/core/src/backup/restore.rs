@@ -3,14 +3,14 @@
 //! Until the backup was read to its end, a file marks the directory as incomplete: no node starts on it. So it can
 //! be a mount point.
 
-use super::create::sync_folder;
-use super::earlier_keys::Renaming;
-use super::folder::open_whole;
-use super::layers::Layers;
-use super::placed_pages::SPOOLS;
-use super::target::Target;
-use super::write::Progress;
+use super::new_directory::NewDirectory;
+use super::store_order::SPOOLS;
 use super::{BackupError, BackupInfo};
+use crate::backup_file::create::sync_folder;
+use crate::backup_file::folder::open_whole;
+use crate::backup_file::layers::{Input, Layers};
+use crate::backup_file::legacy_keys::LegacyKeyRenamer;
+use crate::backup_file::write::Progress;
 use crate::data::directory::RESTORING_FILE;
 use crate::data::directory::{JOURNAL, STORE};
 use crate::data::lists;
@@ -63,7 +63,7 @@ pub fn restore(
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupInfo, BackupError> {
     check_new(directory)?;
-    restore_layers(Layers::open(vec![(None, Box::new(input))])?, directory, options, on_progress)
+    restore_layers(Layers::open(vec![Input::stream(input)])?, directory, options, on_progress)
 }
 
 /// As [`restore`], from a file, or from the newest backup in a folder. A backup of changes needs those that it is
@@ -174,7 +174,7 @@ fn fill(
     on_progress: &mut dyn FnMut(&Progress),
 ) -> Result<BackupInfo, BackupError> {
     let users = layers.begin().users.clone();
-    let mut target = Target::create(path, layers.begin(), options)?;
+    let mut target = NewDirectory::create(path, layers.begin(), options)?;
     // From now on a missing list is a loss.
     lists::found_users(path)?;
     if let Some(users) = users {
@@ -185,7 +185,7 @@ fn fill(
     let mut progress = Progress::default();
     while let Some(shard) = layers.next_shard()? {
         target.begin_source(&shard)?;
-        let mut renaming = Renaming::default();
+        let mut renaming = LegacyKeyRenamer::default();
         while let Some((key, stored)) = renaming.next_row(|| layers.next_row())? {
             progress.keys += u64::from(!pages::is_name(&key));
             progress.bytes_read += (key.len() + stored.len()) as u64;

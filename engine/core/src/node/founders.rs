@@ -11,11 +11,12 @@
 //!
 //! What is absent: the [bootstrap](super::bootstrap) and [joining](super::join) themselves.
 
-use super::bootstrap::{agree, run_on};
+use super::bootstrap::agree;
 use super::join;
+use crate::background::run_on;
+use crate::config::node_options::{Network, NodeOptions};
 use crate::data::directory::Directory;
 use crate::error::Error;
-use crate::node_options::{Network, NodeOptions};
 use flotilla_router::bootstrap::{BootstrapError, BootstrapRecord, BootstrapState};
 use flotilla_router::peer::settings_of;
 use flotilla_router::tls::Tls;

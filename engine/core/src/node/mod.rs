@@ -6,11 +6,11 @@
 //!
 //! * [`assemble`] starts the parts, [`stop`] stops them; [`bootstrap`] determines the cluster, [`join`] enters
 //!   one that exists, and [`founders`] chooses between the two.
-//! * [`agreed`] compares settings with other nodes.
-//! * [`clients`] admits clients without data.
-//! * [`ancestry`] excludes the replicas of an old copy of a data directory.
-//! * [`original`] keeps a copy of a directory away from the node on the original.
-//! * [`balance`] spreads leaders, [`clock`] compares clocks, [`upgrade`] changes the data format.
+//! * [`peer_port`] opens the port for other nodes, and [`client_admission`] admits clients without data there.
+//! * [`control_plane`] keeps the membership and places the shards.
+//! * [`shared_settings`] compares the size limits with those of other nodes, [`clock_skew`] the clocks.
+//! * [`leader_balance`] spreads leaders, [`upgrade`] changes the data format.
+//! * [`scripts`] runs the calls of Redis clients for the shards that are led here.
 //!
 //! Invariants:
 //!
@@ -20,50 +20,51 @@
 //!
 //! What is absent: the public API, configuration files, and the servers.
 
-mod agreed;
-mod ancestry;
 mod assemble;
-mod balance;
-mod bootstrap;
-mod clients;
-mod clock;
+pub(crate) mod bootstrap;
+mod client_admission;
+mod clock_skew;
+mod control_plane;
 mod founders;
 mod join;
-mod nodes;
-mod original;
-mod others;
-mod port;
+mod leader_balance;
+mod other_nodes;
+mod peer_port;
+pub(crate) mod scripts;
+mod shared_settings;
 mod stop;
 mod upgrade;
 
+use self::assemble::{assemble, start_lanes};
+use self::scripts::Scripts;
+use crate::background::run_on;
+use crate::config::node_options::{Network, NodeOptions};
 use crate::data::directory::Directory;
 use crate::data::lists;
 use crate::error::Error;
 use crate::health::{Health, HealthSource};
-use crate::node_options::{Network, NodeOptions};
-use crate::scripts::Scripts;
+use crate::identity::duplicate_node::{self, StoredMembership};
 use crate::status::Status;
 use crate::upgrade::{UpgradeOrder, UpgradeStatus};
-use assemble::{assemble, start_lanes};
 pub(crate) use bootstrap::bootstrap_together;
+use control_plane::PeerPort;
+pub(crate) use control_plane::node_list::NodeChanges;
+pub(crate) use control_plane::placement_state::PlacementState;
 use flotilla_router::Router;
 use flotilla_router::bootstrap::BootstrapRecord;
-use flotilla_router::nodes::MemberState;
+use flotilla_router::nodes::{MemberState, NodeList};
 use flotilla_router::peer::PeerStatus;
 use flotilla_shard::{GroupId, KeyRange, Lanes, META_GROUP, NodeId, ShardStatus};
 pub use join::{check_not_removed, has_asked as has_asked_to_join};
-use nodes::PeerPort;
-pub(crate) use nodes::change::NodeChanges;
-pub(crate) use nodes::placing::Placing;
 use parking_lot::Mutex;
-use port::PortOpener;
+use peer_port::PortOpener;
 use prometheus::Registry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
-use stop::{Running, stop_lanes};
+use stop::{NodeServices, stop_lanes};
 use tokio::sync::watch;
 use upgrade::UpgradeHandle;
 
@@ -90,7 +91,7 @@ pub(crate) struct Node {
     health: HealthSource,
     /// Dropped at the shutdown, since it keeps threads alive.
     parts: Mutex<Option<NodeHandles>>,
-    running: Mutex<Option<Running>>,
+    running: Mutex<Option<NodeServices>>,
     /// The process ends after the shutdown: see [`stop`].
     ends_with_process: AtomicBool,
     is_temporary: bool,
@@ -148,7 +149,7 @@ impl Node {
                 }
             }
         };
-        bootstrap::run_on(&self.lanes, waiting).await;
+        run_on(&self.lanes, waiting).await;
     }
 
     /// Waits until each other node has answered or is known to be away. The cluster may have gone on without this one and
@@ -161,7 +162,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        bootstrap::run_on(&self.lanes, waiting).await;
+        run_on(&self.lanes, waiting).await;
     }
 
     /// Waits until the node knows the users of the cluster: its servers refuse all clients before. If it has lost their
@@ -174,7 +175,7 @@ impl Node {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        bootstrap::run_on(&self.lanes, waiting).await;
+        run_on(&self.lanes, waiting).await;
     }
 
     /// Opens the directory, and finds the cluster that it belongs to, or creates or joins one.
@@ -197,7 +198,7 @@ impl Node {
         if options.alone.is_none() {
             check_not_removed(&options.directory)?;
         }
-        original::check(options, lanes).await?;
+        duplicate_node::check(options, lanes, || stored_membership(&options.directory)).await?;
         let mut directory = Directory::open(&options.directory, options.node_id)?;
         if let Some(list) = lists::nodes(&options.directory)? {
             let record = bootstrap::record_of_member(options, &directory, &list)?;
@@ -385,8 +386,8 @@ impl Node {
     }
 
     /// Shows, pauses and resumes automatic placement.
-    pub(crate) fn placing(&self) -> Result<Placing, Error> {
-        Ok(self.parts.lock().as_ref().ok_or(Error::Shutdown)?.opener.placing())
+    pub(crate) fn placement_state(&self) -> Result<PlacementState, Error> {
+        Ok(self.parts.lock().as_ref().ok_or(Error::Shutdown)?.opener.placement_state())
     }
 
     /// Has the router know all shards, also those of which no node reports anything.
@@ -423,4 +424,11 @@ impl Node {
             }
         }
     }
+}
+
+/// The membership of the directory at `path`, read without locking it; `None` if it belongs to no cluster yet.
+fn stored_membership(path: &Path) -> Result<Option<StoredMembership>, Error> {
+    let Some((incarnation, record)) = Directory::membership(path)? else { return Ok(None) };
+    let list = lists::nodes(path)?.unwrap_or_else(|| NodeList::of_bootstrap(&record));
+    Ok(Some(StoredMembership { incarnation, record, list }))
 }

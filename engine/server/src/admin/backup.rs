@@ -21,11 +21,11 @@ use flotilla_shard::{DecodeError, KeyRange, Reader, Writer};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::admin_node::AdminNode;
 use super::client;
-use super::node::AdminNode;
-use super::refusal::refuse;
+use super::refuse;
 use flotilla_engine::backup::{BackupError, PinnedChunk, Source, SourceShard};
-use flotilla_engine::host::{CutSource, Host};
+use flotilla_engine::host::{BackupPointSource, Host};
 use flotilla_engine::splits::{escape_key, parse_key};
 
 /// Backups at once, also those that were interrupted a moment ago.
@@ -129,11 +129,11 @@ pub struct BackupShardView {
 /// The backups that clients read from this node.
 #[derive(Default)]
 pub(super) struct Backups {
-    open: Mutex<HashMap<String, Open>>,
+    open: Mutex<HashMap<String, OpenBackup>>,
 }
 
-struct Open {
-    source: Arc<CutSource>,
+struct OpenBackup {
+    source: Arc<BackupPointSource>,
     used: Instant,
 }
 
@@ -225,13 +225,13 @@ impl Backups {
             users: source.users().map(|users| STANDARD.encode(users)),
             missing: source.shards().iter().enumerate().filter_map(is_missing).collect(),
         };
-        let open = Open { source: Arc::new(source), used: Instant::now() };
+        let open = OpenBackup { source: Arc::new(source), used: Instant::now() };
         self.open.lock().insert(backup.clone(), open);
         tokio::spawn(let_go(Arc::downgrade(self), backup));
         Ok(view)
     }
 
-    fn source(&self, backup: &str, shard: usize) -> Result<Arc<CutSource>, BackupError> {
+    fn source(&self, backup: &str, shard: usize) -> Result<Arc<BackupPointSource>, BackupError> {
         let mut open = self.open.lock();
         let found = open.get_mut(backup).ok_or_else(|| {
             BackupError::Node("the backup has ended, because no requests came: begin again".into())

@@ -14,10 +14,10 @@ use tokio::task::JoinHandle;
 
 use super::Failure;
 use super::limits::fitting_connections;
-use crate::admin::cluster_gauges::ClusterGauges;
-use crate::admin::gauges::AdminGauges;
 use crate::admin::health::{HealthView, NodeReport};
 use crate::admin::nodes::NodesView;
+use crate::admin::telemetry::cluster_gauges::ClusterGauges;
+use crate::admin::telemetry::node_gauges::AdminGauges;
 use crate::admin::upgrade::UpgradeView;
 use crate::admin::view::NodeView;
 use crate::admin::{AdminNode, AdminServer};
@@ -234,7 +234,7 @@ impl AdminNode for NodeAccess {
         let mut health = HealthView::from(&status.health);
         (health.open, health.copies) = (true, status.copies);
         health.stopping = self.is_stopping.load(Relaxed);
-        health.add_layout(engine, (status.node_id.0, &self.zone));
+        health.add_layout(engine, status.node_id.0, &self.zone);
         Some(health)
     }
 

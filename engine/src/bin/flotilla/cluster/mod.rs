@@ -1,0 +1,9 @@
+//! Commands that show and change a running cluster through its admin ports: `status`, `node`, `shard`, `placement`
+//! and `upgrade`.
+
+pub mod membership;
+pub mod node;
+pub mod placement;
+pub mod shard;
+pub mod status;
+pub mod upgrade;

@@ -1,20 +1,34 @@
-//! References in the docs: links lead to files and headings that exist, and `file.rs::function` to
-//! a function.
+//! References to and from the manual.
+//!
+//! * A link in a page leads to a file and a heading that exist, and `file.rs::function` to a function.
+//! * A page below `docs/` that code, a script or a configuration names exists, and has the heading that is named.
+//! * The index links to every page below `docs/`.
 
-use crate::tidy::report::Report;
+use crate::tidy::Report;
 use crate::tidy::tree::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
+
+/// The index of the manual.
+const INDEX: &str = "docs/README.md";
 
 /// Runs the checks of this file.
 pub fn check(tree: &Tree, report: &mut Report) {
     // A crate's link to a page of the root is checked there.
     let is_link = |path: &str| tree.root.join(path).is_symlink();
-    let pages: BTreeMap<String, String> = tree
-        .text_files()
-        .into_iter()
-        .filter(|(path, _)| path.ends_with(".md") && !is_link(path))
-        .collect();
+    let files = tree.text_files().into_iter().filter(|(path, _)| !is_link(path));
+    let (pages, others): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        files.partition(|(path, _)| path.ends_with(".md"));
+    check_index(&pages, report);
+    for (path, text) in &others {
+        for (at, line) in text.lines().enumerate() {
+            for target in named_pages(line) {
+                if let Some(problem) = broken_link(&tree.root, &pages, "README.md", target) {
+                    report.problem(path, at + 1, "links", format!("`{target}`: {problem}"));
+                }
+            }
+        }
+    }
     for (path, text) in &pages {
         for (at, line) in prose(text) {
             for target in links(line) {
@@ -35,6 +49,27 @@ pub fn check(tree: &Tree, report: &mut Report) {
             }
         }
     }
+}
+
+fn check_index(pages: &BTreeMap<String, String>, report: &mut Report) {
+    let targets = prose(&pages[INDEX]).flat_map(|(_, line)| links(line));
+    let files = targets.filter_map(|target| target.split('#').next());
+    let linked: BTreeSet<PathBuf> = files.map(|it| normal(&Path::new("docs").join(it))).collect();
+    for page in pages.keys().filter(|page| page.starts_with("docs/") && *page != INDEX) {
+        if !linked.contains(Path::new(page)) {
+            report.problem(page, 0, "links", format!("link to this page from {INDEX}"));
+        }
+    }
+}
+
+/// The paths of pages below `docs/` in a line of any text, each with its `#anchor` if it has one.
+fn named_pages(line: &str) -> impl Iterator<Item = &str> {
+    let words = line.split(|c: char| !c.is_alphanumeric() && !"/._-#".contains(c));
+    words.filter_map(|word| {
+        let start = if word.starts_with("docs/") { 0 } else { word.find("/docs/")? + 1 };
+        let target = word[start..].trim_end_matches('.');
+        target.split('#').next()?.ends_with(".md").then_some(target)
+    })
 }
 
 /// Lines outside of code blocks, with their numbers from 1.
@@ -127,5 +162,25 @@ mod tests {
         let line = "see [a](b.md#c), [d](https://example.com) and `e/f.rs::g`";
         assert_eq!(links(line).collect::<Vec<_>>(), ["b.md#c"]);
         assert_eq!(functions(line).collect::<Vec<_>>(), [("e/f.rs", "g")]);
+    }
+
+    #[test]
+    fn pages_are_recognized_in_code_and_in_urls() {
+        // `D` keeps these pages, which do not exist, out of the check of this file.
+        let line =
+            "see D/a.md. Or `../D/b/c.md#d-e`, https://host/D/f.md#g, not D/*.md or myD/h.md";
+        let line = line.replace('D', "docs");
+        let found: Vec<&str> = named_pages(&line).map(|page| &page["docs/".len()..]).collect();
+        assert_eq!(found, ["a.md", "b/c.md#d-e", "f.md#g"]);
+    }
+
+    #[test]
+    fn a_planted_page_that_the_index_lacks_is_found() {
+        let page = |name: &str| (format!("docs/{name}"), String::new());
+        let index = (INDEX.to_owned(), "[a](b/a.md#c)".to_owned());
+        let mut report = Report::default();
+        check_index(&[index, page("b/a.md"), page("lost.md")].into(), &mut report);
+        let [lost] = &report.problems[..] else { panic!("{:?}", report.problems) };
+        assert!(lost.contains("lost.md"), "{lost}");
     }
 }

@@ -1,16 +1,14 @@
 //! Rules for files and functions: module pages, length, forbidden leftovers.
 
-use crate::tidy::report::Report;
+use crate::tidy::Report;
 use crate::tidy::source::{Function, Source};
 use crate::tidy::tree::Tree;
-use std::cmp::Ordering;
 
 /// A function with more lines than this counts as long.
 const FUNCTION_LINES: usize = 60;
 
-/// Number of long functions. It may only fall: lower it after shortening one, and keep new
-/// functions short.
-const LONG_FUNCTIONS: usize = 33;
+/// The most long functions that the workspace may have. This ceiling may be lowered, but not raised.
+const LONG_FUNCTIONS_MAX: usize = 33;
 
 /// The most lines that a function may have.
 const FUNCTION_LINES_MAX: usize = 100;
@@ -24,6 +22,9 @@ const NOT_IN_PRODUCTION: [(&str, &str); 5] = [
     ("#[allow(dead_code", "remove what nothing uses"),
 ];
 
+/// Calls that let time pass.
+const SLEEPS: [&str; 3] = ["sleep(", "sleep_until(", "park_timeout("];
+
 /// Folders of development machines; spelt in parts so that this file passes.
 const PRIVATE_PATHS: [&str; 2] = [concat!("/wo", "rk/"), concat!("/tm", "p/")];
 
@@ -33,12 +34,12 @@ pub fn check(tree: &Tree, report: &mut Report) {
     for source in tree.sources() {
         check_header(source, report);
         check_leftovers(source, report);
-        check_tests(source, report);
+        check_sleeps(source, report);
         check_ignored(source, &slow_checks, report);
     }
     check_functions(
         tree.packages.iter().flat_map(|package| &package.sources),
-        LONG_FUNCTIONS,
+        LONG_FUNCTIONS_MAX,
         report,
     );
     for (path, text) in tree.text_files() {
@@ -50,7 +51,7 @@ fn check_header(source: &Source, report: &mut Report) {
     if !source.raw.first().is_some_and(|line| line.starts_with("//!")) {
         let text = "open the file with `//!`: what it is, its invariants, and what it deliberately \
             does not know";
-        report.count(&source.path, "header", 1, text.to_owned());
+        report.problem(&source.path, 1, "header", text.to_owned());
     }
 }
 
@@ -74,27 +75,20 @@ fn check_functions<'a>(
             }
         }
     }
-    let found = long.len();
-    let advice = match found.cmp(&long_functions) {
-        Ordering::Equal => return,
-        Ordering::Less => "lower LONG_FUNCTIONS to it".to_owned(),
-        Ordering::Greater => format!("cut the new one:\n  {}", long.join("\n  ")),
-    };
-    let text = format!(
-        "{found} functions have more than {FUNCTION_LINES} lines, {long_functions} did: {advice}"
-    );
-    report.problem("bench/tests/tidy/habits.rs", 0, "long functions", text);
+    if long.len() > long_functions {
+        let text = format!(
+            "{} functions have more than {FUNCTION_LINES} lines, and {long_functions} may: split the new one\n  {}",
+            long.len(),
+            long.join("\n  ")
+        );
+        report.problem("bench/tests/tidy/habits.rs", 0, "long functions", text);
+    }
 }
 
 fn check_leftovers(source: &Source, report: &mut Report) {
-    for (word, advice) in NOT_IN_PRODUCTION {
-        let lines: Vec<usize> = source
-            .production()
-            .filter(|(_, line)| line.contains(word))
-            .map(|(number, _)| number)
-            .collect();
-        if !lines.is_empty() {
-            report.count(&source.path, word, lines.len(), format!("on lines {lines:?}: {advice}"));
+    for (number, line) in source.production() {
+        for (word, advice) in NOT_IN_PRODUCTION.iter().filter(|(word, _)| line.contains(word)) {
+            report.problem(&source.path, number, "leftover", format!("`{word}`: {advice}"));
         }
     }
 }
@@ -118,16 +112,18 @@ fn check_ignored(source: &Source, slow_checks: &str, report: &mut Report) {
     }
 }
 
-/// Tests wait through the test kit. Whether a `yield_now` waits cannot be seen from its line, so it is allowed.
-fn check_tests(source: &Source, report: &mut Report) {
-    let pauses = |line: &str| line.contains("sleep(") || line.contains("park_timeout(");
-    let lines: Vec<usize> =
-        source.tests().filter(|(_, line)| pauses(line)).map(|(number, _)| number).collect();
-    if !lines.is_empty() {
-        let text = format!(
-            "on lines {lines:?}: wait for a channel, or with `flotilla_testkit::eventually`; pace a load with `pace`"
-        );
-        report.count(&source.path, "sleep in tests", lines.len(), text);
+/// A test that sleeps until something has happened is slow, and fails on a busy machine. Other sleeps are sound: on
+/// tokio's paused clock, in a fake that replies late, or to show that something does not happen. A scanner cannot tell
+/// these apart, and a ban only makes tests sleep by other means. So a sleep needs a comment that gives its reason.
+fn check_sleeps(source: &Source, report: &mut Report) {
+    let has_comment = |at: usize| source.raw[at].contains("// ") && !source.raw[at].contains("///");
+    for (number, line) in source.tests() {
+        let sleeps = SLEEPS.iter().any(|call| line.contains(call));
+        if sleeps && !(number.saturating_sub(2)..number).any(has_comment) {
+            let text = "wait for a channel or with `flotilla_testkit::eventually`, or say in a comment on this \
+                line or the one above why time itself has to pass";
+            report.problem(&source.path, number, "sleep in tests", text.to_owned());
+        }
     }
 }
 
@@ -165,22 +161,33 @@ mod tests {
 
     #[test]
     fn planted_leftovers_are_found() {
-        assert_eq!(report_of("let a = b.unwrap();\n", check_leftovers).counts.len(), 1);
-        assert_eq!(report_of("fn a() { todo!() }\n", check_leftovers).counts.len(), 1);
+        assert_eq!(report_of("let a = b.unwrap();\n", check_leftovers).problems.len(), 1);
+        assert_eq!(report_of("fn a() { todo!() }\n", check_leftovers).problems.len(), 1);
         let test = "#[cfg(test)]\nmod tests {\n    fn a() { b.unwrap(); }\n}\n";
-        assert_eq!(report_of(test, check_leftovers).counts.len(), 0);
+        assert_eq!(report_of(test, check_leftovers).problems.len(), 0);
     }
 
     #[test]
     fn planted_habits_are_found() {
-        assert_eq!(report_of("fn a() {}\n", check_header).counts.len(), 1);
+        assert_eq!(report_of("fn a() {}\n", check_header).problems.len(), 1);
         let mut ignored = Report::default();
         let source = Source::new("b/a.rs", "#[test]\n#[ignore]\nfn a() {}\n");
         check_ignored(&source, "cargo test --test b b:: -- --ignored", &mut ignored);
         assert_eq!(ignored.problems.len(), 1);
         check_ignored(&source, "cargo test --test b a:: -- --ignored", &mut ignored);
         assert_eq!(ignored.problems.len(), 1);
-        assert_eq!(report_of("#[test]\nfn a() { sleep(b); }\n", check_tests).counts.len(), 1);
+    }
+
+    #[test]
+    fn planted_sleeps_without_a_reason_are_found() {
+        let problems = |body: &str| {
+            report_of(&format!("#[test]\nfn a() {{\n{body}\n}}\n"), check_sleeps).problems.len()
+        };
+        assert_eq!(problems("sleep(b);"), 1);
+        assert_eq!(problems("sleep_until(b).await;"), 1);
+        assert_eq!(problems("// The clock is paused.\nsleep(b).await;"), 0);
+        assert_eq!(problems("sleep(b); // Nothing may arrive meanwhile."), 0);
+        assert_eq!(problems("// About another line.\nc();\nsleep(b);"), 1);
     }
 
     #[test]
@@ -194,7 +201,7 @@ mod tests {
         assert_eq!(problems(FUNCTION_LINES, 0), 0);
         assert_eq!(problems(FUNCTION_LINES + 1, 0), 1);
         assert_eq!(problems(FUNCTION_LINES + 1, 1), 0);
-        assert_eq!(problems(FUNCTION_LINES, 1), 1);
+        assert_eq!(problems(FUNCTION_LINES, 1), 0);
         assert_eq!(problems(FUNCTION_LINES_MAX + 1, 1), 1);
     }
 

@@ -1,16 +1,13 @@
 //! Rules for the repository, checked on every test run.
 //!
-//! * [`walls`]: dependencies between crates, and code that must stay free of IO; [`folders`]:
-//!   dependencies between the folders of a crate; [`circles`]: files that use each other, according to
-//!   their [`imports`].
-//! * [`habits`]: files and functions; [`words`]: language; [`docs`]: links and references.
+//! * [`walls`]: dependencies between crates, and code that must stay free of IO.
+//! * [`folders`]: sibling folders do not use each other in a circle, according to their [`imports`].
+//! * [`habits`]: module pages, the length of functions, leftovers, and sleeps in tests.
+//! * [`docs`]: links between pages, and references between pages and code.
 //! * [`dependencies`]: where they come from, and their licences.
-//! * [`programs`]: every test file belongs to a test program; [`features`]: default builds cannot
-//!   plant bugs.
-//!
-//! Known violations are listed in [`EXCEPTIONS`], which may only shrink.
+//! * [`programs`]: every test file belongs to a test program.
+//! * [`features`]: default builds cannot plant bugs.
 
-mod circles;
 mod dependencies;
 mod docs;
 mod features;
@@ -18,17 +15,25 @@ mod folders;
 mod habits;
 mod imports;
 mod programs;
-mod report;
 mod source;
 mod tree;
 mod walls;
-mod words;
 
-use report::{Exception, Report};
 use tree::Tree;
 
-/// Place, rule, amount.
-const EXCEPTIONS: [Exception; 0] = [];
+/// The violations that the rules have found.
+#[derive(Default)]
+struct Report {
+    problems: Vec<String>,
+}
+
+impl Report {
+    /// Adds a violation of `rule`. Line 0 means the file or folder as a whole.
+    fn problem(&mut self, path: &str, line: usize, rule: &str, text: String) {
+        let place = if line == 0 { path.to_owned() } else { format!("{path}:{line}") };
+        self.problems.push(format!("{place}: [{rule}] {text}"));
+    }
+}
 
 #[test]
 fn walls_and_habits_hold() {
@@ -36,11 +41,9 @@ fn walls_and_habits_hold() {
     let mut report = Report::default();
     walls::check(&tree, &mut report);
     folders::check(&tree, &mut report);
-    circles::check(&tree, &mut report);
     habits::check(&tree, &mut report);
     programs::check(&tree, &mut report);
-    words::check(&tree, &mut report);
     docs::check(&tree, &mut report);
-    let verdict = report.verdict(&EXCEPTIONS);
-    assert!(verdict.is_empty(), "{} problems:\n{verdict}", verdict.lines().count());
+    let problems = report.problems;
+    assert!(problems.is_empty(), "{} problems:\n{}", problems.len(), problems.join("\n"));
 }

@@ -4,7 +4,7 @@
 //! tests. Cargo makes one of every file under `tests` unless `autotests = false`; but then a file
 //! that no `mod` names is silently not run.
 
-use crate::tidy::report::Report;
+use crate::tidy::Report;
 use crate::tidy::source::{Source, has_word};
 use crate::tidy::tree::{Package, Tree};
 

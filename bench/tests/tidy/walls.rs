@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::tidy::report::Report;
+use crate::tidy::Report;
 use crate::tidy::source::{Source, has_word};
 use crate::tidy::tree::{Package, Tree};
 
@@ -229,10 +229,10 @@ fn check_unused(package: &Package, dependencies: &BTreeSet<String>, report: &mut
         .filter(|name| !code.iter().any(|line| has_word(line, &name.replace('-', "_"))))
         .collect();
     if !unused.is_empty() {
-        report.count(
+        report.problem(
             &format!("{}/Cargo.toml", package.folder),
+            0,
             "unused",
-            unused.len(),
             format!("nothing in src uses {unused:?}: remove them"),
         );
     }

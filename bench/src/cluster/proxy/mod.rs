@@ -224,6 +224,14 @@ mod tests {
         bytes
     }
 
+    /// Fails if something has arrived on `stream`.
+    async fn assert_silent(stream: &TcpStream) {
+        // A proxy that wrongly forwards needs time to do so.
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        let early = stream.try_read(&mut [0; 1]);
+        assert_eq!(early.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    }
+
     /// Proxies of two nodes, the address of the second one's, and its listener.
     async fn link() -> (Proxies, SocketAddr, TcpListener) {
         loop {
@@ -287,8 +295,7 @@ mod tests {
         dialer.read_exact(&mut reply).await.unwrap();
         assert_eq!(&reply, b"reply!");
         let mut seen = vec![0; frame(b"late").len()];
-        let early = acceptor.try_read(&mut seen);
-        assert_eq!(early.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+        assert_silent(&acceptor).await;
         proxies.set_quality((1, 2), LinkQuality::PERFECT);
         acceptor.read_exact(&mut seen).await.unwrap();
         assert_eq!(seen, frame(b"late"));
@@ -306,8 +313,7 @@ mod tests {
         dialer.write_all(&frame(b"question")).await.unwrap();
         let mut seen = vec![0; frame(b"question").len()];
         acceptor.read_exact(&mut seen).await.unwrap();
-        let early = dialer.try_read(&mut [0; 6]);
-        assert_eq!(early.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+        assert_silent(&dialer).await;
         proxies.heal();
         let mut reply = [0; 6];
         dialer.read_exact(&mut reply).await.unwrap();

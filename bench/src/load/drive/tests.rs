@@ -59,7 +59,8 @@ impl Target for Store {
     }
 
     fn connect<'a>(&'a self, _client: usize) -> BoxFuture<'a, anyhow::Result<Box<dyn Session>>> {
-        let timer = Box::pin(tokio::time::sleep_until(tokio::time::Instant::now()));
+        // The session resets this timer to delay a reply.
+        let timer = Box::pin(tokio::time::sleep(Duration::ZERO));
         let session = StoreSession { store: self.clone(), queue: VecDeque::new(), timer, count: 0 };
         Box::pin(async { Ok(Box::new(session) as Box<dyn Session>) })
     }

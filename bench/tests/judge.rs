@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use flotilla_bench::clients::servers::Servers;
+use flotilla_bench::clients::rotation::Servers;
 use flotilla_bench::clients::verify::verify;
 use flotilla_bench::clients::writers::{RunningWriters, Writer, WriterCounts, counts};
 use flotilla_bench::judge::register::Register;
@@ -146,7 +146,7 @@ async fn judge(manners: Manners) -> (usize, WriterCounts) {
             && store.lock().unwrap().has_shown_fault == manners.is_faulty()
     })
     .await;
-    let (mut writers, _) = writing.stop().await.unwrap();
+    let mut writers = writing.stop().await.unwrap();
 
     let mut violations: usize = writers.iter().map(|writer| writer.violations.len()).sum();
     let mut registers: Vec<&mut Register> =

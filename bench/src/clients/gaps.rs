@@ -40,6 +40,11 @@ pub fn longest_gap(
     longest
 }
 
+/// The longest of the gaps that `gap` returns for the shards `0..shards`.
+pub fn longest_of(shards: u32, gap: impl Fn(u32) -> Gap) -> Gap {
+    (0..shards).map(gap).max_by_key(|gap| gap.length).unwrap_or(Gap::NONE)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

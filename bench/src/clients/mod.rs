@@ -7,8 +7,8 @@
 //! * [`replies`]: time and kind of each reply, as series and latencies; [`gaps`]: the longest time
 //!   without an acknowledgement.
 //! * [`probe`]: a small steady open-loop load that measures the effect of other load on latency.
-//! * [`rotation`]: a connection that moves to the next server after a failure; [`servers`]: the servers,
-//!   which may change meanwhile.
+//! * [`rotation`]: a connection that moves to the next server after a failure, and the list of servers.
+//! * [`running`]: starts and stops clients of any kind.
 //!
 //! What is absent: faults ([`crate::faults`]) and processes ([`crate::cluster`]).
 
@@ -18,6 +18,6 @@ pub mod probe;
 pub mod readers;
 pub mod replies;
 pub mod rotation;
-pub mod servers;
+pub mod running;
 pub mod verify;
 pub mod writers;

@@ -15,8 +15,7 @@ use std::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use crate::clients::rotation::RotatingConnection;
-use crate::clients::servers::Servers;
+use crate::clients::rotation::{RotatingConnection, Servers};
 use crate::load::connection::{Connection, ReadResult, WriteResult};
 use crate::load::keys::shard_prefix;
 use crate::load::latency::{Latencies, Summary};

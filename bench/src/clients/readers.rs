@@ -5,19 +5,15 @@
 //! that is being written at the same time cannot be checked alone.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use anyhow::Context;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use tokio::task::JoinHandle;
 
 use crate::clients::replies::{ReplyRecord, of_read};
-use crate::clients::rotation::RotatingConnection;
-use crate::clients::servers::Servers;
+use crate::clients::rotation::{RotatingConnection, Servers};
+use crate::clients::running::Stop;
 use crate::clients::writers::{REFUSAL_PAUSE, REPLY_TIMEOUT, WriterKeys};
 use crate::judge::history::{Invocation, Recorder};
 use crate::load::connection::{Connection, ReadResult};
@@ -56,11 +52,12 @@ impl Reader {
         (0..count).map(reader).collect()
     }
 
-    async fn run(mut self, servers: Servers, stop: Arc<AtomicBool>) -> Reader {
+    /// Reads until `stop`, beginning with the server of its number.
+    pub async fn run(mut self, servers: Servers, stop: Stop) -> Reader {
         self.replies.clear();
         let mut rng = SmallRng::seed_from_u64(u64::from(self.id));
         let mut connection = RotatingConnection::new(servers, self.id as usize, REPLY_TIMEOUT);
-        while !stop.load(Ordering::Relaxed) {
+        while !stop.is_requested() {
             let open = match connection.get().await {
                 Ok(open) => open,
                 Err(error) => {
@@ -98,34 +95,5 @@ impl Reader {
                 true
             }
         }
-    }
-}
-
-/// Running readers.
-pub struct RunningReaders {
-    tasks: Vec<JoinHandle<Reader>>,
-    stop: Arc<AtomicBool>,
-}
-
-impl RunningReaders {
-    /// Starts the readers; each begins with the server of its number.
-    pub fn start(readers: Vec<Reader>, servers: &Servers) -> RunningReaders {
-        let stop = Arc::new(AtomicBool::new(false));
-        let start = |reader: Reader| tokio::spawn(reader.run(servers.clone(), Arc::clone(&stop)));
-        RunningReaders { tasks: readers.into_iter().map(start).collect(), stop }
-    }
-
-    /// Stops the readers after their operations in flight, and waits for them.
-    ///
-    /// # Errors
-    ///
-    /// If a reader panicked.
-    pub async fn stop(self) -> anyhow::Result<Vec<Reader>> {
-        self.stop.store(true, Ordering::Relaxed);
-        let mut readers = Vec::with_capacity(self.tasks.len());
-        for task in self.tasks {
-            readers.push(task.await.context("a reader failed")?);
-        }
-        Ok(readers)
     }
 }

@@ -106,6 +106,17 @@ pub fn series<'a>(
     series.collect()
 }
 
+/// Adds up the counts of problems by kind of several clients.
+pub fn sum_problems<'a>(
+    clients: impl IntoIterator<Item = &'a BTreeMap<String, u64>>,
+) -> BTreeMap<String, u64> {
+    let mut all = BTreeMap::new();
+    for (problem, count) in clients.into_iter().flatten() {
+        *all.entry(problem.clone()).or_default() += count;
+    }
+    all
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,16 +14,14 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
 use bytes::Bytes;
-use tokio::task::JoinHandle;
 
 use crate::clients::replies::{ReplyRecord, of_read, of_write};
-use crate::clients::rotation::RotatingConnection;
-use crate::clients::servers::Servers;
+use crate::clients::rotation::{RotatingConnection, Servers};
+use crate::clients::running::{RunningClients, Stop};
 use crate::judge::history::{Invocation, Recorder, Response, Token};
 use crate::judge::register::{Register, Violation};
 use crate::load::connection::{Connection, ReadResult, WriteResult};
@@ -175,10 +173,10 @@ impl Writer {
         *self.problems.entry(problem).or_default() += 1;
     }
 
-    async fn run(mut self, servers: Servers, state: Arc<WriterState>) -> Writer {
+    async fn run(mut self, servers: Servers, acknowledged: Arc<[AtomicU64]>, stop: Stop) -> Writer {
         self.replies.clear();
         let mut connection = RotatingConnection::new(servers, self.id as usize, REPLY_TIMEOUT);
-        while !state.stop.load(Ordering::Relaxed) {
+        while !stop.is_requested() {
             let open = match connection.get().await {
                 Ok(open) => open,
                 Err(error) => {
@@ -191,7 +189,7 @@ impl Writer {
             let at = (self.operations % KEYS_PER_WRITER as u64) as usize;
             let refused = match (self.operations / KEYS_PER_WRITER as u64) % OPERATIONS_PER_READ {
                 0 => self.read(at, open).await,
-                _ => self.write(at, open, &state).await,
+                _ => self.write(at, open, &acknowledged).await,
             };
             if refused && !open.is_broken() {
                 tokio::time::sleep(REFUSAL_PAUSE).await;
@@ -201,7 +199,12 @@ impl Writer {
     }
 
     /// Writes one register; true if that was refused.
-    async fn write(&mut self, at: usize, connection: &mut Connection, state: &WriterState) -> bool {
+    async fn write(
+        &mut self,
+        at: usize,
+        connection: &mut Connection,
+        acknowledged: &[AtomicU64],
+    ) -> bool {
         let (sequence, value) = self.current[at].begin();
         let key = self.current[at].key().clone();
         let token = self.begin(&key, Invocation::Put(&value));
@@ -214,7 +217,7 @@ impl Writer {
             WriteResult::Acknowledged => {
                 self.current[at].acknowledge(sequence);
                 self.counts.acknowledged += 1;
-                state.acknowledged[self.shard as usize].fetch_add(1, Ordering::Relaxed);
+                acknowledged[self.shard as usize].fetch_add(1, Ordering::Relaxed);
                 false
             }
             WriteResult::Refused(kind) => {
@@ -258,59 +261,37 @@ impl Writer {
     }
 }
 
-/// State shared by running writers.
-struct WriterState {
-    stop: AtomicBool,
-    /// Acknowledged writes by shard.
-    acknowledged: Vec<AtomicU64>,
-}
-
 /// Running writers.
 pub struct RunningWriters {
-    tasks: Vec<JoinHandle<Writer>>,
-    state: Arc<WriterState>,
+    clients: RunningClients<Writer>,
+    /// Acknowledged writes by shard.
+    acknowledged: Arc<[AtomicU64]>,
 }
 
 impl RunningWriters {
     /// Starts the writers; each begins with the server of its number.
     pub fn start(writers: Vec<Writer>, servers: &Servers, shards: u32) -> RunningWriters {
-        let state = Arc::new(WriterState {
-            stop: AtomicBool::new(false),
-            acknowledged: (0..shards).map(|_| AtomicU64::new(0)).collect(),
-        });
-        let start = |writer: Writer| tokio::spawn(writer.run(servers.clone(), Arc::clone(&state)));
-        RunningWriters { tasks: writers.into_iter().map(start).collect(), state }
+        let acknowledged: Arc<[AtomicU64]> = (0..shards).map(|_| AtomicU64::new(0)).collect();
+        let mut clients = RunningClients::default();
+        for writer in writers {
+            clients.spawn(|stop| writer.run(servers.clone(), Arc::clone(&acknowledged), stop));
+        }
+        RunningWriters { clients, acknowledged }
     }
 
     /// Writes acknowledged so far, by shard.
     pub fn acknowledged(&self) -> Vec<u64> {
-        self.state.acknowledged.iter().map(|count| count.load(Ordering::Relaxed)).collect()
+        self.acknowledged.iter().map(|count| count.load(Ordering::Relaxed)).collect()
     }
 
-    /// Stops the writers after their operations in flight, and waits for them. Returns them with
-    /// the time of the stop, which is the end of the run.
+    /// Stops the writers after their operations in flight, and waits for them.
     ///
     /// # Errors
     ///
     /// If a writer panicked.
-    pub async fn stop(self) -> anyhow::Result<(Vec<Writer>, Instant)> {
-        self.state.stop.store(true, Ordering::Relaxed);
-        let at = Instant::now();
-        let mut writers = Vec::with_capacity(self.tasks.len());
-        for task in self.tasks {
-            writers.push(task.await.context("a writer failed")?);
-        }
-        Ok((writers, at))
+    pub async fn stop(self) -> anyhow::Result<Vec<Writer>> {
+        self.clients.stop().await
     }
-}
-
-/// The problems of all writers, by kind.
-pub fn problems(writers: &[Writer]) -> BTreeMap<String, u64> {
-    let mut all = BTreeMap::new();
-    for (problem, count) in writers.iter().flat_map(|writer| &writer.problems) {
-        *all.entry(problem.clone()).or_default() += count;
-    }
-    all
 }
 
 /// The sums of all writers' counts.

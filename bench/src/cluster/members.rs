@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use flotilla::server::admin::nodes::{NodeOrderView, NodesView};
 
-use super::{Cluster, ClusterArgs, NodePlace, wait};
+use super::{Cluster, ClusterArgs, NodePlace, admin};
 
 impl Cluster {
     /// Starts a node with an empty directory that joins through the others. Returns its id, which it gets
@@ -41,7 +41,7 @@ impl Cluster {
             if Instant::now() >= deadline {
                 bail!("node {id} is not admitted within {timeout:?}\n{}", self.log_end(id));
             }
-            wait::pause().await;
+            admin::pause().await;
         }
         Ok(id)
     }
@@ -68,8 +68,8 @@ impl Cluster {
     ///
     /// If it does not reply.
     pub async fn members(&self, id: u64) -> anyhow::Result<NodesView> {
-        let reply = wait::get(self.admin_address(id), "/nodes").await?;
-        read_members(id, reply)
+        let (code, body) = admin::get(self.admin_address(id), "/nodes").await?;
+        admin::decode(id, "/nodes", code, &body)
     }
 
     /// What is left to do until each shard has `voters` voters on nodes that stay, and no replica has to
@@ -114,8 +114,8 @@ impl Cluster {
     /// If it does not reply, or refuses.
     pub async fn order_members(&self, id: u64, order: NodeOrderView) -> anyhow::Result<NodesView> {
         let json = serde_json::to_string(&order)?;
-        let reply = wait::post(self.admin_address(id), "/nodes", json).await?;
-        read_members(id, reply)
+        let (code, body) = admin::post(self.admin_address(id), "/nodes", json).await?;
+        admin::decode(id, "/nodes", code, &body)
     }
 
     /// Ends node `id` (SIGKILL) if it still runs, and deletes its data. It never returns.
@@ -135,12 +135,4 @@ impl Cluster {
     pub fn logs(&self) -> impl Iterator<Item = (u64, &std::path::Path)> {
         self.servers.values().chain(self.gone.values()).map(|server| (server.id, &*server.log))
     }
-}
-
-fn read_members(id: u64, (code, body): (u16, Vec<u8>)) -> anyhow::Result<NodesView> {
-    if code != 200 {
-        bail!("node {id} returned {code} for /nodes: {}", String::from_utf8_lossy(&body));
-    }
-    serde_json::from_slice(&body)
-        .with_context(|| format!("node {id}: /nodes is not in the expected format"))
 }

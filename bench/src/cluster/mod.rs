@@ -10,14 +10,14 @@
 //!
 //! What is absent: clients.
 
-pub mod borders;
+mod admin;
+pub mod handovers;
 mod members;
 mod options;
 mod placement;
 mod ports;
 mod process;
 pub mod proxy;
-mod wait;
 
 pub use options::{ClusterArgs, Layout};
 pub use placement::{NodePlace, Placement};
@@ -170,13 +170,22 @@ impl Cluster {
         Sample::take(process, self.data_directory(id))
     }
 
+    /// Resident memory of the largest node.
+    ///
+    /// # Errors
+    ///
+    /// If a node does not run.
+    pub fn resident_bytes_max(&self) -> anyhow::Result<u64> {
+        self.servers.keys().try_fold(0, |most, id| Ok(self.sample(*id)?.resident_bytes.max(most)))
+    }
+
     /// The text of node `id`'s `/metrics`.
     ///
     /// # Errors
     ///
     /// If it does not reply.
     pub async fn metrics(&self, id: u64) -> anyhow::Result<String> {
-        let (code, body) = wait::get(self.admin_address(id), "/metrics").await?;
+        let (code, body) = admin::get(self.admin_address(id), "/metrics").await?;
         if code != 200 {
             bail!("node {id} returned {code} for /metrics");
         }
@@ -348,8 +357,8 @@ impl Cluster {
     ///
     /// If it does not reply, or its release has no such upgrade.
     pub async fn upgrade(&self, id: u64) -> anyhow::Result<UpgradeView> {
-        let reply = wait::get(self.admin_address(id), "/upgrade").await?;
-        read_upgrade(id, reply)
+        let (code, body) = admin::get(self.admin_address(id), "/upgrade").await?;
+        admin::decode(id, "/upgrade", code, &body)
     }
 
     /// Sends an operator's upgrade order to node `id`.
@@ -359,8 +368,8 @@ impl Cluster {
     /// If it does not reply, or refuses.
     pub async fn order_upgrade(&self, id: u64, order: OrderName) -> anyhow::Result<UpgradeView> {
         let json = serde_json::to_string(&OrderView { order })?;
-        let reply = wait::post(self.admin_address(id), "/upgrade", json).await?;
-        read_upgrade(id, reply)
+        let (code, body) = admin::post(self.admin_address(id), "/upgrade", json).await?;
+        admin::decode(id, "/upgrade", code, &body)
     }
 
     /// Waits until every running node reports that it is ready.
@@ -398,7 +407,7 @@ impl Cluster {
                 bail!("node {id} does not catch up: it has {behind:?}, the leader {leader:?}");
             }
             self.server_mut(id).assert_alive()?;
-            wait::pause().await;
+            admin::pause().await;
         }
     }
 
@@ -417,7 +426,7 @@ impl Cluster {
     ///
     /// If it does not reply.
     pub async fn report(&self, id: u64) -> anyhow::Result<NodeReport> {
-        let (code, body) = wait::get(self.admin_address(id), "/status").await?;
+        let (code, body) = admin::get(self.admin_address(id), "/status").await?;
         if code != 200 {
             bail!("node {id} returned {code} for /status");
         }
@@ -444,6 +453,19 @@ impl Cluster {
         Ok(leaders)
     }
 
+    /// The node that leads the most shards, if any leads.
+    ///
+    /// # Errors
+    ///
+    /// If a running node does not reply.
+    pub async fn leader_of_most(&self) -> anyhow::Result<Option<u64>> {
+        let mut led: BTreeMap<u64, usize> = BTreeMap::new();
+        for leader in self.leaders().await?.values() {
+            *led.entry(leader.node).or_default() += 1;
+        }
+        Ok(led.into_iter().max_by_key(|(_, shards)| *shards).map(|(node, _)| node))
+    }
+
     fn server(&self, id: u64) -> &Server {
         self.servers.get(&id).expect("the id is one of nodes()")
     }
@@ -451,14 +473,6 @@ impl Cluster {
     fn server_mut(&mut self, id: u64) -> &mut Server {
         self.servers.get_mut(&id).expect("the id is one of nodes()")
     }
-}
-
-fn read_upgrade(id: u64, (code, body): (u16, Vec<u8>)) -> anyhow::Result<UpgradeView> {
-    if code != 200 {
-        bail!("node {id} returned {code} for /upgrade: {}", String::from_utf8_lossy(&body));
-    }
-    serde_json::from_slice(&body)
-        .with_context(|| format!("node {id}: /upgrade is not in the expected format"))
 }
 
 impl Drop for Cluster {

@@ -65,6 +65,18 @@ impl ClusterArgs {
         }
     }
 
+    /// The number of shards, for commands that compute from it which keys belong to which shard.
+    ///
+    /// # Errors
+    ///
+    /// If it is 0, or the shards are given by `--split-at`.
+    pub fn even_shards(&self) -> anyhow::Result<u32> {
+        match self.layout()? {
+            Layout::Even(shards) => Ok(shards),
+            Layout::SplitAt(_) => bail!("--split-at is for load; this command needs --shards"),
+        }
+    }
+
     /// The server's binary and its subcommand that starts a server.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::wait;
+use super::admin;
 
 /// Number of log lines in the error if a process failed.
 const LOG_LINES_SHOWN: usize = 20;
@@ -134,7 +134,7 @@ impl Server {
             if Instant::now() >= deadline {
                 bail!("node {} does not stop within {timeout:?}\n{}", self.id, self.log_end());
             }
-            wait::pause().await;
+            admin::pause().await;
         }
     }
 
@@ -157,13 +157,13 @@ impl Server {
     }
 
     pub(super) async fn is_ready(&self) -> bool {
-        matches!(wait::get(self.addresses.admin, READY).await, Ok((200, _)))
+        matches!(admin::get(self.addresses.admin, READY).await, Ok((200, _)))
     }
 
     pub(super) async fn wait_ready(&mut self, deadline: Instant) -> anyhow::Result<()> {
         loop {
             self.assert_alive()?;
-            let reply = wait::get(self.addresses.admin, READY).await;
+            let reply = admin::get(self.addresses.admin, READY).await;
             if matches!(reply, Ok((200, _))) {
                 return Ok(());
             }
@@ -174,7 +174,7 @@ impl Server {
                 };
                 bail!("node {} is not ready in time: {last}\n{}", self.id, self.log_end());
             }
-            wait::pause().await;
+            admin::pause().await;
         }
     }
 

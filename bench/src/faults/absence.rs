@@ -14,7 +14,7 @@ use clap::Args;
 use crate::clients::probe::{Probe, ProbeResult};
 use crate::cluster::{Cluster, READY_TIMEOUT};
 use crate::faults::endurance::{disk_bound, live_bytes};
-use crate::faults::failover::{Trial, WriterArgs};
+use crate::faults::runner::{Runner, WriterArgs, poll};
 use crate::load::drive::End;
 use crate::load::puts::Puts;
 use crate::measure::sampling::metric;
@@ -58,30 +58,28 @@ pub async fn run(args: &AbsenceArgs) -> anyhow::Result<bool> {
     if args.writers.cluster.nodes < 3 {
         bail!("--nodes must be 3 or more: a majority must remain while one is down");
     }
-    let mut trial = Trial::start(&args.writers).await?;
-    let all: Vec<u32> = (0..trial.shards).collect();
-    let absent = *trial.cluster.nodes().last().context("present are no nodes")?;
-    let present: Vec<_> = trial.cluster.nodes().into_iter().filter(|id| *id != absent).collect();
-    let servers: Vec<_> = present.iter().map(|id| trial.cluster.resp_address(*id)).collect();
-    write_for(&mut trial, Duration::from_secs(2)).await?;
+    let mut runner = Runner::start_with_writers(&args.writers).await?;
+    let all: Vec<u32> = (0..runner.shards).collect();
+    let absent = *runner.cluster.nodes().last().context("a cluster has nodes")?;
+    let present: Vec<_> = runner.cluster.nodes().into_iter().filter(|id| *id != absent).collect();
+    let servers: Vec<_> = present.iter().map(|id| runner.cluster.resp_address(*id)).collect();
+    write_for(&mut runner, Duration::from_secs(2)).await?;
 
-    let probe = Probe::start(&servers, PROBES_PER_SECOND, &all, trial.shards);
+    let probe = Probe::start(&servers, PROBES_PER_SECOND, &all, runner.shards);
     tokio::time::sleep(Duration::from_secs(args.seconds)).await;
     let before = probe.next_phase();
 
-    trial.cluster.kill(absent);
+    runner.cluster.kill(absent);
     let requests = (args.mebibytes << 20) / args.bulk_value_size as u64;
     let puts = Puts {
-        servers: servers.clone(),
         clients: WRITERS,
         pipeline: 4,
-        keys: args.bulk_keys,
-        value_bytes: args.bulk_value_size,
-        end: End::Operations(requests),
+        ..Puts::new(servers.clone(), args.bulk_keys, args.bulk_value_size)
     };
     let began = Instant::now();
-    let written = puts.run().await.context("cannot write while a node is down")?;
-    write_for(&mut trial, Duration::from_secs(2)).await?;
+    let written =
+        puts.run(End::Operations(requests)).await.context("cannot write while a node is down")?;
+    write_for(&mut runner, Duration::from_secs(2)).await?;
     println!(
         "{} MiB written in {:.1} s while node {absent} was down, {} errors",
         args.mebibytes,
@@ -89,25 +87,25 @@ pub async fn run(args: &AbsenceArgs) -> anyhow::Result<bool> {
         written.errors.values().sum::<u64>(),
     );
     let live_bytes = live_bytes(args.bulk_keys.min(requests), args.bulk_value_size as u64);
-    let mut within = check_disks(&trial.cluster, &present, live_bytes)?;
+    let mut within = check_disks(&runner.cluster, &present, live_bytes)?;
     let writing = probe.next_phase();
 
-    let sent_before = sent_bytes(&trial.cluster, &present).await?;
+    let sent_before = sent_bytes(&runner.cluster, &present).await?;
     let returned = Instant::now();
     for kill in 1..=args.kills {
-        trial.cluster.restart(absent)?;
+        runner.cluster.restart(absent)?;
         // Once it replies it has started to catch up; its progress differs from kill to kill.
-        wait_for_reply(&trial.cluster, absent).await?;
+        wait_for_reply(&runner.cluster, absent).await?;
         tokio::time::sleep(Duration::from_millis(400) * kill).await;
-        trial.cluster.kill(absent);
+        runner.cluster.kill(absent);
     }
     let repairing = probe.next_phase();
     let last_start = Instant::now();
-    trial.cluster.restart(absent)?;
-    trial.cluster.wait_ready(READY_TIMEOUT).await?;
-    let probed = caught_up(&mut trial.cluster, absent, &probe).await?;
+    runner.revive(&[absent]).await?;
+    wait_until_caught_up(&runner.cluster, absent).await?;
+    let probed = probe.next_phase();
     let (since_first, since_last) = (returned.elapsed(), last_start.elapsed());
-    let sent = sent_bytes(&trial.cluster, &present).await? - sent_before;
+    let sent = sent_bytes(&runner.cluster, &present).await? - sent_before;
     println!(
         "caught up {:.1} s after its last start, {:.1} s after its first, with {} kills; \
          the others sent {} MiB of snapshots",
@@ -128,18 +126,17 @@ pub async fn run(args: &AbsenceArgs) -> anyhow::Result<bool> {
     show("repair, with kills", &repairing);
     show("repair, undisturbed", &probed);
     show("after", &after);
-    within &= check_disks(&trial.cluster, &trial.cluster.nodes(), live_bytes)?;
+    within &= check_disks(&runner.cluster, &runner.cluster.nodes(), live_bytes)?;
 
     // From here on the repaired node belongs to every majority.
     let victim = present[0];
-    trial.cluster.kill(victim);
+    runner.cluster.kill(victim);
     for id in present.iter().skip(1).copied().chain([absent]) {
-        let read = trial.verify(id).await?;
+        let read = runner.verify(id).await?;
         println!("{read} keys read through node {id} while node {victim} is down");
     }
-    trial.cluster.restart(victim)?;
-    trial.cluster.wait_ready(READY_TIMEOUT).await?;
-    Ok(trial.conclude().await? && within)
+    runner.revive(&[victim]).await?;
+    Ok(runner.conclude().await? && within)
 }
 
 /// Prints each node's disk usage; true if all are within the bound.
@@ -166,42 +163,37 @@ fn check_disks(cluster: &Cluster, nodes: &[u64], live_bytes: u64) -> anyhow::Res
 }
 
 /// Runs the writers for `length`; their records are kept.
-async fn write_for(trial: &mut Trial, length: Duration) -> anyhow::Result<()> {
-    let writing = trial.load();
-    tokio::time::sleep(length).await;
-    let (writers, _) = writing.stop().await?;
-    trial.take_back(writers);
-    Ok(())
+async fn write_for(runner: &mut Runner, length: Duration) -> anyhow::Result<()> {
+    runner
+        .under_load(async |_| {
+            tokio::time::sleep(length).await;
+            Ok(())
+        })
+        .await
 }
 
 async fn wait_for_reply(cluster: &Cluster, id: u64) -> anyhow::Result<()> {
-    let deadline = Instant::now() + READY_TIMEOUT;
-    while cluster.status(id).await.is_err() {
-        if Instant::now() >= deadline {
-            bail!("node {id} does not reply after its restart");
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    Ok(())
+    poll(READY_TIMEOUT, Duration::from_millis(10), async || {
+        let status = cluster.status(id).await;
+        Ok(status.map(drop).map_err(|_| format!("node {id} does not reply after its restart")))
+    })
+    .await
 }
 
-/// Waits until `id` has caught up. The probe's writes continue, so it may be slightly behind the
-/// leaders' commit indexes.
-async fn caught_up(cluster: &mut Cluster, id: u64, probe: &Probe) -> anyhow::Result<ProbeResult> {
-    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-    loop {
+/// The probe's writes continue, so node `id` may stay slightly behind the leaders' commit indexes.
+async fn wait_until_caught_up(cluster: &Cluster, id: u64) -> anyhow::Result<()> {
+    poll(CATCH_UP_TIMEOUT, Duration::from_millis(20), async || {
         let leaders = cluster.leaders().await?;
         let status = cluster.status(id).await?;
         let behind = leaders.iter().find(|(group, leader)| {
             let own = status.shards.iter().find(|shard| shard.group == **group);
             own.is_none_or(|own| own.applied_index + 1000 < leader.commit_index)
         });
-        let Some((group, leader)) = behind else { return Ok(probe.next_phase()) };
-        if Instant::now() >= deadline {
-            bail!("node {id} does not catch up: group {group}, leader at {}", leader.commit_index);
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        let Some((group, leader)) = behind else { return Ok(Ok(())) };
+        let index = leader.commit_index;
+        Ok(Err(format!("node {id} does not catch up: group {group}, leader at {index}")))
+    })
+    .await
 }
 
 async fn sent_bytes(cluster: &Cluster, nodes: &[u64]) -> anyhow::Result<u64> {

@@ -6,11 +6,9 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
 use flotilla::backup::{
@@ -19,19 +17,16 @@ use flotilla::backup::{
 };
 use flotilla::server::admin::backup::RemoteSource;
 use flotilla::server::admin::restore::RemoteTarget;
-use tokio::task::JoinHandle;
 
 use crate::clients::probe::{Probe, ProbeResult};
-use crate::clients::rotation::RotatingConnection;
-use crate::clients::servers::Servers;
+use crate::clients::rotation::{RotatingConnection, Servers};
+use crate::clients::running::{RunningClients, Stop};
 use crate::cluster::{Cluster, ClusterArgs, READY_TIMEOUT};
+use crate::faults::runner::Runner;
 use crate::load::connection::WriteResult;
-use crate::load::drive::{DriveOptions, End, drive};
-use crate::load::keys::{KeyFormat, shard_prefix};
+use crate::load::keys::shard_prefix;
+use crate::load::puts::Puts;
 use crate::load::resp::Reply;
-use crate::load::target::Target;
-use crate::load::target::resp::{Dialect, RespTarget};
-use crate::load::workload::{Distribution, Workload};
 
 /// Most shards with accounts and a counter: more clients would only measure how busy the machine is.
 const BANKS_MAX: u32 = 16;
@@ -44,9 +39,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Nodes of the restored cluster.
 const RESTORED_NODES: u64 = 5;
-
-/// Timeout until their replicas are where they should be.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Arguments of `backup`.
 #[derive(Clone, Debug, Args)]
@@ -71,13 +63,12 @@ pub struct BackupArgs {
 ///
 /// If a node does not start or reply, or a backup fails.
 pub async fn run(args: &BackupArgs) -> anyhow::Result<bool> {
-    let mut cluster = Cluster::start(&args.cluster).await?;
-    cluster.wait_ready(READY_TIMEOUT).await?;
-    let shards = cluster.layout().shards();
-    fill(args, &cluster, args.keys).await?;
-    let stop = Arc::new(AtomicBool::new(false));
+    let mut runner = Runner::new(Cluster::start(&args.cluster).await?);
+    let (cluster, shards) = (&runner.cluster, runner.shards);
+    let fill = |keys| Puts::new(cluster.resp_addresses(), keys, args.value_size).fill();
+    fill(args.keys).await?;
     let banks = banks(shards);
-    let clients = Clients::start(&cluster.resp_addresses(), &banks, &stop);
+    let clients = start_clients(&runner.servers, &banks);
     let all: Vec<u32> = (0..shards).collect();
     let probe = Probe::start(&cluster.resp_addresses(), args.rate, &all, shards);
     tokio::time::sleep(Duration::from_secs(5)).await;
@@ -87,30 +78,29 @@ pub async fn run(args: &BackupArgs) -> anyhow::Result<bool> {
     let mut files = Vec::new();
     for name in ["full backup", "backup of 1 % changed keys"] {
         if !files.is_empty() {
-            fill(args, &cluster, args.keys / 100).await?;
+            fill(args.keys / 100).await?;
             probe.next_phase();
         }
         let begun = Instant::now();
-        let (file, held) = back_up(&cluster, folder.path()).await?;
+        let (file, held) = back_up(cluster, folder.path()).await?;
         let (took, bytes) = (begun.elapsed().as_secs_f64(), file.file_bytes as f64 / 1e6);
         println!("{}", measured(name, &probe.next_phase()));
         println!("  {took:.1} s, {bytes:.1} MB; writes waited for {} ms", held.as_millis());
         files.push(file);
     }
-    stop.store(true, Ordering::Relaxed);
-    clients.join().await?;
+    clients.stop().await?;
     probe.stop().await?;
 
     let (content, mut violations) = judge(&files, folder.path(), &banks)?;
-    cluster.stop_all().await?;
+    runner.cluster.stop_all().await?;
 
     let restored = restore(args, folder.path()).await?;
     for is_running in [false, true] {
         if is_running {
             restore_running(&restored, folder.path()).await?;
         }
-        let again = tempfile::tempdir_in(restored.directory())?;
-        let (file, _) = back_up(&restored, again.path()).await?;
+        let again = tempfile::tempdir_in(restored.cluster.directory())?;
+        let (file, _) = back_up(&restored.cluster, again.path()).await?;
         let read = Content::read(&file.path, &banks)?;
         if read.hash != content {
             violations.push("the restored cluster has other keys, values or versions".to_owned());
@@ -165,24 +155,6 @@ fn measured(name: &str, result: &ProbeResult) -> String {
     )
 }
 
-async fn fill(args: &BackupArgs, cluster: &Cluster, keys: u64) -> anyhow::Result<()> {
-    let hosts: Vec<String> = cluster.resp_addresses().iter().map(ToString::to_string).collect();
-    let target = RespTarget::open(Dialect::Flotilla, &hosts, Vec::new()).await?;
-    let workload = Workload {
-        keys,
-        value_bytes: args.value_size,
-        distribution: Distribution::Uniform,
-        key_format: KeyFormat::Spread,
-        ..Workload::named("put")?
-    };
-    let options = DriveOptions { pipeline: 16, end: End::EachKeyOnce, ..DriveOptions::default() };
-    let filled = drive(&(Arc::new(target) as Arc<dyn Target>), &workload, &options).await?;
-    if !filled.is_clean() {
-        bail!("writing the keys failed: {:?}, {:?}", filled.errors, filled.unknown);
-    }
-    Ok(())
-}
-
 /// Backs up through the last node; also returns for how long writes waited.
 async fn back_up(cluster: &Cluster, folder: &Path) -> anyhow::Result<(BackupFile, Duration)> {
     let last = cluster.nodes().into_iter().max().context("it has nodes")?;
@@ -196,11 +168,11 @@ async fn back_up(cluster: &Cluster, folder: &Path) -> anyhow::Result<(BackupFile
 }
 
 /// Restores the newest backup into the directory of a new node, which others join.
-async fn restore(args: &BackupArgs, folder: &Path) -> anyhow::Result<Cluster> {
+async fn restore(args: &BackupArgs, folder: &Path) -> anyhow::Result<Runner> {
     let one = ClusterArgs { nodes: 1, ..args.cluster.clone() };
-    let mut cluster = Cluster::start(&one).await?;
-    cluster.stop(1).await?;
-    let directory = cluster.data_directory(1).to_owned();
+    let mut runner = Runner::new(Cluster::start(&one).await?);
+    runner.cluster.stop(1).await?;
+    let directory = runner.cluster.data_directory(1).to_owned();
     std::fs::remove_dir_all(&directory)?;
     let (begun, from) = (Instant::now(), folder.to_owned());
     let options = RestoreOptions::default();
@@ -208,26 +180,19 @@ async fn restore(args: &BackupArgs, folder: &Path) -> anyhow::Result<Cluster> {
         tokio::task::spawn_blocking(move || restore_from(&from, &directory, &options, &mut |_| {}));
     let info = restored.await??;
     println!("{} keys restored in {:.1} s", info.keys, begun.elapsed().as_secs_f64());
-    cluster.restart(1)?;
-    cluster.wait_ready(READY_TIMEOUT).await?;
+    runner.revive(&[1]).await?;
     println!("served after {:.1} s", begun.elapsed().as_secs_f64());
-    while (cluster.nodes().len() as u64) < RESTORED_NODES {
-        cluster.join(&one, READY_TIMEOUT).await?;
+    while (runner.cluster.nodes().len() as u64) < RESTORED_NODES {
+        runner.cluster.join(&one, READY_TIMEOUT).await?;
     }
-    let deadline = Instant::now() + SETTLE_TIMEOUT;
-    while let Some(left) = cluster.unsettled(3).await? {
-        if Instant::now() >= deadline {
-            bail!("the restored cluster does not settle: {left}");
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    runner.settle().await.context("the restored cluster does not settle")?;
     println!("on {RESTORED_NODES} nodes after {:.1} s", begun.elapsed().as_secs_f64());
-    Ok(cluster)
+    Ok(runner)
 }
 
 /// Deletes all keys of the cluster, and restores the newest backup while it runs.
-async fn restore_running(cluster: &Cluster, folder: &Path) -> anyhow::Result<()> {
-    let servers = Servers::new(&cluster.resp_addresses());
+async fn restore_running(runner: &Runner, folder: &Path) -> anyhow::Result<()> {
+    let (cluster, servers) = (&runner.cluster, Servers::new(&runner.cluster.resp_addresses()));
     write(&mut RotatingConnection::new(servers, 0, REPLY_TIMEOUT), &[b"FLUSHALL"]).await;
     let (begun, from) = (Instant::now(), folder.to_owned());
     let admin = cluster.nodes().into_iter().map(|node| cluster.admin_address(node).to_string());
@@ -286,32 +251,15 @@ impl Content {
     }
 }
 
-/// Those that move money and write the counters.
-struct Clients {
-    tasks: Vec<JoinHandle<()>>,
-}
-
-impl Clients {
-    fn start(
-        servers: &[std::net::SocketAddr],
-        banks: &[[u8; 2]],
-        stop: &Arc<AtomicBool>,
-    ) -> Clients {
-        let connection =
-            |first| RotatingConnection::new(Servers::new(servers), first, REPLY_TIMEOUT);
-        let mover =
-            |(at, bank): (usize, &_)| tokio::spawn(move_money(connection(at), *bank, stop.clone()));
-        let mut tasks: Vec<_> = banks.iter().enumerate().map(mover).collect();
-        tasks.push(tokio::spawn(count(connection(0), banks.to_vec(), stop.clone())));
-        Clients { tasks }
+/// Starts a client for each bank that moves its money, and one that writes all counters.
+fn start_clients(servers: &Servers, banks: &[[u8; 2]]) -> RunningClients<()> {
+    let connection = |first| RotatingConnection::new(servers.clone(), first, REPLY_TIMEOUT);
+    let mut clients = RunningClients::default();
+    for (at, bank) in banks.iter().enumerate() {
+        clients.spawn(|stop| move_money(connection(at), *bank, stop));
     }
-
-    async fn join(self) -> anyhow::Result<()> {
-        for task in self.tasks {
-            task.await.context("a client failed")?;
-        }
-        Ok(())
-    }
+    clients.spawn(|stop| count(connection(0), banks.to_vec(), stop));
+    clients
 }
 
 /// Writes until it is acknowledged: these commands may be repeated.
@@ -328,7 +276,7 @@ async fn write(connection: &mut RotatingConnection, command: &[&[u8]]) {
 }
 
 /// The only client that writes the accounts of this shard, so that it knows them.
-async fn move_money(mut connection: RotatingConnection, prefix: [u8; 2], stop: Arc<AtomicBool>) {
+async fn move_money(mut connection: RotatingConnection, prefix: [u8; 2], stop: Stop) {
     let key = |account: u64| [&prefix[..], format!("account{account:02}").as_bytes()].concat();
     let mut money = vec![MONEY; ACCOUNTS as usize];
     let all: Vec<Vec<u8>> =
@@ -337,7 +285,7 @@ async fn move_money(mut connection: RotatingConnection, prefix: [u8; 2], stop: A
         std::iter::once(&b"MSET"[..]).chain(all.iter().map(Vec::as_slice)).collect();
     write(&mut connection, &first).await;
     let mut step = 0;
-    while !stop.load(Ordering::Relaxed) {
+    while !stop.is_requested() {
         step += 1;
         let (from, to) = (step % ACCOUNTS, (step * 7 + 3) % ACCOUNTS);
         if from == to || money[from as usize] == 0 {
@@ -352,9 +300,9 @@ async fn move_money(mut connection: RotatingConnection, prefix: [u8; 2], stop: A
     }
 }
 
-async fn count(mut connection: RotatingConnection, banks: Vec<[u8; 2]>, stop: Arc<AtomicBool>) {
+async fn count(mut connection: RotatingConnection, banks: Vec<[u8; 2]>, stop: Stop) {
     let mut number = 0_u64;
-    while !stop.load(Ordering::Relaxed) {
+    while !stop.is_requested() {
         number += 1;
         for bank in &banks {
             let key = [&bank[..], b"counter"].concat();

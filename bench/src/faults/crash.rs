@@ -10,8 +10,7 @@ use anyhow::Context;
 use clap::Args;
 
 use crate::clients::writers::counts;
-use crate::cluster::READY_TIMEOUT;
-use crate::faults::failover::{Trial, WriterArgs};
+use crate::faults::runner::{Runner, WriterArgs};
 
 /// Arguments of `crash`.
 #[derive(Clone, Debug, Args)]
@@ -33,44 +32,39 @@ pub struct CrashArgs {
 ///
 /// If a node does not start, stop or reply.
 pub async fn run(args: &CrashArgs) -> anyhow::Result<bool> {
-    let mut trial = Trial::start(&args.writers).await?;
+    let mut runner = Runner::start_with_writers(&args.writers).await?;
     println!(
         "{:>5}{:>15}{:>10}{:>14}{:>11}{:>12}",
         "round", "acknowledged", "in doubt", "ready after", "keys read", "violations"
     );
     for number in 1..=args.rounds {
-        round(&mut trial, number, Duration::from_secs(args.seconds))
+        round(&mut runner, number, Duration::from_secs(args.seconds))
             .await
             .with_context(|| format!("round {number}"))?;
     }
-    trial.conclude().await
+    runner.conclude().await
 }
 
-async fn round(trial: &mut Trial, number: u32, load: Duration) -> anyhow::Result<()> {
-    let before = counts(&trial.writers);
-    let writing = trial.load();
-    tokio::time::sleep(load).await;
-    trial.cluster.kill_all();
-    let (writers, _) = writing.stop().await?;
-    trial.take_back(writers);
-    let after = counts(&trial.writers);
+async fn round(runner: &mut Runner, number: u32, load: Duration) -> anyhow::Result<()> {
+    let before = counts(&runner.writers);
+    runner
+        .under_load(async |runner| {
+            tokio::time::sleep(load).await;
+            Ok(runner.cluster.kill_all())
+        })
+        .await?;
+    let after = counts(&runner.writers);
 
     let restarted = Instant::now();
-    for id in trial.cluster.nodes() {
-        trial.cluster.restart(id)?;
-    }
-    trial.cluster.wait_ready(READY_TIMEOUT).await?;
+    runner.revive(&runner.cluster.nodes()).await?;
     let ready_after = restarted.elapsed();
-    let mut keys_read = 0;
-    for id in trial.cluster.nodes() {
-        keys_read += trial.verify(id).await?;
-    }
+    let keys_read = runner.verify_all().await?;
     println!(
         "{number:>5}{:>15}{:>10}{:>12.2} s{keys_read:>11}{:>12}",
         after.acknowledged - before.acknowledged,
         after.unknown - before.unknown,
         ready_after.as_secs_f64(),
-        trial.violations.len(),
+        runner.violations.len(),
     );
     Ok(())
 }

@@ -15,7 +15,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::clients::probe::{Probe, ProbeResult};
-use crate::cluster::{Cluster, ClusterArgs, Layout};
+use crate::cluster::{Cluster, ClusterArgs};
+use crate::faults::runner::Runner;
 use crate::load::connection::{Connection, ReadResult, WriteResult};
 use crate::load::keys::shard_prefix;
 use crate::load::resp;
@@ -52,14 +53,12 @@ pub struct EdgesArgs {
 ///
 /// If a node fails.
 pub async fn run(args: &EdgesArgs) -> anyhow::Result<bool> {
-    let Layout::Even(shards) = args.cluster.layout()? else {
-        bail!("--split-at is for load; this command needs --shards");
-    };
+    let shards = args.cluster.even_shards()?;
     if shards < 2 {
         bail!("--shards must be 2 or more: large values and the probe use different shards");
     }
-    println!("{}", args.cluster.binary_note()?);
-    let mut cluster = Cluster::start(&args.cluster).await?;
+    let runner = Runner::start(&args.cluster).await?;
+    let cluster = &runner.cluster;
     let servers = cluster.resp_addresses();
     // The large values and the clients that do not read use shard 0, the probe all others.
     let others: Vec<u32> = (1..shards).collect();
@@ -71,11 +70,8 @@ pub async fn run(args: &EdgesArgs) -> anyhow::Result<bool> {
     );
     tokio::time::sleep(length).await;
     let mut failed = 0;
-    let mut show = |part: &str, probed: ProbeResult, cluster: &Cluster| -> anyhow::Result<()> {
-        let mut most = 0;
-        for id in cluster.nodes() {
-            most = most.max(cluster.sample(id)?.resident_bytes);
-        }
+    let mut show = |part: &str, probed: ProbeResult| -> anyhow::Result<()> {
+        let most = cluster.resident_bytes_max()?;
         let summary = probed.summary;
         failed += probed.failed;
         println!(
@@ -93,21 +89,21 @@ pub async fn run(args: &EdgesArgs) -> anyhow::Result<bool> {
         }
         Ok(())
     };
-    show("alone", probe.next_phase(), &cluster)?;
+    show("alone", probe.next_phase())?;
 
-    let paced = large(args, &cluster, shards, length, Some(args.large_rate_mib)).await?;
+    let paced = large(args, cluster, shards, length, Some(args.large_rate_mib)).await?;
     let part = format!("beside 8 MiB values, {} MiB/s", paced.mib_per_second());
-    show(&part, probe.next_phase(), &cluster)?;
-    let large = large(args, &cluster, shards, length, None).await?;
+    show(&part, probe.next_phase())?;
+    let large = large(args, cluster, shards, length, None).await?;
     let part = format!("beside 8 MiB values, {} MiB/s", large.mib_per_second());
-    show(&part, probe.next_phase(), &cluster)?;
-    let unread = unread(args, &cluster, shards, length).await?;
-    show("beside clients that do not read", probe.next_phase(), &cluster)?;
+    show(&part, probe.next_phase())?;
+    let unread = unread(args, cluster, shards, length).await?;
+    show("beside clients that do not read", probe.next_phase())?;
     drop(unread);
-    let visits = visits(args, &cluster, length).await?;
-    show("while clients come and go", probe.next_phase(), &cluster)?;
+    let visits = visits(args, cluster, length).await?;
+    show("while clients come and go", probe.next_phase())?;
     tokio::time::sleep(length).await;
-    show("alone again", probe.next_phase(), &cluster)?;
+    show("alone again", probe.next_phase())?;
     probe.stop().await?;
     println!(
         "{} + {} values of 8 MiB written and read back, {} refused; {} visits, {} of them failed",
@@ -117,7 +113,7 @@ pub async fn run(args: &EdgesArgs) -> anyhow::Result<bool> {
         visits.made,
         visits.failed
     );
-    cluster.stop_all().await?;
+    runner.finish().await?;
     Ok(failed == 0 && visits.failed == 0)
 }
 

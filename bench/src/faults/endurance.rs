@@ -12,6 +12,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 
 use crate::cluster::{Cluster, ClusterArgs};
+use crate::faults::runner::Runner;
 use crate::load::drive::End;
 use crate::load::puts::Puts;
 use crate::measure::sampling::{Sample, metric};
@@ -86,15 +87,12 @@ pub async fn run(args: &EnduranceArgs) -> anyhow::Result<bool> {
     if args.seconds < 3 * args.every_seconds || args.every_seconds == 0 {
         bail!("--seconds must be at least three times --every-seconds, which must not be 0");
     }
-    println!("{}", args.cluster.binary_note()?);
-    let mut cluster = Cluster::start(&args.cluster).await?;
+    let runner = Runner::start(&args.cluster).await?;
+    let cluster = &runner.cluster;
     let puts = Puts {
-        servers: cluster.resp_addresses(),
         clients: args.clients,
         pipeline: args.pipeline,
-        keys: args.keys,
-        value_bytes: args.value_size,
-        end: End::After(Duration::from_secs(args.seconds)),
+        ..Puts::new(cluster.resp_addresses(), args.keys, args.value_size)
     };
     println!(
         "{:>7}{:>14}{:>13}{:>11}{:>10}{:>13}{:>16}",
@@ -106,13 +104,13 @@ pub async fn run(args: &EnduranceArgs) -> anyhow::Result<bool> {
         "checkpoints",
         "journal rounds"
     );
-    let loading = tokio::spawn(async move { puts.run().await });
+    let loading = tokio::spawn(puts.run(End::After(Duration::from_secs(args.seconds))));
     let begin = Instant::now();
     let mut rows = Vec::new();
     for number in 1..=args.seconds / args.every_seconds {
         let at = Duration::from_secs(number * args.every_seconds);
         tokio::time::sleep(at.saturating_sub(begin.elapsed())).await;
-        let row = sample(&cluster).await?;
+        let row = sample(cluster).await?;
         println!(
             "{:>7.0}{:>14}{:>13}{:>11}{:>10}{:>13}{:>16.1}",
             begin.elapsed().as_secs_f64(),
@@ -147,7 +145,7 @@ pub async fn run(args: &EnduranceArgs) -> anyhow::Result<bool> {
     );
     let problems = judge(&rows, live_bytes);
     problems.iter().for_each(|problem| println!("  {problem}"));
-    cluster.stop_all().await?;
+    runner.finish().await?;
     println!("{}", if problems.is_empty() { "PASS: flat" } else { "FAIL" });
     Ok(problems.is_empty() && driven.is_clean())
 }

@@ -8,8 +8,6 @@
 //! in addition, and no two acknowledgements returned the same number.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -17,11 +15,12 @@ use clap::Args;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::{SeedableRng, seq::IndexedRandom};
-use tokio::task::JoinHandle;
 
-use crate::clients::rotation::RotatingConnection;
-use crate::clients::servers::Servers;
-use crate::cluster::{Cluster, ClusterArgs, Layout, READY_TIMEOUT};
+use crate::clients::replies::sum_problems;
+use crate::clients::rotation::{RotatingConnection, Servers};
+use crate::clients::running::{RunningClients, Stop};
+use crate::cluster::{Cluster, ClusterArgs, READY_TIMEOUT};
+use crate::faults::runner::{Failure, Runner, poll};
 use crate::load::connection::{Connection, ReadResult, WriteResult};
 use crate::load::keys::shard_prefix;
 
@@ -78,42 +77,32 @@ struct CounterReplies {
 ///
 /// If a node does not start or reply, or the arguments are invalid.
 pub async fn run(args: &IncrementsArgs) -> anyhow::Result<bool> {
-    let Layout::Even(shards) = args.cluster.layout()? else {
-        bail!("--split-at is for load; this command needs --shards");
-    };
+    let shards = args.cluster.even_shards()?;
     if args.clients == 0 || args.counters == 0 || args.seconds == 0 {
         bail!("--clients, --counters and --seconds must be 1 or more");
     }
     println!("{}", args.cluster.binary_note()?);
-    let mut cluster = Cluster::start_through_proxies(&args.cluster).await?;
-    let stop = Arc::new(AtomicBool::new(false));
+    let mut runner = Runner::new(Cluster::start_through_proxies(&args.cluster).await?);
     let key = |counter: u32| {
         let mut key = shard_prefix(counter % shards, shards).to_vec();
         key.extend_from_slice(format!("counter{counter}").as_bytes());
         key
     };
-    let clients: Vec<JoinHandle<CounterReplies>> = (0..args.clients)
-        .map(|id| {
-            let counter = id % args.counters;
-            let servers = Servers::new(&cluster.resp_addresses());
-            tokio::spawn(count(id, counter, key(counter), servers, Arc::clone(&stop)))
-        })
-        .collect();
-    let kills = inject_faults(args, &mut cluster).await?;
-    stop.store(true, Ordering::Relaxed);
-    let mut replies = Vec::new();
-    for client in clients {
-        replies.push(client.await.context("a client failed")?);
+    let mut clients = RunningClients::default();
+    for id in 0..args.clients {
+        let counter = id % args.counters;
+        clients.spawn(|stop| count(id, counter, key(counter), runner.servers.clone(), stop));
     }
-    let proxies = cluster.proxies().expect("the cluster was started through proxies");
+    let kills = inject_faults(args, &mut runner.cluster).await?;
+    let replies = clients.stop().await?;
+    let proxies = runner.cluster.proxies().expect("the cluster was started through proxies");
     proxies.heal();
     let faults = proxies.counts();
-    cluster.wait_ready(READY_TIMEOUT).await?;
+    runner.cluster.wait_ready(READY_TIMEOUT).await?;
     println!(
         "{kills} leaders killed, {} connections cut, {} frames dropped",
         faults.cut, faults.dropped
     );
-    let mut violations = Vec::new();
     if replies.iter().all(|replies| replies.numbers.is_empty()) {
         bail!("no increment was acknowledged, so nothing is proven");
     }
@@ -124,27 +113,27 @@ pub async fn run(args: &IncrementsArgs) -> anyhow::Result<bool> {
     for counter in 0..args.counters {
         let mine: Vec<&CounterReplies> =
             replies.iter().filter(|replies| replies.counter == counter).collect();
-        let found = read_everywhere(&cluster, &key(counter)).await?;
-        judge(counter, &mine, &found, &mut violations);
+        let found = read_everywhere(&runner.cluster, &key(counter)).await?;
+        judge(counter, &mine, &found, &mut runner.violations);
     }
-    let mut problems: BTreeMap<&str, u64> = BTreeMap::new();
-    for (problem, count) in replies.iter().flat_map(|replies| &replies.problems) {
-        *problems.entry(problem).or_default() += count;
+    for (problem, count) in sum_problems(replies.iter().map(|replies| &replies.problems)) {
+        println!("  {problem}: {count}");
     }
-    problems.iter().for_each(|(problem, count)| println!("  {problem}: {count}"));
-    violations.iter().for_each(|violation| println!("  VIOLATION: {violation}"));
-    let as_expected = violations.is_empty() != args.expect_violations;
-    match (violations.is_empty(), args.expect_violations) {
-        (true, false) => println!("PASS: every increment counts once"),
-        (true, true) => println!("FAIL: no violation, although some were expected"),
-        (false, true) => println!("PASS: {} violations, as expected", violations.len()),
-        (false, false) => println!(
-            "FAIL: {} violations; the nodes' directories are kept in {}",
-            violations.len(),
-            cluster.keep().display()
-        ),
+    runner.violations.iter().for_each(|violation| println!("  VIOLATION: {violation}"));
+    if args.expect_violations {
+        match runner.violations.len() {
+            0 => println!("FAIL: no violation, although some were expected"),
+            count => println!("PASS: {count} violations, as expected"),
+        }
+        return Ok(!runner.violations.is_empty());
     }
-    Ok(as_expected)
+    let Some(Failure { violations, kept }) = runner.finish().await? else {
+        println!("PASS: every increment counts once");
+        return Ok(true);
+    };
+    let count = violations.len();
+    println!("FAIL: {count} violations; the nodes' directories are kept in {}", kept.display());
+    Ok(false)
 }
 
 /// Injects faults until the time is over. All nodes run at the end.
@@ -173,7 +162,7 @@ async fn inject_faults(args: &IncrementsArgs, cluster: &mut Cluster) -> anyhow::
         if kills < args.kills && begin.elapsed() >= due {
             // The other nodes must be up, so that a majority remains.
             cluster.wait_ready(READY_TIMEOUT).await?;
-            if let Some(node) = leads_most(cluster).await? {
+            if let Some(node) = cluster.leader_of_most().await? {
                 cluster.kill(node);
                 kills += 1;
                 away = Some((node, Instant::now() + AWAY));
@@ -186,25 +175,16 @@ async fn inject_faults(args: &IncrementsArgs, cluster: &mut Cluster) -> anyhow::
     Ok(kills)
 }
 
-/// The node that leads the most shards, if any leads.
-pub(super) async fn leads_most(cluster: &Cluster) -> anyhow::Result<Option<u64>> {
-    let mut led: BTreeMap<u64, usize> = BTreeMap::new();
-    for leader in cluster.leaders().await?.values() {
-        *led.entry(leader.node).or_default() += 1;
-    }
-    Ok(led.into_iter().max_by_key(|(_, shards)| *shards).map(|(node, _)| node))
-}
-
 async fn count(
     id: u32,
     counter: u32,
     key: Vec<u8>,
     servers: Servers,
-    stop: Arc<AtomicBool>,
+    stop: Stop,
 ) -> CounterReplies {
     let mut replies = CounterReplies { counter, ..CounterReplies::default() };
     let mut connection = RotatingConnection::new(servers, id as usize, REPLY_TIMEOUT);
-    while !stop.load(Ordering::Relaxed) {
+    while !stop.is_requested() {
         let Ok(open) = connection.get().await else {
             tokio::time::sleep(REFUSAL_PAUSE).await;
             continue;
@@ -230,20 +210,17 @@ async fn count(
 async fn read_everywhere(cluster: &Cluster, key: &[u8]) -> anyhow::Result<Vec<i64>> {
     let mut found = Vec::new();
     for address in cluster.resp_addresses() {
-        let deadline = Instant::now() + READ_TIMEOUT;
-        let value = loop {
+        let read = async || {
             let problem = match Connection::open(address, REPLY_TIMEOUT).await {
                 Ok(mut connection) => match connection.get(key).await {
-                    ReadResult::Value(value) => break value,
+                    ReadResult::Value(value) => return Ok(Ok(value)),
                     ReadResult::Refused(problem) | ReadResult::Lost(problem) => problem,
                 },
                 Err(error) => error.to_string(),
             };
-            if Instant::now() >= deadline {
-                bail!("a counter cannot be read through {address}: {problem}");
-            }
-            tokio::time::sleep(REFUSAL_PAUSE).await;
+            Ok(Err(format!("a counter cannot be read through {address}: {problem}")))
         };
+        let value = poll(READ_TIMEOUT, REFUSAL_PAUSE, read).await?;
         let text = String::from_utf8(value.unwrap_or_else(|| b"0".to_vec()))?;
         found.push(text.parse().with_context(|| format!("`{text}` is not a counter"))?);
     }

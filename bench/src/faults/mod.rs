@@ -11,7 +11,8 @@
 //! * [`transfers`] checks transactions over several shards, with faults or without.
 //! * [`chaos`] combines all faults by a schedule from a seed and checks the recorded history.
 //!
-//! Each command has a `run` that returns true if all promises held.
+//! Each command has a `run` that returns true if all promises held. What they share, from the start of the cluster to
+//! the verdict, is in [`runner`]; `steps` is the table of what clients noticed during each step of an operator.
 
 pub mod absence;
 pub mod backups;
@@ -24,6 +25,8 @@ pub mod failover;
 pub mod increments;
 pub mod overload;
 pub mod restart;
+pub mod runner;
 pub mod shards;
+mod steps;
 pub mod transfers;
 pub mod upgrade;

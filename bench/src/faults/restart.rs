@@ -9,20 +9,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
 use clap::Args;
 use flotilla::server::admin::Verdict;
 
-use crate::clients::gaps::longest_gap;
 use crate::clients::replies::ReplyKind;
-use crate::clients::writers::Writer;
-use crate::faults::failover::{Trial, WriterArgs, longest_of, of_writers};
+use crate::faults::runner::{POLL_INTERVAL, Runner, WriterArgs, poll};
 
 /// Timeout until the cluster is healthy again after a restart.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Interval of status requests.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Arguments of `restart`.
 #[derive(Clone, Debug, Args)]
@@ -57,20 +51,14 @@ struct NodeRestart {
 ///
 /// If a node does not stop or start, or the cluster does not become healthy.
 pub async fn run(args: &RestartArgs) -> anyhow::Result<bool> {
-    let mut trial = Trial::start(&args.writers).await?;
-    let writing = trial.load();
-    let restarted = restart_all(args, &mut trial).await;
-    let (writers, _) = writing.stop().await?;
-    let steps = restarted?;
+    let mut runner = Runner::start_with_writers(&args.writers).await?;
+    let steps = runner.under_load(async |runner| restart_all(args, runner).await).await?;
 
     println!("  node   stops in   healthy in  longest write  longest gap of a shard  leads after");
     let mut longest = Duration::ZERO;
     for step in &steps {
-        let write = longest_write(&writers, step);
-        let gap = longest_of(trial.shards, |shard| {
-            let written = of_writers(&writers, Some(shard), ReplyKind::Written);
-            longest_gap(written, step.begun, step.ended)
-        });
+        let write = longest_write(&runner, step);
+        let gap = runner.longest_write_gap(step.begun, step.ended);
         longest = longest.max(write).max(gap.length);
         println!(
             "{:>6}  {:>7.2} s  {:>9.2} s  {:>10.0} ms  {:>19.0} ms  {:?}",
@@ -82,29 +70,26 @@ pub async fn run(args: &RestartArgs) -> anyhow::Result<bool> {
             step.leads,
         );
     }
-    trial.take_back(writers);
-    for id in trial.cluster.nodes() {
-        trial.verify(id).await?;
-    }
+    runner.verify_all().await?;
     let is_smooth = longest <= args.wait_max;
     if !is_smooth {
         println!("FAIL: {longest:?} is longer than {:?}", args.wait_max);
     }
-    Ok(trial.conclude().await? && is_smooth)
+    Ok(runner.conclude().await? && is_smooth)
 }
 
-async fn restart_all(args: &RestartArgs, trial: &mut Trial) -> anyhow::Result<Vec<NodeRestart>> {
+async fn restart_all(args: &RestartArgs, runner: &mut Runner) -> anyhow::Result<Vec<NodeRestart>> {
     let pause = Duration::from_secs(args.seconds);
     let mut steps = Vec::new();
     tokio::time::sleep(pause).await;
     for _ in 0..args.rounds {
-        for node in trial.cluster.nodes() {
-            until_healthy(trial).await?;
+        for node in runner.cluster.nodes() {
+            until_healthy(runner).await?;
             let begun = Instant::now();
-            trial.cluster.stop(node).await?;
+            runner.cluster.stop(node).await?;
             let stopped = Instant::now();
-            trial.cluster.restart(node)?;
-            let leads = until_healthy(trial).await?;
+            runner.cluster.restart(node)?;
+            let leads = until_healthy(runner).await?;
             let healthy = Instant::now();
             tokio::time::sleep(pause).await;
             steps.push(NodeRestart { node, begun, stopped, healthy, ended: Instant::now(), leads });
@@ -115,31 +100,28 @@ async fn restart_all(args: &RestartArgs, trial: &mut Trial) -> anyhow::Result<Ve
 
 /// Waits for the same verdict as `flotilla status --wait`. Returns the number of shards that each
 /// node leads.
-async fn until_healthy(trial: &Trial) -> anyhow::Result<Vec<usize>> {
-    let deadline = Instant::now() + HEALTHY_TIMEOUT;
-    loop {
+async fn until_healthy(runner: &Runner) -> anyhow::Result<Vec<usize>> {
+    poll(HEALTHY_TIMEOUT, POLL_INTERVAL, async || {
         let mut reports = Vec::new();
-        for id in trial.cluster.nodes() {
+        for id in runner.cluster.nodes() {
             // A node that was just started does not listen yet.
-            reports.extend(trial.cluster.report(id).await);
+            reports.extend(runner.cluster.report(id).await);
         }
         let verdict = Verdict::of(&reports);
-        if verdict.is_healthy() && reports.len() == trial.cluster.nodes().len() {
+        if verdict.is_healthy() && reports.len() == runner.cluster.nodes().len() {
             let leads = |shards: &[flotilla::server::admin::view::ShardView]| {
                 shards.iter().filter(|shard| shard.role == "leader").count()
             };
-            return Ok(reports.iter().map(|report| leads(&report.view.shards)).collect());
+            return Ok(Ok(reports.iter().map(|report| leads(&report.view.shards)).collect()));
         }
-        if Instant::now() >= deadline {
-            bail!("not healthy after {HEALTHY_TIMEOUT:?}: {verdict}");
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        Ok(Err(format!("not healthy after {HEALTHY_TIMEOUT:?}: {verdict}")))
+    })
+    .await
 }
 
 /// The longest latency of a write that was acknowledged during the restart.
-fn longest_write(writers: &[Writer], step: &NodeRestart) -> Duration {
-    let replies = writers.iter().flat_map(|writer| &writer.replies);
+fn longest_write(runner: &Runner, step: &NodeRestart) -> Duration {
+    let replies = runner.replies().map(|(_, reply)| reply);
     let written = replies.filter(|reply| reply.kind == ReplyKind::Written);
     let within = written.filter(|reply| reply.at >= step.begun && reply.at <= step.ended);
     within.map(|reply| reply.took).max().unwrap_or_default()

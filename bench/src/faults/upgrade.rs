@@ -15,20 +15,12 @@ use anyhow::{Context, bail};
 use clap::Args;
 use flotilla::server::admin::upgrade::{OrderName, UpgradeView};
 
-use crate::clients::gaps::longest_gap;
-use crate::clients::readers::{Reader, RunningReaders};
-use crate::clients::replies::ReplyKind;
-use crate::clients::writers::Writer;
-use crate::cluster::{ClusterArgs, READY_TIMEOUT};
-use crate::faults::failover::{Trial, WriterArgs, longest_of, of_writers};
-use crate::judge::check::{self, CheckArgs};
-use crate::judge::history::{Recorder, Sample};
+use crate::cluster::ClusterArgs;
+use crate::faults::runner::{History, POLL_INTERVAL, Runner, WriterArgs, poll};
+use crate::judge::history::Sample;
 
 /// Timeout for a started node to catch up, and for each step of the format upgrade.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Interval of status requests.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Arguments of `upgrade`.
 #[derive(Clone, Debug, Args)]
@@ -60,55 +52,31 @@ pub struct UpgradeArgs {
 /// If a node does not start, stop, reply, catch up, or switch to the newest format.
 pub async fn run(args: &UpgradeArgs) -> anyhow::Result<bool> {
     let scratch = tempfile::tempdir()?;
-    let history = args.history.clone().unwrap_or_else(|| scratch.path().join("history"));
-    let recorder = Recorder::start(&history, Sample::share(1.0))?;
+    let history = History::start(args.history.as_deref(), Sample::share(1.0))?;
     let older = ClusterArgs { binary: Some(args.old.clone()), ..args.writers.cluster.clone() };
-    let mut trial =
-        Trial::start(&WriterArgs { cluster: older.clone(), ..args.writers.clone() }).await?;
-    trial.record(&recorder);
-    let names: Vec<_> = trial.writers.iter().map(Writer::names).cloned().collect();
-    let readers = Reader::spread(args.readers, &names, Some(&recorder));
+    let writers = WriterArgs { cluster: older.clone(), ..args.writers.clone() };
+    let mut runner = Runner::start_with_writers(&writers).await?;
+    runner.record(history);
+    runner.add_readers(args.readers);
 
-    let writing = trial.load();
-    let reading = RunningReaders::start(readers, &trial.servers);
-    let began = Instant::now();
-    let mut upgrade = RollingUpgrade {
-        trial: &mut trial,
-        newer: args.writers.cluster.clone(),
-        older,
-        kills: args.kills,
-        pause: Duration::from_secs(args.seconds),
-        began,
-    };
-    let upgraded = upgrade.run(scratch.path()).await;
-    let (writers, ended) = writing.stop().await?;
-    reading.stop().await?;
-    upgraded?;
+    let (newer, kills) = (args.writers.cluster.clone(), args.kills);
+    let (pause, began) = (Duration::from_secs(args.seconds), Instant::now());
+    runner
+        .under_load(async |runner| {
+            RollingUpgrade { runner, older, newer, kills, pause, began }.run(scratch.path()).await
+        })
+        .await?;
 
-    let gap = longest_of(trial.shards, |shard| {
-        longest_gap(of_writers(&writers, Some(shard), ReplyKind::Written), began, ended)
-    });
-    trial.take_back(writers);
-    println!(
-        "longest time without an acknowledged write of a shard: {:.2} s",
-        gap.length.as_secs_f64()
-    );
-    let mut keys_read = 0;
-    for id in trial.cluster.nodes() {
-        keys_read += trial.verify(id).await?;
-    }
-    println!("{keys_read} keys read through all nodes");
-    let recorded = recorder.finish()?;
-    let begun = Instant::now();
-    let judgement = check::judge_file(&CheckArgs::of(history))?;
-    println!("history of {} operations:", recorded.lines);
-    print!("{}", check::verdict(&judgement, begun.elapsed()));
-    Ok(trial.conclude().await? && judgement.is_linearizable())
+    let gap = runner.longest_write_gap(began, runner.load_ended).length.as_secs_f64();
+    println!("longest time without an acknowledged write of a shard: {gap:.2} s");
+    println!("{} keys read through all nodes", runner.verify_all().await?);
+    runner.judge_history(|_, recorded| format!("history of {} operations:", recorded.lines))?;
+    runner.conclude().await
 }
 
 /// The steps of the upgrade.
 struct RollingUpgrade<'a> {
-    trial: &'a mut Trial,
+    runner: &'a mut Runner,
     older: ClusterArgs,
     newer: ClusterArgs,
     kills: bool,
@@ -118,7 +86,7 @@ struct RollingUpgrade<'a> {
 
 impl RollingUpgrade<'_> {
     async fn run(&mut self, scratch: &Path) -> anyhow::Result<()> {
-        let nodes = self.trial.cluster.nodes();
+        let nodes = self.runner.cluster.nodes();
         let [first, .., last] = nodes[..] else { bail!("an upgrade needs several nodes") };
         for id in &nodes {
             self.replace(*id, &self.newer.clone()).await?;
@@ -131,7 +99,7 @@ impl RollingUpgrade<'_> {
         // The node must not run while its directory is copied.
         self.end(first).await?;
         let copy = scratch.join("copy");
-        copy_directory(self.trial.cluster.data_directory(first), &copy)?;
+        copy_directory(self.runner.cluster.data_directory(first), &copy)?;
         self.start(first, &self.newer.clone()).await?;
         self.report(&format!("node {first} runs the newer release again")).await;
 
@@ -139,7 +107,7 @@ impl RollingUpgrade<'_> {
             self.order(*id, OrderName::Finish).await?;
         }
         if self.kills {
-            self.trial.cluster.kill(last);
+            self.runner.cluster.kill(last);
             self.report(&format!("node {last} was killed during the switch of the format")).await;
             self.start(last, &self.newer.clone()).await?;
         }
@@ -153,18 +121,18 @@ impl RollingUpgrade<'_> {
     /// Starts the older release on a directory, and then in a cluster, with the new format.
     async fn refusals(&mut self, id: u64, copy: &Path) -> anyhow::Result<()> {
         self.end(id).await?;
-        self.trial.cluster.set_release(id, &self.older)?;
+        self.runner.cluster.set_release(id, &self.older)?;
         let line = self.logged_by(id, &["format version"]).await?;
         println!("  error of the older release for a directory in the new format:\n    {line}");
-        self.trial.cluster.kill(id);
+        self.runner.cluster.kill(id);
 
-        let directory = self.trial.cluster.data_directory(id).to_owned();
+        let directory = self.runner.cluster.data_directory(id).to_owned();
         let aside = directory.with_extension("aside");
         std::fs::rename(&directory, &aside)?;
         copy_directory(copy, &directory)?;
         let line = self.logged_by(id, &["cluster has risen"]).await?;
         println!("  refusal of the older release with an older copy of its directory:\n    {line}");
-        self.trial.cluster.kill(id);
+        self.runner.cluster.kill(id);
         std::fs::remove_dir_all(&directory)?;
         std::fs::rename(&aside, &directory)?;
         self.start(id, &self.newer.clone()).await?;
@@ -175,22 +143,22 @@ impl RollingUpgrade<'_> {
     /// Starts a node that is not expected to serve, and returns the line of its log that contains
     /// `words`.
     async fn logged_by(&mut self, id: u64, words: &[&str]) -> anyhow::Result<String> {
-        let log = self.trial.cluster.log(id).to_owned();
+        let log = self.runner.cluster.log(id).to_owned();
         let before = std::fs::read(&log)?.len();
-        self.trial.cluster.restart(id)?;
-        let deadline = Instant::now() + STEP_TIMEOUT;
-        loop {
+        self.runner.cluster.restart(id)?;
+        poll(STEP_TIMEOUT, POLL_INTERVAL, async || {
             let text = std::fs::read(&log)?;
-            let text = String::from_utf8_lossy(&text[before..]).into_owned();
+            let text = String::from_utf8_lossy(&text[before..]);
             let found = text.lines().find(|line| words.iter().all(|word| line.contains(word)));
-            if let Some(line) = found {
-                return Ok(line.trim().to_owned());
-            }
-            if Instant::now() >= deadline {
-                bail!("node {id} did not log {words:?}, but:\n{}", self.trial.cluster.log_end(id));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+            let unmet = || {
+                format!(
+                    "node {id} did not log {words:?}, but:\n{}",
+                    self.runner.cluster.log_end(id)
+                )
+            };
+            Ok(found.map(|line| line.trim().to_owned()).ok_or_else(unmet))
+        })
+        .await
     }
 
     async fn replace(&mut self, id: u64, release: &ClusterArgs) -> anyhow::Result<()> {
@@ -200,22 +168,20 @@ impl RollingUpgrade<'_> {
 
     async fn end(&mut self, id: u64) -> anyhow::Result<()> {
         match self.kills {
-            true => drop(self.trial.cluster.kill(id)),
-            false => self.trial.cluster.stop(id).await?,
+            true => drop(self.runner.cluster.kill(id)),
+            false => self.runner.cluster.stop(id).await?,
         }
         Ok(())
     }
 
     /// Starts a node that is down, and waits until it is ready.
     async fn start(&mut self, id: u64, release: &ClusterArgs) -> anyhow::Result<()> {
-        let cluster = &mut self.trial.cluster;
-        cluster.set_release(id, release)?;
-        cluster.restart(id)?;
-        cluster.wait_ready(READY_TIMEOUT).await.with_context(|| format!("node {id}"))
+        self.runner.cluster.set_release(id, release)?;
+        self.runner.revive(&[id]).await.with_context(|| format!("node {id}"))
     }
 
     async fn order(&self, id: u64, order: OrderName) -> anyhow::Result<()> {
-        self.trial.cluster.order_upgrade(id, order).await.map(drop)
+        self.runner.cluster.order_upgrade(id, order).await.map(drop)
     }
 
     async fn until(
@@ -224,17 +190,13 @@ impl RollingUpgrade<'_> {
         what: &str,
         is_so: impl Fn(&UpgradeView) -> bool,
     ) -> anyhow::Result<()> {
-        let deadline = Instant::now() + STEP_TIMEOUT;
-        loop {
-            let view = self.trial.cluster.upgrade(id).await?;
-            if is_so(&view) {
-                return Ok(());
-            }
-            if Instant::now() >= deadline {
-                bail!("node {id}, timeout until it {what}: {view:?}");
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        poll(STEP_TIMEOUT, POLL_INTERVAL, async || {
+            let view = self.runner.cluster.upgrade(id).await?;
+            Ok(is_so(&view)
+                .then_some(())
+                .ok_or_else(|| format!("node {id}, timeout until it {what}: {view:?}")))
+        })
+        .await
     }
 
     async fn report(&self, what: &str) {

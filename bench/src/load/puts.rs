@@ -1,15 +1,17 @@
-//! A load of writes only, for commands that observe the servers under load.
+//! A load of writes only, for commands that fill a cluster or observe it under load.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::load::drive::{DriveOptions, DriveResult, End, drive};
+use anyhow::ensure;
+
+use crate::load::drive::{DriveOptions, DriveResult, End, Recorder, drive};
+use crate::load::keys::KeyFormat;
 use crate::load::target::Target;
 use crate::load::target::resp::{Dialect, RespTarget};
 use crate::load::workload::{Distribution, Workload};
 
-/// Puts of uniformly distributed keys in a closed loop.
-#[derive(Clone, Debug)]
+/// Puts in a closed loop.
 pub struct Puts {
     /// Flotilla's nodes.
     pub servers: Vec<SocketAddr>,
@@ -19,33 +21,69 @@ pub struct Puts {
     pub pipeline: usize,
     /// Number of keys.
     pub keys: u64,
+    /// Format of the keys.
+    pub key_format: KeyFormat,
+    /// How the next key is chosen.
+    pub distribution: Distribution,
     /// Bytes of a value.
     pub value_bytes: usize,
-    /// When the load ends.
-    pub end: End,
+    /// Receives every operation.
+    pub recorder: Option<Arc<dyn Recorder>>,
 }
 
 impl Puts {
-    /// Runs the load.
+    /// Puts of uniformly distributed keys that are spread over all shards, 1,024 in flight.
+    pub fn new(servers: Vec<SocketAddr>, keys: u64, value_bytes: usize) -> Puts {
+        let (key_format, distribution) = (KeyFormat::Spread, Distribution::Uniform);
+        Puts {
+            servers,
+            clients: 64,
+            pipeline: 16,
+            keys,
+            key_format,
+            distribution,
+            value_bytes,
+            recorder: None,
+        }
+    }
+
+    /// Runs the load until `end`.
     ///
     /// # Errors
     ///
     /// If no node replies, or a client cannot connect.
-    pub async fn run(&self) -> anyhow::Result<DriveResult> {
-        let hosts: Vec<String> = self.servers.iter().map(ToString::to_string).collect();
+    pub async fn run(self, end: End) -> anyhow::Result<DriveResult> {
+        let Puts {
+            servers,
+            clients,
+            pipeline,
+            keys,
+            key_format,
+            distribution,
+            value_bytes,
+            recorder,
+        } = self;
+        let hosts: Vec<String> = servers.iter().map(ToString::to_string).collect();
         let target = RespTarget::open(Dialect::Flotilla, &hosts, Vec::new()).await?;
-        let workload = Workload {
-            keys: self.keys,
-            value_bytes: self.value_bytes,
-            distribution: Distribution::Uniform,
-            ..Workload::named("put")?
-        };
-        let options = DriveOptions {
-            clients: self.clients,
-            pipeline: self.pipeline,
-            end: self.end,
-            ..DriveOptions::default()
-        };
+        let workload =
+            Workload { keys, key_format, distribution, value_bytes, ..Workload::named("put")? };
+        let options = DriveOptions { clients, pipeline, end, recorder, ..DriveOptions::default() };
         drive(&(Arc::new(target) as Arc<dyn Target>), &workload, &options).await
+    }
+
+    /// Writes each key once.
+    ///
+    /// # Errors
+    ///
+    /// As [`Puts::run`], and if a write is not acknowledged.
+    pub async fn fill(self) -> anyhow::Result<DriveResult> {
+        let filled = self.run(End::EachKeyOnce).await?;
+        ensure!(
+            filled.is_clean(),
+            "writing the keys failed: {:?}, {:?}",
+            filled.errors,
+            filled.unknown
+        );
+        Ok(filled)
     }
 }

@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::clients::replies::{ReplyKind, ReplyRecord};
-use crate::clients::servers::Servers;
+use crate::clients::rotation::Servers;
 use crate::judge::history::{Invocation, Recorder, Response, Token};
 use crate::load::connection::{Connection, ReadResult, WriteResult};
 use crate::load::resp::Reply;

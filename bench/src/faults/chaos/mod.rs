@@ -17,7 +17,7 @@
 //! What is absent: access to the nodes' internals. Rare interleavings are left to the simulation
 //! ([`crate::sim`]).
 
-mod arguments;
+mod args;
 mod checks;
 mod clients;
 pub(crate) mod disk;
@@ -26,13 +26,12 @@ mod keys;
 mod namespaces;
 mod nemesis;
 mod network;
-mod prepare;
 mod report;
 mod schedule;
-mod tools;
+mod testbed;
 pub(crate) mod tracer;
 
-pub use arguments::{ChaosArgs, NetworkChoice, RECOVERY_TIMEOUT};
+pub use args::{ChaosArgs, NetworkChoice, RECOVERY_TIMEOUT};
 pub use fault::Kind;
 pub use schedule::{Plan, PlannedFault, Schedule};
 
@@ -45,9 +44,9 @@ use anyhow::{Context, bail};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
-use crate::clients::servers::Servers;
-use crate::cluster::borders::RandomHandovers;
-use crate::cluster::{Cluster, Layout};
+use crate::clients::rotation::Servers;
+use crate::cluster::Cluster;
+use crate::cluster::handovers::RandomHandovers;
 use crate::judge::check::{self, CheckArgs};
 use crate::judge::history::{Recorder, Sample};
 use crate::load::scratch::scratch_directory;
@@ -55,8 +54,8 @@ use crate::load::scratch::scratch_directory;
 use clients::{Client, ClientReport, LoadSettings};
 use keys::Keys;
 use nemesis::{Nemesis, NemesisReport};
-use prepare::Testbed;
 use report::Report;
+use testbed::Testbed;
 
 /// Duration of the load after all nodes are ready again.
 const AFTER: Duration = Duration::from_secs(2);
@@ -69,10 +68,8 @@ const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// If the arguments are invalid, the cluster does not start, or a tool fails.
 pub async fn run(args: &ChaosArgs) -> anyhow::Result<bool> {
-    let Layout::Even(shards) = args.cluster.layout()? else {
-        bail!("--split-at is for load; this command needs --shards");
-    };
-    let args = &ChaosArgs { network: prepare::choose(args.network)?, ..args.clone() };
+    let shards = args.cluster.even_shards()?;
+    let args = &ChaosArgs { network: testbed::choose(args.network)?, ..args.clone() };
     let plan = args.plan()?;
     let schedule = Schedule::draw(&plan);
     println!(
@@ -90,7 +87,7 @@ pub async fn run(args: &ChaosArgs) -> anyhow::Result<bool> {
     std::fs::write(output.file("schedule.txt"), schedule.to_string())?;
     let history = output.file("history.jsonl");
     let recorder = Recorder::start(&history, Sample::ALL)?;
-    let mut testbed = prepare::prepare(args, &schedule).await?;
+    let mut testbed = testbed::prepare(args, &schedule).await?;
     println!(
         "{} nodes in {}, {} between them; {} clients",
         plan.nodes,
@@ -99,7 +96,7 @@ pub async fn run(args: &ChaosArgs) -> anyhow::Result<bool> {
         args.clients
     );
     let keys = Keys::new(args.clients, shards);
-    let clients = RunningClients::start(args, keys, &testbed.servers, &recorder);
+    let clients = ChaosClients::start(args, keys, &testbed.servers, &recorder);
     let PlayResult { nemesis_report, client_reports, recovered_after } =
         play(&mut testbed, args, &schedule, plan.length, clients).await;
     let mut report =
@@ -129,18 +126,13 @@ pub async fn run(args: &ChaosArgs) -> anyhow::Result<bool> {
 }
 
 /// The running clients.
-struct RunningClients {
+struct ChaosClients {
     load: Arc<LoadSettings>,
     clients: Vec<JoinHandle<ClientReport>>,
 }
 
-impl RunningClients {
-    fn start(
-        args: &ChaosArgs,
-        keys: Keys,
-        servers: &Servers,
-        recorder: &Recorder,
-    ) -> RunningClients {
+impl ChaosClients {
+    fn start(args: &ChaosArgs, keys: Keys, servers: &Servers, recorder: &Recorder) -> ChaosClients {
         let load = Arc::new(LoadSettings {
             servers: servers.clone(),
             keys,
@@ -151,7 +143,7 @@ impl RunningClients {
         let clients = 0..args.clients;
         let clients = clients.map(|id| tokio::spawn(Client::new(id, args.seed, &load).run()));
         let clients = clients.collect();
-        RunningClients { load, clients }
+        ChaosClients { load, clients }
     }
 
     /// Stops the clients after their operations in flight; reports those without a reply in
@@ -191,7 +183,7 @@ async fn play(
     args: &ChaosArgs,
     schedule: &Schedule,
     length: Duration,
-    clients: RunningClients,
+    clients: ChaosClients,
 ) -> PlayResult {
     let start = || RandomHandovers::start(&testbed.cluster, clients.load.keys.all(), args.seed);
     let handovers = args.handovers.then(start);

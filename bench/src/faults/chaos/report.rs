@@ -9,13 +9,13 @@ use crate::clients::replies::{ReplyKind, arrivals};
 use crate::judge::check;
 use crate::judge::linearizable::Judgement;
 
-use super::arguments::RECOVERY_TIMEOUT;
+use super::args::RECOVERY_TIMEOUT;
 use super::checks::{CounterTotals, ShardGap, longest_shard_gap, replies};
 use super::clients::ClientReport;
 use super::fault::Kind;
 use super::nemesis::{InjectedFault, NemesisReport};
 use super::schedule::Schedule;
-use super::tools::Tools;
+use super::testbed::Tools;
 
 /// Time after a fault in which a gap is attributed to it.
 const AFTERMATH: Duration = Duration::from_secs(4);

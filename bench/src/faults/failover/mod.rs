@@ -8,26 +8,20 @@
 //! With a history, linearizability of all concurrent reads and writes is checked too.
 
 mod round;
-mod trial;
 
-pub(crate) use round::{longest_of, of_writers, problems as problems_of_readers};
-pub use trial::{Trial, WriterArgs};
-
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
 
-use crate::clients::readers::Reader;
-use crate::clients::writers::Writer;
-use crate::judge::check::{self, CheckArgs};
-use crate::judge::history::{Recorder, Sample};
+use crate::faults::runner::{History, Runner, WriterArgs};
+use crate::judge::history::{HistorySummary, Sample};
 use crate::measure;
 use crate::report;
 use crate::report::result::{Document, Kind};
 
-use round::RoundSetup;
+use round::Round;
 
 /// Arguments of `failover`.
 #[derive(Clone, Debug, Args)]
@@ -62,31 +56,29 @@ pub struct FailoverArgs {
 /// If a node does not start, stop, reply, or catch up, or a file cannot be written.
 pub async fn run(args: &FailoverArgs) -> anyhow::Result<bool> {
     let sample = Sample::share(args.history_share);
-    let recorder = args.history.as_ref().map(|path| Recorder::start(path, sample)).transpose()?;
-    let mut trial = Trial::start(&args.writers).await?;
-    if let Some(recorder) = &recorder {
-        trial.record(recorder);
+    let history =
+        args.history.as_deref().map(|path| History::start(Some(path), sample)).transpose()?;
+    let mut runner = Runner::start_with_writers(&args.writers).await?;
+    if let Some(history) = history {
+        runner.record(history);
     }
-    let names: Vec<_> = trial.writers.iter().map(Writer::names).cloned().collect();
-    let mut readers = Reader::spread(args.readers, &names, recorder.as_ref());
+    runner.add_readers(args.readers);
     let machine = match &args.out {
-        Some(_) => Some(measure::describe_machine(Some(trial.cluster.directory()))?),
+        Some(_) => Some(measure::describe_machine(Some(runner.cluster.directory()))?),
         None => None,
     };
     println!("{}", round::head());
     let mut results = Vec::new();
     for number in 1..=args.rounds {
-        let setup =
-            RoundSetup { trial: &mut trial, readers, load: Duration::from_secs(args.seconds) };
-        let round = setup.run().await.with_context(|| format!("round {number}"))?;
-        println!("{}", round.row(number, trial.shards));
+        let round = Round::run(&mut runner, Duration::from_secs(args.seconds)).await;
+        let round = round.with_context(|| format!("round {number}"))?;
+        println!("{}", round.row(number, runner.shards));
         if let Some(machine) = &machine {
-            results.push(round.result(number, args, trial.shards, machine.clone()));
+            results.push(round.result(number, args, runner.shards, machine.clone()));
         }
-        readers = round.readers;
     }
     println!("{}", round::LEGEND);
-    for (problem, count) in round::problems(&readers) {
+    for (problem, count) in runner.reader_problems() {
         println!("  readers, {problem}: {count}");
     }
     if let Some(out) = &args.out {
@@ -94,26 +86,16 @@ pub async fn run(args: &FailoverArgs) -> anyhow::Result<bool> {
         report::write(out, &document, &[])?;
         println!("written to {}", out.display());
     }
-    let is_linearizable = match (recorder, &args.history) {
-        (Some(recorder), Some(path)) => judge(&recorder, path)?,
-        _ => true,
-    };
-    Ok(trial.conclude().await? && is_linearizable)
+    runner.judge_history(history_heading)?;
+    runner.conclude().await
 }
 
-/// Finishes and checks the history; true if it is linearizable.
-fn judge(recorder: &Recorder, path: &std::path::Path) -> anyhow::Result<bool> {
-    let recorded = recorder.finish()?;
-    println!(
+fn history_heading(path: &Path, recorded: &HistorySummary) -> String {
+    format!(
         "history {}: {} operations, {} of unknown outcome; {} without effect left out",
         path.display(),
         recorded.lines,
         recorded.unknown,
         recorded.without_effect
-    );
-    let begun = Instant::now();
-    let judgement = check::judge_file(&CheckArgs::of(path.to_owned()))
-        .with_context(|| format!("{} cannot be checked", path.display()))?;
-    print!("{}", check::verdict(&judgement, begun.elapsed()));
-    Ok(judgement.is_linearizable())
+    )
 }

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-use crate::clients::gaps::{Gap, longest_gap};
-use crate::clients::readers::{Reader, RunningReaders};
+use crate::clients::gaps::{Gap, longest_gap, longest_of};
+use crate::clients::readers::Reader;
 use crate::clients::replies::{ReplyKind, ReplyRecord, arrivals, latencies, series};
-use crate::clients::writers::Writer;
-use crate::cluster::{Cluster, READY_TIMEOUT};
+use crate::cluster::Cluster;
+use crate::faults::runner::Runner;
 use crate::load::latency::per_second;
 use crate::measure;
 use crate::report::result::{
@@ -17,7 +17,7 @@ use crate::report::result::{
     Second,
 };
 
-use super::{FailoverArgs, Trial};
+use super::FailoverArgs;
 
 /// Timeout for a restarted node to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -26,14 +26,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 pub const LEGEND: &str = "any gap: the longest time without any acknowledged write, of all clients \
     together, from the kill to the end of the load; shard gap: the same for the shard that waited \
     longest; read gap: that shard gap for answered reads";
-
-/// The inputs of a round.
-pub struct RoundSetup<'a> {
-    pub trial: &'a mut Trial,
-    pub readers: Vec<Reader>,
-    /// Duration of the load; the kill comes after a third of it.
-    pub load: Duration,
-}
 
 /// The results of a round.
 pub struct Round {
@@ -52,61 +44,49 @@ pub struct Round {
     replies: Vec<ReplyRecord>,
     series: Vec<Second>,
     events: Vec<Event>,
-    /// The stopped readers.
-    pub readers: Vec<Reader>,
 }
 
-impl RoundSetup<'_> {
+impl Round {
+    /// Runs the load for `load`, with the kill after a third of it.
+    ///
     /// # Errors
     ///
     /// If a node does not start, reply, or catch up.
-    pub async fn run(self) -> anyhow::Result<Round> {
-        let RoundSetup { trial, readers, load } = self;
+    pub async fn run(runner: &mut Runner, load: Duration) -> anyhow::Result<Round> {
         let (started_at, started) = (measure::now(), Instant::now());
-        let writing = trial.load();
-        let reading = RunningReaders::start(readers, &trial.servers);
-        tokio::time::sleep(load / 3).await;
-        let (victim, led) = most_loaded_leader(&trial.cluster, &writing.acknowledged()).await?;
-        let killed_at = trial.cluster.kill(victim);
-        tokio::time::sleep(load.saturating_sub(started.elapsed())).await;
-        let (writers, ended_at) = writing.stop().await?;
-        let readers = reading.stop().await?;
+        let kill = async |runner: &mut Runner| {
+            tokio::time::sleep(load / 3).await;
+            let (victim, led) = most_loaded_leader(&runner.cluster, &runner.acknowledged()).await?;
+            let killed_at = runner.cluster.kill(victim);
+            tokio::time::sleep(load.saturating_sub(started.elapsed())).await;
+            Ok((victim, led, killed_at))
+        };
+        let (victim, led, killed_at) = runner.under_load(kill).await?;
 
-        let writes = |shard| of_writers(&writers, shard, ReplyKind::Written);
-        let any_gap = longest_gap(writes(None), killed_at, ended_at);
-        let shard_gap =
-            longest_of(trial.shards, |shard| longest_gap(writes(Some(shard)), killed_at, ended_at));
+        let ended_at = runner.load_ended;
+        let replies: Vec<ReplyRecord> = runner.replies().map(|(_, reply)| *reply).collect();
+        let any_gap = longest_gap(arrivals(&replies, ReplyKind::Written), killed_at, ended_at);
+        let shard_gap = runner.longest_write_gap(killed_at, ended_at);
         // A shard without readers has no gap.
-        let read: Vec<u32> = readers.iter().map(|reader| reader.shard).collect();
-        let read_gap = longest_of(trial.shards, |shard| match read.contains(&shard) {
-            true => longest_gap(of_readers(&readers, shard), killed_at, ended_at),
+        let is_read = |shard| runner.readers.iter().any(|reader| reader.shard == shard);
+        let read_gap = longest_of(runner.shards, |shard| match is_read(shard) {
+            true => longest_gap(of_readers(&runner.readers, shard), killed_at, ended_at),
             false => Gap::NONE,
         });
-        let replies: Vec<ReplyRecord> = writers
-            .iter()
-            .flat_map(|writer| writer.replies.iter())
-            .chain(readers.iter().flat_map(|reader| reader.replies.iter()))
-            .copied()
-            .collect();
-        trial.take_back(writers);
 
-        let mut keys_read = 0;
-        for survivor in trial.cluster.running() {
-            keys_read += trial.verify(survivor).await?;
-        }
+        let mut keys_read = runner.verify_all().await?;
         let restarted_at = Instant::now();
-        trial.cluster.restart(victim)?;
-        trial.cluster.wait_ready(READY_TIMEOUT).await?;
-        trial.cluster.wait_caught_up(victim, CATCH_UP_TIMEOUT).await?;
+        runner.revive(&[victim]).await?;
+        runner.cluster.wait_caught_up(victim, CATCH_UP_TIMEOUT).await?;
         let back_after = restarted_at.elapsed();
-        keys_read += trial.verify(victim).await?;
+        keys_read += runner.verify(victim).await?;
 
         let event = |at: Instant, label: String| Event {
             at_s: at.saturating_duration_since(started).as_secs_f64(),
             label,
         };
         let events = vec![
-            event(killed_at, format!("node {victim} killed, led {led} of {}", trial.shards)),
+            event(killed_at, format!("node {victim} killed, led {led} of {}", runner.shards)),
             event(ended_at, "load ends, every key is read through the survivors".to_owned()),
             event(restarted_at, format!("node {victim} started again")),
             event(restarted_at + back_after, format!("node {victim} has caught up")),
@@ -124,12 +104,9 @@ impl RoundSetup<'_> {
             series: series(&replies, started, restarted_at + back_after),
             replies,
             events,
-            readers,
         })
     }
-}
 
-impl Round {
     /// The row of the table.
     pub fn row(&self, number: u32, shards: u32) -> String {
         format!(
@@ -252,32 +229,8 @@ pub fn head() -> String {
     )
 }
 
-/// The problems of all readers, by kind.
-pub fn problems(readers: &[Reader]) -> BTreeMap<String, u64> {
-    let mut all = BTreeMap::new();
-    for (problem, count) in readers.iter().flat_map(|reader| &reader.problems) {
-        *all.entry(problem.clone()).or_default() += count;
-    }
-    all
-}
-
 fn ms(gap: Gap) -> f64 {
     gap.length.as_secs_f64() * 1e3
-}
-
-pub fn longest_of(shards: u32, gap: impl Fn(u32) -> Gap) -> Gap {
-    let longest = (0..shards).map(gap).max_by_key(|gap| gap.length);
-    longest.expect("there is at least one shard")
-}
-
-/// Arrival times of the replies of this kind to writes on all shards, or on one.
-pub fn of_writers(
-    writers: &[Writer],
-    shard: Option<u32>,
-    kind: ReplyKind,
-) -> impl Iterator<Item = Instant> {
-    let of_shard = writers.iter().filter(move |writer| shard.is_none_or(|it| it == writer.shard));
-    of_shard.flat_map(move |writer| arrivals(&writer.replies, kind))
 }
 
 fn of_readers(readers: &[Reader], shard: u32) -> impl Iterator<Item = Instant> {

@@ -26,6 +26,7 @@ use tokio::task::JoinHandle;
 
 use crate::clients::probe::{Probe, ProbeResult};
 use crate::cluster::{Cluster, ClusterArgs};
+use crate::faults::runner::Runner;
 use crate::load::drive::End;
 use crate::load::latency::{Latencies, Summary};
 use crate::load::puts::Puts;
@@ -72,8 +73,8 @@ pub struct OverloadArgs {
 ///
 /// If a node fails.
 pub async fn run(args: &OverloadArgs) -> anyhow::Result<bool> {
-    println!("{}", args.cluster.binary_note()?);
-    let mut cluster = Cluster::start(&args.cluster).await?;
+    let runner = Runner::start(&args.cluster).await?;
+    let cluster = &runner.cluster;
     let servers = cluster.resp_addresses();
     let capacity = capacity(args, &servers).await?;
     let all: Vec<u32> = (0..args.cluster.shards).collect();
@@ -82,10 +83,10 @@ pub async fn run(args: &OverloadArgs) -> anyhow::Result<bool> {
     tokio::time::sleep(Duration::from_secs(3)).await;
     let before = probe.next_phase();
     probe.stop().await?;
-    let before_bytes = resident(&cluster)?;
+    let before_bytes = cluster.resident_bytes_max()?;
 
     let counters = Arc::new(OverloadCounters::default());
-    let (clients, peak_bytes) = offer(args, &cluster, capacity, &counters).await?;
+    let (clients, peak_bytes) = offer(args, cluster, capacity, &counters).await?;
     counters.stop.store(true, Ordering::Relaxed);
     let probe = start_probe();
     let mut after = Vec::new();
@@ -93,7 +94,7 @@ pub async fn run(args: &OverloadArgs) -> anyhow::Result<bool> {
         tokio::time::sleep(Duration::from_secs(1)).await;
         after.push(probe.next_phase());
     }
-    let after_bytes = resident(&cluster)?;
+    let after_bytes = cluster.resident_bytes_max()?;
     let mut refusals: BTreeMap<String, u64> = BTreeMap::new();
     for client in clients {
         for (kind, count) in client.await.context("a client failed")? {
@@ -113,7 +114,7 @@ pub async fn run(args: &OverloadArgs) -> anyhow::Result<bool> {
         peak_bytes >> 20,
         after_bytes >> 20
     );
-    cluster.stop_all().await?;
+    runner.finish().await?;
     let failed_late = after.iter().skip(1).any(|probed| probed.failed > 0);
     Ok(counters.lost.load(Ordering::Relaxed) == 0 && !failed_late)
 }
@@ -156,7 +157,7 @@ async fn offer(
         let mut bytes = 0;
         while begin.elapsed() < at {
             tokio::time::sleep(SAMPLED_EVERY.min(at.saturating_sub(begin.elapsed()))).await;
-            bytes = bytes.max(resident(cluster)?);
+            bytes = bytes.max(cluster.resident_bytes_max()?);
         }
         peak_bytes = peak_bytes.max(bytes);
         let now = counters.map(|counter| counter.load(Ordering::Relaxed));
@@ -217,21 +218,10 @@ fn print_probe(when: &str, probed: &ProbeResult) {
 
 async fn capacity(args: &OverloadArgs, servers: &[SocketAddr]) -> anyhow::Result<f64> {
     let puts = Puts {
-        servers: servers.to_vec(),
         clients: 128,
         pipeline: 8,
-        keys: args.keys,
-        value_bytes: args.value_size,
-        end: End::After(Duration::from_secs(8)),
+        ..Puts::new(servers.to_vec(), args.keys, args.value_size)
     };
-    Ok(puts.run().await.context("cannot measure the capacity")?.per_second())
-}
-
-/// Resident memory of the largest node.
-fn resident(cluster: &Cluster) -> anyhow::Result<u64> {
-    let mut most = 0;
-    for id in cluster.nodes() {
-        most = most.max(cluster.sample(id)?.resident_bytes);
-    }
-    Ok(most)
+    let driven = puts.run(End::After(Duration::from_secs(8))).await;
+    Ok(driven.context("cannot measure the capacity")?.per_second())
 }

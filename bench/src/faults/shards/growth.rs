@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::args::ShardsArgs;
-use super::watch::{are_still, puts, shards, until, watch};
+use super::ShardsArgs;
+use super::support::{no_keys_move, puts, shards, until, watch};
 use crate::cluster::{Cluster, ClusterArgs};
 use crate::load::drive::End;
 use crate::load::keys::KeyFormat;
@@ -32,8 +32,8 @@ pub(super) async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
 async fn load(args: &ShardsArgs, cluster: &ClusterArgs) -> anyhow::Result<(Vec<u64>, Vec<String>)> {
     let cluster = Cluster::start(cluster).await?;
     let end = End::After(Duration::from_secs(args.seconds));
-    let rates = watch(&cluster, puts(&cluster, args.keys, KeyFormat::Spread, end)).await?;
-    until(&cluster, "no keys move", are_still).await?;
+    let rates = watch(&cluster, puts(&cluster, args.keys, KeyFormat::Spread), end).await?;
+    until(&cluster, "no keys move", no_keys_move).await?;
     let borders = shards(&cluster).await?.into_iter().skip(1);
     Ok((rates, borders.map(|shard| shard.start.replace(',', "\\x2c")).collect()))
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use flotilla::splits::parse_key;
 
-use super::args::ShardsArgs;
-use super::watch::{fill, puts, shards, start_with, until, watch};
+use super::ShardsArgs;
+use super::support::{fill, puts, shards, start_with, until, watch};
 use crate::load::connection::{Connection, WriteResult};
 use crate::load::drive::End;
 use crate::load::keys::KeyFormat;
@@ -19,7 +19,7 @@ pub(super) async fn run(args: &ShardsArgs) -> anyhow::Result<bool> {
     let cluster = start_with(&args.cluster, &settings).await?;
     fill(&cluster, args.keys, KeyFormat::Redis).await?;
     let (hot, end) = (args.keys / 100, End::After(Duration::from_secs(args.seconds)));
-    watch(&cluster, puts(&cluster, hot, KeyFormat::Redis, end)).await?;
+    watch(&cluster, puts(&cluster, hot, KeyFormat::Redis), end).await?;
 
     let mut first_cold = bytes::BytesMut::new();
     KeyFormat::Redis.write(hot, &mut first_cold);

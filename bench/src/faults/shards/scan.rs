@@ -10,9 +10,9 @@ use flotilla::splits::{escape_key, parse_key};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::args::ShardsArgs;
-use super::watch::{are_still, fill, held_by, shards, until};
-use crate::cluster::{Cluster, borders};
+use super::ShardsArgs;
+use super::support::{fill, no_keys_move, shards, until, voters_on};
+use crate::cluster::{Cluster, handovers};
 use crate::load::connection::Connection;
 use crate::load::keys::KeyFormat;
 
@@ -99,8 +99,8 @@ async fn hand_over(cluster: &Cluster, is_merge: bool, part: f64) -> anyhow::Resu
             true => ShardOrderView::Merge { shards: [shards[at - 1].shard, shards[at].shard] },
             false => ShardOrderView::Split { at: escape_key(&key) },
         };
-        result = borders::order(cluster.admin_address(1), &order).await;
-        until(cluster, "no keys move", are_still).await?;
+        result = handovers::order(cluster.admin_address(1), &order).await;
+        until(cluster, "no keys move", no_keys_move).await?;
         if result.is_ok() {
             break;
         }
@@ -112,8 +112,8 @@ async fn hand_over(cluster: &Cluster, is_merge: bool, part: f64) -> anyhow::Resu
 async fn drain(cluster: &Cluster, node: u64) -> anyhow::Result<usize> {
     let before = shards(cluster).await?;
     cluster.order_members(1, NodeOrderView::Drain { node }).await?;
-    let is_empty = |shards: &[_]| held_by(node, shards) == 0;
+    let is_empty = |shards: &[_]| voters_on(node, shards) == 0;
     until(cluster, "the node is drained", is_empty).await?;
     cluster.order_members(1, NodeOrderView::Undrain { node }).await?;
-    Ok(held_by(node, &before))
+    Ok(voters_on(node, &before))
 }

@@ -14,8 +14,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
-use crate::clients::rotation::RotatingConnection;
-use crate::clients::servers::Servers;
+use crate::clients::rotation::{RotatingConnection, Servers};
 use crate::judge::ledger::{self, Kind, Transaction};
 use crate::load::connection::{ReadResult, WriteResult};
 

@@ -23,8 +23,9 @@ use clap::Args;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 
-use crate::cluster::borders::RandomHandovers;
+use crate::cluster::handovers::RandomHandovers;
 use crate::cluster::{Cluster, ClusterArgs, READY_TIMEOUT};
+use crate::faults::runner::Runner;
 use crate::judge::ledger::{self, Transaction};
 use crate::load::keys::shard_prefix;
 use clients::{Bank, Client, Record};
@@ -144,17 +145,18 @@ pub async fn run(plan: &Plan) -> anyhow::Result<bool> {
     let ClusterArgs { nodes, shards, .. } = plan.cluster;
     let (note, clients, accounts) = (plan.cluster.binary_note()?, plan.clients, plan.accounts());
     println!("{note}; {nodes} nodes, {shards} shards, {clients} clients, {accounts} accounts");
-    let mut cluster = match plan.args.faults {
+    let mut runner = Runner::new(match plan.args.faults {
         true => Cluster::start_through_proxies(&plan.cluster).await?,
         false => Cluster::start(&plan.cluster).await?,
-    };
-    let violations = exercise(plan, &mut cluster).await?;
-    violations.iter().for_each(|violation| println!("  VIOLATION: {violation}"));
-    match violations.is_empty() {
-        true => println!("PASS: every sum is right, and every transfer counts once"),
-        false => println!("FAIL: the nodes' directories are kept in {}", cluster.keep().display()),
+    });
+    runner.violations = exercise(plan, &mut runner.cluster).await?;
+    runner.violations.iter().for_each(|violation| println!("  VIOLATION: {violation}"));
+    let failure = runner.finish().await?;
+    match &failure {
+        None => println!("PASS: every sum is right, and every transfer counts once"),
+        Some(it) => println!("FAIL: the nodes' directories are kept in {}", it.kept.display()),
     }
-    Ok(violations.is_empty())
+    Ok(failure.is_none())
 }
 
 /// Runs load and faults, prints the figures, and returns the violations.
@@ -200,8 +202,8 @@ async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<Stri
     record.extend(probes.join_all().await);
     report::print_load(&bank, &record, &measured);
     nemesis.print_ends();
-    for probed in plan.probed() {
-        report::print_gaps(&bank, &record, &probed, &nemesis.faults, end);
+    for (title, accounts) in plan.probed() {
+        report::print_gaps(&bank, &record, title, &accounts, &nemesis.faults, end);
     }
     violations.extend(judge(record, last, bank.keys.len())?);
     Ok(violations)

@@ -9,7 +9,6 @@ use tokio::time::{sleep, sleep_until};
 
 use crate::cluster::proxy::LinkQuality;
 use crate::cluster::{Cluster, READY_TIMEOUT};
-use crate::faults::increments::leads_most;
 use crate::measure::sampling::metric;
 
 /// From the start of a fault to that of the next.
@@ -76,7 +75,7 @@ impl Nemesis {
     ) -> anyhow::Result<()> {
         match fault {
             Fault::Kill => {
-                node = leads_most(cluster).await?.unwrap_or(node);
+                node = cluster.leader_of_most().await?.unwrap_or(node);
                 self.add_ends(cluster, &[node], 1.0).await?;
                 cluster.kill(node);
             }

@@ -39,7 +39,8 @@ pub fn print_load(bank: &Bank, record: &Record, measured: &Range<Instant>) {
 pub fn print_gaps(
     bank: &Bank,
     record: &Record,
-    (title, accounts): &(&str, Range<usize>),
+    title: &str,
+    accounts: &Range<usize>,
     faults: &[(Fault, Instant)],
     end: Instant,
 ) {

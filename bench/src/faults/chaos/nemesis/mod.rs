@@ -19,15 +19,15 @@ use anyhow::Context;
 
 use flotilla::server::admin::nodes::NodeOrderView;
 
-use crate::clients::servers::Servers;
+use crate::clients::rotation::Servers;
 use crate::cluster::proxy::LinkQuality;
 use crate::cluster::{Cluster, ClusterArgs, NodePlace};
 
 use super::fault::{Kind, Victims, combine};
 use super::network::Network;
-use super::prepare::Testbed;
 use super::schedule::{PlannedFault, Schedule};
-use super::tools::Tools;
+use super::testbed::Testbed;
+use super::testbed::Tools;
 use super::tracer::Tracer;
 
 /// Interval at which the nodes are monitored.

@@ -1,41 +1,40 @@
-//! The table of the steps: how long each took, and what clients noticed.
+//! A table of an operator's steps: how long each took, and what clients noticed.
 
 use std::fmt::Write as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::clients::gaps::longest_gap;
-use crate::clients::readers::Reader;
+use super::runner::Runner;
+use crate::clients::gaps::{longest_gap, longest_of};
 use crate::clients::replies::{ReplyKind, ReplyRecord};
-use crate::clients::writers::Writer;
-use crate::faults::failover::longest_of;
 use crate::load::latency::Latencies;
 
-use super::operator::Step;
+/// A step that was done.
+pub struct Step {
+    /// What was done.
+    pub what: String,
+    /// Its start.
+    pub begun: Instant,
+    /// The time when all replicas were where they belong.
+    pub done: Instant,
+    /// The start of the next step, after some load.
+    pub ended: Instant,
+}
 
-/// The steps with what clients noticed from the start of each to the start of the next.
-pub fn table(steps: &[Step], shards: u32, writers: &[Writer], readers: &[Reader]) -> String {
-    let replies: Vec<(u32, ReplyRecord)> = writers
-        .iter()
-        .flat_map(|writer| writer.replies.iter().map(|reply| (writer.shard, *reply)))
-        .chain(
-            readers
-                .iter()
-                .flat_map(|reader| reader.replies.iter().map(|reply| (reader.shard, *reply))),
-        )
-        .collect();
+/// The steps, with what the clients of the latest load noticed from the start of each to the start of the next.
+pub fn table(steps: &[Step], runner: &Runner) -> String {
     let mut out = format!(
         "{:<44}{:>8}{:>11}{:>10}{:>10}{:>13}{:>9}{:>10}\n",
         "step", "took", "answered/s", "p50", "p99", "longest gap", "refused", "in doubt"
     );
     for step in steps {
-        let during = |reply: &&(u32, ReplyRecord)| (step.begun..step.ended).contains(&reply.1.at);
-        let during: Vec<_> = replies.iter().filter(during).collect();
+        let period = step.begun..step.ended;
+        let during: Vec<_> = runner.replies().filter(|(_, it)| period.contains(&it.at)).collect();
         let mut latencies = Latencies::new();
         for (_, reply) in during.iter().filter(|(_, reply)| is_answered(reply)) {
             latencies.record(reply.took);
         }
         let count = |kind| during.iter().filter(|(_, reply)| reply.kind == kind).count();
-        let gap = longest_of(shards, |shard| {
+        let gap = longest_of(runner.shards, |shard| {
             let answered = during.iter().filter(|(of, reply)| *of == shard && is_answered(reply));
             longest_gap(answered.map(|(_, reply)| reply.at), step.begun, step.ended)
         });

@@ -1,17 +1,15 @@
 //! Load and waits that all scenarios share.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
 use flotilla::server::admin::shards::ClusterShardView;
 
-use crate::cluster::{Cluster, ClusterArgs, Placement, borders};
-use crate::load::drive::{DriveOptions, DriveResult, End, Second, drive};
+use crate::cluster::{Cluster, ClusterArgs, Placement, handovers};
+use crate::faults::runner::poll;
+use crate::load::drive::{End, Second};
 use crate::load::keys::KeyFormat;
-use crate::load::target::Target;
-use crate::load::target::resp::{Dialect, RespTarget};
-use crate::load::workload::{Distribution, Workload};
+use crate::load::puts::Puts;
+use crate::load::workload::Distribution;
 
 /// Seconds in a line of a table.
 pub(super) const WINDOW: usize = 5;
@@ -31,45 +29,31 @@ pub(super) async fn start_with(args: &ClusterArgs, settings: &[String]) -> anyho
 }
 
 /// Puts of the first `keys` through all nodes, 1,024 in flight.
-pub(super) async fn puts(
-    cluster: &Cluster,
-    keys: u64,
-    key_format: KeyFormat,
-    end: End,
-) -> anyhow::Result<DriveResult> {
-    let hosts: Vec<String> = cluster.resp_addresses().iter().map(ToString::to_string).collect();
-    let target = RespTarget::open(Dialect::Flotilla, &hosts, Vec::new()).await?;
-    let (value_bytes, distribution) = (256, Distribution::Sequential);
-    let workload =
-        Workload { keys, value_bytes, distribution, key_format, ..Workload::named("put")? };
-    let options = DriveOptions { pipeline: 16, end, ..DriveOptions::default() };
-    drive(&(Arc::new(target) as Arc<dyn Target>), &workload, &options).await
+pub(super) fn puts(cluster: &Cluster, keys: u64, key_format: KeyFormat) -> Puts {
+    let distribution = Distribution::Sequential;
+    Puts { key_format, distribution, ..Puts::new(cluster.resp_addresses(), keys, 256) }
 }
 
 /// Writes each key once.
 pub(super) async fn fill(cluster: &Cluster, keys: u64, format: KeyFormat) -> anyhow::Result<()> {
-    let filled = puts(cluster, keys, format, End::EachKeyOnce).await?;
-    ensure!(filled.is_clean(), "filling failed: {:?}, {:?}", filled.errors, filled.unknown);
+    let filled = puts(cluster, keys, format).fill().await?;
     println!("{keys} keys written in {:.1} s", filled.elapsed.as_secs_f64());
     Ok(())
 }
 
-/// Runs `load`, and prints a line for each window. Returns the operations a second of each.
-pub(super) async fn watch(
-    cluster: &Cluster,
-    load: impl Future<Output = anyhow::Result<DriveResult>>,
-) -> anyhow::Result<Vec<u64>> {
+/// Runs `puts` until `end`, and prints a line for each window. Returns the operations a second of each.
+pub(super) async fn watch(cluster: &Cluster, puts: Puts, end: End) -> anyhow::Result<Vec<u64>> {
     let mut states = Vec::new();
     let look = async {
         let mut due = tokio::time::interval(Duration::from_secs(WINDOW as u64));
         due.tick().await;
         loop {
             due.tick().await;
-            states.push(shards(cluster).await.map_or_else(|it| it.to_string(), |it| words(&it)));
+            states.push(shards(cluster).await.map_or_else(|it| it.to_string(), |it| summary(&it)));
         }
     };
-    let result = tokio::select! { result = load => result?, () = look => unreachable!() };
-    states.push(words(&shards(cluster).await?));
+    let result = tokio::select! { result = puts.run(end) => result?, () = look => unreachable!() };
+    states.push(summary(&shards(cluster).await?));
     println!("{:>6}{:>9}{:>13}{:>8}  shards", "until", "puts/s", "worst p99", "failed");
     let mut rates = Vec::new();
     for (seconds, state) in result.series.chunks_exact(WINDOW).zip(&states) {
@@ -84,7 +68,7 @@ pub(super) async fn watch(
 }
 
 /// The number of shards, and how many of them each node leads.
-fn words(shards: &[ClusterShardView]) -> String {
+fn summary(shards: &[ClusterShardView]) -> String {
     let last = shards.iter().flat_map(|shard| &shard.voters).max().copied().unwrap_or(0);
     let led = |node| shards.iter().filter(|shard| shard.leader == Some(node)).count();
     let led: Vec<usize> = (1..=last).map(led).collect();
@@ -94,7 +78,7 @@ fn words(shards: &[ClusterShardView]) -> String {
 
 /// The shards, according to the first node that runs.
 pub(super) async fn shards(cluster: &Cluster) -> anyhow::Result<Vec<ClusterShardView>> {
-    borders::shards(cluster.admin_address(cluster.running()[0])).await
+    handovers::shards(cluster.admin_address(cluster.running()[0])).await
 }
 
 /// Waits until the shards are as wanted, and returns how long that took.
@@ -104,24 +88,20 @@ pub(super) async fn until(
     is_reached: impl Fn(&[ClusterShardView]) -> bool,
 ) -> anyhow::Result<Duration> {
     let begun = Instant::now();
-    loop {
+    poll(STEP_TIMEOUT, POLL_INTERVAL, async || {
         let shards = shards(cluster).await?;
-        if is_reached(&shards) {
-            return Ok(begun.elapsed());
-        }
-        if begun.elapsed() >= STEP_TIMEOUT {
-            bail!("after {STEP_TIMEOUT:?} it is not true that {wanted}: {shards:?}");
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        let unmet = || format!("after {STEP_TIMEOUT:?} it is not true that {wanted}: {shards:?}");
+        Ok(is_reached(&shards).then(|| begun.elapsed()).ok_or_else(unmet))
+    })
+    .await
 }
 
 /// True if no keys move, and all shards have said so.
-pub(super) fn are_still(shards: &[ClusterShardView]) -> bool {
+pub(super) fn no_keys_move(shards: &[ClusterShardView]) -> bool {
     shards.iter().all(|it| it.keys_estimate.is_some() && it.gives_to.or(it.takes_from).is_none())
 }
 
 /// The number of voters on `node`.
-pub(super) fn held_by(node: u64, shards: &[ClusterShardView]) -> usize {
+pub(super) fn voters_on(node: u64, shards: &[ClusterShardView]) -> usize {
     shards.iter().filter(|shard| shard.voters.contains(&node)).count()
 }

@@ -14,7 +14,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::{Cluster, wait};
+use super::{Cluster, admin};
 
 /// Pause between two random orders.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 ///
 /// If it does not reply.
 pub async fn shards(admin: SocketAddr) -> anyhow::Result<Vec<ClusterShardView>> {
-    let (code, body) = wait::get(admin, "/shards").await?;
+    let (code, body) = admin::get(admin, "/shards").await?;
     if code != 200 {
         bail!("{admin} returned {code} for /shards");
     }
@@ -40,7 +40,7 @@ pub async fn shards(admin: SocketAddr) -> anyhow::Result<Vec<ClusterShardView>> 
 ///
 /// If the node does not reply, or refuses.
 pub async fn order(admin: SocketAddr, order: &ShardOrderView) -> anyhow::Result<Option<u64>> {
-    let (code, body) = wait::post(admin, "/shards", serde_json::to_string(order)?).await?;
+    let (code, body) = admin::post(admin, "/shards", serde_json::to_string(order)?).await?;
     if code != 200 {
         bail!("{admin} returned {code} for {order:?}: {}", String::from_utf8_lossy(&body));
     }

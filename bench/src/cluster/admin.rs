@@ -1,10 +1,11 @@
-//! Requests to admin ports, for polling.
+//! HTTP requests to the admin ports of nodes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use flotilla::server::admin::{self, Response};
+use serde::de::DeserializeOwned;
 
 /// Timeout of a query.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,4 +44,18 @@ async fn request(
     let response = sent.await.context("the request was dropped")?;
     let response = response.with_context(|| format!("http://{address}{path}"))?;
     Ok((response.code, response.body))
+}
+
+/// Decodes the JSON in node `id`'s reply for `path`. Any status code but 200 is an error.
+pub(super) fn decode<T: DeserializeOwned>(
+    id: u64,
+    path: &str,
+    code: u16,
+    body: &[u8],
+) -> anyhow::Result<T> {
+    if code != 200 {
+        bail!("node {id} returned {code} for {path}: {}", String::from_utf8_lossy(body));
+    }
+    serde_json::from_slice(body)
+        .with_context(|| format!("node {id}: {path} is not in the expected format"))
 }

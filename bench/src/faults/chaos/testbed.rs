@@ -4,16 +4,15 @@ use std::collections::{BTreeMap, VecDeque};
 
 use anyhow::Context;
 
-use crate::clients::servers::Servers;
+use crate::clients::rotation::Servers;
 use crate::cluster::{Cluster, ClusterArgs, NodePlace, Placement};
 
-use super::arguments::{ChaosArgs, NetworkChoice};
+use super::args::{ChaosArgs, NetworkChoice};
 use super::disk::SmallDisk;
 use super::fault::Kind;
 use super::namespaces::Namespaces;
 use super::network::Network;
 use super::schedule::Schedule;
-use super::tools::Tools;
 use super::tracer::Tracer;
 
 /// Settings of all servers, so that events that take hours with the defaults happen within minutes:
@@ -41,6 +40,40 @@ pub struct Testbed {
     pub args: ClusterArgs,
     /// The nodes that clients use.
     pub servers: Servers,
+}
+
+/// The tools for faults.
+#[derive(Default)]
+pub struct Tools {
+    missing: BTreeMap<Kind, String>,
+    small_disk: Option<SmallDisk>,
+}
+
+impl Tools {
+    /// Marks `kind` as unsupported, for `reason`.
+    pub fn lack(&mut self, kind: Kind, reason: &str) {
+        self.missing.insert(kind, reason.to_owned());
+    }
+
+    /// The reason why `kind` is not supported; `None` if it is.
+    pub fn missing(&self, kind: Kind) -> Option<&str> {
+        self.missing.get(&kind).map(String::as_str)
+    }
+
+    /// Sets the small disk.
+    pub fn set_small_disk(&mut self, disk: SmallDisk) {
+        self.small_disk = Some(disk);
+    }
+
+    /// The small disk, if there is one.
+    pub fn small_disk(&self) -> Option<&SmallDisk> {
+        self.small_disk.as_ref()
+    }
+
+    /// Removes the small disk; its node must have ended before it is dropped.
+    pub fn take_small_disk(&mut self) -> Option<SmallDisk> {
+        self.small_disk.take()
+    }
 }
 
 /// Prepares everything that `schedule` needs, as far as this machine supports it.

@@ -79,23 +79,23 @@ impl NodeClock {
 
 /// The time that a node's router reads; it is set before each step of the node. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Reading {
-    shared: Arc<Shared>,
+pub struct ClockReading {
+    shared: Arc<ReadingState>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ReadingState {
     /// Stands for local time 0. Its value never matters.
     origin: Instant,
     local: AtomicU64,
     wall_ms: AtomicU64,
 }
 
-impl Reading {
+impl ClockReading {
     /// A clock that has not been set.
-    pub fn new(origin: Instant) -> Reading {
-        let shared = Shared { origin, local: AtomicU64::new(0), wall_ms: AtomicU64::new(0) };
-        Reading { shared: Arc::new(shared) }
+    pub fn new(origin: Instant) -> ClockReading {
+        let shared = ReadingState { origin, local: AtomicU64::new(0), wall_ms: AtomicU64::new(0) };
+        ClockReading { shared: Arc::new(shared) }
     }
 
     /// Sets it.

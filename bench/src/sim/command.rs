@@ -13,9 +13,9 @@ use clap::Args;
 
 use super::mutations::{self, Search};
 use super::options::Options;
-use super::phases::live;
-use super::report::{Report, Sum};
 use super::trace::Trace;
+use super::world::phases::live;
+use super::world::report::{Report, Sum};
 
 /// Duration of the faults in lives with a planted bug.
 const MUTATED_LIFE: Duration = Duration::from_secs(20);

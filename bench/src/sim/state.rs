@@ -15,9 +15,9 @@ use flotilla_storage::journal::JournalStats;
 use tokio::sync::oneshot;
 
 use super::clock::{Nanos, nanos};
-use super::inspecting::Inspections;
-use super::jobs::Job;
 use super::judges::Judges;
+use super::node::jobs::Job;
+use super::observers::applied_state::Inspections;
 use super::options::Options;
 use super::random::Random;
 use super::trace::Trace;
@@ -39,14 +39,14 @@ pub enum Phase {
     /// Every key is read once more.
     Reading,
     /// Most nodes are lost for good, and the others go on.
-    WorstDay,
+    QuorumLoss,
     /// The end.
     Done,
 }
 
 /// The end of a fault.
 #[derive(Clone, Debug)]
-pub enum Cure {
+pub enum FaultEnd {
     /// These directions deliver messages again.
     Directions(Vec<(usize, usize)>),
     /// This direction has its normal latency again.
@@ -57,7 +57,7 @@ pub enum Cure {
 
 /// A scheduled event. Nodes are indexes from 0; events for an earlier incarnation of a node are
 /// ignored.
-pub enum Happening {
+pub enum SimEvent {
     /// A message arrives.
     Message {
         /// The sender.
@@ -94,7 +94,7 @@ pub enum Happening {
     /// A chance for faults.
     Chance,
     /// A fault ends.
-    Cure(Cure),
+    FaultEnd(FaultEnd),
     /// Members change, or a node comes or goes.
     Change,
     /// A shard splits, or two merge.
@@ -126,7 +126,7 @@ struct Scheduled {
     sequence: u64,
     /// It was delayed by a fault.
     is_put_off: bool,
-    happening: Happening,
+    event: SimEvent,
 }
 
 impl PartialEq for Scheduled {
@@ -151,7 +151,7 @@ impl Ord for Scheduled {
 }
 
 /// State that all parts of a world share.
-pub struct Scene {
+pub struct SimState {
     /// The options of this life.
     pub options: Options,
     /// True time.
@@ -170,10 +170,10 @@ pub struct Scene {
     sequence: u64,
 }
 
-impl Scene {
+impl SimState {
     /// The state at the beginning.
-    pub fn new(options: Options, trace: Trace) -> Scene {
-        Scene {
+    pub fn new(options: Options, trace: Trace) -> SimState {
+        SimState {
             // A separate sequence from the one that drew the options, so that a new option does not
             // change everything else.
             random: Random::new(!options.seed),
@@ -188,25 +188,25 @@ impl Scene {
         }
     }
 
-    /// Schedules `happening` after `delay`.
-    pub fn after(&mut self, delay: Duration, happening: Happening) {
-        self.at(self.now + nanos(delay), happening);
+    /// Schedules `event` after `delay`.
+    pub fn after(&mut self, delay: Duration, event: SimEvent) {
+        self.at(self.now + nanos(delay), event);
     }
 
-    /// Schedules `happening` at `at`.
-    pub fn at(&mut self, at: Nanos, happening: Happening) {
-        self.put_in(at, false, happening);
+    /// Schedules `event` at `at`.
+    pub fn at(&mut self, at: Nanos, event: SimEvent) {
+        self.put_in(at, false, event);
     }
 
-    /// Schedules `happening` at `at`, the end of a fault, or at the end of all faults if that is
+    /// Schedules `event` at `at`, the end of a fault, or at the end of all faults if that is
     /// earlier.
-    pub fn put_off(&mut self, at: Nanos, happening: Happening) {
-        self.put_in(at, true, happening);
+    pub fn put_off(&mut self, at: Nanos, event: SimEvent) {
+        self.put_in(at, true, event);
     }
 
-    fn put_in(&mut self, at: Nanos, is_put_off: bool, happening: Happening) {
+    fn put_in(&mut self, at: Nanos, is_put_off: bool, event: SimEvent) {
         self.sequence += 1;
-        self.queue.push(Scheduled { at, sequence: self.sequence, is_put_off, happening });
+        self.queue.push(Scheduled { at, sequence: self.sequence, is_put_off, event });
     }
 
     /// All faults have ended: events that they delayed happen now, in their original order.
@@ -220,11 +220,11 @@ impl Scene {
     }
 
     /// Advances the time to the next event, and returns it.
-    pub fn take_next(&mut self) -> Option<Happening> {
-        let Scheduled { at, happening, .. } = self.queue.pop()?;
+    pub fn take_next(&mut self) -> Option<SimEvent> {
+        let Scheduled { at, event, .. } = self.queue.pop()?;
         assert!(at >= self.now, "time went back");
         self.now = at;
-        Some(happening)
+        Some(event)
     }
 
     /// Counts one event of the kind `what`.

@@ -7,8 +7,8 @@ use flotilla_shard::{
     Answer, Call as Program, Entry, KeyRange, Operation, Step, StepOutcome, Write, WriteOutcome,
 };
 
-use super::random::Random;
 use crate::judge::ledger;
+use crate::sim::random::Random;
 
 /// Few, so that transactions meet.
 pub const ACCOUNTS: usize = 8;
@@ -21,7 +21,7 @@ pub struct Bank {
 
 /// What an operation does with accounts.
 #[derive(Clone, Debug)]
-pub struct Business {
+pub struct BankOperation {
     /// Their numbers, in the order of the operation.
     pub accounts: Vec<usize>,
     /// It changes them.
@@ -41,13 +41,13 @@ impl Bank {
     }
 
     /// A read of all accounts.
-    pub fn audit(&self) -> (Operation, Business) {
-        let business = Business { accounts: (0..ACCOUNTS).collect(), is_transfer: false };
+    pub fn audit(&self) -> (Operation, BankOperation) {
+        let business = BankOperation { accounts: (0..ACCOUNTS).collect(), is_transfer: false };
         (Operation::GetMany { keys: self.keys.clone() }, business)
     }
 
     /// Chooses an operation.
-    pub fn choose(&self, random: &mut Random) -> (Operation, Business) {
+    pub fn choose(&self, random: &mut Random) -> (Operation, BankOperation) {
         let mut accounts: Vec<usize> =
             (0..random.between(1, 3)).map(|_| random.below(ACCOUNTS as u64) as usize).collect();
         accounts.sort_unstable();
@@ -73,32 +73,32 @@ impl Bank {
             7 => return self.page(&keys[0]),
             _ => return self.audit(),
         };
-        (operation, Business { accounts, is_transfer })
+        (operation, BankOperation { accounts, is_transfer })
     }
 
     /// A transfer between three accounts by a program, which mostly locks the third one only after it has run once.
-    pub fn choose_program(&self, random: &mut Random) -> (Operation, Business) {
+    pub fn choose_program(&self, random: &mut Random) -> (Operation, BankOperation) {
         // Accounts with consecutive numbers begin in different shards.
         let first = random.below(ACCOUNTS as u64 - 2) as usize;
         let order = random.pick(&[[0, 2, 1], [0, 2, 1], [1, 2, 0], [0, 1, 2]]);
         let accounts: Vec<usize> = order.iter().map(|more| first + more).collect();
         let keys: Vec<Bytes> = accounts.iter().map(|account| self.keys[*account].clone()).collect();
         let changes = [-2, 1, 1].into_iter().map(ledger::change);
-        (program(&keys, changes), Business { accounts, is_transfer: true })
+        (program(&keys, changes), BankOperation { accounts, is_transfer: true })
     }
 
     /// A scan of the accounts in the shard of `key`.
-    fn page(&self, key: &Bytes) -> (Operation, Business) {
+    fn page(&self, key: &Bytes) -> (Operation, BankOperation) {
         let range = KeyRange::prefix(key.slice(..key.len() - 1));
         let accounts =
             (0..ACCOUNTS).filter(|account| range.contains(&self.keys[*account])).collect();
         let (rows_max, bytes_max) = (ACCOUNTS as u32, 1 << 20);
         let page = Operation::Page { range, rows_max, bytes_max, reverse: false, keys_only: false };
-        (page, Business { accounts, is_transfer: false })
+        (page, BankOperation { accounts, is_transfer: false })
     }
 
     /// The accounts of `business` with the values that `answer` shows.
-    pub fn seen(&self, business: &Business, answer: &Answer) -> Vec<(usize, i64)> {
+    pub fn seen(&self, business: &BankOperation, answer: &Answer) -> Vec<(usize, i64)> {
         let of_entry = |entry: Option<&Entry>| entry.map_or(0, |entry| number(&entry.value));
         let values: Vec<i64> = match answer {
             Answer::Values(entries) => entries.iter().map(|it| of_entry(it.as_ref())).collect(),

@@ -24,14 +24,14 @@ const ITEMS_MAX: u64 = 12;
 
 /// What a call does first.
 #[derive(Clone, Copy)]
-pub enum Moves {
+pub enum ListStep {
     Not,
     ByRenaming,
     ByCopying,
 }
 
 /// The call for the list at one of `keys`.
-pub fn call(keys: [Bytes; 2], moves: Moves) -> Call {
+pub fn call(keys: [Bytes; 2], moves: ListStep) -> Call {
     Call { keys: keys.into(), guards: Vec::new(), body: vec![moves as u8].into() }
 }
 
@@ -65,9 +65,9 @@ pub fn run(call: &Call, trial: &mut Trial) -> Result<i64, TrialError> {
         (None, Some(_)) => std::mem::swap(&mut key, &mut other),
         _ => {}
     }
-    if call.body[0] != Moves::Not as u8 {
+    if call.body[0] != ListStep::Not as u8 {
         let (from, to) = (key.clone(), other.clone());
-        trial.execute(Step::Write(match call.body[0] == Moves::ByCopying as u8 {
+        trial.execute(Step::Write(match call.body[0] == ListStep::ByCopying as u8 {
             true => Write::Copy { from, to, replace: false },
             false => Write::Rename { from, to, only_if_absent: false },
         }))?;

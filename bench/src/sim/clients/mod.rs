@@ -6,6 +6,9 @@
 //!
 //! What is absent: routing (the product's router), and judging.
 
+pub mod bank;
+pub mod lists;
+
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -22,9 +25,9 @@ use serde_json::Value;
 
 use crate::judge::history::{Line, text};
 
-use super::bank::{Bank, Business};
+use self::bank::{Bank, BankOperation};
+use self::lists::ListStep;
 use super::clock::{Nanos, nanos};
-use super::lists::{self, Moves};
 use super::options::Options;
 use super::random::Random;
 
@@ -36,11 +39,11 @@ const LISTS: u64 = 4;
 
 /// Clients whose futures were woken, in the order of the wake-ups.
 #[derive(Clone, Debug, Default)]
-pub struct Woken {
+pub struct WakeQueue {
     clients: Arc<Mutex<Vec<usize>>>,
 }
 
-impl Woken {
+impl WakeQueue {
     /// Removes and returns all of them.
     pub fn take(&self) -> Vec<usize> {
         std::mem::take(&mut *self.clients.lock().expect("no thread panics while holding it"))
@@ -61,7 +64,7 @@ impl Woken {
 
 struct ClientWaker {
     client: usize,
-    woken: Woken,
+    woken: WakeQueue,
 }
 
 impl Wake for ClientWaker {
@@ -86,7 +89,7 @@ pub struct Call {
     /// The counter that it increments.
     pub counter: Option<Bytes>,
     /// What it does with accounts.
-    pub business: Option<Business>,
+    pub business: Option<BankOperation>,
     /// An earlier attempt may have taken effect.
     pub in_doubt: bool,
     /// When it was first sent, by the history's clock.
@@ -181,7 +184,7 @@ fn text_of(value: Option<&Bytes>) -> Value {
 
 impl Client {
     /// A client that uses the node `at`.
-    pub fn new(number: usize, at: usize, mut random: Random, woken: &Woken) -> Client {
+    pub fn new(number: usize, at: usize, mut random: Random, woken: &WakeQueue) -> Client {
         let session = random.permille(500).then(|| (random.number().max(1), 0, 0));
         let waker = woken.waker(number);
         let (call, asked) = (None, None);
@@ -276,8 +279,12 @@ impl Client {
     fn append(&mut self, keys: &Keys, number: u64) -> (Program, Line) {
         let places = [keys.key("l", number), keys.key(&format!("m{number}-"), number + number % 2)];
         let line = Line { v: Some(Value::from(1)), ..line("incr", &places[0], self.number) };
-        let moves =
-            self.random.pick(&[Moves::Not, Moves::Not, Moves::ByRenaming, Moves::ByCopying]);
+        let moves = self.random.pick(&[
+            ListStep::Not,
+            ListStep::Not,
+            ListStep::ByRenaming,
+            ListStep::ByCopying,
+        ]);
         (lists::call(places, moves), line)
     }
 

@@ -10,11 +10,11 @@ use super::{Rule, Violation};
 
 /// For each counter, by the value that an increment returned: when it was called and answered.
 #[derive(Debug, Default)]
-pub(super) struct Moments {
+pub(super) struct IncrementTimes {
     counters: BTreeMap<Vec<u8>, BTreeMap<u64, (u64, u64)>>,
 }
 
-impl Moments {
+impl IncrementTimes {
     pub(super) fn increment_lasted(&mut self, key: &[u8], value: u64, called: u64, ended: u64) {
         self.counters.entry(key.to_vec()).or_default().insert(value, (called, ended));
     }
@@ -22,7 +22,8 @@ impl Moments {
     /// A backup that was made between these times shows `shown`, where absent counters have the value 0.
     pub(super) fn backed_up(
         &mut self,
-        (began, ended): (u64, u64),
+        began: u64,
+        ended: u64,
         shown: &BTreeMap<Vec<u8>, u64>,
     ) -> Result<(), Violation> {
         let (mut earliest, mut latest) =

@@ -23,7 +23,8 @@ pub struct Collection {
 }
 
 pub(super) fn must_be_whole(
-    (group, index): (Group, u64),
+    group: Group,
+    index: u64,
     collection: &Collection,
 ) -> Result<(), Violation> {
     let Err(fault) = walk(collection) else { return Ok(()) };

@@ -4,12 +4,12 @@
 //! committed, a quorum has it on disk; and at any time no quorum can elect a replica that lacks it. More is not guaranteed, since a minority may lose its disks. A suspect
 //! replica does not vote, so its losses do no harm.
 
-use super::book::Book;
-use super::case::Case;
 use super::chain::Link;
+use super::group_record::GroupRecord;
+use super::replica_record::ReplicaRecord;
 use super::{Position, Replica, Rule, Violation};
 
-impl Case {
+impl GroupRecord {
     /// `replica` leads in `term`.
     pub(super) fn leads(&mut self, replica: Replica, term: u64) -> Result<(), Violation> {
         if let Some(at) = self.book(replica).commits.take()
@@ -141,7 +141,7 @@ impl Case {
         if self.founders.voters.is_empty() {
             return Ok(());
         }
-        let takes_part = |book: &Book| !book.suspect && !book.is_ending;
+        let takes_part = |book: &ReplicaRecord| !book.suspect && !book.is_ending;
         let mut candidates = self.books.iter().filter(|(_, book)| takes_part(book));
         let helped = candidates.find_map(|(candidate, book)| {
             let members = self.members_of(*candidate);

@@ -19,7 +19,7 @@ pub struct Configuration {
 
 /// Known members, and whether their entry is committed.
 #[derive(Clone, Debug)]
-pub(super) struct Known {
+pub(super) struct KnownMembers {
     pub(super) members: Configuration,
     pub(super) is_committed: bool,
 }

@@ -1,7 +1,7 @@
 //! Disks and promises: what a replica promises to others must be on its disk when the message
 //! leaves, and must be there when the disk is opened again.
 
-use super::case::Case;
+use super::group_record::GroupRecord;
 use super::{Position, Replica, Rule, Violation};
 
 /// The most terms and candidates of a group whose votes are kept.
@@ -9,7 +9,7 @@ const VOTES_MAX: usize = 1_024;
 
 /// The state of a replica on disk after a restart.
 #[derive(Clone, Copy, Debug)]
-pub struct Reopened<'a> {
+pub struct ReopenedState<'a> {
     /// Term and vote.
     pub term: u64,
     /// The candidate that got its vote in that term.
@@ -24,7 +24,7 @@ pub struct Reopened<'a> {
     pub damaged: bool,
 }
 
-impl Case {
+impl GroupRecord {
     /// Term and vote are on the disk of `replica`.
     pub(super) fn hard_state(
         &mut self,
@@ -134,7 +134,7 @@ impl Case {
     pub(super) fn reopened(
         &mut self,
         replica: Replica,
-        found: &Reopened<'_>,
+        found: &ReopenedState<'_>,
     ) -> Result<(), Violation> {
         let book = self.book(replica);
         let (durable, was_suspect) = (book.durable.max(book.acknowledged), book.suspect);

@@ -5,15 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::book::{Book, Noted};
 use super::chain::Chain;
-use super::configuration::{Configuration, Known};
-use super::homes::Lifetimes;
+use super::configuration::{Configuration, KnownMembers};
+use super::lifetimes::Lifetimes;
+use super::replica_record::{ObservedEntry, ReplicaRecord};
 use super::{Group, Position, Replica, Rule, Violation};
 
 /// The first observation of an entry: its command, and the term of the preceding entry if known.
 #[derive(Clone, Copy, Debug)]
-struct Fact {
+struct FirstObservation {
     hash: u64,
     before: Option<u64>,
     by: Replica,
@@ -24,25 +24,25 @@ const FACTS_MAX: usize = 65_536;
 
 /// The observed state of one group.
 #[derive(Debug)]
-pub(super) struct Case {
+pub(super) struct GroupRecord {
     pub(super) group: Group,
     /// The first members. No voters: unknown, and rules that need a quorum are not checked.
     pub(super) founders: Configuration,
     /// Later members, by index and term of their entries.
-    pub(super) configurations: BTreeMap<(u64, u64), Known>,
+    pub(super) configurations: BTreeMap<(u64, u64), KnownMembers>,
     /// Granted votes, by term and candidate.
     pub(super) votes: BTreeMap<(u64, Replica), BTreeSet<Replica>>,
     pub(super) lifetimes: Lifetimes,
-    pub(super) books: BTreeMap<Replica, Book>,
+    pub(super) books: BTreeMap<Replica, ReplicaRecord>,
     pub(super) chain: Chain,
     /// The leader of each term.
     pub(super) leaders: BTreeMap<u64, Replica>,
-    facts: BTreeMap<(u64, u64), Fact>,
+    facts: BTreeMap<(u64, u64), FirstObservation>,
 }
 
-impl Case {
-    pub(super) fn new(group: Group) -> Case {
-        Case {
+impl GroupRecord {
+    pub(super) fn new(group: Group) -> GroupRecord {
+        GroupRecord {
             group,
             founders: Configuration::default(),
             configurations: BTreeMap::new(),
@@ -55,7 +55,7 @@ impl Case {
         }
     }
 
-    pub(super) fn book(&mut self, replica: Replica) -> &mut Book {
+    pub(super) fn book(&mut self, replica: Replica) -> &mut ReplicaRecord {
         self.books.entry(replica).or_default()
     }
 
@@ -94,7 +94,7 @@ impl Case {
         }
         let book = self.book(replica);
         let before = book.term_at(index - 1);
-        book.push(Noted { term, hash });
+        book.push(ObservedEntry { term, hash });
         if let Some(before) = before
             && before > term
         {
@@ -125,7 +125,7 @@ impl Case {
     ) -> Result<(), Violation> {
         let key = (at.index, at.term);
         let Some(fact) = self.facts.get_mut(&key) else {
-            self.facts.insert(key, Fact { hash, before, by: replica });
+            self.facts.insert(key, FirstObservation { hash, before, by: replica });
             while self.facts.len() > FACTS_MAX {
                 self.facts.pop_first();
             }

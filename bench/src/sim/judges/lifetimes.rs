@@ -1,12 +1,14 @@
 //! Births and deaths of replicas: an id lives once, and a replica ends only when its group can no
 //! longer need it.
 
-use super::case::Case;
-use super::configuration::{Configuration, Known};
-use super::homes::Home;
-use super::{Replica, Rule, Violation};
+use std::collections::{BTreeMap};
 
-impl Case {
+use super::{Replica, Rule, Violation};
+use super::configuration::{Configuration, KnownMembers};
+use super::group_record::{GroupRecord};
+
+
+impl GroupRecord {
     /// The list on the disk of `replica` contains it.
     pub(super) fn listed(&mut self, replica: Replica, is_dead: bool) -> Result<(), Violation> {
         let was_dead = self.lifetimes.listed.insert(replica, is_dead);
@@ -24,7 +26,7 @@ impl Case {
         let before = self.lifetimes.born.insert(replica, node);
         let home = self.lifetimes.homes.entry(node).or_default();
         let (is_busy, former) = (home.journal_busy || home.store_busy, home.latest);
-        *home = Home { journal_busy: true, store_busy: true, latest: Some(replica) };
+        *home = NodeReplicas { journal_busy: true, store_busy: true, latest: Some(replica) };
         if let Some(before) = before {
             let text = format!("begins on node {node}, having lived on node {before}");
             return Err(self.broken(Rule::OneLife, replica, &text));
@@ -69,7 +71,8 @@ impl Case {
 
     /// The latest members that are committed for good.
     fn final_members(&self) -> Option<&Configuration> {
-        let is_final = |known: &Known| known.is_committed && known.members.outgoing.is_empty();
+        let is_final =
+            |known: &KnownMembers| known.is_committed && known.members.outgoing.is_empty();
         let latest = self.configurations.values().rev().find(|known| is_final(known));
         latest.map(|known| &known.members)
     }
@@ -123,4 +126,25 @@ impl Case {
         let text = format!("{what} although its group has removed it");
         Err(self.broken(Rule::Removal, replica, &text))
     }
+}
+
+/// What is known about the replicas of a group on one node.
+#[derive(Debug, Default)]
+pub(super) struct NodeReplicas {
+    /// Data of the latest replica may still be in the journal.
+    pub(super) journal_busy: bool,
+    /// The same for the store.
+    pub(super) store_busy: bool,
+    /// The latest replica that was born there while the node ran.
+    pub(super) latest: Option<Replica>,
+}
+
+/// The lives of a group's replicas.
+#[derive(Debug, Default)]
+pub(super) struct Lifetimes {
+    pub(super) homes: BTreeMap<u64, NodeReplicas>,
+    /// Replicas in the list on their disk, and whether they are dead there.
+    pub(super) listed: BTreeMap<Replica, bool>,
+    /// Replicas that were born while a node ran.
+    pub(super) born: BTreeMap<Replica, u64>,
 }

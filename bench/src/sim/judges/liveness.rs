@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use super::case::Case;
+use super::group_record::GroupRecord;
 use super::{Replica, Rule, Violation};
 
 /// Requests in flight by number, with their start times.
 #[derive(Debug, Default)]
-pub(super) struct Endings {
+pub(super) struct OpenRequests {
     under_way: BTreeMap<u64, u64>,
 }
 
-impl Endings {
+impl OpenRequests {
     pub(super) fn began(&mut self, request: u64, now_ms: u64) {
         self.under_way.insert(request, now_ms);
     }
@@ -44,7 +44,7 @@ impl Endings {
     }
 }
 
-impl Case {
+impl GroupRecord {
     /// Every replica in `present` has applied everything that is committed.
     pub(super) fn must_be_caught_up(&self, present: &[Replica]) -> Result<(), Violation> {
         let end = self.chain.end();

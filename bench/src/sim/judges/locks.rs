@@ -4,7 +4,8 @@
 use super::{Group, Keys, Rule, Violation};
 
 pub(super) fn must_lie_in(
-    (group, index): (Group, u64),
+    group: Group,
+    index: u64,
     range: &Keys,
     locks: &[Keys],
 ) -> Result<(), Violation> {
@@ -15,7 +16,8 @@ pub(super) fn must_lie_in(
 }
 
 pub(super) fn must_include_anchor(
-    (group, index): (Group, u64),
+    group: Group,
+    index: u64,
     anchor: &[u8],
     locks: &[Keys],
 ) -> Result<(), Violation> {

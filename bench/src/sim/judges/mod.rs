@@ -15,35 +15,34 @@
 //! `applied`, `reopened` and `restored` of a group: report all of them or none.
 //!
 //! * [`violation`] names the rules.
-//! * `case`, `book` and `chain` store the state of a group, of a replica, and of the committed
+//! * `group_record`, `replica_record` and `chain` store the state of a group, of a replica, and of the committed
 //!   entries.
-//! * `configuration` has the members of a group, `homes` the places of its replicas.
+//! * `configuration` has the members of a group.
 //! * `quorums` judges who must agree; `lifetimes` judges births and deaths of replicas.
 //! * `ownership`, `locks` and `collections` judge the state after each entry.
-//! * `commits` judges leaders, commitment and application; `disks` durability; `lasting`,
-//!   `contents`, `counters`, `moments`, `restores` and `endings` the other rules.
+//! * `commits` judges leaders, commitment and application; `durability` durability; `permanent_keys`,
+//!   `contents`, `counters`, `backups`, `restores` and `liveness` the other rules.
 //!
 //! What is absent: linearizability, which [`crate::judge::linearizable`] checks, and the time by
 //! which something must have happened.
 
-mod book;
-mod case;
+mod backups;
 mod chain;
 mod collections;
 mod commits;
 mod configuration;
 mod contents;
 mod counters;
-mod disks;
-mod endings;
-mod homes;
+mod durability;
+mod group_record;
 mod ids;
-mod lasting;
 mod lifetimes;
+mod liveness;
 mod locks;
-mod moments;
 mod ownership;
+mod permanent_keys;
 mod quorums;
+mod replica_record;
 mod restores;
 mod violation;
 
@@ -56,33 +55,33 @@ use bytes::Bytes;
 
 pub use collections::Collection;
 pub use configuration::Configuration;
-pub use disks::Reopened;
+pub use durability::ReopenedState;
 pub use ids::{Group, Position, Replica};
-pub use lasting::Surviving;
 pub use ownership::Keys;
-pub use restores::Seen;
+pub use permanent_keys::SurvivingCopy;
+pub use restores::ShardDigest;
 pub use violation::{Rule, Violation};
 
-use case::Case;
+use backups::IncrementTimes;
 use contents::Contents;
 use counters::Counters;
-use endings::Endings;
-use lasting::Lasting;
-use moments::Moments;
+use group_record::GroupRecord;
+use liveness::OpenRequests;
 use ownership::Ownership;
+use permanent_keys::PermanentKeys;
 use restores::Restores;
 
 /// All judges of one simulated cluster.
 #[derive(Debug, Default)]
 pub struct Judges {
-    cases: BTreeMap<Group, Case>,
+    cases: BTreeMap<Group, GroupRecord>,
     ownership: Ownership,
     contents: Contents,
     counters: Counters,
-    endings: Endings,
-    moments: Moments,
+    endings: OpenRequests,
+    moments: IncrementTimes,
     restores: Restores,
-    lasting: Lasting,
+    lasting: PermanentKeys,
     violation: Option<Violation>,
     observations: u64,
     /// See [`Judges::most_are_lost`].
@@ -189,7 +188,7 @@ impl Judges {
     }
 
     /// `node` starts and finds that no replica of the group lives there any more. `damaged`: see
-    /// [`Reopened::damaged`].
+    /// [`ReopenedState::damaged`].
     pub fn is_vacant(&mut self, group: Group, node: u64, damaged: bool) {
         self.note(group, |case| case.is_vacant(node, damaged));
     }
@@ -263,7 +262,7 @@ impl Judges {
 
     /// `replica` runs again with this state from its disk: after all repairs, and before it takes
     /// part.
-    pub fn reopened(&mut self, group: Group, replica: Replica, found: &Reopened<'_>) {
+    pub fn reopened(&mut self, group: Group, replica: Replica, found: &ReopenedState<'_>) {
         self.note(group, |case| case.reopened(replica, found));
     }
 
@@ -293,17 +292,17 @@ impl Judges {
 
     /// After entry `index` a replica of `group` has this `range`, and these `locks`.
     pub fn locks(&mut self, group: Group, index: u64, range: &Keys, locks: &[Keys]) {
-        self.keep(locks::must_lie_in((group, index), range, locks));
+        self.keep(locks::must_lie_in(group, index, range, locks));
     }
 
     /// Entry `index` of `group` has committed a transaction with this `anchor`, which had these `locks` there.
     pub fn commit_took_effect(&mut self, group: Group, index: u64, anchor: &[u8], locks: &[Keys]) {
-        self.keep(locks::must_include_anchor((group, index), anchor, locks));
+        self.keep(locks::must_include_anchor(group, index, anchor, locks));
     }
 
     /// After entry `index` a replica of `group` has this living collection.
     pub fn collection(&mut self, group: Group, index: u64, collection: &Collection) {
-        self.keep(collections::must_be_whole((group, index), collection));
+        self.keep(collections::must_be_whole(group, index, collection));
     }
 
     /// The write of a key that no client deletes was acknowledged.
@@ -312,7 +311,7 @@ impl Judges {
     }
 
     /// A copy of `group` is left after [`Judges::history_is_lost`].
-    pub fn copy_survives(&mut self, group: Group, copy: Surviving) {
+    pub fn copy_survives(&mut self, group: Group, copy: SurvivingCopy) {
         self.lasting.survives(group, copy);
     }
 
@@ -376,24 +375,24 @@ impl Judges {
     }
 
     /// A backup that began and ended at these times of the history shows these values of counters.
-    pub fn backed_up(&mut self, times: (u64, u64), shown: &BTreeMap<Vec<u8>, u64>) {
-        let outcome = self.moments.backed_up(times, shown);
+    pub fn backed_up(&mut self, began: u64, ended: u64, shown: &BTreeMap<Vec<u8>, u64>) {
+        let outcome = self.moments.backed_up(began, ended, shown);
         self.keep_of_history(outcome);
     }
 
     /// A restore of these rows begins.
-    pub fn restore_begins(&mut self, parts: impl Iterator<Item = Seen>) {
+    pub fn restore_begins(&mut self, parts: impl Iterator<Item = ShardDigest>) {
         self.restores.begins(parts);
     }
 
     /// The restore has ended, and these rows were seen after it.
-    pub fn restore_ended(&mut self, seen: &[Seen]) {
+    pub fn restore_ended(&mut self, seen: &[ShardDigest]) {
         let outcome = self.restores.ended(seen);
         self.keep_of_history(outcome);
     }
 
     /// A reader saw these rows where backups are restored.
-    pub fn looked(&mut self, seen: &[Seen]) {
+    pub fn looked(&mut self, seen: &[ShardDigest]) {
         let outcome = self.restores.looked(seen);
         self.keep_of_history(outcome);
     }
@@ -464,11 +463,11 @@ impl Judges {
         }
     }
 
-    fn note(&mut self, group: Group, tell: impl FnOnce(&mut Case) -> Result<(), Violation>) {
+    fn note(&mut self, group: Group, tell: impl FnOnce(&mut GroupRecord) -> Result<(), Violation>) {
         if self.is_worst_day || self.has_ended(group) {
             return;
         }
-        let case = self.cases.entry(group).or_insert_with(|| Case::new(group));
+        let case = self.cases.entry(group).or_insert_with(|| GroupRecord::new(group));
         let outcome = tell(case);
         self.keep(outcome);
     }

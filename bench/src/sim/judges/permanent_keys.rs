@@ -11,15 +11,15 @@ use super::{Group, Rule, Violation};
 
 /// What is known about the lasting keys.
 #[derive(Debug, Default)]
-pub(super) struct Lasting {
+pub(super) struct PermanentKeys {
     acknowledged: BTreeSet<Bytes>,
     /// By group; `None` before the loss.
-    survivors: Option<BTreeMap<Group, Surviving>>,
+    survivors: Option<BTreeMap<Group, SurvivingCopy>>,
 }
 
 /// A copy that is left after the loss.
 #[derive(Clone, Debug)]
-pub struct Surviving {
+pub struct SurvivingCopy {
     /// Its node.
     pub node: u64,
     /// The last entry that it has applied.
@@ -28,7 +28,7 @@ pub struct Surviving {
     pub keys: Vec<Bytes>,
 }
 
-impl Lasting {
+impl PermanentKeys {
     pub(super) fn acknowledged(&mut self, key: Bytes) {
         self.acknowledged.insert(key);
     }
@@ -37,9 +37,9 @@ impl Lasting {
         self.survivors = Some(BTreeMap::new());
     }
 
-    pub(super) fn survives(&mut self, group: Group, copy: Surviving) {
+    pub(super) fn survives(&mut self, group: Group, copy: SurvivingCopy) {
         let Some(survivors) = &mut self.survivors else { return };
-        let rank = |copy: &Surviving| (copy.applied, copy.keys.len());
+        let rank = |copy: &SurvivingCopy| (copy.applied, copy.keys.len());
         if survivors.get(&group).is_none_or(|known| rank(known) < rank(&copy)) {
             survivors.insert(group, copy);
         }
@@ -54,7 +54,7 @@ impl Lasting {
             let lost = self.acknowledged.difference(found).next();
             return lost.map_or(Ok(()), |key| absent(key, "its write was acknowledged"));
         };
-        for (group, Surviving { node, applied, keys }) in survivors {
+        for (group, SurvivingCopy { node, applied, keys }) in survivors {
             if let Some(key) = keys.iter().find(|key| !found.contains(*key)) {
                 let copy = format!("the copy of {group} on node {node}, at entry {applied}");
                 return absent(key, &format!("{copy}, had its row after the loss"));

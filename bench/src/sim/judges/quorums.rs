@@ -2,17 +2,18 @@
 //!
 //! A replica goes by the latest members in its log, committed or not.
 
-use super::case::Case;
-use super::configuration::{Configuration, Known};
+use super::configuration::{Configuration, KnownMembers};
+use super::group_record::GroupRecord;
 use super::{Replica, Rule, Violation};
 
-impl Case {
+impl GroupRecord {
     /// The members that `replica` goes by: the latest in its log, before the entry `below`.
     fn members_before(&self, replica: Replica, below: u64) -> &Configuration {
         let book = self.books.get(&replica);
-        let is_in_log = |(index, term): (u64, u64), known: &Known| {
-            let is_compacted =
-                |book: &super::book::Book| index <= book.base.index && known.is_committed;
+        let is_in_log = |(index, term): (u64, u64), known: &KnownMembers| {
+            let is_compacted = |book: &super::replica_record::ReplicaRecord| {
+                index <= book.base.index && known.is_committed
+            };
             book.is_some_and(|book| book.term_at(index) == Some(term) || is_compacted(book))
         };
         let mut known = self.configurations.range(..(below, 0)).rev();
@@ -53,7 +54,7 @@ impl Case {
             return Ok(());
         }
         let apart = self.members_before(replica, index).apart_from(&members);
-        self.configurations.insert((index, term), Known { members, is_committed: false });
+        self.configurations.insert((index, term), KnownMembers { members, is_committed: false });
         let Some(apart) = apart else { return Ok(()) };
         let names: Vec<String> = apart.iter().map(Replica::to_string).collect();
         let text = format!(

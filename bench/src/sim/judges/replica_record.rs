@@ -10,17 +10,17 @@ use super::Position;
 
 /// One entry, without its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Noted {
+pub(super) struct ObservedEntry {
     pub(super) term: u64,
     pub(super) hash: u64,
 }
 
 /// The observed state of one replica.
 #[derive(Debug, Default)]
-pub(super) struct Book {
+pub(super) struct ReplicaRecord {
     /// The log begins after this position.
     pub(super) base: Position,
-    entries: VecDeque<Noted>,
+    entries: VecDeque<ObservedEntry>,
     /// Writes in flight: ticket, and the index up to which the log is durable once the write is.
     writes: VecDeque<(u64, u64)>,
     /// The disk holds the current log up to here, provided that it keeps what it synced.
@@ -49,13 +49,13 @@ pub(super) struct Book {
     pub(super) is_disk_watched: bool,
 }
 
-impl Book {
+impl ReplicaRecord {
     pub(super) fn last(&self) -> u64 {
         self.base.index + self.entries.len() as u64
     }
 
     /// The entry at `index`, if the log has it and it is not compacted.
-    pub(super) fn at(&self, index: u64) -> Option<Noted> {
+    pub(super) fn at(&self, index: u64) -> Option<ObservedEntry> {
         let offset = index.checked_sub(self.base.index + 1)?;
         self.entries.get(usize::try_from(offset).ok()?).copied()
     }
@@ -80,7 +80,7 @@ impl Book {
     }
 
     /// Appends an entry.
-    pub(super) fn push(&mut self, noted: Noted) {
+    pub(super) fn push(&mut self, noted: ObservedEntry) {
         self.entries.push_back(noted);
     }
 
@@ -152,7 +152,7 @@ impl Book {
     /// The process restarted, and its disk holds this.
     pub(super) fn reopen(&mut self, base: Position, entries: &[(u64, u64)]) {
         self.base = base;
-        self.entries = entries.iter().map(|&(term, hash)| Noted { term, hash }).collect();
+        self.entries = entries.iter().map(|&(term, hash)| ObservedEntry { term, hash }).collect();
         self.writes.clear();
         self.durable = self.last();
         self.held = self.held.max(self.durable);

@@ -6,7 +6,7 @@ use super::{Rule, Violation};
 
 /// What a reader found in one shard: the first key of the part that it read, the number of rows, and a hash over
 /// them.
-pub type Seen = (Vec<u8>, usize, u64);
+pub type ShardDigest = (Vec<u8>, usize, u64);
 
 /// For each part of the range, by its first key: the rows of each restore, as their number and hash.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct Restores {
 
 impl Restores {
     /// A restore with these rows begins.
-    pub(super) fn begins(&mut self, parts: impl Iterator<Item = Seen>) {
+    pub(super) fn begins(&mut self, parts: impl Iterator<Item = ShardDigest>) {
         for (start, count, hash) in parts {
             self.begun.entry(start.clone()).or_default().insert((count, hash));
             self.last.insert(start, (count, hash));
@@ -25,7 +25,7 @@ impl Restores {
     }
 
     /// A reader saw these rows at some time.
-    pub(super) fn looked(&self, seen: &[Seen]) -> Result<(), Violation> {
+    pub(super) fn looked(&self, seen: &[ShardDigest]) -> Result<(), Violation> {
         for (start, count, hash) in seen {
             let is_whole = self.begun.get(start).is_some_and(|all| all.contains(&(*count, *hash)));
             if *count > 0 && !is_whole {
@@ -38,7 +38,7 @@ impl Restores {
     }
 
     /// The last restore has ended, and these rows were seen after it.
-    pub(super) fn ended(&self, seen: &[Seen]) -> Result<(), Violation> {
+    pub(super) fn ended(&self, seen: &[ShardDigest]) -> Result<(), Violation> {
         for (start, count, hash) in seen {
             let expected = self.last.get(start);
             if expected != Some(&(*count, *hash)) {

@@ -74,7 +74,7 @@ impl Observer {
     fn reopens(&mut self, replica: Replica, entries: &[(u64, u64)], damaged: bool, suspect: bool) {
         let entries: Vec<(u64, u64)> =
             entries.iter().map(|&(index, term)| (term, Observer::hash(index, term))).collect();
-        let found = Reopened {
+        let found = ReopenedState {
             term: 1,
             vote: Some(1),
             base: Position::default(),
@@ -122,7 +122,7 @@ fn a_group_that_keeps_the_rules_passes() {
     // C restarts with what it had synced, and gets the rest by a snapshot.
     observer.judges.hard_state(GROUP, C, 2, Some(2));
     let entries = [(1, Observer::hash(1, 1)), (1, Observer::hash(2, 1)), (2, Observer::hash(3, 2))];
-    let found = Reopened {
+    let found = ReopenedState {
         term: 2,
         vote: Some(2),
         base: Position::default(),
@@ -601,7 +601,7 @@ fn a_backup_is_of_one_moment() {
         observer.judges.increment_lasted(b"a", 2, 30, 40);
         observer.judges.increment_lasted(b"b", 1, 50, 60);
         let shown = [(b"a".to_vec(), a), (b"b".to_vec(), b)];
-        observer.judges.backed_up((25, 70), &shown.into_iter().filter(|(_, is)| *is > 0).collect());
+        observer.judges.backed_up(25, 70, &shown.into_iter().filter(|(_, is)| *is > 0).collect());
         observer
     };
     for (a, b) in [(1, 0), (2, 0), (2, 1)] {
@@ -759,7 +759,7 @@ fn a_lasting_key_is_owed_if_it_was_acknowledged() {
 #[test]
 fn after_a_loss_the_keys_of_the_newest_surviving_copies_are_owed() {
     let copy =
-        |node, applied, key: &'static str| Surviving { node, applied, keys: vec![key.into()] };
+        |node, applied, key: &'static str| SurvivingCopy { node, applied, keys: vec![key.into()] };
     let mut observer = Observer::new();
     observer.judges.lasting_key_written("lost".into());
     observer.judges.history_is_lost();

@@ -21,10 +21,10 @@ use std::time::{Duration, Instant};
 
 use flotilla_mutation::Mutation;
 
-use super::options::Options;
-use super::phases::live;
-use super::trace::Trace;
-use outcome::{Caught, Outcome, Table};
+use crate::sim::options::Options;
+use crate::sim::trace::Trace;
+use crate::sim::world::phases::live;
+use outcome::{Detection, Outcome, Table};
 use plan::{Plan, Scene};
 
 /// Parameters of the table of mutations.
@@ -89,7 +89,7 @@ fn look_for(mutation: Mutation, search: &Search) -> Outcome {
     let Plan { life, scene } = plan::of(mutation);
     if search.scenes_first
         && let Some(scene) = scene
-        && let caught @ Outcome::Caught(_) = look_in_scene(mutation, scene, 0, 0)
+        && let caught @ Outcome::Detection(_) = look_in_scene(mutation, scene, 0, 0)
     {
         return caught;
     }
@@ -107,7 +107,7 @@ fn look_for(mutation: Mutation, search: &Search) -> Outcome {
             if let (Some(found), _) = with(None, lived) {
                 return Outcome::BreaksWithout { found };
             }
-            return Outcome::Caught(Caught::in_life(&found, seed));
+            return Outcome::Detection(Detection::in_life(&found, seed));
         }
     }
     let Some(scene) = scene else { return Outcome::Missed { lives: search.seeds_max, reached } };
@@ -122,7 +122,7 @@ fn look_in_scene(mutation: Mutation, scene: Scene, lives: u64, reached: u64) -> 
     };
     match with(None, || play(scene)) {
         (Some(found), _) => Outcome::BreaksWithout { found },
-        (None, _) => Outcome::Caught(Caught::in_scene(&found, lives)),
+        (None, _) => Outcome::Detection(Detection::in_scene(&found, lives)),
     }
 }
 

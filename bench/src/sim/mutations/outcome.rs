@@ -6,7 +6,7 @@ use flotilla_mutation::Mutation;
 
 /// How a mutation was caught.
 #[derive(Clone, Debug)]
-pub struct Caught {
+pub struct Detection {
     /// The violated rule, or the product's own assertion.
     by: String,
     /// The message, shortened.
@@ -21,7 +21,7 @@ pub struct Caught {
 #[derive(Clone, Debug)]
 pub enum Outcome {
     /// It was caught.
-    Caught(Caught),
+    Detection(Detection),
     /// It was not caught.
     Missed {
         /// Number of lives.
@@ -39,18 +39,18 @@ pub enum Outcome {
 /// The longest message in the table, in characters.
 const SAID_MAX: usize = 110;
 
-impl Caught {
+impl Detection {
     /// Caught in a life, after this many lives.
-    pub fn in_life(found: &str, lives: u64) -> Caught {
-        Caught { lives, is_scene: false, ..Caught::of(found) }
+    pub fn in_life(found: &str, lives: u64) -> Detection {
+        Detection { lives, is_scene: false, ..Detection::of(found) }
     }
 
     /// Caught in a scene, after this many lives without success.
-    pub fn in_scene(found: &str, lives: u64) -> Caught {
-        Caught { lives, is_scene: true, ..Caught::of(found) }
+    pub fn in_scene(found: &str, lives: u64) -> Detection {
+        Detection { lives, is_scene: true, ..Detection::of(found) }
     }
 
-    fn of(found: &str) -> Caught {
+    fn of(found: &str) -> Detection {
         let first = found.lines().next().unwrap_or_default();
         let (by, said) = first.split_once(": ").unwrap_or((first, ""));
         let stopped_itself = by == "panic" || said.starts_with("a thread ended");
@@ -58,13 +58,13 @@ impl Caught {
         let mut said: String = said.chars().take(SAID_MAX).collect();
         // Cells must not contain the column separator.
         said = said.replace('|', "/");
-        Caught { by: by.to_owned(), said, lives: 0, is_scene: false }
+        Detection { by: by.to_owned(), said, lives: 0, is_scene: false }
     }
 }
 
-impl fmt::Display for Caught {
+impl fmt::Display for Detection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Caught { by, said, lives, is_scene, .. } = self;
+        let Detection { by, said, lives, is_scene, .. } = self;
         let means = match (*is_scene, *lives) {
             (false, lives) => format!("{lives}"),
             (true, 0) => "scene".to_owned(),
@@ -77,7 +77,7 @@ impl fmt::Display for Caught {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Outcome::Caught(caught) => caught.fmt(f),
+            Outcome::Detection(caught) => caught.fmt(f),
             Outcome::Missed { lives, reached } => {
                 write!(f, "NOT in {lives} | none | its place was reached {reached} times")
             }
@@ -103,7 +103,7 @@ impl Table {
 
     /// True if every mutation was caught.
     pub fn is_complete(&self) -> bool {
-        self.rows.iter().all(|(_, outcome)| matches!(outcome, Outcome::Caught(_)))
+        self.rows.iter().all(|(_, outcome)| matches!(outcome, Outcome::Detection(_)))
     }
 }
 
@@ -114,7 +114,8 @@ impl fmt::Display for Table {
         for (mutation, outcome) in &self.rows {
             writeln!(f, "| {} | {outcome} |", mutation.name())?;
         }
-        let caught = self.rows.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Caught(_)));
+        let caught =
+            self.rows.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Detection(_)));
         write!(f, "{} of {} mutations were caught", caught.count(), self.rows.len())
     }
 }
@@ -126,7 +127,7 @@ mod tests {
     #[test]
     fn a_table_is_complete_only_if_all_are_caught() {
         let mut table = Table::default();
-        table.add(Mutation::SuspectVotes, Outcome::Caught(Caught::in_life("promises: x", 3)));
+        table.add(Mutation::SuspectVotes, Outcome::Detection(Detection::in_life("promises: x", 3)));
         assert!(table.is_complete());
         let text = table.to_string();
         assert!(text.contains("| let a suspect replica vote | 3 | promises | x |"), "{text}");
@@ -138,9 +139,12 @@ mod tests {
     #[test]
     fn assertions_of_the_product_are_distinguished() {
         for found in ["panic: terms go back", "liveness: a thread ended: no"] {
-            let caught = Caught::in_life(found, 1);
+            let caught = Detection::in_life(found, 1);
             assert_eq!(caught.by, "the product's own assertion");
         }
-        assert_eq!(Caught::in_scene("one leader: two", 0).to_string(), "scene | one leader | two");
+        assert_eq!(
+            Detection::in_scene("one leader: two", 0).to_string(),
+            "scene | one leader | two"
+        );
     }
 }

@@ -8,14 +8,14 @@ use std::time::Duration;
 use flotilla_mutation::Mutation;
 use flotilla_shard::FORMAT_NEWEST;
 
-use super::super::combined::{Ballast, Combined};
-use super::super::judges::Violation;
-use super::super::options::{Changes, FaultRates, Options};
 use super::scenes::{
-    absent_keys, damage, handed, installing, late_birth, late_lock, leading, levels, members,
-    old_copy, overwritten::while_being_written, publishing, quiescence, reads, rivals, sessions,
-    survivors,
+    absent_keys, after_handover, damage, duplicate_node, failed_checkpoint, late_birth, late_lock,
+    leadership, levels, members, old_copy, overwritten_entries::while_being_written, quiescence,
+    quorum_loss, reads, sessions, snapshot_install,
 };
+use crate::sim::judges::Violation;
+use crate::sim::options::combined::{Ballast, CombinedOptions};
+use crate::sim::options::{Changes, FaultRates, Options};
 
 /// Makes certain events frequent in a life.
 pub type Shape = fn(&mut Options);
@@ -70,23 +70,25 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::CountLearners => scene(members::a_learner_does_not_count),
         Mutation::KeepTruncatedConfiguration => scene(members::a_truncated_change_is_gone),
         Mutation::RetireBeforeCommit => scene(members::a_leaving_replica_may_be_needed),
-        Mutation::NoLastResort => scene(leading::one_log_can_win),
+        Mutation::NoLastResort => scene(leadership::one_log_can_win),
         Mutation::ReviveReplica => lives_or(late_messages, late_birth::finds_its_replica_ended),
         Mutation::IgnoreRemoval
         | Mutation::BirthBeforeInventory
         | Mutation::BirthBeforeBurial
         | Mutation::ForgetLoggedMembers => lives(moves),
-        Mutation::AdmitRivals => scene(rivals::a_copy_calls_beside_its_original),
+        Mutation::AdmitRivals => scene(duplicate_node::a_copy_calls_beside_its_original),
         Mutation::TrustOldCopy => scene(old_copy::helps_a_leader_that_lacks_what_it_acknowledged),
         Mutation::ElectOldCopies => scene(old_copy::elect_each_other_before_they_reach_the_newest),
-        Mutation::ForgetLateVotes => scene(leading::votes_arrive_late),
-        Mutation::TransferToSlowVoters => scene(leading::most_disks_are_slow),
-        Mutation::LeadWithoutDelivery => scene(leading::no_entry_arrives),
+        Mutation::ForgetLateVotes => scene(leadership::votes_arrive_late),
+        Mutation::TransferToSlowVoters => scene(leadership::most_disks_are_slow),
+        Mutation::LeadWithoutDelivery => scene(leadership::no_entry_arrives),
         Mutation::ReadBeforeApplied => lives(cold_rows),
         Mutation::SnapshotWithoutSessions | Mutation::SnapshotWithoutFormat => lives(short_logs),
         Mutation::RuleBeforeRaise | Mutation::RaiseBeforeMarks => lives(elections),
         Mutation::InstallInTwoHalves => lives(torn_installs),
-        Mutation::InstallBeforeIntent => lives_or(torn_installs, installing::power_loss_after_swap),
+        Mutation::InstallBeforeIntent => {
+            lives_or(torn_installs, snapshot_install::power_loss_after_swap)
+        }
         Mutation::ForgetDirectorySync | Mutation::AcknowledgeBeforeSync => lives(power_losses),
         Mutation::TornTailIsCorruption => lives(power_losses),
         Mutation::CorruptionIsTornTail => lives_or(rot, damage::in_the_middle),
@@ -95,7 +97,9 @@ pub fn of(mutation: Mutation) -> Plan {
         Mutation::FreeLiveSegment
         | Mutation::ParseRecycledBytes
         | Mutation::CopySupersedesNewer => lives(small_segments),
-        Mutation::DropFrozenBeforePublish => lives_or(failing_syncs, publishing::a_failed_commit),
+        Mutation::DropFrozenBeforePublish => {
+            lives_or(failing_syncs, failed_checkpoint::a_failed_commit)
+        }
         Mutation::AdmitEvictedSession => scene(sessions::come_back),
         Mutation::TrustAbsence => scene(absent_keys::written_and_deleted),
         Mutation::LostForwardIsRefused | Mutation::ForgetCallGuards => lives(elections),
@@ -117,24 +121,35 @@ fn of_requests(mutation: Mutation) -> Plan {
         Mutation::WriteInCut | Mutation::ReadHalfRestored | Mutation::PinBesideLock => {
             lives(backups)
         }
-        Mutation::TrustLongestLog => scene(survivors::the_newest_log_lacks_what_is_committed),
+        Mutation::TrustLongestLog => scene(quorum_loss::the_newest_log_lacks_what_is_committed),
         Mutation::ReuseVersions => lives(worst_days),
-        Mutation::TakeWithoutVersions => scene(handed::versions_go_on_above_a_deleted_row),
-        Mutation::ReleaseMovedRows => scene(handed::a_release_comes_again_after_its_key_has_moved),
-        Mutation::DecideWithoutAnchor => scene(handed::a_former_owner_is_asked_about_a_transaction),
-        Mutation::CommitWithoutAnchor => {
-            lives_or(slow_programs, handed::an_aborted_transaction_commits_beside_its_anchor)
+        Mutation::TakeWithoutVersions => scene(after_handover::versions_go_on_above_a_deleted_row),
+        Mutation::ReleaseMovedRows => {
+            scene(after_handover::a_release_comes_again_after_its_key_has_moved)
         }
-        Mutation::LockAnchorAgain => scene(handed::an_aborted_transaction_locks_its_anchor_again),
-        Mutation::KeepLocksOutside => lives_or(harsh_days, handed::a_recovery_takes_a_locked_key),
+        Mutation::DecideWithoutAnchor => {
+            scene(after_handover::a_former_owner_is_asked_about_a_transaction)
+        }
+        Mutation::CommitWithoutAnchor => lives_or(
+            slow_programs,
+            after_handover::an_aborted_transaction_commits_beside_its_anchor,
+        ),
+        Mutation::LockAnchorAgain => {
+            scene(after_handover::an_aborted_transaction_locks_its_anchor_again)
+        }
+        Mutation::KeepLocksOutside => {
+            lives_or(harsh_days, after_handover::a_recovery_takes_a_locked_key)
+        }
         Mutation::EndReplicasAtOnce | Mutation::ForgetEndedCopies => lives(harsh_days),
         Mutation::RefuseListsOnFullDisk => lives(harsh_days_on_full_disks),
-        Mutation::ExpectAfterWithdrawal => scene(handed::a_merge_comes_again_after_it_has_stopped),
-        Mutation::TakePagesLate => scene(handed::pages_come_again_behind_their_head),
-        Mutation::TakeWithOldNumbers => {
-            scene(handed::a_sweep_ends_after_its_collection_has_returned)
+        Mutation::ExpectAfterWithdrawal => {
+            scene(after_handover::a_merge_comes_again_after_it_has_stopped)
         }
-        Mutation::TakePieceAgain => scene(handed::a_piece_comes_again_after_a_deletion),
+        Mutation::TakePagesLate => scene(after_handover::pages_come_again_behind_their_head),
+        Mutation::TakeWithOldNumbers => {
+            scene(after_handover::a_sweep_ends_after_its_collection_has_returned)
+        }
+        Mutation::TakePieceAgain => scene(after_handover::a_piece_comes_again_after_a_deletion),
         Mutation::GiveLockedKeys
         | Mutation::SweepInHandover
         | Mutation::RenameWithoutOwner
@@ -185,7 +200,7 @@ fn worst_days(options: &mut Options) {
 }
 
 /// A combined life without other faults, at the newest format.
-fn combined(options: &mut Options) -> &mut Combined {
+fn combined(options: &mut Options) -> &mut CombinedOptions {
     *options = options.clone().combine(Some(options.life));
     (options.faults, options.changes) = (FaultRates::default(), Changes::default());
     (options.lost, options.has_worst_day) = (0, false);
@@ -217,7 +232,7 @@ fn harsh_days(options: &mut Options) {
 fn harsh_days_on_full_disks(options: &mut Options) {
     harsh_days(options);
     let ballast = Some(Ballast { disk_bytes: 1500 << 10, is_list: true });
-    options.combined = options.combined.map(|combined| Combined { ballast, ..combined });
+    options.combined = options.combined.map(|combined| CombinedOptions { ballast, ..combined });
 }
 
 /// Leaders change often, but most of the time there is one.

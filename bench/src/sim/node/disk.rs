@@ -1,19 +1,24 @@
 //! The store's file on a simulated disk, and the list of the replicas that have lived there.
 //!
-//! What is absent: the disk's faults (`flotilla_storage::sim`), and their times (`faults`).
+//! A [`SpaceMonitor`] reports a small disk as scarce or full by the bytes of rows in its store, at the product's
+//! thresholds. It ignores the overhead of files and fails no writes; the fault `full_disk` does that.
+//!
+//! What is absent: the disk's faults (`flotilla_storage::sim`), and their times (`world/faults.rs`).
 
-use std::io;
-use std::path::Path;
-use std::sync::atomic::Ordering::Relaxed;
+use std::{io};
+use std::path::{Path};
+use std::sync::atomic::Ordering::{Relaxed};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{Inventory, Reader, Writer};
 use flotilla_storage::fs::{File, FileSystem, read_exact_at};
-use flotilla_storage::sim::SimFs;
-use flotilla_storage::store::{Space, StoreFile};
-use redb::StorageBackend;
+use flotilla_storage::sim::{SimFs};
+use flotilla_storage::store::{Space, Store, StoreFile};
+use redb::{StorageBackend};
+
+
 
 /// The folder of the journal.
 pub const JOURNAL: &str = "/journal";
@@ -65,7 +70,7 @@ pub fn save_inventory(fs: &SimFs, inventory: &Inventory) -> io::Result<()> {
 
 /// The store's file on a disk.
 #[derive(Clone)]
-pub struct Place {
+pub struct SimStoreFile {
     fs: SimFs,
     /// The file was renamed, and a power loss may still undo that.
     is_name_in_doubt: Arc<AtomicBool>,
@@ -74,10 +79,10 @@ pub struct Place {
     space: Arc<Mutex<Option<Space>>>,
 }
 
-impl Place {
+impl SimStoreFile {
     /// The store's file on `fs`; all lives of a node share it.
-    pub fn new(fs: &SimFs) -> Place {
-        Place {
+    pub fn new(fs: &SimFs) -> SimStoreFile {
+        SimStoreFile {
             fs: fs.clone(),
             is_name_in_doubt: Arc::default(),
             replacements: Arc::default(),
@@ -112,7 +117,7 @@ pub fn set_store_aside(fs: &SimFs) -> io::Result<()> {
     fs.sync_dir(Path::new(STORE))
 }
 
-impl StoreFile for Place {
+impl StoreFile for SimStoreFile {
     fn is_missing(&self) -> io::Result<bool> {
         match self.fs.open(Path::new(STORE_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
@@ -197,5 +202,46 @@ impl StorageBackend for Backend {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.file.write_all_at(data, offset)
+    }
+}
+
+/// The reserve of a disk of this size.
+pub fn reserve_of(disk_bytes: u64) -> u64 {
+    disk_bytes / 5
+}
+
+/// The room on the disk of a running node.
+pub struct SpaceMonitor {
+    store: Store,
+    place: SimStoreFile,
+    /// `None`: the disk has no limit.
+    disk_bytes: Option<u64>,
+    /// The node refuses new data.
+    pub is_full: bool,
+    /// It keeps no rows for backups, and takes none from other shards.
+    pub is_scarce: bool,
+}
+
+impl SpaceMonitor {
+    /// A monitor that has taken its first reading.
+    pub fn new(store: Store, place: SimStoreFile, disk_bytes: Option<u64>) -> SpaceMonitor {
+        let mut room = SpaceMonitor { store, place, disk_bytes, is_full: false, is_scarce: false };
+        room.measure();
+        room
+    }
+
+    /// The bytes that the rows take.
+    pub fn taken_bytes(&self) -> u64 {
+        self.store.live_bytes()
+    }
+
+    /// Takes a reading.
+    pub fn measure(&mut self) {
+        let Some(disk_bytes) = self.disk_bytes else { return };
+        let (taken, reserve) = (self.taken_bytes(), reserve_of(disk_bytes));
+        let free = disk_bytes.saturating_sub(taken);
+        self.is_full = free < if self.is_full { reserve + reserve / 2 } else { reserve };
+        self.is_scarce = free < reserve * 2;
+        self.place.set_space(Space { taken, free });
     }
 }

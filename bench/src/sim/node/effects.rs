@@ -11,13 +11,13 @@ use flotilla_shard::outbox::Outbox;
 use flotilla_shard::raft::{AppendOutcome, Message};
 use flotilla_shard::{GroupMessage, OutboundMessage, ReplicaId};
 
+use super::Incarnation;
 use super::jobs::Job;
-use super::judges::{Group, Judges, Replica};
 use super::mailbox::Notice;
-use super::node::Life;
-use super::scene::{Happening, Scene};
+use crate::sim::judges::{Group, Judges, Replica};
+use crate::sim::state::{SimEvent, SimState};
 
-impl Life {
+impl Incarnation {
     /// Counts down to a requested crash between two effects. False: the process dies now.
     fn survives(&mut self) -> bool {
         match &mut self.effects_left {
@@ -31,10 +31,10 @@ impl Life {
     }
 
     /// Performs the effects of one turn of the replica `id`. False: the process died.
-    pub fn perform(&mut self, scene: &mut Scene, id: ReplicaId, mut effects: Effects) -> bool {
+    pub fn perform(&mut self, sim: &mut SimState, id: ReplicaId, mut effects: Effects) -> bool {
         let (at, number) = (self.at, self.number);
         let jobs = Job::take_from(&mut effects);
-        scene.add("overdue transactions reported", effects.overdue.len() as u64);
+        sim.add("overdue transactions reported", effects.overdue.len() as u64);
         self.mailbox.report_overdue(effects.overdue);
         self.mailbox.report_handovers(effects.handovers);
         for (group, replica) in effects.died {
@@ -51,20 +51,20 @@ impl Life {
                 return false;
             }
             if let OutboundMessage::Raft(message) = &message {
-                report_promise(&mut scene.judges, message);
+                report_promise(&mut sim.judges, message);
             }
             Outbox::send(&self.mailbox, node, vec![message]);
         }
         for job in jobs {
-            let delay = scene.delay(scene.options.read_max);
-            scene.count("disk reads");
-            scene.after(delay, Happening::Job(at, number, Box::new(job)));
+            let delay = sim.delay(sim.options.read_max);
+            sim.count("disk reads");
+            sim.after(delay, SimEvent::Job(at, number, Box::new(job)));
         }
         if !effects.frozen.is_empty() {
             if !self.survives() {
                 return false;
             }
-            scene.add("memtables frozen", effects.frozen.len() as u64);
+            sim.add("memtables frozen", effects.frozen.len() as u64);
             self.checkpoint_handle.submit(0, effects.frozen);
         }
         for group in effects.removed {
@@ -77,23 +77,23 @@ impl Life {
             if !self.survives() {
                 return false;
             }
-            self.order(scene, order);
+            self.order(sim, order);
         }
         for observed in effects.observed {
             if let Some(event) = observed.event() {
-                scene.count(event);
+                sim.count(event);
             }
         }
-        scene.add("reads by lease", effects.reads_by_lease);
-        scene.add("reads by round", effects.reads_by_round);
+        sim.add("reads by lease", effects.reads_by_lease);
+        sim.add("reads by round", effects.reads_by_round);
         true
     }
 
-    fn order(&mut self, scene: &mut Scene, order: SnapshotOrder) {
+    fn order(&mut self, sim: &mut SimState, order: SnapshotOrder) {
         let service = &self.snapshot_handle;
         match order {
             SnapshotOrder::Send { group, to, term } => {
-                scene.count("snapshots asked for");
+                sim.count("snapshots asked for");
                 service.send(group, to, term);
             }
             SnapshotOrder::Cancel { group } => service.cancel(group),

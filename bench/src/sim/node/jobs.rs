@@ -1,7 +1,7 @@
 //! The jobs of replicas: reads of the disk, and programs of clients. They take a while, and report with an
 //! event.
 //!
-//! What is absent: how long they take (`perform`).
+//! What is absent: how long they take (`effects`).
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
@@ -15,11 +15,11 @@ use flotilla_shard::outbox::Outbox;
 use flotilla_shard::{Call, ColdRead, Step, StepOutcome, Write, WriteOutcome};
 use flotilla_storage::journal::JournalReader;
 
-use super::bank::number;
-use super::lists;
 use super::mailbox::Mailbox;
-use super::options::Options;
-use super::random::Random;
+use crate::sim::clients::bank::number;
+use crate::sim::clients::lists;
+use crate::sim::options::Options;
+use crate::sim::random::Random;
 
 /// The most rows that one search for expired rows reads.
 const SCANNED_ROWS_MAX: usize = 64;
@@ -67,7 +67,7 @@ impl Job {
             Job::Rows(read) => (read.group, read.perform()),
             Job::Expired(scan) => (scan.group, scan.perform(SCANNED_ROWS_MAX)),
             Job::Pages(scan) => (scan.group, scan.perform()),
-            Job::Calls(batch) => (batch.group, batch.perform(&Additions)),
+            Job::Calls(batch) => (batch.group, batch.perform(&AddProgram)),
             Job::Cold(read) => {
                 let (group, outcome, mut replies) = (read.group, read.run(), Effects::default());
                 let event = read.end(outcome, &mut replies);
@@ -84,9 +84,9 @@ impl Job {
 
 /// The program of the clients. Its body is a list of `key=summand`, its reply that of the sums. 0 only reads. Or it is one of
 /// [`lists`].
-struct Additions;
+struct AddProgram;
 
-impl RunCalls for Additions {
+impl RunCalls for AddProgram {
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
         work();
     }
@@ -154,11 +154,11 @@ impl RunCalls for Interpreter {
     }
 
     fn now(&self) -> Instant {
-        Additions.now()
+        AddProgram.now()
     }
 
     fn run(&self, call: &Call, trial: &mut Trial, until: Option<Instant>) -> CallEnd {
-        Additions.run(call, trial, until)
+        AddProgram.run(call, trial, until)
     }
 }
 

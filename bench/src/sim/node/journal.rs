@@ -14,7 +14,7 @@ use flotilla_shard::raft::HardState;
 use flotilla_shard::{GroupId, ReplicaId};
 use flotilla_storage::journal::{Change, Journal, JournalError, Write};
 
-use super::random::Random;
+use crate::sim::random::Random;
 
 /// Pause before a round that found no space is retried.
 const FULL_RETRY: Duration = Duration::from_millis(100);
@@ -36,7 +36,7 @@ enum Phase {
 
 /// When the next step is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GoOn {
+pub enum NextStep {
     /// Immediately.
     Now,
     /// When the disk has synced.
@@ -61,7 +61,7 @@ pub struct SubmittedWrite {
 }
 
 /// A journal and its queue.
-pub struct Journaling {
+pub struct SimJournal {
     journal: Journal,
     /// Writes that were submitted together become durable together.
     queue: VecDeque<(ReplicaId, Vec<Write>)>,
@@ -72,10 +72,10 @@ pub struct Journaling {
     pub is_due: bool,
 }
 
-impl Journaling {
+impl SimJournal {
     /// An idle journal.
-    pub fn new(journal: Journal) -> Journaling {
-        Journaling {
+    pub fn new(journal: Journal) -> SimJournal {
+        SimJournal {
             journal,
             queue: VecDeque::new(),
             phase: Phase::Idle,
@@ -121,7 +121,7 @@ impl Journaling {
         random: &mut Random,
         durable: &mut Vec<SubmittedWrite>,
         suspected: &mut Vec<GroupId>,
-    ) -> Result<GoOn, JournalError> {
+    ) -> Result<NextStep, JournalError> {
         match self.phase {
             Phase::Idle if !self.queue.is_empty() => self.begin(random),
             Phase::Idle => self.keep_house(suspected),
@@ -135,14 +135,14 @@ impl Journaling {
                 }
                 Err(JournalError::Full { .. }) => {
                     self.phase = Phase::Held;
-                    Ok(GoOn::After(FULL_RETRY))
+                    Ok(NextStep::After(FULL_RETRY))
                 }
                 Err(error) => Err(error),
             },
         }
     }
 
-    fn begin(&mut self, random: &mut Random) -> Result<GoOn, JournalError> {
+    fn begin(&mut self, random: &mut Random) -> Result<NextStep, JournalError> {
         // Sometimes only part of the queue goes into one round.
         let most = if random.permille(100) { random.between(1, 4) as usize } else { ROUND_MAX };
         let mut writes = Vec::new();
@@ -156,10 +156,10 @@ impl Journaling {
             Err(JournalError::Full { .. }) => Phase::Held,
             Err(error) => return Err(error),
         };
-        Ok(if self.phase == Phase::Held { GoOn::After(FULL_RETRY) } else { GoOn::Synced })
+        Ok(if self.phase == Phase::Held { NextStep::After(FULL_RETRY) } else { NextStep::Synced })
     }
 
-    fn keep_house(&mut self, suspected: &mut Vec<GroupId>) -> Result<GoOn, JournalError> {
+    fn keep_house(&mut self, suspected: &mut Vec<GroupId>) -> Result<NextStep, JournalError> {
         if self.has_more_to_maintain {
             self.has_more_to_maintain = self.journal.maintain()?;
             suspected.extend(self.journal.take_suspected());
@@ -179,17 +179,17 @@ impl Journaling {
         self.next()
     }
 
-    fn next(&self) -> Result<GoOn, JournalError> {
+    fn next(&self) -> Result<NextStep, JournalError> {
         Ok(if !self.queue.is_empty() {
-            GoOn::Now
+            NextStep::Now
         } else if self.has_more_to_maintain {
-            GoOn::After(Duration::from_millis(1))
+            NextStep::After(Duration::from_millis(1))
         } else if self.journal.is_unproven() {
-            GoOn::After(PROVE_AFTER)
+            NextStep::After(PROVE_AFTER)
         } else if self.is_full() || self.journal.is_reserve_amiss() {
-            GoOn::After(Duration::from_secs(1))
+            NextStep::After(Duration::from_secs(1))
         } else {
-            GoOn::Submitted
+            NextStep::Submitted
         })
     }
 }

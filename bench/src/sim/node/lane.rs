@@ -15,13 +15,13 @@ use flotilla_shard::{
 use flotilla_storage::journal::{Change, Write};
 use std::collections::BTreeMap;
 
-use super::clock::{MILLISECOND, Nanos, NodeClock, nanos};
-use super::judges;
-use super::mailbox::{DEATH, ForAll, Notice, Order};
-use super::node::{Hosted, Life};
-use super::options::Options;
-use super::scene::{Scene, name};
-use super::watch::{self, Book};
+use super::mailbox::{Broadcast, DEATH, Notice, Order};
+use super::{HostedReplica, Incarnation};
+use crate::sim::clock::{MILLISECOND, Nanos, NodeClock, nanos};
+use crate::sim::judges;
+use crate::sim::observers::replica::{self as observe, LogObserver};
+use crate::sim::options::Options;
+use crate::sim::state::{SimState, name};
 
 /// How long a preferred replica campaigns without waiting for its election timeout after a start.
 const EAGER: Nanos = 2_000_000_000;
@@ -48,7 +48,7 @@ fn local_ms(local: Nanos) -> i64 {
     (local / MILLISECOND).cast_signed()
 }
 
-impl Life {
+impl Incarnation {
     /// The current time, as the node sees it.
     pub fn now(&self, clock: &NodeClock, now: Nanos, conditions: Conditions) -> Now {
         self.reading.set(clock, now);
@@ -105,46 +105,55 @@ impl Life {
     }
 
     /// Starts a replica.
-    pub fn host(&mut self, scene: &mut Scene, now: &Now, start: ReplicaStart) {
+    pub fn host(&mut self, sim: &mut SimState, now: &Now, start: ReplicaStart) {
         let (id, node) = (start.raft.id, name(self.at).0);
-        let book = Book::reopened(&mut scene.judges, node, &start, &self.reader, self.is_rotten);
+        let book =
+            LogObserver::reopened(&mut sim.judges, node, &start, &self.reader, self.is_rotten);
         let mut replica = Replica::new(start, *now);
         replica.attach_liveness(self.liveness.clone());
-        replica.attach_inspector(scene.inspections.inspector());
+        replica.attach_inspector(sim.inspections.inspector());
         let eager_at = if replica.is_preferred() { now.time.0 } else { Nanos::MAX };
         let (status, descriptor) = (replica.status(), replica.descriptor().clone());
         self.mailbox.publish(descriptor.clone(), status.clone());
         let eager_until = now.time.0 + EAGER;
         let postponed = Postponed::new(descriptor.group);
-        let hosted =
-            Hosted { id, replica, status, book, eager_at, eager_until, postponed, installed: None };
+        let hosted = HostedReplica {
+            id,
+            replica,
+            status,
+            book,
+            eager_at,
+            eager_until,
+            postponed,
+            installed: None,
+        };
         self.replicas.insert(descriptor.group, hosted);
     }
 
     /// Starts or ends a replica while the node runs. False: the process died.
-    fn follow(&mut self, scene: &mut Scene, now: &Now, order: Order) -> bool {
+    fn follow(&mut self, sim: &mut SimState, now: &Now, order: Order) -> bool {
         match order {
             Order::Begin(record, start) => {
                 let (group, id) = (start.meta.descriptor.group, start.raft.id);
                 let (judged, replica) = (judges::Group(group.0), judges::Replica(id.0));
-                scene.judges.born(judged, replica, name(self.at).0);
+                sim.judges.born(judged, replica, name(self.at).0);
                 if start.raft.voters == [id] {
-                    scene.judges.members(judged, &[replica]);
+                    sim.judges.members(judged, &[replica]);
                 }
                 let birth = Write { group, ticket: 0, change: Change::Birth { meta: record } };
                 let effects = Effects { journal: vec![birth], ..Effects::default() };
-                if !self.perform(scene, id, effects) {
+                if !self.perform(sim, id, effects) {
                     return false;
                 }
-                self.host(scene, now, *start);
+                self.host(sim, now, *start);
                 true
             }
-            Order::End(group) => self.end(scene, group),
+            Order::End(group) => self.end(sim, group),
         }
     }
 
     /// Ends the replica of `group`, and deletes its data.
-    fn end(&mut self, scene: &mut Scene, group: GroupId) -> bool {
+    fn end(&mut self, sim: &mut SimState, group: GroupId) -> bool {
         self.mailbox.withdraw(group);
         let Some(mut hosted) = self.replicas.remove(&group) else { return true };
         let mut effects = Effects::default();
@@ -152,16 +161,16 @@ impl Life {
         // Everything that the replica still had to write precedes its death.
         effects.journal.push(Write { group, ticket: DEATH, change: Change::Death });
         effects.removed.push(group);
-        scene.trace.describe(
-            scene.now,
+        sim.trace.describe(
+            sim.now,
             format_args!("node {} group {group}: replica {} ends", name(self.at), hosted.id),
         );
-        self.perform(scene, hosted.id, effects)
+        self.perform(sim, hosted.id, effects)
     }
 
     /// Refuses requests for groups without a replica here. Other nodes' messages to them are for the
     /// thread that starts and ends replicas.
-    fn refuse(&mut self, scene: &mut Scene, events: Vec<Event>) -> bool {
+    fn refuse(&mut self, sim: &mut SimState, events: Vec<Event>) -> bool {
         let mut refusals = Effects::default();
         for event in events {
             let refusal = Refusal::GroupNotFound;
@@ -183,18 +192,18 @@ impl Life {
             }
         }
         // The id matters only for writes to the journal.
-        self.perform(scene, ReplicaId(0), refusals)
+        self.perform(sim, ReplicaId(0), refusals)
     }
 
     /// Delivers all events; every group with events takes one turn. False: the process died.
-    pub fn take_mail(&mut self, scene: &mut Scene, now: &Now) -> bool {
+    pub fn take_mail(&mut self, sim: &mut SimState, now: &Now) -> bool {
         for (from, heartbeat) in self.mailbox.take_heartbeats() {
             if let Some(answer) = self.liveness.receive(now.time, from, heartbeat) {
                 Outbox::send(&self.mailbox, from, vec![OutboundMessage::LaneHeartbeat(answer)]);
             }
         }
         for order in self.mailbox.take_orders() {
-            if !self.follow(scene, now, order) {
+            if !self.follow(sim, now, order) {
                 return false;
             }
         }
@@ -203,9 +212,9 @@ impl Life {
         for notice in for_all {
             for (group, hosted) in &self.replicas {
                 let event = match notice {
-                    ForAll::Unreachable(_) if !hosted.replica.is_sending() => continue,
-                    ForAll::Unreachable(node) => Event::Unreachable(node),
-                    ForAll::MayLead(may_lead) => Event::MayLead(may_lead),
+                    Broadcast::Unreachable(_) if !hosted.replica.is_sending() => continue,
+                    Broadcast::Unreachable(node) => Event::Unreachable(node),
+                    Broadcast::MayLead(may_lead) => Event::MayLead(may_lead),
                 };
                 bags.entry(*group).or_default().push(event);
             }
@@ -213,26 +222,26 @@ impl Life {
         for (group, event) in events {
             bags.entry(group).or_default().push(event);
         }
-        self.turn_all(scene, now, bags)
+        self.turn_all(sim, now, bags)
     }
 
     fn turn_all(
         &mut self,
-        scene: &mut Scene,
+        sim: &mut SimState,
         now: &Now,
         bags: BTreeMap<GroupId, Vec<Event>>,
     ) -> bool {
-        bags.into_iter().all(|(group, events)| self.turn(scene, now, group, events))
+        bags.into_iter().all(|(group, events)| self.turn(sim, now, group, events))
     }
 
-    fn turn(&mut self, scene: &mut Scene, now: &Now, group: GroupId, events: Vec<Event>) -> bool {
-        let Some(hosted) = self.replicas.get_mut(&group) else { return self.refuse(scene, events) };
+    fn turn(&mut self, sim: &mut SimState, now: &Now, group: GroupId, events: Vec<Event>) -> bool {
+        let Some(hosted) = self.replicas.get_mut(&group) else { return self.refuse(sim, events) };
         let (id, mut effects) = (hosted.id, Effects::default());
-        scene.add("events", events.len() as u64);
+        sim.add("events", events.len() as u64);
         if hosted.postponed.postpone(now.time, &events, &mut effects) {
-            scene.count("events postponed");
-            scene.add("acknowledgements without a turn", effects.outbound.len() as u64);
-            return self.perform(scene, id, effects);
+            sim.count("events postponed");
+            sim.add("acknowledgements without a turn", effects.outbound.len() as u64);
+            return self.perform(sim, id, effects);
         }
         hosted.postponed.interrupt();
         hosted.postponed.deliver(&mut hosted.replica, now, &mut effects);
@@ -243,7 +252,7 @@ impl Life {
                 hosted.installed = Some(*position);
             }
             if matches!(event, Event::GroupEnded) {
-                scene.judges.group_ends(judges::Group(group.0));
+                sim.judges.group_ends(judges::Group(group.0));
             }
             hosted.replica.handle(now, event, &mut effects);
         }
@@ -251,32 +260,32 @@ impl Life {
             hosted.replica.turn(now, &mut effects);
         }
         hosted.postponed.note(&hosted.replica);
-        scene.add("entries with several writes", bundles_in(&effects));
-        self.watch(scene, group, &effects);
-        self.perform(scene, id, effects)
+        sim.add("entries with several writes", bundles_in(&effects));
+        self.watch(sim, group, &effects);
+        self.perform(sim, id, effects)
     }
 
-    fn watch(&mut self, scene: &mut Scene, group: GroupId, effects: &Effects) {
-        let Hosted { id, replica, status, book, installed, .. } =
+    fn watch(&mut self, sim: &mut SimState, group: GroupId, effects: &Effects) {
+        let HostedReplica { id, replica, status, book, installed, .. } =
             self.replicas.get_mut(&group).expect("it made a turn");
         let status = status.snapshot(replica.descriptor());
         let id = judges::Replica(id.0);
         let installed = installed.take();
-        book.turned(&mut scene.judges, id, &status, &effects.journal, installed);
+        book.turned(&mut sim.judges, id, &status, &effects.journal, installed);
         if installed.is_some() {
             book.has_members_of(replica);
         }
-        scene.inspections.report(&mut scene.judges, name(self.at).0);
+        sim.inspections.report(&mut sim.judges, name(self.at).0);
         if book.has_new_epoch(replica) {
-            scene.trace.describe(
-                scene.now,
+            sim.trace.describe(
+                sim.now,
                 format_args!("node {} group {group}: {:?}", name(self.at), replica.report()),
             );
-            watch::owns(&mut scene.judges, name(self.at).0, replica.descriptor());
+            observe::owns(&mut sim.judges, name(self.at).0, replica.descriptor());
             self.mailbox.publish(replica.descriptor().clone(), replica.status());
         }
-        scene.trace.note(&[
-            scene.now,
+        sim.trace.note(&[
+            sim.now,
             self.at as u64,
             group.0,
             status.term,
@@ -286,13 +295,13 @@ impl Life {
             effects.journal.len() as u64,
             effects.outbound.len() as u64,
         ]);
-        if scene.trace.has_text() && !effects.journal.is_empty() {
-            let (at, now) = (name(self.at), scene.now);
+        if sim.trace.has_text() && !effects.journal.is_empty() {
+            let (at, now) = (name(self.at), sim.now);
             let writes: Vec<String> =
                 effects.journal.iter().map(|write| format!("{:?}", write.change)).collect();
             let writes = writes.join(" ");
             let text: String = writes.chars().take(200).collect();
-            scene.trace.describe(
+            sim.trace.describe(
                 now,
                 format_args!(
                     "node {at} group {group} {:?} term {} last {} commit {} applied {}: {text}",
@@ -307,13 +316,13 @@ impl Life {
     }
 
     /// Sends ticks to all groups that need one. False: the process died.
-    pub fn tick(&mut self, scene: &mut Scene, now: &Now) -> bool {
+    pub fn tick(&mut self, sim: &mut SimState, now: &Now) -> bool {
         for (node, heartbeat) in self.liveness.heartbeats_due(now.time) {
             Outbox::send(&self.mailbox, node, vec![OutboundMessage::LaneHeartbeat(heartbeat)]);
         }
         let woken = self.liveness.take_woken(now.time, false);
-        let freeze = self.wants_freeze(scene, now);
-        let heartbeat = scene.options.heartbeat_interval;
+        let freeze = self.wants_freeze(sim, now);
+        let heartbeat = sim.options.heartbeat_interval;
         let trim = now.conditions.log_keep_bytes < u64::MAX;
         let mut bags: BTreeMap<GroupId, Vec<Event>> = BTreeMap::new();
         for (group, hosted) in &mut self.replicas {
@@ -332,11 +341,11 @@ impl Life {
                 bags.entry(*group).or_default();
             }
         }
-        self.turn_all(scene, now, bags)
+        self.turn_all(sim, now, bags)
     }
 
-    fn wants_freeze(&mut self, scene: &mut Scene, now: &Now) -> bool {
-        let options = &scene.options;
+    fn wants_freeze(&mut self, sim: &mut SimState, now: &Now) -> bool {
+        let options = &sim.options;
         let pressure: u64 =
             self.replicas.values().map(|hosted| hosted.replica.checkpoint_pressure_bytes()).sum();
         let is_old = now.time.0 - self.frozen_at >= nanos(options.checkpoint_age);
@@ -348,17 +357,17 @@ impl Life {
     }
 
     /// Informs the replicas whether the node is reluctant to lead.
-    pub fn set_reluctant(&mut self, scene: &mut Scene, now: &Now, is_reluctant: bool) -> bool {
+    pub fn set_reluctant(&mut self, sim: &mut SimState, now: &Now, is_reluctant: bool) -> bool {
         if std::mem::replace(&mut self.is_reluctant, is_reluctant) == is_reluctant {
             return true;
         }
         let bag = |group: &GroupId| (*group, vec![Event::Reluctant(is_reluctant)]);
         let bags = self.replicas.keys().map(bag).collect();
-        self.turn_all(scene, now, bags)
+        self.turn_all(sim, now, bags)
     }
 }
 
-impl Hosted {
+impl HostedReplica {
     fn is_eager(&mut self, now: Nanos) -> bool {
         if now < self.eager_at {
             return false;

@@ -26,8 +26,8 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::clock::Reading;
-use super::random::Random;
+use crate::sim::clock::ClockReading;
+use crate::sim::random::Random;
 
 /// The ticket of a death in the journal. Replicas never use it: they count from 1.
 pub const DEATH: u64 = u64::MAX;
@@ -58,7 +58,7 @@ pub enum Order {
 
 /// Events for the replicas of all groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ForAll {
+pub enum Broadcast {
     /// This node cannot be reached.
     Unreachable(NodeId),
     /// Whether the node may lead.
@@ -66,9 +66,9 @@ pub enum ForAll {
 }
 
 #[derive(Default)]
-struct Inner {
+struct Queues {
     events: Vec<(GroupId, Event)>,
-    for_all: Vec<ForAll>,
+    for_all: Vec<Broadcast>,
     heartbeats: Vec<(NodeId, LaneHeartbeat)>,
     outgoing: Vec<(NodeId, PeerMessage)>,
     timers: Vec<(Duration, oneshot::Sender<()>)>,
@@ -95,20 +95,20 @@ struct Inner {
 /// The shared queues; clones share them.
 #[derive(Clone)]
 pub struct Mailbox {
-    inner: Arc<Mutex<Inner>>,
-    clock: Reading,
+    inner: Arc<Mutex<Queues>>,
+    clock: ClockReading,
     random: Arc<Mutex<Random>>,
     handle: Handle,
 }
 
 impl Mailbox {
     /// Empty queues. `handle` is never used: no part of a simulated node runs by itself.
-    pub fn new(clock: Reading, random: Random, handle: Handle) -> Mailbox {
+    pub fn new(clock: ClockReading, random: Random, handle: Handle) -> Mailbox {
         let random = Arc::new(Mutex::new(random));
         Mailbox { inner: Arc::default(), clock, random, handle }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, Queues> {
         self.inner.lock().expect("no thread panics while holding it")
     }
 
@@ -173,7 +173,7 @@ impl Mailbox {
     }
 
     /// Removes and returns the events for replicas.
-    pub fn take_events(&self) -> (Vec<(GroupId, Event)>, Vec<ForAll>) {
+    pub fn take_events(&self) -> (Vec<(GroupId, Event)>, Vec<Broadcast>) {
         let mut inner = self.lock();
         (std::mem::take(&mut inner.events), std::mem::take(&mut inner.for_all))
     }
@@ -285,7 +285,7 @@ impl LocalShards for Mailbox {
     }
 
     fn unreachable(&self, node: NodeId) {
-        self.lock().for_all.push(ForAll::Unreachable(node));
+        self.lock().for_all.push(Broadcast::Unreachable(node));
     }
 
     fn receive_snapshots(&self, from: NodeId, messages: Vec<SnapshotMessage>) {
@@ -403,11 +403,11 @@ impl CheckpointCompletion for Mailbox {
     }
 
     fn unavailable(&self, error: &StoreError) {
-        self.lock().for_all.push(ForAll::MayLead(error.is_disk_full()));
+        self.lock().for_all.push(Broadcast::MayLead(error.is_disk_full()));
     }
 
     fn available(&self) {
-        self.lock().for_all.push(ForAll::MayLead(true));
+        self.lock().for_all.push(Broadcast::MayLead(true));
     }
 
     fn failed(&self, error: &StoreError) {

@@ -1,10 +1,19 @@
-//! One simulated node: a permanent disk and clock, and an incarnation (`Life`) that ends with each
+//! One simulated node: a permanent disk and clock, and an incarnation (`Incarnation`) that ends with each
 //! crash.
 //!
 //! A life is assembled as in a real node: journal, store, recovery of each group, replicas,
 //! checkpoints, snapshots, router. All of that is the product's code; only the wiring is made here.
 //!
 //! What is absent: the cluster's bootstrap, which has tests of its own, sockets, and settings.
+
+pub mod disk;
+pub mod effects;
+pub mod jobs;
+pub mod journal;
+mod lane;
+pub mod mailbox;
+pub mod replica_lifecycle;
+pub mod router_tasks;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -34,18 +43,17 @@ use flotilla_storage::store::{
 use prometheus::Registry;
 use tokio::runtime::Handle;
 
-use super::clock::{Nanos, NodeClock, Reading, nanos};
-use super::disk::{self, JOURNAL};
-use super::jobs::Interpreter;
-use super::journaling::Journaling;
+use self::disk::{JOURNAL, SpaceMonitor};
+use self::jobs::Interpreter;
+use self::journal::SimJournal;
+use self::mailbox::Mailbox;
+use self::replica_lifecycle::ReplicaLifecycle;
+use self::router_tasks::Tasks;
+use super::clock::{ClockReading, Nanos, NodeClock, nanos};
 use super::judges::Group;
-use super::lifecycle_steps::ResidentsWork;
-use super::mailbox::Mailbox;
+use super::observers::replica::LogObserver;
 use super::options::Options;
-use super::room::{self, Room};
-use super::scene::{Scene, name};
-use super::tasks::Tasks;
-use super::watch::Book;
+use super::state::{SimState, name};
 
 /// Memory budget for requests: more than any life needs.
 const BUDGET_BYTES: u64 = 64 << 20;
@@ -57,11 +65,11 @@ pub struct Node {
     /// Its disk.
     pub fs: SimFs,
     /// The store's file on that disk.
-    pub place: disk::Place,
+    pub place: disk::SimStoreFile,
     /// Its clock.
     pub clock: NodeClock,
     /// Its current incarnation; `None` while it is down.
-    pub life: Option<Life>,
+    pub life: Option<Incarnation>,
     /// Number of its incarnations.
     pub lives: u64,
     /// The creation of all its groups is durable.
@@ -85,7 +93,7 @@ pub struct Node {
 }
 
 /// A replica on this node.
-pub struct Hosted {
+pub struct HostedReplica {
     /// Its id.
     pub id: ReplicaId,
     /// The product's replica.
@@ -93,7 +101,7 @@ pub struct Hosted {
     /// Its published status.
     pub status: Arc<PublishedStatus>,
     /// Its observed state, for the judges.
-    pub book: Book,
+    pub book: LogObserver,
     /// When a preferred replica of a group without a leader campaigns next, and the end of that
     /// period.
     pub eager_at: Nanos,
@@ -106,7 +114,7 @@ pub struct Hosted {
 }
 
 /// A node while it runs.
-pub struct Life {
+pub struct Incarnation {
     /// Its node's index.
     pub at: usize,
     /// Its number.
@@ -114,13 +122,13 @@ pub struct Life {
     /// The queues between its parts.
     pub mailbox: Mailbox,
     /// The time that its parts read.
-    pub reading: Reading,
+    pub reading: ClockReading,
     /// The router.
     pub router: Router,
     /// Receives messages of other nodes.
     pub sink: Arc<dyn Inbound>,
     /// The journal.
-    pub journal: Journaling,
+    pub journal: SimJournal,
     /// Reads of the log.
     pub reader: JournalReader,
     /// Queue for frozen memtables.
@@ -130,7 +138,7 @@ pub struct Life {
     /// Queue for snapshot orders.
     pub snapshot_handle: SnapshotHandle,
     /// The monitor of its disk.
-    pub room: Room,
+    pub room: SpaceMonitor,
     /// Runs the programs of its router.
     pub interpreter: Arc<Interpreter>,
     /// The snapshot service.
@@ -140,9 +148,9 @@ pub struct Life {
     /// Milliseconds from its steady clock to the two middle values of the nodes' wall clocks.
     pub middle_ms: Option<[i64; 2]>,
     /// By group.
-    pub replicas: BTreeMap<GroupId, Hosted>,
+    pub replicas: BTreeMap<GroupId, HostedReplica>,
     /// The thread that starts and ends replicas.
-    pub lifecycle: ResidentsWork,
+    pub lifecycle: ReplicaLifecycle,
     /// Synced data on its disk was damaged before it started.
     pub is_rotten: bool,
     /// The process dies after this many effects.
@@ -158,14 +166,14 @@ pub struct Life {
     /// Its part in the agreement on the next format.
     pub upgrade: Upgrade,
     /// Its scheduled steps.
-    pub due: Due,
+    pub due: ScheduledSteps,
     /// Those of its router.
     pub tasks: Tasks,
 }
 
 /// Scheduled steps of a life.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Due {
+pub struct ScheduledSteps {
     /// The lane's.
     pub lane: bool,
     /// The checkpoints'.
@@ -179,29 +187,29 @@ pub struct Due {
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct NotOpened(String);
+pub struct OpenFailure(String);
 
-fn not_opened(error: impl std::error::Error) -> NotOpened {
-    NotOpened(error.to_string())
+fn not_opened(error: impl std::error::Error) -> OpenFailure {
+    OpenFailure(error.to_string())
 }
 
 impl Node {
     /// A node that never ran.
-    pub fn new(at: usize, scene: &mut Scene) -> Node {
-        let mut clock = NodeClock::new(&mut scene.random);
-        let drift = i64::from(scene.options.drift_max_ppm);
-        clock.set_drift(0, scene.random.between(0, 2 * drift as u64) as i64 - drift);
-        clock.set_wall(scene.random.between(0, 20) as i64 - 10);
-        let fs = SimFs::new(scene.random.number());
+    pub fn new(at: usize, sim: &mut SimState) -> Node {
+        let mut clock = NodeClock::new(&mut sim.random);
+        let drift = i64::from(sim.options.drift_max_ppm);
+        clock.set_drift(0, sim.random.between(0, 2 * drift as u64) as i64 - drift);
+        clock.set_wall(sim.random.between(0, 20) as i64 - 10);
+        let fs = SimFs::new(sim.random.number());
         Node {
             at,
-            place: disk::Place::new(&fs),
+            place: disk::SimStoreFile::new(&fs),
             fs,
             clock,
             life: None,
             lives: 0,
             is_born: false,
-            marks: first_marks(&scene.options),
+            marks: first_marks(&sim.options),
             paused_until: 0,
             stalled_until: 0,
             is_rotten: false,
@@ -219,44 +227,44 @@ impl Node {
     /// Failed disk operations. The node remains down.
     pub fn open(
         &mut self,
-        scene: &mut Scene,
+        sim: &mut SimState,
         descriptors: &[Descriptor],
         origin: std::time::Instant,
         handle: &Handle,
-    ) -> Result<(), NotOpened> {
+    ) -> Result<(), OpenFailure> {
         self.lives += 1;
-        let options = scene.options.clone();
-        let journal_options = journal_options(&options, scene.random.number());
+        let options = sim.options.clone();
+        let journal_options = journal_options(&options, sim.random.number());
         let fs = Arc::new(self.fs.clone());
         let (mut journal, recovery) =
             Journal::open(fs, JOURNAL, journal_options).map_err(not_opened)?;
-        count_recovery(scene, &recovery);
-        let (store, states) = self.open_store(scene, &options)?;
+        count_recovery(sim, &recovery);
+        let (store, states) = self.open_store(sim, &options)?;
         let mut start = start_options(name(self.at), &options);
         let mine = descriptors.iter().filter(|it| it.replica_on(name(self.at)).is_some());
         let founded = mine.cloned().collect();
-        let data = Data { journal: &mut journal, recovery, store: &store, states };
-        let (inventory, starts) = self.restore(scene, founded, &mut start, data)?;
-        let reading = Reading::new(origin);
-        reading.set(&self.clock, scene.now);
-        let mailbox = Mailbox::new(reading.clone(), scene.random.fork(), handle.clone());
+        let data = OpenedData { journal: &mut journal, recovery, store: &store, states };
+        let (inventory, starts) = self.restore(sim, founded, &mut start, data)?;
+        let reading = ClockReading::new(origin);
+        reading.set(&self.clock, sim.now);
+        let mailbox = Mailbox::new(reading.clone(), sim.random.fork(), handle.clone());
         let lifecycle = Lifecycle::new(inventory);
         let lifecycle =
-            ResidentsWork::new(self.at, lifecycle, self.fs.clone(), store.clone(), start);
+            ReplicaLifecycle::new(self.at, lifecycle, self.fs.clone(), store.clone(), start);
         let release = start.replica.format_newest;
         let parts =
-            Parts { mailbox, reading, journal, store, place: self.place.clone(), lifecycle };
+            Components { mailbox, reading, journal, store, place: self.place.clone(), lifecycle };
         let mut life = assemble(self.at, self.lives, &options, parts)?;
-        let now = life.now(&self.clock, scene.now, life.conditions(self.is_full, &options));
+        let now = life.now(&self.clock, sim.now, life.conditions(self.is_full, &options));
         life.is_rotten = self.is_rotten;
         for start in starts {
             if start.raft.suspect {
-                scene.count("suspect replicas started");
+                sim.count("suspect replicas started");
             }
             if start.restored.needs_snapshot {
-                scene.count("replicas started without rows");
+                sim.count("replicas started without rows");
             }
-            life.host(scene, &now, start);
+            life.host(sim, &now, start);
         }
         let others = (0..options.nodes as usize).filter(|other| *other != self.at).map(name);
         life.release = release;
@@ -274,12 +282,12 @@ impl Node {
     /// Restores the replicas that live on the disk, and deletes what is left of others.
     fn restore(
         &mut self,
-        scene: &mut Scene,
+        sim: &mut SimState,
         founded: Vec<Descriptor>,
         start: &mut StartOptions,
-        data: Data<'_>,
-    ) -> Result<(Inventory, Vec<ReplicaStart>), NotOpened> {
-        let Data { journal, mut recovery, store, states } = data;
+        data: OpenedData<'_>,
+    ) -> Result<(Inventory, Vec<ReplicaStart>), OpenFailure> {
+        let OpenedData { journal, mut recovery, store, states } = data;
         if !self.is_born {
             recovery::bootstrap_groups(founded.clone(), journal, &mut recovery)
                 .map_err(not_opened)?;
@@ -289,7 +297,7 @@ impl Node {
             states.into_iter().map(|state| (state.group, state)).collect();
         let damaged: BTreeMap<GroupId, String> =
             store.damaged().iter().map(|shard| (shard.group, shard.error.to_string())).collect();
-        start.replica.format_newest = self.choose_release(scene);
+        start.replica.format_newest = self.choose_release(sim);
         let mut inventory = disk::load_inventory(&self.fs).map_err(not_opened)?;
         let stored = |group| {
             let meta = ShardMeta::decode(states.get(&group)?.meta.clone()).ok()?;
@@ -298,7 +306,7 @@ impl Node {
         let found = inventory.compare(name(self.at), founded, &recovery, stored);
         recovery::end_groups(&found.ended, journal, &mut recovery).map_err(not_opened)?;
         for group in found.ended {
-            scene.judges.is_vacant(Group(group.0), name(self.at).0, self.is_rotten);
+            sim.judges.is_vacant(Group(group.0), name(self.at).0, self.is_rotten);
         }
         let mut all = Vec::new();
         for present in found.present {
@@ -310,43 +318,43 @@ impl Node {
         }
         let is_left = |group: &&GroupId| !all.iter().any(|(id, _)| id == *group);
         for group in damaged.keys().chain(states.keys()).filter(is_left) {
-            scene.count("shards without a replica removed at a start");
+            sim.count("shards without a replica removed at a start");
             store.abandon(*group).map_err(not_opened)?;
         }
         let mut starts = Vec::new();
         for (_, remains) in all {
-            let opened = remains.open(start, scene.random.number(), false, store, journal);
+            let opened = remains.open(start, sim.random.number(), false, store, journal);
             starts.push(opened.map_err(not_opened)?);
         }
         Ok((inventory, starts))
     }
 
     /// An older release refuses a directory with newer marks.
-    fn choose_release(&self, scene: &mut Scene) -> Format {
+    fn choose_release(&self, sim: &mut SimState) -> Format {
         let mut earlier = EARLIER_RELEASES.to_vec();
-        if let Some(combined) = scene.options.combined {
+        if let Some(combined) = sim.options.combined {
             earlier.push(FORMAT_WITH_COLLECTIONS);
-            earlier.retain(|_| scene.now < nanos(combined.upgrade_at));
+            earlier.retain(|_| sim.now < nanos(combined.upgrade_at));
         }
         earlier.retain(|reads| *reads >= self.marks.marked);
         // One node keeps a combined life at its first format until the operator comes.
-        let stays = scene.options.combined.is_some() && self.at == 0;
-        match !earlier.is_empty() && (stays || scene.random.permille(400)) {
-            true => scene.random.pick(&earlier),
+        let stays = sim.options.combined.is_some() && self.at == 0;
+        match !earlier.is_empty() && (stays || sim.random.permille(400)) {
+            true => sim.random.pick(&earlier),
             false => FORMAT_NEWEST,
         }
     }
 
     fn open_store(
         &self,
-        scene: &mut Scene,
+        sim: &mut SimState,
         options: &Options,
-    ) -> Result<(Store, Vec<ShardState>), NotOpened> {
+    ) -> Result<(Store, Vec<ShardState>), OpenFailure> {
         let (defaults, ballast) =
             (StoreOptions::default(), options.combined.and_then(|it| it.ballast));
         let store_options = StoreOptions {
             free_bytes_min: ballast
-                .map_or(defaults.free_bytes_min, |it| room::reserve_of(it.disk_bytes)),
+                .map_or(defaults.free_bytes_min, |it| disk::reserve_of(it.disk_bytes)),
             cache_bytes: 1 << 20,
             merged_bytes_max: options.merged_bytes,
             compact_file_bytes_min: 4 << 20,
@@ -360,7 +368,7 @@ impl Node {
         };
         match open(self.is_born) {
             Err(StoreError::Unreadable { .. }) if self.is_rotten => {
-                scene.count("stores set aside");
+                sim.count("stores set aside");
                 disk::set_store_aside(&self.fs).map_err(not_opened)?;
                 open(false).map_err(not_opened)
             }
@@ -388,7 +396,7 @@ impl Node {
 }
 
 /// The opened data of a node.
-struct Data<'a> {
+struct OpenedData<'a> {
     journal: &'a mut Journal,
     recovery: Recovery,
     store: &'a Store,
@@ -396,13 +404,13 @@ struct Data<'a> {
 }
 
 /// What the parts of a running node are made from.
-struct Parts {
+struct Components {
     mailbox: Mailbox,
-    reading: Reading,
+    reading: ClockReading,
     journal: Journal,
     store: Store,
-    place: disk::Place,
-    lifecycle: ResidentsWork,
+    place: disk::SimStoreFile,
+    lifecycle: ReplicaLifecycle,
 }
 
 fn journal_options(options: &Options, boot_nonce: u64) -> JournalOptions {
@@ -436,12 +444,12 @@ const EARLIER_RELEASES: [Format; 2] = [FORMAT_OLDEST, 10];
 /// How long all nodes must have read a newer format before it is used.
 const UPGRADE_AFTER: Duration = Duration::from_secs(5);
 
-fn count_recovery(scene: &mut Scene, recovery: &Recovery) {
-    scene.count("journals recovered");
+fn count_recovery(sim: &mut SimState, recovery: &Recovery) {
+    sim.count("journals recovered");
     if recovery.torn_bytes > 0 {
-        scene.count("torn tails cut");
+        sim.count("torn tails cut");
     }
-    scene.add("damaged journal records met", recovery.corrupt.len() as u64);
+    sim.add("damaged journal records met", recovery.corrupt.len() as u64);
 }
 
 fn start_options(node: NodeId, options: &Options) -> StartOptions {
@@ -473,7 +481,7 @@ fn router_of(
     piece_bytes: u32,
     mailbox: &Mailbox,
     interpreter: Arc<Interpreter>,
-) -> Result<Router, NotOpened> {
+) -> Result<Router, OpenFailure> {
     let router = Router::with_environment(
         RouterOptions { piece_bytes, ..RouterOptions::new(name(at)) },
         mailbox.clone(),
@@ -495,10 +503,15 @@ fn snapshot_options(number: u64, options: &Options) -> SnapshotOptions {
     }
 }
 
-fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<Life, NotOpened> {
-    let Parts { mailbox, reading, journal, store, place, lifecycle } = parts;
+fn assemble(
+    at: usize,
+    number: u64,
+    options: &Options,
+    parts: Components,
+) -> Result<Incarnation, OpenFailure> {
+    let Components { mailbox, reading, journal, store, place, lifecycle } = parts;
     let ballast = options.combined.and_then(|combined| combined.ballast);
-    let room = Room::new(store.clone(), place, ballast.map(|ballast| ballast.disk_bytes));
+    let room = SpaceMonitor::new(store.clone(), place, ballast.map(|ballast| ballast.disk_bytes));
     let reader = journal.reader();
     let completion: Arc<dyn CheckpointCompletion> = Arc::new(mailbox.clone());
     let (checkpoint_handle, checkpoints) =
@@ -521,7 +534,7 @@ fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<L
     liveness.set_replicas([1, 200, 100_000, 100_000][(seed % 4) as usize]);
     let interpreter = Arc::new(Interpreter::new(mailbox.clone(), options));
     let router = router_of(at, options.piece_bytes, &mailbox, interpreter.clone())?;
-    Ok(Life {
+    Ok(Incarnation {
         tasks: Tasks::new(mailbox.clone()),
         sink: router.sink(),
         at,
@@ -529,7 +542,7 @@ fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<L
         mailbox,
         reading,
         router,
-        journal: Journaling::new(journal),
+        journal: SimJournal::new(journal),
         reader,
         checkpoint_handle,
         checkpoints,
@@ -549,29 +562,29 @@ fn assemble(at: usize, number: u64, options: &Options, parts: Parts) -> Result<L
         // Until the release of this incarnation is known.
         release: FORMAT_NEWEST,
         upgrade: Upgrade::new(FORMAT_NEWEST, UPGRADE_AFTER, Marks::default(), number, false, []),
-        due: Due::default(),
+        due: ScheduledSteps::default(),
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::scene::Scene;
-    use super::super::trace::Trace;
-    use super::super::watch;
-    use super::super::world::descriptors;
     use super::*;
+    use crate::sim::observers::replica as observe;
+    use crate::sim::state::SimState;
+    use crate::sim::trace::Trace;
+    use crate::sim::world::descriptors;
 
     /// Starts a node of a cluster of three, whose first start is interrupted after this many disk
     /// operations. False: the start needed fewer.
     fn starts_again(operations: u64, end: fn(&SimFs)) -> bool {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let options = Options { nodes: 3, replicas: 3, ..Options::plain(operations, None) };
-        let mut scene = Scene::new(options, Trace::new(None));
-        let descriptors = descriptors(&scene.options, 0);
-        watch::members(&mut scene.judges, &descriptors);
-        let mut node = Node::new(0, &mut scene);
+        let mut sim = SimState::new(options, Trace::new(None));
+        let descriptors = descriptors(&sim.options, 0);
+        observe::members(&mut sim.judges, &descriptors);
+        let mut node = Node::new(0, &mut sim);
         let mut open = |node: &mut Node| {
-            node.open(&mut scene, &descriptors, std::time::Instant::now(), runtime.handle())
+            node.open(&mut sim, &descriptors, std::time::Instant::now(), runtime.handle())
         };
         node.fs.fail_after(operations);
         let first = open(&mut node);

@@ -19,9 +19,9 @@ use flotilla_storage::sim::SimFs;
 use flotilla_storage::store::Store;
 
 use super::disk;
-use super::judges::{Group, Replica};
 use super::mailbox::{Mailbox, Notice, Order};
-use super::scene::{Scene, name};
+use crate::sim::judges::{Group, Replica};
+use crate::sim::state::{SimState, name};
 
 /// Pause after a failed write of the list.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub const STEP_MAX: Duration = Duration::from_millis(10);
 
 /// The state of the thread.
-pub struct ResidentsWork {
+pub struct ReplicaLifecycle {
     at: usize,
     lifecycle: Lifecycle,
     fs: SimFs,
@@ -42,7 +42,7 @@ pub struct ResidentsWork {
     pub is_due: bool,
 }
 
-impl ResidentsWork {
+impl ReplicaLifecycle {
     /// The state at the start of the node `at`.
     pub fn new(
         at: usize,
@@ -50,8 +50,8 @@ impl ResidentsWork {
         fs: SimFs,
         store: Store,
         start: StartOptions,
-    ) -> ResidentsWork {
-        ResidentsWork { at, lifecycle, fs, store, start, waiting: None, is_due: false }
+    ) -> ReplicaLifecycle {
+        ReplicaLifecycle { at, lifecycle, fs, store, start, waiting: None, is_due: false }
     }
 
     /// True if nothing is left to do.
@@ -60,24 +60,24 @@ impl ResidentsWork {
     }
 
     /// Handles a notice. Returns the pause until the next step, if there is one.
-    pub fn step(&mut self, scene: &mut Scene, mailbox: &Mailbox) -> Option<Duration> {
+    pub fn step(&mut self, sim: &mut SimState, mailbox: &Mailbox) -> Option<Duration> {
         if self.waiting.is_none() {
-            self.waiting = self.decide(scene, mailbox.take_notice()?);
+            self.waiting = self.decide(sim, mailbox.take_notice()?);
         }
         let Some(step) = self.waiting.take() else { return Some(Duration::ZERO) };
         if step.needs_inventory() {
             if disk::save_inventory(&self.fs, self.lifecycle.inventory()).is_err() {
-                scene.count("lists of replicas that could not be written");
+                sim.count("lists of replicas that could not be written");
                 self.waiting = Some(step);
                 return Some(RETRY_INTERVAL);
             }
-            self.report_saved(scene);
+            self.report_saved(sim);
         }
-        self.carry_out(scene, mailbox, step);
+        self.carry_out(sim, mailbox, step);
         Some(Duration::ZERO)
     }
 
-    fn decide(&mut self, scene: &mut Scene, notice: Notice) -> Option<LifecycleStep> {
+    fn decide(&mut self, sim: &mut SimState, notice: Notice) -> Option<LifecycleStep> {
         let node = name(self.at).0;
         match notice {
             Notice::Addressed(from, group, replica) => {
@@ -89,43 +89,43 @@ impl ResidentsWork {
                 self.lifecycle.founded(replica, ShardMeta::new(descriptor))
             }
             Notice::Removed(group, replica) => {
-                scene.judges.dies(Group(group.0), Replica(replica.0), node);
+                sim.judges.dies(Group(group.0), Replica(replica.0), node);
                 self.lifecycle.removed(group, replica)
             }
             Notice::JournalDone(group) => {
-                scene.judges.journal_is_free(Group(group.0), node);
+                sim.judges.journal_is_free(Group(group.0), node);
                 self.lifecycle.journal_done(group);
                 None
             }
             Notice::StoreDone(group) => {
-                scene.judges.store_is_free(Group(group.0), node);
+                sim.judges.store_is_free(Group(group.0), node);
                 self.lifecycle.store_done(group);
                 None
             }
         }
     }
 
-    fn report_saved(&self, scene: &mut Scene) {
+    fn report_saved(&self, sim: &mut SimState) {
         for (group, latest) in self.lifecycle.inventory().iter() {
             let replica = Replica(latest.replica.0);
-            scene.judges.listed(Group(group.0), replica, latest.is_dead);
+            sim.judges.listed(Group(group.0), replica, latest.is_dead);
         }
     }
 
-    fn carry_out(&self, scene: &mut Scene, mailbox: &Mailbox, step: LifecycleStep) {
+    fn carry_out(&self, sim: &mut SimState, mailbox: &Mailbox, step: LifecycleStep) {
         match step {
             LifecycleStep::Send(node, note) => {
                 Outbox::send(mailbox, node, vec![OutboundMessage::Note(note)]);
             }
             LifecycleStep::Begin { replica, meta } => {
-                scene.count("replicas born");
+                sim.count("replicas born");
                 let birth = Birth { replica: Some(replica), meta: *meta };
                 let record = birth.encode();
-                let start = new_learner(birth, &self.start, scene.random.number(), &self.store);
+                let start = new_learner(birth, &self.start, sim.random.number(), &self.store);
                 mailbox.order(Order::Begin(record, Box::new(start)));
             }
             LifecycleStep::End(group) => {
-                scene.count("replicas buried");
+                sim.count("replicas buried");
                 mailbox.order(Order::End(group));
             }
         }

@@ -4,8 +4,8 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
-use super::client::Woken;
 use super::mailbox::Mailbox;
+use crate::sim::clients::WakeQueue;
 
 /// The tasks of the node at this index are woken with the sum. Clients have lower numbers, errands higher ones.
 pub const TASKS: usize = usize::MAX / 2;
@@ -23,7 +23,7 @@ impl Tasks {
     }
 
     /// Starts the new ones. With `is_woken`, the others go on too.
-    pub fn run(&mut self, woken: &Woken, at: usize, mut is_woken: bool) {
+    pub fn run(&mut self, woken: &WakeQueue, at: usize, mut is_woken: bool) {
         loop {
             let spawned = self.mailbox.take_tasks();
             if spawned.is_empty() && !std::mem::take(&mut is_woken) {

@@ -19,17 +19,17 @@ use flotilla_shard::{
 };
 use flotilla_storage::store::{Lookup, PageOptions};
 
-use super::judges::{Collection, Group, Judges, Keys};
-use super::watch::{self, keys_of};
+use super::replica::{self as observe, keys_of};
+use crate::sim::judges::{Collection, Group, Judges, Keys};
 
 const COMMITTED: WriteOutcome = WriteOutcome::Transaction(TransactionOutcome::Committed);
 
 /// What the inspectors of all replicas have seen; clones share it.
 #[derive(Clone, Default)]
-pub struct Inspections(Rc<RefCell<Shared>>);
+pub struct Inspections(Rc<RefCell<InspectionState>>);
 
 #[derive(Default)]
-struct Shared {
+struct InspectionState {
     /// With the group and the index of the entry.
     observations: Vec<(GroupId, u64, Observation)>,
     /// The keys that have ever had a collection.
@@ -61,7 +61,7 @@ impl Inspections {
         for (group, index, observation) in self.0.borrow_mut().observations.drain(..) {
             let group = Group(group.0);
             match observation {
-                Observation::Range(descriptor) => watch::owns(judges, node, &descriptor),
+                Observation::Range(descriptor) => observe::owns(judges, node, &descriptor),
                 Observation::Locks { range, locks } => judges.locks(group, index, &range, &locks),
                 Observation::Commit { anchor, locks } => {
                     judges.commit_took_effect(group, index, &anchor, &locks);
@@ -79,11 +79,11 @@ impl Inspections {
 
 struct ReplicaInspector {
     shared: Inspections,
-    before: Option<Before>,
+    before: Option<PendingWrite>,
 }
 
 /// A write, and the state to which it is applied.
-struct Before {
+struct PendingWrite {
     range: KeyRange,
     range_version: u64,
     rows_version: u64,
@@ -108,7 +108,7 @@ impl Inspector for ReplicaInspector {
         write.for_each_key(|key| keys.push(key.slice_ref(pages::key_of(key))));
         keys.sort_unstable();
         keys.dedup();
-        self.before = Some(Before {
+        self.before = Some(PendingWrite {
             range: descriptor.range.clone(),
             range_version: descriptor.epoch.version,
             rows_version: machine.shard().version(),
@@ -152,7 +152,7 @@ impl Inspector for ReplicaInspector {
     }
 }
 
-impl Shared {
+impl InspectionState {
     /// True if no other replica has applied this entry yet.
     fn is_first_at(&mut self, machine: &Machine, position: Position) -> bool {
         let (group, at) = (machine.descriptor().group, (position.term.0, position.index.0));

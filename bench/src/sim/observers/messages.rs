@@ -7,7 +7,7 @@ use flotilla_router::peer::PeerMessage;
 use flotilla_shard::Message;
 use flotilla_shard::raft::AppendOutcome;
 
-use super::judges::{Group, Judges, Replica};
+use crate::sim::judges::{Group, Judges, Replica};
 
 /// Reports that `message` leaves its node.
 pub fn left(judges: &mut Judges, message: &PeerMessage) {

@@ -15,12 +15,12 @@ use flotilla_shard::{
 use flotilla_storage::journal::{Change, JournalReader, Write};
 use flotilla_storage::store::PageOptions;
 
-use super::judges::{self, Configuration, Group, Judges, Keys, Reopened};
-use super::trace::{HASH_START, hash};
+use crate::sim::judges::{self, Configuration, Group, Judges, Keys, ReopenedState};
+use crate::sim::trace::{HASH_START, hash};
 
 /// The observed log of one replica.
 #[derive(Debug, Default)]
-pub struct Book {
+pub struct LogObserver {
     base: (u64, u64),
     /// By index: term and hash.
     entries: BTreeMap<u64, (u64, u64)>,
@@ -57,7 +57,7 @@ fn judged(position: Position) -> judges::Position {
     judges::Position::new(position.index.0, position.term.0)
 }
 
-impl Book {
+impl LogObserver {
     /// The state on disk of a replica that is about to start.
     pub fn reopened(
         judges: &mut Judges,
@@ -65,12 +65,12 @@ impl Book {
         start: &ReplicaStart,
         reader: &JournalReader,
         is_damaged: bool,
-    ) -> Book {
+    ) -> LogObserver {
         let descriptor = &start.meta.descriptor;
         let (group, replica) = (Group(descriptor.group.0), judges::Replica(start.raft.id.0));
         let restored = &start.restored;
         let base = restored.base;
-        let mut book = Book {
+        let mut book = LogObserver {
             base: (base.index.0, base.term.0),
             commit: 0,
             applied: restored.applied.0,
@@ -86,7 +86,7 @@ impl Book {
             found = book.entries.values().copied().collect();
         }
         let HardState { term, vote, .. } = restored.hard_state;
-        let reopened = Reopened {
+        let reopened = ReopenedState {
             term: term.0,
             vote: vote.map(|vote| vote.0),
             base: judged(base),
@@ -202,7 +202,7 @@ impl Book {
     }
 }
 
-impl Book {
+impl LogObserver {
     fn note_members(&mut self, index: u64, members: Members) {
         self.members.push((index, members));
         let excess = self.members.len().saturating_sub(MEMBERS_KEPT);

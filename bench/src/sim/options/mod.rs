@@ -2,10 +2,12 @@
 //!
 //! What is absent: the schedule of events (`faults`).
 
+pub mod combined;
+
 use std::fmt;
 use std::time::Duration;
 
-use super::combined::Combined;
+use self::combined::CombinedOptions;
 use super::random::Random;
 
 /// Probability of each kind of fault, in thousandths, at each chance.
@@ -156,14 +158,14 @@ pub struct Options {
     /// At the end most nodes are lost for good.
     pub has_worst_day: bool,
     /// All features are in use at once.
-    pub combined: Option<Combined>,
+    pub combined: Option<CombinedOptions>,
 }
 
 impl Options {
     /// The options of `seed`, with `life` as the duration of the faults if given.
     pub fn of(seed: u64, life: Option<Duration>) -> Options {
         let options = Options::plain(seed, life);
-        if Combined::is_drawn(seed) { options.combine(life) } else { options }
+        if CombinedOptions::is_drawn(seed) { options.combine(life) } else { options }
     }
 
     /// As [`Options::of`], but never those of a combined life.

@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use super::disk::{JOURNAL, STORE};
-use super::scene::{Cure, Happening, name};
-use super::world::{Death, World};
+use super::{Death, World};
+use crate::sim::node::disk::{JOURNAL, STORE};
+use crate::sim::state::{FaultEnd, SimEvent, name};
 
 /// The longest duration of a fault.
 const FAULT_MAX: Duration = Duration::from_secs(15);
@@ -18,25 +18,25 @@ const FAULT_MAX: Duration = Duration::from_secs(15);
 impl World {
     /// A chance for every kind of fault.
     pub(super) fn chance(&mut self) {
-        for (kind, rate) in self.scene.options.faults.named() {
-            if self.scene.random.permille(rate) {
+        for (kind, rate) in self.sim.options.faults.named() {
+            if self.sim.random.permille(rate) {
                 self.strike(kind);
             }
         }
         let low = Duration::from_millis(10);
-        let next = self.scene.random.duration(low, self.scene.options.fault_interval_max);
-        self.scene.after(next, Happening::Chance);
+        let next = self.sim.random.duration(low, self.sim.options.fault_interval_max);
+        self.sim.after(next, SimEvent::Chance);
     }
 
     fn strike(&mut self, kind: &'static str) {
         let nodes = self.nodes.len();
-        let at = self.scene.random.below(nodes as u64) as usize;
-        let random = self.scene.random.number();
-        let lasts = self.scene.random.delay(Duration::from_millis(50), FAULT_MAX);
-        let now = self.scene.now;
-        self.scene.trace.note(&[now, at as u64, random]);
+        let at = self.sim.random.below(nodes as u64) as usize;
+        let random = self.sim.random.number();
+        let lasts = self.sim.random.delay(Duration::from_millis(50), FAULT_MAX);
+        let now = self.sim.now;
+        self.sim.trace.note(&[now, at as u64, random]);
         let (name_of_node, node) = (name(at), &mut self.nodes[at]);
-        self.scene
+        self.sim
             .trace
             .describe(now, format_args!("FAULT {kind} at node {name_of_node} for {lasts:?}"));
         let is_up = node.life.is_some();
@@ -74,7 +74,7 @@ impl World {
             "full_disk" if is_up && !node.is_full => {
                 node.is_full = true;
                 node.fs.set_capacity_bytes(Some(node.fs.used_bytes() + random % (256 << 10)));
-                self.scene.after(lasts, Happening::Cure(Cure::Space(at)));
+                self.sim.after(lasts, SimEvent::FaultEnd(FaultEnd::Space(at)));
                 true
             }
             "stall" => {
@@ -91,7 +91,7 @@ impl World {
             }
             "bit_rot" => self.rot(random),
             "drift" => {
-                let most = i64::from(self.scene.options.drift_max_ppm);
+                let most = i64::from(self.sim.options.drift_max_ppm);
                 let drift = (random % (2 * most as u64 + 1)) as i64 - most;
                 node.clock.set_drift(now, drift);
                 true
@@ -109,7 +109,7 @@ impl World {
             "slow_link" => {
                 let to = (at + 1 + random as usize % (nodes - 1)) % nodes;
                 self.network.slow(at, to, Duration::from_millis(random % 500));
-                self.scene.after(lasts, Happening::Cure(Cure::Speed(at, to)));
+                self.sim.after(lasts, SimEvent::FaultEnd(FaultEnd::Speed(at, to)));
                 true
             }
             _ => false,
@@ -143,10 +143,10 @@ impl World {
         }
         for (from, to) in &cut {
             self.network.cut(*from, *to);
-            self.network.review(&mut self.scene, *from, *to);
+            self.network.review(&mut self.sim, *from, *to);
         }
         let happened = !cut.is_empty();
-        self.scene.after(lasts, Happening::Cure(Cure::Directions(cut)));
+        self.sim.after(lasts, SimEvent::FaultEnd(FaultEnd::Directions(cut)));
         happened
     }
 
@@ -177,16 +177,16 @@ impl World {
     }
 
     /// Ends a fault.
-    pub(super) fn cure(&mut self, cure: Cure) {
+    pub(super) fn cure(&mut self, cure: FaultEnd) {
         match cure {
-            Cure::Directions(directions) => {
+            FaultEnd::Directions(directions) => {
                 for (from, to) in directions {
                     self.network.heal(from, to);
-                    self.network.review(&mut self.scene, from, to);
+                    self.network.review(&mut self.sim, from, to);
                 }
             }
-            Cure::Speed(from, to) => self.network.slow(from, to, Duration::ZERO),
-            Cure::Space(at) => {
+            FaultEnd::Speed(from, to) => self.network.slow(from, to, Duration::ZERO),
+            FaultEnd::Space(at) => {
                 self.nodes[at].fs.set_capacity_bytes(None);
                 self.nodes[at].is_full = false;
             }
@@ -196,14 +196,14 @@ impl World {
     /// Ends all faults, and starts the nodes that are down.
     pub(super) fn heal_all(&mut self) {
         self.network.heal_all();
-        self.scene.bring_forward();
+        self.sim.bring_forward();
         self.end_absences();
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
             node.fs.set_capacity_bytes(None);
             node.is_full = false;
-            node.paused_until = self.scene.now;
-            node.stalled_until = self.scene.now;
+            node.paused_until = self.sim.now;
+            node.stalled_until = self.sim.now;
             match &mut node.life {
                 None => node.fs.kill(),
                 Some(life) => (life.effects_left, life.dies_unsynced) = (None, false),
@@ -215,7 +215,7 @@ impl World {
         }
         for a in 0..self.nodes.len() {
             for b in a + 1..self.nodes.len() {
-                self.network.review(&mut self.scene, a, b);
+                self.network.review(&mut self.sim, a, b);
             }
         }
     }

@@ -4,7 +4,17 @@
 //! The consequences of each event are scheduled: messages, timers, the next steps of journals and
 //! checkpoints. A node whose disk failed, or that has to stop, is down until it is started again.
 //!
-//! What is absent: phases and the end (`phases`), the clients' requests (`asking`).
+//! What is absent: phases and the end (`phases`), the clients' requests (`requests`).
+
+mod faults;
+mod network;
+mod operator;
+pub mod phases;
+mod planner;
+pub mod report;
+mod requests;
+mod restarts;
+mod upgrades;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,26 +28,26 @@ use flotilla_shard::{
 use flotilla_storage::store::NextTurn;
 use tokio::runtime::Handle;
 
-use super::client::{Client, HistoryClock, Keys, Woken};
-use super::clock::{Nanos, nanos};
-use super::errand::{
-    AUDITOR, Audit, BACKUP, BackingUp, FILLER, Filling, HANDOVERS, HandingOver, LASTING, LOOK,
-    LastingKeys, RECOVERIES, RESTORES, Restores, WATCHER, Watching, WorstDay,
+use self::network::Network;
+use self::operator::{
+    AUDITOR, Audit, BACKUP, BackupTask, DiskFiller, FILLER, HANDOVERS, HandoverTask, LASTING, LOOK,
+    PermanentKeys, QuorumLoss, RECOVERIES, RESTORES, Restores, WATCHER, Watcher,
 };
-use super::journaling::GoOn;
+use self::planner::{PLAN_INTERVAL, Planner};
+use super::clients::{Client, HistoryClock, Keys, WakeQueue};
+use super::clock::{Nanos, nanos};
 use super::judges::{Group, Replica};
-use super::lifecycle_steps::STEP_MAX;
-use super::mailbox::DEATH;
-use super::network::Network;
-use super::node::{Life, Node};
+use super::node::effects::CHECKPOINT_MAX;
+use super::node::journal::NextStep;
+use super::node::mailbox::DEATH;
+use super::node::replica_lifecycle::STEP_MAX;
+use super::node::router_tasks::TASKS;
+use super::node::{Incarnation, Node};
+use super::observers::messages;
+use super::observers::replica as observe;
 use super::options::Options;
-use super::overheard;
-use super::perform::CHECKPOINT_MAX;
-use super::plans::{PLAN_INTERVAL, Planner};
-use super::scene::{Happening, Phase, Scene, name};
-use super::tasks::TASKS;
+use super::state::{Phase, SimEvent, SimState, name};
 use super::trace::Trace;
-use super::watch;
 use crate::judge::history::Line;
 use crate::judge::ledger;
 
@@ -52,26 +62,26 @@ pub enum Death {
 
 /// A simulated cluster and its environment.
 pub struct World {
-    pub(super) scene: Scene,
+    pub(super) sim: SimState,
     pub(super) nodes: Vec<Node>,
     pub(super) network: Network,
     pub(super) clients: Vec<Client>,
     pub(super) keys: Keys,
-    pub(super) woken: Woken,
+    pub(super) woken: WakeQueue,
     pub(super) history: Vec<(usize, Line)>,
     pub(super) ledger: Vec<ledger::Transaction>,
     pub(super) history_clock: HistoryClock,
     pub(super) requests: u64,
-    pub(super) backup: Option<BackingUp>,
+    pub(super) backup: Option<BackupTask>,
     pub(super) restores: Restores,
-    pub(super) watching: Watching,
-    pub(super) filling: Filling,
-    pub(super) lasting: LastingKeys,
+    pub(super) watching: Watcher,
+    pub(super) filling: DiskFiller,
+    pub(super) lasting: PermanentKeys,
     pub(super) audit: Audit,
-    pub(super) handovers: [Option<HandingOver>; 2],
+    pub(super) handovers: [Option<HandoverTask>; 2],
     /// By group the last entry that clients may know of, when most nodes are about to be lost.
     pub(super) eve: Option<BTreeMap<GroupId, u64>>,
-    pub(super) worst_day: Option<WorstDay>,
+    pub(super) quorum_loss: Option<QuorumLoss>,
     /// The groups of the bootstrap.
     pub(super) descriptors: Vec<Descriptor>,
     pub(super) faults: BTreeMap<&'static str, u64>,
@@ -94,19 +104,19 @@ pub struct World {
 impl World {
     /// A world at its beginning. `handle` is never used to run anything.
     pub fn new(options: Options, trace: Trace, handle: Handle) -> World {
-        let mut scene = Scene::new(options, trace);
-        let descriptors = descriptors(&scene.options, scene.random.number());
-        watch::members(&mut scene.judges, &descriptors);
-        let count = scene.options.nodes as usize;
-        let nodes: Vec<Node> = (0..count).map(|at| Node::new(at, &mut scene)).collect();
-        let woken = Woken::default();
-        let clients = (0..scene.options.clients as usize)
-            .map(|number| Client::new(number, number % count, scene.random.fork(), &woken))
+        let mut sim = SimState::new(options, trace);
+        let descriptors = descriptors(&sim.options, sim.random.number());
+        observe::members(&mut sim.judges, &descriptors);
+        let count = sim.options.nodes as usize;
+        let nodes: Vec<Node> = (0..count).map(|at| Node::new(at, &mut sim)).collect();
+        let woken = WakeQueue::default();
+        let clients = (0..sim.options.clients as usize)
+            .map(|number| Client::new(number, number % count, sim.random.fork(), &woken))
             .collect();
-        let rotten = scene.random.below(count as u64) as usize;
-        let planner = Planner::new(&scene.options, &descriptors);
+        let rotten = sim.random.below(count as u64) as usize;
+        let planner = Planner::new(&sim.options, &descriptors);
         let mut world = World {
-            keys: Keys::new(&scene.options),
+            keys: Keys::new(&sim.options),
             nodes,
             network: Network::new(count),
             clients,
@@ -117,13 +127,13 @@ impl World {
             requests: 0,
             backup: None,
             restores: Restores::default(),
-            watching: Watching::default(),
-            filling: Filling::default(),
-            lasting: LastingKeys::default(),
+            watching: Watcher::default(),
+            filling: DiskFiller::default(),
+            lasting: PermanentKeys::default(),
             audit: Audit::default(),
             handovers: [None, None],
             eve: None,
-            worst_day: None,
+            quorum_loss: None,
             descriptors,
             faults: BTreeMap::new(),
             phase: Phase::Faults,
@@ -135,7 +145,7 @@ impl World {
             unread: Vec::new(),
             origin: Instant::now(),
             handle,
-            scene,
+            sim,
         };
         for at in 0..count {
             world.open(at);
@@ -145,34 +155,34 @@ impl World {
     }
 
     fn schedule_beginning(&mut self) {
-        let scene = &mut self.scene;
+        let sim = &mut self.sim;
         for client in 0..self.clients.len() {
-            let delay = scene.delay(Duration::from_secs(2));
-            scene.after(delay, Happening::Client(client));
+            let delay = sim.delay(Duration::from_secs(2));
+            sim.after(delay, SimEvent::Client(client));
         }
-        scene.after(Duration::from_secs(1), Happening::Chance);
-        scene.after(Duration::from_secs(2), Happening::Compare);
-        scene.after(Duration::from_secs(1), Happening::BackUp);
-        scene.after(Duration::from_secs(1), Happening::Watch);
-        scene.after(scene.options.life, Happening::Review);
-        scene.after(PLAN_INTERVAL, Happening::Plan);
-        if scene.options.changes.interval_max > Duration::ZERO {
-            scene.after(Duration::from_secs(1), Happening::Change);
+        sim.after(Duration::from_secs(1), SimEvent::Chance);
+        sim.after(Duration::from_secs(2), SimEvent::Compare);
+        sim.after(Duration::from_secs(1), SimEvent::BackUp);
+        sim.after(Duration::from_secs(1), SimEvent::Watch);
+        sim.after(sim.options.life, SimEvent::Review);
+        sim.after(PLAN_INTERVAL, SimEvent::Plan);
+        if sim.options.changes.interval_max > Duration::ZERO {
+            sim.after(Duration::from_secs(1), SimEvent::Change);
         }
-        if scene.options.has_handovers() {
-            scene.after(Duration::from_secs(1), Happening::HandOver);
+        if sim.options.has_handovers() {
+            sim.after(Duration::from_secs(1), SimEvent::HandOver);
         }
-        if let Some(combined) = scene.options.combined {
-            scene.after(Duration::from_secs(1), Happening::CombinedClients);
-            scene.after(combined.upgrade_at, Happening::Rollout);
+        if let Some(combined) = sim.options.combined {
+            sim.after(Duration::from_secs(1), SimEvent::CombinedClients);
+            sim.after(combined.upgrade_at, SimEvent::Rollout);
         }
         self.schedule_absences();
     }
 
     /// Handles an event.
-    pub(super) fn happen(&mut self, happening: Happening) {
-        if let Some(happening) = self.put_off(happening) {
-            self.act(happening);
+    pub(super) fn happen(&mut self, event: SimEvent) {
+        if let Some(event) = self.put_off(event) {
+            self.act(event);
         }
         loop {
             let woken = self.woken.take();
@@ -206,99 +216,99 @@ impl World {
     }
 
     /// Delays events of a paused node until it continues.
-    fn put_off(&mut self, happening: Happening) -> Option<Happening> {
-        let at = match &happening {
-            Happening::Message { to, .. } => *to,
-            Happening::Lane(at, _)
-            | Happening::Tick(at, _)
-            | Happening::Journal(at, _)
-            | Happening::Checkpoint(at, _)
-            | Happening::Snapshots(at, _)
-            | Happening::Job(at, ..)
-            | Happening::Sweep(at, _)
-            | Happening::Upgrade(at, _)
-            | Happening::Lifecycle(at, _)
-            | Happening::Timer(at, ..)
-            | Happening::Reopen(at) => *at,
-            _ => return Some(happening),
+    fn put_off(&mut self, event: SimEvent) -> Option<SimEvent> {
+        let at = match &event {
+            SimEvent::Message { to, .. } => *to,
+            SimEvent::Lane(at, _)
+            | SimEvent::Tick(at, _)
+            | SimEvent::Journal(at, _)
+            | SimEvent::Checkpoint(at, _)
+            | SimEvent::Snapshots(at, _)
+            | SimEvent::Job(at, ..)
+            | SimEvent::Sweep(at, _)
+            | SimEvent::Upgrade(at, _)
+            | SimEvent::Lifecycle(at, _)
+            | SimEvent::Timer(at, ..)
+            | SimEvent::Reopen(at) => *at,
+            _ => return Some(event),
         };
         let until = self.nodes[at].paused_until;
-        if until <= self.scene.now {
-            return Some(happening);
+        if until <= self.sim.now {
+            return Some(event);
         }
-        self.scene.put_off(until, happening);
+        self.sim.put_off(until, event);
         None
     }
 
-    fn act(&mut self, happening: Happening) {
-        match happening {
-            Happening::Message { from, to, life, message } => {
+    fn act(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Message { from, to, life, message } => {
                 if self.network.arrives(from, to) {
                     let is_there = self.with_life(to, Some(life), |life, _, _| {
                         life.sink.receive(name(from), vec![*message]);
                         true
                     });
                     if is_there {
-                        self.scene.count("messages delivered");
+                        self.sim.count("messages delivered");
                     }
                 } else {
-                    self.scene.count("messages lost");
+                    self.sim.count("messages lost");
                 }
             }
-            Happening::Lane(at, life) => {
-                self.with_life(at, Some(life), |life, scene, now| {
+            SimEvent::Lane(at, life) => {
+                self.with_life(at, Some(life), |life, sim, now| {
                     life.due.lane = false;
-                    life.take_mail(scene, now)
+                    life.take_mail(sim, now)
                 });
             }
-            Happening::Tick(at, life) => self.tick(at, life),
-            Happening::Journal(at, life) => self.journal(at, life),
-            Happening::Checkpoint(at, life) => self.checkpoint(at, life),
-            Happening::Snapshots(at, life) => {
+            SimEvent::Tick(at, life) => self.tick(at, life),
+            SimEvent::Journal(at, life) => self.journal(at, life),
+            SimEvent::Checkpoint(at, life) => self.checkpoint(at, life),
+            SimEvent::Snapshots(at, life) => {
                 self.with_life(at, Some(life), |life, _, _| {
                     life.due.snapshots = false;
                     life.snapshots.turn();
                     true
                 });
             }
-            Happening::Job(at, life, job) => {
+            SimEvent::Job(at, life, job) => {
                 self.with_life(at, Some(life), |life, _, _| {
                     job.end(&life.reader, &life.mailbox);
                     true
                 });
             }
-            Happening::Sweep(at, life) => {
+            SimEvent::Sweep(at, life) => {
                 let is_there = self.with_life(at, Some(life), |life, _, _| {
                     life.router.sweep();
                     true
                 });
                 if is_there {
-                    self.scene.after(SWEEP_INTERVAL, Happening::Sweep(at, life));
+                    self.sim.after(SWEEP_INTERVAL, SimEvent::Sweep(at, life));
                 }
             }
-            Happening::Upgrade(at, life) => self.upgrade(at, life),
-            Happening::Timer(at, life, wake) => {
+            SimEvent::Upgrade(at, life) => self.upgrade(at, life),
+            SimEvent::Timer(at, life, wake) => {
                 self.with_life(at, Some(life), |_, _, _| {
                     let _ = wake.send(());
                     true
                 });
             }
-            Happening::Lifecycle(at, life) => self.tend_residents(at, life),
-            Happening::Client(client) => self.go_on(client),
-            Happening::Chance => self.chance_if_any(),
-            Happening::Change => self.change(),
-            Happening::Watch => self.watch_counters(),
-            Happening::HandOver => self.hand_over(),
-            Happening::CombinedClients => self.run_combined_clients(),
-            Happening::Absence => self.begin_absence(),
-            Happening::Rollout => self.roll_out(),
-            Happening::Plan => self.plan(),
-            Happening::Cure(cure) => self.cure(cure),
-            Happening::Reopen(at) => self.open(at),
-            Happening::Connection(a, b) => self.connection(a, b),
-            Happening::BackUp => self.back_up(),
-            Happening::Compare => self.compare(),
-            Happening::Review => self.review(),
+            SimEvent::Lifecycle(at, life) => self.tend_residents(at, life),
+            SimEvent::Client(client) => self.go_on(client),
+            SimEvent::Chance => self.chance_if_any(),
+            SimEvent::Change => self.change(),
+            SimEvent::Watch => self.watch_counters(),
+            SimEvent::HandOver => self.hand_over(),
+            SimEvent::CombinedClients => self.run_combined_clients(),
+            SimEvent::Absence => self.begin_absence(),
+            SimEvent::Rollout => self.roll_out(),
+            SimEvent::Plan => self.plan(),
+            SimEvent::FaultEnd(cure) => self.cure(cure),
+            SimEvent::Reopen(at) => self.open(at),
+            SimEvent::Connection(a, b) => self.connection(a, b),
+            SimEvent::BackUp => self.back_up(),
+            SimEvent::Compare => self.compare(),
+            SimEvent::Review => self.review(),
         }
     }
 
@@ -314,18 +324,18 @@ impl World {
         &mut self,
         at: usize,
         number: Option<u64>,
-        work: impl FnOnce(&mut Life, &mut Scene, &Now) -> bool,
+        work: impl FnOnce(&mut Incarnation, &mut SimState, &Now) -> bool,
     ) -> bool {
         let node = &mut self.nodes[at];
         let Some(life) = &mut node.life else { return false };
         if number.is_some_and(|number| number != life.number) {
             return false;
         }
-        let conditions = life.conditions(node.is_full, &self.scene.options);
-        let now = life.now(&node.clock, self.scene.now, conditions);
-        if !work(life, &mut self.scene, &now) {
-            self.scene.count("deaths between two effects");
-            let how = if self.scene.random.permille(500) { Death::PowerLoss } else { Death::Kill };
+        let conditions = life.conditions(node.is_full, &self.sim.options);
+        let now = life.now(&node.clock, self.sim.now, conditions);
+        if !work(life, &mut self.sim, &now) {
+            self.sim.count("deaths between two effects");
+            let how = if self.sim.random.permille(500) { Death::PowerLoss } else { Death::Kill };
             self.die(at, how);
             return false;
         }
@@ -334,9 +344,9 @@ impl World {
     }
 
     fn tick(&mut self, at: usize, number: u64) {
-        let stall = nanos(self.scene.options.disk_stall_max);
-        let is_slow = self.nodes[at].stalled_until > self.scene.now + stall;
-        let now = self.scene.now;
+        let stall = nanos(self.sim.options.disk_stall_max);
+        let is_slow = self.nodes[at].stalled_until > self.sim.now + stall;
+        let now = self.sim.now;
         let present = self.nodes.iter().filter(|node| !node.is_lost);
         let walls_ms: Vec<(usize, u64)> =
             present.map(|node| (node.at, node.clock.wall_ms(now))).collect();
@@ -345,44 +355,44 @@ impl World {
             life.compare_clocks(&node.clock, now, &walls_ms);
             life.room.measure();
         }
-        let is_there = self.with_life(at, Some(number), |life, scene, now| {
+        let is_there = self.with_life(at, Some(number), |life, sim, now| {
             let is_reluctant = is_slow || now.conditions.is_disk_full;
             life.mailbox
                 .set_lacks_space(now.conditions.is_disk_full || now.conditions.is_disk_scarce);
-            life.set_reluctant(scene, now, is_reluctant) && life.tick(scene, now)
+            life.set_reluctant(sim, now, is_reluctant) && life.tick(sim, now)
         });
         if is_there {
-            let interval = nanos(self.scene.options.tick_interval());
-            let next = self.scene.now + self.nodes[at].clock.stretch(interval);
-            self.scene.at(next, Happening::Tick(at, number));
+            let interval = nanos(self.sim.options.tick_interval());
+            let next = self.sim.now + self.nodes[at].clock.stretch(interval);
+            self.sim.at(next, SimEvent::Tick(at, number));
         }
     }
 
     fn journal(&mut self, at: usize, number: u64) {
         let stalled_until = self.nodes[at].stalled_until;
         let mut dies = false;
-        self.with_life(at, Some(number), |life, scene, _| {
+        self.with_life(at, Some(number), |life, sim, _| {
             life.journal.is_due = false;
             let (mut durable, mut suspected) = (Vec::new(), Vec::new());
-            let stepped = life.journal.step(&mut scene.random, &mut durable, &mut suspected);
+            let stepped = life.journal.step(&mut sim.random, &mut durable, &mut suspected);
             // Data synced before the power failed is durable, although the completion was never
             // reported.
             for write in &durable {
                 let (group, replica) = (Group(write.group.0), Replica(write.replica.0));
                 if write.ticket != 0 && write.ticket != DEATH {
-                    scene.judges.synced(group, replica, write.ticket);
+                    sim.judges.synced(group, replica, write.ticket);
                 }
                 if let Some(state) = write.state {
                     let vote = state.vote.map(|vote| vote.0);
-                    scene.judges.hard_state(group, replica, state.term.0, vote);
+                    sim.judges.hard_state(group, replica, state.term.0, vote);
                 }
             }
             if !durable.is_empty() {
-                scene.count("rounds synced");
+                sim.count("rounds synced");
             }
             life.mailbox.durable(durable.iter().map(|write| (write.group, write.ticket)).collect());
             for group in suspected {
-                scene.count("groups found damaged while running");
+                sim.count("groups found damaged while running");
                 life.mailbox.put(group, flotilla_shard::effects::Event::Suspected);
             }
             let delay = match stepped {
@@ -390,56 +400,56 @@ impl World {
                     life.mailbox.halt(&error.to_string());
                     return true;
                 }
-                Ok(GoOn::Submitted) => return true,
-                Ok(GoOn::Now) => Duration::ZERO,
-                Ok(GoOn::After(pause)) => pause,
-                Ok(GoOn::Synced) => {
+                Ok(NextStep::Submitted) => return true,
+                Ok(NextStep::Now) => Duration::ZERO,
+                Ok(NextStep::After(pause)) => pause,
+                Ok(NextStep::Synced) => {
                     dies = life.dies_unsynced;
-                    scene.delay(scene.options.sync_max)
+                    sim.delay(sim.options.sync_max)
                 }
             };
             life.journal.is_due = true;
-            let next = scene.now + nanos(delay);
-            if matches!(stepped, Ok(GoOn::Synced)) && next < stalled_until {
-                scene.put_off(stalled_until, Happening::Journal(at, number));
+            let next = sim.now + nanos(delay);
+            if matches!(stepped, Ok(NextStep::Synced)) && next < stalled_until {
+                sim.put_off(stalled_until, SimEvent::Journal(at, number));
             } else {
-                scene.at(next, Happening::Journal(at, number));
+                sim.at(next, SimEvent::Journal(at, number));
             }
             true
         });
         if dies && self.die(at, Death::PowerLoss) {
-            self.scene.count("power losses between write and sync");
+            self.sim.count("power losses between write and sync");
         }
     }
 
     fn checkpoint(&mut self, at: usize, number: u64) {
-        self.with_life(at, Some(number), |life, scene, _| {
+        self.with_life(at, Some(number), |life, sim, _| {
             life.due.checkpoint = false;
-            scene.count("checkpoint steps");
+            sim.count("checkpoint steps");
             let next = life.checkpoints.turn();
             life.due.store_retry = matches!(next, NextTurn::After(_));
             let pause = match next {
-                NextTurn::Now => scene.delay(CHECKPOINT_MAX),
+                NextTurn::Now => sim.delay(CHECKPOINT_MAX),
                 NextTurn::After(pause) => {
-                    scene.count("store outages waited for");
+                    sim.count("store outages waited for");
                     pause
                 }
                 NextTurn::WhenAsked | NextTurn::Never => return true,
             };
             life.due.checkpoint = true;
-            scene.after(pause, Happening::Checkpoint(at, number));
+            sim.after(pause, SimEvent::Checkpoint(at, number));
             true
         });
     }
 
     /// The next step of the thread that starts and ends replicas.
     fn tend_residents(&mut self, at: usize, number: u64) {
-        self.with_life(at, Some(number), |life, scene, _| {
+        self.with_life(at, Some(number), |life, sim, _| {
             life.lifecycle.is_due = false;
-            if let Some(pause) = life.lifecycle.step(scene, &life.mailbox) {
+            if let Some(pause) = life.lifecycle.step(sim, &life.mailbox) {
                 life.lifecycle.is_due = true;
-                let pause = pause + scene.delay(STEP_MAX);
-                scene.after(pause, Happening::Lifecycle(at, number));
+                let pause = pause + sim.delay(STEP_MAX);
+                sim.after(pause, SimEvent::Lifecycle(at, number));
             }
             true
         });
@@ -448,7 +458,7 @@ impl World {
     fn run_tasks(&mut self, at: usize, is_woken: bool) {
         let node = &mut self.nodes[at];
         if let Some(life) = &mut node.life {
-            life.reading.set(&node.clock, self.scene.now);
+            life.reading.set(&node.clock, self.sim.now);
             life.tasks.run(&self.woken, at, is_woken);
         }
     }
@@ -457,8 +467,8 @@ impl World {
     pub(super) fn settle(&mut self, at: usize) {
         self.run_tasks(at, false);
         if self.nodes[at].life.is_some() && self.nodes[at].is_down_in_io() {
-            let how = if self.scene.random.permille(700) { Death::PowerLoss } else { Death::Kill };
-            self.scene.count("deaths in the middle of a write to disk");
+            let how = if self.sim.random.permille(700) { Death::PowerLoss } else { Death::Kill };
+            self.sim.count("deaths in the middle of a write to disk");
             self.die(at, how);
             return;
         }
@@ -468,30 +478,30 @@ impl World {
             self.broken.get_or_insert(broken);
         }
         if life.mailbox.halted().is_some() {
-            self.scene.count("nodes that halted");
-            let how = if self.scene.random.permille(500) { Death::PowerLoss } else { Death::Kill };
+            self.sim.count("nodes that halted");
+            let how = if self.sim.random.permille(500) { Death::PowerLoss } else { Death::Kill };
             self.die(at, how);
             return;
         }
-        let (scene, number) = (&mut self.scene, life.number);
+        let (sim, number) = (&mut self.sim, life.number);
         for (to, message) in life.mailbox.take_outgoing() {
-            overheard::left(&mut scene.judges, &message);
-            self.network.send(scene, at, to.0 as usize - 1, message);
+            messages::left(&mut sim.judges, &message);
+            self.network.send(sim, at, to.0 as usize - 1, message);
         }
         for (pause, wake) in life.mailbox.take_timers() {
             // Timers fire late, never early: otherwise a request with a nanosecond left would check
             // a clock that stands still for ever.
             let pause = node.clock.stretch(nanos(pause)) + TIMER_LATE;
-            scene.at(scene.now + pause, Happening::Timer(at, number, wake));
+            sim.at(sim.now + pause, SimEvent::Timer(at, number, wake));
         }
         if life.journal.wants_step() {
             life.journal.is_due = true;
-            scene.after(Duration::ZERO, Happening::Journal(at, number));
+            sim.after(Duration::ZERO, SimEvent::Journal(at, number));
         }
         if life.checkpoints.is_asked() && !life.due.checkpoint {
             life.due.checkpoint = true;
-            let delay = scene.delay(CHECKPOINT_MAX);
-            scene.after(delay, Happening::Checkpoint(at, number));
+            let delay = sim.delay(CHECKPOINT_MAX);
+            sim.after(delay, SimEvent::Checkpoint(at, number));
         }
         if !life.due.snapshots && (life.snapshots.is_asked() || life.snapshots.is_active()) {
             life.due.snapshots = true;
@@ -499,17 +509,17 @@ impl World {
                 true => Duration::from_micros(200),
                 false => flotilla_shard::snapshot::SnapshotWork::TICK_INTERVAL,
             };
-            let delay = scene.delay(most);
-            scene.after(delay, Happening::Snapshots(at, number));
+            let delay = sim.delay(most);
+            sim.after(delay, SimEvent::Snapshots(at, number));
         }
         if !life.lifecycle.is_due && life.mailbox.has_notices() {
             life.lifecycle.is_due = true;
-            scene.after(Duration::from_micros(100), Happening::Lifecycle(at, number));
+            sim.after(Duration::from_micros(100), SimEvent::Lifecycle(at, number));
         }
         if !life.due.lane && life.mailbox.has_events() {
             life.due.lane = true;
-            let delay = scene.delay(scene.options.lane_delay_max);
-            scene.after(delay, Happening::Lane(at, number));
+            let delay = sim.delay(sim.options.lane_delay_max);
+            sim.after(delay, SimEvent::Lane(at, number));
         }
     }
 }
@@ -536,7 +546,7 @@ impl World {
     pub(super) fn compare(&mut self) {
         let present = self.nodes.iter().filter(|node| !node.is_lost);
         let mut lives = present.map(|node| node.life.as_ref());
-        let has_risen = |life: Option<&Life>| {
+        let has_risen = |life: Option<&Incarnation>| {
             let replicas = life.map(|life| life.replicas.values());
             replicas
                 .is_some_and(|mut all| all.all(|it| it.replica.format() >= FORMAT_WITH_COLLECTIONS))
@@ -551,14 +561,14 @@ impl World {
                 if status.suspect || status.installing || !has_rows {
                     continue;
                 }
-                if let Some(sum) = watch::checksum(&hosted.replica) {
+                if let Some(sum) = observe::checksum(&hosted.replica) {
                     let (group, replica) = (Group(group.0), Replica(hosted.id.0));
-                    self.scene.judges.contents(group, replica, status.applied_index, sum);
-                    *self.scene.counts.entry("replicas compared").or_default() += 1;
+                    self.sim.judges.contents(group, replica, status.applied_index, sum);
+                    *self.sim.counts.entry("replicas compared").or_default() += 1;
                 }
             }
         }
-        self.scene.after(Duration::from_secs(2), Happening::Compare);
+        self.sim.after(Duration::from_secs(2), SimEvent::Compare);
     }
 }
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use flotilla_router::peer::{Class, PeerMessage};
 
-use super::clock::{Nanos, nanos};
-use super::scene::{Happening, Scene};
+use crate::sim::clock::{Nanos, nanos};
+use crate::sim::state::{SimEvent, SimState};
 
 /// The longest time until a connection is established again.
 const RECONNECT_MAX: Duration = Duration::from_millis(200);
@@ -102,50 +102,50 @@ impl Network {
     }
 
     /// Schedules a check of the connection by both ends.
-    pub fn review(&self, scene: &mut Scene, a: usize, b: usize) {
+    pub fn review(&self, sim: &mut SimState, a: usize, b: usize) {
         let most = match self.connected.contains_key(&pair(a, b)) {
-            true => scene.options.notice_max,
+            true => sim.options.notice_max,
             false => RECONNECT_MAX,
         };
-        let delay = scene.delay(most);
+        let delay = sim.delay(most);
         let (a, b) = pair(a, b);
-        scene.after(delay, Happening::Connection(a, b));
+        sim.after(delay, SimEvent::Connection(a, b));
     }
 
     /// Sends a message on its way.
-    pub fn send(&mut self, scene: &mut Scene, from: usize, to: usize, message: PeerMessage) {
-        scene.count("messages sent");
+    pub fn send(&mut self, sim: &mut SimState, from: usize, to: usize, message: PeerMessage) {
+        sim.count("messages sent");
         let Direction { cuts, slowness } = *self.direction(from, to);
         let lives = self.connected.get(&pair(from, to)).copied();
         let (Some((low, high)), 0) = (lives, cuts) else {
-            return scene.count("messages lost");
+            return sim.count("messages lost");
         };
         let life = if to < from { low } else { high };
         let is_raft = matches!(message, PeerMessage::Raft(_) | PeerMessage::LaneHeartbeat(_));
         let may_be_lost = is_raft || matches!(message, PeerMessage::Snapshot(_));
-        let lost = if is_raft { scene.options.lost } else { scene.options.lost / 10 };
-        if may_be_lost && scene.random.permille(lost) {
-            return scene.count("messages lost");
+        let lost = if is_raft { sim.options.lost } else { sim.options.lost / 10 };
+        if may_be_lost && sim.random.permille(lost) {
+            return sim.count("messages lost");
         }
-        let (low, high) = scene.options.latency;
+        let (low, high) = sim.options.latency;
         let mut copies = 1;
-        if is_raft && scene.random.permille(scene.options.doubled) {
-            scene.count("messages doubled");
+        if is_raft && sim.random.permille(sim.options.doubled) {
+            sim.count("messages doubled");
             copies = 2;
         }
         for copy in 0..copies {
-            let mut at = scene.now + nanos(scene.random.delay(low, high) + slowness);
-            let overtaken = is_raft && scene.random.permille(scene.options.reordered);
+            let mut at = sim.now + nanos(sim.random.delay(low, high) + slowness);
+            let overtaken = is_raft && sim.random.permille(sim.options.reordered);
             if overtaken || copy > 0 {
-                scene.count("messages overtaken");
-                at += nanos(scene.random.delay(low, high * 4));
+                sim.count("messages overtaken");
+                at += nanos(sim.random.delay(low, high * 4));
             } else {
                 let last = self.last.entry((from, to, message.class())).or_default();
                 at = at.max(*last);
                 *last = at;
             }
             let message = Box::new(message.clone());
-            scene.at(at, Happening::Message { from, to, life, message });
+            sim.at(at, SimEvent::Message { from, to, life, message });
         }
     }
 

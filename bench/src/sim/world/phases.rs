@@ -1,24 +1,31 @@
 //! The phases of a life: faults; then none, and everything must recover; then every key is read.
 //!
+//! Recovery includes a checkpoint on every node, since a node that cannot write its store looks healthy until its
+//! journal is full.
+//!
 //! What is absent: the faults (`faults`), and the rules (`judges`, [`crate::judge::linearizable`]).
 
-use std::panic::AssertUnwindSafe;
-use std::time::Duration;
+use std::panic::{AssertUnwindSafe};
+use std::time::{Duration};
 
 use flotilla_shard::{GroupId, Role, ShardStatus};
+use flotilla_shard::effects::{Event};
 
-use super::bank::ACCOUNTS;
-use super::clock::nanos;
-use super::errand::Audit;
-use super::judges::{Group, Replica, Rule, Violation};
-use super::node::Hosted;
-use super::options::Options;
-use super::report::Report;
-use super::scene::{Happening, Phase};
-use super::trace::Trace;
-use super::world::World;
-use crate::judge::ledger;
-use crate::judge::linearizable::{self, Limits, diagram, reason};
+use super::{World};
+use super::operator::{Audit};
+use super::report::{Report};
+use crate::judge::{ledger};
+use crate::judge::linearizable::{Limits, diagram, reason, self};
+use crate::sim::clients::bank::{ACCOUNTS};
+use crate::sim::clock::{nanos};
+use crate::sim::judges::{Group, Replica, Rule, Violation};
+use crate::sim::node::{HostedReplica};
+use crate::sim::options::{Options};
+use crate::sim::state::{Phase, SimEvent};
+use crate::sim::trace::{Trace};
+
+
+
 
 /// How long clients continue after the faults.
 const AFTERGLOW: Duration = Duration::from_secs(3);
@@ -50,19 +57,19 @@ pub fn live(options: Options, trace: Trace) -> Report {
 impl World {
     fn run(&mut self) -> Result<(), Violation> {
         while self.phase != Phase::Done {
-            let happening = self.scene.take_next().expect("nodes tick");
-            self.happen(happening);
-            self.scene.judges.verdict()?;
+            let event = self.sim.take_next().expect("nodes tick");
+            self.happen(event);
+            self.sim.judges.verdict()?;
             if let Some(broken) = self.broken.take() {
                 return Err(Violation::new(Rule::Liveness, format!("a thread ended: {broken}")));
             }
         }
         for node in &self.nodes {
             if let Some(life) = &node.life {
-                self.scene.note_journal(&life.journal.stats());
+                self.sim.note_journal(&life.journal.stats());
             }
             if node.place.replacements() > 0 {
-                self.scene.add("stores written anew", node.place.replacements());
+                self.sim.add("stores written anew", node.place.replacements());
             }
         }
         self.judge_history()
@@ -71,12 +78,12 @@ impl World {
     /// Writes the state of all replicas into the trace.
     fn describe_replicas(&mut self) {
         for life in self.nodes.iter().filter_map(|node| node.life.as_ref()) {
-            for (group, Hosted { replica, status, .. }) in &life.replicas {
+            for (group, HostedReplica { replica, status, .. }) in &life.replicas {
                 let (node, status) = (life.at + 1, status.snapshot(replica.descriptor()));
                 let (members, role) = (replica.members(), replica.handover_role());
                 let words =
                     format_args!("END node {node} {group}: {status:?} {members:?} {role:?}");
-                self.scene.trace.describe(self.scene.now, words);
+                self.sim.trace.describe(self.sim.now, words);
             }
         }
     }
@@ -88,11 +95,11 @@ impl World {
         match phase {
             Phase::Faults if self.begin_harsh_day() => {}
             Phase::Faults => {
-                self.scene.trace.describe(self.scene.now, format_args!("HEALED"));
+                self.sim.trace.describe(self.sim.now, format_args!("HEALED"));
                 self.phase = Phase::Healed;
-                self.healed_at = self.scene.now;
+                self.healed_at = self.sim.now;
                 self.heal_all();
-                self.scene.after(AFTERGLOW, Happening::Review);
+                self.sim.after(AFTERGLOW, SimEvent::Review);
                 return;
             }
             Phase::Healed => {
@@ -101,7 +108,7 @@ impl World {
             }
             Phase::Quiet => match self.unwell() {
                 None => {
-                    self.well_after = Duration::from_nanos(self.scene.now - self.healed_at);
+                    self.well_after = Duration::from_nanos(self.sim.now - self.healed_at);
                     self.end_quiet();
                 }
                 Some(what) => self.await_recovery(&what),
@@ -112,43 +119,43 @@ impl World {
                 }
             }
             Phase::Reading if self.is_all_read() && is_audited && !self.has_errands() => {
-                self.scene.judges.must_have_ended();
+                self.sim.judges.must_have_ended();
                 if !self.begin_eve() {
                     self.phase = Phase::Done;
                 }
             }
-            Phase::WorstDay => {
+            Phase::QuorumLoss => {
                 self.endure_worst_day();
                 if self.phase == Phase::Healed {
-                    self.scene.after(AFTERGLOW, Happening::Review);
+                    self.sim.after(AFTERGLOW, SimEvent::Review);
                     return;
                 }
             }
             Phase::Reading | Phase::Done => {
-                let most = nanos(self.scene.options.liveness_max()) * 2;
-                if self.scene.now - self.healed_at > most {
-                    self.scene.judges.must_have_ended();
+                let most = nanos(self.sim.options.liveness_max()) * 2;
+                if self.sim.now - self.healed_at > most {
+                    self.sim.judges.must_have_ended();
                     let unread = "the keys could not be read at the end".to_owned();
                     let text = self.audit.failure.take().unwrap_or(unread);
-                    self.scene.judges.found(Violation::new(Rule::Liveness, text));
+                    self.sim.judges.found(Violation::new(Rule::Liveness, text));
                 }
             }
         }
-        self.scene.after(REVIEW_INTERVAL, Happening::Review);
+        self.sim.after(REVIEW_INTERVAL, SimEvent::Review);
     }
 
     /// `what` has not recovered yet. That is a violation once the time for it is over.
     fn await_recovery(&mut self, what: &str) {
-        self.scene.trace.describe(self.scene.now, format_args!("not well: {what}"));
+        self.sim.trace.describe(self.sim.now, format_args!("not well: {what}"));
         self.end_interrupted_restore();
-        let most = nanos(self.scene.options.liveness_max());
-        if self.scene.now - self.healed_at > most {
+        let most = nanos(self.sim.options.liveness_max());
+        if self.sim.now - self.healed_at > most {
             // Requests that never end are only the consequence of a full disk.
             if self.lack_of_room().is_none() {
-                self.scene.judges.must_have_ended();
+                self.sim.judges.must_have_ended();
             }
             let text = format!("{most} ns after the faults had healed, {what}");
-            self.scene.judges.found(Violation::new(Rule::Liveness, text));
+            self.sim.judges.found(Violation::new(Rule::Liveness, text));
         }
     }
 
@@ -173,7 +180,7 @@ impl World {
             return Some(format!("node {} is not up", node.at + 1));
         }
         let unwell = self.groups().into_iter().find_map(|group| self.group_unwell(group));
-        let is_restoring = self.scene.options.combined.is_some()
+        let is_restoring = self.sim.options.combined.is_some()
             && (self.has_closed_range() || self.restores.restores.iter().any(Option::is_some));
         let restoring = is_restoring.then(|| "a restore has not ended".to_owned());
         unwell.or_else(|| self.unfinished_handover()).or(restoring)
@@ -208,11 +215,12 @@ impl World {
     fn end_quiet(&mut self) {
         for group in self.groups() {
             let hosted = self.hosted(group);
-            let is_sound =
-                |hosted: &Hosted| !hosted.status.snapshot(hosted.replica.descriptor()).suspect;
+            let is_sound = |hosted: &HostedReplica| {
+                !hosted.status.snapshot(hosted.replica.descriptor()).suspect
+            };
             let sound = hosted.into_iter().filter(|(_, hosted)| is_sound(hosted));
             let present: Vec<Replica> = sound.map(|(_, hosted)| Replica(hosted.id.0)).collect();
-            self.scene.judges.must_be_caught_up(Group(group.0), &present);
+            self.sim.judges.must_be_caught_up(Group(group.0), &present);
         }
         self.compare();
         self.compare_versions();
@@ -236,7 +244,7 @@ impl World {
     }
 
     fn judge_history(&mut self) -> Result<(), Violation> {
-        if let Some(harsh) = self.worst_day.as_ref().and_then(|day| day.harsh) {
+        if let Some(harsh) = self.quorum_loss.as_ref().and_then(|day| day.harsh) {
             self.history.truncate(harsh.judged.0);
             self.ledger.truncate(harsh.judged.1);
         }
@@ -247,12 +255,40 @@ impl World {
         let broken = |text: String| Violation::new(Rule::Linearizability, text);
         let judgement = linearizable::judge(&self.history, options)
             .map_err(|error| broken(error.to_string()))?;
-        self.scene.add("operations in histories judged", judgement.operations as u64);
-        self.scene.add("keys too concurrent to be judged", judgement.gave_up.len() as u64);
+        self.sim.add("operations in histories judged", judgement.operations as u64);
+        self.sim.add("keys too concurrent to be judged", judgement.gave_up.len() as u64);
         let Some(violation) = judgement.violations.first() else { return Ok(()) };
         let drawn = violation.contradiction.as_ref().map_or_else(String::new, |found| {
             format!("{}\n{}", diagram::draw(found), reason::reason(found))
         });
         Err(broken(format!("key {} cannot be explained:\n{drawn}", violation.key)))
+    }
+}
+
+impl World {
+    /// Every node freezes its memtables for a checkpoint.
+    pub(super) fn freeze_all(&mut self) {
+        for at in 0..self.nodes.len() {
+            self.with_life(at, None, |life, _, _| {
+                let groups: Vec<GroupId> = life.replicas.keys().copied().collect();
+                groups.into_iter().for_each(|group| life.mailbox.put(group, Event::Freeze));
+                true
+            });
+        }
+    }
+
+    /// Describes a node whose checkpoints have not finished; `None` if there is none.
+    pub(super) fn unwritten(&self) -> Option<String> {
+        let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
+        for life in lives {
+            let node = life.at + 1;
+            if life.due.store_retry {
+                return Some(format!("the store of node {node} cannot be written"));
+            }
+            if life.due.checkpoint || life.checkpoints.is_asked() {
+                return Some(format!("the checkpoints of node {node} have not ended"));
+            }
+        }
+        None
     }
 }

@@ -10,20 +10,22 @@
 //!
 //! What is absent: the choice of good places, which is the product's planner's.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration};
 
 use flotilla_router::peer::{PeerMessage, Transport};
-use flotilla_shard::effects::Event;
-use flotilla_shard::{
-    Epoch, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format, GroupId, NodeId, Placement,
-    ReplicaDescriptor, Role, ShardReport,
-};
+use flotilla_shard::effects::{Event};
+use flotilla_shard::{Descriptor, Epoch, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format, GroupId, Members, NodeId, Placement, ReplicaDescriptor, Role, ShardReport};
 
-use super::judges::{Group, Replica};
-use super::node::{Hosted, NEWEST, Node};
-use super::plans::{PLAN_INTERVAL, Places};
-use super::scene::{Happening, Phase, name};
-use super::world::{Death, World};
+use super::{Death, World};
+use crate::sim::judges::{Group, Replica};
+use crate::sim::node::{HostedReplica, NEWEST, Node};
+use crate::sim::options::{Options};
+use crate::sim::random::{Random};
+use crate::sim::state::{Phase, SimEvent, name};
+
+
+
 
 /// Plans and reports that do not reach a node during the faults, in thousandths.
 const LOST: u64 = 300;
@@ -55,20 +57,20 @@ impl World {
                 _ => self.choose_places(),
             }
         }
-        let interval = self.scene.options.changes.interval_max;
+        let interval = self.sim.options.changes.interval_max;
         let next = self.planner.random.duration(interval / 10, interval);
-        self.scene.after(next, Happening::Change);
+        self.sim.after(next, SimEvent::Change);
     }
 
     /// A node joins with an empty disk; returns its id.
     fn join(&mut self) -> NodeId {
         let at = self.nodes.len();
-        let mut node = Node::new(at, &mut self.scene);
+        let mut node = Node::new(at, &mut self.sim);
         node.marks = NEWEST;
         self.nodes.push(node);
         self.network.add(at);
-        self.scene.count("nodes that joined");
-        self.scene.trace.describe(self.scene.now, format_args!("node {} joins", name(at)));
+        self.sim.count("nodes that joined");
+        self.sim.trace.describe(self.sim.now, format_args!("node {} joins", name(at)));
         self.open(at);
         name(at)
     }
@@ -80,14 +82,14 @@ impl World {
             return;
         }
         self.planner.losses_left -= 1;
-        self.scene.count("disks lost for ever");
-        self.scene.trace.describe(self.scene.now, format_args!("node {} loses its disk", name(at)));
+        self.sim.count("disks lost for ever");
+        self.sim.trace.describe(self.sim.now, format_args!("node {} loses its disk", name(at)));
         let hosted = self.nodes[at].life.iter().flat_map(|life| &life.replicas);
         let gone: Vec<_> = hosted.map(|(group, hosted)| (*group, hosted.id)).collect();
         self.die(at, Death::PowerLoss);
         self.nodes[at].is_lost = true;
         for (group, id) in gone {
-            self.scene.judges.lost(Group(group.0), Replica(id.0));
+            self.sim.judges.lost(Group(group.0), Replica(id.0));
         }
         let new = self.join();
         for plans in self.planner.plans.values_mut() {
@@ -101,7 +103,7 @@ impl World {
 
     /// The nodes whose disks may be damaged cannot be relied upon.
     pub(super) fn is_reliable(&self, at: usize) -> bool {
-        !self.nodes[at].is_lost && (self.scene.options.faults.bit_rot == 0 || at != self.rotten)
+        !self.nodes[at].is_lost && (self.sim.options.faults.bit_rot == 0 || at != self.rotten)
     }
 
     /// True if every group keeps a quorum of intact replicas without the disk of the node `at`.
@@ -134,10 +136,10 @@ impl World {
             list.is_empty() || list.iter().filter(|it| is_intact(it)).count() > list.len() / 2
         };
         // Replicas that were removed without hearing of it have old members in their logs.
-        let may_prevail = |it: &Hosted| {
+        let may_prevail = |it: &HostedReplica| {
             let latest = it.book.latest_members();
             latest.last().is_some_and(|(index, _)| index == newest) || {
-                let counts = |(_, known): &&(NodeId, &Hosted)| {
+                let counts = |(_, known): &&(NodeId, &HostedReplica)| {
                     let latest = known.book.latest_members();
                     latest.last().is_some_and(|(index, _)| index == newest)
                         && latest.iter().any(|(_, members)| members.contains(it.id))
@@ -151,7 +153,7 @@ impl World {
     }
 
     /// The replicas of `group` that run, with their nodes.
-    pub(super) fn hosted(&self, group: GroupId) -> Vec<(NodeId, &Hosted)> {
+    pub(super) fn hosted(&self, group: GroupId) -> Vec<(NodeId, &HostedReplica)> {
         let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
         lives.filter_map(|life| Some((name(life.at), life.replicas.get(&group)?))).collect()
     }
@@ -171,12 +173,12 @@ impl World {
         if size > nodes.len() || size == 1 && !self.is_reliable(nodes[0]) {
             return;
         }
-        let places = Places {
+        let places = Placements {
             voters: nodes[..size].iter().copied().map(name).collect(),
             learners: nodes[size..].iter().take(learners).copied().map(name).collect(),
         };
-        self.scene.count("placements");
-        self.scene.trace.describe(self.scene.now, format_args!("group {group} to {places:?}"));
+        self.sim.count("placements");
+        self.sim.trace.describe(self.sim.now, format_args!("group {group} to {places:?}"));
         self.planner.plans.get_mut(&group).expect("a group has a plan").push(places);
         self.send_plan(group);
     }
@@ -187,12 +189,12 @@ impl World {
         self.follow_groups();
         self.groups().into_iter().for_each(|group| self.send_plan(group));
         self.report_shards();
-        self.scene.after(PLAN_INTERVAL, Happening::Plan);
+        self.sim.after(PLAN_INTERVAL, SimEvent::Plan);
     }
 
     /// The latest report of a group's leader; `None` if there is no leader.
     pub(super) fn led(&self, group: GroupId) -> Option<(NodeId, ShardReport)> {
-        let leads = |(_, it): &(NodeId, &Hosted)| it.is_leader();
+        let leads = |(_, it): &(NodeId, &HostedReplica)| it.is_leader();
         let leaders = self.hosted(group).into_iter().filter(leads);
         let latest = leaders.max_by_key(|(_, it)| it.status.snapshot(it.replica.descriptor()).term);
         latest.map(|(node, it)| (node, it.replica.report()))
@@ -274,7 +276,8 @@ impl World {
             return Some(format!("group {group} has {members:?} instead of {places:?}"));
         }
         let hosted = self.hosted(group);
-        let is_listed = |(node, it): &&(NodeId, &Hosted)| report.members.on(*node) == Some(it.id);
+        let is_listed =
+            |(node, it): &&(NodeId, &HostedReplica)| report.members.on(*node) == Some(it.id);
         if let Some((node, it)) = hosted.iter().find(|it| !is_listed(it)) {
             return Some(format!("replica {} of group {group} is left on node {node}", it.id));
         }
@@ -286,7 +289,7 @@ impl World {
     }
 }
 
-impl Hosted {
+impl HostedReplica {
     /// True if it leads its group.
     pub fn is_leader(&self) -> bool {
         self.status.role() == Role::Leader
@@ -296,5 +299,67 @@ impl Hosted {
     pub fn is_whole(&self) -> bool {
         let status = self.status.snapshot(self.replica.descriptor());
         !status.suspect && !status.needs_snapshot && !status.installing
+    }
+}
+
+/// Interval at which plans and reports are repeated.
+pub const PLAN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The nodes that should host a group's replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Placements {
+    /// With a vote.
+    pub voters: BTreeSet<NodeId>,
+    /// Without one.
+    pub learners: BTreeSet<NodeId>,
+}
+
+impl Placements {
+    /// True if these are the members' nodes.
+    pub fn is_reached_by(&self, members: &Members) -> bool {
+        let nodes = |list: &[ReplicaDescriptor]| -> BTreeSet<NodeId> {
+            list.iter().map(|member| member.node).collect()
+        };
+        !members.is_joint()
+            && nodes(&members.voters) == self.voters
+            && nodes(&members.learners) == self.learners
+    }
+
+    /// The node `new` takes the place of `lost`.
+    pub fn replace(&mut self, lost: NodeId, new: NodeId) {
+        for nodes in [&mut self.voters, &mut self.learners] {
+            if nodes.remove(&lost) {
+                nodes.insert(new);
+            }
+        }
+    }
+}
+
+/// The plans for all groups.
+pub struct Planner {
+    /// Its source of randomness.
+    pub random: Random,
+    /// By group. The last places are the ones that count; a leader may still know the others.
+    pub plans: BTreeMap<GroupId, Vec<Placements>>,
+    /// Nodes that may still join.
+    pub joins_left: u64,
+    /// Disks that may still be lost.
+    pub losses_left: u64,
+}
+
+impl Planner {
+    /// The replicas are where the cluster began.
+    pub fn new(options: &Options, descriptors: &[Descriptor]) -> Planner {
+        let places = |descriptor: &Descriptor| {
+            let voters = descriptor.replicas.iter().map(|replica| replica.node).collect();
+            (descriptor.group, vec![Placements { voters, learners: BTreeSet::new() }])
+        };
+        Planner {
+            // A sequence of its own, so that lives without changes stay as they are.
+            random: Random::new(options.seed.rotate_left(32)),
+            plans: descriptors.iter().map(places).collect(),
+            joins_left: options.changes.joins_max,
+            losses_left: options.changes.losses_max,
+        }
     }
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use super::options::Options;
-use super::world::World;
+use super::World;
+use crate::sim::options::Options;
 
 /// The report of a life.
 #[derive(Clone, Debug)]
@@ -51,10 +51,10 @@ impl Report {
             report.counts = world.counts();
             report.faults = world.faults.clone();
             report.well_after = world.well_after;
-            report.lasted = Duration::from_nanos(world.scene.now);
-            report.hash = world.scene.trace.value();
-            report.events = world.scene.trace.events();
-            report.observations = world.scene.judges.observations();
+            report.lasted = Duration::from_nanos(world.sim.now);
+            report.hash = world.sim.trace.value();
+            report.events = world.sim.trace.events();
+            report.observations = world.sim.judges.observations();
         }
         report
     }
@@ -63,7 +63,7 @@ impl Report {
 impl World {
     /// Counters of the world and of the open journals.
     fn counts(&self) -> BTreeMap<&'static str, u64> {
-        let mut counts = self.scene.counts.clone();
+        let mut counts = self.sim.counts.clone();
         counts.retain(|_, count| *count > 0);
         counts
     }

@@ -9,11 +9,11 @@ use flotilla_shard::{Answer, Consistency, Operation, WriteOutcome};
 
 use futures_util::TryFutureExt;
 
-use super::client::{Call, Outcome, ResponseFuture};
-use super::clock::MILLISECOND;
-use super::scene::{Happening, Phase};
-use super::world::World;
+use super::World;
 use crate::judge::ledger::{self, Kind};
+use crate::sim::clients::{Call, Outcome, ResponseFuture};
+use crate::sim::clock::MILLISECOND;
+use crate::sim::state::{Phase, SimEvent};
 
 /// The longest pause before a client repeats a request under the same name.
 const AGAIN_MAX: Duration = Duration::from_millis(500);
@@ -27,13 +27,13 @@ impl World {
         if self.clients[number].call.is_some() {
             return self.ask(number);
         }
-        if !matches!(self.phase, Phase::Faults | Phase::Healed | Phase::WorstDay) {
+        if !matches!(self.phase, Phase::Faults | Phase::Healed | Phase::QuorumLoss) {
             return;
         }
         let at = self.clients[number].at;
-        let wall_ms = self.nodes[at].clock.wall_ms(self.scene.now);
+        let wall_ms = self.nodes[at].clock.wall_ms(self.sim.now);
         let request = self.number_request();
-        let (keys, options) = (&self.keys, &self.scene.options);
+        let (keys, options) = (&self.keys, &self.sim.options);
         let call = self.clients[number].choose(keys, options, request, wall_ms);
         self.call(number, call);
     }
@@ -51,12 +51,12 @@ impl World {
     }
 
     fn call(&mut self, number: usize, mut call: Call) {
-        call.called = self.history_clock.stamp(self.scene.now);
-        self.scene.judges.request_began(call.request, self.scene.now / MILLISECOND);
+        call.called = self.history_clock.stamp(self.sim.now);
+        self.sim.judges.request_began(call.request, self.sim.now / MILLISECOND);
         for counter in call.counted(&self.keys) {
-            self.scene.judges.increment_asked(&counter);
+            self.sim.judges.increment_asked(&counter);
         }
-        self.scene.count("operations");
+        self.sim.count("operations");
         self.clients[number].call = Some(call);
         self.ask(number);
     }
@@ -66,21 +66,21 @@ impl World {
         let nodes = self.nodes.len();
         let is_up = |at: &usize| {
             let node = &self.nodes[*at];
-            node.life.is_some() && node.paused_until <= self.scene.now
+            node.life.is_some() && node.paused_until <= self.sim.now
         };
         let first = self.clients[number].at;
         let Some(at) = (0..nodes).map(|more| (first + more) % nodes).find(is_up) else {
-            let delay = self.scene.delay(AGAIN_MAX);
-            self.scene.after(delay, Happening::Client(number));
+            let delay = self.sim.delay(AGAIN_MAX);
+            self.sim.after(delay, SimEvent::Client(number));
             return;
         };
         self.clients[number].at = at;
-        let patience = self.scene.options.patience;
+        let patience = self.sim.options.patience;
         let client = &mut self.clients[number];
         let call = client.call.as_ref().expect("it is about to be asked");
         let (operation, origin): (Operation, _) = (call.operation.clone(), call.origin);
         let mut asked = None;
-        self.with_life(at, None, |life, scene, now| {
+        self.with_life(at, None, |life, sim, now| {
             let deadline = now.instant + patience;
             asked = Some::<ResponseFuture>(match (origin, operation) {
                 (Some(origin), operation) => {
@@ -96,7 +96,7 @@ impl World {
                     .flatten()
                 {
                     Some(answer) => {
-                        scene.count("direct reads");
+                        sim.count("direct reads");
                         Box::pin(std::future::ready(Ok(answer)))
                     }
                     None => Box::pin(life.router.start(operation, deadline)),
@@ -110,7 +110,7 @@ impl World {
                 self.clients[number].asked = Some(asked);
                 self.wake(number);
             }
-            _ => self.scene.after(AGAIN_MAX, Happening::Client(number)),
+            _ => self.sim.after(AGAIN_MAX, SimEvent::Client(number)),
         }
     }
 
@@ -125,7 +125,7 @@ impl World {
         let client = &mut self.clients[number];
         let node = &mut self.nodes[at];
         if let Some(life) = &mut node.life {
-            life.reading.set(&node.clock, self.scene.now);
+            life.reading.set(&node.clock, self.sim.now);
             result = client.poll();
         }
         self.settle(at);
@@ -142,7 +142,7 @@ impl World {
                 continue;
             }
             if let Some(outcome) = self.clients[number].cut_off() {
-                self.scene.count("operations whose node died");
+                self.sim.count("operations whose node died");
                 self.end(number, &outcome);
             }
             self.clients[number].at = (at + 1) % self.nodes.len();
@@ -151,12 +151,12 @@ impl World {
 
     fn end(&mut self, number: usize, outcome: &Outcome) {
         if matches!(outcome, Outcome::Again) {
-            self.scene.count("writes repeated under their name");
+            self.sim.count("writes repeated under their name");
             // Through another node, if there is one.
             let nodes = self.nodes.len() as u64;
-            self.clients[number].at = self.scene.random.below(nodes) as usize;
-            let delay = self.scene.delay(AGAIN_MAX);
-            self.scene.after(delay, Happening::Client(number));
+            self.clients[number].at = self.sim.random.below(nodes) as usize;
+            let delay = self.sim.delay(AGAIN_MAX);
+            self.sim.after(delay, SimEvent::Client(number));
             return;
         }
         let call = self.clients[number].call.take().expect("it was asked");
@@ -168,12 +168,12 @@ impl World {
             Outcome::Unknown => ("operations of unknown outcome", 29),
             Outcome::Again => unreachable!("it goes on"),
         };
-        self.scene.count(kind);
-        self.scene.judges.request_ended(call.request);
-        let now = self.scene.now;
-        self.scene.trace.note(&[now, number as u64, call.request, number_of_kind]);
+        self.sim.count(kind);
+        self.sim.judges.request_ended(call.request);
+        let now = self.sim.now;
+        self.sim.trace.note(&[now, number as u64, call.request, number_of_kind]);
         let operation = call.operation.clone();
-        self.scene.trace.describe(now, format_args!("client {number} {operation:?}: {outcome:?}"));
+        self.sim.trace.describe(now, format_args!("client {number} {operation:?}: {outcome:?}"));
         let returned = self.history_clock.stamp(now);
         if let (Some(counter), Outcome::Done(Answer::Written(WriteOutcome::Number(sum)))) =
             (&call.counter, outcome)
@@ -181,7 +181,7 @@ impl World {
             && self.keys.all().0.contains(counter)
         {
             let sum = u64::try_from(*sum).unwrap_or(u64::MAX);
-            self.scene.judges.increment_lasted(counter, sum, call.called, returned);
+            self.sim.judges.increment_lasted(counter, sum, call.called, returned);
         }
         self.report_business(&call, outcome, returned);
         for line in call.history_lines(outcome, &mut self.keys, returned) {
@@ -190,13 +190,13 @@ impl World {
         if self.phase == Phase::Reading {
             return;
         }
-        let think = self.scene.delay(self.scene.options.think_max);
-        self.scene.after(think, Happening::Client(number));
+        let think = self.sim.delay(self.sim.options.think_max);
+        self.sim.after(think, SimEvent::Client(number));
     }
 
     fn report_business(&mut self, call: &Call, outcome: &Outcome, returned: u64) {
         let Some(business) = &call.business else { return };
-        let (judges, bank) = (&mut self.scene.judges, &self.keys.bank);
+        let (judges, bank) = (&mut self.sim.judges, &self.keys.bank);
         let answer = match outcome {
             Outcome::Done(answer) => answer,
             Outcome::NoEffect => {
@@ -216,7 +216,7 @@ impl World {
                 judges.counter_ended_at(key, count);
             }
         }
-        self.scene.count(if is_transfer { "transfers" } else { "reads of accounts" });
+        self.sim.count(if is_transfer { "transfers" } else { "reads of accounts" });
         let kind = match call.operation {
             _ if is_transfer => Kind::Transfer,
             Operation::GetMany { .. } => Kind::Looks,
@@ -236,7 +236,7 @@ impl World {
                 });
                 // A value that is not a number is found by the linearizability checker.
                 if let Some(value) = value {
-                    self.scene.judges.counter_ended_at(key, value);
+                    self.sim.judges.counter_ended_at(key, value);
                 }
             }
             return;
@@ -244,9 +244,9 @@ impl World {
         match outcome {
             Outcome::Done(Answer::Written(WriteOutcome::Number(sum))) => {
                 let sum = u64::try_from(*sum).unwrap_or(u64::MAX);
-                self.scene.judges.increment_answered(counter, sum);
+                self.sim.judges.increment_answered(counter, sum);
             }
-            Outcome::NoEffect => self.scene.judges.increment_refused(counter),
+            Outcome::NoEffect => self.sim.judges.increment_refused(counter),
             _ => {}
         }
     }

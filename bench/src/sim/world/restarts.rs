@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use flotilla_shard::frames_format;
 
-use super::scene::{Happening, Phase, name};
-use super::world::{Death, SWEEP_INTERVAL, World};
+use super::{Death, SWEEP_INTERVAL, World};
+use crate::sim::state::{Phase, SimEvent, name};
 
 /// The longest time that a node stays down.
 const DOWN_MAX: Duration = Duration::from_secs(8);
@@ -18,28 +18,28 @@ impl World {
         let node = &mut self.nodes[at];
         let Some(life) = node.life.take() else { return false };
         node.is_armed = false;
-        self.scene.trace.describe(self.scene.now, format_args!("node {} dies: {how:?}", name(at)));
+        self.sim.trace.describe(self.sim.now, format_args!("node {} dies: {how:?}", name(at)));
         // The disk fails first, so that nothing the process still does reaches it.
         match how {
             Death::Kill => node.fs.kill(),
             Death::PowerLoss => node.fs.crash(),
         }
-        self.scene.count(match how {
+        self.sim.count(match how {
             Death::Kill => "processes killed",
             Death::PowerLoss => "power losses",
         });
-        self.scene.note_journal(&life.journal.stats());
+        self.sim.note_journal(&life.journal.stats());
         self.cut_off_clients(at);
         drop(life);
         for other in (0..self.nodes.len()).filter(|other| *other != at) {
-            self.network.review(&mut self.scene, at, other);
+            self.network.review(&mut self.sim, at, other);
         }
         let most = match self.phase {
             Phase::Faults => DOWN_MAX,
             _ => Duration::from_secs(1),
         };
-        let delay = self.scene.delay(most);
-        self.scene.after(delay, Happening::Reopen(at));
+        let delay = self.sim.delay(most);
+        self.sim.after(delay, SimEvent::Reopen(at));
         true
     }
 
@@ -50,34 +50,34 @@ impl World {
             return;
         }
         if self.phase == Phase::Faults
-            && self.scene.random.permille(self.scene.options.faults.power_loss_in_io)
+            && self.sim.random.permille(self.sim.options.faults.power_loss_in_io)
         {
             // Bootstrap and recovery may be interrupted too, repeatedly.
-            node.fs.fail_after(self.scene.random.below(40));
+            node.fs.fail_after(self.sim.random.below(40));
             node.is_armed = true;
         }
-        let opened = node.open(&mut self.scene, &self.descriptors, self.origin, &self.handle);
-        self.scene.count("nodes started");
+        let opened = node.open(&mut self.sim, &self.descriptors, self.origin, &self.handle);
+        self.sim.count("nodes started");
         if let Err(error) = opened {
-            self.scene.count("starts that failed");
-            self.scene.trace.describe(self.scene.now, format_args!("node {}: {error}", name(at)));
+            self.sim.count("starts that failed");
+            self.sim.trace.describe(self.sim.now, format_args!("node {}: {error}", name(at)));
             node.is_armed = false;
             // The files were closed, or the power failed.
-            match self.scene.random.permille(500) {
+            match self.sim.random.permille(500) {
                 true => node.fs.kill(),
                 false => node.fs.crash(),
             }
-            let delay = self.scene.delay(Duration::from_secs(1));
-            self.scene.after(delay, Happening::Reopen(at));
+            let delay = self.sim.delay(Duration::from_secs(1));
+            self.sim.after(delay, SimEvent::Reopen(at));
             return;
         }
         let number = node.lives;
-        self.scene.trace.describe(self.scene.now, format_args!("node {} is up", name(at)));
-        self.scene.after(Duration::ZERO, Happening::Tick(at, number));
-        self.scene.after(SWEEP_INTERVAL, Happening::Sweep(at, number));
-        self.scene.after(Duration::ZERO, Happening::Upgrade(at, number));
+        self.sim.trace.describe(self.sim.now, format_args!("node {} is up", name(at)));
+        self.sim.after(Duration::ZERO, SimEvent::Tick(at, number));
+        self.sim.after(SWEEP_INTERVAL, SimEvent::Sweep(at, number));
+        self.sim.after(Duration::ZERO, SimEvent::Upgrade(at, number));
         for other in (0..self.nodes.len()).filter(|other| *other != at) {
-            self.network.review(&mut self.scene, at, other);
+            self.network.review(&mut self.sim, at, other);
         }
         self.brief_survivor(at);
         self.settle(at);
@@ -110,7 +110,7 @@ impl World {
             }
         }
         if let Some((low, high)) = wanted {
-            self.scene.count("connections made");
+            self.sim.count("connections made");
             self.network.set_connection(a, b, wanted);
             for (at, life, other, reads) in [(a, low, b, releases.1), (b, high, a, releases.0)] {
                 self.with_life(at, Some(life), |life, _, _| {

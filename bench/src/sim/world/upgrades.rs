@@ -14,9 +14,9 @@ use flotilla_router::upgrade::Marks;
 use flotilla_shard::effects::Event;
 use flotilla_shard::{FORMAT_NEWEST, FORMAT_OLDEST};
 
-use super::node::Life;
-use super::scene::{Happening, Phase, name};
-use super::world::{Death, World};
+use super::{Death, World};
+use crate::sim::node::Incarnation;
+use crate::sim::state::{Phase, SimEvent, name};
 
 /// Interval of the checks for the next step.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -33,10 +33,10 @@ impl World {
         if self.phase != Phase::Faults {
             return;
         }
-        self.scene.after(INTERVAL, Happening::Rollout);
+        self.sim.after(INTERVAL, SimEvent::Rollout);
         if let Some(at) = self.earlier_release() {
             self.die(at, Death::Kill);
-            return self.scene.after(Duration::ZERO, Happening::Reopen(at));
+            return self.sim.after(Duration::ZERO, SimEvent::Reopen(at));
         }
         for node in self.nodes.iter_mut().filter(|node| node.marks.risen < FORMAT_NEWEST) {
             if let Some(life) = &mut node.life {
@@ -47,7 +47,7 @@ impl World {
 
     /// Recovery needs the newest release on all nodes that are left. The format stays, since the lost ones cannot agree.
     pub(super) fn replace_earlier_releases(&mut self) {
-        let Some(combined) = &mut self.scene.options.combined else { return };
+        let Some(combined) = &mut self.sim.options.combined else { return };
         combined.upgrade_at = Duration::ZERO;
         while let Some(at) = self.earlier_release() {
             self.die(at, Death::Kill);
@@ -62,7 +62,7 @@ impl World {
     /// Performs a node's next step, if there is one.
     pub(super) fn upgrade(&mut self, at: usize, number: u64) {
         let others: Vec<usize> = (0..self.nodes.len()).filter(|other| *other != at).collect();
-        let now = Duration::from_nanos(self.scene.now);
+        let now = Duration::from_nanos(self.sim.now);
         let is_quiet = self.phase != Phase::Faults;
         let node = &mut self.nodes[at];
         let Some(life) = node.life.as_mut().filter(|life| life.number == number) else { return };
@@ -76,14 +76,14 @@ impl World {
         for (from, report) in life.router.take_reports() {
             life.upgrade.receive(from, report);
         }
-        if !is_quiet && self.scene.random.permille(ORDERS) {
-            node.marks = order(life, self.scene.random.below(5));
+        if !is_quiet && self.sim.random.permille(ORDERS) {
+            node.marks = order(life, self.sim.random.below(5));
         }
         while let Some(marks) = life.upgrade.next(now) {
-            let dies = !is_quiet && self.scene.random.permille(DEATHS);
-            let is_written = !dies || self.scene.random.permille(500);
+            let dies = !is_quiet && self.sim.random.permille(DEATHS);
+            let is_written = !dies || self.sim.random.permille(500);
             if is_written {
-                self.scene
+                self.sim
                     .counts
                     .entry(step(node.marks, marks))
                     .and_modify(|it| *it += 1)
@@ -91,7 +91,7 @@ impl World {
                 node.marks = marks;
             }
             if dies {
-                self.scene.count("deaths at a step of a rise");
+                self.sim.count("deaths at a step of a rise");
                 self.die(at, Death::PowerLoss);
                 return;
             }
@@ -111,12 +111,12 @@ impl World {
             true
         });
         if is_there {
-            self.scene.after(INTERVAL, Happening::Upgrade(at, number));
+            self.sim.after(INTERVAL, SimEvent::Upgrade(at, number));
         }
     }
 }
 
-fn order(life: &mut Life, chance: u64) -> Marks {
+fn order(life: &mut Incarnation, chance: u64) -> Marks {
     let marks = life.upgrade.marks();
     match chance {
         0 | 1 => life.upgrade.finish(),

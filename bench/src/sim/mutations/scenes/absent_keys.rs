@@ -5,7 +5,7 @@ use flotilla_shard::raft::{Index, Time};
 use flotilla_shard::replica::writes::absent_keys::AbsentKeys;
 use flotilla_shard::{Condition, Expiry, Guard, Write};
 
-use super::super::super::judges::{Rule, Violation};
+use crate::sim::judges::{Rule, Violation};
 
 const NOW: Time = Time(1);
 

@@ -13,7 +13,7 @@ use flotilla_storage::pages;
 use flotilla_storage::store::{Row, Store, StoreMetrics, StoreOptions};
 use tempfile::TempDir;
 
-use super::super::super::judges::{Rule, Violation};
+use crate::sim::judges::{Rule, Violation};
 
 /// The version at which the giver has deleted its last row.
 const DELETED_AT: u64 = 60;
@@ -21,19 +21,19 @@ const DELETED_AT: u64 = 60;
 const NAME: Origin =
     Origin { session: 7, session_born_ms: 1, sequence: 1, lowest_unacknowledged: 1 };
 
-struct Taker {
+struct ReceivingShard {
     machine: Machine,
     /// The step by which it has taken the keys.
     taken: Option<HandoverStep>,
     _store: (Store, TempDir),
 }
 
-impl Taker {
-    fn new() -> Taker {
-        Taker::with(Vec::new())
+impl ReceivingShard {
+    fn new() -> ReceivingShard {
+        ReceivingShard::with(Vec::new())
     }
 
-    fn with(rows: Vec<(Bytes, Row)>) -> Taker {
+    fn with(rows: Vec<(Bytes, Row)>) -> ReceivingShard {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let opened = Store::open(directory.path(), StoreOptions::default(), StoreMetrics::new());
         let (store, group) = (opened.expect("a new store opens").0, GroupId(2));
@@ -43,7 +43,7 @@ impl Taker {
             ShardMeta { format: FORMAT_NEWEST, ..ShardMeta::new(shard(group, KeyRange::empty())) };
         let machine =
             Machine::new(meta, store.create_shard(group, KeyRange::whole(), Bytes::new()));
-        let mut taker = Taker { machine, taken: None, _store: (store, directory) };
+        let mut taker = ReceivingShard { machine, taken: None, _store: (store, directory) };
 
         let (giver, range) = (shard(GroupId(1), KeyRange::whole()), KeyRange::new("m", None));
         let handover = Handover { giver, taker: group, range: range.clone(), is_downward: true };
@@ -91,7 +91,7 @@ impl Taker {
 ///
 /// If it would.
 pub fn versions_go_on_above_a_deleted_row() -> Result<(), Violation> {
-    match Taker::new().machine.shard().version() {
+    match ReceivingShard::new().machine.shard().version() {
         DELETED_AT.. => Ok(()),
         version => {
             let text = format!(
@@ -109,7 +109,7 @@ pub fn versions_go_on_above_a_deleted_row() -> Result<(), Violation> {
 /// If `n` comes back.
 pub fn a_piece_comes_again_after_a_deletion() -> Result<(), Violation> {
     let row = Row { version: 1, flags: 0, expires_at_ms: None, value: "old".into() };
-    let mut taker = Taker::with(vec![("n".into(), row)]);
+    let mut taker = ReceivingShard::with(vec![("n".into(), row)]);
     let Some(taken) = taker.taken.take() else { unreachable!("that was its last step") };
     taker.apply(Write::Delete { keys: vec!["n".into()] });
     taker.apply(Write::Handover(Box::new(taken)));
@@ -125,7 +125,7 @@ pub fn a_piece_comes_again_after_a_deletion() -> Result<(), Violation> {
 ///
 /// If `n` comes back.
 pub fn a_release_comes_again_after_its_key_has_moved() -> Result<(), Violation> {
-    let mut taker = Taker::new();
+    let mut taker = ReceivingShard::new();
     taker.lock("a", "x");
     let row = |key| NewRow {
         key: Bytes::from(key),
@@ -151,7 +151,7 @@ pub fn a_release_comes_again_after_its_key_has_moved() -> Result<(), Violation> 
 ///
 /// If this one says that it has not.
 pub fn a_former_owner_is_asked_about_a_transaction() -> Result<(), Violation> {
-    match Taker::new().step("a", TransactionStep::Resolve { name: NAME }) {
+    match ReceivingShard::new().step("a", TransactionStep::Resolve { name: NAME }) {
         Applied::Outcome(WriteOutcome::Failed(CommandFailure::OutOfRange)) => Ok(()),
         other => Err(Violation::new(
             Rule::Serializability,
@@ -166,7 +166,7 @@ pub fn a_former_owner_is_asked_about_a_transaction() -> Result<(), Violation> {
 ///
 /// If it commits.
 pub fn an_aborted_transaction_commits_beside_its_anchor() -> Result<(), Violation> {
-    let mut taker = Taker::new();
+    let mut taker = ReceivingShard::new();
     taker.lock("n", "x");
     let (id, reply) = (TransactionId::of(&NAME), WriteOutcome::Restored);
     let commit = TransactionStep::Commit { id, rows: Vec::new(), owed: Decision::default(), reply };
@@ -185,7 +185,7 @@ pub fn an_aborted_transaction_commits_beside_its_anchor() -> Result<(), Violatio
 ///
 /// If it gets the lock, with which it could commit.
 pub fn an_aborted_transaction_locks_its_anchor_again() -> Result<(), Violation> {
-    let mut taker = Taker::new();
+    let mut taker = ReceivingShard::new();
     taker.lock("n", "x");
     match taker.lock("n", "n") {
         Applied::Outcome(WriteOutcome::Transaction(TransactionOutcome::Conflict)) => Ok(()),
@@ -202,7 +202,7 @@ pub fn an_aborted_transaction_locks_its_anchor_again() -> Result<(), Violation> 
 ///
 /// If the lock stays.
 pub fn a_recovery_takes_a_locked_key() -> Result<(), Violation> {
-    let mut taker = Taker::new();
+    let mut taker = ReceivingShard::new();
     taker.lock("a", "x");
     let version = taker.machine.descriptor().epoch.version;
     let (next_version, range) = (version + 1, KeyRange::new("m", Some("t".into())));
@@ -224,11 +224,11 @@ fn page(value: &'static str) -> (Bytes, Row) {
     )
 }
 
-impl Taker {
-    fn with_collection() -> Taker {
+impl ReceivingShard {
+    fn with_collection() -> ReceivingShard {
         let value = [&[pages::HAS_PAGES][..], &7_u128.to_be_bytes()].concat().into();
         let head = Row { version: 1, flags: 1, expires_at_ms: None, value };
-        Taker::with(vec![(Bytes::from("n"), head), page("present")])
+        ReceivingShard::with(vec![(Bytes::from("n"), head), page("present")])
     }
 
     /// The head at `n` must still lead to the page that came with it.
@@ -250,7 +250,7 @@ impl Taker {
 ///
 /// If they replace those that are served.
 pub fn pages_come_again_behind_their_head() -> Result<(), Violation> {
-    let mut taker = Taker::with_collection();
+    let mut taker = ReceivingShard::with_collection();
     let Some(HandoverStep::Take(handover, piece)) = taker.taken.take() else {
         unreachable!("that was its last step")
     };
@@ -265,7 +265,7 @@ pub fn pages_come_again_behind_their_head() -> Result<(), Violation> {
 ///
 /// If that removes the new ones.
 pub fn a_sweep_ends_after_its_collection_has_returned() -> Result<(), Violation> {
-    let mut taker = Taker::with_collection();
+    let mut taker = ReceivingShard::with_collection();
     taker.apply(Write::Sweep { pages: vec![pages::name(b"", 7, 1)] });
     taker.check_page()
 }
@@ -276,7 +276,7 @@ pub fn a_sweep_ends_after_its_collection_has_returned() -> Result<(), Violation>
 ///
 /// If it takes keys that have returned to the giver.
 pub fn a_merge_comes_again_after_it_has_stopped() -> Result<(), Violation> {
-    let mut taker = Taker::new();
+    let mut taker = ReceivingShard::new();
     let Some(HandoverStep::Take(split, piece)) = taker.taken.take() else {
         unreachable!("that was its last step")
     };

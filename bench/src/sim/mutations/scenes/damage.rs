@@ -12,7 +12,7 @@ use flotilla_storage::journal::{
 };
 use flotilla_storage::sim::SimFs;
 
-use super::super::super::judges::{Group, Judges, Position, Reopened, Replica, Violation};
+use crate::sim::judges::{Group, Judges, Position, ReopenedState, Replica, Violation};
 
 const GROUP: GroupId = GroupId(1);
 const REPLICA: Replica = Replica(1);
@@ -84,7 +84,7 @@ pub fn in_the_middle() -> Result<(), Violation> {
     let (_, recovery) = open(&fs, 2).expect("damage is no error");
     let recovered = &recovery.groups[&GROUP];
     let entries: Vec<(u64, u64)> = (1..=recovered.last_index).map(|index| (TERM, index)).collect();
-    let found = Reopened {
+    let found = ReopenedState {
         term: TERM,
         vote: None,
         base: Position::default(),

@@ -13,14 +13,14 @@ use flotilla_shard::NodeId;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::{sleep, timeout};
 
-use super::super::super::judges::{Rule, Violation};
+use crate::sim::judges::{Rule, Violation};
 
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 
-struct Deaf;
+struct DeafHandler;
 
-impl Inbound for Deaf {
+impl Inbound for DeafHandler {
     fn receive(&self, _: NodeId, _: Vec<PeerMessage>) {}
     fn connected(&self, _: NodeId) {}
     fn disconnected(&self, _: NodeId) {}
@@ -34,7 +34,7 @@ fn start(me: NodeId, boot: u32, listener: TcpListener, other: &str) -> Arc<TcpTr
     let peer = PeerAddress { address: other.to_owned(), incarnation: other_node.0 };
     options.peers = BTreeMap::from([(other_node, peer)]);
     let runtimes = vec![Handle::current()];
-    TcpTransport::start(options, listener, Arc::new(Deaf), runtimes, PeerMetrics::new())
+    TcpTransport::start(options, listener, Arc::new(DeafHandler), runtimes, PeerMetrics::new())
         .expect("a free port")
 }
 

@@ -5,8 +5,8 @@ use flotilla_storage::sim::SimFs;
 use flotilla_storage::store::{RowChange, Store, StoreMetrics, StoreOptions};
 use flotilla_storage::{GroupId, KeyRange};
 
-use super::super::super::disk;
-use super::super::super::judges::{Rule, Violation};
+use crate::sim::judges::{Rule, Violation};
+use crate::sim::node::disk;
 
 const KEY: &[u8] = b"key";
 const NEW: &[u8] = b"new";
@@ -19,7 +19,8 @@ const NEW: &[u8] = b"new";
 pub fn a_failed_commit() -> Result<(), Violation> {
     let fs = SimFs::new(1);
     let options = StoreOptions { merged_bytes_max: 0, ..StoreOptions::default() };
-    let opened = Store::open_file(Box::new(disk::Place::new(&fs)), options, StoreMetrics::new());
+    let opened =
+        Store::open_file(Box::new(disk::SimStoreFile::new(&fs)), options, StoreMetrics::new());
     let (store, _) = opened.expect("the simulated disk takes it");
     let mut shard = store.create_shard(GroupId(1), KeyRange::whole(), Bytes::new());
     for (index, value) in [(1, &b"old"[..]), (2, NEW)] {

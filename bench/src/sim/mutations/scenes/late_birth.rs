@@ -6,7 +6,7 @@ use flotilla_shard::{
     ReplicaNews, ReplicaNote,
 };
 
-use super::super::super::judges::{Rule, Violation};
+use crate::sim::judges::{Rule, Violation};
 
 /// In a second life it would have forgotten its votes and what it has acknowledged.
 ///

@@ -9,7 +9,7 @@ use flotilla_shard::{
 };
 use flotilla_storage::store::{Store, StoreMetrics, StoreOptions};
 
-use super::super::super::judges::{Rule, Violation};
+use crate::sim::judges::{Rule, Violation};
 
 /// The other shards have unlocked, so the transaction must not commit any more.
 ///

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use flotilla_shard::raft::Event;
 
-use super::super::super::judges::{Rule, Violation};
 use super::trio::{TIMEOUT, Trio};
+use crate::sim::judges::{Rule, Violation};
 
 /// Time passes for all three, and the leader sends heartbeats.
 fn beat(trio: &mut Trio, leader: usize) {

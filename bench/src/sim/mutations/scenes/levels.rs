@@ -7,8 +7,8 @@ use flotilla_storage::store::{
 };
 use flotilla_storage::{GroupId, KeyRange};
 
-use super::super::super::disk;
-use super::super::super::judges::{Rule, Violation};
+use crate::sim::judges::{Rule, Violation};
+use crate::sim::node::disk;
 
 const KEY: &[u8] = b"key 0500";
 
@@ -25,7 +25,8 @@ pub fn a_deleted_key_stays_deleted() -> Result<(), Violation> {
         levels_max: 1,
         ..StoreOptions::default()
     };
-    let opened = Store::open_file(Box::new(disk::Place::new(&fs)), options, StoreMetrics::new());
+    let opened =
+        Store::open_file(Box::new(disk::SimStoreFile::new(&fs)), options, StoreMetrics::new());
     let (store, _) = opened.expect("the simulated disk takes it");
     let mut shard = store.create_shard(GroupId(1), KeyRange::whole(), Bytes::new());
     shard.use_levels();

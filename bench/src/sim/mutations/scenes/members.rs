@@ -2,8 +2,8 @@
 
 use flotilla_shard::raft::{Event, Index};
 
-use super::super::super::judges::{Rule, Violation};
 use super::trio::Trio;
+use crate::sim::judges::{Rule, Violation};
 
 fn must_not_be_committed(trio: &Trio, before: Index, cause: &str) -> Result<(), Violation> {
     match trio.commit(1) > before {

@@ -2,8 +2,8 @@
 
 use flotilla_shard::raft::{Event, ReplicaId};
 
-use super::super::super::judges::{Rule, Violation};
 use super::trio::{EVERYWHERE, TIMEOUT, Trio};
+use crate::sim::judges::{Rule, Violation};
 
 /// 1 and 2 have committed an entry that 3 lacks. Then an old copy of the disk of 2 is restored, and
 /// 1 sends it one more message.

@@ -6,8 +6,8 @@ use flotilla_shard::raft::{
     Ticket, Time,
 };
 
-use super::super::super::judges::{Group, Judges, Replica, Violation};
 use super::trio;
+use crate::sim::judges::{Group, Judges, Replica, Violation};
 
 const GROUP: Group = Group(1);
 const FOLLOWER: Replica = Replica(3);

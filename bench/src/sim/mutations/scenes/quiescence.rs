@@ -8,9 +8,9 @@ use std::time::Duration;
 use flotilla_shard::raft::{Raft, ReplicaId, Term, Time};
 use flotilla_shard::{Contact, Cover, GroupId, LaneHeartbeat, Liveness, LivenessOptions, NodeId};
 
-use super::super::super::judges::{Rule, Violation};
 use super::reads::{depose_1, must_see};
 use super::trio::{TIMEOUT, Trio};
+use crate::sim::judges::{Rule, Violation};
 
 /// The term in which 1 leads at first.
 const TERM: Term = Term(1);

@@ -2,13 +2,13 @@
 
 use flotilla_router::recovering::Fate;
 use flotilla_router::recovering::plan::fate;
-use flotilla_shard::raft::{Index, Position, Term};
 use flotilla_shard::survivors::{Condition, Survivor};
+use flotilla_shard::raft::{Index, Position, Term};
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_10, GroupId, KeyRange, Members, NodeId, ReplicaDescriptor, ReplicaId,
 };
 
-use super::super::super::judges::{Rule, Violation};
+use crate::sim::judges::{Rule, Violation};
 
 /// 1 ends with an entry of term 3, which was never committed. In its place 2 has one of term 2, and knows that a later
 /// leader has committed it with those that are lost.

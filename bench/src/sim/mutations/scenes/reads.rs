@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use flotilla_shard::raft::{Event, Index, ReplicaId};
 
-use super::super::super::judges::{Rule, Violation};
 use super::trio::{DRIFT_PPM, TIMEOUT, Trio};
+use crate::sim::judges::{Rule, Violation};
 
 /// Between 2 and 3.
 const WITHOUT_1: [(usize, usize); 2] = [(2, 3), (3, 2)];

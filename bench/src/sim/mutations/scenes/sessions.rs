@@ -4,7 +4,7 @@
 use flotilla_shard::command::{CommandFailure, Origin, WriteOutcome};
 use flotilla_shard::machine::sessions::{SESSION_IDLE_MS, SessionLookup, SessionTable};
 
-use super::super::super::judges::{Judges, Violation};
+use crate::sim::judges::{Judges, Violation};
 
 const COUNTER: &[u8] = b"counter";
 

@@ -5,8 +5,8 @@ use flotilla_shard::raft::{
     Time,
 };
 
-use super::super::super::judges::{self, Group, Judges, Reopened, Replica, Violation};
 use super::trio;
+use crate::sim::judges::{self, Group, Judges, ReopenedState, Replica, Violation};
 
 const GROUP: Group = Group(1);
 const FOLLOWER: Replica = Replica(3);
@@ -56,7 +56,7 @@ pub fn power_loss_after_swap() -> Result<(), Violation> {
     let Position { index: Index(index), term: Term(base_term) } = restored.base;
     let base = judges::Position::new(index, base_term);
     let mut judges = Judges::new();
-    let found = Reopened {
+    let found = ReopenedState {
         term: term.0,
         vote: vote.map(|vote| vote.0),
         base,

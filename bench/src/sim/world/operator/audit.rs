@@ -12,10 +12,12 @@ use bytes::Bytes;
 use flotilla_router::{PageOptions, RouteError, Router};
 use flotilla_shard::{Answer, BatchChange, KeyRange, Operation, Write, WriteOutcome};
 
-use super::errand::{AUDITOR, LASTING, Progress};
-use super::scene::{Happening, Phase};
-use super::world::World;
-use super::{backing_up, lists, restoring};
+use super::backups;
+use super::restores;
+use super::{AUDITOR, LASTING, Progress};
+use crate::sim::clients::lists;
+use crate::sim::state::{Phase, SimEvent};
+use crate::sim::world::World;
 
 /// The interval at which this client and the one that fills the disks look for work.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -37,29 +39,29 @@ const AUDIT_MAX: Duration = Duration::from_secs(20);
 
 impl World {
     /// The next steps of the clients that only combined lives have.
-    pub(super) fn run_combined_clients(&mut self) {
-        self.scene.after(INTERVAL, Happening::CombinedClients);
+    pub(crate) fn run_combined_clients(&mut self) {
+        self.sim.after(INTERVAL, SimEvent::CombinedClients);
         self.fill();
-        if self.phase == Phase::Faults && self.scene.random.permille(RESTORES_ENDED) {
+        if self.phase == Phase::Faults && self.sim.random.permille(RESTORES_ENDED) {
             self.end_interrupted_restore();
         }
         self.go_on_with_lasting_key();
         let may_write = self.phase == Phase::Faults && self.keys.keep_time;
-        if may_write && self.lasting.errand.is_none() && self.scene.random.permille(WRITES) {
+        if may_write && self.lasting.task.is_none() && self.sim.random.permille(WRITES) {
             self.write_lasting_key();
         }
     }
 
     fn write_lasting_key(&mut self) {
-        let random = &mut self.scene.random;
-        let (group, infix) = (random.below(self.scene.options.groups), random.pick(&INFIXES));
+        let random = &mut self.sim.random;
+        let (group, infix) = (random.below(self.sim.options.groups), random.pick(&INFIXES));
         let key = Bytes::from(format!("{group:02}/{infix}{}", self.lasting.keys.len()));
         let write = match random.permille(200) {
             true => lists::push(key.clone(), 3, 500),
             false => put(key.clone()),
         };
         self.lasting.keys.push(key.clone());
-        self.lasting.errand = self.send(|router, now| {
+        self.lasting.task = self.send(|router, now| {
             let written = router.start(Operation::Write(write), now.instant + PATIENCE);
             async move { written.await.is_ok_and(|answer| is_written(&answer)).then_some(key) }
         });
@@ -67,48 +69,48 @@ impl World {
     }
 
     /// Polls the write of a lasting key.
-    pub(super) fn go_on_with_lasting_key(&mut self) {
-        let Some(errand) = self.lasting.errand.take() else { return };
-        match self.go_on_with(LASTING, errand) {
-            Progress::Waits(errand) => self.lasting.errand = Some(errand),
+    pub(crate) fn go_on_with_lasting_key(&mut self) {
+        let Some(task) = self.lasting.task.take() else { return };
+        match self.poll_task(LASTING, task) {
+            Progress::Waits(task) => self.lasting.task = Some(task),
             Progress::Done(Some(key)) => {
-                self.scene.count("lasting keys");
-                self.scene.judges.lasting_key_written(key);
+                self.sim.count("lasting keys");
+                self.sim.judges.lasting_key_written(key);
             }
             Progress::Done(None) | Progress::Lost => {}
         }
     }
 
     /// Begins the audit, or repeats one that has failed. True once it has passed, and in lives without one.
-    pub(super) fn is_audited(&mut self) -> bool {
-        if self.scene.options.combined.is_none() || !self.keys.keep_time {
+    pub(crate) fn is_audited(&mut self) -> bool {
+        if self.sim.options.combined.is_none() || !self.keys.keep_time {
             return true;
         }
-        if self.audit.errand.is_none() && !self.audit.has_passed {
-            self.audit.errand = self.send(|router, now| audit(router, now.instant + AUDIT_MAX));
+        if self.audit.task.is_none() && !self.audit.has_passed {
+            self.audit.task = self.send(|router, now| audit(router, now.instant + AUDIT_MAX));
         }
         self.go_on_auditing();
         self.audit.has_passed
     }
 
     /// Polls the audit.
-    pub(super) fn go_on_auditing(&mut self) {
-        let Some(errand) = self.audit.errand.take() else { return };
-        match self.go_on_with(AUDITOR, errand) {
-            Progress::Waits(errand) => self.audit.errand = Some(errand),
+    pub(crate) fn go_on_auditing(&mut self) {
+        let Some(task) = self.audit.task.take() else { return };
+        match self.poll_task(AUDITOR, task) {
+            Progress::Waits(task) => self.audit.task = Some(task),
             Progress::Lost => {}
             Progress::Done(Err(failure)) => {
-                self.scene.trace.describe(self.scene.now, format_args!("no audit: {failure}"));
+                self.sim.trace.describe(self.sim.now, format_args!("no audit: {failure}"));
                 self.audit.failure = Some(failure);
             }
             Progress::Done(Ok(found)) => {
-                self.scene.count("audits");
+                self.sim.count("audits");
                 let aside =
                     self.lasting.set_aside.lock().expect("no thread panics while holding it");
                 let is_only_aside = |key: &&Bytes| aside.contains(*key) && !found[0].contains(*key);
                 let only_aside = self.lasting.keys.iter().filter(is_only_aside).count();
-                self.scene.add("lasting keys that are only set aside", only_aside as u64);
-                found.iter().for_each(|keys| self.scene.judges.all_keys_read(&(keys | &aside)));
+                self.sim.add("lasting keys that are only set aside", only_aside as u64);
+                found.iter().for_each(|keys| self.sim.judges.all_keys_read(&(keys | &aside)));
                 self.audit.has_passed = true;
             }
         }
@@ -131,7 +133,7 @@ fn is_written(answer: &Answer) -> bool {
 async fn audit(router: Router, deadline: Instant) -> Result<[BTreeSet<Bytes>; 2], String> {
     let scanned = scan(&router, deadline).await.map_err(|it| format!("a scan fails: {it}"))?;
     write_to_all(&router, deadline).await.map_err(|it| format!("a write fails: {it}"))?;
-    let backup = backing_up::read(router, deadline).await;
+    let backup = backups::read(router, deadline).await;
     let backup = backup.map_err(|it| format!("a backup fails: {it}"))?;
     Ok([scanned, backup.into_iter().map(|(key, _)| key).collect()])
 }
@@ -152,7 +154,7 @@ async fn scan(router: &Router, deadline: Instant) -> Result<BTreeSet<Bytes>, Rou
 async fn write_to_all(router: &Router, deadline: Instant) -> Result<(), RouteError> {
     let map = router.map();
     let keys = map.pieces().iter().map(|piece| KeyRange::successor(&piece.range.start));
-    for key in keys.filter(|key| !restoring::range().contains(key)) {
+    for key in keys.filter(|key| !restores::range().contains(key)) {
         router.start(Operation::Write(put(key.clone())), deadline).await?;
         router.start(Operation::Write(Write::Delete { keys: vec![key] }), deadline).await?;
     }

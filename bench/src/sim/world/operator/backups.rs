@@ -9,11 +9,11 @@ use flotilla_router::Router;
 use flotilla_router::cut::CutError;
 use flotilla_storage::store::rows_of;
 
-use super::bank;
-use super::errand::{BACKUP, BackingUp, Progress, Rows};
-use super::scene::{Happening, Phase};
-use super::world::World;
+use super::{BACKUP, BackupTask, Progress, Rows};
 use crate::judge::ledger::{Kind, Transaction};
+use crate::sim::clients::bank;
+use crate::sim::state::{Phase, SimEvent};
+use crate::sim::world::World;
 
 /// How long a backup looks for a cut.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,30 +23,30 @@ const CHUNK_BYTES: u32 = 500;
 
 impl World {
     /// Begins a backup through some node, unless one is being made.
-    pub(super) fn back_up(&mut self) {
+    pub(crate) fn back_up(&mut self) {
         if !matches!(self.phase, Phase::Faults | Phase::Healed) {
             return;
         }
-        let pause = self.scene.delay(self.scene.options.backup_interval_max);
-        self.scene.after(pause, Happening::BackUp);
+        let pause = self.sim.delay(self.sim.options.backup_interval_max);
+        self.sim.after(pause, SimEvent::BackUp);
         if self.backup.is_some() {
             return;
         }
-        let began = self.history_clock.stamp(self.scene.now);
+        let began = self.history_clock.stamp(self.sim.now);
         let rows = self.send(|router, now| read(router, now.instant + TIMEOUT));
-        self.backup = rows.map(|rows| BackingUp { began, rows });
+        self.backup = rows.map(|rows| BackupTask { began, rows });
         self.go_on_with_backup();
     }
 
     /// Polls the backup.
-    pub(super) fn go_on_with_backup(&mut self) {
-        let Some(BackingUp { began, rows }) = self.backup.take() else { return };
-        match self.go_on_with(BACKUP, rows) {
-            Progress::Waits(rows) => self.backup = Some(BackingUp { began, rows }),
-            Progress::Lost => self.scene.count("backups whose node died"),
+    pub(crate) fn go_on_with_backup(&mut self) {
+        let Some(BackupTask { began, rows }) = self.backup.take() else { return };
+        match self.poll_task(BACKUP, rows) {
+            Progress::Waits(rows) => self.backup = Some(BackupTask { began, rows }),
+            Progress::Lost => self.sim.count("backups whose node died"),
             Progress::Done(Ok(rows)) => {
-                self.scene.count("backups");
-                let ended = self.history_clock.stamp(self.scene.now);
+                self.sim.count("backups");
+                let ended = self.history_clock.stamp(self.sim.now);
                 let counters = self.keys.all().0;
                 let shown = rows.iter().filter(|(key, _)| counters.contains(key));
                 let shown: BTreeMap<Vec<u8>, u64> = shown
@@ -61,12 +61,12 @@ impl World {
                     kind: Kind::Read,
                     seen,
                 });
-                self.scene.judges.backed_up((began, ended), &shown);
+                self.sim.judges.backed_up(began, ended, &shown);
                 self.restore(&rows);
             }
             Progress::Done(Err(error)) => {
-                self.scene.trace.describe(self.scene.now, format_args!("no backup: {error}"));
-                self.scene.count(match error {
+                self.sim.trace.describe(self.sim.now, format_args!("no backup: {error}"));
+                self.sim.count(match error {
                     CutError::Void(_) => "backups without a moment",
                     CutError::OlderRelease(_) => "backups refused by older releases",
                     _ => "backups that were lost",
@@ -77,7 +77,7 @@ impl World {
 }
 
 /// Reads a backup.
-pub(super) async fn read(router: Router, deadline: std::time::Instant) -> Result<Rows, CutError> {
+pub(crate) async fn read(router: Router, deadline: std::time::Instant) -> Result<Rows, CutError> {
     let cut = router.take_cut(deadline).await?;
     let mut rows = Vec::new();
     for at in 0..cut.shards().len() {

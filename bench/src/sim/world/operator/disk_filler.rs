@@ -3,7 +3,7 @@
 //! No disk grows when the faults end. The client deletes once more, and then all disks must get room without further
 //! help, whatever was under way when they filled.
 //!
-//! What is absent: when a disk counts as full (`room`).
+//! What is absent: when a disk counts as full (`disk`).
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,12 @@ use bytes::Bytes;
 use flotilla_router::{RouteError, Router};
 use flotilla_shard::{BatchChange, KeyRange, Operation, Write};
 
-use super::clock::{Nanos, nanos};
-use super::combined::Ballast;
-use super::errand::{FILLER, FillStage, Progress};
-use super::lists;
-use super::scene::Phase;
-use super::world::World;
+use super::{FILLER, FillStage, Progress};
+use crate::sim::clients::lists;
+use crate::sim::clock::{Nanos, nanos};
+use crate::sim::options::combined::Ballast;
+use crate::sim::state::Phase;
+use crate::sim::world::World;
 
 /// The first key of the ballast, which lies among those of the other clients.
 pub const BALLAST: &str = "01/q";
@@ -33,20 +33,20 @@ const PAUSE_MAX: Duration = Duration::from_secs(8);
 
 impl World {
     /// Begins the client's next write, unless it waits.
-    pub(super) fn fill(&mut self) {
-        let Some(ballast) = self.scene.options.combined.and_then(|it| it.ballast) else { return };
+    pub(crate) fn fill(&mut self) {
+        let Some(ballast) = self.sim.options.combined.and_then(|it| it.ballast) else { return };
         self.go_on_filling();
         let (filling, is_over) = (&mut self.filling, self.phase != Phase::Faults);
-        if filling.errand.is_some() || !self.keys.keep_time {
+        if filling.task.is_some() || !self.keys.keep_time {
             return;
         }
         if is_over && filling.stage == FillStage::Fills && filling.written > 0 {
             filling.stage = FillStage::Deletes;
         }
-        if self.scene.now < filling.pause_until && !is_over {
+        if self.sim.now < filling.pause_until && !is_over {
             return;
         }
-        self.filling.errand = match filling.stage {
+        self.filling.task = match filling.stage {
             FillStage::Fills if is_over => None,
             FillStage::Fills => {
                 let (write, first) = (filling.written, filling.written * ITEMS);
@@ -65,17 +65,17 @@ impl World {
     }
 
     /// Polls the client.
-    pub(super) fn go_on_filling(&mut self) {
-        let Some(errand) = self.filling.errand.take() else { return };
-        match (self.go_on_with(FILLER, errand), self.filling.stage) {
-            (Progress::Waits(errand), _) => self.filling.errand = Some(errand),
+    pub(crate) fn go_on_filling(&mut self) {
+        let Some(task) = self.filling.task.take() else { return };
+        match (self.poll_task(FILLER, task), self.filling.stage) {
+            (Progress::Waits(task), _) => self.filling.task = Some(task),
             (Progress::Done(Err(RouteError::DiskFull)), FillStage::Fills) if self.is_filled() => {
-                self.scene.count("disks filled");
+                self.sim.count("disks filled");
                 (self.filling.stage, self.filling.pause_until) =
                     (FillStage::Deletes, self.end_of_pause());
             }
             (Progress::Done(Ok(())), FillStage::Deletes) => {
-                self.scene.trace.describe(self.scene.now, format_args!("the ballast is deleted"));
+                self.sim.trace.describe(self.sim.now, format_args!("the ballast is deleted"));
                 (self.filling.stage, self.filling.pause_until) =
                     (FillStage::Fills, self.end_of_pause());
                 self.filling.written = 0;
@@ -85,7 +85,7 @@ impl World {
     }
 
     fn end_of_pause(&mut self) -> Nanos {
-        self.scene.now + nanos(self.scene.random.duration(Duration::ZERO, PAUSE_MAX))
+        self.sim.now + nanos(self.sim.random.duration(Duration::ZERO, PAUSE_MAX))
     }
 
     fn is_filled(&self) -> bool {
@@ -93,7 +93,7 @@ impl World {
     }
 
     /// Describes a disk that still lacks room; `None` if there is none.
-    pub(super) fn lack_of_room(&self) -> Option<String> {
+    pub(crate) fn lack_of_room(&self) -> Option<String> {
         if self.filling.written > 0 || self.filling.stage == FillStage::Deletes {
             return Some("the data that fill the disks cannot be deleted".to_owned());
         }

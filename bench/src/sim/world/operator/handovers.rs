@@ -11,13 +11,13 @@ use bytes::Bytes;
 use flotilla_router::handover::{HandoverError, SplitAt};
 use flotilla_shard::{Descriptor, GroupId, HandoverRole, KeyRange, META_GROUP};
 
-use super::clock::nanos;
-use super::errand::{HANDOVERS, Progress};
-use super::judges::Group;
-use super::node::Node;
-use super::plans::Places;
-use super::scene::{Happening, Phase, name};
-use super::world::World;
+use super::{HANDOVERS, Progress};
+use crate::sim::clock::nanos;
+use crate::sim::judges::Group;
+use crate::sim::node::Node;
+use crate::sim::state::{Phase, SimEvent, name};
+use crate::sim::world::World;
+use crate::sim::world::planner::Placements;
 
 /// How long an operator waits for the end.
 const PATIENCE: Duration = Duration::from_secs(8);
@@ -33,12 +33,12 @@ const SHARDS_SAVING: usize = 4;
 
 impl World {
     /// The groups that live, and have had a leader.
-    pub(super) fn groups(&self) -> Vec<GroupId> {
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.planner.plans.keys().copied().collect()
     }
 
     /// The shards with keys, in key order, according to their leaders.
-    pub(super) fn led_shards(&self) -> Vec<Descriptor> {
+    pub(crate) fn led_shards(&self) -> Vec<Descriptor> {
         let led = self.groups().into_iter().filter_map(|group| self.led(group));
         let shards = led.map(|(_, report)| report.descriptor);
         let mut shards: Vec<_> =
@@ -48,12 +48,12 @@ impl World {
     }
 
     /// Begins a split or a merge through some node, unless two are waited for.
-    pub(super) fn hand_over(&mut self) {
+    pub(crate) fn hand_over(&mut self) {
         if self.phase != Phase::Faults {
             return;
         }
-        let pause = self.scene.delay(self.scene.options.handover_interval_max);
-        self.scene.after(pause, Happening::HandOver);
+        let pause = self.sim.delay(self.sim.options.handover_interval_max);
+        self.sim.after(pause, SimEvent::HandOver);
         (0..HANDOVERS.len()).for_each(|at| self.go_on_handing_over(at));
         if let Some(at) = self.handovers.iter().position(Option::is_none) {
             self.begin_handover(at);
@@ -61,18 +61,18 @@ impl World {
     }
 
     /// One of the operators gives an order.
-    pub(super) fn begin_handover(&mut self, operator: usize) {
+    pub(crate) fn begin_handover(&mut self, operator: usize) {
         let shards = self.led_shards();
         if shards.is_empty() || !self.may_reconfigure() {
             return;
         }
         let (counters, values) = self.keys.all();
-        let saves_merges = self.scene.options.combined.is_some_and(|it| it.saves_merges);
+        let saves_merges = self.sim.options.combined.is_some_and(|it| it.saves_merges);
         let keys = match saves_merges {
             true => self.keys.bank.keys().to_vec(),
             false => [&counters, &values, self.keys.bank.keys()].concat(),
         };
-        let random = &mut self.scene.random;
+        let random = &mut self.sim.random;
         let (at, key) = (
             random.below(shards.len() as u64) as usize,
             keys[random.below(keys.len() as u64) as usize].clone(),
@@ -90,7 +90,7 @@ impl World {
             None if saves_merges => (group, None),
             None => (group, taker),
         };
-        let errand = self.send(move |router, now| {
+        let task = self.send(move |router, now| {
             let deadline = now.instant + PATIENCE;
             async move {
                 match taker {
@@ -105,20 +105,20 @@ impl World {
             }
         });
         // The only replica of a new group would not survive damage.
-        self.handovers[operator] = errand.filter(|errand| self.is_reliable(errand.at));
+        self.handovers[operator] = task.filter(|task| self.is_reliable(task.at));
         self.go_on_handing_over(operator);
     }
 
     /// In combined lives, now and then: a giver with the anchor of a transaction, and a neighbour in which that has locks,
     /// too. Coordinators that run slow programs may stand still meanwhile.
     fn merge_under_transaction(&mut self, shards: &[Descriptor]) -> Option<(GroupId, GroupId)> {
-        self.scene.options.combined?;
+        self.sim.options.combined?;
         let is_busy = |node: &Node| node.life.as_ref().is_some_and(|it| it.interpreter.is_busy());
         if !self.nodes.iter().any(is_busy) {
             return None;
         }
         // Mostly once the anchor's own lock has run out.
-        let (inspections, is_early) = (&self.scene.inspections, self.scene.random.permille(30));
+        let (inspections, is_early) = (&self.sim.inspections, self.sim.random.permille(30));
         let has_anchor = |(giver, taker): &(&Descriptor, &Descriptor)| {
             let locked = inspections.anchors_in(giver.group);
             let is_due =
@@ -127,53 +127,53 @@ impl World {
         };
         let mut pairs = shards.windows(2).flat_map(|it| [(&it[0], &it[1]), (&it[1], &it[0])]);
         let (giver, taker) = pairs.find(has_anchor)?;
-        self.scene.count("merges ordered under a transaction");
+        self.sim.count("merges ordered under a transaction");
         for node in &mut self.nodes {
-            if is_busy(node) && self.scene.random.permille(150) {
-                let pause = self.scene.random.duration(Duration::ZERO, PAUSE_MAX);
-                node.paused_until = node.paused_until.max(self.scene.now + nanos(pause));
-                self.scene.count("coordinators paused");
+            if is_busy(node) && self.sim.random.permille(150) {
+                let pause = self.sim.random.duration(Duration::ZERO, PAUSE_MAX);
+                node.paused_until = node.paused_until.max(self.sim.now + nanos(pause));
+                self.sim.count("coordinators paused");
             }
         }
         Some((giver.group, taker.group))
     }
 
     /// Polls one of the operators.
-    pub(super) fn go_on_handing_over(&mut self, operator: usize) {
-        let Some(errand) = self.handovers[operator].take() else { return };
-        match self.go_on_with(HANDOVERS[operator], errand) {
-            Progress::Waits(errand) => self.handovers[operator] = Some(errand),
-            Progress::Lost => self.scene.count("handovers whose operator died"),
-            Progress::Done(Ok(kind)) => self.scene.count(kind),
+    pub(crate) fn go_on_handing_over(&mut self, operator: usize) {
+        let Some(task) = self.handovers[operator].take() else { return };
+        match self.poll_task(HANDOVERS[operator], task) {
+            Progress::Waits(task) => self.handovers[operator] = Some(task),
+            Progress::Lost => self.sim.count("handovers whose operator died"),
+            Progress::Done(Ok(kind)) => self.sim.count(kind),
             Progress::Done(Err(HandoverError::Unfinished(_))) => {
-                self.scene.count("handovers that outlasted their operator")
+                self.sim.count("handovers that outlasted their operator")
             }
             Progress::Done(Err(error)) => {
-                self.scene.trace.describe(self.scene.now, format_args!("no handover: {error}"));
-                self.scene.count("handovers that were refused");
+                self.sim.trace.describe(self.sim.now, format_args!("no handover: {error}"));
+                self.sim.count("handovers that were refused");
             }
         }
     }
 
     /// Groups with a replica on a node that runs, and without a plan: they are new, or have ended.
-    pub(super) fn unplanned_groups(&self) -> BTreeSet<GroupId> {
+    pub(crate) fn unplanned_groups(&self) -> BTreeSet<GroupId> {
         let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
         let hosted = lives.flat_map(|life| life.replicas.keys().copied());
         hosted.filter(|group| !self.planner.plans.contains_key(group)).collect()
     }
 
     /// Gives new groups their places, and forgets those that have ended.
-    pub(super) fn follow_groups(&mut self) {
-        let judges = &self.scene.judges;
+    pub(crate) fn follow_groups(&mut self) {
+        let judges = &self.sim.judges;
         self.planner.plans.retain(|group, _| !judges.has_ended(Group(group.0)));
         for group in self.unplanned_groups() {
             let Some((founder, _)) =
-                self.led(group).filter(|_| !self.scene.judges.has_ended(Group(group.0)))
+                self.led(group).filter(|_| !self.sim.judges.has_ended(Group(group.0)))
             else {
                 continue;
             };
             let voters_of =
-                |plans: &Vec<Places>| plans.last().map_or(0, |places| places.voters.len());
+                |plans: &Vec<Placements>| plans.last().map_or(0, |places| places.voters.len());
             let wanted = self.planner.plans.values().map(voters_of).max().unwrap_or(1);
             let present = self.nodes.iter().filter(|node| !node.is_lost && !node.is_away);
             let mut others: Vec<_> =
@@ -181,12 +181,14 @@ impl World {
             let turn = self.planner.random.below(others.len().max(1) as u64) as usize;
             others.rotate_left(turn);
             let voters = [founder].into_iter().chain(others).take(wanted).collect();
-            self.planner.plans.insert(group, vec![Places { voters, learners: BTreeSet::new() }]);
+            self.planner
+                .plans
+                .insert(group, vec![Placements { voters, learners: BTreeSet::new() }]);
         }
     }
 
     /// What is left of handovers, in words; `None` if nothing is, and each key has its shard.
-    pub(super) fn unfinished_handover(&self) -> Option<String> {
+    pub(crate) fn unfinished_handover(&self) -> Option<String> {
         if let Some(group) = self.unplanned_groups().first() {
             return Some(format!("group {group} is new, or has ended and left a replica"));
         }

@@ -4,7 +4,7 @@
 //! The history of the clients is judged up to the loss. Afterwards the surviving copies say which lasting keys are owed,
 //! and the end of the life is as strict as any other: all keys are served, no lock is left, and a backup works.
 //!
-//! What is absent: the operators' retries and the crashes meanwhile, which are those of `worst_day`.
+//! What is absent: the operators' retries and the crashes meanwhile, which are those of `quorum_loss`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -18,13 +18,13 @@ use flotilla_shard::survivors::PinnedCopy;
 use flotilla_shard::{META_GROUP, NodeId};
 use tokio::sync::oneshot;
 
-use super::clock::nanos;
-use super::errand::{FillStage, Harsh, WorstDay};
-use super::judges::{Group, Surviving};
-use super::node::Hosted;
-use super::scene::{Happening, Phase, name};
-use super::watch::keys_of;
-use super::world::{Death, World};
+use super::{FillStage, LossDuringFaults, QuorumLoss};
+use crate::sim::clock::nanos;
+use crate::sim::judges::{Group, SurvivingCopy};
+use crate::sim::node::HostedReplica;
+use crate::sim::observers::replica::keys_of;
+use crate::sim::state::{Phase, SimEvent, name};
+use crate::sim::world::{Death, World};
 
 /// The longest time for which a node is away before the loss, and after it.
 const AWAY_BEFORE_MAX: Duration = Duration::from_secs(8);
@@ -38,23 +38,23 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 impl World {
     fn has_harsh_day(&self) -> bool {
-        self.scene.options.combined.is_some_and(|combined| combined.has_harsh_day)
+        self.sim.options.combined.is_some_and(|combined| combined.has_harsh_day)
     }
 
     /// Schedules the nodes that go away shortly before the loss.
-    pub(super) fn schedule_absences(&mut self) {
+    pub(crate) fn schedule_absences(&mut self) {
         if !self.has_harsh_day() {
             return;
         }
-        for _ in 0..self.scene.random.pick(&[0, 1, 1, 1, 1, 1, 2]) {
-            let before = self.scene.random.duration(Duration::ZERO, AWAY_BEFORE_MAX);
-            self.scene.after(self.scene.options.life.saturating_sub(before), Happening::Absence);
+        for _ in 0..self.sim.random.pick(&[0, 1, 1, 1, 1, 1, 2]) {
+            let before = self.sim.random.duration(Duration::ZERO, AWAY_BEFORE_MAX);
+            self.sim.after(self.sim.options.life.saturating_sub(before), SimEvent::Absence);
         }
     }
 
     /// A node dies, and stays down until the faults have ended.
-    pub(super) fn begin_absence(&mut self) {
-        let at = self.scene.random.below(self.nodes.len() as u64) as usize;
+    pub(crate) fn begin_absence(&mut self) {
+        let at = self.sim.random.below(self.nodes.len() as u64) as usize;
         if self.phase == Phase::Faults && !self.nodes[at].is_lost {
             self.die(at, Death::Kill);
             self.nodes[at].is_away = true;
@@ -62,17 +62,17 @@ impl World {
     }
 
     /// The nodes that were away start again.
-    pub(super) fn end_absences(&mut self) {
+    pub(crate) fn end_absences(&mut self) {
         for at in 0..self.nodes.len() {
             if std::mem::take(&mut self.nodes[at].is_away) {
-                let delay = self.scene.delay(AWAY_AFTER_MAX);
-                self.scene.after(delay, Happening::Reopen(at));
+                let delay = self.sim.delay(AWAY_AFTER_MAX);
+                self.sim.after(delay, SimEvent::Reopen(at));
             }
         }
     }
 
     /// Loses nodes, if this life has such a day and the formats allow a recovery.
-    pub(super) fn begin_harsh_day(&mut self) -> bool {
+    pub(crate) fn begin_harsh_day(&mut self) -> bool {
         if !self.has_harsh_day() || !self.may_reconfigure() || !self.keys.keep_time {
             return false;
         }
@@ -80,21 +80,21 @@ impl World {
         if lost.is_empty() {
             return false;
         }
-        self.scene.trace.describe(self.scene.now, format_args!("LOST {lost:?}"));
-        self.scene.count("harsh days");
-        let returned = self.history_clock.stamp(self.scene.now);
+        self.sim.trace.describe(self.sim.now, format_args!("LOST {lost:?}"));
+        self.sim.count("harsh days");
+        let returned = self.history_clock.stamp(self.sim.now);
         let calls = self.clients.iter().filter_map(|client| client.call.as_ref());
         for line in calls.flat_map(|call| call.unfinished_lines(returned)) {
             self.history.push((self.history.len() + 1, line));
         }
-        self.scene.judges.history_is_lost();
-        let begins_empty = self.scene.random.permille(300);
+        self.sim.judges.history_is_lost();
+        let begins_empty = self.sim.random.permille(300);
         let judged = (self.history.len(), self.ledger.len());
-        self.lose(lost, BTreeMap::new(), Some(Harsh { judged, begins_empty }));
+        self.lose(lost, BTreeMap::new(), Some(LossDuringFaults { judged, begins_empty }));
         self.heal_all();
         (0..self.nodes.len()).for_each(|at| self.brief_survivor(at));
         for group in self.groups() {
-            if self.scene.random.permille(200) {
+            if self.sim.random.permille(200) {
                 self.damage_one_of(group);
             }
         }
@@ -110,7 +110,7 @@ impl World {
             nodes().filter(|it| !it.is_lost && !it.is_away).map(|it| it.at).collect();
         let most = (self.nodes.len() - lost.len() - 1).min(present.len()) as u64;
         let latest = self.led_shards().into_iter().max_by_key(|shard| shard.epoch.version);
-        let random = &mut self.scene.random;
+        let random = &mut self.sim.random;
         if let Some(shard) = latest.filter(|_| random.permille(600)) {
             let voters = present.into_iter().map(name).filter(|it| shard.replica_on(*it).is_some());
             lost.extend(voters.take(most as usize));
@@ -124,13 +124,15 @@ impl World {
     }
 
     /// The day, if it has come in its harsh form.
-    pub(super) fn harsh_day(&self) -> Option<&WorstDay> {
-        self.worst_day.as_ref().filter(|day| day.harsh.is_some())
+    pub(crate) fn loss_during_faults(&self) -> Option<&QuorumLoss> {
+        self.quorum_loss.as_ref().filter(|day| day.harsh.is_some())
     }
 
     /// Gives a node that runs after the loss the list of nodes, so that it also asks those of which it knows no replica.
-    pub(super) fn brief_survivor(&mut self, at: usize) {
-        let (Some(_), Some(life)) = (self.harsh_day(), &self.nodes[at].life) else { return };
+    pub(crate) fn brief_survivor(&mut self, at: usize) {
+        let (Some(_), Some(life)) = (self.loss_during_faults(), &self.nodes[at].life) else {
+            return;
+        };
         let listed = |is_lost| ListedNode {
             incarnation: 1,
             address: String::new(),
@@ -139,27 +141,30 @@ impl World {
         };
         let nodes = self.nodes.iter().map(|node| (name(node.at), listed(node.is_lost))).collect();
         life.router.cluster().receive_nodes(NodeList { version: 1, nodes, copies: None });
-        life.router.set_aside_with(Arc::new(Aside(self.lasting.set_aside.clone())));
+        life.router.set_aside_with(Arc::new(SetAsideKeys(self.lasting.set_aside.clone())));
         self.examine_copies();
     }
 
     /// Reports the copies that are left to the judges. False once the time for that is over.
-    pub(super) fn examine_copies(&mut self) -> bool {
-        if self.harsh_day().is_none_or(|day| self.scene.now > day.began + nanos(EXAMINED_FOR)) {
+    pub(crate) fn examine_copies(&mut self) -> bool {
+        if self
+            .loss_during_faults()
+            .is_none_or(|day| self.sim.now > day.began + nanos(EXAMINED_FOR))
+        {
             return false;
         }
         for life in self.nodes.iter().filter_map(|node| node.life.as_ref()) {
             for (group, hosted) in &life.replicas {
                 let copy = examine(name(life.at), hosted, &self.lasting.keys);
-                self.scene.judges.copy_survives(Group(group.0), copy);
+                self.sim.judges.copy_survives(Group(group.0), copy);
             }
         }
         true
     }
 
     /// The recovery is complete: from now on each key has one owner again.
-    pub(super) fn end_harsh_day(&mut self) {
-        if self.harsh_day().is_none() {
+    pub(crate) fn end_harsh_day(&mut self) {
+        if self.loss_during_faults().is_none() {
             return;
         }
         let mut owners = BTreeMap::new();
@@ -170,17 +175,17 @@ impl World {
                 owners.insert(Group(group.0), (shard.epoch.version, keys_of(&shard.range)));
             }
         }
-        self.scene.judges.ranges_are_mended(owners);
+        self.sim.judges.ranges_are_mended(owners);
         // A stale copy may have brought the ballast back.
-        if self.scene.options.combined.is_some_and(|combined| combined.ballast.is_some()) {
-            (self.filling.stage, self.filling.errand) = (FillStage::Deletes, None);
+        if self.sim.options.combined.is_some_and(|combined| combined.ballast.is_some()) {
+            (self.filling.stage, self.filling.task) = (FillStage::Deletes, None);
         }
     }
 
     /// Forgets the plans for groups of which nothing is left after the recovery.
-    pub(super) fn forget_vanished_groups(&mut self) {
+    pub(crate) fn forget_vanished_groups(&mut self) {
         let are_up = self.nodes.iter().all(|node| node.is_lost || node.life.is_some());
-        if self.harsh_day().is_none() || self.phase == Phase::WorstDay || !are_up {
+        if self.loss_during_faults().is_none() || self.phase == Phase::QuorumLoss || !are_up {
             return;
         }
         for group in self.groups() {
@@ -192,9 +197,9 @@ impl World {
 }
 
 /// Notes the keys of the rows that a recovery sets aside.
-struct Aside(Arc<Mutex<BTreeSet<Bytes>>>);
+struct SetAsideKeys(Arc<Mutex<BTreeSet<Bytes>>>);
 
-impl AsideWriter for Aside {
+impl AsideWriter for SetAsideKeys {
     fn write(&self, copy: PinnedCopy) -> oneshot::Receiver<AsideOutcome> {
         let parts = copy.parts.into_iter().map(|(range, rows)| rows.keys(range, 1 << 20));
         let outcome = match parts.collect::<Result<Vec<_>, _>>() {
@@ -211,15 +216,15 @@ impl AsideWriter for Aside {
     }
 }
 
-fn examine(node: NodeId, hosted: &Hosted, lasting: &[Bytes]) -> Surviving {
+fn examine(node: NodeId, hosted: &HostedReplica, lasting: &[Bytes]) -> SurvivingCopy {
     let (view, is_usable) = (hosted.replica.view(), hosted.is_whole());
     let has_row = |key: &&Bytes| is_usable && view.get(key).is_ok_and(|row| row.is_some());
     let applied = hosted.status.snapshot(hosted.replica.descriptor()).applied_index;
-    Surviving { node: node.0, applied, keys: lasting.iter().filter(has_row).cloned().collect() }
+    SurvivingCopy { node: node.0, applied, keys: lasting.iter().filter(has_row).cloned().collect() }
 }
 
 /// The steps of `flotilla recover --apply`. False: keys without a copy are left, which need `--begin-empty`.
-pub(super) async fn recover(
+pub(crate) async fn recover(
     router: Router,
     lost: BTreeSet<NodeId>,
     begins_empty: bool,

@@ -1,22 +1,41 @@
-//! What nodes of the simulated cluster do for an operator, by the product's router: backups, and restoring
-//! them. An errand goes on until it is done or its node dies.
+//! Long-running work beside the clients' requests, done through the product's router while faults happen.
 //!
-//! What is absent: the steps of each errand (`backing_up`, `restoring`).
+//! Each piece of work is an [`OperatorTask`]: a future that runs on one node until it completes or that node dies. This
+//! file has their state, and starts and polls them. The steps are in one file each:
+//!
+//! * `backups`, `restores`, and `handovers` (splits and merges).
+//! * `watcher`: a watch on some counters, which is resumed through other nodes.
+//! * `disk_filler` and `audit`: in combined lives, fills the small disks, and checks that no permanent key is lost.
+//! * `quorum_loss` and `loss_during_faults`: forced recovery after most nodes are lost for good.
+
+mod audit;
+mod backups;
+mod disk_filler;
+mod handovers;
+mod loss_during_faults;
+mod quorum_loss;
+mod restores;
+mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::Pin;
+use std::pin::{Pin};
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
-use flotilla_router::RouteError;
-use flotilla_router::cut::CutError;
-use flotilla_router::handover::HandoverError;
-use flotilla_router::recovering::RecoveringError;
-use flotilla_router::restore::RestoreError;
+use bytes::{Bytes};
+use flotilla_router::{RouteError, Router};
+use flotilla_router::cut::{CutError};
+use flotilla_router::handover::{HandoverError};
+use flotilla_router::recovering::{RecoveringError};
+use flotilla_router::restore::{RestoreError};
 use flotilla_shard::{GroupId, Happened, NodeId};
+use flotilla_shard::effects::{Now};
 
-use super::clock::Nanos;
-use super::judges::Seen;
+use super::{World};
+use crate::sim::clock::{Nanos};
+use crate::sim::judges::{ShardDigest};
+
+
+
 
 /// The number of the backup among the futures that are woken; clients have lower ones.
 pub const BACKUP: usize = usize::MAX;
@@ -47,7 +66,7 @@ pub const AUDITOR: usize = usize::MAX - 11;
 
 /// The client that fills the disks.
 #[derive(Default)]
-pub struct Filling {
+pub struct DiskFiller {
     /// What it does next.
     pub stage: FillStage,
     /// It begins nothing until then.
@@ -55,7 +74,7 @@ pub struct Filling {
     /// The writes that it has begun since it last deleted.
     pub written: u64,
     /// Its request.
-    pub errand: Option<Errand<Result<(), RouteError>>>,
+    pub task: Option<OperatorTask<Result<(), RouteError>>>,
 }
 
 /// What that client does.
@@ -70,20 +89,20 @@ pub enum FillStage {
 
 /// The client that writes lasting keys.
 #[derive(Default)]
-pub struct LastingKeys {
+pub struct PermanentKeys {
     /// All that it has tried to write.
     pub keys: Vec<Bytes>,
     /// The keys, of any client, whose rows a recovery has set aside.
     pub set_aside: Arc<Mutex<BTreeSet<Bytes>>>,
     /// Its request, which returns the key if it is acknowledged.
-    pub errand: Option<Errand<Option<Bytes>>>,
+    pub task: Option<OperatorTask<Option<Bytes>>>,
 }
 
 /// The audit at the end of a combined life.
 #[derive(Default)]
 pub struct Audit {
     /// An attempt, which returns all keys by a scan and by a backup.
-    pub errand: Option<Errand<Result<[BTreeSet<Bytes>; 2], String>>>,
+    pub task: Option<OperatorTask<Result<[BTreeSet<Bytes>; 2], String>>>,
     /// Why the last attempt has failed.
     pub failure: Option<String>,
     /// An attempt has succeeded.
@@ -92,23 +111,23 @@ pub struct Audit {
 
 /// The watcher of counters.
 #[derive(Default)]
-pub struct Watching {
+pub struct Watcher {
     /// What the judges know of; `None`: it begins anew.
     pub seen: Option<flotilla_shard::Seen>,
     /// `None` during a pause.
-    pub errand: Option<Errand<Watched>>,
+    pub task: Option<OperatorTask<WatchedChanges>>,
 }
 
 /// What the watcher has got between two pauses.
-pub struct Watched {
+pub struct WatchedChanges {
     /// In their order.
     pub changes: Vec<Happened>,
-    /// As [`Watching::seen`].
+    /// As [`Watcher::seen`].
     pub seen: Option<flotilla_shard::Seen>,
 }
 
 /// An errand under way.
-pub struct Errand<T> {
+pub struct OperatorTask<T> {
     /// The node.
     pub at: usize,
     /// Its incarnation.
@@ -122,38 +141,38 @@ pub enum Progress<T> {
     /// It has this result.
     Done(T),
     /// It waits.
-    Waits(Errand<T>),
+    Waits(OperatorTask<T>),
     /// Its node died.
     Lost,
 }
 
 /// An operator who waits for a split or a merge, and then knows how it is counted.
-pub type HandingOver = Errand<Result<&'static str, HandoverError>>;
+pub type HandoverTask = OperatorTask<Result<&'static str, HandoverError>>;
 
 /// The rows of a backup: keys and stored forms.
 pub type Rows = Vec<(Bytes, Bytes)>;
 
 /// A backup that is being read.
-pub struct BackingUp {
+pub struct BackupTask {
     /// By the history's clock.
     pub began: u64,
     /// The reading.
-    pub rows: Errand<Result<Rows, CutError>>,
+    pub rows: OperatorTask<Result<Rows, CutError>>,
 }
 
 /// The restores that are under way, and their reader.
 #[derive(Default)]
 pub struct Restores {
     /// What a restore has shown when it was complete.
-    pub restores: [Option<Errand<Result<Vec<Seen>, RestoreError>>>; 2],
+    pub restores: [Option<OperatorTask<Result<Vec<ShardDigest>, RestoreError>>>; 2],
     /// No other one was under way at the same time.
     pub alone: [bool; 2],
     /// What readers see meanwhile.
-    pub look: Option<Errand<Vec<Seen>>>,
+    pub look: Option<OperatorTask<Vec<ShardDigest>>>,
 }
 
 /// The day on which most nodes are lost.
-pub struct WorstDay {
+pub struct QuorumLoss {
     /// The nodes that are lost.
     pub lost: BTreeSet<NodeId>,
     /// When it began.
@@ -161,18 +180,50 @@ pub struct WorstDay {
     /// How often others still die.
     pub crashes_left: u64,
     /// What each of two operators does; false if keys without a copy are left.
-    pub operators: [Option<Errand<Result<bool, RecoveringError>>>; 2],
+    pub operators: [Option<OperatorTask<Result<bool, RecoveringError>>>; 2],
     /// Groups that have lost their majority, with the versions of their rows.
     pub versions: BTreeMap<GroupId, u64>,
     /// The lost nodes had more than the others.
-    pub harsh: Option<Harsh>,
+    pub harsh: Option<LossDuringFaults>,
 }
 
 /// What the harsh form of that day has in addition.
 #[derive(Clone, Copy)]
-pub struct Harsh {
+pub struct LossDuringFaults {
     /// The lengths of the history and of the ledger at the loss. Later operations are not judged.
     pub judged: (usize, usize),
     /// The operators have shards without a copy begin empty.
     pub begins_empty: bool,
+}
+
+impl World {
+    /// Begins an errand on some node. `None` if that is down.
+    pub(super) fn send<T, F: Future<Output = T> + 'static>(
+        &mut self,
+        steps: impl FnOnce(Router, &Now) -> F,
+    ) -> Option<OperatorTask<T>> {
+        let at = self.sim.random.below(self.nodes.len() as u64) as usize;
+        let mut begun = None;
+        self.with_life(at, None, |life, _, now| {
+            let steps = Box::pin(steps(life.router.clone(), now));
+            begun = Some(OperatorTask { at, life: life.number, steps });
+            true
+        });
+        begun
+    }
+
+    /// Polls an errand that is woken as `number`.
+    pub(super) fn poll_task<T>(&mut self, number: usize, mut task: OperatorTask<T>) -> Progress<T> {
+        let node = &mut self.nodes[task.at];
+        let Some(life) = node.life.as_mut().filter(|life| life.number == task.life) else {
+            return Progress::Lost;
+        };
+        life.reading.set(&node.clock, self.sim.now);
+        let result = self.woken.poll(number, task.steps.as_mut());
+        self.settle(task.at);
+        match result {
+            Some(result) => Progress::Done(result),
+            None => Progress::Waits(task),
+        }
+    }
 }

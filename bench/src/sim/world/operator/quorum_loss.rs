@@ -6,7 +6,7 @@
 //!
 //! The rules about logs and quorums end with this day, because the members of groups change without a majority.
 //!
-//! What is absent: losses that leave stale copies (`harsh_day`), and lost nodes that return. Others refuse them,
+//! What is absent: losses that leave stale copies (`loss_during_faults`), and lost nodes that return. Others refuse them,
 //! which the transport's tests show.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,13 +18,13 @@ use flotilla_shard::effects::Event;
 use flotilla_shard::survivors::SKIPPED;
 use flotilla_shard::{GroupId, META_GROUP, NodeId};
 
-use super::clock::nanos;
-use super::errand::{Harsh, Progress, RECOVERIES, WorstDay};
-use super::harsh_day;
-use super::judges::{Rule, Violation};
-use super::plans::Places;
-use super::scene::{Phase, name};
-use super::world::{Death, World};
+use super::loss_during_faults;
+use super::{LossDuringFaults, Progress, QuorumLoss, RECOVERIES};
+use crate::sim::clock::nanos;
+use crate::sim::judges::{Rule, Violation};
+use crate::sim::state::{Phase, SimEvent, name};
+use crate::sim::world::planner::Placements;
+use crate::sim::world::{Death, World};
 
 /// How long an operator waits for one attempt.
 const PATIENCE: Duration = Duration::from_secs(25);
@@ -37,21 +37,21 @@ const CRASHES_MAX: u64 = 4;
 
 impl World {
     /// True while backups and restores go on that the day would interrupt.
-    pub(super) fn has_errands(&self) -> bool {
+    pub(crate) fn has_errands(&self) -> bool {
         let lives = |at: usize, number| {
             self.nodes[at].life.as_ref().is_some_and(|life| life.number == number)
         };
         let backup = self.backup.iter().map(|backup| (backup.rows.at, backup.rows.life));
         let restores = self.restores.restores.iter().flatten().map(|it| (it.at, it.life));
-        self.scene.options.has_worst_day
+        self.sim.options.has_worst_day
             && backup.chain(restores).any(|(at, number)| lives(at, number))
     }
 
     /// Begins the eve of the day, if this life has such a day and every replica is well: some replicas are on their way to
     /// other nodes when it comes. False: it does not come.
-    pub(super) fn begin_eve(&mut self) -> bool {
+    pub(crate) fn begin_eve(&mut self) -> bool {
         let is_rotten = self.nodes.iter().any(|node| node.is_rotten);
-        let is_possible = self.scene.options.has_worst_day && self.worst_day.is_none();
+        let is_possible = self.sim.options.has_worst_day && self.quorum_loss.is_none();
         if !is_possible || is_rotten || !self.may_reconfigure() || self.unwell().is_some() {
             return false;
         }
@@ -61,7 +61,7 @@ impl World {
             (group, statuses.map(|status| status.applied_index).max().unwrap_or(0))
         };
         self.eve = Some(self.groups().into_iter().map(last).collect());
-        for _ in 0..self.scene.random.below(4) {
+        for _ in 0..self.sim.random.below(4) {
             self.choose_places();
         }
         true
@@ -77,14 +77,14 @@ impl World {
     }
 
     /// Loses most nodes. False: the groups could not bear it.
-    pub(super) fn begin_worst_day(&mut self) -> bool {
+    pub(crate) fn begin_worst_day(&mut self) -> bool {
         let Some(eve) = self.eve.take() else { return false };
         let mut left: Vec<usize> =
             (0..self.nodes.len()).filter(|at| !self.nodes[*at].is_lost).collect();
-        let count = self.scene.random.between(left.len() as u64 / 2, left.len() as u64 - 1);
+        let count = self.sim.random.between(left.len() as u64 / 2, left.len() as u64 - 1);
         let mut lost = BTreeSet::new();
         for _ in 0..count.max(1) {
-            let at = self.scene.random.below(left.len() as u64) as usize;
+            let at = self.sim.random.below(left.len() as u64) as usize;
             lost.insert(name(left.swap_remove(at)));
         }
         // Else what clients were told may be gone.
@@ -97,7 +97,7 @@ impl World {
             let is_moving = self.misplaced(group).is_some();
             let voters = report.members.voters;
             if is_moving {
-                self.scene.count("groups that were moving on the worst day");
+                self.sim.count("groups that were moving on the worst day");
                 continue;
             }
             let gone = voters.iter().filter(|voter| lost.contains(&voter.node)).count();
@@ -105,26 +105,26 @@ impl World {
                 versions.insert(group, self.version_of(group));
             }
         }
-        self.scene.trace.describe(self.scene.now, format_args!("LOST {lost:?}"));
+        self.sim.trace.describe(self.sim.now, format_args!("LOST {lost:?}"));
         // Those before had a successor, which the operator does not know from the others.
         lost.extend(self.nodes.iter().filter(|node| node.is_lost).map(|node| name(node.at)));
-        self.scene.count("worst days");
-        self.scene.add("groups without a majority", versions.len() as u64);
+        self.sim.count("worst days");
+        self.sim.add("groups without a majority", versions.len() as u64);
         self.lose(lost, versions, None);
         for client in 0..self.clients.len() {
-            self.scene.after(Duration::ZERO, super::scene::Happening::Client(client));
+            self.sim.after(Duration::ZERO, SimEvent::Client(client));
         }
         true
     }
 
-    /// The day begins. `versions`: see [`WorstDay::versions`].
-    pub(super) fn lose(
+    /// The day begins. `versions`: see [`QuorumLoss::versions`].
+    pub(crate) fn lose(
         &mut self,
         lost: BTreeSet<NodeId>,
         versions: BTreeMap<GroupId, u64>,
-        harsh: Option<Harsh>,
+        harsh: Option<LossDuringFaults>,
     ) {
-        self.scene.judges.most_are_lost();
+        self.sim.judges.most_are_lost();
         for node in &lost {
             let at = node.0 as usize - 1;
             // Some were lost before.
@@ -132,23 +132,24 @@ impl World {
             self.nodes[at].is_lost = true;
         }
         versions.keys().for_each(|group| self.damage_one_of(*group));
-        let (began, crashes_left) = (self.scene.now, self.scene.random.below(CRASHES_MAX + 1));
+        let (began, crashes_left) = (self.sim.now, self.sim.random.below(CRASHES_MAX + 1));
         let operators = [None, None];
-        self.worst_day = Some(WorstDay { lost, began, crashes_left, operators, versions, harsh });
-        self.phase = Phase::WorstDay;
+        self.quorum_loss =
+            Some(QuorumLoss { lost, began, crashes_left, operators, versions, harsh });
+        self.phase = Phase::QuorumLoss;
         self.replace_earlier_releases();
     }
 
     /// One of several copies that are left turns out to have damaged rows, now and then.
-    pub(super) fn damage_one_of(&mut self, group: GroupId) {
+    pub(crate) fn damage_one_of(&mut self, group: GroupId) {
         let hosted = self.hosted(group).into_iter();
         let left: Vec<_> =
             hosted.map(|(node, it)| (node, it.replica.view().generation())).collect();
-        if left.len() < 2 || !self.scene.random.permille(300) {
+        if left.len() < 2 || !self.sim.random.permille(300) {
             return;
         }
-        let (node, generation) = self.scene.random.pick(&left);
-        self.scene.count("damaged copies among those that are left");
+        let (node, generation) = self.sim.random.pick(&left);
+        self.sim.count("damaged copies among those that are left");
         self.with_life(node.0 as usize - 1, None, |life, _, _| {
             life.mailbox.put(group, Event::RowsLost { generation });
             true
@@ -162,41 +163,41 @@ impl World {
     }
 
     /// Gives the order again where it was interrupted, and has nodes crash.
-    pub(super) fn endure_worst_day(&mut self) {
+    pub(crate) fn endure_worst_day(&mut self) {
         if self.examine_copies() {
             return;
         }
-        let Some(day) = &mut self.worst_day else { return };
+        let Some(day) = &mut self.quorum_loss else { return };
         let (lost, began, harsh) = (day.lost.clone(), day.began, day.harsh);
-        if day.crashes_left > 0 && self.scene.random.permille(20) {
+        if day.crashes_left > 0 && self.sim.random.permille(20) {
             day.crashes_left -= 1;
-            let at = self.scene.random.below(self.nodes.len() as u64) as usize;
-            let how = if self.scene.random.permille(500) { Death::PowerLoss } else { Death::Kill };
+            let at = self.sim.random.below(self.nodes.len() as u64) as usize;
+            let how = if self.sim.random.permille(500) { Death::PowerLoss } else { Death::Kill };
             self.die(at, how);
         }
-        if self.scene.now - began > nanos(RECOVERED_MAX) {
+        if self.sim.now - began > nanos(RECOVERED_MAX) {
             let text = format!("without {lost:?} the groups have not gone on");
-            self.scene.judges.found(Violation::new(Rule::Liveness, text));
+            self.sim.judges.found(Violation::new(Rule::Liveness, text));
         }
         for operator in 0..2 {
             // Nothing wakes one whose node has died while it waited for an answer.
             self.go_on_recovering(operator);
-            if self.phase != Phase::WorstDay {
+            if self.phase != Phase::QuorumLoss {
                 return;
             }
             // The second one notices the loss later.
             let is_idle =
-                self.worst_day.as_ref().is_some_and(|day| day.operators[operator].is_none());
-            if is_idle && (operator == 0 || self.scene.random.permille(30)) {
+                self.quorum_loss.as_ref().is_some_and(|day| day.operators[operator].is_none());
+            if is_idle && (operator == 0 || self.sim.random.permille(30)) {
                 let lost = lost.clone();
-                let errand = match harsh {
-                    Some(it) => {
-                        self.send(|router, _| harsh_day::recover(router, lost, it.begins_empty))
-                    }
+                let task = match harsh {
+                    Some(it) => self.send(|router, _| {
+                        loss_during_faults::recover(router, lost, it.begins_empty)
+                    }),
                     None => self.send(|router, _| recover(router, lost)),
                 };
-                if let Some(day) = &mut self.worst_day {
-                    day.operators[operator] = errand;
+                if let Some(day) = &mut self.quorum_loss {
+                    day.operators[operator] = task;
                 }
                 self.go_on_recovering(operator);
             }
@@ -204,28 +205,28 @@ impl World {
     }
 
     /// Polls one of the operators.
-    pub(super) fn go_on_recovering(&mut self, operator: usize) {
-        let Some(day) = &mut self.worst_day else { return };
-        let Some(errand) = day.operators[operator].take() else { return };
-        match self.go_on_with(RECOVERIES[operator], errand) {
-            Progress::Waits(errand) => {
-                if let Some(day) = &mut self.worst_day {
-                    day.operators[operator] = Some(errand);
+    pub(crate) fn go_on_recovering(&mut self, operator: usize) {
+        let Some(day) = &mut self.quorum_loss else { return };
+        let Some(task) = day.operators[operator].take() else { return };
+        match self.poll_task(RECOVERIES[operator], task) {
+            Progress::Waits(task) => {
+                if let Some(day) = &mut self.quorum_loss {
+                    day.operators[operator] = Some(task);
                 }
             }
-            Progress::Lost => self.scene.count("recoveries whose node died"),
+            Progress::Lost => self.sim.count("recoveries whose node died"),
             Progress::Done(Err(error)) => {
-                self.scene.count("recoveries that were refused");
-                self.scene.trace.describe(self.scene.now, format_args!("not recovered: {error}"));
+                self.sim.count("recoveries that were refused");
+                self.sim.trace.describe(self.sim.now, format_args!("not recovered: {error}"));
             }
             Progress::Done(Ok(false)) => {
-                self.scene.count("recoveries that left keys without a copy");
-                if let Some(harsh) = self.worst_day.as_mut().and_then(|day| day.harsh.as_mut()) {
+                self.sim.count("recoveries that left keys without a copy");
+                if let Some(harsh) = self.quorum_loss.as_mut().and_then(|day| day.harsh.as_mut()) {
                     harsh.begins_empty = true;
                 }
             }
             Progress::Done(Ok(true)) => {
-                self.scene.count("recoveries");
+                self.sim.count("recoveries");
                 self.end_worst_day();
             }
         }
@@ -233,31 +234,31 @@ impl World {
 
     /// Every group goes on. Its replicas get places on the nodes that are left.
     fn end_worst_day(&mut self) {
-        if self.phase != Phase::WorstDay {
+        if self.phase != Phase::QuorumLoss {
             return;
         }
         let left: Vec<NodeId> =
             (0..self.nodes.len()).filter(|at| !self.nodes[*at].is_lost).map(name).collect();
         let voters = left.iter().copied().take(if left.len() < 3 { 1 } else { 3 });
-        let places = Places { voters: voters.collect(), learners: BTreeSet::new() };
+        let places = Placements { voters: voters.collect(), learners: BTreeSet::new() };
         self.planner.plans.values_mut().for_each(|plans| *plans = vec![places.clone()]);
         self.end_harsh_day();
         self.phase = Phase::Healed;
-        self.healed_at = self.scene.now;
+        self.healed_at = self.sim.now;
     }
 }
 
 impl World {
     /// The versions that lost voters may have given are not given again.
-    pub(super) fn compare_versions(&mut self) {
-        let Some(day) = &self.worst_day else { return };
+    pub(crate) fn compare_versions(&mut self) {
+        let Some(day) = &self.quorum_loss else { return };
         for (group, before) in day.versions.clone() {
             let after = self.version_of(group);
             if after < before + SKIPPED / 2 {
                 let text = format!(
                     "group {group} goes on with version {after}: those behind {before} may be known to clients"
                 );
-                self.scene.judges.found(Violation::new(Rule::Linearizability, text));
+                self.sim.judges.found(Violation::new(Rule::Linearizability, text));
             }
         }
     }

@@ -16,11 +16,11 @@ use flotilla_router::{PageOptions, RouteError, Router};
 use flotilla_shard::{KeyRange, Row};
 use flotilla_storage::store::row_of;
 
-use super::errand::{LOOK, Progress, RESTORES, Rows};
-use super::filling::BALLAST;
-use super::judges::Seen;
-use super::scene::Phase;
-use super::world::World;
+use super::disk_filler::BALLAST;
+use super::{LOOK, Progress, RESTORES, Rows};
+use crate::sim::judges::ShardDigest;
+use crate::sim::state::Phase;
+use crate::sim::world::World;
 
 /// How long a restore may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,13 +32,13 @@ const PIECE_ROWS: usize = 3;
 const LOOKS: usize = 20;
 
 /// The keys of the restores: the end of one shard, and the next one.
-pub(super) fn range() -> KeyRange {
+pub(crate) fn range() -> KeyRange {
     KeyRange::prefix("x")
 }
 
 impl World {
     /// Restores the rows of a backup, unless two restores are under way.
-    pub(super) fn restore(&mut self, rows: &Rows) {
+    pub(crate) fn restore(&mut self, rows: &Rows) {
         let free = self.restores.restores.iter().position(Option::is_none);
         if let Some(at) = free.filter(|_| matches!(self.phase, Phase::Faults | Phase::Healed)) {
             self.begin_restore(at, rows);
@@ -46,7 +46,7 @@ impl World {
     }
 
     /// True while a shard refuses requests because of a restore.
-    pub(super) fn has_closed_range(&self) -> bool {
+    pub(crate) fn has_closed_range(&self) -> bool {
         let is_closed = |group| {
             let hosted = self.hosted(group);
             hosted.iter().any(|(_, it)| it.is_leader() && it.status.is_restoring())
@@ -55,14 +55,14 @@ impl World {
     }
 
     /// Handovers and the audit wait for a restore that was interrupted. As the manual says, the operator makes another one.
-    pub(super) fn end_interrupted_restore(&mut self) {
+    pub(crate) fn end_interrupted_restore(&mut self) {
         // Nothing wakes one whose node has died.
         (0..RESTORES.len()).for_each(|at| self.go_on_with_restore(at));
         if self.restores.restores.iter().all(Option::is_none)
-            && (self.unfinished_handover().is_some() || self.scene.options.combined.is_some())
+            && (self.unfinished_handover().is_some() || self.sim.options.combined.is_some())
             && self.has_closed_range()
         {
-            self.scene.count("restores that ended an interrupted one");
+            self.sim.count("restores that ended an interrupted one");
             self.begin_restore(0, &Rows::default());
         }
     }
@@ -82,16 +82,16 @@ impl World {
         }
         lasting.sort_by(|(one, _), (other, _)| one.cmp(other));
         let parts = self.parts();
-        self.scene.judges.restore_begins(parts.iter().map(|part| {
+        self.sim.judges.restore_begins(parts.iter().map(|part| {
             let inside = lasting.iter().filter(|(key, _)| part.contains(key));
             seen(part, inside.map(|(key, row)| (key, row.version, &row.value)))
         }));
-        let backup = self.scene.random.number();
+        let backup = self.sim.random.number();
         let is_alone = self.restores.restores.iter().all(Option::is_none);
         self.restores.alone = [is_alone; 2];
-        let moves = self.scene.options.has_handovers();
+        let moves = self.sim.options.has_handovers();
         self.restores.restores[at] = self.send(move |router, now| {
-            restore(router, (backup, lasting), moves, now.instant + TIMEOUT)
+            restore(router, backup, lasting, moves, now.instant + TIMEOUT)
         });
         if self.restores.look.is_none() && !moves {
             self.restores.look = self.send(|router, now| look(router, now.instant + TIMEOUT));
@@ -101,30 +101,30 @@ impl World {
     }
 
     fn parts(&self) -> Vec<KeyRange> {
-        if self.scene.options.has_handovers() {
+        if self.sim.options.has_handovers() {
             return vec![range()];
         }
         self.descriptors.iter().filter_map(|shard| range().clip(&shard.range)).collect()
     }
 
     /// Polls one of the restores.
-    pub(super) fn go_on_with_restore(&mut self, at: usize) {
-        let Some(errand) = self.restores.restores[at].take() else { return };
-        match self.go_on_with(RESTORES[at], errand) {
-            Progress::Waits(errand) => self.restores.restores[at] = Some(errand),
-            Progress::Lost => self.scene.count("restores whose node died"),
+    pub(crate) fn go_on_with_restore(&mut self, at: usize) {
+        let Some(task) = self.restores.restores[at].take() else { return };
+        match self.poll_task(RESTORES[at], task) {
+            Progress::Waits(task) => self.restores.restores[at] = Some(task),
+            Progress::Lost => self.sim.count("restores whose node died"),
             Progress::Done(Ok(seen)) => {
-                self.scene.count("restores");
+                self.sim.count("restores");
                 match self.restores.alone[at] {
-                    true => self.scene.judges.restore_ended(&seen),
-                    false if self.scene.options.has_handovers() => {}
+                    true => self.sim.judges.restore_ended(&seen),
+                    false if self.sim.options.has_handovers() => {}
                     // The other one may have deleted its keys already.
-                    false => self.scene.judges.looked(&seen),
+                    false => self.sim.judges.looked(&seen),
                 }
             }
             Progress::Done(Err(error)) => {
-                self.scene.trace.describe(self.scene.now, format_args!("no restore: {error}"));
-                self.scene.count(match error {
+                self.sim.trace.describe(self.sim.now, format_args!("no restore: {error}"));
+                self.sim.count(match error {
                     RestoreError::OlderFormat | RestoreError::Shards(_) => {
                         "restores before the upgrade"
                     }
@@ -135,14 +135,14 @@ impl World {
     }
 
     /// Polls the reader.
-    pub(super) fn go_on_looking(&mut self) {
-        let Some(errand) = self.restores.look.take() else { return };
-        match self.go_on_with(LOOK, errand) {
-            Progress::Waits(errand) => self.restores.look = Some(errand),
+    pub(crate) fn go_on_looking(&mut self) {
+        let Some(task) = self.restores.look.take() else { return };
+        match self.poll_task(LOOK, task) {
+            Progress::Waits(task) => self.restores.look = Some(task),
             Progress::Lost => {}
             Progress::Done(seen) => {
-                self.scene.add("looks at restored rows", seen.len() as u64);
-                self.scene.judges.looked(&seen);
+                self.sim.add("looks at restored rows", seen.len() as u64);
+                self.sim.judges.looked(&seen);
             }
         }
     }
@@ -151,10 +151,11 @@ impl World {
 /// Restores the rows, reads them, and deletes them.
 async fn restore(
     router: Router,
-    (backup, rows): (u64, Vec<(Bytes, Row)>),
+    backup: u64,
+    rows: Vec<(Bytes, Row)>,
     borders_move: bool,
     deadline: Instant,
-) -> Result<Vec<Seen>, RestoreError> {
+) -> Result<Vec<ShardDigest>, RestoreError> {
     let begun = match router.begin_restore(backup, &range(), deadline).await {
         Err(RestoreError::HasKeys) => {
             // Those of a restore whose node died.
@@ -173,7 +174,7 @@ async fn restore(
     Ok(seen)
 }
 
-async fn look(router: Router, deadline: Instant) -> Vec<Seen> {
+async fn look(router: Router, deadline: Instant) -> Vec<ShardDigest> {
     let mut all = Vec::new();
     for _ in 0..LOOKS {
         // It is refused while the range is closed.
@@ -187,7 +188,7 @@ async fn read(
     router: &Router,
     borders_move: bool,
     deadline: Instant,
-) -> Result<Vec<Seen>, RouteError> {
+) -> Result<Vec<ShardDigest>, RouteError> {
     let options =
         PageOptions { rows_max: 10_000, bytes_max: 1 << 30, reverse: false, keys_only: false };
     let (mut all, mut rows) = (Vec::new(), Vec::new());
@@ -205,7 +206,10 @@ async fn read(
     Ok(all)
 }
 
-fn seen<'a>(part: &KeyRange, rows: impl Iterator<Item = (&'a Bytes, u64, &'a Bytes)>) -> Seen {
+fn seen<'a>(
+    part: &KeyRange,
+    rows: impl Iterator<Item = (&'a Bytes, u64, &'a Bytes)>,
+) -> ShardDigest {
     let (mut hasher, mut count) = (DefaultHasher::new(), 0);
     for row in rows {
         row.hash(&mut hasher);

@@ -7,9 +7,9 @@ use flotilla_router::Router;
 use flotilla_router::watch::WatchError;
 use flotilla_shard::{Happened, KeyRange, Seen};
 
-use super::errand::{Progress, WATCHER, Watched};
-use super::scene::{Happening, Phase};
-use super::world::World;
+use super::{Progress, WATCHER, WatchedChanges};
+use crate::sim::state::{Phase, SimEvent};
+use crate::sim::world::World;
 
 /// How long a shard may be out of reach.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -22,42 +22,41 @@ const CHANGES_MAX: u64 = 200;
 
 impl World {
     /// The watcher goes on from what it has seen, or begins.
-    pub(super) fn watch_counters(&mut self) {
+    pub(crate) fn watch_counters(&mut self) {
         if self.phase != Phase::Faults {
             return;
         }
-        let pause = self.scene.delay(PAUSE_MAX);
-        self.scene.after(pause, Happening::Watch);
-        if self.watching.errand.is_none() {
+        let pause = self.sim.delay(PAUSE_MAX);
+        self.sim.after(pause, SimEvent::Watch);
+        if self.watching.task.is_none() {
             let (seen, count) =
-                (self.watching.seen.clone(), self.scene.random.between(1, CHANGES_MAX));
-            self.watching.errand = self.send(move |router, _| watch(router, seen, count));
+                (self.watching.seen.clone(), self.sim.random.between(1, CHANGES_MAX));
+            self.watching.task = self.send(move |router, _| watch(router, seen, count));
         }
         self.go_on_watching();
     }
 
     /// Polls the watcher.
-    pub(super) fn go_on_watching(&mut self) {
-        let Some(errand) = self.watching.errand.take().filter(|_| self.phase == Phase::Faults)
-        else {
+    pub(crate) fn go_on_watching(&mut self) {
+        let Some(task) = self.watching.task.take().filter(|_| self.phase == Phase::Faults) else {
             return;
         };
-        match self.go_on_with(WATCHER, errand) {
-            Progress::Waits(errand) => self.watching.errand = Some(errand),
+        match self.poll_task(WATCHER, task) {
+            Progress::Waits(task) => self.watching.task = Some(task),
             Progress::Lost => {}
-            Progress::Done(Watched { changes, seen }) => {
+            Progress::Done(WatchedChanges { changes, seen }) => {
                 for change in changes {
-                    self.scene.count("changes that were watched");
+                    self.sim.count("changes that were watched");
                     let Happened::Put(key, entry) = change else { continue };
                     if entry.kind != flotilla_shard::Kind::String {
                         continue;
                     }
                     let value = String::from_utf8_lossy(&entry.value).parse().unwrap_or(0);
-                    self.scene.judges.counter_watched(&key, value);
+                    self.sim.judges.counter_watched(&key, value);
                 }
                 if seen.is_none() && self.watching.seen.is_some() {
-                    self.scene.count("watchers that fell behind");
-                    self.scene.judges.watcher_fell_behind();
+                    self.sim.count("watchers that fell behind");
+                    self.sim.judges.watcher_fell_behind();
                 }
                 self.watching.seen = seen;
             }
@@ -66,19 +65,19 @@ impl World {
 }
 
 /// Up to `count` changes.
-async fn watch(router: Router, seen: Option<Seen>, count: u64) -> Watched {
+async fn watch(router: Router, seen: Option<Seen>, count: u64) -> WatchedChanges {
     let watcher = match seen.clone() {
         Some(seen) => router.watch_from(seen, PATIENCE).await,
         None => router.watch_range(KeyRange::prefix("00/n"), PATIENCE).await,
     };
     let mut changes = Vec::new();
-    let Ok(mut watcher) = watcher else { return Watched { changes, seen } };
+    let Ok(mut watcher) = watcher else { return WatchedChanges { changes, seen } };
     for _ in 0..count {
         match poll_fn(|context| watcher.poll_next(context)).await {
             Ok(change) => changes.push(change.what),
-            Err(WatchError::Behind) => return Watched { changes, seen: None },
+            Err(WatchError::Behind) => return WatchedChanges { changes, seen: None },
             Err(WatchError::Route(_)) => break,
         }
     }
-    Watched { changes, seen: Some(watcher.seen()) }
+    WatchedChanges { changes, seen: Some(watcher.seen()) }
 }

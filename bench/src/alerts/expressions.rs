@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 use super::dashboards::{self, Query};
 use super::prometheus::{CLUSTER, Prometheus, Series};
 use super::promql::names;
-use super::stage::{Patience, Stage};
+use super::testbed::{Deadline, Testbed};
 
 /// How far back results count.
 const SPAN: Duration = Duration::from_secs(60);
@@ -32,38 +32,38 @@ const TYPOS: [(&str, &str); 5] = [
 ];
 
 /// Checks all expressions. The cluster must be under load.
-pub(super) async fn check(stage: &Stage) -> anyhow::Result<()> {
-    let prometheus = &stage.prometheus;
+pub(super) async fn check(testbed: &Testbed) -> anyhow::Result<()> {
+    let prometheus = &testbed.prometheus;
     let rules = prometheus.rules().await?;
     for rule in &rules {
         check_names(prometheus, &rule.query).await.with_context(|| rule.name.clone())?;
     }
-    let queries = dashboards::read(&stage.props.repository)?.queries;
+    let queries = dashboards::read(&testbed.setup.repository)?.queries;
     let mut zero = 0;
     for query in &queries {
         // Some series exist only once a load has been measured.
-        let patience = Patience::new();
+        let deadline = Deadline::new();
         loop {
             match has_data(prometheus, query).await {
                 Ok(has_data) => break zero += usize::from(!has_data),
-                Err(error) => patience.pause(&format!("{}: {error:#}", query.place)).await?,
+                Err(error) => deadline.pause(&format!("{}: {error:#}", query.place)).await?,
             }
         }
     }
     let (data, rules) = (queries.len() - zero, rules.len());
-    stage.say(&format!("dashboards: {data} expressions give data, {zero} are zero"));
-    stage.say(&format!("rules: all names in {rules} expressions match series"));
-    find_typos(stage).await
+    testbed.say(&format!("dashboards: {data} expressions give data, {zero} are zero"));
+    testbed.say(&format!("rules: all names in {rules} expressions match series"));
+    find_typos(testbed).await
 }
 
-async fn find_typos(stage: &Stage) -> anyhow::Result<()> {
+async fn find_typos(testbed: &Testbed) -> anyhow::Result<()> {
     let query =
         |expression| Query { place: String::new(), expression, legend: vec!["kind".into()] };
-    has_data(&stage.prometheus, &query(SOUND.to_owned())).await?;
+    has_data(&testbed.prometheus, &query(SOUND.to_owned())).await?;
     for (right, wrong) in TYPOS {
-        match has_data(&stage.prometheus, &query(SOUND.replace(right, wrong))).await {
+        match has_data(&testbed.prometheus, &query(SOUND.replace(right, wrong))).await {
             Ok(_) => bail!("the planted typo `{wrong}` is not found"),
-            Err(error) => stage.say(&format!("planted `{wrong}`: {error:#}")),
+            Err(error) => testbed.say(&format!("planted `{wrong}`: {error:#}")),
         }
     }
     Ok(())

@@ -17,22 +17,20 @@ mod prometheus;
 mod promql;
 mod routine;
 mod rules;
-mod scene;
-mod stage;
+mod testbed;
 
 use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context, bail};
+use causes::{NOT_MADE, SCENES};
 use clap::Args;
 use futures_util::{StreamExt, stream};
+use rules::Rules;
+use testbed::{PORTS, Scene, SceneSetup};
 
 use crate::benchmark::peers::daemon::find;
 use crate::cluster::free_ports;
-use causes::{NOT_MADE, SCENES};
-use rules::Rules;
-use scene::Scene;
-use stage::{PORTS, Props};
 
 /// Scenes mostly wait; more of them at a time would make scrapes time out on two cores.
 const SCENES_AT_ONCE: usize = 3;
@@ -74,7 +72,7 @@ pub async fn run(args: &AlertsArgs) -> anyhow::Result<bool> {
     let ports = free_ports(scenes.len() * PORTS)?;
     let began = Instant::now();
     let plays = scenes.iter().zip(ports.chunks(PORTS)).map(|(scene, ports)| {
-        let props = Props {
+        let setup = SceneSetup {
             name: scene.name,
             factor: scene.factor,
             repository: args.repository.clone(),
@@ -84,7 +82,7 @@ pub async fn run(args: &AlertsArgs) -> anyhow::Result<bool> {
             ports: ports.to_vec(),
             began,
         };
-        async move { scene.play(props).await.inspect_err(|error| println!("FAIL: {error:#}")) }
+        async move { scene.play(setup).await.inspect_err(|error| println!("FAIL: {error:#}")) }
     });
     let played: Vec<_> = stream::iter(plays).buffer_unordered(SCENES_AT_ONCE).collect().await;
     let failed = played.iter().filter(|played| played.is_err()).count();

@@ -12,8 +12,7 @@ use super::clients::{Clients, Traffic};
 use super::expressions;
 use super::prometheus::Rule;
 use super::promql::tokens;
-use super::scene::{Fired, Scene};
-use super::stage::{Patience, Props, Stage};
+use super::testbed::{Deadline, FiredAlerts, Scene, SceneSetup, Testbed};
 use crate::cluster::{ClusterArgs, READY_TIMEOUT};
 use crate::load::scratch::scratch_directory;
 
@@ -23,7 +22,7 @@ pub(super) static SCENE: Scene = Scene {
     factor: 3,
     needs: None,
     alerts: &[],
-    steps: |props| Box::pin(steps(props)),
+    steps: |setup| Box::pin(steps(setup)),
 };
 
 /// Prometheus drops empty labels, so without a zone no series would have the label that the rules about zones use.
@@ -38,67 +37,67 @@ const BORDERS: &str = "k,t";
 const NOT_JUDGED: [&str; 3] =
     ["FlotillaDiskFilling", "FlotillaDiskFullSoon", "FlotillaBackupMissing"];
 
-async fn steps(props: Props) -> anyhow::Result<Fired> {
+async fn steps(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
     let data = scratch_directory("flotilla-alerts-", None)?;
-    let archive = File::open(props.repository.join(ARCHIVE)).context(ARCHIVE)?;
+    let archive = File::open(setup.repository.join(ARCHIVE)).context(ARCHIVE)?;
     tar::Archive::new(GzDecoder::new(archive)).unpack(data.path())?;
-    let mut placement = props.placement(3);
+    let mut placement = setup.placement(3);
     placement.data_directories =
         (1..=3).map(|id| (id, data.path().join(format!("node{id}")))).collect();
     let args = ClusterArgs {
         split_at: Some(BORDERS.to_owned()),
         server_args: vec!["--cluster-name".to_owned(), NAME.to_owned()],
-        ..props.cluster()
+        ..setup.cluster()
     };
-    let mut stage = Stage::start_at(props, &args, placement, ZONE).await?;
-    let clients = Traffic::LIGHT.send(&stage.cluster.resp_addresses());
+    let mut testbed = Testbed::start_at(setup, &args, placement, ZONE).await?;
+    let clients = Traffic::LIGHT.send(&testbed.cluster.resp_addresses());
 
-    restart(&mut stage).await?;
-    judge(&stage, &clients, "a rolling restart").await?;
-    upgrade(&stage).await?;
-    judge(&stage, &clients, "the rise from format 1 to the newest").await?;
-    join(&mut stage, &args).await?;
-    judge(&stage, &clients, "the join of a fourth node").await?;
-    expressions::check(&stage).await?;
+    restart(&mut testbed).await?;
+    judge(&testbed, &clients, "a rolling restart").await?;
+    upgrade(&testbed).await?;
+    judge(&testbed, &clients, "the rise from format 1 to the newest").await?;
+    join(&mut testbed, &args).await?;
+    judge(&testbed, &clients, "the join of a fourth node").await?;
+    expressions::check(&testbed).await?;
     Ok(Vec::new())
 }
 
-async fn restart(stage: &mut Stage) -> anyhow::Result<()> {
-    for id in stage.cluster.nodes() {
-        stage.cluster.stop(id).await?;
+async fn restart(testbed: &mut Testbed) -> anyhow::Result<()> {
+    for id in testbed.cluster.nodes() {
+        testbed.cluster.stop(id).await?;
         // Otherwise the restart may lie between two scrapes.
-        stage.until(&format!("up{{instance=\"node-{id}\"}} == 0")).await?;
-        stage.cluster.restart(id)?;
-        stage.cluster.wait_ready(READY_TIMEOUT).await?;
-        stage.until("count(flotilla_ready == 1) == 3").await?;
+        testbed.until(&format!("up{{instance=\"node-{id}\"}} == 0")).await?;
+        testbed.cluster.restart(id)?;
+        testbed.cluster.wait_ready(READY_TIMEOUT).await?;
+        testbed.until("count(flotilla_ready == 1) == 3").await?;
     }
     Ok(())
 }
 
-async fn upgrade(stage: &Stage) -> anyhow::Result<()> {
-    stage.until("count(flotilla_shards_format == 1) == 3").await?;
-    let newest = stage.cluster.order_upgrade(1, OrderName::Finish).await?.reads;
-    stage.until(&format!("count(flotilla_shards_format == {newest}) == 3")).await
+async fn upgrade(testbed: &Testbed) -> anyhow::Result<()> {
+    testbed.until("count(flotilla_shards_format == 1) == 3").await?;
+    let newest = testbed.cluster.order_upgrade(1, OrderName::Finish).await?.reads;
+    testbed.until(&format!("count(flotilla_shards_format == {newest}) == 3")).await
 }
 
-async fn join(stage: &mut Stage, args: &ClusterArgs) -> anyhow::Result<()> {
-    let place = stage.announce(4, ZONE).await?;
-    stage.cluster.start_joining(args, place)?;
-    stage.cluster.wait_ready(READY_TIMEOUT).await?;
-    let patience = Patience::new();
-    while let Some(left) = stage.cluster.unsettled(3).await? {
-        patience.pause(&left).await?;
+async fn join(testbed: &mut Testbed, args: &ClusterArgs) -> anyhow::Result<()> {
+    let place = testbed.announce(4, ZONE).await?;
+    testbed.cluster.start_joining(args, place)?;
+    testbed.cluster.wait_ready(READY_TIMEOUT).await?;
+    let deadline = Deadline::new();
+    while let Some(left) = testbed.cluster.unsettled(3).await? {
+        deadline.pause(&left).await?;
     }
-    stage.until("count(flotilla_ready == 1) == 4").await
+    testbed.until("count(flotilla_ready == 1) == 4").await
 }
 
 /// Waits until no alert is about to fire; fails if any has fired since the start.
-async fn judge(stage: &Stage, clients: &Clients, what: &str) -> anyhow::Result<()> {
-    let patience = Patience::new();
+async fn judge(testbed: &Testbed, clients: &Clients, what: &str) -> anyhow::Result<()> {
+    let deadline = Deadline::new();
     let is_judged = |name: &String| !NOT_JUDGED.contains(&name.as_str());
     loop {
-        let rules = stage.prometheus.rules().await?;
-        let mut fired = ever(stage, "firing").await?;
+        let rules = testbed.prometheus.rules().await?;
+        let mut fired = ever(testbed, "firing").await?;
         if clients.has_timed_out() {
             // The alert is true then: the machine stood still for seconds.
             fired.retain(|alert| alert != "FlotillaWritesInDoubt");
@@ -108,23 +107,23 @@ async fn judge(stage: &Stage, clients: &Clients, what: &str) -> anyhow::Result<(
         }
         let may_fire = |rule: &&Rule| !rule.alerts.is_empty() && !outlasts_its_windows(rule);
         match rules.iter().filter(may_fire).map(|rule| &rule.name).find(|name| is_judged(name)) {
-            Some(alert) => patience.pause(&format!("{alert} is pending after {what}")).await?,
+            Some(alert) => deadline.pause(&format!("{alert} is pending after {what}")).await?,
             None => break,
         }
     }
     if clients.has_timed_out() {
-        stage.say("a write timed out, so FlotillaWritesInDoubt may fire");
+        testbed.say("a write timed out, so FlotillaWritesInDoubt may fire");
     }
-    let pending = ever(stage, "pending").await?.join(", ").replace("Flotilla", "");
-    stage.say(&format!("silent through {what}; pending at times so far: {pending}"));
+    let pending = ever(testbed, "pending").await?.join(", ").replace("Flotilla", "");
+    testbed.say(&format!("silent through {what}; pending at times so far: {pending}"));
     Ok(())
 }
 
 /// The alerts that have been in `state`.
-async fn ever(stage: &Stage, state: &str) -> anyhow::Result<Vec<String>> {
+async fn ever(testbed: &Testbed, state: &str) -> anyhow::Result<Vec<String>> {
     let query =
         format!("count by (alertname) (count_over_time(ALERTS{{alertstate=\"{state}\"}}[1d]))");
-    let series = stage.prometheus.query(&query).await?;
+    let series = testbed.prometheus.query(&query).await?;
     Ok(series.into_iter().flat_map(|series| series.metric.into_values()).collect())
 }
 

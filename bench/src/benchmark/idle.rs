@@ -42,7 +42,7 @@ pub struct IdleArgs {
 
 /// What the running nodes have used since their start, all together.
 #[derive(Clone, Copy)]
-struct Used {
+struct ResourceUsage {
     at: Instant,
     cpu: Duration,
     wakeups: f64,
@@ -72,7 +72,7 @@ pub async fn run(args: &IdleArgs) -> anyhow::Result<bool> {
 /// Prints the rows of one cluster. Returns the resident bytes of a node before the kill.
 async fn measure(args: &IdleArgs, shards: u32) -> anyhow::Result<f64> {
     let period = Duration::from_secs(args.seconds);
-    let started = Used { at: Instant::now(), cpu: Duration::ZERO, wakeups: 0.0 };
+    let started = ResourceUsage { at: Instant::now(), cpu: Duration::ZERO, wakeups: 0.0 };
     let mut cluster = Cluster::start(&args.servers.cluster(NODES, shards, None)).await?;
     await_leaders(&cluster).await?;
     print_row(&cluster, "start", started).await?;
@@ -96,7 +96,7 @@ async fn observe(cluster: &Cluster, name: &str, period: Duration) -> anyhow::Res
     print_row(cluster, name, before).await
 }
 
-async fn print_row(cluster: &Cluster, name: &str, before: Used) -> anyhow::Result<()> {
+async fn print_row(cluster: &Cluster, name: &str, before: ResourceUsage) -> anyhow::Result<()> {
     let (at, cpu) = (Instant::now(), total_cpu_time(&cluster.processes())?);
     let seconds = (at - before.at).as_secs_f64();
     let node_seconds = seconds * cluster.running().len() as f64;
@@ -110,9 +110,9 @@ async fn print_row(cluster: &Cluster, name: &str, before: Used) -> anyhow::Resul
     Ok(())
 }
 
-async fn used(cluster: &Cluster) -> anyhow::Result<Used> {
+async fn used(cluster: &Cluster) -> anyhow::Result<ResourceUsage> {
     let wakeups = sum_of(cluster, "flotilla_shard_wakeups_total").await?;
-    Ok(Used { at: Instant::now(), cpu: total_cpu_time(&cluster.processes())?, wakeups })
+    Ok(ResourceUsage { at: Instant::now(), cpu: total_cpu_time(&cluster.processes())?, wakeups })
 }
 
 /// Waits until the running nodes together lead all shards.

@@ -109,7 +109,7 @@ async fn measure_all(
 ) -> anyhow::Result<()> {
     for round in 1..=args.rounds {
         for (shards, clients) in plan {
-            measure_store(args, workload, round, (*shards, clients), results).await?;
+            measure_store(args, workload, round, *shards, clients, results).await?;
         }
     }
     Ok(())
@@ -136,7 +136,8 @@ async fn measure_store(
     args: &ScaleArgs,
     workload: &Workload,
     round: u32,
-    (shards, clients): (u32, &[usize]),
+    shards: u32,
+    clients: &[usize],
     results: &mut Vec<RunResult>,
 ) -> anyhow::Result<()> {
     let setup = match &args.target {

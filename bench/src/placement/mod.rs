@@ -7,7 +7,6 @@
 //!
 //! What is absent: Raft, rows, and faults (see [`sim`](crate::sim)).
 
-mod args;
 mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,11 +14,44 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use clap::Args;
+use flotilla::settings::typed;
 use flotilla_router::nodes::placement::Step;
 use flotilla_router::nodes::policy::Policy;
 
-pub use self::args::PlacementArgs;
-use self::model::{Done, Model};
+use self::model::{CompletedStep, Model};
+
+/// Arguments of `placement`.
+#[derive(Debug, Clone, Args)]
+pub struct PlacementArgs {
+    /// Number of nodes. A tenth of them begins without replicas.
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(4..))]
+    nodes: u64,
+
+    /// Number of shards at the beginning.
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
+    shards: u64,
+
+    /// Number of zones, which the first placement ignores; 0: none.
+    #[arg(long, default_value_t = 0)]
+    zones: u64,
+
+    /// Virtual time to run.
+    #[arg(long = "for", value_name = "DURATION", default_value = "24h", value_parser = typed::duration)]
+    duration: Duration,
+
+    /// Virtual time between two plans, and for one copy. A real cluster plans each second.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = typed::duration)]
+    period: Duration,
+
+    /// The load of each shard deviates by up to so many percent in each period.
+    #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u64).range(..=100))]
+    noise: u64,
+
+    /// Seed of sizes, load and noise.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
 
 /// What has happened in a run.
 #[derive(Debug, Default)]
@@ -28,7 +60,7 @@ struct Outcome {
     times: Vec<Duration>,
     /// By kind: the number of the plan that has completed each step.
     steps: BTreeMap<&'static str, Vec<usize>>,
-    done: BTreeSet<Done>,
+    done: BTreeSet<CompletedStep>,
     /// Steps that show an oscillation.
     wasted: Vec<Step>,
     replicas_returned: usize,
@@ -66,9 +98,13 @@ fn simulate(args: &PlacementArgs) -> Outcome {
             outcome.steps.entry(done.kind()).or_default().push(plan);
             let is_undoing = done.opposite().is_some_and(|it| outcome.done.contains(&it));
             match done {
-                Done::Transfer(..) => outcome.leaderships_returned += usize::from(is_undoing),
-                Done::Move(..) if outcome.done.contains(&done) => outcome.wasted.push(step),
-                Done::Move(..) => outcome.replicas_returned += usize::from(is_undoing),
+                CompletedStep::Transfer(..) => {
+                    outcome.leaderships_returned += usize::from(is_undoing)
+                }
+                CompletedStep::Move(..) if outcome.done.contains(&done) => {
+                    outcome.wasted.push(step)
+                }
+                CompletedStep::Move(..) => outcome.replicas_returned += usize::from(is_undoing),
                 _ => outcome.wasted.extend(is_undoing.then_some(step)),
             }
             outcome.done.insert(done);

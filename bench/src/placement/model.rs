@@ -19,14 +19,14 @@ use flotilla_shard::{
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::args::PlacementArgs;
+use super::PlacementArgs;
 
 const COPIES: usize = 3;
 const LANES: u32 = 8;
 
 /// A step that has been completed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Done {
+pub(super) enum CompletedStep {
     /// A replica has gone from one node to another.
     Move(GroupId, NodeId, NodeId),
     /// A leadership has.
@@ -64,25 +64,27 @@ pub(super) struct Model {
     figures: Figures,
 }
 
-impl Done {
+impl CompletedStep {
     pub(super) fn kind(&self) -> &'static str {
         match self {
-            Done::Move(..) => "moves",
-            Done::Transfer(..) => "transfers",
-            Done::GivenUp => "moves given up",
-            Done::Split(_) => "splits",
-            Done::Merge(_) => "merges",
+            CompletedStep::Move(..) => "moves",
+            CompletedStep::Transfer(..) => "transfers",
+            CompletedStep::GivenUp => "moves given up",
+            CompletedStep::Split(_) => "splits",
+            CompletedStep::Merge(_) => "merges",
         }
     }
 
     /// The step that this one undoes.
-    pub(super) fn opposite(&self) -> Option<Done> {
+    pub(super) fn opposite(&self) -> Option<CompletedStep> {
         match self.clone() {
-            Done::Move(group, from, to) => Some(Done::Move(group, to, from)),
-            Done::Transfer(group, from, to) => Some(Done::Transfer(group, to, from)),
-            Done::GivenUp => None,
-            Done::Split(key) => Some(Done::Merge(key)),
-            Done::Merge(key) => Some(Done::Split(key)),
+            CompletedStep::Move(group, from, to) => Some(CompletedStep::Move(group, to, from)),
+            CompletedStep::Transfer(group, from, to) => {
+                Some(CompletedStep::Transfer(group, to, from))
+            }
+            CompletedStep::GivenUp => None,
+            CompletedStep::Split(key) => Some(CompletedStep::Merge(key)),
+            CompletedStep::Merge(key) => Some(CompletedStep::Split(key)),
         }
     }
 }
@@ -188,7 +190,7 @@ impl Model {
     }
 
     /// `None` if the step is not complete, or was declined.
-    pub(super) fn execute(&mut self, step: &Step) -> Option<Done> {
+    pub(super) fn execute(&mut self, step: &Step) -> Option<CompletedStep> {
         let group = step.group;
         let (leader, duty) = match &step.action {
             Action::Place(placement) => return self.place(placement),
@@ -197,7 +199,7 @@ impl Model {
         match duty {
             Duty::Transfer(to) => {
                 self.leaders.insert(group, to);
-                Some(Done::Transfer(group, leader, to))
+                Some(CompletedStep::Transfer(group, leader, to))
             }
             Duty::SplitByLoad if self.rows[&group].has_hot_key => {
                 self.meter.decline(self.now, group, |declined| declined.split_by_load = true);
@@ -208,7 +210,7 @@ impl Model {
         }
     }
 
-    fn place(&mut self, placement: &Placement) -> Option<Done> {
+    fn place(&mut self, placement: &Placement) -> Option<CompletedStep> {
         let group = placement.group;
         let members = &mut self.shards.get_mut(&group).expect("it was planned for").members;
         let voters: Vec<NodeId> = members.voters.iter().map(|voter| voter.node).collect();
@@ -216,18 +218,18 @@ impl Model {
         let new: Vec<ReplicaDescriptor> = new.map(replica).collect();
         if new != members.learners {
             members.learners = new;
-            return members.learners.is_empty().then_some(Done::GivenUp);
+            return members.learners.is_empty().then_some(CompletedStep::GivenUp);
         }
         *members = Members::of_voters(placement.voters.iter().map(replica).collect());
         let from = voters.into_iter().find(|node| !placement.voters.contains(node))?;
         if self.leaders[&group] == from {
             self.leaders.insert(group, placement.voters[0]);
         }
-        Some(Done::Move(group, from, new[0].node))
+        Some(CompletedStep::Move(group, from, new[0].node))
     }
 
     /// The new shard begins on the leader's node, and the plan adds its other replicas.
-    fn split(&mut self, group: GroupId) -> Done {
+    fn split(&mut self, group: GroupId) -> CompletedStep {
         let range = self.shards[&group].descriptor.range.clone();
         let end = range.end.clone().expect("all ranges end");
         let middle = key(number(&range.start).midpoint(number(&end)));
@@ -236,10 +238,10 @@ impl Model {
         self.reshape(group, KeyRange::new(range.start, Some(middle.clone())), bytes, load - given);
         let leader = self.leaders[&group];
         self.found(KeyRange::new(middle.clone(), Some(end)), &[leader], bytes, given, false);
-        Done::Split(middle)
+        CompletedStep::Split(middle)
     }
 
-    fn merge(&mut self, giver: GroupId, taker: GroupId) -> Done {
+    fn merge(&mut self, giver: GroupId, taker: GroupId) -> CompletedStep {
         let (given, kept) = (self.rows.remove(&giver).expect("it exists"), self.rows[&taker]);
         let one = self.shards.remove(&giver).expect("it exists").descriptor.range;
         let other = self.shards[&taker].descriptor.range.clone();
@@ -248,7 +250,7 @@ impl Model {
         assert_eq!(left.end.as_ref(), Some(&right.start), "only neighbours merge");
         let (bytes, load) = (given.counters.bytes + kept.counters.bytes, given.load + kept.load);
         self.reshape(taker, KeyRange::new(left.start, right.end), bytes, load);
-        Done::Merge(right.start)
+        CompletedStep::Merge(right.start)
     }
 
     fn reshape(&mut self, group: GroupId, range: KeyRange, bytes: u64, load: u64) {

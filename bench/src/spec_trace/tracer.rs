@@ -35,7 +35,7 @@ pub(super) enum Cause<'a> {
 }
 
 #[derive(Clone)]
-struct Sent {
+struct SentMessage {
     message: Message,
     /// The sender's log at that moment.
     log: Vec<u64>,
@@ -49,7 +49,7 @@ pub(super) struct Tracer {
     voters: Vec<u64>,
     nodes: BTreeMap<u64, Node>,
     events: Vec<Event>,
-    sent: BTreeMap<Tag, Sent>,
+    sent: BTreeMap<Tag, SentMessage>,
 }
 
 type Outcome<T> = Result<T, String>;
@@ -310,7 +310,7 @@ impl Tracer {
             raft::Message::TimeoutNow { .. } => return Ok(Some(0)),
         };
         let tag = self.say(name, id, Some(&sent));
-        self.sent.insert(tag, Sent { message: sent, log, matched, commit });
+        self.sent.insert(tag, SentMessage { message: sent, log, matched, commit });
         match message {
             raft::Message::Append { prev, entries, .. } => {
                 let last = prev.index.0 + entries.len() as u64;

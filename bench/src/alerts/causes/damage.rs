@@ -7,8 +7,7 @@ use std::path::Path;
 use anyhow::ensure;
 
 use crate::alerts::clients::REPLY_TIMEOUT;
-use crate::alerts::scene::{Fired, Scene};
-use crate::alerts::stage::{Patience, Props, Stage};
+use crate::alerts::testbed::{Deadline, FiredAlerts, Scene, SceneSetup, Testbed};
 use crate::cluster::READY_TIMEOUT;
 use crate::load::connection::{Connection, WriteResult};
 
@@ -22,53 +21,54 @@ pub(super) static DAMAGE: Scene = Scene {
         "FlotillaCorruption",
         "FlotillaRowsLost",
     ],
-    steps: |props| Box::pin(damage(props)),
+    steps: |setup| Box::pin(damage(setup)),
 };
 
 /// Values that are found in the files, because nothing in them can be compressed.
 const IN_JOURNAL: &[u8] = b"only-a-JOURNAL-has_this";
 const IN_STORE: &[u8] = b"a-STORE-file_holds/this";
 
-async fn damage(props: Props) -> anyhow::Result<Fired> {
+async fn damage(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
     // Only a clean stop writes a checkpoint then.
-    let mut stage = Stage::start(props, 3, "storage.checkpoint_age = '1h'").await?;
-    journal(&mut stage).await?;
-    rows(&mut stage).await?;
-    Ok(stage.fired)
+    let mut testbed = Testbed::start(setup, 3, "storage.checkpoint_age = '1h'").await?;
+    journal(&mut testbed).await?;
+    rows(&mut testbed).await?;
+    Ok(testbed.fired)
 }
 
-async fn journal(stage: &mut Stage) -> anyhow::Result<()> {
+async fn journal(testbed: &mut Testbed) -> anyhow::Result<()> {
     // Damage at the very end of a journal looks like a write that a crash has torn.
     for value in [IN_JOURNAL, b"later", b"last"] {
-        write_everywhere(stage, value).await?;
+        write_everywhere(testbed, value).await?;
     }
     let alerts = [("FlotillaJournalCorruption", "node-3"), ("FlotillaShardsSuspect", "node-3")];
-    stage.expect("a byte of a journal is inverted", &alerts).await?;
+    testbed.expect("a byte of a journal is inverted", &alerts).await?;
     // Without the others no leader replaces the suspect replica before it is scraped.
-    stage.cluster.kill_all();
-    invert(&stage.cluster.data_directory(3).join("journal"), IN_JOURNAL)?;
-    stage.cluster.restart(3)?;
-    stage.await_alerts().await?;
-    stage.cluster.restart(1)?;
-    stage.cluster.restart(2)?;
-    stage.cluster.wait_ready(READY_TIMEOUT).await?;
-    stage.until("count(flotilla_shards_suspect == 0) == 3").await
+    testbed.cluster.kill_all();
+    invert(&testbed.cluster.data_directory(3).join("journal"), IN_JOURNAL)?;
+    testbed.cluster.restart(3)?;
+    testbed.await_alerts().await?;
+    testbed.cluster.restart(1)?;
+    testbed.cluster.restart(2)?;
+    testbed.cluster.wait_ready(READY_TIMEOUT).await?;
+    testbed.until("count(flotilla_shards_suspect == 0) == 3").await
 }
 
-async fn rows(stage: &mut Stage) -> anyhow::Result<()> {
-    write_everywhere(stage, IN_STORE).await?;
+async fn rows(testbed: &mut Testbed) -> anyhow::Result<()> {
+    write_everywhere(testbed, IN_STORE).await?;
     let alerts = [("FlotillaCorruption", ""), ("FlotillaRowsLost", "")];
-    stage.expect("a byte of a row is inverted", &alerts).await?;
+    testbed.expect("a byte of a row is inverted", &alerts).await?;
     // Only a leader reads its rows, and one of these two will lead.
-    stage.cluster.kill(3);
+    testbed.cluster.kill(3);
     for id in [1, 2] {
-        stage.cluster.stop(id).await?;
-        invert(&stage.cluster.data_directory(id).join("store"), IN_STORE)?;
+        testbed.cluster.stop(id).await?;
+        invert(&testbed.cluster.data_directory(id).join("store"), IN_STORE)?;
     }
-    stage.cluster.restart(1)?;
-    stage.cluster.restart(2)?;
-    while !stage.have_fired().await? {
-        if let Ok(mut client) = Connection::open(stage.cluster.resp_address(1), REPLY_TIMEOUT).await
+    testbed.cluster.restart(1)?;
+    testbed.cluster.restart(2)?;
+    while !testbed.have_fired().await? {
+        if let Ok(mut client) =
+            Connection::open(testbed.cluster.resp_address(1), REPLY_TIMEOUT).await
         {
             client.get(b"key").await;
         }
@@ -77,14 +77,14 @@ async fn rows(stage: &mut Stage) -> anyhow::Result<()> {
 }
 
 /// Stores `value`, and waits until all nodes have applied that.
-async fn write_everywhere(stage: &mut Stage, value: &[u8]) -> anyhow::Result<()> {
-    let mut client = Connection::open(stage.cluster.resp_address(1), REPLY_TIMEOUT).await?;
-    let patience = Patience::new();
+async fn write_everywhere(testbed: &mut Testbed, value: &[u8]) -> anyhow::Result<()> {
+    let mut client = Connection::open(testbed.cluster.resp_address(1), REPLY_TIMEOUT).await?;
+    let deadline = Deadline::new();
     while client.set(b"key", value).await != WriteResult::Acknowledged {
-        patience.pause("no write is acknowledged").await?;
+        deadline.pause("no write is acknowledged").await?;
     }
-    for id in stage.cluster.nodes() {
-        stage.cluster.wait_caught_up(id, READY_TIMEOUT).await?;
+    for id in testbed.cluster.nodes() {
+        testbed.cluster.wait_caught_up(id, READY_TIMEOUT).await?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ mod nodes;
 mod settings;
 
 use super::rules::Rules;
-use super::scene::Scene;
+use super::testbed::Scene;
 
 /// Those with little load first, because they run beside the scene in which no alert may fire.
 pub(super) static SCENES: [&Scene; 13] = [

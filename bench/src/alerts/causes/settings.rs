@@ -13,8 +13,7 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::alerts::clients::{REPLY_TIMEOUT, Traffic};
 use crate::alerts::prometheus::CLUSTER;
-use crate::alerts::scene::{Fired, Scene};
-use crate::alerts::stage::{Props, Stage};
+use crate::alerts::testbed::{FiredAlerts, Scene, SceneSetup, Testbed};
 use crate::cluster::READY_TIMEOUT;
 
 pub(super) static LIMITS: Scene = Scene {
@@ -27,7 +26,7 @@ pub(super) static LIMITS: Scene = Scene {
         "FlotillaDiskFull",
         "FlotillaCommandsRefused",
     ],
-    steps: |props| Box::pin(limits(props)),
+    steps: |setup| Box::pin(limits(setup)),
 };
 
 /// Four starts must fit into 45 seconds.
@@ -36,7 +35,7 @@ pub(super) static STARTS: Scene = Scene {
     factor: 20,
     needs: None,
     alerts: &["FlotillaRestarts", "FlotillaCertificateEnds"],
-    steps: |props| Box::pin(starts(props)),
+    steps: |setup| Box::pin(starts(setup)),
 };
 
 /// A day takes six seconds.
@@ -45,63 +44,63 @@ pub(super) static DAYS: Scene = Scene {
     factor: 14_400,
     needs: None,
     alerts: &["FlotillaBackupOld", "FlotillaKeysClosed"],
-    steps: |props| Box::pin(days(props)),
+    steps: |setup| Box::pin(days(setup)),
 };
 
 const CONNECTIONS_MAX: usize = 200;
 
-async fn limits(props: Props) -> anyhow::Result<Fired> {
+async fn limits(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
     let settings = format!("limits.connections_max = {CONNECTIONS_MAX}");
-    let mut stage = Stage::start(props, 1, &settings).await?;
-    let server = stage.cluster.resp_address(1);
+    let mut testbed = Testbed::start(setup, 1, &settings).await?;
+    let server = testbed.cluster.resp_address(1);
     let alerts = [("FlotillaConnectionsRefused", "node-1"), ("FlotillaFileDescriptors", "node-1")];
-    stage.expect("too many clients", &alerts).await?;
-    let process = stage.cluster.process(1).context("node 1 does not run")?;
+    testbed.expect("too many clients", &alerts).await?;
+    let process = testbed.cluster.process(1).context("node 1 does not run")?;
     let open = std::fs::read_dir(format!("/proc/{process}/fd"))?.count();
-    limit(&stage, 1, Resource::Nofile, (open + CONNECTIONS_MAX + 30) as u64)?;
+    limit(&testbed, 1, Resource::Nofile, (open + CONNECTIONS_MAX + 30) as u64)?;
     let clients: Result<Vec<_>, _> =
         (0..=CONNECTIONS_MAX).map(|_| TcpStream::connect(server)).collect();
     let clients = clients?;
-    stage.await_alerts().await?;
+    testbed.await_alerts().await?;
     drop(clients);
 
     let alerts = [("FlotillaDiskFull", "node-1"), ("FlotillaCommandsRefused", "node-1")];
-    stage.expect("less is free than the reserve", &alerts).await?;
-    let disk = rustix::fs::statvfs(stage.directory())?;
+    testbed.expect("less is free than the reserve", &alerts).await?;
+    let disk = rustix::fs::statvfs(testbed.directory())?;
     let is_small = disk.f_bavail * disk.f_frsize < 1 << 40;
     ensure!(is_small, "more is free than the largest reserve: set TMPDIR to a disk below 1 TiB");
-    stage.restart_with(1, "storage.disk_reserve = '1TiB'").await?;
+    testbed.restart_with(1, "storage.disk_reserve = '1TiB'").await?;
     let _clients = Traffic::LIGHT.send(&[server]);
-    stage.await_alerts().await?;
-    Ok(stage.fired)
+    testbed.await_alerts().await?;
+    Ok(testbed.fired)
 }
 
 /// Lowers a limit of the running node `id`.
-pub(super) fn limit(stage: &Stage, id: u64, resource: Resource, to: u64) -> anyhow::Result<()> {
-    let process = stage.cluster.process(id).and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+pub(super) fn limit(testbed: &Testbed, id: u64, resource: Resource, to: u64) -> anyhow::Result<()> {
+    let process = testbed.cluster.process(id).and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
     let process = process.with_context(|| format!("node {id} does not run"))?;
     prlimit(Some(process), resource, Rlimit { current: Some(to), maximum: Some(to) })?;
     Ok(())
 }
 
-async fn starts(props: Props) -> anyhow::Result<Fired> {
-    let mut stage = Stage::start(props, 1, "").await?;
-    stage.expect("it is killed after each start", &[("FlotillaRestarts", "node-1")]).await?;
-    while !stage.have_fired().await? {
-        stage.cluster.kill(1);
-        stage.until("up == 0").await?;
-        stage.cluster.restart(1)?;
-        stage.until("up == 1").await?;
+async fn starts(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
+    let mut testbed = Testbed::start(setup, 1, "").await?;
+    testbed.expect("it is killed after each start", &[("FlotillaRestarts", "node-1")]).await?;
+    while !testbed.have_fired().await? {
+        testbed.cluster.kill(1);
+        testbed.until("up == 0").await?;
+        testbed.cluster.restart(1)?;
+        testbed.until("up == 1").await?;
     }
-    stage.cluster.wait_ready(READY_TIMEOUT).await?;
+    testbed.cluster.wait_ready(READY_TIMEOUT).await?;
 
-    stage.expect("a certificate for an hour", &[("FlotillaCertificateEnds", "node-1")]).await?;
-    write_certificate(stage.directory(), Duration::from_secs(3600))?;
+    testbed.expect("a certificate for an hour", &[("FlotillaCertificateEnds", "node-1")]).await?;
+    write_certificate(testbed.directory(), Duration::from_secs(3600))?;
     // Prometheus goes on in plain text.
-    let settings = format!("certs = '{}'\ninsecure = true", stage.directory().display());
-    stage.restart_with(1, &settings).await?;
-    stage.await_alerts().await?;
-    Ok(stage.fired)
+    let settings = format!("certs = '{}'\ninsecure = true", testbed.directory().display());
+    testbed.restart_with(1, &settings).await?;
+    testbed.await_alerts().await?;
+    Ok(testbed.fired)
 }
 
 /// Writes an authority, and a node's certificate that ends after `validity`.
@@ -119,12 +118,12 @@ fn write_certificate(folder: &Path, validity: Duration) -> anyhow::Result<()> {
     Ok(std::fs::set_permissions(folder.join("tls.key"), PermissionsExt::from_mode(0o600))?)
 }
 
-async fn days(props: Props) -> anyhow::Result<Fired> {
-    let mut stage = Stage::start(props, 1, "").await?;
+async fn days(setup: SceneSetup) -> anyhow::Result<FiredAlerts> {
+    let mut testbed = Testbed::start(setup, 1, "").await?;
     let (address, folder) =
-        (stage.cluster.admin_address(1).to_string(), stage.directory().join("backups"));
+        (testbed.cluster.admin_address(1).to_string(), testbed.directory().join("backups"));
     let alerts = [("FlotillaBackupOld", CLUSTER), ("FlotillaKeysClosed", "node-1")];
-    stage.expect("one backup, and half of a restore", &alerts).await?;
+    testbed.expect("one backup, and half of a restore", &alerts).await?;
     let begin = RestoreOrder::Begin { backup: "1".to_owned(), prefix: "old/".to_owned() };
     let orders = tokio::task::spawn_blocking(move || {
         std::fs::create_dir(&folder)?;
@@ -137,6 +136,6 @@ async fn days(props: Props) -> anyhow::Result<Fired> {
         Ok(())
     });
     orders.await??;
-    stage.await_alerts().await?;
-    Ok(stage.fired)
+    testbed.await_alerts().await?;
+    Ok(testbed.fired)
 }

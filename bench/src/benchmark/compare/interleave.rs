@@ -13,7 +13,7 @@ use crate::report::result::Document;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Two builds of this program that are measured alternately.
-pub struct Interleaved {
+pub struct AlternatingBuilds {
     /// The programs, before and after.
     pub builds: [PathBuf; 2],
     /// Number of runs of each.
@@ -22,7 +22,7 @@ pub struct Interleaved {
     pub arguments: Vec<String>,
 }
 
-impl Interleaved {
+impl AlternatingBuilds {
     /// Runs both and returns their documents, each with all its rounds; also writes them below
     /// `out`.
     ///
@@ -146,7 +146,7 @@ mod tests {
     #[tokio::test]
     async fn builds_alternate_and_their_rounds_are_kept() {
         let directory = tempfile::tempdir().unwrap();
-        let interleaved = Interleaved {
+        let interleaved = AlternatingBuilds {
             builds: [build(directory.path(), "a", 100.0, 0), build(directory.path(), "b", 80.0, 1)],
             rounds: 3,
             arguments: vec!["--workload".to_owned(), "c".to_owned()],
@@ -177,7 +177,7 @@ mod tests {
             (directory.path().join("missing"), "cannot start"),
         ] {
             let builds = [good.clone(), build];
-            let interleaved = Interleaved { builds, rounds: 1, arguments: Vec::new() };
+            let interleaved = AlternatingBuilds { builds, rounds: 1, arguments: Vec::new() };
             let error = interleaved.measure(None).await.unwrap_err();
             assert!(format!("{error:#}").contains(words), "{error:#}");
         }

@@ -6,7 +6,7 @@
 use crate::report::result::{Document, Machine, Measurement, RunSettings};
 
 /// The paired measurements of two documents.
-pub struct Matched<'a> {
+pub struct MeasurementPairs<'a> {
     /// Measurements that are in both.
     pub pairs: Vec<(Measurement<'a>, Measurement<'a>)>,
     /// Names of measurements that are in only one document.
@@ -30,9 +30,9 @@ pub fn matched<'a>(
     before: &'a Document,
     after: &'a Document,
     force: bool,
-) -> Result<Matched<'a>, NotComparable> {
+) -> Result<MeasurementPairs<'a>, NotComparable> {
     let (before, after) = (before.measurements(), after.measurements());
-    let mut matched = Matched { pairs: Vec::new(), alone: Vec::new() };
+    let mut matched = MeasurementPairs { pairs: Vec::new(), alone: Vec::new() };
     let mut reasons = Vec::new();
     let mut rest = after;
     for one in before {

@@ -22,8 +22,8 @@ mod verdict;
 #[cfg(test)]
 mod tests;
 
-pub use interleave::Interleaved;
-pub use matching::{Matched, NotComparable, matched};
+pub use interleave::AlternatingBuilds;
+pub use matching::{MeasurementPairs, NotComparable, matched};
 pub use verdict::{Change, Row, Verdict, judge};
 
 use std::path::PathBuf;
@@ -80,7 +80,7 @@ pub async fn run(args: &CompareArgs) -> ExitCode {
             Document::read(before).and_then(|before| Ok((before, Document::read(after)?)))
         }
         (_, _, Some(before), Some(after)) => {
-            let interleaved = Interleaved {
+            let interleaved = AlternatingBuilds {
                 builds: [before.clone(), after.clone()],
                 rounds: args.rounds,
                 arguments: args.run_arguments.clone(),

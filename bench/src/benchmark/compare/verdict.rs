@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 
-use super::matching::Matched;
+use super::matching::MeasurementPairs;
 use super::measures::ComparedFigure;
 use super::statistics::Difference;
 use crate::report::result::{Measurement, RunResult, median};
@@ -64,7 +64,7 @@ pub struct Verdict {
 }
 
 /// Compares pairs of measurements: a regression above `regress_max` fails.
-pub fn judge(matched: &Matched<'_>, regress_max: f64) -> Verdict {
+pub fn judge(matched: &MeasurementPairs<'_>, regress_max: f64) -> Verdict {
     let mut verdict = Verdict { regress_max, ..Verdict::default() };
     for (before, after) in &matched.pairs {
         let name = &before.first().name;
@@ -76,7 +76,7 @@ pub fn judge(matched: &Matched<'_>, regress_max: f64) -> Verdict {
             let difference = turns.or_else(|| Difference::between(&one, &other));
             let Some(difference) = difference else { continue };
             let difference = difference.at_least(measure.margin(before, after, took_turns));
-            verdict.rows.push(row(name, &measure, difference, regress_max, (&one, &other)));
+            verdict.rows.push(row(name, &measure, difference, regress_max, &one, &other));
         }
         let (failed_before, failed_after) = (failed_share(before), failed_share(after));
         if failed_after > failed_before + FAILED_SHARE_RISE_MAX {
@@ -101,7 +101,8 @@ fn row(
     measure: &ComparedFigure,
     difference: Difference,
     regress_max: f64,
-    (before, after): (&[f64], &[f64]),
+    before: &[f64],
+    after: &[f64],
 ) -> Row {
     let worse_by = measure.worse_by(difference.estimate);
     // Both ends of the interval; which one is the bad one depends on the figure.

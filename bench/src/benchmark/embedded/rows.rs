@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 
-use super::args::EmbeddedArgs;
+use super::EmbeddedArgs;
 use super::stores::{Kind, Store};
 use crate::load::scratch::scratch_directory;
 use crate::measure::sampling::{disk_bytes, resident_bytes};

@@ -7,29 +7,29 @@ use anyhow::ensure;
 use flotilla::{Engine, Entry};
 use futures_util::future::try_join_all;
 
-use super::args::EmbeddedArgs;
+use super::EmbeddedArgs;
 use super::stores::{Kind, Store, increment};
 use crate::load::scratch::scratch_directory;
 
 const TASKS: [usize; 4] = [1, 16, 64, 256];
 
 #[derive(Clone, Copy)]
-enum Way {
+enum UpdateMethod {
     Add,
     Update,
     ReadModifyWrite,
     Blocking,
 }
 
-const ROWS: [(&str, Kind, Way); 8] = [
-    ("add", Kind::Flotilla, Way::Add),
-    ("update", Kind::Flotilla, Way::Update),
-    ("read_modify_write", Kind::Flotilla, Way::ReadModifyWrite),
-    ("update, threads", Kind::Flotilla, Way::Blocking),
-    ("add, 3 replicas", Kind::Flotilla3, Way::Add),
-    ("update, 3 replicas", Kind::Flotilla3, Way::Update),
-    ("redb", Kind::Redb, Way::Blocking),
-    ("fjall", Kind::Fjall, Way::Blocking),
+const ROWS: [(&str, Kind, UpdateMethod); 8] = [
+    ("add", Kind::Flotilla, UpdateMethod::Add),
+    ("update", Kind::Flotilla, UpdateMethod::Update),
+    ("read_modify_write", Kind::Flotilla, UpdateMethod::ReadModifyWrite),
+    ("update, threads", Kind::Flotilla, UpdateMethod::Blocking),
+    ("add, 3 replicas", Kind::Flotilla3, UpdateMethod::Add),
+    ("update, 3 replicas", Kind::Flotilla3, UpdateMethod::Update),
+    ("redb", Kind::Redb, UpdateMethod::Blocking),
+    ("fjall", Kind::Fjall, UpdateMethod::Blocking),
 ];
 
 pub(super) async fn run(args: &EmbeddedArgs) -> anyhow::Result<()> {
@@ -43,9 +43,10 @@ pub(super) async fn run(args: &EmbeddedArgs) -> anyhow::Result<()> {
             let (key, begun) = (tasks.to_be_bytes(), Instant::now());
             let until = begun + Duration::from_secs(args.seconds);
             let start = |_| match (&*store, way) {
-                (Store::Flotilla(db), Way::Add | Way::Update | Way::ReadModifyWrite) => {
-                    tokio::spawn(update(db.engine().clone(), way, key, until))
-                }
+                (
+                    Store::Flotilla(db),
+                    UpdateMethod::Add | UpdateMethod::Update | UpdateMethod::ReadModifyWrite,
+                ) => tokio::spawn(update(db.engine().clone(), way, key, until)),
                 _ => {
                     let store = store.clone();
                     let all = move || {
@@ -73,15 +74,20 @@ fn until_end(until: Instant) -> impl Iterator<Item = ()> {
     std::iter::from_fn(move || (Instant::now() < until).then_some(()))
 }
 
-async fn update(db: Engine, way: Way, key: [u8; 8], until: Instant) -> anyhow::Result<u64> {
+async fn update(
+    db: Engine,
+    way: UpdateMethod,
+    key: [u8; 8],
+    until: Instant,
+) -> anyhow::Result<u64> {
     let mut count = 0;
     for () in until_end(until) {
         let of_entry =
             |entry: Option<&Entry>| Some(increment(entry.map(|it| &it.value[..])).into());
         match way {
-            Way::Add => _ = db.add(key, 1).await?,
-            Way::ReadModifyWrite => _ = db.read_modify_write(key, of_entry).await?,
-            Way::Update | Way::Blocking => {
+            UpdateMethod::Add => _ = db.add(key, 1).await?,
+            UpdateMethod::ReadModifyWrite => _ = db.read_modify_write(key, of_entry).await?,
+            UpdateMethod::Update | UpdateMethod::Blocking => {
                 _ = db.update(key, |value| Some(increment(value).into())).await?
             }
         }

@@ -10,7 +10,7 @@ use anyhow::{Context, bail, ensure};
 use flotilla::{Change, Engine, Error, Watch};
 use futures_util::future::try_join_all;
 
-use super::args::EmbeddedArgs;
+use super::EmbeddedArgs;
 use crate::cluster::{Cluster, ClusterArgs};
 
 /// Counters, each with a task of its own. A counter's key is its number, which spreads them over the shards.

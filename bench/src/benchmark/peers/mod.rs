@@ -47,7 +47,7 @@ use crate::report::result::{Document, Kind as DocumentKind, Machine, RunResult, 
 
 use plan::Measurement;
 use stores::{Peer, StartOptions};
-use verified::Verified;
+use verified::VerifyingTarget;
 
 /// Arguments of `peers`.
 #[derive(Clone, Debug, Args)]
@@ -270,7 +270,7 @@ impl<'a> Comparison<'a> {
         let options = self.options(measurement.mode, end, self.args.warmup);
         let peer = &mut self.peers[at];
         let target: Arc<dyn Target> =
-            Arc::new(Verified::new(Arc::clone(&peer.target), self.args.value_size));
+            Arc::new(VerifyingTarget::new(Arc::clone(&peer.target), self.args.value_size));
         let name = format!("{} {}", peer.kind.name(), measurement.name());
         let context = RunContext {
             name: name.clone(),

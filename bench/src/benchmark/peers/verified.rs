@@ -17,18 +17,18 @@ use crate::load::target::{
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A target whose gets must return values of one size.
-pub(super) struct Verified {
+pub(super) struct VerifyingTarget {
     inner: Arc<dyn Target>,
     value_bytes: usize,
 }
 
-impl Verified {
-    pub(super) fn new(inner: Arc<dyn Target>, value_bytes: usize) -> Verified {
-        Verified { inner, value_bytes }
+impl VerifyingTarget {
+    pub(super) fn new(inner: Arc<dyn Target>, value_bytes: usize) -> VerifyingTarget {
+        VerifyingTarget { inner, value_bytes }
     }
 }
 
-impl Target for Verified {
+impl Target for VerifyingTarget {
     fn describe(&self) -> Description {
         self.inner.describe()
     }
@@ -49,20 +49,20 @@ impl Target for Verified {
         Box::pin(async move {
             let inner = self.inner.connect(client).await?;
             let session =
-                VerifiedSession { inner, value_bytes: self.value_bytes, reads: Vec::new() };
+                VerifyingSession { inner, value_bytes: self.value_bytes, reads: Vec::new() };
             Ok(Box::new(session) as Box<dyn Session>)
         })
     }
 }
 
-struct VerifiedSession {
+struct VerifyingSession {
     inner: Box<dyn Session>,
     value_bytes: usize,
     /// True for tags of reads in flight. The driver's tags are small.
     reads: Vec<bool>,
 }
 
-impl Session for VerifiedSession {
+impl Session for VerifyingSession {
     fn submit(&mut self, tag: u64, operation: Operation) {
         let is_read =
             matches!(operation, Operation::Get { .. } | Operation::ReadModifyWrite { .. });
@@ -247,7 +247,7 @@ mod tests {
         let (short, whole) = (Bytes::from_static(b"short"), Bytes::from_static(b"whole"));
         map.rows.lock().unwrap().insert(short.clone(), Bytes::from_static(b"123"));
         map.rows.lock().unwrap().insert(whole.clone(), Bytes::from_static(b"1234"));
-        let target = Verified::new(Arc::new(map), 4);
+        let target = VerifyingTarget::new(Arc::new(map), 4);
         let mut session = target.connect(0).await.unwrap();
         let mut outcomes = Vec::new();
         for key in [whole, short, Bytes::from_static(b"missing")] {

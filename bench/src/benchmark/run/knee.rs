@@ -36,7 +36,7 @@ const P99_FLOOR_MS: f64 = 5.0;
 const PROBE_MAX: Duration = Duration::from_secs(10);
 
 /// A measurement with its latencies.
-type Measured = (RunResult, DriveResult);
+type RateResult = (RunResult, DriveResult);
 
 /// Measures at increasing rates. A figure in each result says whether the target kept up.
 pub(super) async fn sweep(
@@ -44,7 +44,7 @@ pub(super) async fn sweep(
     workload: &Workload,
     options: &DriveOptions,
     context: &Context,
-) -> anyhow::Result<Vec<Measured>> {
+) -> anyhow::Result<Vec<RateResult>> {
     let End::After(duration) = options.end else { unreachable!("a run ends by time") };
     let probe =
         DriveOptions { rate: None, end: End::After(duration.min(PROBE_MAX)), ..options.clone() };
@@ -53,7 +53,7 @@ pub(super) async fn sweep(
     anyhow::ensure!(most > 0.0, "no operation succeeded in a closed loop: {:?}", probed.errors);
     eprintln!("closed loop: {most:.0} operations/s; rates rise from {:.0}", most * SHARES[0]);
 
-    let mut measured: Vec<Measured> = Vec::new();
+    let mut measured: Vec<RateResult> = Vec::new();
     let mut first_p99_ms = None;
     let (mut kept_up, mut broke) = (None, None);
     for share in SHARES {
@@ -100,7 +100,7 @@ struct RateStep<'a> {
 }
 
 impl RateStep<'_> {
-    async fn measure(&self, rate: f64, phase: u16) -> anyhow::Result<(Measured, bool)> {
+    async fn measure(&self, rate: f64, phase: u16) -> anyhow::Result<(RateResult, bool)> {
         // Whole numbers are easier to read and to repeat.
         let rate = rate.round().max(1.0);
         let options = DriveOptions { rate: Some(rate), phase, ..self.options.clone() };

@@ -45,9 +45,12 @@ pub struct FaultCounts {
 /// because a node refuses to announce another port than its own.
 pub const BEHIND: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
+/// One direction between two nodes: the ids of sender and receiver.
+pub type Link = (u64, u64);
+
 /// All links of a cluster. Dropping it closes them.
 pub struct Proxies {
-    links: Arc<BTreeMap<(u64, u64), ProxyLink>>,
+    links: Arc<BTreeMap<Link, ProxyLink>>,
     _tasks: JoinSet<()>,
 }
 
@@ -93,24 +96,24 @@ impl Proxies {
         Ok(Proxies { links, _tasks: tasks })
     }
 
-    /// All links as (from, to).
-    pub fn links(&self) -> Vec<(u64, u64)> {
+    /// All links.
+    pub fn links(&self) -> Vec<Link> {
         self.links.keys().copied().collect()
     }
 
     /// Closes the connections from `from` to `to`.
-    pub fn cut(&self, (from, to): (u64, u64)) {
-        self.links[&(from, to)].state.generation.send_modify(|generation| *generation += 1);
+    pub fn cut(&self, link: Link) {
+        self.links[&link].state.generation.send_modify(|generation| *generation += 1);
     }
 
     /// Drops the next `count` frames from `from` to `to`.
-    pub fn drop_frames(&self, (from, to): (u64, u64), count: u64) {
-        self.links[&(from, to)].forward.drop_frames(count);
+    pub fn drop_frames(&self, link: Link, count: u64) {
+        self.links[&link].forward.drop_frames(count);
     }
 
-    /// Sets the quality of the link from `from` to `to`.
-    pub fn set_quality(&self, (from, to): (u64, u64), quality: LinkQuality) {
-        self.links[&(from, to)].forward.set_quality(quality);
+    /// Sets the quality of `link`.
+    pub fn set_quality(&self, link: Link, quality: LinkQuality) {
+        self.links[&link].forward.set_quality(quality);
     }
 
     /// Removes all faults.
@@ -132,7 +135,7 @@ async fn accept(
     listener: TcpListener,
     node: u64,
     port: u16,
-    links: Arc<BTreeMap<(u64, u64), ProxyLink>>,
+    links: Arc<BTreeMap<Link, ProxyLink>>,
 ) {
     let mut connections = JoinSet::new();
     loop {
@@ -152,7 +155,7 @@ async fn forward(
     mut dialer: TcpStream,
     node: u64,
     port: u16,
-    links: &BTreeMap<(u64, u64), ProxyLink>,
+    links: &BTreeMap<Link, ProxyLink>,
 ) -> io::Result<()> {
     let (greeting, from) = read_greeting(&mut dialer).await?;
     match from.and_then(|from| links.get(&(from, node))) {

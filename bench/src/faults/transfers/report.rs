@@ -80,7 +80,7 @@ fn unread(parts: &[Vec<Instant>], period: Range<Instant>, end: Instant) -> Durat
 
 /// The transfers of one account.
 #[derive(Clone, Copy, Default)]
-struct Expected {
+struct ExpectedAccount {
     acknowledged: i64,
     unknown: i64,
     /// The sum of the acknowledged amounts.
@@ -90,7 +90,7 @@ struct Expected {
 /// Returns violations unless, in each of the `last` reads, each account has all its acknowledged transfers, and at
 /// most those of unknown outcome in addition.
 pub fn check_counts(record: &Record, last: &[Transaction], accounts: usize) -> Vec<String> {
-    let mut expected = vec![Expected::default(); accounts];
+    let mut expected = vec![ExpectedAccount::default(); accounts];
     for (account, amount) in &record.acknowledged {
         expected[*account].acknowledged += 1;
         expected[*account].balance += amount;
@@ -105,7 +105,7 @@ pub fn check_counts(record: &Record, last: &[Transaction], accounts: usize) -> V
         );
     }
     let wrong = |&(account, value): &(usize, i64)| {
-        let Expected { acknowledged, unknown, balance } = expected[account];
+        let ExpectedAccount { acknowledged, unknown, balance } = expected[account];
         let (changes, found) = (ledger::count(value) as i64, ledger::balance(value));
         let excess = changes - acknowledged;
         let what = match excess {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::tally::Tally;
 use super::{End, Recorder, Token};
 use crate::load::target::{Completion, OperationKind, Outcome, Session};
-use crate::load::workload::{Generator, Inserted, Planned};
+use crate::load::workload::{Generator, InsertCounter, NextOperation};
 
 /// Replies that a client processes before it yields to others on its thread.
 const REPLIES_PER_TURN: usize = 1_024;
@@ -29,7 +29,7 @@ pub(super) struct DriveState {
     pub(super) batch: u64,
     /// Operations or keys started so far, when their number ends the drive.
     pub(super) taken: AtomicU64,
-    pub(super) inserted: Arc<Inserted>,
+    pub(super) inserted: Arc<InsertCounter>,
     pub(super) recorder: Option<Arc<dyn Recorder>>,
 }
 
@@ -172,7 +172,7 @@ impl Client {
         while let Some(&slot) = self.free.last() {
             let Some((intended, planned)) = self.next(now) else { return };
             self.free.pop();
-            let Planned { kind, operation, insert } = planned;
+            let NextOperation { kind, operation, insert } = planned;
             let recorder = self.local.shared.recorder.as_ref();
             self.slots[slot] = InFlight {
                 intended,
@@ -188,7 +188,7 @@ impl Client {
     }
 
     /// The next operation and the time from which its latency counts; `None` if none is due now.
-    fn next(&mut self, now: Instant) -> Option<(Instant, Planned)> {
+    fn next(&mut self, now: Instant) -> Option<(Instant, NextOperation)> {
         if self.is_exhausted {
             return None;
         }
@@ -213,7 +213,7 @@ impl Client {
                         _ => self.generator.put_group(number),
                     };
                     let kind = OperationKind::Put;
-                    return Some((now, Planned { kind, operation, insert: None }));
+                    return Some((now, NextOperation { kind, operation, insert: None }));
                 }
                 true
             }

@@ -12,7 +12,6 @@ mod arrivals;
 mod client;
 mod driver;
 mod options;
-mod recorder;
 mod result;
 mod tally;
 mod thread;
@@ -22,6 +21,5 @@ mod timeline;
 mod tests;
 
 pub use driver::{Driver, drive};
-pub use options::{DriveOptions, End, Rate, Spacing};
-pub use recorder::{Recorder, Token};
+pub use options::{DriveOptions, End, Rate, Recorder, Spacing, Token};
 pub use result::{DriveResult, Progress, STEP, Second, Timeline};

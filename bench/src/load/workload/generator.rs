@@ -21,7 +21,7 @@ const ARENA_BYTES: usize = 16 << 10;
 /// As in YCSB, a key is used by other operations only when its own insert and those of all keys
 /// before it have completed.
 #[derive(Debug)]
-pub struct Inserted {
+pub struct InsertCounter {
     /// The next key to insert.
     next: AtomicU64,
     /// All inserts below this key have completed.
@@ -30,10 +30,10 @@ pub struct Inserted {
     early: Mutex<BTreeSet<u64>>,
 }
 
-impl Inserted {
+impl InsertCounter {
     /// Keys below `keys` exist already.
-    pub fn new(keys: u64) -> Inserted {
-        Inserted {
+    pub fn new(keys: u64) -> InsertCounter {
+        InsertCounter {
             next: AtomicU64::new(keys),
             completed: AtomicU64::new(keys),
             early: Mutex::default(),
@@ -63,12 +63,12 @@ impl Inserted {
 
 /// The next operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Planned {
+pub struct NextOperation {
     /// The kind that it counts as.
     pub kind: OperationKind,
     /// The request.
     pub operation: Operation,
-    /// The key number of an insert, for [`Inserted::complete`] after the reply.
+    /// The key number of an insert, for [`InsertCounter::complete`] after the reply.
     pub insert: Option<u64>,
 }
 
@@ -92,7 +92,7 @@ pub struct Generators {
     batch: u64,
     chooser: KeyChooser,
     pool: Bytes,
-    inserted: Arc<Inserted>,
+    inserted: Arc<InsertCounter>,
 }
 
 impl Generators {
@@ -132,12 +132,12 @@ impl Generators {
             batch: batch as u64,
             chooser,
             pool: Values::pool(workload.value_bytes),
-            inserted: Arc::new(Inserted::new(keys)),
+            inserted: Arc::new(InsertCounter::new(keys)),
         }
     }
 
     /// The keys inserted so far.
-    pub fn inserted(&self) -> &Arc<Inserted> {
+    pub fn inserted(&self) -> &Arc<InsertCounter> {
         &self.inserted
     }
 
@@ -186,7 +186,7 @@ pub struct Generator {
     values: Values,
     arena: BytesMut,
     key: BytesMut,
-    inserted: Arc<Inserted>,
+    inserted: Arc<InsertCounter>,
     scan_rows_max: u32,
     key_format: KeyFormat,
     batch: u64,
@@ -194,7 +194,7 @@ pub struct Generator {
 
 impl Generator {
     /// The next operation.
-    pub fn plan(&mut self) -> Planned {
+    pub fn plan(&mut self) -> NextOperation {
         let kind = self.kind();
         let mut insert = None;
         let operation = match kind {
@@ -226,7 +226,7 @@ impl Generator {
                 Operation::CompareAndSwap { key, old: None, new }
             }
         };
-        Planned { kind, operation, insert }
+        NextOperation { kind, operation, insert }
     }
 
     /// Puts key number `number`.

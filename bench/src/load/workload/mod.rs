@@ -12,7 +12,7 @@ mod zipfian;
 #[cfg(test)]
 mod tests;
 
-pub use generator::{Generator, Generators, Inserted, Planned};
+pub use generator::{Generator, Generators, InsertCounter, NextOperation};
 pub use value::{VALUE_HEAD_BYTES, ValueName, Values};
 
 use serde::{Deserialize, Serialize};

@@ -108,7 +108,7 @@ fn latest_follows_what_was_inserted() {
 
 #[test]
 fn keys_are_drawn_when_all_inserts_before_them_have_completed() {
-    let inserted = Inserted::new(10);
+    let inserted = InsertCounter::new(10);
     inserted.complete(11);
     assert_eq!(inserted.keys(), 10);
     inserted.complete(10);

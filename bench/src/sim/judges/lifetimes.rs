@@ -1,12 +1,11 @@
 //! Births and deaths of replicas: an id lives once, and a replica ends only when its group can no
 //! longer need it.
 
-use std::collections::{BTreeMap};
+use std::collections::BTreeMap;
 
-use super::{Replica, Rule, Violation};
 use super::configuration::{Configuration, KnownMembers};
-use super::group_record::{GroupRecord};
-
+use super::group_record::GroupRecord;
+use super::{Replica, Rule, Violation};
 
 impl GroupRecord {
     /// The list on the disk of `replica` contains it.

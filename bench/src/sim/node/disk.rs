@@ -5,20 +5,18 @@
 //!
 //! What is absent: the disk's faults (`flotilla_storage::sim`), and their times (`world/faults.rs`).
 
-use std::{io};
-use std::path::{Path};
-use std::sync::atomic::Ordering::{Relaxed};
+use std::io;
+use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::{Inventory, Reader, Writer};
 use flotilla_storage::fs::{File, FileSystem, read_exact_at};
-use flotilla_storage::sim::{SimFs};
+use flotilla_storage::sim::SimFs;
 use flotilla_storage::store::{Space, Store, StoreFile};
-use redb::{StorageBackend};
-
-
+use redb::StorageBackend;
 
 /// The folder of the journal.
 pub const JOURNAL: &str = "/journal";

@@ -4,16 +4,13 @@
 //!
 //! What is absent: what happens in them (`disk_filler`, `audit`, `loss_during_faults`, and parts of `handovers` and `upgrades`).
 
-use std::{fmt};
-use std::time::{Duration};
+use std::fmt;
+use std::time::Duration;
 
 use flotilla_shard::{FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_COLLECTIONS, Format};
 
-use super::{Options};
-use crate::sim::random::{Random};
-
-
-
+use super::Options;
+use crate::sim::random::Random;
 
 /// The share of combined lives, in thousandths.
 const SHARE: u64 = 300;

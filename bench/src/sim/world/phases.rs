@@ -5,27 +5,24 @@
 //!
 //! What is absent: the faults (`faults`), and the rules (`judges`, [`crate::judge::linearizable`]).
 
-use std::panic::{AssertUnwindSafe};
-use std::time::{Duration};
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
+use flotilla_shard::effects::Event;
 use flotilla_shard::{GroupId, Role, ShardStatus};
-use flotilla_shard::effects::{Event};
 
-use super::{World};
-use super::operator::{Audit};
-use super::report::{Report};
-use crate::judge::{ledger};
-use crate::judge::linearizable::{Limits, diagram, reason, self};
-use crate::sim::clients::bank::{ACCOUNTS};
-use crate::sim::clock::{nanos};
+use super::World;
+use super::operator::Audit;
+use super::report::Report;
+use crate::judge::ledger;
+use crate::judge::linearizable::{self, Limits, diagram, reason};
+use crate::sim::clients::bank::ACCOUNTS;
+use crate::sim::clock::nanos;
 use crate::sim::judges::{Group, Replica, Rule, Violation};
-use crate::sim::node::{HostedReplica};
-use crate::sim::options::{Options};
+use crate::sim::node::HostedReplica;
+use crate::sim::options::Options;
 use crate::sim::state::{Phase, SimEvent};
-use crate::sim::trace::{Trace};
-
-
-
+use crate::sim::trace::Trace;
 
 /// How long clients continue after the faults.
 const AFTERGLOW: Duration = Duration::from_secs(3);

@@ -11,21 +11,21 @@
 //! What is absent: the choice of good places, which is the product's planner's.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration};
+use std::time::Duration;
 
 use flotilla_router::peer::{PeerMessage, Transport};
-use flotilla_shard::effects::{Event};
-use flotilla_shard::{Descriptor, Epoch, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format, GroupId, Members, NodeId, Placement, ReplicaDescriptor, Role, ShardReport};
+use flotilla_shard::effects::Event;
+use flotilla_shard::{
+    Descriptor, Epoch, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format, GroupId, Members, NodeId,
+    Placement, ReplicaDescriptor, Role, ShardReport,
+};
 
 use super::{Death, World};
 use crate::sim::judges::{Group, Replica};
 use crate::sim::node::{HostedReplica, NEWEST, Node};
-use crate::sim::options::{Options};
-use crate::sim::random::{Random};
+use crate::sim::options::Options;
+use crate::sim::random::Random;
 use crate::sim::state::{Phase, SimEvent, name};
-
-
-
 
 /// Plans and reports that do not reach a node during the faults, in thousandths.
 const LOST: u64 = 300;

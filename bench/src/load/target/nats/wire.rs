@@ -97,13 +97,13 @@ pub(super) fn status(headers: &[u8]) -> Option<u16> {
 }
 
 /// The parts of a subject, which are concatenated.
-pub(super) type Parts<'a> = &'a [&'a [u8]];
+pub(super) type SubjectParts<'a> = &'a [&'a [u8]];
 
 /// Appends a publication. `reply` is the subject for the reply.
 pub(super) fn put_publish(
     out: &mut BytesMut,
-    subject: Parts<'_>,
-    reply: Parts<'_>,
+    subject: SubjectParts<'_>,
+    reply: SubjectParts<'_>,
     headers: &[u8],
     payload: &[u8],
 ) {

@@ -2,8 +2,8 @@
 
 use flotilla_router::recovering::Fate;
 use flotilla_router::recovering::plan::fate;
-use flotilla_shard::survivors::{Condition, Survivor};
 use flotilla_shard::raft::{Index, Position, Term};
+use flotilla_shard::survivors::{Condition, Survivor};
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_10, GroupId, KeyRange, Members, NodeId, ReplicaDescriptor, ReplicaId,
 };

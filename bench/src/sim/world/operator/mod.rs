@@ -18,24 +18,21 @@ mod restores;
 mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::{Pin};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
-use bytes::{Bytes};
+use bytes::Bytes;
+use flotilla_router::cut::CutError;
+use flotilla_router::handover::HandoverError;
+use flotilla_router::recovering::RecoveringError;
+use flotilla_router::restore::RestoreError;
 use flotilla_router::{RouteError, Router};
-use flotilla_router::cut::{CutError};
-use flotilla_router::handover::{HandoverError};
-use flotilla_router::recovering::{RecoveringError};
-use flotilla_router::restore::{RestoreError};
+use flotilla_shard::effects::Now;
 use flotilla_shard::{GroupId, Happened, NodeId};
-use flotilla_shard::effects::{Now};
 
-use super::{World};
-use crate::sim::clock::{Nanos};
-use crate::sim::judges::{ShardDigest};
-
-
-
+use super::World;
+use crate::sim::clock::Nanos;
+use crate::sim::judges::ShardDigest;
 
 /// The number of the backup among the futures that are woken; clients have lower ones.
 pub const BACKUP: usize = usize::MAX;

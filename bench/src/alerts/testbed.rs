@@ -1,4 +1,4 @@
-//! A cluster with a Prometheus that scrapes it, and the wait for alerts.
+//! A [`Scene`] is one part of the check. It runs on a [`Testbed`]: a cluster with a Prometheus that scrapes it.
 //!
 //! Invariant: an alert counts as fired only if it did not fire just before its cause was made, and if its summary
 //! names the expected node or the cluster.
@@ -8,13 +8,42 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context, bail, ensure};
+use futures_util::future::LocalBoxFuture;
 use tempfile::TempDir;
 
 use super::prometheus::{Prometheus, Rule};
 use super::rules::{Rules, faster};
 use crate::cluster::{Addresses, Cluster, ClusterArgs, NodePlace, Placement, READY_TIMEOUT};
 use crate::load::scratch::scratch_directory;
+
+/// The alerts that fired for their causes.
+pub(super) type FiredAlerts = Vec<&'static str>;
+
+/// One cluster's part of the check.
+pub(super) struct Scene {
+    pub(super) name: &'static str,
+    /// All times of the rules are divided by this. The windows of its alerts must still hold several scrapes.
+    pub(super) factor: u32,
+    /// What it needs that a machine may lack; such scenes run only on request.
+    pub(super) needs: Option<&'static str>,
+    /// The alerts whose causes it makes.
+    pub(super) alerts: &'static [&'static str],
+    pub(super) steps: fn(SceneSetup) -> LocalBoxFuture<'static, anyhow::Result<FiredAlerts>>,
+}
+
+impl Scene {
+    /// Runs the steps; fails unless they saw each of its alerts.
+    pub(super) async fn play(&self, setup: SceneSetup) -> anyhow::Result<()> {
+        let needs = self.needs.map(|needs| format!(", which needs {needs}")).unwrap_or_default();
+        let fired = (self.steps)(setup).await;
+        let fired = fired.with_context(|| format!("scene {}{needs}", self.name))?;
+        for alert in self.alerts {
+            ensure!(fired.contains(alert), "scene {} makes no cause for {alert}", self.name);
+        }
+        Ok(())
+    }
+}
 
 /// Ports of a scene: that of Prometheus, and those of four nodes.
 pub(super) const PORTS: usize = 1 + 4 * 3;
@@ -27,8 +56,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Settings of all nodes: small files, few threads.
 const SMALL: &str = "lanes = 1\nlimits.value_bytes_max = '1MiB'\nstorage.segment_bytes = '3MiB'\n";
 
-/// What a scene gets to build its stage.
-pub(super) struct Props {
+/// What a scene gets to build its testbed.
+pub(super) struct SceneSetup {
     pub(super) name: &'static str,
     pub(super) factor: u32,
     pub(super) repository: PathBuf,
@@ -41,7 +70,7 @@ pub(super) struct Props {
     pub(super) began: Instant,
 }
 
-impl Props {
+impl SceneSetup {
     /// The addresses of node `id`, from 1 to 4.
     pub(super) fn addresses(&self, id: u64) -> Addresses {
         let ports = &self.ports[id as usize * 3 - 2..];
@@ -61,11 +90,11 @@ impl Props {
 }
 
 /// The end of a wait.
-pub(super) struct Patience(Instant);
+pub(super) struct Deadline(Instant);
 
-impl Patience {
-    pub(super) fn new() -> Patience {
-        Patience(Instant::now() + TIMEOUT)
+impl Deadline {
+    pub(super) fn new() -> Deadline {
+        Deadline(Instant::now() + TIMEOUT)
     }
 
     /// Pauses before the next attempt; fails with `unmet` when the time is over.
@@ -79,37 +108,41 @@ impl Patience {
 }
 
 /// An alert, and a part of its summary.
-pub(super) type Expected = (&'static str, &'static str);
+pub(super) type ExpectedAlert = (&'static str, &'static str);
 
 /// A scraped cluster.
-pub(super) struct Stage {
-    pub(super) props: Props,
+pub(super) struct Testbed {
+    pub(super) setup: SceneSetup,
     pub(super) cluster: Cluster,
     pub(super) prometheus: Prometheus,
     /// The alerts that fired for their causes.
     pub(super) fired: Vec<&'static str>,
     cause: &'static str,
-    awaited: Vec<Expected>,
+    awaited: Vec<ExpectedAlert>,
     /// Begins with the first look at the alerts, when their cause is made.
-    patience: Option<Patience>,
+    deadline: Option<Deadline>,
     /// Last, so that it is removed after the processes have ended.
     directory: TempDir,
 }
 
-impl Stage {
+impl Testbed {
     /// Starts `nodes` nodes with one shard.
-    pub(super) async fn start(props: Props, nodes: u64, settings: &str) -> anyhow::Result<Stage> {
-        let (args, placement) = (props.cluster(), props.placement(nodes));
-        Stage::start_at(props, &args, placement, settings).await
+    pub(super) async fn start(
+        setup: SceneSetup,
+        nodes: u64,
+        settings: &str,
+    ) -> anyhow::Result<Testbed> {
+        let (args, placement) = (setup.cluster(), setup.placement(nodes));
+        Testbed::start_at(setup, &args, placement, settings).await
     }
 
     /// Starts a cluster with `settings`, which are lines of TOML, and waits until all its nodes are scraped.
     pub(super) async fn start_at(
-        props: Props,
+        setup: SceneSetup,
         args: &ClusterArgs,
         mut placement: Placement,
         settings: &str,
-    ) -> anyhow::Result<Stage> {
+    ) -> anyhow::Result<Testbed> {
         let directory = scratch_directory("flotilla-alerts-", None)?;
         let mut targets = BTreeMap::new();
         for (id, addresses) in &placement.addresses {
@@ -118,16 +151,16 @@ impl Stage {
             wrapper.extend(configure(directory.path(), *id, settings)?);
         }
         let cluster = Cluster::start_at(args, placement).await?;
-        let rules = faster(&props.rules.text, props.factor)?;
+        let rules = faster(&setup.rules.text, setup.factor)?;
         let home = directory.path().join("prometheus");
         let prometheus =
-            Prometheus::start(&props.prometheus, &home, props.ports[0], &rules, &targets).await?;
-        let (fired, awaited, patience) = (Vec::new(), Vec::new(), None);
-        let stage =
-            Stage { props, cluster, prometheus, fired, cause: "", awaited, patience, directory };
-        stage.until(&format!("count(flotilla_ready == 1) == {}", targets.len())).await?;
-        stage.say(&format!("the rules run {} times as fast", stage.props.factor));
-        Ok(stage)
+            Prometheus::start(&setup.prometheus, &home, setup.ports[0], &rules, &targets).await?;
+        let (fired, awaited, deadline) = (Vec::new(), Vec::new(), None);
+        let testbed =
+            Testbed { setup, cluster, prometheus, fired, cause: "", awaited, deadline, directory };
+        testbed.until(&format!("count(flotilla_ready == 1) == {}", targets.len())).await?;
+        testbed.say(&format!("the rules run {} times as fast", testbed.setup.factor));
+        Ok(testbed)
     }
 
     /// A directory for the scene's own files.
@@ -138,18 +171,18 @@ impl Stage {
     pub(super) fn say(&self, text: &str) {
         println!(
             "{:>6.1} s  {:<9} {text}",
-            self.props.began.elapsed().as_secs_f64(),
-            self.props.name
+            self.setup.began.elapsed().as_secs_f64(),
+            self.setup.name
         );
     }
 
     /// The place of a node that is to join. Returns when Prometheus tries to scrape it.
     pub(super) async fn announce(&self, id: u64, settings: &str) -> anyhow::Result<NodePlace> {
-        let targets = (1..=id).map(|id| (id, self.props.addresses(id).admin));
+        let targets = (1..=id).map(|id| (id, self.setup.addresses(id).admin));
         self.prometheus.set_targets(&targets.collect())?;
         self.until(&format!("count(up) == {id}")).await?;
         let wrapper = configure(self.directory(), id, settings)?;
-        Ok(NodePlace { addresses: self.props.addresses(id), data: None, wrapper })
+        Ok(NodePlace { addresses: self.setup.addresses(id), data: None, wrapper })
     }
 
     /// Stops node `id`, starts it with other `settings`, and waits until all running nodes are ready.
@@ -162,9 +195,9 @@ impl Stage {
 
     /// Waits until `expression` has a result.
     pub(super) async fn until(&self, expression: &str) -> anyhow::Result<()> {
-        let patience = Patience::new();
+        let deadline = Deadline::new();
         while self.prometheus.query(expression).await?.is_empty() {
-            patience.pause(&format!("no result for {expression}")).await?;
+            deadline.pause(&format!("no result for {expression}")).await?;
         }
         Ok(())
     }
@@ -173,17 +206,17 @@ impl Stage {
     pub(super) async fn expect(
         &mut self,
         cause: &'static str,
-        alerts: &[Expected],
+        alerts: &[ExpectedAlert],
     ) -> anyhow::Result<()> {
-        let patience = Patience::new();
+        let deadline = Deadline::new();
         loop {
             let rules = self.prometheus.rules().await?;
             match alerts.iter().find_map(|alert| summary(&rules, *alert)) {
-                Some(summary) => patience.pause(&format!("without a cause: {summary}")).await?,
+                Some(summary) => deadline.pause(&format!("without a cause: {summary}")).await?,
                 None => break,
             }
         }
-        (self.cause, self.awaited, self.patience) = (cause, alerts.to_vec(), None);
+        (self.cause, self.awaited, self.deadline) = (cause, alerts.to_vec(), None);
         Ok(())
     }
 
@@ -201,7 +234,7 @@ impl Stage {
         }
         if !self.awaited.is_empty() {
             let unmet = format!("{}, but no alert {:?}", self.cause, self.awaited);
-            self.patience.get_or_insert_with(Patience::new).pause(&unmet).await?;
+            self.deadline.get_or_insert_with(Deadline::new).pause(&unmet).await?;
         }
         Ok(self.awaited.is_empty())
     }
@@ -214,7 +247,7 @@ impl Stage {
 }
 
 /// The summary of the alert if it fires.
-fn summary(rules: &[Rule], (name, part): Expected) -> Option<&str> {
+fn summary(rules: &[Rule], (name, part): ExpectedAlert) -> Option<&str> {
     let alerts = rules.iter().filter(|rule| rule.name == name).flat_map(|rule| &rule.alerts);
     let firing = alerts.filter(|alert| alert.state == "firing");
     let summaries = firing.filter_map(|alert| alert.annotations.get("summary"));

@@ -9,7 +9,6 @@
 //! What is absent: scans and batches, which buckets do not have; compare-and-swap, which they have
 //! by revisions and not by values.
 
-mod base64;
 mod connection;
 mod reply;
 mod session;

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use serde::Deserialize;
 
-use super::base64;
 use super::wire;
 use crate::load::target::{Outcome, Reason};
 
@@ -79,7 +79,8 @@ pub(super) fn value(headers: &[u8], payload: &[u8]) -> Result<Option<Bytes>, Rea
         MessageReply { error: Some(error), .. } if error.code == 404 => Ok(None),
         MessageReply { error: Some(error), .. } => Err(error.description.into()),
         MessageReply { message: Some(stored), .. } => {
-            let decode = |text: &str| base64::decode(text.as_bytes()).ok_or(MALFORMED);
+            let decode =
+                |text: &str| BASE64_STANDARD.decode(text).map(Bytes::from).map_err(|_| MALFORMED);
             // A removal is a separate message with this header.
             let is_removed = !stored.hdrs.is_empty() && has_operation(&decode(&stored.hdrs)?);
             match is_removed {

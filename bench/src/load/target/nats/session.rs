@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Sleep, sleep};
 
-use super::base64;
 use super::connection::NatsConnection;
 use super::reply;
 use super::wire::{self, Frame};
@@ -260,8 +260,9 @@ fn refuse(tag: u64, reason: &'static str, done: &mut Vec<Completion>) {
 
 /// Encodes the last parts of a key's subject and of a reply subject.
 fn encode_ends(subject: &mut BytesMut, number: &mut BytesMut, key: &[u8], tag: u64) {
-    subject.clear();
-    base64::put_url_safe(subject, key);
+    subject.resize(key.len().div_ceil(3) * 4, 0);
+    let length = BASE64_URL_SAFE_NO_PAD.encode_slice(key, subject);
+    subject.truncate(length.expect("three bytes take at most four letters"));
     number.clear();
     wire::put_decimal(number, tag);
 }

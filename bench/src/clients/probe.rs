@@ -7,15 +7,13 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::Context;
 use std::sync::Mutex;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use crate::clients::rotation::{RotatingConnection, Servers};
+use crate::clients::running::{RunningClients, Stop};
 use crate::load::connection::{Connection, ReadResult, WriteResult};
 use crate::load::keys::shard_prefix;
 use crate::load::latency::{Latencies, Summary};
@@ -46,8 +44,7 @@ struct Phase {
 /// A running probe.
 pub struct Probe {
     phase: Arc<Mutex<Phase>>,
-    stop: Arc<AtomicBool>,
-    tasks: Vec<JoinHandle<()>>,
+    clients: RunningClients<()>,
 }
 
 impl Probe {
@@ -55,22 +52,20 @@ impl Probe {
     /// `shards`, of `of` shards in total.
     pub fn start(servers: &[SocketAddr], per_second: u32, shards: &[u32], of: u32) -> Probe {
         let phase = Arc::new(Mutex::new(Phase::default()));
-        let stop = Arc::new(AtomicBool::new(false));
+        let mut clients = RunningClients::default();
         let period = Duration::from_secs(1) * CONNECTIONS / per_second.max(1);
         let begin = Instant::now();
-        let tasks = (0..CONNECTIONS).map(|number| {
+        for number in 0..CONNECTIONS {
             let shard = shards[number as usize % shards.len()];
             let client = ProbeClient {
                 number,
                 prefix: shard_prefix(shard, of),
                 servers: Servers::new(servers),
                 phase: Arc::clone(&phase),
-                stop: Arc::clone(&stop),
             };
-            tokio::spawn(client.run(begin + period * number / CONNECTIONS, period))
-        });
-        let tasks = tasks.collect();
-        Probe { phase, stop, tasks }
+            clients.spawn(|stop| client.run(begin + period * number / CONNECTIONS, period, stop));
+        }
+        Probe { phase, clients }
     }
 
     /// Ends the current phase and returns its measurements. The next one starts.
@@ -86,11 +81,7 @@ impl Probe {
     ///
     /// If one of its clients panicked.
     pub async fn stop(self) -> anyhow::Result<()> {
-        self.stop.store(true, Ordering::Relaxed);
-        for task in self.tasks {
-            task.await.context("a client of the probe failed")?;
-        }
-        Ok(())
+        self.clients.stop().await.map(drop)
     }
 }
 
@@ -99,18 +90,17 @@ struct ProbeClient {
     prefix: [u8; 2],
     servers: Servers,
     phase: Arc<Mutex<Phase>>,
-    stop: Arc<AtomicBool>,
 }
 
 impl ProbeClient {
-    async fn run(self, begin: Instant, period: Duration) {
+    async fn run(self, begin: Instant, period: Duration, stop: Stop) {
         let mut due = interval_at(begin, period);
         // Operations that were due while this client waited are late, and must count as such.
         due.set_missed_tick_behavior(MissedTickBehavior::Burst);
         let first = self.number as usize;
         let mut connection = RotatingConnection::new(self.servers.clone(), first, REPLY_TIMEOUT);
         let mut operations = 0_u64;
-        while !self.stop.load(Ordering::Relaxed) {
+        while !stop.is_requested() {
             let due_at = due.tick().await;
             operations += 1;
             let result = match connection.get().await {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::Context;
 use tokio::task::JoinHandle;
@@ -38,13 +39,38 @@ impl<T: Send + 'static> RunningClients<T> {
         self.tasks.push(tokio::spawn(client(self.stop.clone())));
     }
 
+    /// Lets the clients end after their operations in flight, without waiting for them.
+    pub fn request_stop(&self) {
+        self.stop.0.store(true, Ordering::Relaxed);
+    }
+
+    /// As [`RunningClients::stop`], but a client that panics or does not end within `timeout` is a violation.
+    pub async fn stop_within(self, timeout: Duration, violations: &mut Vec<String>) -> Vec<T> {
+        self.request_stop();
+        let (deadline, mut results) = (tokio::time::Instant::now() + timeout, Vec::new());
+        for (id, mut task) in self.tasks.into_iter().enumerate() {
+            match tokio::time::timeout_at(deadline, &mut task).await {
+                Ok(Ok(result)) => results.push(result),
+                Ok(Err(error)) => violations.push(format!("client {id} failed: {error}")),
+                Err(_) => {
+                    task.abort();
+                    // The task must have ended before the history is finished.
+                    let _ = task.await;
+                    violations
+                        .push(format!("client {id} has no reply although all faults were removed"));
+                }
+            }
+        }
+        results
+    }
+
     /// Stops the clients after their operations in flight, and returns their results in the order of their start.
     ///
     /// # Errors
     ///
     /// If a client panicked.
     pub async fn stop(self) -> anyhow::Result<Vec<T>> {
-        self.stop.0.store(true, Ordering::Relaxed);
+        self.request_stop();
         let mut results = Vec::with_capacity(self.tasks.len());
         for task in self.tasks {
             results.push(task.await.context("a client failed")?);

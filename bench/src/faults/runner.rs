@@ -11,6 +11,8 @@
 //!    A command adds the results of its own checks to [`Runner::violations`].
 //! 6. **Report**: [`Runner::conclude`] for the standard load, else [`Runner::finish`] and a verdict of the command's own.
 //!
+//! `chaos` uses only [`History`]: its cluster may live in network namespaces, and it writes a report of its own.
+//!
 //! A violated promise does not end a run: it is collected, and the nodes' directories are kept for inspection. An
 //! `Err` means that the run itself could not continue.
 
@@ -33,6 +35,7 @@ use crate::clients::writers::{RunningWriters, Writer, WriterCounts, counts};
 use crate::cluster::{Cluster, ClusterArgs, READY_TIMEOUT};
 use crate::judge::check::{self, CheckArgs};
 use crate::judge::history::{HistorySummary, Recorder, Sample};
+use crate::judge::linearizable::Judgement;
 use crate::judge::register::{Register, VALUE_BYTES_MIN};
 
 /// Timeout of reading all keys through one node.
@@ -85,6 +88,16 @@ impl History {
             }
         };
         Ok(History { recorder: Recorder::start(&path, sample)?, path, scratch })
+    }
+
+    /// Checks the finished history for linearizability. Also returns how long that took.
+    ///
+    /// # Errors
+    ///
+    /// If the file is invalid.
+    pub fn check(&self) -> anyhow::Result<(Judgement, Duration)> {
+        let begun = Instant::now();
+        Ok((check::judge_file(&CheckArgs::of(self.path.clone()))?, begun.elapsed()))
     }
 }
 
@@ -289,15 +302,15 @@ impl Runner {
         &mut self,
         heading: impl FnOnce(&Path, &HistorySummary) -> String,
     ) -> anyhow::Result<()> {
-        let Some(History { recorder, path, scratch }) = self.history.take() else { return Ok(()) };
-        println!("{}", heading(&path, &recorder.finish()?));
-        let begun = Instant::now();
-        let judgement = check::judge_file(&CheckArgs::of(path.clone()))
-            .with_context(|| format!("{} cannot be checked", path.display()))?;
-        print!("{}", check::verdict(&judgement, begun.elapsed()));
+        let Some(history) = self.history.take() else { return Ok(()) };
+        println!("{}", heading(&history.path, &history.recorder.finish()?));
+        let (judgement, took) = history
+            .check()
+            .with_context(|| format!("{} cannot be checked", history.path.display()))?;
+        print!("{}", check::verdict(&judgement, took));
         if !judgement.is_linearizable() {
             self.violations.push("the history is not linearizable".to_owned());
-            if let Some(scratch) = scratch {
+            if let Some(scratch) = history.scratch {
                 println!("it is kept in {}", scratch.keep().display());
             }
         }

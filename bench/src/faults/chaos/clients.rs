@@ -10,7 +10,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use rand::rngs::SmallRng;
@@ -19,6 +18,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::clients::replies::{ReplyKind, ReplyRecord};
 use crate::clients::rotation::Servers;
+use crate::clients::running::Stop;
 use crate::judge::history::{Invocation, Recorder, Response, Token};
 use crate::load::connection::{Connection, ReadResult, WriteResult};
 use crate::load::resp::Reply;
@@ -70,8 +70,6 @@ pub struct LoadSettings {
     pub keys: Keys,
     /// The recorder of the history.
     pub recorder: Recorder,
-    /// Set to end the clients after their operations in flight.
-    pub stop: AtomicBool,
     /// Time between two requests of a client.
     pub period: Duration,
 }
@@ -135,12 +133,12 @@ impl Client {
     }
 
     /// Sends requests until the load stops.
-    pub async fn run(mut self) -> ClientReport {
+    pub async fn run(mut self, stop: Stop) -> ClientReport {
         let mut due = interval(self.load.period);
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut connection: Option<Connection> = None;
         loop {
-            let stops = self.load.stop.load(Ordering::Relaxed);
+            let stops = stop.is_requested();
             if stops && self.retried.is_none() {
                 return self.report;
             }

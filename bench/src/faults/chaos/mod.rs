@@ -37,17 +37,16 @@ pub use schedule::{Plan, PlannedFault, Schedule};
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use tempfile::TempDir;
-use tokio::task::JoinHandle;
 
 use crate::clients::rotation::Servers;
+use crate::clients::running::RunningClients;
 use crate::cluster::Cluster;
 use crate::cluster::handovers::RandomHandovers;
-use crate::judge::check::{self, CheckArgs};
+use crate::faults::runner::History;
 use crate::judge::history::{Recorder, Sample};
 use crate::load::scratch::scratch_directory;
 
@@ -85,8 +84,8 @@ pub async fn run(args: &ChaosArgs) -> anyhow::Result<bool> {
     }
     let output = OutputDirectory::new(args)?;
     std::fs::write(output.file("schedule.txt"), schedule.to_string())?;
-    let history = output.file("history.jsonl");
-    let recorder = Recorder::start(&history, Sample::ALL)?;
+    let history = History::start(Some(&output.file("history.jsonl")), Sample::ALL)?;
+    let recorder = &history.recorder;
     let mut testbed = testbed::prepare(args, &schedule).await?;
     println!(
         "{} nodes in {}, {} between them; {} clients",
@@ -96,9 +95,9 @@ pub async fn run(args: &ChaosArgs) -> anyhow::Result<bool> {
         args.clients
     );
     let keys = Keys::new(args.clients, shards);
-    let clients = ChaosClients::start(args, keys, &testbed.servers, &recorder);
+    let clients = start_clients(args, keys, &testbed.servers, recorder);
     let PlayResult { nemesis_report, client_reports, recovered_after } =
-        play(&mut testbed, args, &schedule, plan.length, clients).await;
+        play(&mut testbed, args, &schedule, plan.length, keys, clients).await;
     let mut report =
         Report::new(&schedule, &nemesis_report, &client_reports, shards, &testbed.tools);
     report.recovered_after = recovered_after;
@@ -108,7 +107,7 @@ pub async fn run(args: &ChaosArgs) -> anyhow::Result<bool> {
         &client_reports,
         &mut report.violations,
     );
-    match checks::read_everywhere(&testbed.cluster, &keys.all(), &recorder).await {
+    match checks::read_everywhere(&testbed.cluster, &keys.all(), recorder).await {
         Ok(contents) => {
             report.keys = contents.len();
             checks::compare(&contents, &mut report.violations);
@@ -116,57 +115,31 @@ pub async fn run(args: &ChaosArgs) -> anyhow::Result<bool> {
         }
         Err(error) => report.violations.push(format!("{error:#}")),
     }
-    let begun = Instant::now();
-    let recorded = recorder.finish().map_err(anyhow::Error::from);
-    match recorded.and_then(|_| Ok(check::judge_file(&CheckArgs::of(history))?)) {
-        Ok(judgement) => report.judged(&judgement, begun.elapsed()),
+    match recorder.finish().map_err(anyhow::Error::from).and_then(|_| history.check()) {
+        Ok((judgement, took)) => report.judged(&judgement, took),
         Err(error) => report.violations.push(format!("the history cannot be checked: {error:#}")),
     }
     conclude(report, testbed, output).await
 }
 
-/// The running clients.
-struct ChaosClients {
-    load: Arc<LoadSettings>,
-    clients: Vec<JoinHandle<ClientReport>>,
-}
-
-impl ChaosClients {
-    fn start(args: &ChaosArgs, keys: Keys, servers: &Servers, recorder: &Recorder) -> ChaosClients {
-        let load = Arc::new(LoadSettings {
-            servers: servers.clone(),
-            keys,
-            recorder: recorder.clone(),
-            stop: AtomicBool::new(false),
-            period: Duration::from_secs_f64(args.clients as f64 / args.rate as f64),
-        });
-        let clients = 0..args.clients;
-        let clients = clients.map(|id| tokio::spawn(Client::new(id, args.seed, &load).run()));
-        let clients = clients.collect();
-        ChaosClients { load, clients }
+fn start_clients(
+    args: &ChaosArgs,
+    keys: Keys,
+    servers: &Servers,
+    recorder: &Recorder,
+) -> RunningClients<ClientReport> {
+    let period = Duration::from_secs_f64(args.clients as f64 / args.rate as f64);
+    let load = Arc::new(LoadSettings {
+        servers: servers.clone(),
+        keys,
+        recorder: recorder.clone(),
+        period,
+    });
+    let mut clients = RunningClients::default();
+    for id in 0..args.clients {
+        clients.spawn(|stop| Client::new(id, args.seed, &load).run(stop));
     }
-
-    /// Stops the clients after their operations in flight; reports those without a reply in
-    /// `violations`.
-    async fn stop(self, violations: &mut Vec<String>) -> Vec<ClientReport> {
-        self.load.stop.store(true, Ordering::Relaxed);
-        let mut all = Vec::new();
-        let deadline = tokio::time::Instant::now() + LAST_REPLIES_TIMEOUT;
-        for (id, mut client) in self.clients.into_iter().enumerate() {
-            match tokio::time::timeout_at(deadline, &mut client).await {
-                Ok(Ok(client_reports)) => all.push(client_reports),
-                Ok(Err(error)) => violations.push(format!("client {id} failed: {error}")),
-                Err(_) => {
-                    client.abort();
-                    // The task must have ended before the history is finished.
-                    let _ = client.await;
-                    violations
-                        .push(format!("client {id} has no reply although all faults were removed"));
-                }
-            }
-        }
-        all
-    }
+    clients
 }
 
 /// The results of a schedule.
@@ -183,9 +156,10 @@ async fn play(
     args: &ChaosArgs,
     schedule: &Schedule,
     length: Duration,
-    clients: ChaosClients,
+    keys: Keys,
+    clients: RunningClients<ClientReport>,
 ) -> PlayResult {
-    let start = || RandomHandovers::start(&testbed.cluster, clients.load.keys.all(), args.seed);
+    let start = || RandomHandovers::start(&testbed.cluster, keys.all(), args.seed);
     let handovers = args.handovers.then(start);
     let mut nemesis_report = Nemesis::new(testbed).play(schedule, length).await;
     let healed = Instant::now();
@@ -197,7 +171,8 @@ async fn play(
         handovers.stop(&mut nemesis_report.violations).await;
     }
     tokio::time::sleep(AFTER).await;
-    let client_reports = clients.stop(&mut nemesis_report.violations).await;
+    let client_reports =
+        clients.stop_within(LAST_REPLIES_TIMEOUT, &mut nemesis_report.violations).await;
     PlayResult { nemesis_report, client_reports, recovered_after: recovered.ok() }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::OverloadArgs;
+use crate::clients::running::Stop;
 use crate::load::keys::KeyFormat;
 use crate::load::latency::Latencies;
 use crate::load::resp::{self, Reply};
@@ -28,7 +29,6 @@ const PACE: Duration = Duration::from_millis(5);
 /// Counters shared by all clients.
 #[derive(Default)]
 pub(super) struct OverloadCounters {
-    pub(super) stop: AtomicBool,
     pub(super) due: AtomicU64,
     pub(super) held_back: AtomicU64,
     pub(super) sent: AtomicU64,
@@ -76,14 +76,15 @@ impl Client {
         }
     }
 
-    /// Runs until `stop` is set; returns the number of errors by code.
+    /// Runs until `stop`; returns the number of errors by code.
     pub(super) async fn run(
         mut self,
         server: SocketAddr,
         per_second: f64,
+        stop: Stop,
     ) -> BTreeMap<String, u64> {
         let counters = Arc::clone(&self.counters);
-        if self.drive(server, per_second).await.is_err() {
+        if self.drive(server, per_second, &stop).await.is_err() {
             counters.lost.fetch_add(1, Ordering::Relaxed);
         }
         // The connection is closed with these requests in flight.
@@ -91,7 +92,12 @@ impl Client {
         self.refusals
     }
 
-    async fn drive(&mut self, server: SocketAddr, per_second: f64) -> anyhow::Result<()> {
+    async fn drive(
+        &mut self,
+        server: SocketAddr,
+        per_second: f64,
+        stop: &Stop,
+    ) -> anyhow::Result<()> {
         let mut stream = TcpStream::connect(server).await?;
         stream.set_nodelay(true)?;
         let (mut reader, mut writer) = stream.split();
@@ -100,7 +106,7 @@ impl Client {
         pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut due_before = 0;
         loop {
-            let stopping = self.counters.stop.load(Ordering::Relaxed);
+            let stopping = stop.is_requested();
             if stopping && (!self.drain || self.due_at.is_empty()) {
                 return Ok(());
             }

@@ -22,9 +22,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::Args;
-use tokio::task::JoinHandle;
 
 use crate::clients::probe::{Probe, ProbeResult};
+use crate::clients::replies::sum_problems;
+use crate::clients::running::RunningClients;
 use crate::cluster::{Cluster, ClusterArgs};
 use crate::faults::runner::Runner;
 use crate::load::drive::End;
@@ -87,7 +88,7 @@ pub async fn run(args: &OverloadArgs) -> anyhow::Result<bool> {
 
     let counters = Arc::new(OverloadCounters::default());
     let (clients, peak_bytes) = offer(args, cluster, capacity, &counters).await?;
-    counters.stop.store(true, Ordering::Relaxed);
+    clients.request_stop();
     let probe = start_probe();
     let mut after = Vec::new();
     for _ in 0..WATCHED_SECONDS {
@@ -95,12 +96,7 @@ pub async fn run(args: &OverloadArgs) -> anyhow::Result<bool> {
         after.push(probe.next_phase());
     }
     let after_bytes = cluster.resident_bytes_max()?;
-    let mut refusals: BTreeMap<String, u64> = BTreeMap::new();
-    for client in clients {
-        for (kind, count) in client.await.context("a client failed")? {
-            *refusals.entry(kind).or_default() += count;
-        }
-    }
+    let refusals = sum_problems(&clients.stop().await?);
     probe.stop().await?;
     print_requests(args, &counters, &refusals);
     println!("probe, {PROBED_PER_SECOND} operations per second:");
@@ -119,15 +115,13 @@ pub async fn run(args: &OverloadArgs) -> anyhow::Result<bool> {
     Ok(counters.lost.load(Ordering::Relaxed) == 0 && !failed_late)
 }
 
-type Clients = Vec<JoinHandle<BTreeMap<String, u64>>>;
-
-/// Offers the load for the configured time. The clients run until `stop` is set.
+/// Offers the load for the configured time. Returns the clients, which still run, and the peak of memory.
 async fn offer(
     args: &OverloadArgs,
     cluster: &Cluster,
     capacity: f64,
     counters: &Arc<OverloadCounters>,
-) -> anyhow::Result<(Clients, u64)> {
+) -> anyhow::Result<(RunningClients<BTreeMap<String, u64>>, u64)> {
     let servers = cluster.resp_addresses();
     let per_connection = capacity * args.times / args.connections as f64;
     println!(
@@ -136,13 +130,11 @@ async fn offer(
         args.connections,
         args.seconds
     );
-    let clients: Clients = (0..args.connections)
-        .map(|number| {
-            let server = servers[number % servers.len()];
-            let client = Client::new(number as u64, args, Arc::clone(counters));
-            tokio::spawn(client.run(server, per_connection))
-        })
-        .collect();
+    let mut clients = RunningClients::default();
+    for number in 0..args.connections {
+        let client = Client::new(number as u64, args, Arc::clone(counters));
+        clients.spawn(|stop| client.run(servers[number % servers.len()], per_connection, stop));
+    }
     println!(
         "{:>7}{:>14}{:>14}{:>14}{:>14}",
         "after s", "accepted/s", "busy/s", "held back/s", "resident MiB"

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
@@ -15,6 +14,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 use crate::clients::rotation::{RotatingConnection, Servers};
+use crate::clients::running::Stop;
 use crate::judge::ledger::{self, Kind, Transaction};
 use crate::load::connection::{ReadResult, WriteResult};
 
@@ -40,17 +40,13 @@ pub struct Bank {
     pub begin: Instant,
     /// The end of the warm-up.
     pub measured_from: Instant,
-    /// Ends transfers and sums.
-    pub is_load_over: AtomicBool,
-    /// Ends the probes.
-    pub is_over: AtomicBool,
 }
 
 impl Bank {
     /// The warm-up begins now.
     pub fn new(keys: Vec<Vec<u8>>, warmup: Duration) -> Bank {
-        let (begin, is_load_over, is_over) = (Instant::now(), false.into(), false.into());
-        Bank { keys, begin, measured_from: begin + warmup, is_load_over, is_over }
+        let begin = Instant::now();
+        Bank { keys, begin, measured_from: begin + warmup }
     }
 
     fn now(&self) -> u64 {
@@ -122,9 +118,9 @@ impl Client {
     }
 
     /// Transfers between random accounts, or in either direction between its `own` and account 0.
-    pub async fn transfer(mut self, own: Option<usize>, seed: u64) -> Record {
+    pub async fn transfer(mut self, own: Option<usize>, seed: u64, stop: Stop) -> Record {
         let (bank, mut random) = (Arc::clone(&self.bank), SmallRng::seed_from_u64(seed));
-        while !bank.is_load_over.load(Ordering::Relaxed) {
+        while !stop.is_requested() {
             let accounts = own.map_or_else(|| bank.pair(&mut random), |own| [own, 0]);
             let amount = random.random_range(-AMOUNT_MAX..=AMOUNT_MAX);
             let halves = [(accounts[0], -amount), (accounts[1], amount)];
@@ -141,8 +137,8 @@ impl Client {
     }
 
     /// Reads all accounts, in both ways in turns.
-    pub async fn sum(mut self, mut turn: usize) -> Record {
-        while !self.bank.is_load_over.load(Ordering::Relaxed) {
+    pub async fn sum(mut self, mut turn: usize, stop: Stop) -> Record {
+        while !stop.is_requested() {
             self.read_all([Kind::Looks, Kind::Read][turn % 2]).await;
             turn += 1;
             sleep(SUM_PAUSE * self.bank.keys.len() as u32).await;
@@ -167,12 +163,18 @@ impl Client {
     }
 
     /// Goes round the `accounts`. As probe `number` of `probes` it begins at a place of its own.
-    pub async fn probe(mut self, accounts: Range<usize>, number: usize, probes: usize) -> Record {
+    pub async fn probe(
+        mut self,
+        accounts: Range<usize>,
+        number: usize,
+        probes: usize,
+        stop: Stop,
+    ) -> Record {
         let bank = Arc::clone(&self.bank);
         let keys: Vec<&[u8]> = bank.keys[accounts.clone()].iter().map(Vec::as_slice).collect();
         let parts = keys.chunks(PROBED_AT_ONCE).enumerate();
         for (part, keys) in parts.clone().cycle().skip(parts.len() * number / probes) {
-            if bank.is_over.load(Ordering::Relaxed) {
+            if stop.is_requested() {
                 break;
             }
             let called = Instant::now();

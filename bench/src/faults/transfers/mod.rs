@@ -15,14 +15,13 @@ mod report;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Args;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tokio::task::JoinSet;
 
+use crate::clients::running::RunningClients;
 use crate::cluster::handovers::RandomHandovers;
 use crate::cluster::{Cluster, ClusterArgs, READY_TIMEOUT};
 use crate::faults::runner::Runner;
@@ -164,17 +163,17 @@ async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<Stri
     let bank = Arc::new(Bank::new(plan.keys(), plan.warmup));
     let addresses = cluster.resp_addresses();
     let client = |id: usize| Client::new(Arc::clone(&bank), addresses[id % addresses.len()]);
-    let (mut load, mut probes) = (JoinSet::new(), JoinSet::new());
+    let (mut load, mut probes) = (RunningClients::default(), RunningClients::default());
     for id in 0..plan.clients {
         let own = plan.args.common_account.then_some(id + 1);
-        load.spawn(client(id).transfer(own, plan.seed.rotate_left(32) ^ id as u64));
+        load.spawn(|stop| client(id).transfer(own, plan.seed.rotate_left(32) ^ id as u64, stop));
     }
     for id in 0..plan.args.readers.unwrap_or(READERS) {
-        load.spawn(client(id.into()).sum(id.into()));
+        load.spawn(|stop| client(id.into()).sum(id.into(), stop));
     }
     for (_, accounts) in plan.probed() {
         for id in 0..addresses.len() {
-            probes.spawn(client(id).probe(accounts.clone(), id, addresses.len()));
+            probes.spawn(|stop| client(id).probe(accounts.clone(), id, addresses.len(), stop));
         }
     }
     let mut nemesis = Nemesis::default();
@@ -183,9 +182,8 @@ async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<Stri
         plan.args.handovers.then(|| RandomHandovers::start(cluster, plan.keys(), plan.seed));
     nemesis.run(cluster, plan.duration, plan.args.faults).await?;
     let measured = bank.measured_from..Instant::now();
-    bank.is_load_over.store(true, Ordering::Relaxed);
     let mut record = Record::default();
-    record.extend(load.join_all().await);
+    record.extend(load.stop().await?);
     cluster.wait_ready(READY_TIMEOUT).await?;
     let (mut last, mut violations) = (Vec::new(), Vec::new());
     if let Some(handovers) = handovers {
@@ -197,9 +195,8 @@ async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<Stri
             Err(problem) => violations.push(problem),
         }
     }
-    bank.is_over.store(true, Ordering::Relaxed);
     let end = Instant::now();
-    record.extend(probes.join_all().await);
+    record.extend(probes.stop().await?);
     report::print_load(&bank, &record, &measured);
     nemesis.print_ends();
     for (title, accounts) in plan.probed() {

@@ -26,8 +26,7 @@ use crate::cluster::{Cluster, ClusterArgs, NodePlace};
 use super::fault::{Kind, Victims, combine};
 use super::network::Network;
 use super::schedule::{PlannedFault, Schedule};
-use super::testbed::Testbed;
-use super::testbed::Tools;
+use super::testbed::{Testbed, Tools};
 use super::tracer::Tracer;
 
 /// Interval at which the nodes are monitored.

@@ -45,9 +45,12 @@ pub struct FaultCounts {
 /// because a node refuses to announce another port than its own.
 pub const BEHIND: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
+/// One direction between two nodes: the ids of sender and receiver.
+pub type Link = (u64, u64);
+
 /// All links of a cluster. Dropping it closes them.
 pub struct Proxies {
-    links: Arc<BTreeMap<(u64, u64), ProxyLink>>,
+    links: Arc<BTreeMap<Link, ProxyLink>>,
     _tasks: JoinSet<()>,
 }
 
@@ -93,24 +96,24 @@ impl Proxies {
         Ok(Proxies { links, _tasks: tasks })
     }
 
-    /// All links as (from, to).
-    pub fn links(&self) -> Vec<(u64, u64)> {
+    /// All links.
+    pub fn links(&self) -> Vec<Link> {
         self.links.keys().copied().collect()
     }
 
     /// Closes the connections from `from` to `to`.
-    pub fn cut(&self, (from, to): (u64, u64)) {
-        self.links[&(from, to)].state.generation.send_modify(|generation| *generation += 1);
+    pub fn cut(&self, link: Link) {
+        self.links[&link].state.generation.send_modify(|generation| *generation += 1);
     }
 
     /// Drops the next `count` frames from `from` to `to`.
-    pub fn drop_frames(&self, (from, to): (u64, u64), count: u64) {
-        self.links[&(from, to)].forward.drop_frames(count);
+    pub fn drop_frames(&self, link: Link, count: u64) {
+        self.links[&link].forward.drop_frames(count);
     }
 
-    /// Sets the quality of the link from `from` to `to`.
-    pub fn set_quality(&self, (from, to): (u64, u64), quality: LinkQuality) {
-        self.links[&(from, to)].forward.set_quality(quality);
+    /// Sets the quality of `link`.
+    pub fn set_quality(&self, link: Link, quality: LinkQuality) {
+        self.links[&link].forward.set_quality(quality);
     }
 
     /// Removes all faults.
@@ -132,7 +135,7 @@ async fn accept(
     listener: TcpListener,
     node: u64,
     port: u16,
-    links: Arc<BTreeMap<(u64, u64), ProxyLink>>,
+    links: Arc<BTreeMap<Link, ProxyLink>>,
 ) {
     let mut connections = JoinSet::new();
     loop {
@@ -152,7 +155,7 @@ async fn forward(
     mut dialer: TcpStream,
     node: u64,
     port: u16,
-    links: &BTreeMap<(u64, u64), ProxyLink>,
+    links: &BTreeMap<Link, ProxyLink>,
 ) -> io::Result<()> {
     let (greeting, from) = read_greeting(&mut dialer).await?;
     match from.and_then(|from| links.get(&(from, node))) {
@@ -224,6 +227,14 @@ mod tests {
         bytes
     }
 
+    /// Fails if something has arrived on `stream`.
+    async fn assert_silent(stream: &TcpStream) {
+        // A proxy that wrongly forwards needs time to do so.
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        let early = stream.try_read(&mut [0; 1]);
+        assert_eq!(early.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    }
+
     /// Proxies of two nodes, the address of the second one's, and its listener.
     async fn link() -> (Proxies, SocketAddr, TcpListener) {
         loop {
@@ -287,8 +298,7 @@ mod tests {
         dialer.read_exact(&mut reply).await.unwrap();
         assert_eq!(&reply, b"reply!");
         let mut seen = vec![0; frame(b"late").len()];
-        let early = acceptor.try_read(&mut seen);
-        assert_eq!(early.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+        assert_silent(&acceptor).await;
         proxies.set_quality((1, 2), LinkQuality::PERFECT);
         acceptor.read_exact(&mut seen).await.unwrap();
         assert_eq!(seen, frame(b"late"));
@@ -306,8 +316,7 @@ mod tests {
         dialer.write_all(&frame(b"question")).await.unwrap();
         let mut seen = vec![0; frame(b"question").len()];
         acceptor.read_exact(&mut seen).await.unwrap();
-        let early = dialer.try_read(&mut [0; 6]);
-        assert_eq!(early.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+        assert_silent(&dialer).await;
         proxies.heal();
         let mut reply = [0; 6];
         dialer.read_exact(&mut reply).await.unwrap();

@@ -15,16 +15,16 @@ mod report;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Args;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tokio::task::JoinSet;
 
-use crate::cluster::borders::RandomHandovers;
+use crate::clients::running::RunningClients;
+use crate::cluster::handovers::RandomHandovers;
 use crate::cluster::{Cluster, ClusterArgs, READY_TIMEOUT};
+use crate::faults::runner::Runner;
 use crate::judge::ledger::{self, Transaction};
 use crate::load::keys::shard_prefix;
 use clients::{Bank, Client, Record};
@@ -144,17 +144,18 @@ pub async fn run(plan: &Plan) -> anyhow::Result<bool> {
     let ClusterArgs { nodes, shards, .. } = plan.cluster;
     let (note, clients, accounts) = (plan.cluster.binary_note()?, plan.clients, plan.accounts());
     println!("{note}; {nodes} nodes, {shards} shards, {clients} clients, {accounts} accounts");
-    let mut cluster = match plan.args.faults {
+    let mut runner = Runner::new(match plan.args.faults {
         true => Cluster::start_through_proxies(&plan.cluster).await?,
         false => Cluster::start(&plan.cluster).await?,
-    };
-    let violations = exercise(plan, &mut cluster).await?;
-    violations.iter().for_each(|violation| println!("  VIOLATION: {violation}"));
-    match violations.is_empty() {
-        true => println!("PASS: every sum is right, and every transfer counts once"),
-        false => println!("FAIL: the nodes' directories are kept in {}", cluster.keep().display()),
+    });
+    runner.violations = exercise(plan, &mut runner.cluster).await?;
+    runner.violations.iter().for_each(|violation| println!("  VIOLATION: {violation}"));
+    let failure = runner.finish().await?;
+    match &failure {
+        None => println!("PASS: every sum is right, and every transfer counts once"),
+        Some(it) => println!("FAIL: the nodes' directories are kept in {}", it.kept.display()),
     }
-    Ok(violations.is_empty())
+    Ok(failure.is_none())
 }
 
 /// Runs load and faults, prints the figures, and returns the violations.
@@ -162,17 +163,17 @@ async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<Stri
     let bank = Arc::new(Bank::new(plan.keys(), plan.warmup));
     let addresses = cluster.resp_addresses();
     let client = |id: usize| Client::new(Arc::clone(&bank), addresses[id % addresses.len()]);
-    let (mut load, mut probes) = (JoinSet::new(), JoinSet::new());
+    let (mut load, mut probes) = (RunningClients::default(), RunningClients::default());
     for id in 0..plan.clients {
         let own = plan.args.common_account.then_some(id + 1);
-        load.spawn(client(id).transfer(own, plan.seed.rotate_left(32) ^ id as u64));
+        load.spawn(|stop| client(id).transfer(own, plan.seed.rotate_left(32) ^ id as u64, stop));
     }
     for id in 0..plan.args.readers.unwrap_or(READERS) {
-        load.spawn(client(id.into()).sum(id.into()));
+        load.spawn(|stop| client(id.into()).sum(id.into(), stop));
     }
     for (_, accounts) in plan.probed() {
         for id in 0..addresses.len() {
-            probes.spawn(client(id).probe(accounts.clone(), id, addresses.len()));
+            probes.spawn(|stop| client(id).probe(accounts.clone(), id, addresses.len(), stop));
         }
     }
     let mut nemesis = Nemesis::default();
@@ -181,9 +182,8 @@ async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<Stri
         plan.args.handovers.then(|| RandomHandovers::start(cluster, plan.keys(), plan.seed));
     nemesis.run(cluster, plan.duration, plan.args.faults).await?;
     let measured = bank.measured_from..Instant::now();
-    bank.is_load_over.store(true, Ordering::Relaxed);
     let mut record = Record::default();
-    record.extend(load.join_all().await);
+    record.extend(load.stop().await?);
     cluster.wait_ready(READY_TIMEOUT).await?;
     let (mut last, mut violations) = (Vec::new(), Vec::new());
     if let Some(handovers) = handovers {
@@ -195,13 +195,12 @@ async fn exercise(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Vec<Stri
             Err(problem) => violations.push(problem),
         }
     }
-    bank.is_over.store(true, Ordering::Relaxed);
     let end = Instant::now();
-    record.extend(probes.join_all().await);
+    record.extend(probes.stop().await?);
     report::print_load(&bank, &record, &measured);
     nemesis.print_ends();
-    for probed in plan.probed() {
-        report::print_gaps(&bank, &record, &probed, &nemesis.faults, end);
+    for (title, accounts) in plan.probed() {
+        report::print_gaps(&bank, &record, title, &accounts, &nemesis.faults, end);
     }
     violations.extend(judge(record, last, bank.keys.len())?);
     Ok(violations)

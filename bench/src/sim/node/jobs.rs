@@ -1,0 +1,183 @@
+//! The jobs of replicas: reads of the disk, and programs of clients. They take a while, and report with an
+//! event.
+//!
+//! What is absent: how long they take (`effects`).
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+use flotilla_router::{Environment, LocalShards};
+use flotilla_shard::calls::{CallBatch, CallEnd, RunCalls};
+use flotilla_shard::effects::{Effects, ExpiredScan, LogRead, PageScan, RowRead};
+use flotilla_shard::machine::{Trial, TrialError};
+use flotilla_shard::outbox::Outbox;
+use flotilla_shard::{Call, ColdRead, Step, StepOutcome, Write, WriteOutcome};
+use flotilla_storage::journal::JournalReader;
+
+use super::mailbox::Mailbox;
+use crate::sim::clients::bank::number;
+use crate::sim::clients::lists;
+use crate::sim::options::Options;
+use crate::sim::random::Random;
+
+/// The most rows that one search for expired rows reads.
+const SCANNED_ROWS_MAX: usize = 64;
+
+/// The shortest and the longest run of a slow program. The first locks of a transaction last for a second.
+const SLOW: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1200)];
+
+/// The run after a slow one is mostly that of the same program with further keys. It is slow, too, in so many thousandths.
+const SLOW_AGAIN: u64 = 600;
+
+/// A job under way.
+pub enum Job {
+    /// Reads log entries.
+    Log(LogRead),
+    /// Reads rows that a command needs.
+    Rows(RowRead),
+    /// Reads rows for a client.
+    Cold(Box<ColdRead>),
+    /// Searches for expired rows.
+    Expired(ExpiredScan),
+    /// Searches for dead pages.
+    Pages(PageScan),
+    /// Runs programs of clients.
+    Calls(Box<CallBatch>),
+}
+
+impl Job {
+    /// The jobs among the effects of a replica.
+    pub fn take_from(effects: &mut Effects) -> impl Iterator<Item = Job> + use<> {
+        let log_reads = std::mem::take(&mut effects.log_reads).into_iter().map(Job::Log);
+        let row_reads = std::mem::take(&mut effects.row_reads).into_iter().map(Job::Rows);
+        let cold_reads = std::mem::take(&mut effects.cold_reads).into_iter();
+        let cold_reads = cold_reads.map(|read| Job::Cold(Box::new(read)));
+        let expired = std::mem::take(&mut effects.expired_scans).into_iter().map(Job::Expired);
+        let pages = std::mem::take(&mut effects.page_scans).into_iter().map(Job::Pages);
+        let calls = std::mem::take(&mut effects.calls).into_iter();
+        let calls = calls.map(|batch| Job::Calls(Box::new(batch)));
+        log_reads.chain(row_reads).chain(cold_reads).chain(expired).chain(pages).chain(calls)
+    }
+
+    /// Ends the job.
+    pub fn end(self, reader: &JournalReader, mailbox: &Mailbox) {
+        let (group, event) = match self {
+            Job::Log(read) => (read.group, read.perform(reader)),
+            Job::Rows(read) => (read.group, read.perform()),
+            Job::Expired(scan) => (scan.group, scan.perform(SCANNED_ROWS_MAX)),
+            Job::Pages(scan) => (scan.group, scan.perform()),
+            Job::Calls(batch) => (batch.group, batch.perform(&AddProgram)),
+            Job::Cold(read) => {
+                let (group, outcome, mut replies) = (read.group, read.run(), Effects::default());
+                let event = read.end(outcome, &mut replies);
+                for (node, reply) in replies.outbound {
+                    Outbox::send(mailbox, node, vec![reply]);
+                }
+                let Some(event) = event else { return };
+                (group, event)
+            }
+        };
+        mailbox.put(group, event);
+    }
+}
+
+/// The program of the clients. Its body is a list of `key=summand`, its reply that of the sums. 0 only reads. Or it is one of
+/// [`lists`].
+struct AddProgram;
+
+impl RunCalls for AddProgram {
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        work();
+    }
+
+    fn now(&self) -> Instant {
+        *BEGIN
+    }
+
+    fn run(&self, call: &Call, trial: &mut Trial, _: Option<Instant>) -> CallEnd {
+        let reply = match lists::is_call(call) {
+            true => lists::run(call, trial).map(|count| count.to_string()),
+            false => add(call, trial),
+        };
+        match reply {
+            Ok(reply) => CallEnd::Done(reply.into()),
+            Err(TrialError::Unread(error)) => CallEnd::Unread(error),
+            Err(TrialError::Elsewhere(key)) => CallEnd::Elsewhere(key),
+            Err(TrialError::Locked(holder)) => CallEnd::Locked(holder),
+            Err(TrialError::Restoring) => CallEnd::Restoring,
+            Err(TrialError::TooLarge | TrialError::TooLong) => unreachable!("a counter is short"),
+        }
+    }
+}
+
+/// Runs the programs of a router, some of them slowly: their transactions outlast their locks.
+pub struct Interpreter {
+    mailbox: Mailbox,
+    /// In thousandths.
+    slow_programs: u64,
+    /// True if the last run to end was a slow one. Each slow program has a clone while it runs.
+    was_slow: Arc<AtomicBool>,
+}
+
+impl Interpreter {
+    /// The interpreter of the node with this mailbox.
+    pub fn new(mailbox: Mailbox, options: &Options) -> Interpreter {
+        let slow_programs = options.combined.map_or(0, |combined| combined.slow_programs);
+        Interpreter { mailbox, slow_programs, was_slow: Arc::default() }
+    }
+
+    /// True while a slow program runs.
+    pub fn is_busy(&self) -> bool {
+        Arc::strong_count(&self.was_slow) > 1
+    }
+}
+
+impl RunCalls for Interpreter {
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        if self.slow_programs == 0 {
+            return work();
+        }
+        let mut random = Random::new(self.mailbox.random());
+        let is_repeated = self.was_slow.swap(false, Relaxed);
+        if !random.permille(if is_repeated { SLOW_AGAIN } else { self.slow_programs }) {
+            return work();
+        }
+        let (ran, was_slow) =
+            (self.mailbox.after(random.duration(SLOW[0], SLOW[1])), self.was_slow.clone());
+        self.mailbox.spawn(Box::pin(async move {
+            if ran.await.is_ok() {
+                was_slow.store(true, Relaxed);
+                work();
+            }
+        }));
+    }
+
+    fn now(&self) -> Instant {
+        AddProgram.now()
+    }
+
+    fn run(&self, call: &Call, trial: &mut Trial, until: Option<Instant>) -> CallEnd {
+        AddProgram.run(call, trial, until)
+    }
+}
+
+fn add(call: &Call, trial: &mut Trial) -> Result<String, TrialError> {
+    let mut sums = Vec::new();
+    for addition in String::from_utf8_lossy(&call.body).split(' ') {
+        let (key, delta) = addition.split_once('=').expect("clients write it so");
+        let (key, delta) = (key.to_owned().into(), number(delta.as_bytes()));
+        let step =
+            if delta == 0 { Step::Get { key } } else { Step::Write(Write::Add { key, delta }) };
+        let sum = match trial.execute(step)? {
+            StepOutcome::Written(WriteOutcome::Number(sum)) => sum,
+            StepOutcome::Value(entry) => entry.map_or(0, |entry| number(&entry.value)),
+            other => unreachable!("{other:?} is no sum"),
+        };
+        sums.push(sum.to_string());
+    }
+    Ok(sums.join(" "))
+}
+
+/// Calls take no time here: limits depend on the machine.
+static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);

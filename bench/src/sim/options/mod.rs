@@ -1,0 +1,398 @@
+//! The parameters of a simulated life. All of them follow from the seed, and are printed.
+//!
+//! What is absent: the schedule of events (`faults`).
+
+pub mod combined;
+
+use std::fmt;
+use std::time::Duration;
+
+use self::combined::CombinedOptions;
+use super::random::Random;
+
+/// Probability of each kind of fault, in thousandths, at each chance.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FaultRates {
+    /// A node's process dies.
+    pub kill: u64,
+    /// A node's power fails.
+    pub power_loss: u64,
+    /// A node's power fails during a disk operation.
+    pub power_loss_in_io: u64,
+    /// A process dies between two of its effects.
+    pub kill_in_effects: u64,
+    /// All nodes lose power at once.
+    pub power_loss_of_all: u64,
+    /// A sync fails.
+    pub failed_sync: u64,
+    /// A disk is full for a while.
+    pub full_disk: u64,
+    /// A sync takes seconds.
+    pub stall: u64,
+    /// A bit flips on a disk that may be damaged.
+    pub bit_rot: u64,
+    /// A node is paused.
+    pub pause: u64,
+    /// A node is cut off from all others.
+    pub isolation: u64,
+    /// The nodes are split into two sides.
+    pub partition: u64,
+    /// One direction between two nodes is dead.
+    pub one_way: u64,
+    /// A link becomes slow.
+    pub slow_link: u64,
+    /// A clock changes its speed.
+    pub drift: u64,
+    /// A wall clock is set to another time.
+    pub jump: u64,
+    /// A leadership is transferred.
+    pub transfer: u64,
+}
+
+/// Changes of the groups' members, and of the nodes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Changes {
+    /// The longest time between two changes; zero: there are none.
+    pub interval_max: Duration,
+    /// The most nodes that join in addition to the first ones.
+    pub joins_max: u64,
+    /// The most disks that are lost for ever. Another node takes the place of each.
+    pub losses_max: u64,
+    /// The cluster begins with the newest format. Members cannot change in older ones.
+    pub starts_newest: bool,
+}
+
+impl Changes {
+    fn of(random: &mut Random) -> Changes {
+        let changes = Changes {
+            interval_max: Duration::from_secs(random.pick(&[1, 3, 10, 20])),
+            joins_max: random.below(4),
+            losses_max: random.pick(&[0, 1, 2, 4]),
+            starts_newest: random.permille(600),
+        };
+        if random.permille(600) { changes } else { Changes::default() }
+    }
+}
+
+/// The parameters of a life.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The seed from which all others follow.
+    pub seed: u64,
+    /// Number of nodes.
+    pub nodes: u64,
+    /// Number of groups.
+    pub groups: u64,
+    /// Replicas of each group.
+    pub replicas: u64,
+    /// Number of concurrent clients.
+    pub clients: u64,
+    /// Number of keys with values, and of counters.
+    pub keys: u64,
+    /// The longest value, in bytes.
+    pub value_bytes_max: u64,
+    /// Duration of the faults.
+    pub life: Duration,
+    /// The longest pause of a client between two operations.
+    pub think_max: Duration,
+    /// So many of a thousand operations are on accounts, once all shards have risen.
+    pub transactions: u64,
+    /// A client's timeout.
+    pub patience: Duration,
+    /// The longest time until the next chance for a fault.
+    pub fault_interval_max: Duration,
+    /// Probabilities of the faults.
+    pub faults: FaultRates,
+    /// See `flotilla_shard::raft::Options`.
+    pub election_timeout: Duration,
+    /// See `flotilla_shard::raft::Options`.
+    pub heartbeat_interval: Duration,
+    /// See `flotilla_shard::raft::Options`.
+    pub disk_stall_max: Duration,
+    /// Leaders serve reads by leases.
+    pub lease_reads: bool,
+    /// The largest difference between clock speeds, in millionths.
+    pub drift_max_ppm: u32,
+    /// The longest delay before a lane handles an event.
+    pub lane_delay_max: Duration,
+    /// The longest sync.
+    pub sync_max: Duration,
+    /// The longest disk read.
+    pub read_max: Duration,
+    /// Latency of messages.
+    pub latency: (Duration, Duration),
+    /// Raft messages that are lost, in thousandths.
+    pub lost: u64,
+    /// Those that are duplicated.
+    pub doubled: u64,
+    /// Those that are reordered.
+    pub reordered: u64,
+    /// The longest time until a broken connection is noticed.
+    pub notice_max: Duration,
+    /// Size of a journal segment.
+    pub segment_bytes: u64,
+    /// Size of memtables that triggers a checkpoint.
+    pub memtable_bytes: u64,
+    /// The longest time between two checkpoints.
+    pub checkpoint_age: Duration,
+    /// Bytes of log that each replica keeps for others.
+    pub log_share_bytes: u64,
+    /// Bytes of log that each replica keeps in memory.
+    pub log_cache_bytes: u64,
+    /// Size of merged memtables that stay readable.
+    pub merged_bytes: u64,
+    /// Number of unneeded entries that triggers a compaction.
+    pub compact_entries_min: u64,
+    /// Size of a snapshot chunk.
+    pub chunk_bytes: usize,
+    /// The longest time to live; half of the new values get one. `None`: values do not expire.
+    pub ttl_max: Option<Duration>,
+    /// Changes of members and nodes.
+    pub changes: Changes,
+    /// The longest time between two backups.
+    pub backup_interval_max: Duration,
+    /// The longest time between two splits or merges; zero: there are none.
+    pub handover_interval_max: Duration,
+    /// Bytes of rows that move at a time then.
+    pub piece_bytes: u32,
+    /// At the end most nodes are lost for good.
+    pub has_worst_day: bool,
+    /// All features are in use at once.
+    pub combined: Option<CombinedOptions>,
+}
+
+impl Options {
+    /// The options of `seed`, with `life` as the duration of the faults if given.
+    pub fn of(seed: u64, life: Option<Duration>) -> Options {
+        let options = Options::plain(seed, life);
+        if CombinedOptions::is_drawn(seed) { options.combine(life) } else { options }
+    }
+
+    /// As [`Options::of`], but never those of a combined life.
+    pub fn plain(seed: u64, life: Option<Duration>) -> Options {
+        let mut random = Random::new(seed);
+        let ms = Duration::from_millis;
+        let nodes = random.pick(&[3, 3, 3, 4, 5, 5, 6, 7]);
+        let replicas = if nodes >= 5 { random.pick(&[3, 5]) } else { 3 };
+        let heartbeat_interval = ms(random.pick(&[40, 50, 80, 100]));
+        let chosen = Duration::from_secs(random.between(60, 180));
+        let clients = random.between(3, 12);
+        let mut handing = Random::new(seed.rotate_left(8));
+        Options {
+            seed,
+            nodes,
+            groups: random.between(1, 8),
+            replicas,
+            clients,
+            keys: clients * random.between(1, 8),
+            value_bytes_max: random.pick(&[40, 40, 400, 4000]),
+            life: life.unwrap_or(chosen),
+            think_max: ms(random.pick(&[20, 50, 100, 200, 400])),
+            patience: ms(random.pick(&[500, 1000, 2000, 5000])),
+            fault_interval_max: ms(random.pick(&[400, 1000, 2000, 4000, 8000])),
+            faults: FaultRates::of(&mut random),
+            election_timeout: heartbeat_interval * random.between(4, 10) as u32,
+            heartbeat_interval,
+            disk_stall_max: ms(random.pick(&[200, 500, 1000])),
+            lease_reads: random.permille(700),
+            drift_max_ppm: random.pick(&[500, 10_000, 10_000, 100_000]),
+            lane_delay_max: Duration::from_micros(random.pick(&[1, 100, 1000, 5000])),
+            sync_max: ms(random.pick(&[1, 5, 20, 50])),
+            read_max: ms(random.pick(&[1, 2, 10])),
+            latency: (Duration::from_micros(50), ms(random.pick(&[1, 2, 10, 40]))),
+            lost: random.pick(&[0, 0, 5, 20, 100]),
+            doubled: random.pick(&[0, 0, 5, 50]),
+            reordered: random.pick(&[0, 0, 10, 100]),
+            notice_max: ms(random.pick(&[10, 500, 2000])),
+            segment_bytes: random.pick(&[64 << 10, 64 << 10, 128 << 10, 256 << 10]),
+            memtable_bytes: random.pick(&[4 << 10, 16 << 10, 64 << 10, 256 << 10]),
+            checkpoint_age: ms(random.pick(&[1000, 3000, 10_000, 60_000])),
+            log_share_bytes: random.pick(&[0, 2 << 10, 16 << 10, 256 << 10]),
+            log_cache_bytes: random.pick(&[0, 1 << 10, 16 << 10, 1 << 20]),
+            merged_bytes: random.pick(&[0, 0, 8 << 10, 1 << 20]),
+            compact_entries_min: random.pick(&[1, 1, 10, 100]),
+            chunk_bytes: random.pick(&[200, 1000, 16 << 10]),
+            ttl_max: [None, Some(ms(500)), Some(ms(3000)), Some(ms(10_000))]
+                [random.below(4) as usize],
+            changes: Changes::of(&mut random),
+            transactions: random.pick(&[0, 200, 400, 700]),
+            backup_interval_max: ms(random.pick(&[1000, 10_000, 30_000])),
+            // Sequences of their own, so that the rest of each life stays as it is.
+            handover_interval_max: ms(handing.pick(&[0, 0, 0, 500, 3000, 10_000])),
+            piece_bytes: handing.pick(&[1, 200, 100_000]),
+            has_worst_day: Random::new(seed.rotate_left(16)).permille(500),
+            combined: None,
+        }
+        .bearable(&mut random)
+    }
+
+    /// A group bears either damaged or lost disks: most lives with losses have no damage.
+    fn bearable(mut self, random: &mut Random) -> Options {
+        if self.changes.losses_max > 0 && random.permille(700) {
+            self.faults.bit_rot = 0;
+        }
+        self
+    }
+
+    /// True if shards split and merge.
+    pub fn has_handovers(&self) -> bool {
+        self.handover_interval_max > Duration::ZERO
+    }
+
+    /// How much too early a key with this `ttl` may expire: clock speeds differ, and replicas that
+    /// were all restarted take the time from wall clocks.
+    pub fn ttl_error(&self, ttl: Duration) -> Duration {
+        let drift = f64::from(self.drift_max_ppm) / 1e6;
+        let since_start = self.life + self.liveness_max() * 2;
+        Duration::from_millis(250) + since_start.mul_f64(drift) + ttl.mul_f64(2.0 * drift + 0.01)
+    }
+
+    /// The longest time after the faults until everything must have recovered: elections,
+    /// snapshots, and requests that wait for their deadlines.
+    pub fn liveness_max(&self) -> Duration {
+        self.patience + self.election_timeout * 20 + Duration::from_secs(60)
+    }
+
+    /// Interval of the node's ticks, as in a real one.
+    pub fn tick_interval(&self) -> Duration {
+        let range = (Duration::from_millis(2), Duration::from_millis(20));
+        (self.heartbeat_interval / 5).clamp(range.0, range.1)
+    }
+}
+
+impl FaultRates {
+    /// Some kinds of faults are left out, so that others show their effects alone.
+    fn of(random: &mut Random) -> FaultRates {
+        let everything = random.permille(300);
+        let mut rate = |high| match everything || random.permille(600) {
+            true => random.between(1, high),
+            false => 0,
+        };
+        FaultRates {
+            kill: rate(100),
+            power_loss: rate(100),
+            power_loss_in_io: rate(200),
+            kill_in_effects: rate(200),
+            power_loss_of_all: rate(20),
+            failed_sync: rate(60),
+            full_disk: rate(40),
+            stall: rate(60),
+            bit_rot: rate(30),
+            pause: rate(80),
+            isolation: rate(100),
+            partition: rate(100),
+            one_way: rate(100),
+            slow_link: rate(60),
+            drift: rate(60),
+            jump: rate(40),
+            transfer: rate(80),
+        }
+    }
+
+    /// The probabilities with their names, in a fixed order.
+    pub fn named(&self) -> [(&'static str, u64); 17] {
+        [
+            ("kill", self.kill),
+            ("power_loss", self.power_loss),
+            ("power_loss_in_io", self.power_loss_in_io),
+            ("kill_in_effects", self.kill_in_effects),
+            ("power_loss_of_all", self.power_loss_of_all),
+            ("failed_sync", self.failed_sync),
+            ("full_disk", self.full_disk),
+            ("stall", self.stall),
+            ("bit_rot", self.bit_rot),
+            ("pause", self.pause),
+            ("isolation", self.isolation),
+            ("partition", self.partition),
+            ("one_way", self.one_way),
+            ("slow_link", self.slow_link),
+            ("drift", self.drift),
+            ("jump", self.jump),
+            ("transfer", self.transfer),
+        ]
+    }
+}
+
+impl fmt::Display for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Options { nodes, groups, replicas, clients, keys, .. } = self;
+        writeln!(
+            f,
+            "nodes {nodes}, groups {groups}, replicas {replicas}, clients {clients}, keys {keys}, \
+             values up to {} bytes",
+            self.value_bytes_max
+        )?;
+        writeln!(
+            f,
+            "faults for {:?}, up to {:?} apart; clients pause up to {:?}, wait {:?}; of 1000 operations {} on accounts",
+            self.life, self.fault_interval_max, self.think_max, self.patience, self.transactions
+        )?;
+        writeln!(
+            f,
+            "election timeout {:?}, heartbeats {:?}, reads by {}, clocks within {} ppm, lanes {:?}",
+            self.election_timeout,
+            self.heartbeat_interval,
+            if self.lease_reads { "lease" } else { "round" },
+            self.drift_max_ppm,
+            self.lane_delay_max
+        )?;
+        writeln!(
+            f,
+            "latency {:?} to {:?}; of 1000 messages {} lost, {} doubled, {} reordered; breaks noticed \
+             within {:?}",
+            self.latency.0,
+            self.latency.1,
+            self.lost,
+            self.doubled,
+            self.reordered,
+            self.notice_max
+        )?;
+        writeln!(
+            f,
+            "sync up to {:?}, read up to {:?}, stalled after {:?}; segments {} B, memtables {} B, \
+             checkpoints every {:?}",
+            self.sync_max,
+            self.read_max,
+            self.disk_stall_max,
+            self.segment_bytes,
+            self.memtable_bytes,
+            self.checkpoint_age
+        )?;
+        writeln!(
+            f,
+            "log kept {} B, cached {} B, cut by {} entries; merged rows kept {} B; chunks {} B",
+            self.log_share_bytes,
+            self.log_cache_bytes,
+            self.compact_entries_min,
+            self.merged_bytes,
+            self.chunk_bytes
+        )?;
+        let Changes { interval_max, joins_max, losses_max, starts_newest } = self.changes;
+        if interval_max > Duration::ZERO {
+            let format = if starts_newest { "newest" } else { "any" };
+            writeln!(
+                f,
+                "members change up to {interval_max:?} apart, up to {joins_max} nodes join and \
+                 {losses_max} disks are lost; {format} format at first"
+            )?;
+        }
+        if self.has_handovers() {
+            let Options { handover_interval_max: interval, piece_bytes, .. } = self;
+            writeln!(
+                f,
+                "shards split or merge up to {interval:?} apart, in pieces of {piece_bytes} B"
+            )?;
+        }
+        if self.has_worst_day {
+            writeln!(f, "at the end most nodes are lost for good, if their formats allow it")?;
+        }
+        if let Some(combined) = &self.combined {
+            writeln!(f, "{combined}")?;
+        }
+        write!(f, "fault rates:")?;
+        for (name, rate) in self.faults.named().into_iter().filter(|(_, rate)| *rate > 0) {
+            write!(f, " {name} {rate}")?;
+        }
+        Ok(())
+    }
+}

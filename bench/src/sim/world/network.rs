@@ -1,0 +1,156 @@
+//! The network between the simulated nodes: delays, losses, and the state of connections.
+//!
+//! A connection silently loses messages only while a direction is dead; Raft messages and snapshots
+//! are also lost at the rate that the options give, and only Raft messages and lane heartbeats are
+//! duplicated or reordered. The product's transport guarantees the same.
+//!
+//! What is absent: the times at which links fail and heal (`faults`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use flotilla_router::peer::{Class, PeerMessage};
+
+use crate::sim::clock::{Nanos, nanos};
+use crate::sim::state::{SimEvent, SimState};
+
+/// The longest time until a connection is established again.
+const RECONNECT_MAX: Duration = Duration::from_millis(200);
+
+/// One direction between two nodes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Direction {
+    /// Number of faults that keep it dead.
+    cuts: u32,
+    /// Additional latency.
+    slowness: Duration,
+}
+
+/// All links.
+#[derive(Debug)]
+pub struct Network {
+    directions: BTreeMap<(usize, usize), Direction>,
+    /// Arrival time of the last message of a connection: later messages do not arrive before it.
+    last: BTreeMap<(usize, usize, Class), Nanos>,
+    /// By pair, the lower node first: the incarnations of the connected nodes.
+    connected: BTreeMap<(usize, usize), (u64, u64)>,
+}
+
+/// The pair in ascending order.
+pub fn pair(a: usize, b: usize) -> (usize, usize) {
+    (a.min(b), a.max(b))
+}
+
+impl Network {
+    /// A network without faults between this many nodes.
+    pub fn new(nodes: usize) -> Network {
+        let directions = BTreeMap::new();
+        let mut network = Network { directions, last: BTreeMap::new(), connected: BTreeMap::new() };
+        (0..nodes).for_each(|at| network.add(at));
+        network
+    }
+
+    /// Adds a node: the next index.
+    pub fn add(&mut self, at: usize) {
+        for other in 0..at {
+            self.directions.insert((at, other), Direction::default());
+            self.directions.insert((other, at), Direction::default());
+        }
+    }
+
+    fn direction(&mut self, from: usize, to: usize) -> &mut Direction {
+        self.directions.get_mut(&(from, to)).expect("two nodes of this network")
+    }
+
+    /// Adds a fault that keeps the direction dead.
+    pub fn cut(&mut self, from: usize, to: usize) {
+        self.direction(from, to).cuts += 1;
+    }
+
+    /// Ends such a fault.
+    pub fn heal(&mut self, from: usize, to: usize) {
+        let cuts = &mut self.direction(from, to).cuts;
+        *cuts = cuts.saturating_sub(1);
+    }
+
+    /// Sets the additional latency.
+    pub fn slow(&mut self, from: usize, to: usize, by: Duration) {
+        self.direction(from, to).slowness = by;
+    }
+
+    /// Ends all faults.
+    pub fn heal_all(&mut self) {
+        self.directions.values_mut().for_each(|direction| *direction = Direction::default());
+    }
+
+    /// True if messages are delivered in both directions.
+    pub fn is_whole(&self, a: usize, b: usize) -> bool {
+        [(a, b), (b, a)].iter().all(|ends| self.directions[ends].cuts == 0)
+    }
+
+    /// The incarnations of the connected nodes, the lower node's first.
+    pub fn connection(&self, a: usize, b: usize) -> Option<(u64, u64)> {
+        self.connected.get(&pair(a, b)).copied()
+    }
+
+    /// Records a connection.
+    pub fn set_connection(&mut self, a: usize, b: usize, lives: Option<(u64, u64)>) {
+        match lives {
+            Some(lives) => self.connected.insert(pair(a, b), lives),
+            None => self.connected.remove(&pair(a, b)),
+        };
+    }
+
+    /// Schedules a check of the connection by both ends.
+    pub fn review(&self, sim: &mut SimState, a: usize, b: usize) {
+        let most = match self.connected.contains_key(&pair(a, b)) {
+            true => sim.options.notice_max,
+            false => RECONNECT_MAX,
+        };
+        let delay = sim.delay(most);
+        let (a, b) = pair(a, b);
+        sim.after(delay, SimEvent::Connection(a, b));
+    }
+
+    /// Sends a message on its way.
+    pub fn send(&mut self, sim: &mut SimState, from: usize, to: usize, message: PeerMessage) {
+        sim.count("messages sent");
+        let Direction { cuts, slowness } = *self.direction(from, to);
+        let lives = self.connected.get(&pair(from, to)).copied();
+        let (Some((low, high)), 0) = (lives, cuts) else {
+            return sim.count("messages lost");
+        };
+        let life = if to < from { low } else { high };
+        let is_raft = matches!(message, PeerMessage::Raft(_) | PeerMessage::LaneHeartbeat(_));
+        let may_be_lost = is_raft || matches!(message, PeerMessage::Snapshot(_));
+        let lost = if is_raft { sim.options.lost } else { sim.options.lost / 10 };
+        if may_be_lost && sim.random.permille(lost) {
+            return sim.count("messages lost");
+        }
+        let (low, high) = sim.options.latency;
+        let mut copies = 1;
+        if is_raft && sim.random.permille(sim.options.doubled) {
+            sim.count("messages doubled");
+            copies = 2;
+        }
+        for copy in 0..copies {
+            let mut at = sim.now + nanos(sim.random.delay(low, high) + slowness);
+            let overtaken = is_raft && sim.random.permille(sim.options.reordered);
+            if overtaken || copy > 0 {
+                sim.count("messages overtaken");
+                at += nanos(sim.random.delay(low, high * 4));
+            } else {
+                let last = self.last.entry((from, to, message.class())).or_default();
+                at = at.max(*last);
+                *last = at;
+            }
+            let message = Box::new(message.clone());
+            sim.at(at, SimEvent::Message { from, to, life, message });
+        }
+    }
+
+    /// True if a message in flight is delivered.
+    pub fn arrives(&self, from: usize, to: usize) -> bool {
+        self.directions[&(from, to)].cuts == 0
+    }
+}

@@ -12,7 +12,7 @@ COPY . .
 ARG FLOTILLA_COMMIT
 RUN CARGO_PROFILE_RELEASE_DEBUG=false cargo build --release --locked --bin flotilla
 
-# New volumes take their owner from the folders that they cover.
+# A new volume inherits the owner of its mount point.
 WORKDIR /image
 RUN install -D -s /source/target/release/flotilla bin/flotilla \
  && install /bin/busybox bin/ \

@@ -7,7 +7,7 @@ name: flotilla
 
 x-container: &container
   image: flotilla
-  # The image is built here. One of that name in a registry would be another project's.
+  # The image is built here. An image of that name in a registry would belong to another project.
   pull_policy: never
   read_only: true
   cap_drop: [ALL]
@@ -32,7 +32,7 @@ x-node: &node
     nofile: 65536
 
 services:
-  # Creates what is missing, and ends. The key of the authority is in a volume that the nodes do not have.
+  # Creates the CA, certificate and password if they are missing, then exits. The nodes do not mount the CA key's volume.
   certs:
     <<: *container
     build:

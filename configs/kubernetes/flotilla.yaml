@@ -1,7 +1,7 @@
 # Three nodes or more with TLS and a password, for Kubernetes 1.28 or newer. They need the secret `flotilla` and your build of
 # the image: docs/operate/packages.md
 
-# A name for each node: for the others, which must find it before it is ready, and for Prometheus.
+# Gives each node a DNS name, for Prometheus and for its peers, which must resolve it before it is ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -15,7 +15,7 @@ spec:
     - {name: peer, port: 7101, targetPort: peer}
     - {name: admin, port: 7201, targetPort: admin}
 ---
-# For clients and operators: any node that is ready takes any key.
+# For clients and operators: any ready node serves any key.
 apiVersion: v1
 kind: Service
 metadata:
@@ -45,11 +45,11 @@ metadata:
   labels: {app.kubernetes.io/name: flotilla}
 spec:
   serviceName: flotilla-peers
-  # At least as many as FLOTILLA_FOUNDERS lists. Further pods join by themselves; drain a node before its pod goes.
+  # At least as many as FLOTILLA_FOUNDERS lists. Further pods join by themselves; drain a node before scaling down.
   replicas: 3
   # Founders get the numbers of their pods as ids. Later nodes get the next free id.
   ordinals: {start: 1}
-  # No node is ready without the others. Updates still replace one pod at a time.
+  # Start all pods at once, since no node becomes ready alone. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
@@ -58,10 +58,10 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: flotilla}
     spec:
-      # On SIGTERM a node answers its clients and transfers its leaderships, within ten seconds on a sound disk.
+      # On SIGTERM a node answers its clients and transfers its leaderships, within ten seconds on a healthy disk.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
-      # They would be variables such as FLOTILLA_PORT, which look like settings.
+      # Service links would inject variables such as FLOTILLA_PORT, which look like settings.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
@@ -98,10 +98,10 @@ spec:
               value: flotilla-peers.$(NAMESPACE).svc
             - name: FLOTILLA_PEER_ANNOUNCE
               value: $(POD).$(PODS):7101
-            # A pod with an empty volume founds the cluster with these, or joins it if it exists.
+            # A pod with an empty volume bootstraps the cluster with these nodes, or joins it if it exists.
             - name: FLOTILLA_FOUNDERS
               value: flotilla-1.$(PODS):7101,flotilla-2.$(PODS):7101,flotilla-3.$(PODS):7101
-            # All pods: the cluster is found even if all founders have lost their volumes.
+            # Resolves to all pods, so that the cluster is found even if all founders have lost their volumes.
             - name: FLOTILLA_JOIN
               value: $(PODS):7101
             # Kubernetes 1.35 copies this label from the machine to the pod. Without it the node has no zone.
@@ -154,6 +154,6 @@ spec:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
-        # Three times the live data and 2 GiB, on a disk that honours syncs.
+        # Three times the live data plus 2 GiB, on a disk that honours fsync.
         resources:
           requests: {storage: 20Gi}

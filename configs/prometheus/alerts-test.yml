@@ -56,8 +56,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: "a is not connected with 1 nodes in both directions"
-              description: "`flotilla status` says which, and why. A node that others cannot connect to does not replicate the shards that they lead."
+              summary: "a has no two-way connection to 1 nodes"
+              description: "`flotilla status` says which nodes, and why. A node that a leader cannot connect to gets no entries from it."
       - eval_time: 3m
         alertname: FlotillaDiskFull
         exp_alerts: []
@@ -84,7 +84,7 @@ tests:
           - exp_labels: { severity: page, cluster: c }
             exp_annotations:
               summary: "half or more of the nodes of c do not answer"
-              description: "Shards without a majority of their replicas serve nothing until nodes come back."
+              description: "Shards without a quorum are unavailable until their nodes return."
       - eval_time: 4m
         alertname: FlotillaShardsLeaderless
         exp_alerts: []
@@ -287,8 +287,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: days }
             exp_annotations:
-              summary: "the disk of days fills up: 23% are free"
-              description: "Less than a tenth is free, or nothing will be within a day if it goes on like this. The node refuses new data before the disk is full."
+              summary: "the disk of days is filling up: 23% free"
+              description: "Less than 10 % is free, or the disk will be full within a day at this rate. The node rejects new data when only storage.disk_reserve is left."
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="FlotillaDiskFilling", alertstate="firing"})
         eval_time: 489m
@@ -313,8 +313,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, instance: soon }
             exp_annotations:
-              summary: "the certificate of soon ends in 10d 0h 0m 0s"
-              description: "Clients will refuse it then, and other nodes a month later. `flotilla status` says whether to renew it, an intermediate or the authority."
+              summary: "the certificate of soon expires in 10d 0h 0m 0s"
+              description: "Clients will reject it then, and other nodes 30 days later. `flotilla status` says whether the certificate, an intermediate or the CA expires."
 
   # The backups of `c` end after the first one, and the node that made it is restarted. `d` never had any.
   - interval: 15m
@@ -335,7 +335,7 @@ tests:
           - exp_labels: { severity: ticket, cluster: c }
             exp_annotations:
               summary: "the last backup of c is 1d 13h 0m 0s old"
-              description: "What was written since would be lost with the cluster. Run `flotilla backup create`, and see why its schedule did not."
+              description: "Losing the cluster would lose all writes since then. Run `flotilla backup create`, and check the backup job."
 
   # `ends` ends two minutes after each start, `new` is one of a rolling restart.
   - interval: 1m

@@ -3,8 +3,8 @@
 #   promtool check rules configs/prometheus/alerts.yml
 #   promtool test rules configs/prometheus/*-test.yml
 #
-# docs/operate/runbook.md#alerts says what to do about each alert, and docs/operate/monitoring.md how `flotilla-bench alerts` checks
-# them. That takes each multiple of 60 in an expression for seconds.
+# docs/operate/runbook.md#alerts says what to do about each alert. `flotilla-bench alerts` tests the rules at a higher
+# speed, and treats every multiple of 60 in an expression as seconds (docs/operate/monitoring.md#how-they-are-checked).
 #
 # increase() ignores what a counter has at its first scrape, such as damage that was found while the node started. So
 # alerts about single events also match counters above 0 of processes that started within the same period.
@@ -14,7 +14,7 @@ groups:
   - name: flotilla
     rules:
       - record: cluster:flotilla_backup_timestamp_seconds:max
-        # Nodes forget their last backup when they restart. This series feeds on itself, and so remembers it for as long
+        # Nodes forget their last backup when they restart. This rule reads its own series, and so remembers it for as long
         # as the cluster is scraped.
         expr: |
           max by (cluster) (
@@ -38,10 +38,10 @@ groups:
           severity: page
         annotations:
           summary: "half or more of the nodes of {{ $labels.cluster }} do not answer"
-          description: "Shards without a majority of their replicas serve nothing until nodes come back."
+          description: "Shards without a quorum are unavailable until their nodes return."
 
       - alert: FlotillaNoLossSurvived
-        # Meant are clusters of three nodes or more, and those that were so lately, unless they keep a single copy.
+        # Applies to clusters that have three nodes or more, or tolerated a failure in the last week, unless copies is 1.
         expr: |
           min by (cluster) (flotilla_losses_survived) < 1
             and (count by (cluster) (up{job="flotilla"}) >= 3
@@ -52,7 +52,7 @@ groups:
           severity: page
         annotations:
           summary: "{{ $labels.cluster }} does not survive the loss of another node"
-          description: "For half an hour some shard has had no replica to spare. `flotilla status` says what is missing. Stop no node."
+          description: "For half an hour, one more failure would have cost some shard its quorum. `flotilla status` says what is missing. Stop no node."
 
       - alert: FlotillaZoneDown
         expr: max by (cluster, zone) (flotilla_zone_up) == 0
@@ -61,10 +61,10 @@ groups:
           severity: page
         annotations:
           summary: "zone {{ $labels.zone }} of {{ $labels.cluster }} is down"
-          description: "No node of the other zones reaches any of its nodes. `flotilla status` says whether all shards serve. Stop no node."
+          description: "The other zones reach none of its nodes. `flotilla status` says whether all shards are available. Stop no node."
 
       - alert: FlotillaZoneLossNotSurvived
-        # While a zone is down the others are needed, which is no news. `for` leaves time for replicas to move.
+        # Suppressed while a zone is down, since the other zones are then needed anyway. `for` leaves time for replicas to move.
         expr: |
           min by (cluster, zone) (flotilla_zone_loss_survived) == 0
             unless on (cluster) max by (cluster, zone) (flotilla_zone_up) == 0
@@ -73,7 +73,7 @@ groups:
           severity: ticket
         annotations:
           summary: "{{ $labels.cluster }} does not survive the loss of zone {{ $labels.zone }}"
-          description: "Some shards, or the lists of nodes and users, have no majority without it. `flotilla status` says what to do."
+          description: "Some shards, or the meta group, have no quorum without this zone. `flotilla status` says what to do."
 
       - alert: FlotillaMovesStuck
         expr: |
@@ -84,7 +84,7 @@ groups:
           severity: ticket
         annotations:
           summary: "{{ $value }} replicas of {{ $labels.cluster }} wait to be moved"
-          description: "None has moved for half an hour: a join, drain or replacement does not end. `flotilla node list` says what it waits for."
+          description: "No replica has moved for half an hour, so a join, drain or replacement is stuck. `flotilla node list` says what it waits for."
 
       - alert: FlotillaRestarts
         expr: changes(process_start_time_seconds{job="flotilla"}[15m]) > 3
@@ -92,7 +92,7 @@ groups:
           severity: page
         annotations:
           summary: "{{ $labels.instance }} was restarted {{ $value }} times within a quarter of an hour"
-          description: "It ends soon after each start; the end of its log says why. While it starts, it replaces no other node."
+          description: "The node is crash-looping; the end of its log says why. While it restarts, it adds no fault tolerance."
 
       - alert: FlotillaShardsLeaderless
         expr: max by (instance) (flotilla_shards_leaderless) > 0
@@ -110,11 +110,11 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "{{ $labels.instance }} lost journal content of {{ $value }} replicas"
+          summary: "{{ $labels.instance }} lost journal records of {{ $value }} replicas"
           description: "These replicas no longer vote or acknowledge; their shards have one replica fewer. The disk or its file system damaged the journal."
 
       - alert: FlotillaLeaderChanges
-        # A rolling restart changes each leader about four times, and is over then.
+        # A rolling restart changes each leader about four times, but does not last for half an hour.
         expr: sum by (instance) (increase(flotilla_shard_leader_changes_total[15m])) > 4 * sum by (instance) (flotilla_shards)
         for: 30m
         labels:
@@ -129,8 +129,8 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $value }} replicas on {{ $labels.instance }} do not keep up with applying"
-          description: "More than 10,000 committed entries wait to be applied for ten minutes."
+          summary: "{{ $value }} replicas on {{ $labels.instance }} have an apply backlog"
+          description: "For ten minutes, more than 10,000 committed entries have been waiting to be applied."
 
       - alert: FlotillaNotReady
         expr: max by (instance) (flotilla_ready) == 0
@@ -156,8 +156,8 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $labels.instance }} is not connected with {{ $value }} nodes in both directions"
-          description: "`flotilla status` says which, and why. A node that others cannot connect to does not replicate the shards that they lead."
+          summary: "{{ $labels.instance }} has no two-way connection to {{ $value }} nodes"
+          description: "`flotilla status` says which nodes, and why. A node that a leader cannot connect to gets no entries from it."
 
       - alert: FlotillaWritesInDoubt
         expr: |
@@ -206,7 +206,7 @@ groups:
           description: "Reads and deletes work. Free space on the disk of its data directory; no restart is needed."
 
       - alert: FlotillaDiskFilling
-        # No trend in a node's first hour: what it receives when it joins would be taken for its pace.
+        # No trend in a node's first hour: the data that it receives on joining would look like steady growth.
         expr: |
           min by (instance) (flotilla_disk_free_bytes / flotilla_disk_size_bytes) < 0.1
             or min by (instance) (flotilla_disk_free_bytes / flotilla_disk_size_bytes < 0.4
@@ -215,8 +215,8 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "the disk of {{ $labels.instance }} fills up: {{ $value | humanizePercentage }} are free"
-          description: "Less than a tenth is free, or nothing will be within a day if it goes on like this. The node refuses new data before the disk is full."
+          summary: "the disk of {{ $labels.instance }} is filling up: {{ $value | humanizePercentage }} free"
+          description: "Less than 10 % is free, or the disk will be full within a day at this rate. The node rejects new data when only storage.disk_reserve is left."
 
       - alert: FlotillaDiskFullSoon
         # FlotillaDiskFilling looks at six hours, and notices a sudden load late. This metric remembers a short
@@ -226,8 +226,8 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "the disk of {{ $labels.instance }} is full in {{ $value | humanizeDuration }}"
-          description: "It has been filling at such a pace for twenty minutes. Find what writes, or add space."
+          summary: "the disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}"
+          description: "It has been filling at this rate for twenty minutes. Find the writer, or add space."
 
       - alert: FlotillaDiskSlow
         expr: max by (instance) (flotilla_disk_slow) > 0
@@ -243,8 +243,8 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $labels.instance }} leads nothing: its clock is off"
-          description: "It differs from the median of all nodes by more than raft.clock_skew_max. Set it right."
+          summary: "{{ $labels.instance }} cannot lead because of clock skew"
+          description: "Its clock differs from the median of all nodes by more than raft.clock_skew_max. Check NTP."
 
       - alert: FlotillaRowsLost
         expr: |
@@ -262,18 +262,18 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "the disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to sync (p99)"
-          description: "Every write waits for the second fastest disk of three. A slow disk delays writes when another node is away."
+          summary: "fsync on {{ $labels.instance }} takes {{ $value | humanizeDuration }} (p99)"
+          description: "Writes wait for the second fastest of three disks, so this disk delays them whenever another node is down."
 
       - alert: FlotillaPeersRefuse
-        # A node that is refused tries again every second. Single refusals are those of nodes that were removed.
+        # A node that is refused tries again every second. Isolated refusals come from removed nodes.
         expr: sum by (instance) (increase(flotilla_peer_rejected_handshakes_total[2m])) > 0
         for: 5m
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $labels.instance }} refuses nodes that want to connect"
-          description: "Another cluster, another version, or a node with a new data directory. The log says which."
+          summary: "{{ $labels.instance }} rejects peer handshakes"
+          description: "The peer belongs to another cluster, runs an incompatible release, or has a new data directory. The log says which."
 
       - alert: FlotillaCheckpointsFail
         expr: |
@@ -286,7 +286,7 @@ groups:
           description: "The store's disk is full or failing. Memory and journal grow until checkpoints succeed."
 
       - alert: FlotillaCommandsRefused
-        # The window is shorter than `for`: the refusals of a node in the second before its stop must not suffice.
+        # The window is shorter than `for`: the refusals during a graceful shutdown must not trigger the alert.
         expr: |
           sum by (instance) (rate(flotilla_resp_errors_total{kind=~"busy|try_again|disk_full|internal"}[1m]))
             > 0.01 * sum by (instance) (rate(flotilla_resp_commands_total[1m]))
@@ -295,7 +295,7 @@ groups:
           severity: ticket
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value | humanize }} commands a second"
-          description: "More than one in a hundred valid commands failed for a reason on the side of the cluster. flotilla_resp_errors_total has the kinds."
+          description: "More than 1 % of valid commands failed with a server-side error. flotilla_resp_errors_total has the kinds."
 
       - alert: FlotillaWritesStalled
         expr: sum by (instance) (rate(flotilla_shard_writes_stalled_seconds_total[5m])) > 0.05
@@ -303,8 +303,8 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "writes on {{ $labels.instance }} wait {{ $value | humanizePercentage }} of the time"
-          description: "They go at the speed of the store: more is written than the disk or the processor can follow."
+          summary: "writes on {{ $labels.instance }} are stalled {{ $value | humanizePercentage }} of the time"
+          description: "Writes are throttled because checkpoints cannot keep up: the disk or the CPU is too slow for the write rate."
 
       - alert: FlotillaConnectionsRefused
         expr: |
@@ -325,13 +325,13 @@ groups:
           description: "It runs with --insecure: anyone who reaches its ports can read and change all data."
 
       - alert: FlotillaCertificateEnds
-        # Also for its intermediates and its authority.
+        # The metric also covers the intermediates and the CA.
         expr: (min by (instance) (flotilla_certificate_expiry_seconds) > 0) - time() < 14 * 86400
         labels:
           severity: ticket
         annotations:
-          summary: "the certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: "Clients will refuse it then, and other nodes a month later. `flotilla status` says whether to renew it, an intermediate or the authority."
+          summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Clients will reject it then, and other nodes 30 days later. `flotilla status` says whether the certificate, an intermediate or the CA expires."
 
       - alert: FlotillaBackupOld
         # A day and a half: for backups that are made once a day.
@@ -340,7 +340,7 @@ groups:
           severity: ticket
         annotations:
           summary: "the last backup of {{ $labels.cluster }} is {{ $value | humanizeDuration }} old"
-          description: "What was written since would be lost with the cluster. Run `flotilla backup create`, and see why its schedule did not."
+          description: "Losing the cluster would lose all writes since then. Run `flotilla backup create`, and check the backup job."
 
       - alert: FlotillaBackupMissing
         expr: cluster:flotilla_backup_timestamp_seconds:max == 0
@@ -349,7 +349,7 @@ groups:
           severity: ticket
         annotations:
           summary: "no backup of {{ $labels.cluster }} is known"
-          description: "All data would be lost with the cluster. Schedule `flotilla backup create`, or see why its schedule has never worked."
+          description: "Losing the cluster would lose all data. Schedule `flotilla backup create`, or find out why the job has never succeeded."
 
       - alert: FlotillaKeysClosed
         expr: max by (instance) (flotilla_shards_restoring) > 0
@@ -358,7 +358,7 @@ groups:
           severity: ticket
         annotations:
           summary: "keys on {{ $labels.instance }} are closed for a restore"
-          description: "Requests for them are refused, and backups. If no restore is running, repeat it, or end it with `flotilla backup restore --cancel`."
+          description: "Requests for these keys are refused, and so are backups. If no restore is running, repeat it, or end it with `flotilla backup restore --cancel`."
 
       - alert: FlotillaKeysLocked
         expr: max by (instance) (flotilla_shards_oldest_lock_age_seconds) > 60
@@ -367,7 +367,7 @@ groups:
           severity: page
         annotations:
           summary: "keys on {{ $labels.instance }} have been locked for {{ $value | humanizeDuration }}"
-          description: "Requests for them fail, and backups. Their transaction needs a shard that cannot serve: `flotilla status` names it."
+          description: "Requests for these keys fail, and so do backups. Their transaction needs an unavailable shard, which `flotilla status` names."
 
       - alert: FlotillaVersionsDiffer
         expr: count by (cluster) (count by (cluster, version) (flotilla_build_info)) > 1
@@ -376,7 +376,7 @@ groups:
           severity: ticket
         annotations:
           summary: "nodes of {{ $labels.cluster }} run different versions"
-          description: "Fine during an upgrade, not for hours."
+          description: "A rolling upgrade has been incomplete for four hours. Upgrade the remaining nodes."
 
       - alert: FlotillaFileDescriptors
         expr: process_open_fds{job="flotilla"} / process_max_fds{job="flotilla"} > 0.8

@@ -7,5 +7,5 @@ datasources:
     access: proxy
     url: http://127.0.0.1:9090
     jsonData:
-      # The scrape interval: the windows of rates follow from it.
+      # The scrape interval, from which Grafana derives the windows of rate().
       timeInterval: 15s

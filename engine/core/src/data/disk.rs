@@ -369,7 +369,8 @@ fn log_shortage(reading: &Reading, reserve_bytes: u64) {
     let free = reading.free_bytes.map_or_else(|| "an unknown amount".to_owned(), mib);
     tracing::error!(
         "the disk has {free} free, and the node keeps a reserve of {} (storage.disk_reserve), or room for its {} of \
-         rows in memory if that is more: free some space, or use the settings for small volumes in docs/operate/run.md",
+         rows in memory if that is more: free some space, or use the settings for small volumes in \
+         docs/operate/run.md#small-volumes",
         mib(reserve_bytes),
         mib(reading.unwritten_bytes)
     );

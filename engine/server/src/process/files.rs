@@ -216,7 +216,7 @@ fn small_volume(settings: &Settings, folder: &Path) -> Option<String> {
         format!(
             "data_dir {} has {} free, so writes would be refused: the node needs its reserve (storage.disk_reserve, \
              {reserve}) and {FIRST_SEGMENTS} journal files (storage.segment_bytes, {segment}) before any data. Use a \
-             larger volume, or the settings for small ones in docs/operate/run.md",
+             larger volume, or the settings for small ones in docs/operate/run.md#small-volumes",
             settings.data_dir.display(),
             Size::mib(free >> 20)
         )

@@ -216,7 +216,7 @@ impl AdminNode for NodeAccess {
         let full = reserve.map(|bytes| {
             format!(
                 "its disk must have more free than the reserve of {} (storage.disk_reserve): delete keys, enlarge the \
-                 volume, or use the settings for small ones in docs/operate/run.md",
+                 volume, or use the settings for small ones in docs/operate/run.md#small-volumes",
                 Size::bytes(bytes)
             )
         });

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use flotilla_router::peer::PeerMessage;
-use flotilla_router::peer::frame::{Assembly, Cut, Parsed, decode_frame, encode_frame, parse};
+use flotilla_router::transport::PeerMessage;
+use flotilla_router::transport::frame::{
+    Assembly, FrameLimits, ParseResult, decode_frame, encode_frame, parse,
+};
 use flotilla_shard::raft::{Entry, Index, Message, Position, ReplicaId, Round, Term};
 use flotilla_shard::{GroupId, GroupMessage, LaneGenerations};
 
@@ -47,7 +49,7 @@ fn appends() -> VecDeque<PeerMessage> {
 
 fn encoded(mut messages: VecDeque<PeerMessage>) -> BytesMut {
     let mut buffer = BytesMut::new();
-    let cut = Cut { target_bytes: FRAME_BYTES_MAX, frame_bytes_max: FRAME_BYTES_MAX };
+    let cut = FrameLimits { target_bytes: FRAME_BYTES_MAX, frame_bytes_max: FRAME_BYTES_MAX };
     let encoded = encode_frame(&mut messages, cut, &mut buffer, |_| {});
     assert_eq!(encoded.messages as u64, MESSAGES);
     buffer
@@ -55,7 +57,7 @@ fn encoded(mut messages: VecDeque<PeerMessage>) -> BytesMut {
 
 fn decoded(mut buffer: BytesMut) -> Vec<PeerMessage> {
     let mut out = Vec::with_capacity(MESSAGES as usize);
-    let Ok(Parsed::Frame(frame)) = parse(&mut buffer, FRAME_BYTES_MAX) else {
+    let Ok(ParseResult::Frame(frame)) = parse(&mut buffer, FRAME_BYTES_MAX) else {
         panic!("the buffer holds one frame");
     };
     let mut assembly = Assembly::new(FRAME_BYTES_MAX);

@@ -62,12 +62,12 @@ pub mod server {
 
     /// Names of the files in a folder with certificates.
     pub mod certs {
-        pub use flotilla_router::tls::{AUTHORITIES, CERTIFICATE, KEY};
+        pub use flotilla_router::transport::tls::{AUTHORITIES, CERTIFICATE, KEY};
     }
 
     /// Name resolution: listening on all addresses of a name, connecting to the first that accepts.
     pub mod addresses {
-        pub use flotilla_router::sockets::{connect, listen, resolve};
+        pub use flotilla_router::transport::sockets::{connect, listen, resolve};
     }
 
     /// The server for Redis clients: clients in any language can use the cluster through any node.

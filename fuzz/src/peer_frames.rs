@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_router::peer::PeerMessage;
-use flotilla_router::peer::frame::{
-    Assembly, Cut, Decoded, FrameError, Parsed, decode_frame, encode_fragment, encode_frame,
-    encode_keepalive, parse,
+use flotilla_router::transport::PeerMessage;
+use flotilla_router::transport::frame::{
+    Assembly, FrameContent, FrameError, FrameLimits, ParseResult, decode_frame, encode_fragment,
+    encode_frame, encode_keepalive, parse,
 };
 
 use crate::choices::{Choices, pieces};
@@ -69,8 +69,8 @@ fn decode(stream: &[u8], lengths: &[u8], frame_bytes_max: usize) -> Found {
         buffer.extend_from_slice(piece);
         loop {
             let frame = match bounded(1024, || parse(&mut buffer, frame_bytes_max)) {
-                Ok(Parsed::Frame(frame)) => frame,
-                Ok(Parsed::Missing(bytes)) => {
+                Ok(ParseResult::Frame(frame)) => frame,
+                Ok(ParseResult::Missing(bytes)) => {
                     assert!(bytes > 0 && buffer.len() + bytes <= frame_bytes_max);
                     break;
                 }
@@ -95,8 +95,8 @@ fn decode_one(
         + messages.len() * 2 * size_of::<PeerMessage>()
         + 4 * FRAME_BYTES_MAX;
     match bounded(bytes_max, || decode_frame(frame.clone(), assembly, messages))? {
-        Decoded::Messages(count) => assert!(messages.len() - before <= count && count > 0),
-        Decoded::Keepalive(sign) => {
+        FrameContent::Messages(count) => assert!(messages.len() - before <= count && count > 0),
+        FrameContent::Keepalive(sign) => {
             let mut anew = BytesMut::new();
             encode_keepalive(&mut anew, sign);
             assert_eq!(anew[8..], frame, "a sign of life has one form");
@@ -131,7 +131,7 @@ fn check(message: &PeerMessage) {
 fn encode(message: &PeerMessage) -> BytesMut {
     let mut queue = VecDeque::from([message.clone()]);
     let mut buffer = BytesMut::new();
-    let cut = Cut { target_bytes: 1, frame_bytes_max: ANEW_BYTES_MAX };
+    let cut = FrameLimits { target_bytes: 1, frame_bytes_max: ANEW_BYTES_MAX };
     let encoded = encode_frame(&mut queue, cut, &mut buffer, |_| {});
     assert_eq!(encoded.messages, 1, "it came in a frame, and fits one");
     buffer

@@ -7,18 +7,19 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_router::peer::frame::{
-    Cut, Keepalive, encode_fragment, encode_frame, encode_keepalive,
+use flotilla_router::cluster::membership::{ListedNode, MemberState, NodeList};
+use flotilla_router::cluster::users::UserList;
+use flotilla_router::transport::frame::{
+    FrameLimits, Keepalive, encode_fragment, encode_frame, encode_keepalive,
 };
-use flotilla_router::nodes::{ListedNode, NodeList, MemberState};
-use flotilla_router::peer::{ForwardedRequest, PeerMessage};
-use flotilla_router::users::UserList;
+use flotilla_router::transport::{ForwardedRequest, PeerMessage};
 use flotilla_shard::raft::{AppendOutcome, Entry as LogEntry, Index, Position, Round, Term};
 use flotilla_shard::snapshot::{AbortReason, DeclineReason, Offer, Summary, TransferId};
 use flotilla_shard::{
-    Answer, BatchChange, Consistency, Descriptor, Entry, Epoch, GroupId, GroupMessage, KeyRange, LaneGenerations,
-    Members, Message, NodeId, Operation, Origin, Placement, Refusal, ReplicaDescriptor, ReplicaId, ReplicaNews,
-    ReplicaNote, ShardReport, SnapshotMessage, Write, WriteOutcome, Writer,
+    Answer, BatchChange, Consistency, Descriptor, Entry, Epoch, GroupId, GroupMessage, KeyRange,
+    LaneGenerations, Members, Message, NodeId, Operation, Origin, Placement, Refusal,
+    ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote, ShardReport, SnapshotMessage, Write,
+    WriteOutcome, Writer,
 };
 
 /// Target, name of the seed, bytes.
@@ -167,8 +168,13 @@ fn requests() -> Vec<PeerMessage> {
 }
 
 fn replies() -> Vec<PeerMessage> {
-    let entry =
-        || Entry { value: Bytes::from_static(b"value"), version: 5, expires_at_ms: Some(99) , left_ms: None, kind: flotilla_shard::Kind::String };
+    let entry = || Entry {
+        value: Bytes::from_static(b"value"),
+        version: 5,
+        expires_at_ms: Some(99),
+        left_ms: None,
+        kind: flotilla_shard::Kind::String,
+    };
     let descriptor = Descriptor {
         group: GroupId(7),
         range: KeyRange::new("a", Some("m".into())),
@@ -228,17 +234,27 @@ fn messages_about_members() -> Vec<PeerMessage> {
 fn peer_frames(seeds: &mut Vec<Seed>) {
     let raft = |message| {
         let (from, to) = (ReplicaId(1), ReplicaId(2));
-        PeerMessage::Raft(GroupMessage { group: GroupId(7), from, to, generations: LaneGenerations::default(), piggyback: None, message })
+        PeerMessage::Raft(GroupMessage {
+            group: GroupId(7),
+            from,
+            to,
+            generations: LaneGenerations::default(),
+            piggyback: None,
+            message,
+        })
     };
     let mut all: Vec<PeerMessage> = raft_messages().into_iter().map(raft).collect();
     all.extend(requests());
     all.extend(replies());
     all.extend(snapshot_messages().into_iter().map(PeerMessage::Snapshot));
     all.push(PeerMessage::CursorLookup { cursor: 7 });
-    all.extend([None, Some(Bytes::from_static(b"key"))].map(|next| PeerMessage::CursorPosition { cursor: 7, next }));
+    all.extend(
+        [None, Some(Bytes::from_static(b"key"))]
+            .map(|next| PeerMessage::CursorPosition { cursor: 7, next }),
+    );
 
     let frame = |messages: &[PeerMessage]| {
-        let cut = Cut { target_bytes: 64 << 10, frame_bytes_max: 64 << 10 };
+        let cut = FrameLimits { target_bytes: 64 << 10, frame_bytes_max: 64 << 10 };
         let mut stream = BytesMut::new();
         let mut queue = VecDeque::from(messages.to_vec());
         encode_frame(&mut queue, cut, &mut stream, |_| {});

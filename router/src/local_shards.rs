@@ -4,9 +4,10 @@
 
 use flotilla_shard::diagnosis::Diagnosis;
 use flotilla_shard::effects::Event;
+use flotilla_shard::replica::OverdueTransaction;
 use flotilla_shard::{
-    Answer, Descriptor, GroupId, GroupMessage, LaneHeartbeat, Lanes, NodeId, Operation, Overdue,
-    Request, SnapshotMessage,
+    Answer, Descriptor, GroupId, GroupMessage, LaneHeartbeat, Lanes, NodeId, Operation, Request,
+    SnapshotMessage,
 };
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
@@ -55,7 +56,7 @@ pub trait LocalShards: Send + Sync + 'static {
         self.handle().spawn(task);
     }
     /// Takes the transactions that leaders here have reported since the last call.
-    fn take_overdue(&self) -> Vec<Overdue> {
+    fn take_overdue(&self) -> Vec<OverdueTransaction> {
         Vec::new()
     }
     /// Takes the shards whose leaders here have asked, since the last call, for their handovers to go on.
@@ -152,7 +153,7 @@ impl LocalShards for Lanes {
         own.unwrap_or(&handles[crate::environment::thread_slot() % handles.len()]).spawn(task);
     }
 
-    fn take_overdue(&self) -> Vec<Overdue> {
+    fn take_overdue(&self) -> Vec<OverdueTransaction> {
         Lanes::take_overdue(self)
     }
 

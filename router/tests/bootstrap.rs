@@ -4,12 +4,12 @@ use crate::peer::support::{
     envelope, incarnation, listen, read_envelope, recorder, reserve_port, within,
 };
 use bytes::Bytes;
-use flotilla_router::bootstrap::{
+use flotilla_router::cluster::bootstrap::{
     BootstrapError, BootstrapOptions, BootstrapRecord, BootstrapState, BootstrapStore, StoreError,
     agree,
 };
-use flotilla_router::peer::{PeerMetrics, TcpTransport, TransportOptions};
-use flotilla_router::tls::Tls;
+use flotilla_router::transport::tls::Tls;
+use flotilla_router::transport::{PeerMetrics, TcpTransport, TransportOptions};
 use flotilla_shard::{GroupId, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -515,7 +515,10 @@ fn a_record_is_decoded_only_if_it_is_unchanged() {
         cluster_id: u128::MAX - 5,
         nodes: BTreeMap::from([(
             NodeId(1),
-            flotilla_router::bootstrap::BootstrapNode { incarnation: 8, address: "a:1".to_owned() },
+            flotilla_router::cluster::bootstrap::BootstrapNode {
+                incarnation: 8,
+                address: "a:1".to_owned(),
+            },
         )]),
         split_keys: vec![Bytes::from("b"), Bytes::from("c")],
     };

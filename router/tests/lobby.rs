@@ -1,6 +1,6 @@
 //! Which connection makes room for a newcomer.
 
-use flotilla_router::lobby::Lobby;
+use flotilla_router::transport::lobby::Lobby;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
 //! Who may connect to a node, by certificate.
 
-use flotilla_router::tls::{Callers, Contents, Stream, Tls};
+use flotilla_router::transport::tls::{Callers, Contents, Stream, Tls};
 use flotilla_shard::NodeId;
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,

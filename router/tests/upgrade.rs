@@ -2,7 +2,7 @@
 //! both directions, and get contradictory orders. No member may rise before all have marked their
 //! directories.
 
-use flotilla_router::upgrade::{Marks, Report, Upgrade, Waiting};
+use flotilla_router::cluster::upgrade::{Marks, Report, Upgrade, Waiting};
 use flotilla_shard::{FORMAT_OLDEST, Format, NodeId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

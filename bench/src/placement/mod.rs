@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use clap::Args;
 use flotilla::settings::typed;
-use flotilla_router::nodes::placement::Step;
-use flotilla_router::nodes::policy::Policy;
+use flotilla_router::cluster::planner::Policy;
+use flotilla_router::cluster::planner::Step;
 
 use self::model::{CompletedStep, Model};
 

@@ -6,15 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use bytes::Bytes;
-use flotilla_router::nodes::figures::{Figures, NodeFigures};
-use flotilla_router::nodes::meter::Meter;
-use flotilla_router::nodes::order::Duty;
-use flotilla_router::nodes::placement::{Action, Outlook, Step};
-use flotilla_router::nodes::policy::Policy;
-use flotilla_router::nodes::{ListedNode, MemberState, NodeList, PlanView};
+use flotilla_router::cluster::membership::{ListedNode, MemberState, NodeList};
+use flotilla_router::cluster::planner::Meter;
+use flotilla_router::cluster::planner::OrderKind;
+use flotilla_router::cluster::planner::PlanView;
+use flotilla_router::cluster::planner::Policy;
+use flotilla_router::cluster::planner::{Action, PlannerInput, Step};
+use flotilla_router::cluster::planner::{LoadStats, NodeStats};
+use flotilla_shard::lanes::ShardCounters;
 use flotilla_shard::{
     Descriptor, Epoch, GroupId, KeyRange, Members, NodeId, Placement, ReplicaDescriptor, ReplicaId,
-    ShardReading, ShardReport,
+    ShardReport,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -42,7 +44,7 @@ pub(super) enum CompletedStep {
 /// The rows of a shard, and the requests to them.
 #[derive(Clone, Copy)]
 struct Rows {
-    counters: ShardReading,
+    counters: ShardCounters,
     /// Keys each second, a quarter of them written.
     load: u64,
     /// All requests go to one key.
@@ -61,7 +63,7 @@ pub(super) struct Model {
     rows: BTreeMap<GroupId, Rows>,
     next_group: u64,
     meter: Meter,
-    figures: Figures,
+    figures: LoadStats,
 }
 
 impl CompletedStep {
@@ -96,12 +98,12 @@ impl Model {
         let (state, address) = (MemberState::Member, String::new());
         let listed = ListedNode { incarnation: 1, address, state, is_founder: false };
         let nodes = reachable.iter().map(|node| (*node, listed.clone())).collect();
-        let described = |node: &NodeId| NodeFigures {
+        let described = |node: &NodeId| NodeStats {
             zone: node.0.checked_rem(args.zones).map_or_else(String::new, |zone| zone.to_string()),
             lanes: LANES,
             takes_replicas: true,
             takes_leaderships: true,
-            ..NodeFigures::default()
+            ..NodeStats::default()
         };
         let described = reachable.iter().map(|node| (*node, described(node))).collect();
         let mut model = Model {
@@ -116,7 +118,7 @@ impl Model {
             rows: BTreeMap::new(),
             next_group: 1,
             meter: Meter::new(policy),
-            figures: Figures { nodes: described, shards: BTreeMap::new() },
+            figures: LoadStats { nodes: described, shards: BTreeMap::new() },
         };
         let (width, filled) = (u64::MAX / args.shards, (args.nodes * 9 / 10) as usize);
         for number in 0..args.shards {
@@ -150,7 +152,7 @@ impl Model {
         let descriptor = Descriptor { group, range, epoch, replicas: members.voters.clone() };
         self.shards.insert(group, ShardReport { descriptor, members });
         self.leaders.insert(group, nodes[0]);
-        let counters = ShardReading {
+        let counters = ShardCounters {
             group,
             version: epoch.version,
             bytes,
@@ -170,14 +172,14 @@ impl Model {
             rows.counters.written += keys / 4;
             rows.counters.read += keys - keys / 4;
         }
-        let readings: Vec<ShardReading> = self.rows.values().map(|rows| rows.counters).collect();
+        let readings: Vec<ShardCounters> = self.rows.values().map(|rows| rows.counters).collect();
         let changed = self.meter.measure(self.now, &readings, |_| None);
         self.figures.shards.extend(changed.into_iter().map(|figures| (figures.group, figures)));
     }
 
     pub(super) fn plan(&self) -> Vec<Step> {
         let (nodes, shards, reachable) = (&self.list, &self.shards, &self.reachable);
-        let outlook = Outlook {
+        let outlook = PlannerInput {
             view: PlanView { nodes, shards, reachable, catching_up: 0 },
             leaders: &self.leaders,
             figures: &self.figures,
@@ -197,16 +199,16 @@ impl Model {
             Action::Order(leader, order) => (*leader, order.duty),
         };
         match duty {
-            Duty::Transfer(to) => {
+            OrderKind::Transfer(to) => {
                 self.leaders.insert(group, to);
                 Some(CompletedStep::Transfer(group, leader, to))
             }
-            Duty::SplitByLoad if self.rows[&group].has_hot_key => {
+            OrderKind::SplitByLoad if self.rows[&group].has_hot_key => {
                 self.meter.decline(self.now, group, |declined| declined.split_by_load = true);
                 None
             }
-            Duty::SplitByLoad | Duty::SplitBySize => Some(self.split(group)),
-            Duty::Merge(taker) => Some(self.merge(group, taker)),
+            OrderKind::SplitByLoad | OrderKind::SplitBySize => Some(self.split(group)),
+            OrderKind::Merge(taker) => Some(self.merge(group, taker)),
         }
     }
 

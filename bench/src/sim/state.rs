@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
-use flotilla_router::peer::PeerMessage;
+use flotilla_router::transport::PeerMessage;
 use flotilla_shard::NodeId;
 use flotilla_storage::journal::JournalStats;
 use tokio::sync::oneshot;

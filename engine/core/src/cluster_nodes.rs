@@ -6,9 +6,12 @@
 use crate::error::Error;
 use crate::node::NodeChanges;
 use flotilla_router::client::Client;
-use flotilla_router::nodes::progress::Progress;
-use flotilla_router::nodes::survey::Survey;
-use flotilla_router::nodes::{self, ChangeRefused, Facts, MemberState, NodeList, PlanView};
+use flotilla_router::cluster::membership::{
+    self, ChangeContext, ChangeRefused, MemberState, NodeList,
+};
+use flotilla_router::cluster::planner::PlanView;
+use flotilla_router::cluster::planner::Progress;
+use flotilla_router::cluster::planner::StatsTable;
 use flotilla_shard::{GroupId, META_GROUP, NodeId, ShardReport};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -85,13 +88,16 @@ pub enum NodeOrder {
 }
 
 impl NodeOrder {
-    fn change(self, list: &NodeList, facts: &Facts) -> Result<Option<NodeList>, ChangeRefused> {
+    fn change(
+        self,
+        list: &NodeList,
+        facts: &ChangeContext,
+    ) -> Result<Option<NodeList>, ChangeRefused> {
         match self {
             NodeOrder::Drain(node) => list.drain(node, facts),
             NodeOrder::Undrain(node) => list.undrain(node),
-            NodeOrder::Replace { node, accept_data_loss } => {
-                list.replace(node, &Facts { accepts_loss: accept_data_loss, ..facts.clone() })
-            }
+            NodeOrder::Replace { node, accept_data_loss } => list
+                .replace(node, &ChangeContext { accepts_loss: accept_data_loss, ..facts.clone() }),
             NodeOrder::Remove(node) => list.remove(node, facts),
             NodeOrder::Copies(copies) => list.set_copies(copies),
         }
@@ -182,7 +188,7 @@ impl ClusterNodes {
         let cluster = client.router.cluster();
         let missing = || Error::Cluster("no node has sent the list of nodes yet".to_owned());
         let (list, shards) = (cluster.nodes().ok_or_else(missing)?, cluster.shards());
-        let facts = Facts::of(&list, &shards, client.connected().into_iter().collect());
+        let facts = ChangeContext::of(&list, &shards, client.connected().into_iter().collect());
         Ok(ClusterNodes::of_reports(&list, shards, &facts, &client.leaders(), None))
     }
 
@@ -190,16 +196,17 @@ impl ClusterNodes {
     fn of_reports(
         list: &NodeList,
         shards: BTreeMap<GroupId, ShardReport>,
-        facts: &Facts,
+        facts: &ChangeContext,
         leaders: &BTreeMap<GroupId, NodeId>,
-        survey: Option<&Survey>,
+        survey: Option<&StatsTable>,
     ) -> ClusterNodes {
-        let (reachable, zones) = (&facts.reachable, survey.map(Survey::zones).unwrap_or_default());
+        let (reachable, zones) =
+            (&facts.reachable, survey.map(StatsTable::zones).unwrap_or_default());
         let view = PlanView { nodes: list, shards: &shards, reachable, catching_up: 0 };
         let progress = Progress::of(&view, Some(leaders));
         // The cluster's own data are no shard.
         let meta = shards.get(&META_GROUP).map(|report| &report.members);
-        let node = |(id, listed): (&NodeId, &nodes::ListedNode)| {
+        let node = |(id, listed): (&NodeId, &membership::ListedNode)| {
             let of_node = progress.nodes.get(id).cloned().unwrap_or_default();
             let hosts_meta = meta.is_some_and(|members| members.on(*id).is_some());
             let learns_meta = meta
@@ -232,7 +239,7 @@ impl ClusterNodes {
 
 /// The rule behind [`ClusterNode::is_vacated`]. An empty node that only restarts is not vacated, so that a rolling restart
 /// waits for it.
-fn is_vacated(node: NodeId, list: &NodeList, facts: &Facts, survey: &Survey) -> bool {
+fn is_vacated(node: NodeId, list: &NodeList, facts: &ChangeContext, survey: &StatsTable) -> bool {
     list.nodes.get(&node).is_some_and(|listed| listed.state == MemberState::Member)
         && facts.is_away_and_empty(node)
         && survey.stays_away(node)

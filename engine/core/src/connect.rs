@@ -9,7 +9,7 @@ use crate::engine::client_thread::RunningClient;
 use crate::error::Error;
 use crate::options::REQUEST_TIMEOUT;
 use flotilla_router::client::ClientOptions;
-use flotilla_router::tls::Tls;
+use flotilla_router::transport::tls::Tls;
 use flotilla_shard::{Budget, Pace};
 use std::collections::BTreeSet;
 use std::path::PathBuf;

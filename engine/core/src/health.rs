@@ -11,7 +11,7 @@
 use crate::data::disk_speed::DiskSpeed;
 use crate::error::Error;
 use crate::identity::lost_directory::LOST_DIRECTORY;
-use flotilla_router::peer::{PeerStatus, TcpTransport};
+use flotilla_router::transport::{PeerStatus, TcpTransport};
 use flotilla_shard::{GroupId, Lanes, NodeId, ShardLag};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;

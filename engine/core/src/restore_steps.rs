@@ -6,7 +6,7 @@ use crate::backup_file::BackupError;
 use crate::engine::Engine;
 use crate::splits::escape_key;
 use bytes::Bytes;
-use flotilla_router::restore::{Begun, Cancelled};
+use flotilla_router::backup::restore::{Begun, Cancelled};
 use flotilla_shard::{KeyRange, Row, pages};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

@@ -1,6 +1,6 @@
 //! The rows of a range as of one moment, in however many shards they lie.
 //!
-//! The leaders keep them as they do for a backup: see [`cut`](flotilla_router::cut). Here they are read.
+//! The leaders keep them as they do for a backup: see [`cut`](flotilla_router::backup::point). Here they are read.
 //!
 //! Invariants:
 //!
@@ -13,7 +13,7 @@ use crate::entry::{KeyValue, Version, time_of};
 use crate::error::Error;
 use crate::keys::Keys;
 use bytes::Bytes;
-use flotilla_router::cut::{Cut, CutError};
+use flotilla_router::backup::point::{BackupPoint, BackupPointError};
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::replica::shift_ms;
 use flotilla_shard::{KeyRange, Kind, pages};
@@ -40,7 +40,7 @@ pub struct Snapshot {
 
 #[derive(Debug)]
 struct SnapshotState {
-    cut: Cut,
+    cut: BackupPoint,
     range: KeyRange,
     taken_ms: u64,
     /// Of each shard; only needed where keys expire.
@@ -57,7 +57,7 @@ struct Clock {
 }
 
 impl Snapshot {
-    pub(crate) fn new(cut: Cut, range: KeyRange, key_bytes_max: usize) -> Snapshot {
+    pub(crate) fn new(cut: BackupPoint, range: KeyRange, key_bytes_max: usize) -> Snapshot {
         let taken_ms = crate::entry::ms_of(SystemTime::now());
         let clocks = cut.shards().iter().map(|_| OnceCell::new()).collect();
         Snapshot { kept: Arc::new(SnapshotState { cut, range, taken_ms, clocks, key_bytes_max }) }
@@ -203,12 +203,12 @@ fn key_before(key: &[u8], bytes_max: usize) -> Bytes {
     before.into()
 }
 
-impl From<CutError> for Error {
-    fn from(error: CutError) -> Error {
+impl From<BackupPointError> for Error {
+    fn from(error: BackupPointError) -> Error {
         match error {
-            CutError::Over { .. } => Error::SnapshotOver,
-            CutError::OlderRelease(_) => Error::Cluster(error.to_string()),
-            CutError::Route(error) => error.into(),
+            BackupPointError::Over { .. } => Error::SnapshotOver,
+            BackupPointError::OlderRelease(_) => Error::Cluster(error.to_string()),
+            BackupPointError::Route(error) => error.into(),
             _ => Error::Timeout { maybe_committed: false },
         }
     }

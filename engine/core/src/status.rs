@@ -1,7 +1,7 @@
 //! The status of a node and its shards.
 
 use crate::health::Health;
-use flotilla_router::nodes::MemberState;
+use flotilla_router::cluster::membership::MemberState;
 use flotilla_shard::{GroupId, KeyRange, NodeId, Role, ShardStatus};
 
 /// The status of a node and its shards. The values of different shards may come from slightly different

@@ -3,7 +3,7 @@
 //! What is absent: the agreement of the members (see `upgrade` in the router), and the thread that runs it
 //! (see `node::upgrade`).
 
-use flotilla_router::upgrade::Waiting;
+use flotilla_router::cluster::upgrade::Waiting;
 use flotilla_shard::{Format, NodeId};
 use std::fmt::Write;
 

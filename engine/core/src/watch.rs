@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use crate::entry::{Entry, KeyValue, check_string};
 use crate::error::Error;
 use bytes::{Bytes, BytesMut};
-use flotilla_router::watch::{WatchError, Watcher};
+use flotilla_router::route::watch::{WatchError, Watcher};
 use flotilla_shard::{Happened, KeyRange, Reader, Seen, Writer};
 use futures_core::Stream;
 use std::pin::Pin;

@@ -6,9 +6,9 @@
 use crate::error::CommandError;
 use crate::lua::loaded;
 use bytes::Bytes;
-use flotilla_router::change_users::Edit;
-use flotilla_router::cursors::Positions;
-use flotilla_router::questions::Answers;
+use flotilla_router::cluster::redis_rpc::CursorPositions;
+use flotilla_router::cluster::redis_rpc::RedisRpcHandler;
+use flotilla_router::cluster::users::Edit;
 use flotilla_router::{Page, PageOptions, Pending, RouteError, Router};
 use flotilla_shard::{Answer, Consistency, Entry, KeyRange, Operation, Origin};
 use std::future::Future;
@@ -56,10 +56,10 @@ pub trait Backend: Clone + Send + Sync + 'static {
     }
 
     /// Makes the positions of cursors issued by this server available to other nodes.
-    fn share_positions(&self, _positions: Arc<dyn Positions>) {}
+    fn share_positions(&self, _positions: Arc<dyn CursorPositions>) {}
 
     /// Has the questions of other nodes' servers answered.
-    fn answer_questions(&self, _answers: Arc<dyn Answers>) {}
+    fn answer_questions(&self, _answers: Arc<dyn RedisRpcHandler>) {}
 
     /// Asks the servers of all other nodes that are connected. They are asked before this returns.
     fn ask_others(
@@ -73,7 +73,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// The position of a cursor that another node, with these [`issuer_bits`], issued; `None` if no
     /// reachable node knows it.
     ///
-    /// [`issuer_bits`]: flotilla_router::cursors::issuer_bits
+    /// [`issuer_bits`]: flotilla_router::cluster::redis_rpc::issuer_bits
     fn position(
         &self,
         _cursor: u64,
@@ -217,11 +217,11 @@ impl Backend for Router {
         Some(self)
     }
 
-    fn share_positions(&self, positions: Arc<dyn Positions>) {
+    fn share_positions(&self, positions: Arc<dyn CursorPositions>) {
         Router::share_positions(self, positions);
     }
 
-    fn answer_questions(&self, answers: Arc<dyn Answers>) {
+    fn answer_questions(&self, answers: Arc<dyn RedisRpcHandler>) {
         Router::answer_questions(self, answers);
     }
 

@@ -16,7 +16,7 @@ use crate::options::RespOptions;
 use crate::pubsub::Subscriptions;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::calls::{CallEnd, RunCalls};
-use flotilla_shard::machine::{Trial, TrialError};
+use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::{Call, Guard};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -130,7 +130,7 @@ impl RunCalls for CallRunner {
         CallRequest::decode(call.body.clone()).is_ok_and(|request| request.has_script())
     }
 
-    fn run(&self, call: &Call, trial: &mut Trial, deadline: Option<Instant>) -> CallEnd {
+    fn run(&self, call: &Call, trial: &mut Overlay, deadline: Option<Instant>) -> CallEnd {
         let request = match CallRequest::decode(call.body.clone()) {
             Ok(request) => request,
             Err(error) => return CallEnd::Unread(format!("a script that cannot be read: {error}")),
@@ -185,12 +185,12 @@ fn aborted(abort: Abort, protocol: Protocol) -> CallEnd {
         Abort::Refused(error) => failed(protocol, &error.text),
         Abort::Killed(text) => failed(protocol, text.as_bytes()),
         Abort::Panicked => failed(protocol, PANICKED),
-        Abort::Trial(TrialError::Elsewhere(key)) => CallEnd::Elsewhere(key),
-        Abort::Trial(TrialError::Locked(holder)) => CallEnd::Locked(holder),
-        Abort::Trial(TrialError::Unread(error)) => CallEnd::Unread(error),
-        Abort::Trial(TrialError::TooLong) => CallEnd::TooLong,
-        Abort::Trial(TrialError::Restoring) => CallEnd::Restoring,
-        Abort::Trial(TrialError::TooLarge) => failed(
+        Abort::Trial(OverlayError::Elsewhere(key)) => CallEnd::Elsewhere(key),
+        Abort::Trial(OverlayError::Locked(holder)) => CallEnd::Locked(holder),
+        Abort::Trial(OverlayError::Unread(error)) => CallEnd::Unread(error),
+        Abort::Trial(OverlayError::TooLong) => CallEnd::TooLong,
+        Abort::Trial(OverlayError::Restoring) => CallEnd::Restoring,
+        Abort::Trial(OverlayError::TooLarge) => failed(
             protocol,
             b"ERR nothing was written: it would be more than one entry of the log can hold",
         ),
@@ -242,7 +242,7 @@ mod tests {
         let call = Call { keys: Vec::new(), guards: Vec::new(), body };
         let rows = LockedRows { value_bytes_max: 1 << 20, version: 1, ..LockedRows::default() };
         let deadline = Instant::now() + flotilla_testkit::DEADLINE;
-        runner.run(&call, &mut Trial::over_locked(Arc::new(rows), 1 << 20), Some(deadline))
+        runner.run(&call, &mut Overlay::over_locked(Arc::new(rows), 1 << 20), Some(deadline))
     }
 
     #[test]

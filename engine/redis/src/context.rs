@@ -15,8 +15,8 @@ use crate::node_questions::OwnEndpoint;
 use crate::notifications::hub::Hub;
 use crate::options::RespOptions;
 use crate::pubsub::Subscriptions;
-use flotilla_router::access::Protection;
-use flotilla_router::rarely::Rarely;
+use flotilla_router::log_limit::LogLimit;
+use flotilla_router::transport::access::Protection;
 use flotilla_shard::Budget;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,9 +37,9 @@ pub struct ServerState {
     /// The users, and what they may do.
     pub access: AccessControl,
     /// Logins that were refused.
-    pub refused_logins: Rarely,
+    pub refused_logins: LogLimit,
     /// Connections that were closed because they sent HTTP.
-    pub http_requests: Rarely,
+    pub http_requests: LogLimit,
     pub metrics: RespMetrics,
     pub clients: Arc<Clients>,
     /// If set, the node is not ready: commands on data are refused with this text.

@@ -19,8 +19,8 @@
 //! nodes (the router's `cursors`).
 
 use bytes::Bytes;
-use flotilla_router::access::hash;
-use flotilla_router::cursors::{ISSUER_BITS, Positions, issuer_bits};
+use flotilla_router::cluster::redis_rpc::{CursorPositions, ISSUER_BITS, issuer_bits};
+use flotilla_router::transport::access::hash;
 use flotilla_shard::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -128,7 +128,7 @@ pub fn without_owner(position: &Bytes) -> Bytes {
     position.slice_ref(next.unwrap_or(position))
 }
 
-impl Positions for Cursors {
+impl CursorPositions for Cursors {
     fn position(&self, cursor: u64) -> Option<Bytes> {
         self.resume(cursor)
     }

@@ -1,7 +1,7 @@
 //! The state of the node that `INFO` reports.
 
 use super::pubsub::Subscriptions;
-use flotilla_router::users::{UserList, Users};
+use flotilla_router::cluster::users::{UserList, Users};
 use flotilla_shard::diagnosis::Diagnosis;
 use std::sync::Arc;
 use std::time::Instant;

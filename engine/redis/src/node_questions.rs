@@ -9,7 +9,7 @@ use super::notifications::hub::Hub;
 use super::notifications::setting::Versioned;
 use super::pubsub::{Message, Subscriptions};
 use bytes::{Bytes, BytesMut};
-use flotilla_router::questions::Answers;
+use flotilla_router::cluster::redis_rpc::RedisRpcHandler;
 use flotilla_shard::{DecodeError, Reader, Writer};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -125,7 +125,7 @@ pub struct QuestionResponder {
     pub notifications: Arc<Hub>,
 }
 
-impl Answers for QuestionResponder {
+impl RedisRpcHandler for QuestionResponder {
     fn answer(&self, question: Bytes) -> Bytes {
         match Question::decode(question) {
             Ok(Question::Endpoint) => {

@@ -1,7 +1,7 @@
 //! Limits of one server.
 
 use crate::codec::DecoderLimits;
-use flotilla_shard::long_wait::LongWait;
+use flotilla_shard::process::long_wait::LongWait;
 use std::time::Duration;
 
 /// Idle time after which the kernel sends keepalive probes to a client.

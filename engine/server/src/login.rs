@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use flotilla_engine::host::protection;
-use flotilla_router::{sockets, tls};
+use flotilla_router::transport::{sockets, tls};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 

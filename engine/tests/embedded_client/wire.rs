@@ -4,8 +4,10 @@ use super::{assert_refused, connect, metric};
 use crate::kit::{REQUEST_TIMEOUT, TestCluster, eventually_async, shut_down};
 use bytes::BytesMut;
 use flotilla::{ConnectFailure, Consistency, Engine, Epoch, GroupId};
-use flotilla_router::peer::frame::{Assembly, Cut, Parsed, decode_frame, encode_frame, parse};
-use flotilla_router::peer::{ForwardedRequest, PeerMessage};
+use flotilla_router::transport::frame::{
+    Assembly, FrameLimits, ParseResult, decode_frame, encode_frame, parse,
+};
+use flotilla_router::transport::{ForwardedRequest, PeerMessage};
 use flotilla_shard::{Answer, META_GROUP, Operation, Origin, Refusal, Write as Change};
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -45,7 +47,7 @@ impl RawClient {
     }
 
     fn send(&mut self, messages: Vec<PeerMessage>) {
-        let cut = Cut { target_bytes: FRAME_BYTES_MAX, frame_bytes_max: FRAME_BYTES_MAX };
+        let cut = FrameLimits { target_bytes: FRAME_BYTES_MAX, frame_bytes_max: FRAME_BYTES_MAX };
         let mut frame = BytesMut::new();
         encode_frame(&mut VecDeque::from(messages), cut, &mut frame, |_| {});
         self.stream.write_all(&frame).unwrap();
@@ -55,7 +57,7 @@ impl RawClient {
     fn reply(&mut self) -> Option<Result<Answer, Refusal>> {
         loop {
             let mut messages = Vec::new();
-            if let Parsed::Frame(frame) = parse(&mut self.buffer, FRAME_BYTES_MAX).unwrap() {
+            if let ParseResult::Frame(frame) = parse(&mut self.buffer, FRAME_BYTES_MAX).unwrap() {
                 decode_frame(frame, &mut Assembly::new(0), &mut messages).unwrap();
             } else {
                 let mut bytes = [0; 4096];

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-/// With this variable a node divides its waits of many seconds by four: see `flotilla_shard::long_wait`. Only tests
+/// With this variable a node divides its waits of many seconds by four: see `flotilla_shard::process::long_wait`. Only tests
 /// that would sit through such a wait set it, because others rely on being faster than one.
 pub const SHORT_WAITS: &str = "SHORTEN_FLOTILLA_WAITS";
 

@@ -2,9 +2,9 @@
 
 use crate::peer::support::{Event, FakePeer, listen, metric, options, start, within};
 use bytes::BytesMut;
-use flotilla_router::peer::Transport;
-use flotilla_router::peer::frame::{
-    Assembly, Decoded, Keepalive, Parsed, decode_frame, encode_keepalive, parse,
+use flotilla_router::transport::Transport;
+use flotilla_router::transport::frame::{
+    Assembly, FrameContent, Keepalive, ParseResult, decode_frame, encode_keepalive, parse,
 };
 use flotilla_shard::NodeId;
 use flotilla_testkit::eventually_async;
@@ -23,14 +23,14 @@ async fn answer(liveness: &mut TcpStream, offset_us: i64) {
     let mut buffer = BytesMut::new();
     let token = loop {
         match parse(&mut buffer, 1 << 20).unwrap() {
-            Parsed::Frame(frame) => {
+            ParseResult::Frame(frame) => {
                 let mut messages = Vec::new();
                 let decoded = decode_frame(frame, &mut Assembly::new(0), &mut messages).unwrap();
-                if let Decoded::Keepalive(sign) = decoded {
+                if let FrameContent::Keepalive(sign) = decoded {
                     break sign.token;
                 }
             }
-            Parsed::Missing(_) => {
+            ParseResult::Missing(_) => {
                 let read = liveness.read_buf(&mut buffer);
                 assert!(within("a keepalive", read).await.unwrap() > 0);
             }

@@ -3,16 +3,16 @@
 use crate::peer::support::{append, heartbeat, request};
 use bytes::{Bytes, BytesMut};
 use flotilla_raft::{AppendOutcome, Entry as LogEntry, Index, Position, Round, Term};
-use flotilla_router::nodes::figures::{Declined, NodeFigures, ShardFigures};
-use flotilla_router::nodes::order::{Duty, Order};
-use flotilla_router::nodes::{ListedNode, MemberState, NodeList};
-use flotilla_router::peer::frame::{
-    Assembly, Cut, Decoded, FrameError, Keepalive, Parsed, decode_frame, encode_fragment,
-    encode_frame, encode_keepalive, parse,
+use flotilla_router::cluster::membership::{ListedNode, MemberState, NodeList};
+use flotilla_router::cluster::planner::{DeclinedOrders, NodeStats, ShardStats};
+use flotilla_router::cluster::planner::{Order, OrderKind};
+use flotilla_router::cluster::upgrade::Report;
+use flotilla_router::cluster::users::UserList;
+use flotilla_router::transport::frame::{
+    Assembly, FrameContent, FrameError, FrameLimits, Keepalive, ParseResult, decode_frame,
+    encode_fragment, encode_frame, encode_keepalive, parse,
 };
-use flotilla_router::peer::{Class, ForwardedRequest, PeerMessage};
-use flotilla_router::upgrade::Report;
-use flotilla_router::users::UserList;
+use flotilla_router::transport::{Class, ForwardedRequest, PeerMessage};
 use flotilla_shard::snapshot::{AbortReason, DeclineReason, Offer, Summary, TransferId};
 use flotilla_shard::{
     Answer, BatchChange, Consistency, Departures, Descriptor, Entry, Epoch, GroupId, GroupMessage,
@@ -26,7 +26,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::time::Duration;
 
-const CUT: Cut = Cut { target_bytes: 64 << 10, frame_bytes_max: 1 << 20 };
+const CUT: FrameLimits = FrameLimits { target_bytes: 64 << 10, frame_bytes_max: 1 << 20 };
 
 fn data() -> impl Strategy<Value = Bytes> + Clone {
     vec(any::<u8>(), 0..200).prop_map(Bytes::from)
@@ -235,7 +235,7 @@ fn figures_or_orders() -> impl Strategy<Value = PeerMessage> {
     let node =
         node.prop_map(|(zone, lanes, [takes_replicas, takes_leaderships, is_planning], away)| {
             let is_saturated = lanes % 2 == 0;
-            NodeFigures {
+            NodeStats {
                 zone,
                 lanes,
                 takes_replicas,
@@ -248,12 +248,14 @@ fn figures_or_orders() -> impl Strategy<Value = PeerMessage> {
     let shard = any::<([u64; 5], [bool; 5])>().prop_map(|(numbers, flags)| {
         let [group, version, bytes, load, writes] = numbers;
         let [is_busy, is_small, transfer, split_by_load, handover] = flags;
-        let (group, declined) = (GroupId(group), Declined { transfer, split_by_load, handover });
-        ShardFigures { group, version, bytes, load, writes, is_busy, is_small, declined }
+        let (group, declined) =
+            (GroupId(group), DeclinedOrders { transfer, split_by_load, handover });
+        ShardStats { group, version, bytes, load, writes, is_busy, is_small, declined }
     });
     let order = (any::<[u64; 3]>(), 0..4usize).prop_map(|([group, version, other], kind)| {
-        let (transfer, merge) = (Duty::Transfer(NodeId(other)), Duty::Merge(GroupId(other)));
-        let duty = [transfer, Duty::SplitBySize, Duty::SplitByLoad, merge][kind];
+        let (transfer, merge) =
+            (OrderKind::Transfer(NodeId(other)), OrderKind::Merge(GroupId(other)));
+        let duty = [transfer, OrderKind::SplitBySize, OrderKind::SplitByLoad, merge][kind];
         Order { group: GroupId(group), version, duty }
     });
     prop_oneof![
@@ -345,7 +347,7 @@ fn consistency() -> impl Strategy<Value = Consistency> {
     ]
 }
 
-fn encode(messages: &[PeerMessage], cut: Cut) -> BytesMut {
+fn encode(messages: &[PeerMessage], cut: FrameLimits) -> BytesMut {
     let mut queue = VecDeque::from(messages.to_vec());
     let mut buffer = BytesMut::new();
     while !queue.is_empty() {
@@ -358,7 +360,7 @@ fn encode(messages: &[PeerMessage], cut: Cut) -> BytesMut {
 fn decode(buffer: &mut BytesMut) -> Result<Vec<Vec<PeerMessage>>, FrameError> {
     let mut frames = Vec::new();
     let mut assembly = Assembly::new(CUT.frame_bytes_max);
-    while let Parsed::Frame(frame) = parse(buffer, CUT.frame_bytes_max)? {
+    while let ParseResult::Frame(frame) = parse(buffer, CUT.frame_bytes_max)? {
         let mut messages = Vec::new();
         decode_frame(frame, &mut assembly, &mut messages)?;
         frames.push(messages);
@@ -381,7 +383,7 @@ fn pieces_of_any_length_make_the_message() {
             let mut buffer = BytesMut::new();
             encode_fragment(&mut buffer, piece, rest.is_empty());
             let parsed = parse(&mut buffer, CUT.frame_bytes_max).unwrap();
-            let Parsed::Frame(frame) = parsed else { panic!("a part of a frame") };
+            let ParseResult::Frame(frame) = parsed else { panic!("a part of a frame") };
             decode_frame(frame, &mut assembly, &mut messages).unwrap();
             if rest.is_empty() {
                 break;
@@ -396,7 +398,7 @@ proptest! {
 
     #[test]
     fn what_was_written_is_read(messages in vec(message(), 1..40), target_bytes in 0..4000usize) {
-        let cut = Cut { target_bytes, ..CUT };
+        let cut = FrameLimits { target_bytes, ..CUT };
         let mut buffer = encode(&messages, cut);
         let frames = decode(&mut buffer).unwrap();
         prop_assert!(buffer.is_empty());
@@ -473,7 +475,7 @@ fn frames_are_cut_at_their_target() {
     let small: Vec<_> = (0..2000).map(|id| request(id, 256)).collect();
     let mut buffer = encode(&small, CUT);
     let mut frames = 0;
-    while let Parsed::Frame(frame) = parse(&mut buffer, CUT.frame_bytes_max).unwrap() {
+    while let ParseResult::Frame(frame) = parse(&mut buffer, CUT.frame_bytes_max).unwrap() {
         assert!(frame.len() + 8 <= CUT.target_bytes);
         frames += 1;
     }
@@ -505,7 +507,7 @@ fn a_message_beyond_every_frame_is_handed_back() {
 
 #[test]
 fn heartbeats_of_a_thousand_groups_fit_one_liveness_frame() {
-    let cut = Cut { target_bytes: 256 << 10, frame_bytes_max: 64 << 20 };
+    let cut = FrameLimits { target_bytes: 256 << 10, frame_bytes_max: 64 << 20 };
     let messages: Vec<_> = (0..1000).map(heartbeat).collect();
     assert!(messages.iter().all(|message| message.class() == Class::Liveness));
     assert_eq!(decode(&mut encode(&messages, cut)).unwrap().len(), 1);
@@ -517,10 +519,10 @@ fn a_keepalive_is_a_frame_without_messages() {
     let sign = Keepalive { token: 7, wall_us: 1 << 50 };
     encode_keepalive(&mut buffer, sign);
     assert_eq!(buffer.len(), 28);
-    let Parsed::Frame(frame) = parse(&mut buffer, 1024).unwrap() else { panic!("not whole") };
+    let ParseResult::Frame(frame) = parse(&mut buffer, 1024).unwrap() else { panic!("not whole") };
     let mut out = Vec::new();
     let decoded = decode_frame(frame, &mut Assembly::new(0), &mut out).unwrap();
-    assert_eq!((decoded, out.len()), (Decoded::Keepalive(sign), 0));
+    assert_eq!((decoded, out.len()), (FrameContent::Keepalive(sign), 0));
 }
 
 /// Nodes of all releases talk to each other. The seeds of the fuzzer are frames of earlier builds; those that it
@@ -552,7 +554,7 @@ fn frames_keep_their_bytes() {
 #[test]
 fn pieces_are_put_together() {
     let large = vec![append(5, Bytes::from(vec![9; 200_000]))];
-    let whole = encode(&large, Cut { target_bytes: 1 << 20, frame_bytes_max: 1 << 20 });
+    let whole = encode(&large, FrameLimits { target_bytes: 1 << 20, frame_bytes_max: 1 << 20 });
     // Without the frame's header: the encoded message.
     let message = &whole[12..];
     let mut buffer = BytesMut::new();

@@ -1,10 +1,10 @@
 //! Every refusal of the handshake, from both sides, with its text.
 
 use crate::peer::support::*;
-use flotilla_router::peer::{
+use flotilla_router::cluster::upgrade::Report;
+use flotilla_router::transport::{
     PeerMessage, PeerMetrics, RefusalReason, TcpTransport, Transport, TransportTiming,
 };
-use flotilla_router::upgrade::Report;
 use flotilla_shard::{Call, NodeId, Operation, Write};
 use flotilla_testkit::eventually_async;
 use std::sync::atomic::Ordering::Relaxed;

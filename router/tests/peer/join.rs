@@ -2,16 +2,16 @@
 
 use crate::peer::support::*;
 use bytes::Bytes;
-use flotilla_router::bootstrap::{
+use flotilla_router::cluster::bootstrap::{
     BootstrapNode, BootstrapOptions, BootstrapRecord, BootstrapState, BootstrapStore, StoreError,
     agree,
 };
-use flotilla_router::nodes::NodeList;
-use flotilla_router::peer::{
+use flotilla_router::cluster::membership::NodeList;
+use flotilla_router::transport::tls::Tls;
+use flotilla_router::transport::{
     Admission, AdmissionFuture, JoinAnswer, JoinError, JoinRequest, PeerAddress, Transport,
     TransportOptions, join,
 };
-use flotilla_router::tls::Tls;
 use flotilla_shard::{FRAMES_NEWEST, NodeId};
 use flotilla_testkit::eventually_async;
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,7 +131,7 @@ async fn a_node_joins_one_that_was_alone() {
     assert_eq!(join_at(&[&one_address], request).await, Ok(answer.clone()), "a repetition");
 
     let peers = |list: &NodeList| -> BTreeMap<NodeId, PeerAddress> {
-        let peer = |listed: &flotilla_router::nodes::ListedNode| PeerAddress {
+        let peer = |listed: &flotilla_router::cluster::membership::ListedNode| PeerAddress {
             address: listed.address.clone(),
             incarnation: listed.incarnation,
         };

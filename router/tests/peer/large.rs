@@ -5,7 +5,7 @@ use crate::peer::support::{
     recorder, request, start, until_metric,
 };
 use bytes::Bytes;
-use flotilla_router::peer::{LocalNetwork, PeerMessage, SendReport, Transport};
+use flotilla_router::transport::{LocalNetwork, PeerMessage, SendReport, Transport};
 use flotilla_shard::Part;
 use flotilla_shard::snapshot::TransferId;
 use flotilla_shard::{Budget, NodeId, SnapshotMessage};

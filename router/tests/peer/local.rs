@@ -1,7 +1,7 @@
 //! The transport within a process: order, disconnections, limits, and no recursion.
 
 use crate::peer::support::{Event, heartbeat, ids, recorder, request};
-use flotilla_router::peer::{
+use flotilla_router::transport::{
     Inbound, LocalNetwork, LocalTransport, PeerMessage, SendReport, Transport,
 };
 use flotilla_shard::{Answer, NodeId};

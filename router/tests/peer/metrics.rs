@@ -1,6 +1,6 @@
 //! Names and help texts follow Prometheus conventions.
 
-use flotilla_router::peer::PeerMetrics;
+use flotilla_router::transport::PeerMetrics;
 use prometheus::proto::MetricType;
 
 #[test]

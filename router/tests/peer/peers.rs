@@ -2,7 +2,7 @@
 
 use crate::peer::support::*;
 use bytes::Bytes;
-use flotilla_router::peer::{PeerAddress, SendReport, Transport};
+use flotilla_router::transport::{PeerAddress, SendReport, Transport};
 use flotilla_shard::NodeId;
 use flotilla_testkit::eventually_async;
 use std::collections::{BTreeMap, BTreeSet};

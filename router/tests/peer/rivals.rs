@@ -2,7 +2,9 @@
 
 use crate::peer::support::*;
 use bytes::Bytes;
-use flotilla_router::peer::{Lineage, RefusalReason, Start, Starts, Transport, TransportOptions};
+use flotilla_router::transport::{
+    OwnStartHistory, RefusalReason, Start, Starts, Transport, TransportOptions,
+};
 use flotilla_shard::{FRAMES_NEWEST, NodeId};
 use flotilla_testkit::eventually_async;
 use std::collections::BTreeMap;
@@ -22,7 +24,7 @@ struct Memory {
     asked: Mutex<Vec<Vec<Start>>>,
 }
 
-impl Lineage for Memory {
+impl OwnStartHistory for Memory {
     fn continues(&self, met: &[Start]) -> bool {
         self.asked.lock().unwrap().push(met.to_vec());
         let left = self.questions_left.load(Relaxed);

@@ -3,8 +3,8 @@
 
 use bytes::{Bytes, BytesMut};
 use flotilla_raft::{Entry, Index, Position, Round, Term};
-use flotilla_router::peer::frame::{Assembly, Decoded, Parsed, decode_frame, parse};
-use flotilla_router::peer::{
+use flotilla_router::transport::frame::{Assembly, FrameContent, ParseResult, decode_frame, parse};
+use flotilla_router::transport::{
     ForwardedRequest, Inbound, PeerAddress, PeerMessage, PeerMetrics, TcpTransport,
     TransportOptions,
 };
@@ -364,14 +364,14 @@ impl FrameReader {
     pub async fn next(&mut self) -> Option<Vec<PeerMessage>> {
         loop {
             match parse(&mut self.buffer, FRAME_BYTES_MAX).unwrap() {
-                Parsed::Frame(frame) => {
+                ParseResult::Frame(frame) => {
                     let mut messages = Vec::new();
                     let decoded = decode_frame(frame, &mut self.assembly, &mut messages).unwrap();
-                    if decoded != Decoded::Messages(0) && !messages.is_empty() {
+                    if decoded != FrameContent::Messages(0) && !messages.is_empty() {
                         return Some(messages);
                     }
                 }
-                Parsed::Missing(_) => {
+                ParseResult::Missing(_) => {
                     let read = self.stream.read_buf(&mut self.buffer);
                     if within("a frame", read).await.unwrap_or(0) == 0 {
                         return None;

@@ -2,7 +2,7 @@
 
 use crate::peer::support::*;
 use bytes::Bytes;
-use flotilla_router::peer::{PeerMessage, SendReport, Start, Transport, TransportOptions};
+use flotilla_router::transport::{PeerMessage, SendReport, Start, Transport, TransportOptions};
 use flotilla_shard::{Answer, NodeId};
 use std::collections::BTreeSet;
 use std::net::TcpListener;

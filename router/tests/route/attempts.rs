@@ -3,7 +3,7 @@
 use crate::route::world::{BUDGET_BYTES, Fault, World, get, late, put, soon, value};
 use bytes::Bytes;
 use flotilla_router::RouteError;
-use flotilla_router::peer::PeerMessage;
+use flotilla_router::transport::PeerMessage;
 use flotilla_shard::{
     Answer, BatchChange, CutStep, Epoch, GroupId, KeyRange, NodeId, Operation, Refusal, Reply,
     Write, WriteOutcome,

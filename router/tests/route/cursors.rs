@@ -2,7 +2,7 @@
 
 use super::world::World;
 use bytes::Bytes;
-use flotilla_router::cursors::{Positions, issuer_bits};
+use flotilla_router::cluster::redis_rpc::{CursorPositions, issuer_bits};
 use flotilla_shard::NodeId;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// A node that has issued one cursor.
 struct One(u64);
 
-impl Positions for One {
+impl CursorPositions for One {
     fn position(&self, cursor: u64) -> Option<Bytes> {
         (cursor == self.0).then(|| Bytes::from("next"))
     }

@@ -3,7 +3,7 @@
 use crate::route::world::{BUDGET_BYTES, Fault, World, late, put, soon};
 use flotilla_router::RouteError;
 use flotilla_shard::calls::{CallEnd, NO_INTERPRETER, RunCalls};
-use flotilla_shard::machine::Trial;
+use flotilla_shard::machine::Overlay;
 use flotilla_shard::{
     Answer, Call, CommandFailure, FORMAT_WITH_TRANSACTIONS, GroupId, NodeId, Operation, Origin,
     Refusal, Write, WriteOutcome,
@@ -141,7 +141,7 @@ impl RunCalls for Interpreter {
         call.body == "script"
     }
 
-    fn run(&self, _: &Call, _: &mut Trial, _: Option<Instant>) -> CallEnd {
+    fn run(&self, _: &Call, _: &mut Overlay, _: Option<Instant>) -> CallEnd {
         CallEnd::TooLong
     }
 }

@@ -1,7 +1,7 @@
 //! Restoring a backup into the running cluster.
 
 use crate::route::world::{World, late};
-use flotilla_router::restore::RestoreError;
+use flotilla_router::backup::restore::RestoreError;
 use flotilla_shard::KeyRange;
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use crate::route::world::{Fault, World, get, late, put, value};
 use bytes::Bytes;
-use flotilla_router::peer::PeerMessage;
+use flotilla_router::transport::PeerMessage;
 use flotilla_shard::{
     Consistency, GroupId, Members, NodeId, OutboundMessage, Refusal, Reply, ShardReport,
 };

@@ -2,7 +2,7 @@
 //! all nodes share, so that the tests cover only the router.
 
 use bytes::Bytes;
-use flotilla_router::peer::{Inbound, LocalNetwork};
+use flotilla_router::transport::{Inbound, LocalNetwork};
 use flotilla_router::{LocalShards, Router, RouterMetrics, RouterOptions, TransportSlot};
 use flotilla_shard::{
     Answer, Budget, CommandFailure, Condition, Consistency, Descriptor, Entry, Epoch, FORMAT_10,

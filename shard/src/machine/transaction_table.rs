@@ -41,7 +41,7 @@ struct OwedRows {
     decision: Decision,
 }
 
-codec! { struct Owed { transaction, stamp_ms, decision } }
+codec! { struct OwedRows { transaction, stamp_ms, decision } }
 
 /// By the hash of keys: the shard's version when a transaction last wrote one of them, or a later one. No part of the
 /// replicated state: a replica that starts assumes that the last transaction wrote all keys.
@@ -143,7 +143,7 @@ impl Transactions {
     pub(super) fn decode(input: &mut Reader) -> Result<Transactions, DecodeError> {
         let (written_at, locks) = (input.u64()?, Arc::new(Locks::decode(input)?));
         let mut transactions = Transactions { locks, written_at, ..Transactions::default() };
-        for Owed { transaction, stamp_ms, decision } in input.take::<Vec<_>>()? {
+        for OwedRows { transaction, stamp_ms, decision } in input.take::<Vec<_>>()? {
             transactions.owe(transaction, stamp_ms, decision);
         }
         Ok(transactions)

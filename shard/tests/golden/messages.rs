@@ -3,9 +3,9 @@
 
 use super::parts::*;
 use super::{check, whole, written};
+use flotilla_shard::forced_recovery::{Condition, ForcedReconfiguration, Survivor};
 use flotilla_shard::raft::{Index, Position, Term};
 use flotilla_shard::snapshot::{AbortReason, DeclineReason, Offer, Summary, TransferId};
-use flotilla_shard::survivors::{Condition, GoOnAlone, Survivor};
 use flotilla_shard::{
     Departures, GroupId, LaneGeneration, LaneGenerations, LaneHeartbeat, NodeId, ReplicaId,
     ReplicaNews, ReplicaNote, SnapshotMessage,
@@ -135,7 +135,7 @@ fn survivors() -> Samples<Survivor> {
 
 #[test]
 fn messages_of_replicas_keep_their_bytes() {
-    let order = GoOnAlone {
+    let order = ForcedReconfiguration {
         voter: replica(1),
         last: Position::new(5, 2),
         format: 19,
@@ -153,7 +153,8 @@ fn messages_of_replicas_keep_their_bytes() {
         let (encode, decode) = (written(ReplicaNote::encode), whole(ReplicaNote::decode));
         file.codec("note", notes(), encode, decode).tag_at(16);
         file.codec("survivor", survivors(), written(Survivor::encode), whole(Survivor::decode));
-        let (encode, decode) = (written(GoOnAlone::encode), whole(GoOnAlone::decode));
+        let (encode, decode) =
+            (written(ForcedReconfiguration::encode), whole(ForcedReconfiguration::decode));
         file.codec("recovery_order", Samples::of([("with_learners", order)]), encode, decode);
     });
 }

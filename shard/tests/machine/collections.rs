@@ -4,7 +4,7 @@ use crate::common::steps::{DONE, granted, keys, lock, lock_reading, release, row
 use crate::machine::handovers::{Pair, apply, range, shard};
 use crate::machine::support::*;
 use bytes::Bytes;
-use flotilla_shard::collection::{Collection, Saved, Source, Tree};
+use flotilla_shard::collection::{Collection, CollectionWrite, Source, Tree};
 use flotilla_shard::effects::{Event, PageScan};
 use flotilla_shard::pages::PageId;
 use flotilla_shard::*;
@@ -46,7 +46,7 @@ impl Fixture {
             list.insert_at(ITEMS, u64::MAX, format!("{:0200}", list.len(ITEMS)).as_bytes())
                 .unwrap();
         }
-        let Saved { key, head, pages, kind, .. } = list.save().unwrap();
+        let CollectionWrite { key, head, pages, kind, .. } = list.save().unwrap();
         let row = |value: Option<Bytes>, kind| {
             value.map_or(CalledRow::Deleted, |value| CalledRow::Put {
                 value,

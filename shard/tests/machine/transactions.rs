@@ -3,7 +3,7 @@
 use crate::common::steps::*;
 use crate::machine::support::*;
 use flotilla_shard::machine::sessions::SESSION_IDLE_MS;
-use flotilla_shard::machine::{LockedRows, Trial, Unlocked};
+use flotilla_shard::machine::{LockedRows, Overlay, UnlockedReads};
 use flotilla_shard::*;
 use std::sync::Arc;
 
@@ -24,11 +24,15 @@ fn is_finished(shard: &Fixture) -> bool {
 }
 
 /// The rows that a router decides for `write`, if its anchor's clock shows `now_ms`.
-fn run(write: Write, found: &[(&str, &Option<Entry>)], now_ms: u64) -> (Vec<NewRow>, Unlocked) {
+fn run(
+    write: Write,
+    found: &[(&str, &Option<Entry>)],
+    now_ms: u64,
+) -> (Vec<NewRow>, UnlockedReads) {
     let rows = found.iter().map(|(key, entry)| (bytes(key), (*entry).clone())).collect();
     let (version, value_bytes_max) = (VERSION, VALUE_BYTES_MAX);
     let locked = LockedRows { rows, ranges: Vec::new(), version, now_ms, value_bytes_max };
-    let mut trial = Trial::over_locked(Arc::new(locked), 1 << 20);
+    let mut trial = Overlay::over_locked(Arc::new(locked), 1 << 20);
     trial.execute(Step::Write(write)).unwrap();
     trial.keep();
     trial.into_rows()

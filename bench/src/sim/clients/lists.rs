@@ -7,8 +7,8 @@
 //! Another program only pushes items, for lists that are large or never change.
 
 use bytes::Bytes;
-use flotilla_shard::collection::{Collection, Saved, Source, Tree};
-use flotilla_shard::machine::{Trial, TrialError};
+use flotilla_shard::collection::{Collection, CollectionWrite, Source, Tree};
+use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::{Call, Kind, Step, Write};
 
 use super::bank::number;
@@ -51,9 +51,9 @@ pub fn is_call(call: &Call) -> bool {
 /// # Errors
 ///
 /// Those of the trial.
-pub fn run(call: &Call, trial: &mut Trial) -> Result<i64, TrialError> {
+pub fn run(call: &Call, trial: &mut Overlay) -> Result<i64, OverlayError> {
     if !trial.has_collections() {
-        return Err(TrialError::Unread("the shard has not risen".to_owned()));
+        return Err(OverlayError::Unread("the shard has not risen".to_owned()));
     }
     if let Some(arguments) = call.body.strip_prefix(PUSH.as_bytes()) {
         let pushed = pushed(trial, call.keys[0].clone(), arguments);
@@ -83,9 +83,9 @@ pub fn run(call: &Call, trial: &mut Trial) -> Result<i64, TrialError> {
 
 /// Stores a list that has got an item, and returns its count.
 fn save(
-    changed: Result<(u64, Option<Saved>), Option<TrialError>>,
-    trial: &mut Trial,
-) -> Result<i64, TrialError> {
+    changed: Result<(u64, Option<CollectionWrite>), Option<OverlayError>>,
+    trial: &mut Overlay,
+) -> Result<i64, OverlayError> {
     match changed {
         Ok((count, saved)) => {
             trial.save(saved.expect("an item was added"), true).map(|()| count as i64)
@@ -95,7 +95,7 @@ fn save(
     }
 }
 
-fn open(trial: &Trial, key: Bytes) -> Result<Collection<Pages<'_>>, Option<TrialError>> {
+fn open(trial: &Overlay, key: Bytes) -> Result<Collection<Pages<'_>>, Option<OverlayError>> {
     match trial.value(&key)? {
         Some((kind, head)) => Collection::open(Pages(trial), key, kind, &head),
         None => Ok(Collection::new(Pages(trial), key, Kind::List)),
@@ -103,10 +103,10 @@ fn open(trial: &Trial, key: Bytes) -> Result<Collection<Pages<'_>>, Option<Trial
 }
 
 fn pushed<'a>(
-    trial: &'a Trial,
+    trial: &'a Overlay,
     key: Bytes,
     arguments: &[u8],
-) -> Result<(u64, Collection<Pages<'a>>), Option<TrialError>> {
+) -> Result<(u64, Collection<Pages<'a>>), Option<OverlayError>> {
     let mut numbers = arguments.split(|byte| *byte == b' ').map(number);
     let (count, bytes) = numbers.next().zip(numbers.next()).expect("clients write it so");
     let mut list = open(trial, key)?;
@@ -116,7 +116,10 @@ fn pushed<'a>(
     Ok((list.len(ITEMS), list))
 }
 
-fn append(trial: &Trial, key: Bytes) -> Result<(u64, Collection<Pages<'_>>), Option<TrialError>> {
+fn append(
+    trial: &Overlay,
+    key: Bytes,
+) -> Result<(u64, Collection<Pages<'_>>), Option<OverlayError>> {
     let mut list = open(trial, key)?;
     let count = list.meta().first_chunk().copied().map_or(0, u64::from_le_bytes);
     let items: Vec<_> = list.items(ITEMS, 0..u64::MAX, false).collect::<Result<_, _>>()?;
@@ -135,11 +138,11 @@ fn item(number: u64) -> Bytes {
     format!("{number:0330}").into()
 }
 
-struct Pages<'a>(&'a Trial);
+struct Pages<'a>(&'a Overlay);
 
 impl Source for Pages<'_> {
     /// `None`: the list is broken.
-    type Error = Option<TrialError>;
+    type Error = Option<OverlayError>;
 
     fn page(&self, name: &Bytes) -> Result<Option<Bytes>, Self::Error> {
         Ok(self.0.page(name)?)

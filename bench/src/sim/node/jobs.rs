@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use flotilla_router::{Environment, LocalShards};
 use flotilla_shard::calls::{CallBatch, CallEnd, RunCalls};
 use flotilla_shard::effects::{Effects, ExpiredScan, LogRead, PageScan, RowRead};
-use flotilla_shard::machine::{Trial, TrialError};
+use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::outbox::Outbox;
 use flotilla_shard::{Call, ColdRead, Step, StepOutcome, Write, WriteOutcome};
 use flotilla_storage::journal::JournalReader;
@@ -95,18 +95,20 @@ impl RunCalls for AddProgram {
         *BEGIN
     }
 
-    fn run(&self, call: &Call, trial: &mut Trial, _: Option<Instant>) -> CallEnd {
+    fn run(&self, call: &Call, trial: &mut Overlay, _: Option<Instant>) -> CallEnd {
         let reply = match lists::is_call(call) {
             true => lists::run(call, trial).map(|count| count.to_string()),
             false => add(call, trial),
         };
         match reply {
             Ok(reply) => CallEnd::Done(reply.into()),
-            Err(TrialError::Unread(error)) => CallEnd::Unread(error),
-            Err(TrialError::Elsewhere(key)) => CallEnd::Elsewhere(key),
-            Err(TrialError::Locked(holder)) => CallEnd::Locked(holder),
-            Err(TrialError::Restoring) => CallEnd::Restoring,
-            Err(TrialError::TooLarge | TrialError::TooLong) => unreachable!("a counter is short"),
+            Err(OverlayError::Unread(error)) => CallEnd::Unread(error),
+            Err(OverlayError::Elsewhere(key)) => CallEnd::Elsewhere(key),
+            Err(OverlayError::Locked(holder)) => CallEnd::Locked(holder),
+            Err(OverlayError::Restoring) => CallEnd::Restoring,
+            Err(OverlayError::TooLarge | OverlayError::TooLong) => {
+                unreachable!("a counter is short")
+            }
         }
     }
 }
@@ -157,12 +159,12 @@ impl RunCalls for Interpreter {
         AddProgram.now()
     }
 
-    fn run(&self, call: &Call, trial: &mut Trial, until: Option<Instant>) -> CallEnd {
+    fn run(&self, call: &Call, trial: &mut Overlay, until: Option<Instant>) -> CallEnd {
         AddProgram.run(call, trial, until)
     }
 }
 
-fn add(call: &Call, trial: &mut Trial) -> Result<String, TrialError> {
+fn add(call: &Call, trial: &mut Overlay) -> Result<String, OverlayError> {
     let mut sums = Vec::new();
     for addition in String::from_utf8_lossy(&call.body).split(' ') {
         let (key, delta) = addition.split_once('=').expect("clients write it so");

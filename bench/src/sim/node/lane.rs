@@ -4,13 +4,13 @@
 //! What is absent: threads and actors, which are all that a real lane has in addition.
 
 use bytes::Bytes;
-use flotilla_router::peer::Transport;
+use flotilla_router::transport::Transport;
 use flotilla_shard::command::Commands;
 use flotilla_shard::effects::{self, Conditions, Effects, Event, MEDIAN_ERROR_MS, Now};
+use flotilla_shard::lanes::PostponedEvents;
 use flotilla_shard::raft::{self, Time};
 use flotilla_shard::{
-    GroupId, OutboundMessage, Outbox, Postponed, Refusal, Replica, ReplicaId, ReplicaStart,
-    SnapshotEvent,
+    GroupId, OutboundMessage, Outbox, Refusal, Replica, ReplicaId, ReplicaStart, SnapshotEvent,
 };
 use flotilla_storage::journal::{Change, Write};
 use std::collections::BTreeMap;
@@ -116,7 +116,7 @@ impl Incarnation {
         let (status, descriptor) = (replica.status(), replica.descriptor().clone());
         self.mailbox.publish(descriptor.clone(), status.clone());
         let eager_until = now.time.0 + EAGER;
-        let postponed = Postponed::new(descriptor.group);
+        let postponed = PostponedEvents::new(descriptor.group);
         let hosted = HostedReplica {
             id,
             replica,

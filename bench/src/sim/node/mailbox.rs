@@ -11,14 +11,15 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flotilla_router::peer::{PeerMessage, SendReport, Transport};
+use flotilla_router::transport::{PeerMessage, SendReport, Transport};
 use flotilla_router::{Environment, LocalShards};
 use flotilla_shard::effects::Event;
 use flotilla_shard::raft::{self, Position, Ticket};
+use flotilla_shard::replica::OverdueTransaction;
 use flotilla_shard::status::PublishedStatus;
 use flotilla_shard::{
     Answer, Descriptor, Format, GroupId, GroupMessage, LaneHeartbeat, NodeId, Operation,
-    OutboundMessage, Outbox, Overdue, ReplicaId, ReplicaNote, ReplicaStart, Request, SnapshotEvent,
+    OutboundMessage, Outbox, ReplicaId, ReplicaNote, ReplicaStart, Request, SnapshotEvent,
     SnapshotHandle, SnapshotMessage, SnapshotSink,
 };
 use flotilla_storage::store::{CheckpointCompletion, Checkpointed, StoreError};
@@ -73,7 +74,7 @@ struct Queues {
     outgoing: Vec<(NodeId, PeerMessage)>,
     timers: Vec<(Duration, oneshot::Sender<()>)>,
     tasks: Vec<BoxFuture<'static, ()>>,
-    overdue: Vec<Overdue>,
+    overdue: Vec<OverdueTransaction>,
     handovers: Vec<Descriptor>,
     connected: BTreeSet<NodeId>,
     /// By node: the newest format that its release reads, according to its last greeting.
@@ -208,7 +209,7 @@ impl Mailbox {
     }
 
     /// Reports transactions to the router.
-    pub fn report_overdue(&self, mut overdue: Vec<Overdue>) {
+    pub fn report_overdue(&self, mut overdue: Vec<OverdueTransaction>) {
         self.lock().overdue.append(&mut overdue);
     }
 
@@ -322,7 +323,7 @@ impl LocalShards for Mailbox {
         self.lock().tasks.push(task);
     }
 
-    fn take_overdue(&self) -> Vec<Overdue> {
+    fn take_overdue(&self) -> Vec<OverdueTransaction> {
         std::mem::take(&mut self.lock().overdue)
     }
 

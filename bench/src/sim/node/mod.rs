@@ -21,18 +21,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_router::peer::{Inbound, Transport};
-use flotilla_router::upgrade::{Marks, Upgrade};
+use flotilla_router::cluster::upgrade::{Marks, Upgrade};
+use flotilla_router::transport::{Inbound, Transport};
 use flotilla_router::{Environment, Router, RouterMetrics, RouterOptions};
+use flotilla_shard::lanes::PostponedEvents;
+use flotilla_shard::lifecycle::recovery::{self, StartOptions, StoredReplica};
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::raft::{Leases, Limits, Position};
-use flotilla_shard::recovery::{self, Remains, StartOptions};
+use flotilla_shard::snapshot::SnapshotWork;
 use flotilla_shard::status::PublishedStatus;
 use flotilla_shard::{
     Budget, Descriptor, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_COLLECTIONS, Format, GroupId,
-    Inventory, Lifecycle, Liveness, LivenessOptions, NodeId, Outbox, Postponed, Replica, ReplicaId,
+    Inventory, Lifecycle, Liveness, LivenessOptions, NodeId, Outbox, Replica, ReplicaId,
     ReplicaOptions, ReplicaStart, SnapshotHandle, SnapshotMetrics, SnapshotOptions, SnapshotSink,
-    Snapshots, snapshot::SnapshotWork,
+    Snapshots,
 };
 use flotilla_storage::journal::{Journal, JournalOptions, JournalReader, Recovery};
 use flotilla_storage::sim::SimFs;
@@ -108,7 +110,7 @@ pub struct HostedReplica {
     /// See `eager_at`.
     pub eager_until: Nanos,
     /// The events that it gets later.
-    pub postponed: Postponed,
+    pub postponed: PostponedEvents,
     /// A snapshot replaced its rows since its last turn.
     pub installed: Option<Position>,
 }
@@ -313,7 +315,7 @@ impl Node {
             let id = present.descriptor.group;
             let group = recovery::take_group(&present, journal, &mut recovery);
             let (group, state) = (group.map_err(not_opened)?, states.remove(&id));
-            let remains = Remains::of(present.descriptor, group, state, damaged.get(&id));
+            let remains = StoredReplica::of(present.descriptor, group, state, damaged.get(&id));
             all.push((id, remains.map_err(not_opened)?));
         }
         let is_left = |group: &&GroupId| !all.iter().any(|(id, _)| id == *group);

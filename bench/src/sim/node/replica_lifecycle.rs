@@ -9,10 +9,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flotilla_shard::CreationRecord;
+use flotilla_shard::lifecycle::recovery::{StartOptions, new_learner};
 use flotilla_shard::machine::ShardMeta;
-use flotilla_shard::recovery::{StartOptions, new_learner};
 use flotilla_shard::{
-    Birth, GroupId, Lifecycle, LifecycleStep, OutboundMessage, Outbox, ReplicaNews, ReplicaNote,
+    GroupId, Lifecycle, LifecycleStep, OutboundMessage, Outbox, ReplicaNews, ReplicaNote,
     ShardReport,
 };
 use flotilla_storage::sim::SimFs;
@@ -119,7 +120,7 @@ impl ReplicaLifecycle {
             }
             LifecycleStep::Begin { replica, meta } => {
                 sim.count("replicas born");
-                let birth = Birth { replica: Some(replica), meta: *meta };
+                let birth = CreationRecord { replica: Some(replica), meta: *meta };
                 let record = birth.encode();
                 let start = new_learner(birth, &self.start, sim.random.number(), &self.store);
                 mailbox.order(Order::Begin(record, Box::new(start)));

@@ -3,7 +3,7 @@
 //!
 //! What is absent: the delivery of messages.
 
-use flotilla_router::peer::PeerMessage;
+use flotilla_router::transport::PeerMessage;
 use flotilla_shard::Message;
 use flotilla_shard::raft::AppendOutcome;
 

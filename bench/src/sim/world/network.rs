@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_router::peer::{Class, PeerMessage};
+use flotilla_router::transport::{Class, PeerMessage};
 
 use crate::sim::clock::{Nanos, nanos};
 use crate::sim::state::{SimEvent, SimState};

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_router::peer::{PeerMessage, Transport};
+use flotilla_router::transport::{PeerMessage, Transport};
 use flotilla_shard::effects::Event;
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_NEWEST, FORMAT_WITH_COLLECTIONS, Format, GroupId, Members, NodeId,

@@ -9,8 +9,8 @@
 
 use std::time::Duration;
 
-use flotilla_router::peer::{PeerMessage, Transport};
-use flotilla_router::upgrade::Marks;
+use flotilla_router::cluster::upgrade::Marks;
+use flotilla_router::transport::{PeerMessage, Transport};
 use flotilla_shard::effects::Event;
 use flotilla_shard::{FORMAT_NEWEST, FORMAT_OLDEST};
 

@@ -41,4 +41,4 @@ pub use restore::{RestoreOptions, restore, restore_from};
 pub use stopped::open_stopped;
 pub use survivor::{Recovered, Survivor, has_others, recover};
 
-pub use flotilla_router::restore::{Begun, Cancelled, RestoreError};
+pub use flotilla_router::backup::restore::{Begun, Cancelled, RestoreError};

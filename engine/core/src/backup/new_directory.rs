@@ -11,7 +11,7 @@ use crate::data::directory::{Directory, RESTORING_FILE};
 use crate::data::directory::{JOURNAL, STORE};
 use crate::node::bootstrap_together;
 use bytes::Bytes;
-use flotilla_router::upgrade::Marks;
+use flotilla_router::cluster::upgrade::Marks;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::machine::sessions::SessionTable;
 use flotilla_shard::raft::{HardState, Index, Term};

@@ -16,7 +16,7 @@ use crate::data::directory::{JOURNAL, STORE};
 use crate::data::lists;
 use crate::splits::check_splits;
 use bytes::Bytes;
-use flotilla_router::users::UserList;
+use flotilla_router::cluster::users::UserList;
 use flotilla_shard::{DecodeError, Reader};
 use flotilla_storage::fs::{FileSystem, LOCK_FILE, LockError, RealFs};
 use flotilla_storage::pages;

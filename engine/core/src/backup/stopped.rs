@@ -4,7 +4,7 @@ use super::BackupError;
 use crate::data::directory::Directory;
 use crate::data::owner::Owner;
 use crate::{BlockingEngine, Engine, Error};
-use flotilla_router::bootstrap::BootstrapState;
+use flotilla_router::cluster::bootstrap::BootstrapState;
 use std::path::Path;
 
 /// Opens the data directory of a stopped node, under the name of its cluster and without any ports.

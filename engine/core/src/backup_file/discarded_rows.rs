@@ -7,10 +7,10 @@ use super::source::{CHUNK_BYTES, Source, SourceShard};
 use super::{BackupError, PinnedChunk};
 use crate::background::on_own_thread;
 use bytes::Bytes;
-use flotilla_router::bootstrap::BootstrapRecord;
-use flotilla_router::recovering::{AsideOutcome, AsideWriter};
+use flotilla_router::cluster::bootstrap::BootstrapRecord;
+use flotilla_router::cluster::forced_recovery::{SetAsideOutcome, SetAsideWriter};
+use flotilla_shard::forced_recovery::PinnedCopy;
 use flotilla_shard::machine::ShardMeta;
-use flotilla_shard::survivors::PinnedCopy;
 use flotilla_shard::{Descriptor, KeyRange};
 use flotilla_storage::pages::draw;
 use flotilla_storage::store::{RowsCheck, StoreError};
@@ -45,17 +45,17 @@ impl DiscardedRowsFolder {
         }
     }
 
-    fn write_file(&self, copy: PinnedCopy) -> AsideOutcome {
+    fn write_file(&self, copy: PinnedCopy) -> SetAsideOutcome {
         let _writing = self.writing.lock();
         let file = self.path.join(file_name(&copy));
-        let written = AsideOutcome::Written(file.display().to_string());
+        let written = SetAsideOutcome::Written(file.display().to_string());
         if file.exists() {
             return written;
         }
         let mut source = CopySource::new(copy, self);
         let mut write = || {
             if !source.has_rows()? {
-                return Ok(AsideOutcome::Empty);
+                return Ok(SetAsideOutcome::Empty);
             }
             std::fs::create_dir_all(&self.path)?;
             sync_folder(&self.path)?;
@@ -65,14 +65,16 @@ impl DiscardedRowsFolder {
         };
         match write() {
             Ok(outcome) => outcome,
-            Err(error) if matches!(error.cause(), BackupError::Damaged(_)) => AsideOutcome::Damaged,
-            Err(error) => AsideOutcome::Failed(error.to_string()),
+            Err(error) if matches!(error.cause(), BackupError::Damaged(_)) => {
+                SetAsideOutcome::Damaged
+            }
+            Err(error) => SetAsideOutcome::Failed(error.to_string()),
         }
     }
 }
 
-impl AsideWriter for DiscardedRowsFolder {
-    fn write(&self, rows: PinnedCopy) -> oneshot::Receiver<AsideOutcome> {
+impl SetAsideWriter for DiscardedRowsFolder {
+    fn write(&self, rows: PinnedCopy) -> oneshot::Receiver<SetAsideOutcome> {
         let (folder, (sender, outcome)) = (self.clone(), oneshot::channel());
         // The thread goes on by itself. If it cannot be started, the sender is dropped.
         drop(on_own_thread("set-aside", move || async move {

@@ -3,8 +3,8 @@
 use super::file_kind::FileKind;
 use super::format::FORMAT_VERSION;
 use flotilla_router::RouteError;
-use flotilla_router::cut::CutError;
-use flotilla_router::restore::RestoreError;
+use flotilla_router::backup::point::BackupPointError;
+use flotilla_router::backup::restore::RestoreError;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 pub enum BackupError {
     /// The cluster does not give its rows.
     #[error(transparent)]
-    Moment(#[from] CutError),
+    Moment(#[from] BackupPointError),
     /// The running cluster does not take the backup.
     #[error(transparent)]
     Restore(#[from] RestoreError),
@@ -124,7 +124,7 @@ impl BackupError {
     /// True if a shard has no leader: it may have lost its majority.
     pub fn lacks_majority(&self) -> bool {
         match self.cause() {
-            BackupError::Moment(CutError::Route(RouteError::NoLeader { .. })) => true,
+            BackupError::Moment(BackupPointError::Route(RouteError::NoLeader { .. })) => true,
             // From another process only the text arrives.
             BackupError::Node(text) => text.contains("no leader of shard "),
             _ => false,
@@ -141,8 +141,8 @@ impl BackupError {
             BackupError::Node(_) => true,
             BackupError::Moment(error) | BackupError::Restore(RestoreError::Shards(error)) => {
                 match error {
-                    CutError::Void(_) | CutError::Over { .. } => true,
-                    CutError::Route(error) => may_pass(error),
+                    BackupPointError::Void(_) | BackupPointError::Over { .. } => true,
+                    BackupPointError::Route(error) => may_pass(error),
                     _ => false,
                 }
             }
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn a_shard_without_a_leader_is_recognized_in_the_answer_of_a_node() {
         let error = RouteError::NoLeader { group: Some(GroupId(5)) };
-        let error = BackupError::Moment(CutError::Route(error));
+        let error = BackupError::Moment(BackupPointError::Route(error));
         assert!(error.lacks_majority() && BackupError::Node(error.to_string()).lacks_majority());
         assert!(!BackupError::Node("no answer".to_owned()).lacks_majority());
     }

@@ -9,7 +9,7 @@ use super::legacy_keys::LegacyKeyRenamer;
 use super::write::Progress;
 use super::{BackupError, BackupInfo};
 use bytes::Bytes;
-use flotilla_router::restore::{Begun, Cancelled};
+use flotilla_router::backup::restore::{Begun, Cancelled};
 use flotilla_shard::Row;
 use flotilla_shard::machine::ShardMeta;
 use flotilla_storage::pages;

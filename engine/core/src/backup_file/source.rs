@@ -4,7 +4,7 @@ use super::BackupError;
 use super::format::milliseconds;
 use bytes::Bytes;
 use flotilla_router::Router;
-use flotilla_router::cut::{Cut, CutError};
+use flotilla_router::backup::point::{BackupPoint, BackupPointError};
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::machine::sessions::SessionTable;
 use flotilla_shard::{GroupId, KeyRange};
@@ -75,7 +75,7 @@ pub trait Source {
 /// The rows that the cluster of a router keeps.
 #[derive(Debug)]
 pub struct BackupPointSource {
-    cut: Cut,
+    cut: BackupPoint,
     cluster_id: u64,
     cluster_name: String,
     created: SystemTime,
@@ -94,11 +94,11 @@ impl BackupPointSource {
         cluster_name: &str,
         remaining: Option<&BTreeSet<GroupId>>,
         deadline: Instant,
-    ) -> Result<BackupPointSource, CutError> {
+    ) -> Result<BackupPointSource, BackupPointError> {
         let Some(users) = router.cluster().users().list() else {
             // A restored cluster would let everyone in.
             let text = "this node does not know the users of the cluster yet";
-            return Err(CutError::Void(text.to_owned()));
+            return Err(BackupPointError::Void(text.to_owned()));
         };
         let users = (users.version > 0).then(|| users.to_bytes());
         let cut = router.take_cut_of(remaining, deadline).await?;
@@ -135,7 +135,7 @@ impl BackupPointSource {
     }
 
     /// As [`Source::record`], without blocking.
-    pub async fn read_record(&self, at: usize) -> Result<Bytes, CutError> {
+    pub async fn read_record(&self, at: usize) -> Result<Bytes, BackupPointError> {
         match &self.places[at] {
             Ok(place) => self.cut.record(*place).await,
             Err(first) => Ok(first.clone()),
@@ -148,7 +148,7 @@ impl BackupPointSource {
         at: usize,
         after: Option<Bytes>,
         since: u64,
-    ) -> Result<PinnedChunk, CutError> {
+    ) -> Result<PinnedChunk, BackupPointError> {
         match &self.places[at] {
             Ok(place) => self.cut.chunk(*place, after, since, CHUNK_BYTES).await,
             Err(_) => {

@@ -25,7 +25,7 @@ use crate::snapshot::{Snapshot, SnapshotScan};
 use crate::status::Status;
 use crate::{Builder, ClusterShard, Consistency, Engine, GroupId, Transaction};
 use bytes::Bytes;
-use flotilla_router::restore::Cancelled;
+use flotilla_router::backup::restore::Cancelled;
 use std::future::ready;
 use std::net::SocketAddr;
 use std::path::Path;

@@ -6,7 +6,7 @@ use super::builder::Builder;
 use super::node_options::{LOAD_PERIODS, ZONE_BYTES_MAX, segment_bytes_min};
 use super::read_mode::ClockDrift;
 use crate::error::Error;
-use flotilla_router::nodes::changes::COPIES_MAX;
+use flotilla_router::cluster::membership::COPIES_MAX;
 use std::collections::BTreeSet;
 
 /// Maximum number of nodes of [`Builder::replicas`].

@@ -3,8 +3,8 @@
 //! Both are read again every few seconds by those who use them.
 
 use crate::error::quoted_os_error;
-use flotilla_router::access::Password;
-use flotilla_router::tls::{AUTHORITIES, CERTIFICATE, CertsError, Contents, KEY, Tls};
+use flotilla_router::transport::access::Password;
+use flotilla_router::transport::tls::{AUTHORITIES, CERTIFICATE, CertsError, Contents, KEY, Tls};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;

@@ -9,9 +9,9 @@ use super::read_mode::{ClockDrift, ReadMode};
 use super::temporary::TemporaryDirectory;
 use crate::options::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bytes::Bytes;
-use flotilla_router::nodes::policy::Policy;
-use flotilla_router::peer::LocalNetwork;
-use flotilla_router::tls::Tls;
+use flotilla_router::cluster::planner::Policy;
+use flotilla_router::transport::LocalNetwork;
+use flotilla_router::transport::tls::Tls;
 use flotilla_shard::{GroupId, NodeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,7 +71,7 @@ pub struct NodeOptions {
     pub split_keys: Option<Vec<Bytes>>,
     /// The number of voters of a new cluster's shards; `None`: as [`NodeList::copies`] describes.
     ///
-    /// [`NodeList::copies`]: flotilla_router::nodes::NodeList::copies
+    /// [`NodeList::copies`]: flotilla_router::cluster::membership::NodeList::copies
     pub copies: Option<u8>,
     /// Number of threads that run shards.
     pub lanes: usize,

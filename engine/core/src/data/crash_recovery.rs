@@ -1,6 +1,6 @@
 //! Opens journal and store, and restores the replicas of a node.
 //!
-//! `flotilla_shard::recovery` decides how the journal and the rows of each shard fit together. If data is
+//! `flotilla_shard::lifecycle::recovery` decides how the journal and the rows of each shard fit together. If data is
 //! lost and there is no other replica, the loss is reported, and nothing starts until it is accepted: see
 //! [`losses`](super::losses).
 //!
@@ -16,15 +16,16 @@ use crate::data::losses::LossReport;
 use crate::error::Error;
 use crate::identity::stale_replicas;
 use crate::options::VALUE_BYTES_LIMIT;
-use flotilla_router::bootstrap::BootstrapRecord;
+use flotilla_router::cluster::bootstrap::BootstrapRecord;
+use flotilla_shard::LocalReplica;
+use flotilla_shard::lifecycle::recovery::{
+    RecoveryError, StartOptions, StoredReplica, bootstrap_groups, can_go_on, end_groups,
+    is_log_whole, mark_suspect, newest_write_ms, take_group,
+};
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::raft::{Leases, Limits};
-use flotilla_shard::recovery::{
-    RecoveryError, Remains, StartOptions, bootstrap_groups, can_go_on, end_groups, is_log_whole,
-    mark_suspect, newest_write_ms, take_group,
-};
 use flotilla_shard::{
-    Descriptor, ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, GroupId, Inventory, META_GROUP, Present,
+    Descriptor, ENTRY_BYTES_MAX, ENTRY_OVERHEAD_BYTES, GroupId, Inventory, META_GROUP,
     ReplicaOptions, ReplicaStart,
 };
 use flotilla_storage::journal::{Journal, Recovery};
@@ -113,8 +114,8 @@ pub(crate) fn recover(
         let group = take_group(&present, &mut journal, &mut recovery).map_err(failed)?;
         let state = states.remove(&id);
         let last = state.as_ref().and_then(|state| ShardMeta::decode(state.meta.clone()).ok());
-        let remains =
-            Remains::of(present.descriptor, group, state, damaged.get(&id)).map_err(failed)?;
+        let remains = StoredReplica::of(present.descriptor, group, state, damaged.get(&id))
+            .map_err(failed)?;
         if let Some(problem) = remains.loss() {
             let (mut shard, group) =
                 (remains.bootstrap_descriptor().clone(), Some(remains.group()));
@@ -138,7 +139,7 @@ pub(crate) fn recover(
 
 fn open_replicas(
     options: &NodeOptions,
-    found: Vec<Remains>,
+    found: Vec<StoredReplica>,
     losses: &LossReport,
     store: &Store,
     journal: &mut Journal,
@@ -169,7 +170,7 @@ fn remaining_in(replicas: &[ReplicaStart], journal: &Journal) -> Remaining {
 fn mark_old_copies(
     options: &NodeOptions,
     directory: &Directory,
-    present: &[Present],
+    present: &[LocalReplica],
     journal: &mut Journal,
     recovery: &mut Recovery,
 ) -> Result<(), Error> {
@@ -178,7 +179,7 @@ fn mark_old_copies(
         return stale_replicas::remove(path);
     }
     let Some(marked) = stale_replicas::load(path)? else { return Ok(()) };
-    let is_marked = |it: &&Present| marked.contains(&(it.descriptor.group, it.replica));
+    let is_marked = |it: &&LocalReplica| marked.contains(&(it.descriptor.group, it.replica));
     let groups = present.iter().filter(is_marked).map(|present| present.descriptor.group);
     mark_suspect(groups, journal, recovery).map_err(failed)?;
     stale_replicas::remove(path)
@@ -189,7 +190,7 @@ fn mark_old_copies(
 fn abandon_others<'g>(
     store: &Store,
     stored: impl Iterator<Item = &'g GroupId>,
-    present: &[Remains],
+    present: &[StoredReplica],
 ) {
     let is_present = |group: &GroupId| {
         present.iter().any(|remains| remains.bootstrap_descriptor().group == *group)

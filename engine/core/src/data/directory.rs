@@ -24,8 +24,10 @@ use crate::error::Error;
 use crate::identity::start_history::{self, StartHistory};
 use crate::identity::takeover;
 use bytes::Bytes;
-use flotilla_router::bootstrap::{BootstrapRecord, BootstrapState, BootstrapStore, StoreError};
-use flotilla_router::upgrade::Marks;
+use flotilla_router::cluster::bootstrap::{
+    BootstrapRecord, BootstrapState, BootstrapStore, StoreError,
+};
+use flotilla_router::cluster::upgrade::Marks;
 use flotilla_shard::{FORMAT_FOUNDED, FORMAT_OLDEST, Format, NodeId};
 use flotilla_storage::fs::{DirectoryLock, FileSystem, LockError, RealFs, read_exact_at};
 use flotilla_storage::journal;

@@ -6,8 +6,8 @@
 use crate::checksummed_file;
 use crate::data::directory::Directory;
 use crate::error::Error;
-use flotilla_router::nodes::NodeList;
-use flotilla_router::users::{UserList, Users};
+use flotilla_router::cluster::membership::NodeList;
+use flotilla_router::cluster::users::{UserList, Users};
 use flotilla_shard::{FORMAT_WITH_USERS, Inventory, SaveInventory};
 use parking_lot::Mutex;
 use std::io;

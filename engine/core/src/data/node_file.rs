@@ -7,8 +7,8 @@
 //! What is absent: IO. [`Directory`](super::directory::Directory) reads and replaces the file.
 
 use bytes::{Bytes, BytesMut};
-use flotilla_router::bootstrap::{BootstrapRecord, BootstrapState};
-use flotilla_router::upgrade::Marks;
+use flotilla_router::cluster::bootstrap::{BootstrapRecord, BootstrapState};
+use flotilla_router::cluster::upgrade::Marks;
 use flotilla_shard::{
     DecodeError, FORMAT_NEWEST, FORMAT_OLDEST, NodeId, Reader, Writer, is_readable,
 };

@@ -3,8 +3,8 @@
 use crate::data::directory::Directory;
 use crate::data::lists;
 use crate::error::Error;
-use flotilla_router::bootstrap::BootstrapState;
-use flotilla_router::tls::Holder;
+use flotilla_router::cluster::bootstrap::BootstrapState;
+use flotilla_router::transport::tls::Holder;
 use flotilla_shard::NodeId;
 use std::path::Path;
 
@@ -53,8 +53,8 @@ impl Owner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_router::bootstrap::{BootstrapNode, BootstrapRecord, BootstrapStore};
-    use flotilla_router::nodes::{Facts, NodeList};
+    use flotilla_router::cluster::bootstrap::{BootstrapNode, BootstrapRecord, BootstrapStore};
+    use flotilla_router::cluster::membership::{ChangeContext, NodeList};
 
     #[test]
     fn a_directory_tells_whether_its_cluster_has_ever_had_other_nodes() {
@@ -68,7 +68,7 @@ mod tests {
         assert_eq!(owner(), known(true, false), "it has no cluster yet");
         let node = BootstrapNode { incarnation: 7, address: String::new() };
         let mut record = BootstrapRecord {
-            format_version: flotilla_router::bootstrap::FORMAT_VERSION,
+            format_version: flotilla_router::cluster::bootstrap::FORMAT_VERSION,
             cluster_name: "c".to_owned(),
             cluster_id: 1,
             nodes: [(NodeId(2), node.clone())].into(),
@@ -80,7 +80,7 @@ mod tests {
         directory.save_committed(&record).unwrap();
         assert_eq!(owner(), known(false, true));
         let list = NodeList::of_bootstrap(&record);
-        let facts = Facts { is_complete: true, ..Facts::default() };
+        let facts = ChangeContext { is_complete: true, ..ChangeContext::default() };
         let lost = list.replace(NodeId(3), &facts).unwrap().unwrap();
         lists::save_nodes(dir.path(), &lost).unwrap();
         assert_eq!(owner(), known(false, false));

@@ -10,7 +10,7 @@ use crate::backup_file::{
 use crate::node::Node;
 use crate::restore_steps::RestoreSteps;
 use bytes::Bytes;
-use flotilla_router::restore::{Begun, Cancelled};
+use flotilla_router::backup::restore::{Begun, Cancelled};
 use flotilla_shard::{GroupId, Row};
 use std::collections::BTreeSet;
 use std::path::Path;

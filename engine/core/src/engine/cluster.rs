@@ -7,8 +7,8 @@ use crate::cluster_nodes::{ClusterNodes, NodeOrder};
 use crate::error::Error;
 use crate::node::{Node, PlacementState};
 use bytes::Bytes;
-use flotilla_router::handover::{HandoverError, SplitAt};
-use flotilla_router::nodes::placement::Step;
+use flotilla_router::cluster::handover::{HandoverError, SplitAt};
+use flotilla_router::cluster::planner::Step;
 use flotilla_shard::{
     FORMAT_WITH_SPLITS, GroupId, HandoverRole, HandoverState, KeyRange, NodeId, ShardReport,
 };

@@ -17,7 +17,7 @@ use crate::batch::{self, StepResult, WriteBatch, write_of_rows};
 use crate::error::{Error, unexpected};
 use crate::keys::Keys;
 use bytes::Bytes;
-use flotilla_router::transaction::{Coordinator, Footprint};
+use flotilla_router::route::transaction::{Coordinator, Footprint};
 use flotilla_router::{Page, PageOptions, RouteError};
 use flotilla_shard::machine::parse_integer;
 use flotilla_shard::pages::alias;

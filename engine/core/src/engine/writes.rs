@@ -12,7 +12,7 @@ use crate::error::{Error, unexpected};
 use crate::keys::Keys;
 use crate::options::{PutCondition, PutExpiry, PutOptions};
 use bytes::Bytes;
-use flotilla_router::transaction::Footprint;
+use flotilla_router::route::transaction::Footprint;
 use flotilla_shard::pages::alias;
 use flotilla_shard::{
     Answer, Condition, ExpireCondition, Expiry, FORMAT_WITH_TRANSACTIONS, Guard, Kind, NewRow,

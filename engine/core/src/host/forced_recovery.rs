@@ -7,7 +7,9 @@
 
 use crate::engine::Engine;
 use crate::error::Error;
-use flotilla_router::recovering::{Fate, Plan, RecoveringError, Remains, SetAside};
+use flotilla_router::cluster::forced_recovery::{
+    Fate, ForcedRecoveryError, Plan, RecoveryAssessment, SetAsideRows,
+};
 use flotilla_shard::{GroupId, META_GROUP, NodeId};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -62,7 +64,7 @@ impl ForcedRecovery<'_> {
         lost: &BTreeSet<NodeId>,
         begins_empty: bool,
         is_wanted: impl FnOnce() -> bool,
-    ) -> Result<(Plan, Vec<SetAside>), Error> {
+    ) -> Result<(Plan, Vec<SetAsideRows>), Error> {
         let (router, deadline) = (self.0.router(), Instant::now() + TIMEOUT);
         // Nodes do not listen to the lost ones after the preparation, which would harm a healthy cluster.
         let plan = self.plan(lost).await?;
@@ -109,7 +111,7 @@ impl ForcedRecovery<'_> {
         lost: &BTreeSet<NodeId>,
         version: u64,
         deadline: Instant,
-    ) -> Result<Remains, Error> {
+    ) -> Result<RecoveryAssessment, Error> {
         loop {
             let remains =
                 self.0.router().prepare_recovery(lost, deadline).await.map_err(refused)?;
@@ -117,7 +119,7 @@ impl ForcedRecovery<'_> {
                 return Ok(remains);
             }
             if Instant::now() >= deadline {
-                return Err(refused(RecoveringError::Changed));
+                return Err(refused(ForcedRecoveryError::Changed));
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -127,7 +129,7 @@ impl ForcedRecovery<'_> {
 /// Fails unless the operator has agreed to all that `plan` gives up.
 fn check(plan: &Plan, shown: &Plan, begins_empty: bool) -> Result<(), Error> {
     if let Some(group) = plan.worse_than(shown) {
-        return Err(refused(RecoveringError::Worse(group)));
+        return Err(refused(ForcedRecoveryError::Worse(group)));
     }
     plan.check_gaps(shown).map_err(refused)?;
     let meta = plan.shards.get(&META_GROUP);
@@ -141,6 +143,6 @@ fn check(plan: &Plan, shown: &Plan, begins_empty: bool) -> Result<(), Error> {
     Ok(())
 }
 
-fn refused(error: RecoveringError) -> Error {
+fn refused(error: ForcedRecoveryError) -> Error {
     Error::Cluster(error.to_string())
 }

@@ -39,7 +39,7 @@ use crate::engine::Engine;
 use crate::node::Node;
 use crate::node::scripts::Scripts;
 use flotilla_router::Router;
-use flotilla_router::tls::Tls;
+use flotilla_router::transport::tls::Tls;
 use flotilla_shard::{Lanes, NodeId};
 use std::path::Path;
 

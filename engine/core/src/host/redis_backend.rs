@@ -4,7 +4,7 @@ use crate::engine::Engine;
 use crate::host::Host;
 use crate::upgrade::UpgradeStatus;
 use flotilla_redis::{NodeAccess, ServedNode, ServerFacts, ServerInfo, Subscriptions, UserScoping};
-use flotilla_router::users::Users;
+use flotilla_router::cluster::users::Users;
 use flotilla_shard::diagnosis::Diagnosis;
 use flotilla_shard::{FORMAT_10, FORMAT_20, FORMAT_WITH_USERS, Format, Role, ShardStatus};
 use std::net::IpAddr;

@@ -10,9 +10,11 @@ use super::takeover;
 use crate::background::run_on;
 use crate::config::node_options::{Network, NodeOptions};
 use crate::error::Error;
-use flotilla_router::bootstrap::{Answering, BootstrapRecord, Found, who_answers};
-use flotilla_router::nodes::NodeList;
-use flotilla_router::tls::Tls;
+use flotilla_router::cluster::bootstrap::{
+    AddressProbe, BootstrapRecord, NodeIncarnation, probe_address,
+};
+use flotilla_router::cluster::membership::NodeList;
+use flotilla_router::transport::tls::Tls;
 use flotilla_shard::{Lanes, NodeId};
 use flotilla_storage::fs::RealFs;
 use std::collections::BTreeMap;
@@ -47,7 +49,7 @@ pub(crate) async fn check(
         Network::Alone | Network::Local(_) => return Ok(()),
     };
     let Some(StoredMembership { incarnation, record, list }) = stored()? else { return Ok(()) };
-    let me = Answering { node: options.node_id, incarnation };
+    let me = NodeIncarnation { node: options.node_id, incarnation };
     let own = list.nodes.get(&me.node).map_or("", |own| own.address.as_str());
     let Ok(listens) = listener.local_addr() else { return Ok(()) };
     if own.is_empty() || !may_reach_others(me.node, &list, configured) {
@@ -75,16 +77,18 @@ pub(crate) async fn check(
 async fn is_running(
     tls: &Tls,
     address: &str,
-    me: Answering,
+    me: NodeIncarnation,
     own: &str,
     record: &BootstrapRecord,
 ) -> bool {
     let begun = Instant::now();
     loop {
-        match who_answers(tls, address, me, own, record).await {
-            Found::Member(found) => return found == me,
-            Found::Nothing | Found::Silence if begun.elapsed() < RESTART => sleep(PAUSE).await,
-            Found::Nothing | Found::Silence | Found::Other => return false,
+        match probe_address(tls, address, me, own, record).await {
+            AddressProbe::Member(found) => return found == me,
+            AddressProbe::Nothing | AddressProbe::Silence if begun.elapsed() < RESTART => {
+                sleep(PAUSE).await
+            }
+            AddressProbe::Nothing | AddressProbe::Silence | AddressProbe::Other => return false,
         }
     }
 }

@@ -3,7 +3,7 @@
 //! It serves to detect nodes that run on an old copy of their directory. The node starts without it if it
 //! is damaged or missing. Releases before 0.2 ignore it.
 
-use flotilla_router::peer::{Start, Starts};
+use flotilla_router::transport::{Start, Starts};
 use flotilla_shard::NodeId;
 use std::collections::BTreeMap;
 use std::fs::File;

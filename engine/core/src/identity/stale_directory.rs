@@ -12,7 +12,7 @@
 use super::stale_replicas;
 use super::start_history::{self, StartHistory};
 use crate::checksummed_file;
-use flotilla_router::peer::Start;
+use flotilla_router::transport::Start;
 use flotilla_shard::{GroupId, Lanes, ReplicaId};
 use parking_lot::Mutex;
 use std::path::PathBuf;
@@ -100,7 +100,7 @@ impl StaleDirectoryCheck {
     }
 }
 
-impl flotilla_router::peer::Lineage for StaleDirectoryCheck {
+impl flotilla_router::transport::OwnStartHistory for StaleDirectoryCheck {
     fn continues(&self, met: &[Start]) -> bool {
         let mut state = self.state.lock();
         let missing: Vec<Start> =

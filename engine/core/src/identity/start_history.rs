@@ -8,7 +8,7 @@
 //!
 //! What is absent: what follows for the node's replicas (see `stale_directory`).
 
-use flotilla_router::peer::Start;
+use flotilla_router::transport::Start;
 use flotilla_shard::{DecodeError, Reader, Writer};
 
 /// The name of the file.

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::fs;
 
-use flotilla_shard::usage::Usage;
+use flotilla_shard::process::usage::Usage;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{Counter, IntGauge};

@@ -29,9 +29,9 @@ use crate::data::lists;
 use crate::error::Error;
 use crate::health::HealthSource;
 use crate::identity::stale_directory::StaleDirectoryCheck;
-use flotilla_router::bootstrap::BootstrapRecord;
-use flotilla_router::nodes::policy::Policy;
-use flotilla_router::peer::{LocalNetwork, Transport};
+use flotilla_router::cluster::bootstrap::BootstrapRecord;
+use flotilla_router::cluster::planner::Policy;
+use flotilla_router::transport::{LocalNetwork, Transport};
 use flotilla_router::{Router, RouterMetrics, RouterOptions, TransportSlot};
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::{

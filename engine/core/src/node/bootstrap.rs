@@ -2,17 +2,17 @@
 //!
 //! Invariant: no node starts with a record that contradicts its directory or its settings.
 //!
-//! What is absent: the protocol of the agreement (see [`flotilla_router::bootstrap`]).
+//! What is absent: the protocol of the agreement (see [`flotilla_router::cluster::bootstrap`]).
 
 use crate::background::run_on;
 use crate::config::node_options::NodeOptions;
 use crate::data::directory::Directory;
 use crate::error::Error;
-use flotilla_router::bootstrap::{
+use flotilla_router::cluster::bootstrap::{
     self, BootstrapError, BootstrapNode, BootstrapOptions, BootstrapRecord, BootstrapState,
     BootstrapStore, FORMAT_VERSION,
 };
-use flotilla_router::nodes::NodeList;
+use flotilla_router::cluster::membership::NodeList;
 use flotilla_shard::{Lanes, NodeId};
 use std::collections::BTreeMap;
 use std::net::TcpListener;

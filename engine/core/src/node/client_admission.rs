@@ -4,7 +4,7 @@
 //! only if it has shown a certificate with which it could also join as a node.
 
 use flotilla_router::Router;
-use flotilla_router::peer::{ClientService, HandshakeRefusal, Layout, RefusalReason};
+use flotilla_router::transport::{ClientService, HandshakeRefusal, Layout, RefusalReason};
 use flotilla_shard::{Budget, FORMAT_WITH_CLIENTS, GroupId, Lanes, ShardReport};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -11,7 +11,7 @@
 //! What is absent: measuring the offsets (see the transport), and setting clocks.
 
 use super::other_nodes::OtherNodes;
-use flotilla_router::peer::Transport;
+use flotilla_router::transport::Transport;
 use flotilla_shard::effects::MEDIAN_ERROR_MS;
 use flotilla_shard::{Lanes, supervise};
 use prometheus::{IntGauge, Registry};

@@ -4,14 +4,14 @@
 //! gets the same id again. Once the file `node` exists, the directory belongs to the cluster, and starts
 //! like any other.
 //!
-//! What is absent: the request itself ([`flotilla_router::peer::join`]).
+//! What is absent: the request itself ([`flotilla_router::transport::join`]).
 
 use crate::checksummed_file;
 use crate::config::node_options::NodeOptions;
 use crate::data::directory::Directory;
 use crate::data::lists;
 use crate::error::Error;
-use flotilla_router::peer::{JoinError, JoinRequest, join, join_in_place, removal_notice};
+use flotilla_router::transport::{JoinError, JoinRequest, join, join_in_place, removal_notice};
 use flotilla_shard::{FRAMES_NEWEST, Lanes, NodeId, Reader};
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
@@ -192,8 +192,8 @@ fn identity(directory: &Path) -> Result<u64, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_router::bootstrap::{BootstrapNode, BootstrapRecord};
-    use flotilla_router::nodes::NodeList;
+    use flotilla_router::cluster::bootstrap::{BootstrapNode, BootstrapRecord};
+    use flotilla_router::cluster::membership::NodeList;
     use std::collections::BTreeMap;
 
     /// The process may end at any moment: the next start asks again, under the same identity.
@@ -210,7 +210,7 @@ mod tests {
         assert_eq!(identity(dir.path()).expect("a healthy disk"), incarnation);
         let founder = BootstrapNode { incarnation: 1, address: "10.0.0.1:7100".to_owned() };
         let record = BootstrapRecord {
-            format_version: flotilla_router::bootstrap::FORMAT_VERSION,
+            format_version: flotilla_router::cluster::bootstrap::FORMAT_VERSION,
             cluster_name: "c".to_owned(),
             cluster_id: 1,
             nodes: [(NodeId(1), founder)].into(),

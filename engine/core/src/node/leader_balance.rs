@@ -21,7 +21,7 @@
 //! [`TransferIfReady`](flotilla_shard::effects::Event::TransferIfReady)).
 
 use super::other_nodes::OtherNodes;
-use flotilla_router::peer::Transport;
+use flotilla_router::transport::Transport;
 use flotilla_shard::{GroupId, Lanes, Leadership, NodeId, supervise};
 use prometheus::{IntCounter, Registry};
 use std::collections::{BTreeMap, BTreeSet};

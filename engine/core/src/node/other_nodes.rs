@@ -1,7 +1,7 @@
 //! The other nodes of the cluster, as of now.
 
-use flotilla_router::bootstrap::BootstrapRecord;
-use flotilla_router::nodes::ClusterView;
+use flotilla_router::cluster::ClusterView;
+use flotilla_router::cluster::bootstrap::BootstrapRecord;
 use flotilla_shard::{GroupId, NodeId};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 /// Runs scripts for the shards that a node leads, and those of its clients that need several shards.
 #[cfg(feature = "redis")]
-pub struct Scripts(pub(crate) Arc<flotilla_redis::Scripts>);
+pub struct Scripts(pub(crate) Arc<flotilla_redis::CallRunner>);
 
 #[cfg(feature = "redis")]
 impl Scripts {
     pub(crate) fn new(options: &NodeOptions, router: &Router) -> Scripts {
         let options =
             flotilla_redis::RespOptions::within(options.key_bytes_max, options.value_bytes_max, 0);
-        let scripts = Arc::new(flotilla_redis::Scripts::new(options));
+        let scripts = Arc::new(flotilla_redis::CallRunner::new(options));
         router.run_calls_with(scripts.clone());
         Scripts(scripts)
     }

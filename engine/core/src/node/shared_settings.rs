@@ -8,8 +8,8 @@
 
 use crate::config::node_options::NodeOptions;
 use crate::error::Error;
-use flotilla_router::peer::{SharedSettings, TcpTransport, settings_of};
-use flotilla_router::tls::Tls;
+use flotilla_router::transport::tls::Tls;
+use flotilla_router::transport::{SharedSettings, TcpTransport, settings_of};
 use flotilla_shard::NodeId;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -32,7 +32,7 @@ use crate::data::disk_monitor::DiskMonitor;
 use crate::error::Error;
 use crate::identity::takeover::ShutdownNotice;
 use flotilla_router::Router;
-use flotilla_router::peer::LocalNetwork;
+use flotilla_router::transport::LocalNetwork;
 use flotilla_shard::{Lanes, LifecycleService, NodeId, Snapshots};
 use flotilla_storage::journal::JournalThread;
 use flotilla_storage::store::{Checkpointer, ReadPool};

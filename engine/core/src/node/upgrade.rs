@@ -9,7 +9,7 @@
 //!   first.
 //! * The directory is released only after all parts of the node have stopped, even if this thread panics.
 //!
-//! What is absent: the decisions (see [`flotilla_router::upgrade`]).
+//! What is absent: the decisions (see [`flotilla_router::cluster::upgrade`]).
 
 use super::other_nodes::OtherNodes;
 use crate::config::node_options::NodeOptions;
@@ -17,8 +17,8 @@ use crate::data::directory::Directory;
 use crate::data::lists;
 use crate::error::Error;
 use crate::upgrade::{UpgradeOrder, UpgradeStatus, words};
-use flotilla_router::peer::{PeerMessage, Transport};
-use flotilla_router::upgrade::{Marks, Upgrade};
+use flotilla_router::cluster::upgrade::{Marks, Upgrade};
+use flotilla_router::transport::{PeerMessage, Transport};
 use flotilla_router::{Router, TransportSlot};
 use flotilla_shard::{
     FORMAT_20, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_WITH_USERS, Format, Lanes, NodeId,

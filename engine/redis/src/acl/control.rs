@@ -3,8 +3,8 @@
 use super::denials::Denials;
 use super::user::{DEFAULT, User, UserSet};
 use arc_swap::ArcSwapOption;
-use flotilla_router::access::Password;
-use flotilla_router::users::Users;
+use flotilla_router::cluster::users::Users;
+use flotilla_router::transport::access::Password;
 use prometheus::IntGauge;
 use std::sync::Arc;
 

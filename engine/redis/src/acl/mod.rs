@@ -17,7 +17,7 @@
 //! * Passwords are kept as their SHA-256, as in Redis, so that its user files work here.
 //!
 //! What is absent: the replies of `ACL` (`commands/management/acl`), and how the list of users reaches all nodes
-//! ([`flotilla_router::users`]).
+//! ([`flotilla_router::cluster::users`]).
 
 mod command_set;
 mod control;

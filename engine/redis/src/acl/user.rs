@@ -5,7 +5,7 @@ use super::request::{AclRequest, READ, Violation};
 use super::rules::{RuleError, merge_parentheses};
 use super::selector::Selector;
 use bytes::Bytes;
-use flotilla_router::access::hash;
+use flotilla_router::transport::access::hash;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -10,7 +10,7 @@ use crate::database::{Database, Scope};
 use crate::notifications::classes::Classes;
 use crate::pubsub::Message;
 use bytes::Bytes;
-use flotilla_shard::machine::{Trial, TrialError};
+use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::{Expiry, Step, StepOutcome, Write, WriteOutcome};
 use std::collections::BTreeSet;
 
@@ -43,15 +43,15 @@ impl Notifier {
     ///
     /// # Errors
     ///
-    /// As [`Trial::execute`].
+    /// As [`Overlay::execute`].
     pub fn begin(
         &mut self,
         command: CommandShape,
         is_write: bool,
         scope: Scope<'_>,
         arguments: &Arguments,
-        trial: &Trial,
-    ) -> Result<(), TrialError> {
+        trial: &Overlay,
+    ) -> Result<(), OverlayError> {
         self.absent.clear();
         self.is_write = is_write;
         if self.classes.wants(if is_write { b'n' } else { b'm' }) {
@@ -114,12 +114,12 @@ pub fn may_notify(write: &Write, classes: Classes) -> bool {
 ///
 /// # Errors
 ///
-/// As [`Trial::execute`].
+/// As [`Overlay::execute`].
 pub fn execute_with_events(
-    trial: &mut Trial,
+    trial: &mut Overlay,
     step: Step,
     events: &mut Vec<Event>,
-) -> Result<StepOutcome, TrialError> {
+) -> Result<StepOutcome, OverlayError> {
     let Step::Write(write) = step.clone() else { return trial.execute(step) };
     if let Write::Delete { keys } = &write {
         // The outcome does not say which of the keys existed.
@@ -138,11 +138,11 @@ pub fn execute_with_events(
 }
 
 fn add_events(
-    trial: &Trial,
+    trial: &Overlay,
     write: Write,
     outcome: &WriteOutcome,
     events: &mut Vec<Event>,
-) -> Result<(), TrialError> {
+) -> Result<(), OverlayError> {
     let mut add = |class, name, key| events.push(Event { class, name, key });
     match (write, outcome) {
         (_, WriteOutcome::Failed(_)) => {}

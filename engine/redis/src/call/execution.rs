@@ -9,7 +9,7 @@ use crate::database::Database;
 use crate::options::RespOptions;
 use crate::pubsub::{Message, Subscriptions};
 use bytes::BytesMut;
-use flotilla_shard::machine::{Trial, TrialError};
+use flotilla_shard::machine::{Overlay, OverlayError};
 use flotilla_shard::{Step, StepOutcome};
 use std::sync::Arc;
 use std::time::Instant;
@@ -23,7 +23,7 @@ pub struct Execution<'a> {
     pub options: &'a RespOptions,
     pub subscriptions: &'a Subscriptions,
     /// The rows of the shard, with the writes of the call so far.
-    pub trial: &'a mut Trial,
+    pub trial: &'a mut Overlay,
     /// Set for scripts that must not write.
     pub is_read_only: bool,
     /// Whose rights count; `None`: the caller may do everything.
@@ -53,7 +53,7 @@ impl<'a> Execution<'a> {
         dispatch: Dispatch,
         options: &'a RespOptions,
         subscriptions: &'a Subscriptions,
-        trial: &'a mut Trial,
+        trial: &'a mut Overlay,
         until: Instant,
     ) -> Execution<'a> {
         Execution {
@@ -130,13 +130,13 @@ impl<'a> Execution<'a> {
     ///
     /// # Errors
     ///
-    /// As [`Trial::execute`].
-    pub fn execute_step(&mut self, step: Step) -> Result<StepOutcome, TrialError> {
+    /// As [`Overlay::execute`].
+    pub fn execute_step(&mut self, step: Step) -> Result<StepOutcome, OverlayError> {
         self.may_have_effect |= matches!(step, Step::Write(_));
         self.trial.execute(step)
     }
 
-    /// See [`Trial::insist_on_log`].
+    /// See [`Overlay::insist_on_log`].
     pub fn insist_on_log(&self) {
         self.trial.insist_on_log();
     }

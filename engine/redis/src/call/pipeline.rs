@@ -10,7 +10,7 @@ use super::request::{decode_database, decode_list, encode_list};
 use crate::codec::{Arguments, Protocol};
 use crate::database::Database;
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::machine::TrialError;
+use flotilla_shard::machine::OverlayError;
 use flotilla_shard::request::{decode_result, encode_result};
 use flotilla_shard::{Answer, DecodeError, Operation, Reader, Step, StepOutcome, Writer};
 use std::time::{Duration, Instant};
@@ -105,7 +105,7 @@ impl PipelineEntry {
             PipelineEntry::Operation(Operation::Write(write)) => Step::Write(write.clone()),
             PipelineEntry::Operation(_) => {
                 return Err(
-                    TrialError::Unread("an operation that no pipeline has".to_owned()).into()
+                    OverlayError::Unread("an operation that no pipeline has".to_owned()).into()
                 );
             }
         };

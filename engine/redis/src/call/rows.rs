@@ -4,7 +4,7 @@ use crate::error::CommandError;
 use crate::limit::Limit;
 use bytes::Bytes;
 use flotilla_shard::collection::{self, Source};
-use flotilla_shard::machine::{Trial, TrialError};
+use flotilla_shard::machine::{Overlay, OverlayError};
 use std::cell::{Cell, RefCell};
 use std::time::Instant;
 
@@ -27,7 +27,7 @@ pub enum RunError {
 #[derive(Clone, Debug)]
 pub enum Abort {
     /// It cannot go on here.
-    Trial(TrialError),
+    Overlay(OverlayError),
     /// Redis would have done what is refused with this error.
     Refused(CommandError),
     /// A script was ended by `SCRIPT KILL` or for its memory. This is the reply.
@@ -58,21 +58,21 @@ impl From<Limit> for RunError {
     }
 }
 
-impl From<TrialError> for Abort {
-    fn from(error: TrialError) -> Abort {
+impl From<OverlayError> for Abort {
+    fn from(error: OverlayError) -> Abort {
         Abort::Trial(error)
     }
 }
 
-impl From<TrialError> for RunError {
-    fn from(error: TrialError) -> RunError {
+impl From<OverlayError> for RunError {
+    fn from(error: OverlayError) -> RunError {
         RunError::Abort(error.into())
     }
 }
 
 /// A trial that a command and its collections share.
 pub struct RowAccess<'a> {
-    pub(super) trial: RefCell<&'a mut Trial>,
+    pub(super) trial: RefCell<&'a mut Overlay>,
     until: Instant,
     steps: Cell<u32>,
     read_bytes: Cell<usize>,
@@ -80,7 +80,7 @@ pub struct RowAccess<'a> {
 
 impl<'a> RowAccess<'a> {
     /// For one command, whose time ends at `until`.
-    pub fn new(trial: &'a mut Trial, until: Instant) -> RowAccess<'a> {
+    pub fn new(trial: &'a mut Overlay, until: Instant) -> RowAccess<'a> {
         RowAccess {
             trial: RefCell::new(trial),
             until,
@@ -96,7 +96,7 @@ impl<'a> RowAccess<'a> {
     }
 
     pub(super) fn check_time(&self) -> RunResult {
-        if Instant::now() >= self.until { Err(TrialError::TooLong.into()) } else { Ok(()) }
+        if Instant::now() >= self.until { Err(OverlayError::TooLong.into()) } else { Ok(()) }
     }
 }
 
@@ -122,6 +122,6 @@ impl Source for &RowAccess<'_> {
 
     fn broken(&self, _: &[u8]) -> RunError {
         let words = "a page of the collection is missing or invalid: restore the key from a backup, or delete it";
-        TrialError::Unread(words.to_owned()).into()
+        OverlayError::Unread(words.to_owned()).into()
     }
 }

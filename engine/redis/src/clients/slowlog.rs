@@ -6,7 +6,7 @@
 use super::Client;
 use crate::metrics::CommandId;
 use bytes::Bytes;
-use flotilla_shard::diagnosis::{Diagnosis, Newest};
+use flotilla_shard::diagnosis::{Diagnosis, RingBuffer};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -75,14 +75,14 @@ pub struct SlowCommand {
 pub struct SlowCommands {
     /// Says which times are slow.
     pub diagnosis: Arc<Diagnosis>,
-    pub latest: Newest<SlowCommand, SLOW_COMMANDS_MAX>,
+    pub latest: RingBuffer<SlowCommand, SLOW_COMMANDS_MAX>,
     count: AtomicU64,
 }
 
 impl SlowCommands {
     /// None yet.
     pub fn new(diagnosis: Arc<Diagnosis>) -> SlowCommands {
-        SlowCommands { diagnosis, latest: Newest::default(), count: AtomicU64::new(0) }
+        SlowCommands { diagnosis, latest: RingBuffer::default(), count: AtomicU64::new(0) }
     }
 
     /// A command of `client` has ended.

@@ -8,7 +8,7 @@ use crate::database::Database;
 use crate::pubsub::{Interest, Subscriber};
 use crate::tracking::tracker::Tracker;
 use bytes::Bytes;
-use flotilla_router::lobby::Seat;
+use flotilla_router::transport::lobby::Seat;
 use std::sync::{Arc, LazyLock};
 
 /// The user of a connection while the users are not known.
@@ -42,7 +42,7 @@ pub struct ConnectionState {
     pub user: Arc<User>,
     /// The serial number of the users that were looked at; 0: none yet.
     users_serial: u64,
-    /// See [`Users::jumps`](flotilla_router::users::Users::jumps).
+    /// See [`Users::jumps`](flotilla_router::cluster::users::Users::jumps).
     users_jumps: u64,
     /// The client has shown a password.
     has_logged_in: bool,

@@ -12,7 +12,7 @@ use super::table;
 use crate::acl::DEFAULT;
 use crate::error::{CommandError, ErrorKind};
 use crate::info::UserScoping;
-use flotilla_router::access::hash;
+use flotilla_router::transport::access::hash;
 use flotilla_shard::{CommandFailure, Operation, Origin, Write};
 
 /// The rows of the command table for this family. [`commands!`] explains the columns.

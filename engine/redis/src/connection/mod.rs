@@ -54,7 +54,7 @@ use crate::pubsub::UNREAD_BYTES_MAX;
 use crate::tracking::inbox::Invalidations;
 use buffers::{Output, ReadAhead};
 use bytes::{Bytes, BytesMut};
-use flotilla_router::lobby::Seat;
+use flotilla_router::transport::lobby::Seat;
 use flotilla_shard::Operation;
 use pipeline::Pipeline;
 use pipeline::keys::KeyAccess;

@@ -1,6 +1,6 @@
 //! The interface between a connection and its stream.
 
-use flotilla_router::tls::Stream;
+use flotilla_router::transport::tls::Stream;
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};
 

@@ -12,7 +12,7 @@ use crate::call::{Abort, Execution, Script};
 use crate::codec::{Arguments, Protocol, Replies};
 use crate::limit::Limit;
 use bytes::BytesMut;
-use flotilla_shard::machine::TrialError;
+use flotilla_shard::machine::OverlayError;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState};
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -95,7 +95,7 @@ impl Interpreter {
             return Err(error);
         }
         let text = match (stop, ended) {
-            (StopReason::TooLong, _) => return Err(TrialError::TooLong.into()),
+            (StopReason::TooLong, _) => return Err(OverlayError::TooLong.into()),
             (StopReason::Killed, _) => return Err(Abort::Killed(KILLED)),
             (StopReason::Exceeded(Limit::ScriptMemory), _) => {
                 return Err(Abort::Killed(TOO_MUCH_MEMORY));

@@ -8,7 +8,7 @@ use crate::options::RespOptions;
 use bytes::Bytes;
 use flotilla_shard::Call;
 use flotilla_shard::calls::{CallEnd, RunCalls};
-use flotilla_shard::machine::{LockedRows, Trial};
+use flotilla_shard::machine::{LockedRows, Overlay};
 use mlua::{Table, Value};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -115,7 +115,7 @@ fn run(scripts: &CallRunner, code: String, time: Duration) -> CallEnd {
     let rows = LockedRows { value_bytes_max: 1 << 20, version: 1, ..LockedRows::default() };
     scripts.run(
         &call,
-        &mut Trial::over_locked(Arc::new(rows), 1 << 20),
+        &mut Overlay::over_locked(Arc::new(rows), 1 << 20),
         Some(Instant::now() + time),
     )
 }

@@ -9,7 +9,7 @@ use super::expiry::{KeyStatus, statuses};
 use super::hub::Hub;
 use super::timers::Timers;
 use crate::pubsub::Subscriptions;
-use flotilla_router::watch::{WatchError, Watcher};
+use flotilla_router::route::watch::{WatchError, Watcher};
 use flotilla_router::{PageOptions, Router};
 use flotilla_shard::{Entry, Happened, KeyRange};
 use futures_util::FutureExt;

@@ -32,11 +32,11 @@ use crate::metrics::RespMetrics;
 use crate::node_questions::{ClusterMode, OwnEndpoint, QuestionResponder};
 use crate::notifications::hub::Hub;
 use crate::options::{KEEPALIVE_IDLE, LOGIN_GRACE, LOGIN_TIME, RespOptions, UNAUTHENTICATED_MAX};
-use flotilla_router::access::Protection;
-use flotilla_router::lobby::{Lobby, Seat};
-use flotilla_router::rarely::Rarely;
-use flotilla_router::sockets::Port;
-use flotilla_router::tls::{Callers, Detached, Stream};
+use flotilla_router::log_limit::LogLimit;
+use flotilla_router::transport::access::Protection;
+use flotilla_router::transport::lobby::{Lobby, Seat};
+use flotilla_router::transport::sockets::Port;
+use flotilla_router::transport::tls::{Callers, Detached, Stream};
 use flotilla_shard::{Budget, NodeId};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
@@ -183,8 +183,8 @@ impl RespServer {
             options,
             protection,
             access,
-            refused_logins: Rarely::default(),
-            http_requests: Rarely::default(),
+            refused_logins: LogLimit::default(),
+            http_requests: LogLimit::default(),
             metrics: metrics.clone(),
             clients: clients.clone(),
             loading,

@@ -1,6 +1,6 @@
 //! Tells a client why it is not served, in a way that it can read, and closes its connection.
 
-use flotilla_router::tls::{Callers, Stream, Tls};
+use flotilla_router::transport::tls::{Callers, Stream, Tls};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -6,7 +6,7 @@ use crate::codec::Protocol;
 use crate::options::RespOptions;
 use bytes::Bytes;
 use flotilla_shard::calls::{CallEnd, RunCalls};
-use flotilla_shard::machine::{LockedRows, Trial};
+use flotilla_shard::machine::{LockedRows, Overlay};
 use flotilla_shard::{Call, Entry, Kind, Operation, Write};
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ fn a_pipeline_that_ends_before_its_write_is_logged() {
             parts: vec![CallPart::Pipeline(requests)],
         };
         let call = Call { keys: vec![key.clone()], guards: Vec::new(), body: request.encode() };
-        let mut trial = Trial::over_locked(Arc::new(locked), 1 << 20);
+        let mut trial = Overlay::over_locked(Arc::new(locked), 1 << 20);
         let end = CallRunner::new(RespOptions::default()).run(&call, &mut trial, None);
         assert_eq!([matches!(end, CallEnd::Done(_)), trial.meets_unlogged()], [is_logged; 2]);
         trial.keep();

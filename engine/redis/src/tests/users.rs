@@ -4,7 +4,7 @@ use super::{Fake, context};
 use crate::acl::{AccessControl, Login, User};
 use crate::clients::state::ConnectionState;
 use crate::options::RespOptions;
-use flotilla_router::users::{UserList, Users};
+use flotilla_router::cluster::users::{UserList, Users};
 use std::sync::Arc;
 
 fn list(version: u64, rules: &[(&'static str, &'static str)]) -> UserList {

@@ -75,7 +75,7 @@ use self::backup::Backups;
 use self::cluster::Asker;
 use self::health::{Check, NodeReport};
 use self::view::Readiness;
-use flotilla_router::access::Protection;
+use flotilla_router::transport::access::Protection;
 
 /// How long a stopping server waits for responses in progress.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,8 +10,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use flotilla_engine::splits::escape_range;
-use flotilla_router::recovering::{Fate, LeftShard, Plan, SetAside};
-use flotilla_shard::survivors::{Condition, Survivor};
+use flotilla_router::cluster::forced_recovery::{Fate, Plan, SetAsideRows, ShardPlan};
+use flotilla_shard::forced_recovery::{Condition, Survivor};
 use serde::{Deserialize, Serialize};
 
 use super::admin_node::AdminNode;
@@ -135,8 +135,8 @@ pub enum FateView {
 }
 
 impl RecoverView {
-    fn of(plan: &Plan, set_aside: Vec<SetAside>) -> RecoverView {
-        let view = |SetAside { node, group, keys, file }| {
+    fn of(plan: &Plan, set_aside: Vec<SetAsideRows>) -> RecoverView {
+        let view = |SetAsideRows { node, group, keys, file }| {
             let keys = keys.iter().map(escape_range).collect();
             AsideView { node: node.0, group: group.0, keys, file }
         };
@@ -156,7 +156,7 @@ impl RecoverView {
 }
 
 impl LeftView {
-    fn of(group: GroupId, shard: &LeftShard) -> LeftView {
+    fn of(group: GroupId, shard: &ShardPlan) -> LeftView {
         let hex = |key: &[u8]| key.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let voters: BTreeSet<u64> = shard.members.voters.iter().map(|it| it.node.0).collect();
         let logs: Vec<LogView> = shard.copies.iter().map(LogView::of).collect();

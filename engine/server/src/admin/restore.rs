@@ -16,7 +16,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
-use flotilla_router::restore::{Begun, Cancelled};
+use flotilla_router::backup::restore::{Begun, Cancelled};
 use flotilla_shard::{KeyRange, Reader, RestoreStep, Row, Write, Writer, pages};
 use serde::{Deserialize, Serialize};
 

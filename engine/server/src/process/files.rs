@@ -7,8 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use flotilla_engine::host::{self, JOURNAL, Owner};
-use flotilla_router::access::{Password, Protection};
-use flotilla_router::tls::{CERTIFICATE, Check, Holder, KEY, Objection, Tls};
+use flotilla_router::transport::access::{Password, Protection};
+use flotilla_router::transport::tls::{CERTIFICATE, Check, Holder, KEY, Objection, Tls};
 use flotilla_shard::NodeId;
 use rustix::fs::Access;
 

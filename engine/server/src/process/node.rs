@@ -31,9 +31,9 @@ use flotilla_redis::{
     AccessControl, ClientCount, ClusterMode, LoadingServer, RespOptions, RespServer, ServerFacts,
     ServerInfo, informed,
 };
-use flotilla_router::access::Protection;
-use flotilla_router::sockets::listen;
-use flotilla_router::tls::Tls;
+use flotilla_router::transport::access::Protection;
+use flotilla_router::transport::sockets::listen;
+use flotilla_router::transport::tls::Tls;
 use flotilla_shard::diagnosis::EventKind;
 
 /// The sockets of a node, bound before anything is started, so that a port in use is reported

@@ -14,7 +14,7 @@ use flotilla_engine::ClockDrift;
 use flotilla_engine::host::{
     FoundersFault, LOAD_PERIODS, VALUE_BYTES_LIMIT, ZONE_BYTES_MAX, segment_bytes_min,
 };
-use flotilla_router::nodes::changes::COPIES_MAX;
+use flotilla_router::cluster::membership::COPIES_MAX;
 
 /// All problems of some settings. Its text has one line per problem.
 #[derive(Debug, Clone, PartialEq, Eq)]

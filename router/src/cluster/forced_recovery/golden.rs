@@ -5,8 +5,8 @@ use super::wire::{NodeInventory, RecoveryRequest};
 use crate::cluster::rpc::Topic;
 use crate::metadata::group_list::GroupList;
 use crate::transport::golden::{NUMBER, node_list, replica, shard_report};
+use flotilla_shard::forced_recovery::{Condition, ForcedReconfiguration, Survivor};
 use flotilla_shard::raft::{Index, Position, Term};
-use flotilla_shard::survivors::{Condition, GoOnAlone, Survivor};
 use flotilla_shard::{GroupId, NodeId, ReplicaId, ReplicaNews, ReplicaNote};
 use flotilla_testkit::every_variant;
 use flotilla_testkit::golden::{self, Samples};
@@ -20,7 +20,7 @@ fn questions() -> Samples<RecoveryRequest> {
     let (mut groups, shard) = (GroupList::default(), shard_report().descriptor);
     groups.end(GroupId(3));
     groups.next = 12;
-    let order = GoOnAlone {
+    let order = ForcedReconfiguration {
         voter: replica(3),
         last: Position::new(5, 2),
         format: 10,

@@ -8,7 +8,7 @@ use crate::cluster::rpc::{Responder, RpcHandler};
 use crate::core::RouterCore;
 use bytes::Bytes;
 use flotilla_shard::effects::Event;
-use flotilla_shard::survivors::Survivor;
+use flotilla_shard::forced_recovery::Survivor;
 use flotilla_shard::{Descriptor, Members, NodeId, ReplicaNote, ShardReport};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;

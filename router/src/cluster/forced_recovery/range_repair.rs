@@ -19,7 +19,7 @@ use crate::cluster::handover::{group_ids, requests};
 use crate::cluster::rpc::RpcError;
 use crate::error::RouteError;
 use crate::router::Router;
-use flotilla_shard::survivors::{Condition, SKIPPED};
+use flotilla_shard::forced_recovery::{Condition, SKIPPED};
 use flotilla_shard::{
     Descriptor, GroupId, HandoverRole, HandoverState, HandoverStep, KeyRange, META_GROUP, NodeId,
     ReplicaDescriptor,

@@ -12,7 +12,7 @@ use crate::core::RouterCore;
 use crate::router::Router;
 use bytes::{Bytes, BytesMut};
 use flotilla_shard::effects::Event;
-use flotilla_shard::survivors::PinnedCopy;
+use flotilla_shard::forced_recovery::PinnedCopy;
 use flotilla_shard::{DecodeError, GroupId, KeyRange, NodeId, Reader, Writer};
 use std::sync::Arc;
 use std::time::Instant;

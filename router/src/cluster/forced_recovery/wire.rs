@@ -7,7 +7,7 @@ use crate::metadata::group_list::GroupList;
 use crate::metadata::node_list::NodeList;
 use crate::transport::RECOVERY_TAGS;
 use bytes::{Bytes, BytesMut};
-use flotilla_shard::survivors::{GoOnAlone, Survivor};
+use flotilla_shard::forced_recovery::{ForcedReconfiguration, Survivor};
 use flotilla_shard::{
     DecodeError, Descriptor, Format, GroupId, KeyRange, NodeId, Reader, ReplicaNote, ShardReport,
     Writer,
@@ -47,7 +47,7 @@ pub(super) enum RecoveryRequest {
         /// From the answer to the last question.
         token: u64,
         /// Those of the asked node.
-        orders: Vec<(GroupId, GoOnAlone)>,
+        orders: Vec<(GroupId, ForcedReconfiguration)>,
     },
     /// Replicas are born on the asked node, or make room for that: their shards are to begin empty.
     Begin {
@@ -164,7 +164,9 @@ impl RecoveryRequest {
             GO_ON => {
                 let (token, count) = (input.u64()?, input.count(8 + 16 + 16 + 4 + 24)?);
                 let orders = (0..count)
-                    .map(|_| Ok((GroupId(input.u64()?), GoOnAlone::decode(&mut input)?)))
+                    .map(|_| {
+                        Ok((GroupId(input.u64()?), ForcedReconfiguration::decode(&mut input)?))
+                    })
                     .collect::<Result<_, _>>()?;
                 RecoveryRequest::GoOn { token, orders }
             }
@@ -255,7 +257,7 @@ mod tests {
     #[test]
     fn questions_survive_their_encoding() {
         let voter = ReplicaDescriptor { node: NodeId(3), replica: ReplicaId(3) };
-        let order = GoOnAlone {
+        let order = ForcedReconfiguration {
             voter,
             last: Position::new(5, 2),
             format: 10,

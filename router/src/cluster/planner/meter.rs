@@ -7,7 +7,8 @@
 
 use super::policy::Policy;
 use crate::metadata::load_stats::{DeclinedOrders, ShardStats};
-use flotilla_shard::{GroupId, ShardReading};
+use flotilla_shard::GroupId;
+use flotilla_shard::lanes::ShardCounters;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -31,7 +32,7 @@ pub struct Meter {
 struct ShardMeter {
     /// The beginning of the period, and the counters then.
     since: Instant,
-    start: ShardReading,
+    start: ShardCounters,
     /// `None` until the first period has ended.
     figures: Option<ShardStats>,
     small_since: Option<Instant>,
@@ -54,7 +55,7 @@ impl Meter {
     pub fn measure(
         &mut self,
         now: Instant,
-        readings: &[ShardReading],
+        readings: &[ShardCounters],
         inherited: impl Fn(GroupId) -> Option<ShardStats>,
     ) -> Vec<ShardStats> {
         self.shards.retain(|group, _| readings.binary_search_by_key(group, |it| it.group).is_ok());
@@ -142,7 +143,7 @@ impl Meter {
 }
 
 impl ShardMeter {
-    fn new(now: Instant, start: ShardReading) -> ShardMeter {
+    fn new(now: Instant, start: ShardCounters) -> ShardMeter {
         let declined = DeclinedOrders::default();
         ShardMeter {
             since: now,
@@ -170,7 +171,7 @@ impl ShardMeter {
     fn end_period(
         &mut self,
         now: Instant,
-        reading: ShardReading,
+        reading: ShardCounters,
         earlier: ShardStats,
         policy: &Policy,
     ) {
@@ -207,12 +208,12 @@ mod tests {
     struct Watched {
         meter: Meter,
         now: Instant,
-        reading: ShardReading,
+        reading: ShardCounters,
     }
 
     impl Watched {
         fn new() -> Watched {
-            let reading = ShardReading {
+            let reading = ShardCounters {
                 group: GroupId(1),
                 version: 1,
                 bytes: 10 << 20,

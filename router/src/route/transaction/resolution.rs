@@ -10,9 +10,10 @@ use crate::core::RouterCore;
 use crate::error::RouteError;
 use crate::metrics::TransactionEnd;
 use crate::route::pending::Pending;
+use flotilla_shard::replica::OverdueTransaction;
 use flotilla_shard::{
-    Answer, Decision, KeyRange, NewRow, Operation, Origin, Overdue, Transaction,
-    TransactionOutcome, TransactionStep, Write, WriteOutcome,
+    Answer, Decision, KeyRange, NewRow, Operation, Origin, Transaction, TransactionOutcome,
+    TransactionStep, Write, WriteOutcome,
 };
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -137,7 +138,7 @@ pub(crate) fn sweep_transactions(core: &Arc<RouterCore>, now: Instant) {
         let forgotten = start_end(&core, anchor, TransactionStep::Forget(ids));
         core.spawn(async move { drop(forgotten.await) });
     }
-    for Overdue { shard, transaction } in core.lanes.take_overdue() {
+    for OverdueTransaction { shard, transaction } in core.lanes.take_overdue() {
         let report = (transaction.id(), shard.start.clone());
         if !core.transactions.resolving.lock().insert(report.clone()) {
             continue;

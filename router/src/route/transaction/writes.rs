@@ -16,7 +16,7 @@ use crate::error::RouteError;
 use crate::router::Router;
 use bytes::Bytes;
 use flotilla_shard::calls::{CallEnd, RunCalls};
-use flotilla_shard::machine::{LockedRows, Trial, Unlocked};
+use flotilla_shard::machine::{LockedRows, Overlay, UnlockedReads};
 use flotilla_shard::{
     Answer, BatchChange, Call, CommandFailure, FORMAT_WITH_TRANSACTIONS, Guard, NewRow, Origin,
     Permit, Step, StepOutcome, TransactionOutcome, Write, WriteOutcome,
@@ -41,7 +41,7 @@ pub(crate) struct WriteId {
 struct TrialRun {
     outcome: WriteOutcome,
     rows: Vec<NewRow>,
-    unlocked: Unlocked,
+    unlocked: UnlockedReads,
     /// A program was ended at one of its limits.
     is_cut_off: bool,
     /// The rows of a program may need more room than they free.
@@ -144,10 +144,10 @@ async fn run_locked(
             Write::Call(call) => run_call(&core, call, guards_hold, rows).await?,
             write => run_write(write, guards_hold, rows),
         };
-        if ran.unlocked == Unlocked::default() {
+        if ran.unlocked == UnlockedReads::default() {
             return Ok(Some(ran));
         }
-        let Unlocked { keys: reads, ranges } = ran.unlocked;
+        let UnlockedReads { keys: reads, ranges } = ran.unlocked;
         let more = Footprint { reads, ranges: ranges.clone(), ..Footprint::default() };
         if coordinator.extend(more).await? {
             for range in ranges {
@@ -175,7 +175,7 @@ async fn run_call(
     }
     let (sender, ran) = oneshot::channel();
     interpreter.clone().spawn(Box::new(move || {
-        let mut trial = Trial::over_locked(rows, TRANSACTION_BYTES_MAX);
+        let mut trial = Overlay::over_locked(rows, TRANSACTION_BYTES_MAX);
         let end = interpreter.run(&call, &mut trial, None);
         if let CallEnd::Done(_) = end {
             trial.keep();
@@ -194,7 +194,7 @@ async fn run_call(
             stores,
         }),
         // It lacks a page of a collection, and is run again with it.
-        CallEnd::Unread(_) if unlocked != Unlocked::default() => Ok(TrialRun {
+        CallEnd::Unread(_) if unlocked != UnlockedReads::default() => Ok(TrialRun {
             outcome: WriteOutcome::Called { reply: Bytes::new() },
             rows,
             unlocked,
@@ -220,7 +220,7 @@ fn run_write(write: &Write, guards_hold: bool, rows: Arc<LockedRows>) -> TrialRu
         return ran(outcome, Default::default());
     }
     // The size is checked at the commit, which knows it.
-    let mut trial = Trial::over_locked(rows, usize::MAX);
+    let mut trial = Overlay::over_locked(rows, usize::MAX);
     let goes_on_after_failures = matches!(write, Write::Atomic { .. });
     let write = without_ranges(write.clone(), &trial);
     let Ok(StepOutcome::Written(outcome)) = trial.execute(Step::Write(write)) else {
@@ -246,7 +246,7 @@ fn limit_of_steps(outcome: &WriteOutcome) -> Option<CommandFailure> {
 }
 
 /// `write` with steps that delete keys in place of those that delete their ranges.
-fn without_ranges(mut write: Write, trial: &Trial) -> Write {
+fn without_ranges(mut write: Write, trial: &Overlay) -> Write {
     let Write::Steps { steps, .. } = &mut write else { return write };
     for at in 0..steps.len() {
         let Write::DeleteRange { range } = &steps[at] else { continue };

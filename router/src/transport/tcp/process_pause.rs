@@ -11,7 +11,7 @@
 use super::clock::wall_us;
 use super::peers::PeerSet;
 use arc_swap::ArcSwap;
-use flotilla_shard::long_wait::LongWait;
+use flotilla_shard::process::long_wait::LongWait;
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};

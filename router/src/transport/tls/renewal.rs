@@ -5,7 +5,7 @@
 use super::contents::{CERTIFICATE, CertsError, Contents};
 use super::own_certificate::{Check, Holder};
 use super::{Configs, Tls, TlsState};
-use flotilla_shard::long_wait::LongWait;
+use flotilla_shard::process::long_wait::LongWait;
 use std::sync::Arc;
 
 /// Interval of looking for new certificates.

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use flotilla_shard::calls::{CallBatch, CallEnd, RunCalls};
-use flotilla_shard::machine::Trial;
+use flotilla_shard::machine::Overlay;
 use flotilla_shard::*;
 
 use super::clients::number;
@@ -20,7 +20,7 @@ impl RunCalls for IfEven {
         work();
     }
 
-    fn run(&self, _: &Call, trial: &mut Trial, deadline: Option<Instant>) -> CallEnd {
+    fn run(&self, _: &Call, trial: &mut Overlay, deadline: Option<Instant>) -> CallEnd {
         if deadline.is_some() && self.is_slow {
             return CallEnd::TooLong;
         }

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_router::peer::{
+use flotilla_router::transport::{
     Inbound, PeerAddress, PeerMessage, PeerMetrics, Start, TcpTransport, Transport,
     TransportOptions,
 };

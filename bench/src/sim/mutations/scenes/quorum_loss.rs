@@ -1,9 +1,9 @@
 //! Three of five voters are lost for good, and one of the others has to go on.
 
-use flotilla_router::recovering::Fate;
-use flotilla_router::recovering::plan::fate;
+use flotilla_router::cluster::forced_recovery::Fate;
+use flotilla_router::cluster::forced_recovery::plan::fate;
+use flotilla_shard::forced_recovery::{Condition, Survivor};
 use flotilla_shard::raft::{Index, Position, Term};
-use flotilla_shard::survivors::{Condition, Survivor};
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_10, GroupId, KeyRange, Members, NodeId, ReplicaDescriptor, ReplicaId,
 };

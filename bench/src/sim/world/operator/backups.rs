@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_router::Router;
-use flotilla_router::cut::CutError;
+use flotilla_router::backup::point::BackupPointError;
 use flotilla_storage::store::rows_of;
 
 use super::{BACKUP, BackupTask, Progress, Rows};
@@ -67,8 +67,8 @@ impl World {
             Progress::Done(Err(error)) => {
                 self.sim.trace.describe(self.sim.now, format_args!("no backup: {error}"));
                 self.sim.count(match error {
-                    CutError::Void(_) => "backups without a moment",
-                    CutError::OlderRelease(_) => "backups refused by older releases",
+                    BackupPointError::Void(_) => "backups without a moment",
+                    BackupPointError::OlderRelease(_) => "backups refused by older releases",
                     _ => "backups that were lost",
                 });
             }
@@ -77,7 +77,10 @@ impl World {
 }
 
 /// Reads a backup.
-pub(crate) async fn read(router: Router, deadline: std::time::Instant) -> Result<Rows, CutError> {
+pub(crate) async fn read(
+    router: Router,
+    deadline: std::time::Instant,
+) -> Result<Rows, BackupPointError> {
     let cut = router.take_cut(deadline).await?;
     let mut rows = Vec::new();
     for at in 0..cut.shards().len() {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_router::handover::{HandoverError, SplitAt};
+use flotilla_router::cluster::handover::{HandoverError, SplitAt};
 use flotilla_shard::{Descriptor, GroupId, HandoverRole, KeyRange, META_GROUP};
 
 use super::{HANDOVERS, Progress};

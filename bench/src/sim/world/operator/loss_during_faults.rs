@@ -12,9 +12,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_router::Router;
-use flotilla_router::nodes::{ListedNode, MemberState, NodeList};
-use flotilla_router::recovering::{AsideOutcome, AsideWriter, RecoveringError};
-use flotilla_shard::survivors::PinnedCopy;
+use flotilla_router::cluster::forced_recovery::{
+    ForcedRecoveryError, SetAsideOutcome, SetAsideWriter,
+};
+use flotilla_router::cluster::membership::{ListedNode, MemberState, NodeList};
+use flotilla_shard::forced_recovery::PinnedCopy;
 use flotilla_shard::{META_GROUP, NodeId};
 use tokio::sync::oneshot;
 
@@ -199,16 +201,16 @@ impl World {
 /// Notes the keys of the rows that a recovery sets aside.
 struct SetAsideKeys(Arc<Mutex<BTreeSet<Bytes>>>);
 
-impl AsideWriter for SetAsideKeys {
-    fn write(&self, copy: PinnedCopy) -> oneshot::Receiver<AsideOutcome> {
+impl SetAsideWriter for SetAsideKeys {
+    fn write(&self, copy: PinnedCopy) -> oneshot::Receiver<SetAsideOutcome> {
         let parts = copy.parts.into_iter().map(|(range, rows)| rows.keys(range, 1 << 20));
         let outcome = match parts.collect::<Result<Vec<_>, _>>() {
             Ok(parts) => {
                 let mut keys = self.0.lock().expect("no thread panics while holding it");
                 keys.extend(parts.into_iter().flatten().map(|(key, _)| key));
-                AsideOutcome::Written("aside".to_owned())
+                SetAsideOutcome::Written("aside".to_owned())
             }
-            Err(error) => AsideOutcome::Failed(error.to_string()),
+            Err(error) => SetAsideOutcome::Failed(error.to_string()),
         };
         let (sender, written) = oneshot::channel();
         let _ = sender.send(outcome);
@@ -228,7 +230,7 @@ pub(crate) async fn recover(
     router: Router,
     lost: BTreeSet<NodeId>,
     begins_empty: bool,
-) -> Result<bool, RecoveringError> {
+) -> Result<bool, ForcedRecoveryError> {
     let (deadline, is_meta) = (router.environment().now() + PATIENCE, |it| it == META_GROUP);
     let first = router.prepare_recovery(&lost, deadline).await?;
     router.go_on(&first, is_meta, deadline).await?;

@@ -22,10 +22,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use flotilla_router::cut::CutError;
-use flotilla_router::handover::HandoverError;
-use flotilla_router::recovering::RecoveringError;
-use flotilla_router::restore::RestoreError;
+use flotilla_router::backup::point::BackupPointError;
+use flotilla_router::backup::restore::RestoreError;
+use flotilla_router::cluster::forced_recovery::ForcedRecoveryError;
+use flotilla_router::cluster::handover::HandoverError;
 use flotilla_router::{RouteError, Router};
 use flotilla_shard::effects::Now;
 use flotilla_shard::{GroupId, Happened, NodeId};
@@ -154,7 +154,7 @@ pub struct BackupTask {
     /// By the history's clock.
     pub began: u64,
     /// The reading.
-    pub rows: OperatorTask<Result<Rows, CutError>>,
+    pub rows: OperatorTask<Result<Rows, BackupPointError>>,
 }
 
 /// The restores that are under way, and their reader.
@@ -177,7 +177,7 @@ pub struct QuorumLoss {
     /// How often others still die.
     pub crashes_left: u64,
     /// What each of two operators does; false if keys without a copy are left.
-    pub operators: [Option<OperatorTask<Result<bool, RecoveringError>>>; 2],
+    pub operators: [Option<OperatorTask<Result<bool, ForcedRecoveryError>>>; 2],
     /// Groups that have lost their majority, with the versions of their rows.
     pub versions: BTreeMap<GroupId, u64>,
     /// The lost nodes had more than the others.

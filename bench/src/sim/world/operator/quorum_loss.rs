@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_router::Router;
-use flotilla_router::recovering::RecoveringError;
+use flotilla_router::cluster::forced_recovery::ForcedRecoveryError;
 use flotilla_shard::effects::Event;
-use flotilla_shard::survivors::SKIPPED;
+use flotilla_shard::forced_recovery::SKIPPED;
 use flotilla_shard::{GroupId, META_GROUP, NodeId};
 
 use super::loss_during_faults;
@@ -264,14 +264,14 @@ impl World {
     }
 }
 
-async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<bool, RecoveringError> {
+async fn recover(router: Router, lost: BTreeSet<NodeId>) -> Result<bool, ForcedRecoveryError> {
     let deadline = router.environment().now() + PATIENCE;
     let remains = router.prepare_recovery(&lost, deadline).await?;
     router.go_on(&remains, |group| group == META_GROUP, deadline).await?;
     // Simulated nodes have no list of nodes, so a router asks only those of the shards that it knows. A copy is always left:
     // the operator tries again, through any node.
     if remains.plan.dead().any(|(_, shard)| shard.copies.is_empty()) {
-        return Err(RecoveringError::Changed);
+        return Err(ForcedRecoveryError::Changed);
     }
     let remains = router.prepare_recovery(&lost, deadline).await?;
     router.recover_shards(&remains, false, deadline).await.map(|_| true)

@@ -11,7 +11,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flotilla_router::restore::{Begun, RestoreError};
+use flotilla_router::backup::restore::{Begun, RestoreError};
 use flotilla_router::{PageOptions, RouteError, Router};
 use flotilla_shard::{KeyRange, Row};
 use flotilla_storage::store::row_of;

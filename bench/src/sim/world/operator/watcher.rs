@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use flotilla_router::Router;
-use flotilla_router::watch::WatchError;
+use flotilla_router::route::watch::WatchError;
 use flotilla_shard::{Happened, KeyRange, Seen};
 
 use super::{Progress, WATCHER, WatchedChanges};

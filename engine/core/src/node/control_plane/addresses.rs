@@ -7,8 +7,8 @@
 //!
 //! What is absent: addresses without a node (see [`seek`](super::discovery)).
 
-use flotilla_router::nodes::ListedNode;
-use flotilla_router::peer::PeerStatus;
+use flotilla_router::cluster::membership::ListedNode;
+use flotilla_router::transport::PeerStatus;
 use flotilla_shard::NodeId;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -76,7 +76,7 @@ impl Addresses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_router::nodes::MemberState;
+    use flotilla_router::cluster::membership::MemberState;
 
     const TWO: NodeId = NodeId(2);
 

@@ -7,13 +7,13 @@
 
 use super::node_list::NodeChanges;
 use crate::error::Error;
-use flotilla_router::bootstrap::BootstrapRecord;
-use flotilla_router::nodes::{ChangeRefused, Facts, NodeList};
-use flotilla_router::peer::{
+use flotilla_router::cluster::bootstrap::BootstrapRecord;
+use flotilla_router::cluster::membership::{ChangeContext, ChangeRefused, NodeList};
+use flotilla_router::transport::{
     Admission, AdmissionFuture, DecisionFuture, HandshakeRefusal, JoinAnswer, JoinRequest,
     RefusalReason,
 };
-use flotilla_shard::long_wait::LongWait;
+use flotilla_shard::process::long_wait::LongWait;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Instant;
@@ -79,7 +79,7 @@ impl NodeChanges {
             checked.map_err(|error| cannot(text_of(error)))?;
         }
         let refusal = Mutex::new(None);
-        let admit = |list: &NodeList, facts: &Facts| {
+        let admit = |list: &NodeList, facts: &ChangeContext| {
             // Only the node whose shards were checked is given up.
             let admitted = match takes_place && list.occupant(*incarnation, address) == occupant {
                 true => list.admit_in_place(*incarnation, address, facts),

@@ -6,9 +6,9 @@
 //! What is absent: joining, for which a directory must be empty.
 
 use super::node_list::NodeChanges;
-use flotilla_router::bootstrap::{Answering, Found, who_answers};
-use flotilla_router::peer::Transport;
-use flotilla_router::tls::Tls;
+use flotilla_router::cluster::bootstrap::{AddressProbe, NodeIncarnation, probe_address};
+use flotilla_router::transport::Transport;
+use flotilla_router::transport::tls::Tls;
 use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::sleep;
@@ -22,7 +22,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(4);
 pub(super) async fn seek(
     changes: NodeChanges,
     tls: Tls,
-    me: Answering,
+    me: NodeIncarnation,
     own: String,
     seeds: Vec<String>,
 ) {
@@ -42,11 +42,13 @@ pub(super) async fn seek(
 }
 
 /// Asks at all addresses of a name.
-async fn ask_all(changes: &NodeChanges, tls: &Tls, me: Answering, own: &str, seed: &str) {
+async fn ask_all(changes: &NodeChanges, tls: &Tls, me: NodeIncarnation, own: &str, seed: &str) {
     let Ok(targets) = lookup_host(seed).await else { return };
     let targets: Vec<String> = targets.map(|target| target.to_string()).collect();
     for target in &targets {
-        let Found::Member(found) = who_answers(tls, target, me, own, &changes.record).await else {
+        let AddressProbe::Member(found) =
+            probe_address(tls, target, me, own, &changes.record).await
+        else {
             continue;
         };
         let list = changes.known();

@@ -8,9 +8,9 @@
 //! So changes of the shards are sent at once, by a task that never waits for the meta group.
 
 use super::node_list::NodeChanges;
-use flotilla_router::nodes::NodeList;
-use flotilla_router::peer::{PeerMessage, Transport};
-use flotilla_router::users::UserList;
+use flotilla_router::cluster::membership::NodeList;
+use flotilla_router::cluster::users::UserList;
+use flotilla_router::transport::{PeerMessage, Transport};
 use flotilla_shard::{Epoch, FORMAT_10, GroupId, Lanes, NodeId, ShardReport};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

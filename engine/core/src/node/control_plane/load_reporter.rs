@@ -6,10 +6,10 @@
 
 use super::cpu_saturation::CpuSaturation;
 use super::placement_state::PlacementState;
-use flotilla_router::nodes::absence::Absences;
-use flotilla_router::nodes::figures::{NodeFigures, ShardFigures};
-use flotilla_router::nodes::meter::Meter;
-use flotilla_router::peer::{PeerMessage, Transport};
+use flotilla_router::cluster::planner::Absences;
+use flotilla_router::cluster::planner::Meter;
+use flotilla_router::cluster::planner::{NodeStats, ShardStats};
+use flotilla_router::transport::{PeerMessage, Transport};
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::{FORMAT_WITH_SPLITS, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ pub(super) struct LoadReporter {
     look_at: Instant,
     looks: u32,
     /// The node's figures as they were last sent.
-    own: NodeFigures,
+    own: NodeStats,
     /// The nodes that were sent all figures, and have stayed connected.
     informed: BTreeSet<NodeId>,
     /// The nodes that were connected once, and whether they still were at the last turn.
@@ -57,13 +57,13 @@ impl LoadReporter {
             saturation: CpuSaturation::default(),
             look_at: Instant::now(),
             looks: 0,
-            own: NodeFigures::default(),
+            own: NodeStats::default(),
             informed: BTreeSet::new(),
             links: BTreeMap::new(),
         }
     }
 
-    /// Measures if it is time, and sends what other nodes lack. `is_planning`: see [`NodeFigures::is_planning`].
+    /// Measures if it is time, and sends what other nodes lack. `is_planning`: see [`NodeStats::is_planning`].
     pub(super) fn turn(&mut self, is_planning: bool) {
         let (now, changes) = (Instant::now(), self.placement_state.changes.clone());
         let others = changes.others.get();
@@ -119,7 +119,7 @@ impl LoadReporter {
     }
 
     /// Reads the counters. Returns the figures that have changed; `None` if nothing is to be sent.
-    fn look(&mut self, now: Instant, own: NodeFigures) -> Option<Vec<ShardFigures>> {
+    fn look(&mut self, now: Instant, own: NodeStats) -> Option<Vec<ShardStats>> {
         let PlacementState { changes, lanes, policy } = &self.placement_state;
         let cluster = changes.router.cluster();
         (self.look_at, self.looks) = (now + policy.period / LOOKS_PER_PERIOD, self.looks + 1);
@@ -135,11 +135,11 @@ impl LoadReporter {
         (is_due || !changed.is_empty()).then_some(changed)
     }
 
-    fn describe(&mut self, away: Vec<NodeId>, is_planning: bool) -> NodeFigures {
+    fn describe(&mut self, away: Vec<NodeId>, is_planning: bool) -> NodeStats {
         let lanes = &self.placement_state.lanes;
         let has_run_a_period = self.looks >= LOOKS_PER_PERIOD;
         let is_willing = lanes.forbidden().is_empty() && lanes.reluctant().is_empty();
-        NodeFigures {
+        NodeStats {
             zone: self.traits.zone.clone(),
             lanes: lanes.count() as u32,
             takes_replicas: !lanes.lacks_space(),
@@ -152,7 +152,7 @@ impl LoadReporter {
         }
     }
 
-    fn send(&self, to: NodeId, shards: &[ShardFigures]) {
+    fn send(&self, to: NodeId, shards: &[ShardStats]) {
         let parts = shards.chunks(SHARDS_MAX).chain(shards.is_empty().then_some(shards));
         let message =
             |part: &[_]| PeerMessage::Figures { node: self.own.clone(), shards: part.to_vec() };

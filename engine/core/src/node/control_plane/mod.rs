@@ -15,7 +15,7 @@
 //! * No read, write or election of a shard waits for this thread or for the meta group.
 //! * A plan depends on the present state only, so it can be interrupted at any time.
 //!
-//! What is absent: the plan itself ([`flotilla_router::nodes`]), and changing the members of a shard (its
+//! What is absent: the plan itself ([`flotilla_router::cluster::membership`]), and changing the members of a shard (its
 //! leader does that).
 
 mod addresses;
@@ -46,14 +46,14 @@ use crate::error::Error;
 use crate::identity::lost_directory::LostDirectoryGuard;
 use crate::identity::stale_directory::StaleDirectoryCheck;
 use addresses::Addresses;
-use flotilla_router::bootstrap::Answering;
-use flotilla_router::nodes::{ListedNode, MemberState, NodeList};
-use flotilla_router::peer::{
+use flotilla_router::cluster::bootstrap::NodeIncarnation;
+use flotilla_router::cluster::membership::{ListedNode, MemberState, NodeList};
+use flotilla_router::transport::tls::Tls;
+use flotilla_router::transport::{
     PeerAddress, PeerMessage, SharedSettings, TcpTransport, Transport, removal_notice,
 };
-use flotilla_router::tls::Tls;
-use flotilla_shard::long_wait::LongWait;
 use flotilla_shard::machine::ShardMeta;
+use flotilla_shard::process::long_wait::LongWait;
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_FOUNDED, FORMAT_WITH_USERS, Format, KeyRange, Lanes, LifecycleHandle,
     META_GROUP, NodeId, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote, Role,
@@ -251,7 +251,7 @@ impl ControlPlaneContext {
             && !seeds.is_empty()
         {
             let own = port.local_address().to_string();
-            let me = Answering { node: self.changes.me, incarnation: self.incarnation };
+            let me = NodeIncarnation { node: self.changes.me, incarnation: self.incarnation };
             let seeking = discovery::seek(self.changes.clone(), self.tls.clone(), me, own, seeds);
             let seeking = runtime.spawn(seeking);
             tasks.push(seeking.abort_handle());

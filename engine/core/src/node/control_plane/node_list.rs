@@ -8,10 +8,10 @@ use crate::error::Error;
 use crate::node::other_nodes::OtherNodes;
 use bytes::Bytes;
 use flotilla_router::Router;
-use flotilla_router::bootstrap::BootstrapRecord;
-use flotilla_router::nodes::survey::Survey;
-use flotilla_router::nodes::{ChangeRefused, Facts, NodeList};
-use flotilla_router::peer::Transport;
+use flotilla_router::cluster::bootstrap::BootstrapRecord;
+use flotilla_router::cluster::membership::{ChangeContext, ChangeRefused, NodeList};
+use flotilla_router::cluster::planner::StatsTable;
+use flotilla_router::transport::Transport;
 use flotilla_router::{RouteError, TransportSlot};
 use flotilla_shard::{
     Answer, Expect, Expiry, FORMAT_OLDEST, GroupId, NodeId, Operation, ShardReport, Write,
@@ -53,7 +53,7 @@ impl NodeChanges {
     pub(crate) async fn change(
         &self,
         deadline: Instant,
-        change: impl Fn(&NodeList, &Facts) -> Result<Option<NodeList>, ChangeRefused>,
+        change: impl Fn(&NodeList, &ChangeContext) -> Result<Option<NodeList>, ChangeRefused>,
     ) -> Result<Arc<NodeList>, Error> {
         loop {
             let (stored, version) = self.read(deadline).await?;
@@ -183,7 +183,7 @@ impl NodeChanges {
     }
 
     /// What the nodes have reported about themselves.
-    pub(crate) fn survey(&self) -> &Survey {
+    pub(crate) fn survey(&self) -> &StatsTable {
         self.router.cluster().survey()
     }
 
@@ -193,11 +193,11 @@ impl NodeChanges {
     }
 
     /// What decides about changes, as this node knows it.
-    pub(crate) fn facts(&self, list: &NodeList) -> Facts {
+    pub(crate) fn facts(&self, list: &NodeList) -> ChangeContext {
         let reachable = self.others.get().into_iter();
         let reachable =
             reachable.filter(|node| self.transport.is_connected(*node)).chain([self.me]);
-        Facts::of(list, &self.shards(), reachable.collect())
+        ChangeContext::of(list, &self.shards(), reachable.collect())
     }
 }
 

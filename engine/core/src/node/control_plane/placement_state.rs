@@ -7,10 +7,11 @@ use super::node_list::NodeChanges;
 use crate::error::Error;
 use bytes::Bytes;
 use flotilla_router::RouteError;
-use flotilla_router::nodes::figures::Figures;
-use flotilla_router::nodes::placement::Outlook;
-use flotilla_router::nodes::policy::Policy;
-use flotilla_router::nodes::{NodeList, PlanView};
+use flotilla_router::cluster::membership::NodeList;
+use flotilla_router::cluster::planner::LoadStats;
+use flotilla_router::cluster::planner::PlanView;
+use flotilla_router::cluster::planner::PlannerInput;
+use flotilla_router::cluster::planner::Policy;
 use flotilla_shard::{
     Answer, Expect, Expiry, FORMAT_WITH_SPLITS, GroupId, Lanes, NodeId, Operation, ShardReport,
     Write, WriteOutcome,
@@ -37,7 +38,7 @@ pub(crate) struct PlacementSnapshot<'p> {
     placement_state: &'p PlacementState,
     pub(crate) shards: BTreeMap<GroupId, ShardReport>,
     leaders: BTreeMap<GroupId, NodeId>,
-    figures: Figures,
+    figures: LoadStats,
     dead: BTreeSet<NodeId>,
 }
 
@@ -120,8 +121,8 @@ impl PlacementSnapshot<'_> {
         nodes: &'v NodeList,
         reachable: &'v BTreeSet<NodeId>,
         is_paused: bool,
-    ) -> Outlook<'v> {
-        Outlook {
+    ) -> PlannerInput<'v> {
+        PlannerInput {
             view: PlanView { nodes, shards: &self.shards, reachable, catching_up: 0 },
             leaders: &self.leaders,
             figures: &self.figures,

@@ -9,9 +9,9 @@
 use super::placement_state::PlacementState;
 use super::split_key::dividing_key;
 use crate::background::wait;
-use flotilla_router::handover::{HandoverError, SplitAt};
-use flotilla_router::nodes::meter::Meter;
-use flotilla_router::nodes::order::{Duty, Order};
+use flotilla_router::cluster::handover::{HandoverError, SplitAt};
+use flotilla_router::cluster::planner::Meter;
+use flotilla_router::cluster::planner::{Order, OrderKind};
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::{GroupId, NodeId};
 use std::time::{Duration, Instant};
@@ -123,11 +123,11 @@ impl Drop for PlanExecutor {
 }
 
 impl OrderKind {
-    fn of(duty: Duty) -> OrderKind {
+    fn of(duty: OrderKind) -> OrderKind {
         match duty {
-            Duty::Transfer(_) => OrderKind::Transfer,
-            Duty::SplitBySize | Duty::SplitByLoad => OrderKind::Split,
-            Duty::Merge(_) => OrderKind::Merge,
+            OrderKind::Transfer(_) => OrderKind::Transfer,
+            OrderKind::SplitBySize | OrderKind::SplitByLoad => OrderKind::Split,
+            OrderKind::Merge(_) => OrderKind::Merge,
         }
     }
 }
@@ -152,15 +152,17 @@ async fn execute(
 ) -> Result<bool, OrderFailure> {
     let (router, deadline) = (&placement_state.changes.router, Instant::now() + HANDOVER_TIMEOUT);
     let handed = match duty {
-        Duty::Transfer(to) => return transfer(&placement_state, group, to).await.map(|()| false),
-        Duty::SplitBySize => router.split(group, SplitAt::Middle, deadline).await.map(drop),
-        Duty::SplitByLoad => {
+        OrderKind::Transfer(to) => {
+            return transfer(&placement_state, group, to).await.map(|()| false);
+        }
+        OrderKind::SplitBySize => router.split(group, SplitAt::Middle, deadline).await.map(drop),
+        OrderKind::SplitByLoad => {
             let key = dividing_key(&placement_state.lanes, group)
                 .await
                 .ok_or(OrderFailure::Indivisible)?;
             router.split(group, SplitAt::Key(key), deadline).await.map(drop)
         }
-        Duty::Merge(taker) => router.merge(group, taker, deadline).await,
+        OrderKind::Merge(taker) => router.merge(group, taker, deadline).await,
     };
     match handed {
         Ok(()) => tracing::info!(group = group.0, ?duty, "a step of the plan is complete"),
@@ -172,7 +174,8 @@ async fn execute(
             return Err(OrderFailure::SingleKey);
         }
         Err(error) => {
-            let kind = if let Duty::Merge(_) = duty { EventKind::Merge } else { EventKind::Split };
+            let kind =
+                if let OrderKind::Merge(_) = duty { EventKind::Merge } else { EventKind::Split };
             let text = format!("puts off a step of the plan: {error}");
             placement_state.lanes.diagnosis().events.announce(kind, Some(group), text);
             let has_stopped = matches!(error, HandoverError::Stopped(_));

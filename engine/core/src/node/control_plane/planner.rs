@@ -5,17 +5,17 @@
 //! * While the plan is empty and nothing changes, no shard is visited except at long intervals.
 //! * Empty plans take a small part of a core, however many shards there are. A change of the nodes never waits for that.
 //!
-//! What is absent: the plan itself ([`flotilla_router::nodes::placement`]).
+//! What is absent: the plan itself ([`flotilla_router::cluster::planner`]).
 
 use super::placement_state::{PlacementSnapshot, PlacementState};
 use crate::background::wait;
 use crate::error::Error;
-use flotilla_router::nodes::NodeList;
-use flotilla_router::nodes::order::Duty;
-use flotilla_router::nodes::order::Order;
-use flotilla_router::nodes::placement::Reason;
-use flotilla_router::nodes::placement::{Action, Step};
-use flotilla_router::peer::{PeerMessage, Transport};
+use flotilla_router::cluster::membership::NodeList;
+use flotilla_router::cluster::planner::Order;
+use flotilla_router::cluster::planner::OrderKind;
+use flotilla_router::cluster::planner::Reason;
+use flotilla_router::cluster::planner::{Action, Step};
+use flotilla_router::transport::{PeerMessage, Transport};
 use flotilla_shard::diagnosis::EventKind;
 use flotilla_shard::effects::Event;
 use flotilla_shard::{GroupId, META_GROUP, NodeId, Placement};
@@ -134,8 +134,8 @@ fn announce(
         if !before.contains(&step) && *reason != Reason::Unfinished && *group != META_GROUP {
             let kind = match action {
                 Action::Place(_) => EventKind::Move,
-                Action::Order(_, Order { duty: Duty::Transfer(_), .. }) => EventKind::Leader,
-                Action::Order(_, Order { duty: Duty::Merge(_), .. }) => EventKind::Merge,
+                Action::Order(_, Order { duty: OrderKind::Transfer(_), .. }) => EventKind::Leader,
+                Action::Order(_, Order { duty: OrderKind::Merge(_), .. }) => EventKind::Merge,
                 Action::Order(..) => EventKind::Split,
             };
             let text = format!("plans for shard {}: {}, since {reason}", group.0, step.1);

@@ -5,7 +5,7 @@
 //! long: clients get `LOADING` until then.
 
 use crate::data::lists;
-use flotilla_router::users::{UserList, Users};
+use flotilla_router::cluster::users::{UserList, Users};
 use flotilla_shard::{FORMAT_WITH_USERS, Format};
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ use crate::error::CommandError;
 use crate::glob::Glob;
 use crate::notifications::classes::Classes;
 use crate::options::KEEPALIVE_IDLE;
-use flotilla_router::sockets::BACKLOG;
+use flotilla_router::transport::sockets::BACKLOG;
 use std::borrow::Cow;
 use std::time::Duration;
 

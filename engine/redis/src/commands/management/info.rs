@@ -6,7 +6,7 @@ use crate::commands::plan::{Compound, InfoText, Plan};
 use crate::context::ServerState;
 use crate::error::CommandError;
 use crate::info::{REDIS_VERSION, human_bytes};
-use flotilla_shard::usage::Usage;
+use flotilla_shard::process::usage::Usage;
 use std::fmt::{self, Write};
 
 /// Writes the lines of one section.

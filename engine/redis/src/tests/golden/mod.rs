@@ -14,7 +14,7 @@ use crate::notifications::classes::Classes;
 use crate::options::RespOptions;
 use bytes::Bytes;
 use flotilla_shard::calls::{CallEnd, RunCalls};
-use flotilla_shard::machine::{LockedRows, Trial};
+use flotilla_shard::machine::{LockedRows, Overlay};
 use flotilla_shard::{Call, Entry, NewRow};
 use flotilla_testkit::DEADLINE;
 use flotilla_testkit::golden::{self, Golden};
@@ -45,7 +45,7 @@ fn run(parts: Vec<CallPart>, rows: &[NewRow]) -> (Bytes, Vec<NewRow>) {
     let (protocol, events) = (Protocol::Resp2, Classes::default());
     let body = CallRequest { protocol, transaction: None, rights: None, events, parts }.encode();
     let call = Call { keys: Vec::new(), guards: Vec::new(), body };
-    let mut trial = Trial::over_locked(Arc::new(locked), 1 << 20);
+    let mut trial = Overlay::over_locked(Arc::new(locked), 1 << 20);
     match CallRunner::new(RespOptions::default()).run(
         &call,
         &mut trial,

@@ -16,7 +16,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_redis::{Login, User};
-use flotilla_router::access::Protection;
+use flotilla_router::transport::access::Protection;
 use serde_json::{Value, json};
 
 use super::cross_site::{Hosts, may_be_form};

@@ -3,7 +3,7 @@
 //! A connection begins in a [`Lobby`], where newer ones can displace it, so that a probe always gets in. It leaves the
 //! lobby with its first permitted request. If there are too many such connections, it is served from the lobby.
 
-use flotilla_shard::long_wait::LongWait;
+use flotilla_shard::process::long_wait::LongWait;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -24,9 +24,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep};
 
-use flotilla_router::lobby::{Displaced, Lobby, Seat};
-use flotilla_router::sockets::Port;
-use flotilla_router::tls::{Callers, Stream, Tls};
+use flotilla_router::transport::lobby::{Displaced, Lobby, Seat};
+use flotilla_router::transport::sockets::Port;
+use flotilla_router::transport::tls::{Callers, Stream, Tls};
 
 /// Connections that have not logged in, probes among them, and how long each has at least while others wait. At this
 /// rate a probe passes a thousand others in the kernel's queue in under half a second.

@@ -12,7 +12,8 @@ use flotilla_engine::splits::escape_key;
 use flotilla_redis::ClientCount;
 use flotilla_redis::ServerInfo;
 use flotilla_shard::diagnosis::StepSums;
-use flotilla_shard::{GroupId, Lanes, ShardReading};
+use flotilla_shard::lanes::ShardCounters;
+use flotilla_shard::{GroupId, Lanes};
 use serde::{Deserialize, Serialize};
 
 use super::records::{NodeEvents, keep_latest, unix_ms};
@@ -143,7 +144,7 @@ pub(crate) async fn measure(node: Arc<dyn AdminNode>) -> Option<Bytes> {
 /// What rates are derived from.
 struct Counters {
     at: Instant,
-    shards: BTreeMap<u64, ShardReading>,
+    shards: BTreeMap<u64, ShardCounters>,
     clients: BTreeMap<u64, ClientCount>,
     refusals: Vec<(&'static str, u64)>,
     steps: StepSums,
@@ -165,7 +166,7 @@ impl Counters {
     }
 
     fn led_since(&self, before: &Counters) -> Vec<LedShard> {
-        let led = |now: &ShardReading| {
+        let led = |now: &ShardCounters| {
             // One that was not led here before has counted for an unknown time.
             let then = before.shards.get(&now.group.0).unwrap_or(now);
             LedShard {

@@ -10,7 +10,7 @@ use std::path::Path;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use flotilla::server::certs::AUTHORITIES;
 use flotilla::server::process::Failure;
-use flotilla_router::tls::{plain_pem, signing_key};
+use flotilla_router::transport::tls::{plain_pem, signing_key};
 use rcgen::{CertificateParams, Issuer, KeyIdMethod, KeyPair};
 use rustls::SignatureScheme;
 use rustls::pki_types::{AlgorithmIdentifier, alg_id};

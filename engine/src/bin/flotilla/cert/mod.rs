@@ -15,7 +15,7 @@ use clap::{Args, Subcommand};
 use flotilla::server::certs::{AUTHORITIES, CERTIFICATE, KEY};
 use flotilla::settings::check_cluster_name;
 use flotilla_router::printable;
-use flotilla_router::tls::{Check, Contents, Tls, plain_pem};
+use flotilla_router::transport::tls::{Check, Contents, Tls, plain_pem};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, SanType,

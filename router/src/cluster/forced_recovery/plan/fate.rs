@@ -8,7 +8,7 @@
 //! all committed entries, the best usable one is chosen.
 
 use flotilla_mutation::{Mutation, planted};
-use flotilla_shard::survivors::{Condition, Survivor};
+use flotilla_shard::forced_recovery::{Condition, Survivor};
 use flotilla_shard::{Members, NodeId, ReplicaDescriptor};
 
 /// What becomes of a shard.

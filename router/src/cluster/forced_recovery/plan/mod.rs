@@ -19,7 +19,7 @@ use super::wire::NodeInventory;
 use crate::metadata::node_list::META_GROUP;
 use crate::route::map::RangeMap;
 use flotilla_mutation::{Mutation, planted};
-use flotilla_shard::survivors::{GoOnAlone, Survivor};
+use flotilla_shard::forced_recovery::{ForcedReconfiguration, Survivor};
 use flotilla_shard::{
     Descriptor, Epoch, FORMAT_OLDEST, FORMAT_WITH_SPLITS, Format, GroupId, KeyRange, Members,
     NodeId, ReplicaDescriptor, ReplicaId, ShardReport,
@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The orders for each node.
-pub(super) type Orders = BTreeMap<NodeId, Vec<(GroupId, GoOnAlone)>>;
+pub(super) type Orders = BTreeMap<NodeId, Vec<(GroupId, ForcedReconfiguration)>>;
 
 /// What is left of all shards.
 #[derive(Clone, Debug)]

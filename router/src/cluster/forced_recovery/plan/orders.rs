@@ -7,9 +7,9 @@
 
 use super::fate::has_log;
 use super::{Orders, Plan, ShardPlan};
+use flotilla_shard::forced_recovery::{ForcedReconfiguration, SKIPPED, Survivor};
 use flotilla_shard::machine::ShardMeta;
 use flotilla_shard::raft::Term;
-use flotilla_shard::survivors::{GoOnAlone, SKIPPED, Survivor};
 use flotilla_shard::{
     Format, GroupId, NodeId, ReplicaDescriptor, ReplicaId, ReplicaNews, ReplicaNote,
 };
@@ -82,7 +82,7 @@ impl Plan {
             let Some(newborn) = there.filter(|there| there.is_newborn()) else { continue };
             let order = shard.order(newborn, random, self.risen);
             let version = order.version.max(VERSIONS_ANEW + now_ms * VERSIONS_PER_MS);
-            let order = GoOnAlone { version, learners: Vec::new(), ..order };
+            let order = ForcedReconfiguration { version, learners: Vec::new(), ..order };
             orders.entry(node).or_default().push((group, order));
         }
         orders
@@ -90,7 +90,7 @@ impl Plan {
 }
 
 impl ShardPlan {
-    fn order(&self, copy: &Survivor, random: u64, format: Format) -> GoOnAlone {
+    fn order(&self, copy: &Survivor, random: u64, format: Format) -> ForcedReconfiguration {
         let of = |copy: &Survivor| ReplicaDescriptor { node: copy.node, replica: copy.replica };
         // What another one knows to be committed, or gets by a snapshot, cannot be taken back.
         let is_learner = |other: &&Survivor| {
@@ -102,7 +102,7 @@ impl ShardPlan {
         let mut learners: Vec<_> = self.copies.iter().filter(is_learner).map(of).collect();
         learners.sort_by_key(|learner| learner.replica);
         let term = self.copies.iter().map(|copy| copy.term).max().unwrap_or(copy.term);
-        GoOnAlone {
+        ForcedReconfiguration {
             voter: of(copy),
             last: copy.last,
             format,

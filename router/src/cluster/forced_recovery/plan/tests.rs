@@ -4,8 +4,8 @@ use super::*;
 use crate::cluster::forced_recovery::key_ownership::tests::{range, shard};
 use crate::metadata::node_list::{ListedNode, MemberState, NodeList};
 use flotilla_shard::ReplicaNews;
+use flotilla_shard::forced_recovery::{Condition, SKIPPED};
 use flotilla_shard::raft::{Index, Position, Term};
-use flotilla_shard::survivors::{Condition, SKIPPED};
 
 /// A replica of shard 1 on the node with its number. `runs`: where each term begins; the log ends at `last`.
 fn copy(node: u64, runs: &[(u64, u64)], last: u64, commit: u64, voters: &[u64]) -> Survivor {
